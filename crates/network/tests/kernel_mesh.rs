@@ -415,6 +415,17 @@ fn kernel_published_ports_are_repaired_and_leave_nothing_behind() {
     }
 }
 
+/// That moment cannot be had at will: the first chains are emptied instead.
+#[test]
+fn kernel_a_connection_that_begins_while_the_rules_change_is_not_refused() {
+    let bench = Bench::new("ag");
+    for chain in ["from_outside", "from_here", "sources"] {
+        ip(&format!("netns exec {} nft flush chain ip swarmlite_mesh {chain}", bench.lab.host(NODES[0])));
+    }
+    assert_eq!(bench.seen(CLIENT, "10.1.0.21:8080"), all_as(CLIENT));
+    assert_eq!(who(bench.seen(NODES[0], "127.0.0.1:8080")), CONTAINERS);
+}
+
 // Promise: network-repaired
 #[test]
 fn kernel_links_keep_the_settings_that_published_ports_need() {

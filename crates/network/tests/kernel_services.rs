@@ -78,6 +78,10 @@ async fn kernel_connections_to_a_virtual_address_are_spread_and_kept() {
     let (mut itself, at) = lab.connect(three, "10.1.0.2:80").unwrap();
     assert_eq!(at, three);
     repeats(&mut itself).unwrap();
+
+    // As a connection finds it that begins in the moment of a change.
+    ip(&format!("netns exec {} nft flush chain ip swarmlite balance", lab.host(three)));
+    assert_eq!(lab.connect(three, "10.1.0.2:80").unwrap().1, three);
 }
 
 #[tokio::test(flavor = "multi_thread")]

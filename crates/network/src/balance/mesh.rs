@@ -3,7 +3,7 @@
 //! The node that a client speaks to puts a container's address in the place of its own, and sends the packet through the mesh's
 //! tunnel. The container's node remembers with the connection which node that was, and sends the answers back there.
 
-use super::script::{Script, one_of};
+use super::script::{Script, nat_chains, one_of};
 use super::{Flow, Rules, number};
 use crate::Wanted;
 use crate::ingress::{TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
@@ -211,6 +211,18 @@ impl Rules for Mesh {
             .map(|bit| format!("ct mark and {:#x} == {:#x}", TO_NODES_MASK | bit, TO_CONTAINERS | bit));
         let through = format!("ct mark and {TO_NODES_MASK:#x} == {TO_NODES:#x}");
         let by = with_bit(BY_CONTAINER);
+        let to_port = "fib daddr type local meta l4proto . th dport vmap @ports";
+        let from_outside = nat_chains("from_outside", "prerouting", -105, to_port);
+        let from_here = format!("ip daddr {RESOLVED} th dport 53 accept\n  {to_port}");
+        let from_here = nat_chains("from_here", "output", -105, &from_here);
+        let sources = format!(
+            "oifname \"{links}*\" ip saddr 127.0.0.0/8 masquerade
+  oifname \"{links}*\" ip saddr . ip daddr @hidden masquerade
+  {through} fib saddr type local masquerade
+  oifname \"{links}*\" oifname != \"{tunnel}\" ip saddr @networks masquerade
+  oifname != \"{links}*\" {is_by} masquerade"
+        );
+        let sources = nat_chains("sources", "postrouting", 95, &sources);
         // A client may use one port of its own for two nodes, and both may send it to the same container: that has to tell them apart.
         // The kernel does, and changes one port, where the connections are of different zones: here the last half of the address of the
         // node that they came through.
@@ -274,16 +286,7 @@ impl Rules for Mesh {
   {is_for} ct direction original meta mark set {TO_CONTAINERS:#x}
   {is_by} ct direction reply meta mark set {TO_CONTAINERS:#x}
  }}
- chain from_outside {{
-  type nat hook prerouting priority -105; policy accept;
-  fib daddr type local meta l4proto . th dport vmap @ports
- }}
- chain from_here {{
-  type nat hook output priority -105; policy accept;
-  ip daddr {RESOLVED} th dport 53 accept
-  fib daddr type local meta l4proto . th dport vmap @ports
- }}
- chain answering {{
+{from_outside}{from_here} chain answering {{
   type filter hook prerouting priority -95; policy accept;
   {through} ct direction reply fib daddr type local ip daddr set {AWAY}
  }}
@@ -305,15 +308,7 @@ impl Rules for Mesh {
   oifname \"{tunnel}\" meta mark set {TUNNELLED:#x}
   oifname \"{tunnel}\" ip daddr {AWAY} ip daddr set ct original ip saddr
  }}
- chain sources {{
-  type nat hook postrouting priority 95; policy accept;
-  oifname \"{links}*\" ip saddr 127.0.0.0/8 masquerade
-  oifname \"{links}*\" ip saddr . ip daddr @hidden masquerade
-  {through} fib saddr type local masquerade
-  oifname \"{links}*\" oifname != \"{tunnel}\" ip saddr @networks masquerade
-  oifname != \"{links}*\" {is_by} masquerade
- }}
-}}
+{sources}}}
 "
         );
         elements(&mut text, "add", "hidden", self.hidden.iter().map(pair));

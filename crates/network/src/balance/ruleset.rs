@@ -1,6 +1,6 @@
 //! What virtual addresses stand for, and the rules that say so.
 
-use super::script::{Script, one_of};
+use super::script::{Script, nat_chains, one_of};
 use super::{Flow, Rules};
 use crate::Wanted;
 use model::{EndpointRecord, NetworkId};
@@ -91,18 +91,11 @@ impl DnsRedirect {
 
     fn write(self, text: &mut String) {
         let (engine, ours) = (Self::ENGINE, Self::ASKING_ENGINE);
-        let _ = write!(
-            text,
-            "table ip swarmlite_names {{
- chain ask {{
-  type nat hook output priority -105; policy accept;
-  ip saddr != {ours} ip daddr {engine} udp dport 53 dnat to {engine}:{}
-  ip saddr != {ours} ip daddr {engine} tcp dport 53 dnat to {engine}:{}
- }}
-}}
-",
-            self.udp, self.tcp
-        );
+        let rule = |(protocol, port): (&str, u16)| {
+            format!("ip saddr != {ours} ip daddr {engine} {protocol} dport 53 dnat to {engine}:{port}")
+        };
+        let ask = nat_chains("ask", "output", -105, &[("udp", self.udp), ("tcp", self.tcp)].map(rule).join("\n  "));
+        let _ = writeln!(text, "table ip swarmlite_names {{\n{ask}}}");
     }
 }
 
@@ -117,7 +110,10 @@ impl Rules for Ruleset {
             if !self.services.keys().any(family.is_it) {
                 continue;
             }
+            let rule = format!("{table} daddr vmap @services");
+            let balance = nat_chains("balance", "output", -105, &rule);
             // What passes through is a VPN's, say, or of containers within this one.
+            let passing = nat_chains("balance_passing", "prerouting", -105, &rule);
             let _ = write!(
                 text,
                 "table {table} swarmlite {{
@@ -127,15 +123,7 @@ impl Rules for Ruleset {
  map services {{
   type {address} : verdict
  }}
- chain balance {{
-  type nat hook output priority -105; policy accept;
-  {table} daddr vmap @services
- }}
- chain balance_passing {{
-  type nat hook prerouting priority -105; policy accept;
-  {table} daddr vmap @services
- }}
- chain refuse {{
+{balance}{passing} chain refuse {{
   {table} daddr @virtual meta l4proto tcp reject with tcp reset
   {table} daddr @virtual reject
  }}

@@ -34,6 +34,16 @@ pub(super) fn one_of(text: &mut String, targets: &[impl Target]) {
     text.push_str(" }\n");
 }
 
+/// A chain that translates addresses, and the same again behind it as `NAME_again`. The kernel changes rules in one step, but a packet
+/// that is among them in that moment may find the old rule and not its map, or neither the old table nor the new one. Its connection
+/// would be refused. The second chain sees only what the first has not translated, and all as it is after the step.
+pub(super) fn nat_chains(name: &str, hook: &str, priority: i32, rules: &str) -> String {
+    let chain = |name: &str, priority| {
+        format!(" chain {name} {{\n  type nat hook {hook} priority {priority}; policy accept;\n  {rules}\n }}\n")
+    };
+    chain(name, priority) + &chain(&format!("{name}_again"), priority + 1)
+}
+
 // === impl Script ===
 
 impl Script {
