@@ -126,9 +126,9 @@ impl Telling {
                 None => Vec::new(),
             };
             while let Some(entry) = self.swarm.next_replayed() {
-                let over = self.until.is_some_and(|until| entry.at_unix_ns() > until);
-                if !over && wanted(&entry.message, &self.filters) {
-                    past.push(Line { at_unix_ns: entry.at_unix_ns(), text: entry.line.clone() });
+                let over = self.until.is_some_and(|until| entry.at_unix_ns > until);
+                if !over && wanted(&entry.message(), &self.filters) {
+                    past.push(Line { at_unix_ns: entry.at_unix_ns, text: entry.line.clone() });
                 }
             }
             past.sort_by_key(|line| line.at_unix_ns);
@@ -141,7 +141,7 @@ impl Telling {
         let of_swarm = async {
             loop {
                 let entry = swarm.next().await;
-                if wanted(&entry.message, &filters)
+                if wanted(&entry.message(), &filters)
                     && let Err(gone) = lines.send(entry.line.clone()).await
                 {
                     return Err(gone);

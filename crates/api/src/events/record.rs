@@ -13,7 +13,7 @@ use std::time::Duration;
 use store::{Changes, Commit, Delta, Event, Kind, Object, ObjectId, Snapshot};
 use tokio::sync::{Notify, watch};
 
-/// Events that are kept (Docker keeps 256); of these, about one MiB.
+/// Events that are kept (Docker keeps 256); of these, about 1.5 MiB.
 pub(super) const EVENTS_MAX: usize = 4096;
 /// How soon a node that is no manager looks again whether it is one.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
@@ -49,9 +49,9 @@ struct Ring {
 
 /// An event in the record.
 pub(super) struct Entry {
-    pub(super) message: EventMessage,
-    /// The same as a line of JSON.
+    /// As a line of JSON, and only so: taken apart it has five times the size.
     pub(super) line: Bytes,
+    pub(super) at_unix_ns: u64,
     number: u64,
     reign: u64,
     /// Log index of the commit.
@@ -79,8 +79,8 @@ struct Known {
 // === impl Entry ===
 
 impl Entry {
-    pub(super) fn at_unix_ns(&self) -> u64 {
-        u64::try_from(self.message.time_unix_ns).unwrap_or(0)
+    pub(super) fn message(&self) -> EventMessage {
+        serde_json::from_slice(&self.line).expect("the line was made of a message")
     }
 }
 
@@ -210,8 +210,8 @@ impl Ring {
         self.latest_unix_ns = at;
         let mut line = serde_json::to_vec(&message).expect("an event is a map with string keys, which always encodes");
         line.push(b'\n');
-        let (number, reign) = (self.next, self.reign);
-        self.events.push_back(Arc::new(Entry { message, line: line.into(), number, reign, index }));
+        let (line, number, reign) = (Bytes::copy_from_slice(&line), self.next, self.reign);
+        self.events.push_back(Arc::new(Entry { line, at_unix_ns: at, number, reign, index }));
         self.next += 1;
         if self.events.len() > EVENTS_MAX {
             self.events.pop_front();
@@ -264,7 +264,7 @@ impl Reader {
 
     fn is_wanted(&self, entry: &Entry) -> bool {
         let from_before = entry.number < self.replay_end || (entry.reign == self.reign && entry.index <= self.index);
-        !from_before || self.since_unix_ns.is_some_and(|since| entry.at_unix_ns() >= since)
+        !from_before || self.since_unix_ns.is_some_and(|since| entry.at_unix_ns >= since)
     }
 }
 
@@ -331,8 +331,8 @@ mod tests {
         let mut reader = record.reader(Some(index), since);
         let mut all = Vec::new();
         while let Some(entry) = reader.next_replayed() {
-            let name = &entry.message.actor.attributes["name"];
-            all.push((format!("{} {name}", entry.message.action), entry.at_unix_ns()));
+            let message = entry.message();
+            all.push((format!("{} {}", message.action, message.actor.attributes["name"]), entry.at_unix_ns));
         }
         all
     }
