@@ -9,7 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use store::{Changes, Event, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
+use store::{Changes, Delta, Event, ObjectId, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
 
 /// Services that are looked at in one transaction: enough to save commits, few enough that a conflict spoils little.
 const SERVICES_AT_ONCE: usize = 64;
@@ -19,6 +19,13 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(10), longest: Du
 const TIMER_MAX: Duration = Duration::from_secs(30);
 /// A loop that did nothing is not run again sooner than this without a change, whatever it asked for.
 const IDLE_MIN: Duration = Duration::from_millis(100);
+/// After a look that took so long and found nothing to do the driver rests ...
+const LONG_LOOK: Duration = Duration::from_millis(20);
+/// ... for so many times as long. Each task that comes to run asks for a look at all the others of its service: while a hundred thousand
+/// start, that would take a whole processor ...
+const REST_FACTOR: u32 = 3;
+/// ... but never for longer than this, which is how late it may be for a task that has failed.
+const REST_MAX: Duration = Duration::from_millis(500);
 
 /// How the driver waits. It sleeps on tokio's clock; a simulation that has no tokio runtime brings its own.
 pub type Sleep = fn(Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -216,9 +223,33 @@ impl Driver {
                 }
                 let soonest = if idle { now.plus(IDLE_MIN) } else { now };
                 self.timers.extend(wakes.into_iter().map(|(s, at)| (s, at.max(soonest))));
+                if idle && self.due.is_empty() {
+                    self.rest_after(self.now().since(now)).await?;
+                }
                 Ok(())
             }
             Err(error) => self.refused(error, services).await,
+        }
+    }
+
+    /// Until something else than a task changes, at the latest: neither users nor lost nodes wait for it.
+    async fn rest_after(&mut self, look: Duration) -> Result<(), Ended> {
+        if look < LONG_LOOK {
+            return Ok(());
+        }
+        let mut rest = (self.settings.sleep)(look.saturating_mul(REST_FACTOR).min(REST_MAX));
+        loop {
+            let event = tokio::select! {
+                biased;
+                () = &mut rest => return Ok(()),
+                event = self.changes.next() => event,
+            };
+            let is_of_task = |delta: &Delta| matches!(delta.id(), ObjectId::Task(_));
+            let can_wait = matches!(&event, Event::Commit(commit) if commit.deltas.iter().all(is_of_task));
+            self.note(event)?;
+            if !can_wait {
+                return Ok(());
+            }
         }
     }
 
@@ -237,6 +268,8 @@ impl Driver {
                     self.failures = 1;
                     return Ok(());
                 }
+                // Of thousands of tasks that are starting, one always changes while a plan is made.
+                self.budget = self.budget.halved();
             }
             ProposeError::TooLarge(error) => {
                 tracing::warn!(%error, "a plan was larger than estimated; trying a smaller one");

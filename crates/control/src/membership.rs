@@ -50,10 +50,11 @@ pub enum Step {
 /// The next step, if anything is to be done. Removals go first: a group that is about to shrink should not wait for a
 /// newcomer that cannot catch up. `not_now` are learners that could not be promoted a moment ago; others go first.
 pub fn next_step(state: &Snapshot, group: &Members, not_now: &BTreeSet<u64>) -> Option<Step> {
+    // It is asked after every commit: nothing here goes through all nodes.
     let wanted: BTreeMap<u64, (&NodeId, &str)> = state
-        .nodes()
-        .filter(|n| n.spec.role == Role::Manager)
-        .filter_map(|n| n.manager.as_ref().map(|m| (m.raft_id, (&n.id, m.addr.as_str()))))
+        .managers()
+        .filter(|(n, _)| n.spec.role == Role::Manager)
+        .map(|(n, m)| (m.raft_id, (&n.id, m.addr.as_str())))
         .collect();
     let member = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
     // A group whose members the store does not know at all is one that is being made: nothing may be removed yet.
@@ -65,9 +66,7 @@ pub fn next_step(state: &Snapshot, group: &Members, not_now: &BTreeSet<u64>) -> 
             _ => {}
         }
     }
-    let stale =
-        state.nodes().find(|n| n.spec.role == Role::Worker && n.manager.as_ref().is_some_and(|m| !member(&m.raft_id)));
-    if let Some(node) = stale {
+    if let Some((node, _)) = state.managers().find(|(n, m)| n.spec.role == Role::Worker && !member(&m.raft_id)) {
         return Some(Step::ClearManager { node_id: node.id.clone() });
     }
     if let Some((id, (node_id, addr))) = wanted.iter().find(|(id, _)| !member(id)) {

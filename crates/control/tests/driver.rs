@@ -8,11 +8,23 @@ use std::time::Duration;
 use store::*;
 use tokio::time::{sleep, timeout};
 
-struct TestClock(tokio::time::Instant);
+struct TestClock {
+    start: tokio::time::Instant,
+    /// Milliseconds that pass with each look at the clock, as if the work between two took so long; and their sum.
+    work_ms: AtomicU64,
+    worked_ms: AtomicU64,
+}
+
+impl TestClock {
+    fn new() -> Arc<TestClock> {
+        Arc::new(TestClock { start: tokio::time::Instant::now(), work_ms: 0.into(), worked_ms: 0.into() })
+    }
+}
 
 impl Clock for TestClock {
     fn unix_now(&self) -> Duration {
-        Duration::from_secs(1_000_000) + self.0.elapsed()
+        let worked = self.worked_ms.fetch_add(self.work_ms.load(Ordering::Relaxed), Ordering::Relaxed);
+        Duration::from_secs(1_000_000) + self.start.elapsed() + Duration::from_millis(worked)
     }
 }
 
@@ -24,6 +36,7 @@ struct Flaky {
     script: Mutex<Vec<ProposeError>>,
     reads_refused: AtomicU32,
     largest: AtomicU64,
+    looks: AtomicU32,
 }
 
 impl Flaky {
@@ -34,6 +47,7 @@ impl Flaky {
             script: Mutex::new(Vec::new()),
             reads_refused: AtomicU32::new(0),
             largest: AtomicU64::new(0),
+            looks: AtomicU32::new(0),
         })
     }
 }
@@ -41,6 +55,7 @@ impl Flaky {
 #[async_trait]
 impl StoreClient for Flaky {
     fn local(&self) -> Snapshot {
+        self.looks.fetch_add(1, Ordering::Relaxed);
         self.inner.local()
     }
     async fn current(&self) -> Result<Snapshot, ReadError> {
@@ -82,7 +97,7 @@ impl Cluster {
             let node = Node { id: testing::id(i as u64), ..testing::node("h1") };
             client.inner.propose(Transaction::new(Timestamp(1)).create(node).clone()).await.unwrap();
         }
-        let cluster = Cluster { client, clock: Arc::new(TestClock(tokio::time::Instant::now())), tasks: Tasks::new() };
+        let cluster = Cluster { client, clock: TestClock::new(), tasks: Tasks::new() };
         cluster.lead();
         cluster
     }
@@ -137,6 +152,41 @@ async fn from_a_service_to_its_assignments_nothing_waits_for_a_timer() {
     sleep(Duration::from_secs(600)).await;
     assert_eq!(cluster.client.proposals.load(Ordering::Relaxed), 1, "and then it is quiet");
     assert!(cluster.tasks.shutdown(Duration::from_secs(1)).await);
+}
+
+// Promise: loops-rest
+#[tokio::test(start_paused = true)]
+async fn long_looks_that_find_nothing_are_not_repeated_for_each_task_that_starts() {
+    for (work_ms, looks) in [(0, 100..=101), (100, 3..=5), (60_000, 2..=3)] {
+        let cluster = Cluster::start(3).await;
+        let id = cluster.create("web", 100).await;
+        cluster.until("100 assignments", |c| c.assigned(&id) == 100).await;
+        cluster.clock.work_ms.store(work_ms, Ordering::Relaxed);
+        cluster.client.looks.store(0, Ordering::Relaxed);
+        for task in cluster.client.inner.local().tasks_of_service(&id) {
+            let mut task = Task::clone(task);
+            task.status.state = TaskState::Running;
+            cluster.client.inner.propose(Transaction::new(Timestamp(1)).update(task).clone()).await.unwrap();
+            sleep(Duration::from_millis(10)).await;
+        }
+        let looked = cluster.client.looks.load(Ordering::Relaxed);
+        assert!(looks.contains(&looked), "{looked} looks of {work_ms} ms each in a second");
+        let start = tokio::time::Instant::now();
+        let other = cluster.create("other", 1).await;
+        cluster.until("its assignment", |c| c.assigned(&other) == 1).await;
+        assert!(start.elapsed() <= Duration::from_millis(5), "{:?}: a user waits for no rest", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plan_that_is_overtaken_again_and_again_gets_smaller() {
+    let cluster = Cluster::start(3).await;
+    let changed = Conflict::Changed { id: testing::task().id.into(), expected: 1, actual: 2 };
+    cluster.fail_next(&ProposeError::Conflict(changed), 6);
+    let id = cluster.create("web", 500).await;
+    cluster.until("the first assignments", |c| c.assigned(&id) > 0).await;
+    assert!(cluster.assigned(&id) <= 125, "{}", cluster.assigned(&id));
+    cluster.until("all of them", |c| c.assigned(&id) == 500).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! The leader's side: takes the managers' reports, writes statuses, and keeps judging the nodes.
 
 use crate::liveness::{Brake, SessionsSeen, World, judge};
+use crate::pace;
 use crate::status::{self, Reported};
 use crate::{Canary, DESCRIPTION_BYTES_MAX, GRACE_PERIODS, ReportError};
 use model::{Node, NodeDescription, NodeId, Timestamp};
@@ -197,7 +198,11 @@ impl LeaderReports {
         let mut suspects_open = true;
         loop {
             let suspected = suspects.borrow_and_update().clone();
+            // One verdict answers all that has happened.
+            while changes.try_next().is_some_and(|event| !matches!(event, store::Event::Closed)) {}
             let wake_at = self.judge_once(reign, &suspected, &mut leader_since).await;
+            let nodes = reign.store.local().nodes().len();
+            pace::rest_after(nodes).await;
             tokio::select! {
                 biased;
                 () = reign.heard.notified() => {}

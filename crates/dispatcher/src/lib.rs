@@ -21,6 +21,7 @@ mod leader;
 mod liveness;
 mod needs;
 mod networks;
+mod pace;
 mod peer;
 mod relay;
 mod report;

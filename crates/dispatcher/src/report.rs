@@ -1,5 +1,6 @@
 //! From a manager to the leader: statuses and sessions, each gathered while the report before is under way.
 
+use crate::pace;
 use crate::sessions::Sessions;
 use crate::status::Reported;
 use crate::{CUT_OFF_PERIODS, GRACE_PERIODS, Leader, ReportError, STATUS_PATIENCE, STATUSES_PENDING_MAX};
@@ -133,7 +134,9 @@ pub(crate) async fn send_sessions(
     let mut reached = Instant::now();
     let mut denied = false;
     loop {
-        let every = period() / 4;
+        let due = Instant::now() + period() / 4;
+        let open = sessions.lock().count();
+        pace::rest_after(open).await;
         tokio::select! {
             biased;
             changed = term.changed(), if term_open => {
@@ -141,7 +144,7 @@ pub(crate) async fn send_sessions(
                 sessions.lock().forget_told();
             }
             () = news.notified() => {}
-            () = tokio::time::sleep(every) => {}
+            () = tokio::time::sleep_until(due) => {}
         }
         let told = sessions.lock().report(Instant::now(), period() * GRACE_PERIODS);
         let in_vain = reached.elapsed();

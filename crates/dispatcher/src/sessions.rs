@@ -14,6 +14,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Sessions {
     by_node: BTreeMap<NodeId, Session>,
     registrations: BTreeMap<NodeId, VecDeque<Instant>>,
+    /// Of so many nodes there were some when old ones were last forgotten.
+    registered: usize,
     /// Goodbyes that the leader does not know of yet.
     goodbyes: BTreeMap<NodeId, (Instant, String)>,
     /// The leader has not been reached for so long that agents are better off with another manager.
@@ -67,7 +69,11 @@ impl Sessions {
         if self.cut_off {
             return Err(NotOpened::CutOff);
         }
-        self.registrations.retain(|_, times| times.back().is_some_and(|t| now - *t < REGISTRATION_WINDOW));
+        // Not each time: when a manager is lost, thousands come at once.
+        if self.registrations.len() > 2 * self.registered {
+            self.registrations.retain(|_, times| times.back().is_some_and(|t| now - *t < REGISTRATION_WINDOW));
+            self.registered = self.registrations.len();
+        }
         let times = self.registrations.entry(node.clone()).or_default();
         while times.front().is_some_and(|t| now - *t >= REGISTRATION_WINDOW) {
             times.pop_front();
@@ -123,6 +129,11 @@ impl Sessions {
     /// When a session was last heard.
     pub(crate) fn last(&self, node: &NodeId, id: &str) -> Option<Instant> {
         self.by_node.get(node).filter(|s| s.id == id).map(|s| s.last)
+    }
+
+    /// How many are open.
+    pub(crate) fn count(&self) -> usize {
+        self.by_node.len()
     }
 
     /// True when the leader should be told at once: somebody came, left, or changed.

@@ -1,0 +1,30 @@
+//! How often what goes through all nodes is done. When thousands come at once each of them is a reason to.
+
+use std::time::Duration;
+
+/// Some ten times what a look at one node takes.
+const FOR_EACH_NODE: Duration = Duration::from_micros(20);
+/// A look at fewer nodes is over before the next reason comes.
+const MANY_NODES: usize = 100;
+
+/// Rests after a look at so many nodes.
+pub(crate) async fn rest_after(nodes: usize) {
+    if nodes >= MANY_NODES {
+        tokio::time::sleep(FOR_EACH_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX))).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_swarm_waits_for_nothing_and_the_largest_for_a_fifth_of_a_heartbeat() {
+        for (nodes, ms) in [(99, 0), (1_000, 20), (model::limits::NODES_MAX, 200)] {
+            let start = Instant::now();
+            rest_after(nodes).await;
+            assert_eq!(start.elapsed().as_millis(), ms, "{nodes} nodes");
+        }
+    }
+}
