@@ -7,6 +7,7 @@
 use ca::Issued;
 use model::{NodeId, Role};
 use rpc::Admission;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use store::{Snapshot, StoreClient};
 
@@ -22,6 +23,11 @@ impl Admission for StoreAdmission {
     fn raft_peer(&self, node: &NodeId, issued: &Issued) -> bool {
         let state = self.0.local();
         granted_from(&state, issued).is_some_and(|index| raft_peer(&state, node, index))
+    }
+
+    fn has_manager_at(&self, address: IpAddr) -> bool {
+        let is_there = |at: SocketAddr| at.ip().to_canonical() == address.to_canonical();
+        self.0.local().managers().any(|(_, manager)| manager.addr.parse().is_ok_and(is_there))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::force_new::{ForceNewError, Founder, found, raft_of};
 use crate::keys::DiskKeys;
 use crate::node::Node;
 use crate::state::{FORMAT as MEMBERSHIP_FORMAT, KnownManager, Layout, Membership, StateError};
-use crate::world::{NodeConfig, SledLogs, World};
+use crate::world::{ManagerThreads, NodeConfig, SledLogs, World};
 use crate::{addr, join};
 use api::SwarmError;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -379,6 +379,7 @@ pub async fn restore_here(file: &Bytes, key: &BackupKey, config: &NodeConfig) ->
         networks: Arc::default(),
         interfaces: Arc::new(MachineInterfaces),
         raft_logs: Arc::new(SledLogs),
+        threads: ManagerThreads::default(),
     };
     // Before anything is made: a wrong file or key leaves no trace.
     Backup::open(file, key)?;

@@ -9,7 +9,7 @@ use crate::health_port::HealthPort;
 use crate::networks::{self, DataPathConfig};
 use crate::node::Node;
 use crate::proxy::{self, ProxyConfig};
-use crate::world::{NodeConfig, SledLogs, World};
+use crate::world::{ManagerThreads, NodeConfig, SledLogs, World};
 use api::{EngineDial, UnixEngine};
 use async_trait::async_trait;
 use engine::embedded::EmbeddedOptions;
@@ -130,6 +130,7 @@ pub async fn run_on(
         networks,
         interfaces: Arc::new(MachineInterfaces),
         raft_logs: Arc::new(SledLogs),
+        threads: ManagerThreads::real(),
     };
     let node_config = NodeConfig {
         listen_addr: config.listen_addr,

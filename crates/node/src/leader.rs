@@ -8,7 +8,7 @@ use control::membership::{Members, Step, clear_manager, next_step};
 use dispatcher::LeaderReports;
 use model::{NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
-use seams::Seams;
+use seams::{Aside, Seams};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,8 @@ pub(crate) struct LeaderParts {
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// What nodes say of themselves in gossip.
     pub(crate) gossip: watch::Receiver<Arc<gossip::Facts>>,
+    /// Where the control loops run: a look at a hundred thousand tasks takes as long as Raft has between two heartbeats.
+    pub(crate) control: Aside,
     /// Simulation only.
     pub(crate) canary: control::Canary,
 }
@@ -73,8 +75,9 @@ async fn lead(leader: &LeaderParts, term: u64) {
         gossip: leader.gossip.clone(),
         managers: &|| managers(&leader.raft.view(), leader.raft.config().unreachable_after),
     };
+    let loops = control::driver::run_with(store.clone(), leader.seams.clock.clone(), settings, std::future::pending());
     tokio::join!(
-        control::driver::run_with(store.clone(), leader.seams.clock.clone(), settings, std::future::pending()),
+        leader.control.run(loops),
         leader.reports.lead(store.clone(), leader.suspects.clone()),
         keep_group(leader, &store, term),
         duty::do_all(DUTIES, means),

@@ -61,4 +61,4 @@ pub use node::{Node, OpenError};
 pub use observe::ManagerWatch;
 pub use proxy::{KeepProxy, OpenProxy, ProxyConfig, drop_privileges, open_proxy, retire_proxy};
 pub use state::{KnownManager, Layout, Membership, StateError};
-pub use world::{Canaries, NodeConfig, SledLogs, World};
+pub use world::{Canaries, ManagerThreads, NodeConfig, SledLogs, World};

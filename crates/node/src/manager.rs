@@ -6,6 +6,7 @@ use crate::leader::{LeaderParts, lead_when_leader};
 use crate::machine::{StoreCanary, StoreMachine};
 use crate::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::state::Layout;
+use crate::world::ManagerThreads;
 use async_trait::async_trait;
 use dispatcher::{
     Calls, Dispatcher, DispatcherParts, Leader, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,
@@ -67,6 +68,7 @@ pub(crate) struct ManagerParts {
     pub(crate) listen_addr: SocketAddr,
     pub(crate) seams: Seams,
     pub(crate) logs: Arc<dyn RaftLogs>,
+    pub(crate) threads: ManagerThreads,
     pub(crate) identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     pub(crate) channels: Channels,
     /// Nodes that gossip should hear and does not.
@@ -177,6 +179,7 @@ impl Manager {
             admission: if parts.accept_removed { Arc::new(Forgiving(admission)) } else { admission },
             clock: parts.seams.clock,
             limits: ServerLimits::default(),
+            workers: parts.threads.workers,
         };
         rpc::serve(listener, serve, manager.routes(dispatcher), tasks);
         tasks.spawn("connections", stay_connected(parts.channels.clone(), manager.views.clone()));
@@ -194,6 +197,7 @@ impl Manager {
             seams: manager.seams.clone(),
             suspects: parts.suspects,
             gossip: parts.facts,
+            control: parts.threads.control,
             canary: parts.control_canary,
         };
         tasks.spawn("leader", lead_when_leader(leader));
@@ -381,6 +385,8 @@ fn leader_terms(
 async fn tell_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<NodeId>>) {
     let mut changes = client.changes();
     loop {
+        // One look answers all that has happened.
+        while changes.try_next().is_some_and(|event| !matches!(event, Event::Closed)) {}
         let state = client.local();
         let nodes = state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect();
         members.send_if_modified(|m| replace(m, nodes));

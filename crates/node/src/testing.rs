@@ -1,6 +1,6 @@
 //! What several modules' tests need.
 
-use crate::world::{SledLogs, World};
+use crate::world::{ManagerThreads, SledLogs, World};
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine::EmbeddedEngine;
@@ -34,6 +34,7 @@ pub(crate) fn world() -> World {
         networks: Arc::default(),
         interfaces: Arc::new(Loopback),
         raft_logs: Arc::new(SledLogs),
+        threads: ManagerThreads::default(),
     }
 }
 

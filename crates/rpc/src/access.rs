@@ -89,6 +89,11 @@ pub trait Admission: Send + Sync + 'static {
     fn raft_peer(&self, node: &NodeId, issued: &Issued) -> bool {
         self.current_role(node, issued) == Some(Role::Manager)
     }
+
+    /// Whether a manager has this address. It admits nobody: who comes from there need not wait among the workers to show who it is.
+    fn has_manager_at(&self, _address: std::net::IpAddr) -> bool {
+        false
+    }
 }
 
 /// A call that was not let through.

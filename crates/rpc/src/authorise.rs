@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ca::{Identity, Issued, Peer};
 use http::{Request, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use model::ClusterId;
+use model::{ClusterId, Role};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use seams::Clock;
@@ -82,6 +82,11 @@ impl Shown {
             chain: chain.iter().map(|cert| cert.clone().into_owned()).collect(),
             judged: Mutex::new((identity, true)),
         }))
+    }
+
+    /// The role that it names, which its node may have lost since.
+    pub(crate) fn role(&self) -> Role {
+        self.peer.role
     }
 
     /// Whether the roots that are trusted now still vouch for the certificate. They change about never, so the verdict is kept.

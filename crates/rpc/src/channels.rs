@@ -14,6 +14,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
@@ -38,6 +39,8 @@ struct Shared {
     kept: Mutex<BTreeMap<Key, Kept>>,
     /// A manager's own: the key of the marks in certificates.
     marks: watch::Sender<Option<GrantKey>>,
+    /// Where channels do their work. It would be wherever the first caller is, and that may be among a manager's thousands of workers.
+    runtime: Option<Handle>,
 }
 
 type Key = (SocketAddr, Option<NodeId>);
@@ -110,6 +113,7 @@ impl Channels {
                 timings,
                 kept: Mutex::default(),
                 marks: watch::Sender::new(None),
+                runtime: Handle::try_current().ok(),
             }),
         }
     }
@@ -236,6 +240,7 @@ impl Channels {
     fn open(&self, to: SocketAddr, tls: TlsSource) -> Channel {
         let ChannelTimings { connect_timeout, keep_alive_interval, keep_alive_timeout, .. } = self.shared.timings;
         let net = self.shared.seams.net.clone();
+        let _there = self.shared.runtime.as_ref().map(Handle::enter);
         // TLS is the connector's, so the scheme is plain as far as tonic knows. The authority is not used by anybody.
         Endpoint::from_static("http://swarm-manager")
             .http2_keep_alive_interval(keep_alive_interval)

@@ -14,6 +14,7 @@ mod authorise;
 mod channels;
 mod connector;
 mod redacted;
+mod seldom;
 mod server;
 mod services;
 mod status;

@@ -2,13 +2,15 @@
 
 use crate::access::Admission;
 use crate::authorise::{Authorise, Connection, Shown};
+use crate::seldom::Seldom;
 use ca::Identity;
 use hyper::rt::Executor;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use model::Role;
 use parking_lot::Mutex;
-use seams::{BoxStream, Clock, Listener, Tasks};
+use seams::{Aside, BoxStream, Clock, Listener, Tasks, Unopened};
 use sources::{Slot, Slots};
 use std::fmt;
 use std::future::Future;
@@ -32,6 +34,9 @@ pub struct ServeConfig {
     pub clock: Arc<dyn Clock>,
     /// Bounds.
     pub limits: ServerLimits,
+    /// Where workers are served once there are many. Managers are not: their connections carry Raft, whose heartbeats must not wait
+    /// behind thousands of others.
+    pub workers: Aside,
 }
 
 /// Bounds on what others can take from a server.
@@ -39,7 +44,9 @@ pub struct ServeConfig {
 pub struct ServerLimits {
     /// Connections in all. A worker has one or two to one manager, and all may have the same.
     pub connections_max: usize,
-    /// Connections that have not shown a certificate (handshakes under way included).
+    /// Connections that are too few to be in each other's way. Those of workers that come later go to [`ServeConfig::workers`].
+    pub few: usize,
+    /// Connections that have not shown a certificate (handshakes under way included); as many again from the managers' addresses.
     pub anonymous_max: usize,
     /// The same, from one IP address.
     pub anonymous_per_source_max: usize,
@@ -63,6 +70,7 @@ impl Default for ServerLimits {
     fn default() -> Self {
         ServerLimits {
             connections_max: 2 * model::limits::NODES_MAX + ANONYMOUS_MAX,
+            few: 32,
             anonymous_max: ANONYMOUS_MAX,
             anonymous_per_source_max: 64,
             anonymous_lifetime: Duration::from_secs(60),
@@ -87,8 +95,6 @@ pub(crate) const STREAM_WINDOW: u32 = 512 << 10;
 pub(crate) const CONNECTION_WINDOW: u32 = 72 << 20;
 /// Bytes on their way on a connection without a certificate.
 const ANONYMOUS_WINDOW: u32 = 256 << 10;
-/// Between two warnings that a certificate's time is over, or has not come.
-const COMPLAIN_PERIOD: Duration = Duration::from_secs(10);
 
 /// Serves `routes` on `listener` until `tasks` stops: TLS, then the authorisation table, then the handler, which finds the
 /// [`ca::Peer`] and the [`crate::RemoteAddr`] in the request's extensions. Returns at once; the work is done in `tasks`.
@@ -98,8 +104,10 @@ pub fn serve(listener: Box<dyn Listener>, config: ServeConfig, routes: Routes, t
         routes: routes.prepare(),
         connections: Arc::new(Semaphore::new(limits.connections_max)),
         anonymous: Slots::new(limits.anonymous_max, limits.anonymous_per_source_max),
+        from_managers: Slots::new(limits.anonymous_max, limits.anonymous_per_source_max),
         settings: Mutex::new(None),
-        complained: Mutex::new(None),
+        of_times: Seldom::default(),
+        of_bounds: Seldom::default(),
         tasks: tasks.clone(),
         config,
     });
@@ -111,10 +119,14 @@ struct Server {
     routes: Routes,
     connections: Arc<Semaphore>,
     anonymous: Slots,
+    /// When a manager is lost, all its workers come to the others at once; and so does it, when it is back.
+    from_managers: Slots,
     /// TLS settings, and the identity that they were made from.
     settings: Mutex<Option<(Arc<Identity>, TlsAcceptor)>>,
-    /// When the last warning about a certificate's time was given.
-    complained: Mutex<Option<tokio::time::Instant>>,
+    /// Warnings that a certificate's time is over, or has not come.
+    of_times: Seldom,
+    /// Warnings that there is no room for a connection.
+    of_bounds: Seldom,
     tasks: Tasks,
 }
 
@@ -142,19 +154,25 @@ enum Refused {
 impl Server {
     async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
         loop {
-            let (tcp, remote) = seams::accepted("a connection", || listener.accept()).await;
+            let (tcp, remote) = seams::accepted("a connection", || listener.accept_unopened()).await;
             // Over a bound the connection is closed before it costs anything.
             let Ok(permit) = self.connections.clone().try_acquire_owned() else {
-                tracing::warn!(%remote, max = self.config.limits.connections_max, "connection refused: too many");
+                let max = self.config.limits.connections_max;
+                warn(&self.of_bounds, remote, format_args!("too many, at most {max}"));
                 continue;
             };
-            let Some(slot) = self.anonymous.take(remote.ip()) else {
-                tracing::warn!(%remote, "connection refused: too many without a certificate");
+            let is_from_manager = self.config.admission.has_manager_at(remote.ip());
+            let slots = if is_from_manager { &self.from_managers } else { &self.anonymous };
+            let Some(slot) = slots.take(remote.ip()) else {
+                warn(&self.of_bounds, remote, format_args!("too many without a certificate"));
                 continue;
             };
+            let open = self.config.limits.connections_max - self.connections.available_permits();
+            let stays_here = is_from_manager || open <= self.config.limits.few;
+            let threads = if stays_here { Aside::default() } else { self.config.workers.clone() };
             let server = self.clone();
             self.tasks.spawn_to_end("rpc connection", async move {
-                if let Err(refused) = server.connection(tcp, remote, permit, slot).await {
+                if let Err(refused) = server.connection(tcp, remote, &threads, permit, slot).await {
                     server.complain(remote, &refused);
                 }
             });
@@ -162,24 +180,26 @@ impl Server {
     }
 
     async fn connection(
-        &self,
-        tcp: BoxStream,
+        self: &Arc<Self>,
+        tcp: Unopened,
         remote: SocketAddr,
+        threads: &Aside,
         _permit: OwnedSemaphorePermit,
         slot: Slot,
     ) -> Result<(), Refused> {
         let (identity, acceptor) = self.settings()?;
         let bound = self.config.limits.handshake_timeout;
+        let handshake = threads.run(Box::pin(async move { acceptor.accept(tcp()?).await }));
         let tls = tokio::select! {
             biased;
             () = self.tasks.stopped() => return Ok(()),
-            done = tokio::time::timeout(bound, acceptor.accept(tcp)) =>
-                done.map_err(|_elapsed| Refused::HandshakeTimeout(bound))??,
+            done = tokio::time::timeout(bound, handshake) => done.map_err(|_elapsed| Refused::HandshakeTimeout(bound))??,
         };
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let shown = Shown::new(chain, identity.clone())?;
         // Who has shown a certificate is in nobody's way any more. (Not moved here the slot would live as long as the connection does.)
         let slot = Some(slot).filter(|_| shown.is_none());
+        let is_manager = shown.as_ref().is_some_and(|shown| shown.role() == Role::Manager);
         let connection = Connection {
             remote,
             shown,
@@ -189,7 +209,14 @@ impl Server {
             identity: self.config.identity.clone(),
             unary_timeout: self.config.limits.unary_timeout,
         };
-        self.serve_http2(tls, connection, slot).await;
+        let server = Arc::clone(self);
+        // Boxed, or this task would keep room for all that it hands over.
+        let served = Box::pin(async move { server.serve_http2(tls, connection, slot).await });
+        // One that is behind a router, or new, may come from any address.
+        match is_manager {
+            true => served.await,
+            false => threads.run(served).await,
+        }
         Ok(())
     }
 
@@ -240,23 +267,15 @@ impl Server {
         streams.stop();
     }
 
-    /// Says why a connection came to nothing: aloud when it is about time, since that is for a person to mend, but not more
-    /// often than a person reads.
+    /// Says why a connection came to nothing: aloud when it is about time, since that is for a person to mend.
     fn complain(&self, remote: SocketAddr, refused: &Refused) {
         let why = match refused {
             Refused::Handshake(e) => time_error(e, remote),
             _ => None,
         };
-        let Some(why) = why else {
-            tracing::debug!(%remote, %refused, "connection refused");
-            return;
-        };
-        let mut last = self.complained.lock();
-        if last.is_none_or(|at| at.elapsed() >= COMPLAIN_PERIOD) {
-            *last = Some(tokio::time::Instant::now());
-            tracing::warn!(%remote, "connection refused: {why}");
-        } else {
-            tracing::debug!(%remote, "connection refused: {why}");
+        match why {
+            Some(why) => warn(&self.of_times, remote, format_args!("{why}")),
+            None => tracing::debug!(%remote, %refused, "connection refused"),
         }
     }
 
@@ -272,6 +291,15 @@ impl Server {
         let acceptor = TlsAcceptor::from(ca::server_config(&identity, self.config.clock.clone())?);
         *settings = Some((identity.clone(), acceptor.clone()));
         Ok((identity, acceptor))
+    }
+}
+
+/// Says that a connection was refused, but not more often than a person reads: thousands may be in a second.
+fn warn(seldom: &Seldom, remote: SocketAddr, why: fmt::Arguments<'_>) {
+    match seldom.turn() {
+        Some(0) => tracing::warn!(%remote, "connection refused: {why}"),
+        Some(unsaid) => tracing::warn!(%remote, "connection refused: {why} (and {unsaid} more since the last warning)"),
+        None => tracing::debug!(%remote, "connection refused: {why}"),
     }
 }
 

@@ -230,6 +230,7 @@ async fn held_open(pieces: u32, removed: bool) -> (Result<(), Status>, u32) {
         admission: Arc::new(Asked { state: world.state.clone(), times }),
         clock: Arc::new(world.clock.clone()),
         limits: ServerLimits::default(),
+        workers: world.workers.clone(),
     };
     let listener = world.net.listen(MANAGER_ADDR.parse().unwrap()).await.unwrap();
     serve(listener, serve_config, Routes::new(node_ca_server(reached.clone())), &world.tasks);

@@ -1,10 +1,10 @@
 //! Joining, limits, timeouts, partitions, stopping.
 
-use crate::common::{HOUR, MANAGER_ADDR, START, World, id};
+use crate::common::{HOUR, MANAGER_ADDR, OTHER_MANAGER, START, World, id};
 use model::Role;
 use parking_lot::Mutex;
-use seams::Net as _;
 use seams::real::OsRand;
+use seams::{Aside, Net as _};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -134,6 +134,56 @@ async fn the_handler_sees_who_calls() {
         node_ca_client(world.channels(Some(world.member('w', Role::Worker))).manager(MANAGER_ADDR).unwrap());
     let answer = client.renew_node_certificate(RenewNodeCertificateRequest::default()).await.unwrap().into_inner();
     assert_eq!(answer.role, format!("Worker {}", id::<model::NodeId>('w')));
+}
+
+/// Never gives its thread back to a worker before it is told to.
+struct Busy {
+    has_begun: Arc<tokio::sync::Notify>,
+    may_go_on: Mutex<std::sync::mpsc::Receiver<()>>,
+}
+
+#[tonic::async_trait]
+impl Logs for Busy {
+    type ListenStream = <Silent as Logs>::ListenStream;
+    type RelayStream = <Silent as Logs>::RelayStream;
+
+    async fn listen(&self, request: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
+        self.has_begun.notify_one();
+        self.may_go_on.lock().recv_timeout(Duration::from_secs(60)).map_err(|_| Status::aborted("all stood still"))?;
+        Silent.listen(request).await
+    }
+
+    async fn publish(&self, request: Request<Streaming<PublishRequest>>) -> Result<Response<PublishResponse>, Status> {
+        Silent.publish(request).await
+    }
+
+    async fn relay(&self, request: Request<Subscription>) -> Result<Response<Self::RelayStream>, Status> {
+        Silent.relay(request).await
+    }
+}
+
+// Promise: raft-first
+#[tokio::test]
+async fn managers_are_answered_however_busy_workers_keep_their_threads() {
+    let world = World { workers: Aside::new("workers", 1), ..World::new() };
+    let (has_begun, (go_on, may_go_on)) = (Arc::new(tokio::sync::Notify::new()), std::sync::mpsc::channel());
+    let busy = Busy { has_begun: has_begun.clone(), may_go_on: Mutex::new(may_go_on) };
+    let limits = ServerLimits { few: 0, anonymous_max: 1, ..ServerLimits::default() };
+    world.serve(MANAGER_ADDR, world.member('m', Role::Manager), Routes::new(logs_server(busy)), limits).await;
+    let client =
+        |node, role| logs_client(world.channels(Some(world.member(node, role))).manager(MANAGER_ADDR).unwrap());
+    let (mut worker, mut behind_a_router) = (client('w', Role::Worker), client('n', Role::Manager));
+    behind_a_router.relay(Subscription::default()).await.unwrap();
+    let meanwhile = async {
+        has_begun.notified().await;
+        behind_a_router.relay(Subscription::default()).await.unwrap();
+        // It has the one place for a handshake.
+        let _stranger = world.net.connect(MANAGER_ADDR.parse().unwrap()).await.unwrap();
+        *world.net.source.lock() = Some(OTHER_MANAGER);
+        client('o', Role::Manager).relay(Subscription::default()).await.unwrap();
+        go_on.send(()).unwrap();
+    };
+    tokio::join!(worker.listen(ListenRequest::default()), meanwhile).0.unwrap();
 }
 
 // Promise: limit-message

@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod aside;
 mod backoff;
 mod clock;
 mod disk;
@@ -19,6 +20,7 @@ mod rand;
 mod tasks;
 mod threads;
 
+pub use aside::Aside;
 pub use backoff::Backoff;
 pub use clock::Clock;
 pub use disk::Disk;

@@ -110,6 +110,13 @@ impl Listener for TokioListener {
         Ok((Box::new(stream), peer))
     }
 
+    async fn accept_unopened(&self) -> io::Result<(Unopened, SocketAddr)> {
+        let (stream, peer) = self.0.accept().await?;
+        stream.set_nodelay(true)?;
+        let stream = stream.into_std()?;
+        Ok((Box::new(move || Ok(Box::new(tokio::net::TcpStream::from_std(stream)?))), peer))
+    }
+
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }

@@ -1,5 +1,6 @@
 //! The machines: agents with engines in memory, hundreds in one process.
 
+use super::hardware::Rack;
 use super::listeners::{Heard, listen};
 use super::protocol::{Answer, Machine, resident_bytes};
 use agent::{Agent, AgentConfig, Link, LinkError, NodeNetworks};
@@ -10,13 +11,12 @@ use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
 use network::MemoryFabric;
 use rpc::{ChannelTimings, Channels};
-use seams::{MemoryDisk, RandExt as _, Seams, Tasks};
+use seams::{RandExt as _, Seams, Tasks};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
@@ -50,7 +50,7 @@ enum Part {
 /// Machines that are lost together.
 struct Zone {
     /// `None` once they are lost. Its threads are all that the machines have: without them they say nothing any more.
-    runtime: Option<Runtime>,
+    rack: Option<Rack>,
     machines: usize,
 }
 
@@ -76,15 +76,14 @@ impl Fleet {
         let machines = read(file)?;
         let mut fleet = Fleet { zones: Vec::new() };
         for number in 0..zones {
-            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-            let runtime = runtime.map_err(|e| format!("cannot start threads: {e}"))?;
+            let rack = Rack::start()?;
             let here = machines.iter().enumerate().skip(apart);
             let of_zone: Vec<(usize, &Machine)> = here.filter(|(_, m)| m.zone == number).collect();
             for (n, machine) in &of_zone {
                 let part = if *n < apart + listeners { Part::Listens(heard.clone()) } else { Part::None };
-                runtime.block_on(start(machine, &addrs, part))?;
+                rack.runtime.block_on(start(machine, rack.seams(*n), &addrs, part))?;
             }
-            fleet.zones.push(Zone { runtime: Some(runtime), machines: of_zone.len() });
+            fleet.zones.push(Zone { rack: Some(rack), machines: of_zone.len() });
         }
         Ok(fleet)
     }
@@ -92,7 +91,7 @@ impl Fleet {
     /// Switches a zone off, as a power cut does: nobody says goodbye. Returns how many machines it had.
     pub(super) fn lose(&mut self, zone: usize) -> usize {
         let Some(zone) = self.zones.get_mut(zone) else { return 0 };
-        zone.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        zone.rack.take().into_iter().for_each(|rack| rack.runtime.shutdown_background());
         zone.machines
     }
 }
@@ -112,10 +111,12 @@ fn read(file: &Path) -> Result<Vec<Machine>, String> {
 /// Is the first machine, and says for each line that it reads how much memory it has.
 #[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
 pub(super) fn main(args: &MachineArgs) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads can be started");
+    let rack = Rack::start().expect("threads can be started");
     let machines = read(&args.file);
     let first = machines.and_then(|all| all.into_iter().next().ok_or_else(|| "there are no machines".into()));
-    if let Err(why) = first.and_then(|first| runtime.block_on(start(&first, &args.addrs, Part::Whole))) {
+    if let Err(why) =
+        first.and_then(|first| rack.runtime.block_on(start(&first, rack.seams(0), &args.addrs, Part::Whole)))
+    {
         eprintln!("a machine cannot start: {why}");
         return ExitCode::FAILURE;
     }
@@ -126,12 +127,10 @@ pub(super) fn main(args: &MachineArgs) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-async fn start(machine: &Machine, addrs: &[String], part: Part) -> Result<(), String> {
+async fn start(machine: &Machine, seams: Seams, addrs: &[String], part: Part) -> Result<(), String> {
     let Machine { node_id, cert_chain_pem, key_pem, root_pem, .. } = machine.clone();
     let identity = Identity::new(cert_chain_pem, key_pem, root_pem).map_err(|e| e.to_string())?;
     let (sender, identity) = watch::channel(Some(Arc::new(identity)));
-    // What an agent writes down is not what a fleet measures.
-    let seams = Seams { disk: Arc::new(MemoryDisk::default()), ..seams::real::seams() };
     let channels = Channels::new(seams.clone(), identity, ChannelTimings::default());
     let first = seams.rand.below(addrs.len() as u64) as usize;
     let link = Arc::new(ToManagers { channels, addrs: addrs.to_vec(), next: AtomicUsize::new(first) });
@@ -178,6 +177,8 @@ impl Link for ToManagers {
     }
 
     fn failed(&self, _reason: &str) {
-        self.next.fetch_add(1, Ordering::Relaxed);
+        let failed = self.next.fetch_add(1, Ordering::Relaxed) % self.addrs.len();
+        // As a node does.
+        self.channels.forget(&self.addrs[failed]);
     }
 }

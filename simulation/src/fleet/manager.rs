@@ -1,6 +1,8 @@
 //! A manager in a process of its own, and the end of the line to it.
 
+use super::hardware::OwnAddress;
 use super::protocol::{Answer, Machine, Order, Scratch, cpu_ms, manager_addr, resident_bytes};
+use super::watch::Watch;
 use api::{InitOptions, JoinOptions, Swarm as _};
 use ca::{Authority, CertificateGrant, Csr, NodeKey};
 use clap::Args;
@@ -10,11 +12,11 @@ use model::{
     Availability, ContainerSpec, EndpointSpec, Mode, Node as NodeObject, NodeId, NodeSpec, NodeState, NodeStatus, Role,
     Service, Task, TaskSpec, TaskState, testing,
 };
-use node::{Interfaces, Node, NodeConfig, SledLogs, World};
+use node::{Interfaces, ManagerThreads, Node, NodeConfig, SledLogs, World};
 use seams::{RandExt as _, Seams};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, Write as _};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
@@ -118,10 +120,6 @@ impl Drop for Child {
 /// Reads orders from standard input until it ends.
 #[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
 pub(super) fn main(args: &ManagerArgs) -> ExitCode {
-    if std::env::var_os("RUST_LOG").is_some() {
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        let _already_set = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init();
-    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads can be started");
     let node = match runtime.block_on(open(args)) {
         Ok(node) => node,
@@ -130,9 +128,12 @@ pub(super) fn main(args: &ManagerArgs) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    let watch = Watch::default();
     for line in std::io::stdin().lines().map_while(Result::ok) {
         let answer = match serde_json::from_str::<Order>(&line) {
-            Ok(order) => runtime.block_on(obey(&node, &order, args)).unwrap_or_else(|why| Answer::Failed { why }),
+            Ok(order) => {
+                runtime.block_on(obey(&node, &watch, &order, args)).unwrap_or_else(|why| Answer::Failed { why })
+            }
             Err(e) => Answer::Failed { why: e.to_string() },
         };
         println!("{}", serde_json::to_string(&answer).expect("an answer is plain data"));
@@ -141,8 +142,8 @@ pub(super) fn main(args: &ManagerArgs) -> ExitCode {
 }
 
 async fn open(args: &ManagerArgs) -> Result<Node, String> {
-    let seams = seams::real::seams();
-    let ip: IpAddr = args.addr.rsplit_once(':').and_then(|(ip, _)| ip.parse().ok()).ok_or("the address has no IP")?;
+    let ip: Ipv4Addr = args.addr.rsplit_once(':').and_then(|(ip, _)| ip.parse().ok()).ok_or("the address has no IP")?;
+    let seams = Seams { net: Arc::new(OwnAddress(ip)), ..seams::real::seams() };
     let options = EmbeddedOptions { hostname: format!("manager-{ip}"), ..EmbeddedOptions::default() };
     let engine = EmbeddedEngine::new(options, seams.clock.clone(), seams.rand.clone());
     let world = World {
@@ -150,14 +151,15 @@ async fn open(args: &ManagerArgs) -> Result<Node, String> {
         engine: Arc::new(engine),
         engine_api: None,
         networks: Arc::default(),
-        interfaces: Arc::new(Only(ip)),
+        interfaces: Arc::new(Only(ip.into())),
         raft_logs: Arc::new(SledLogs),
+        threads: ManagerThreads::real(),
     };
     let config = NodeConfig { listen_addr: args.addr.clone(), ..NodeConfig::new(&args.dir) };
     Node::open(config, world).await.map_err(|e| e.to_string())
 }
 
-async fn obey(node: &Node, order: &Order, args: &ManagerArgs) -> Result<Answer, String> {
+async fn obey(node: &Node, watch: &Watch, order: &Order, args: &ManagerArgs) -> Result<Answer, String> {
     let store = || node.store().map_err(|e| e.to_string());
     match order {
         Order::Init => {
@@ -165,6 +167,7 @@ async fn obey(node: &Node, order: &Order, args: &ManagerArgs) -> Result<Answer, 
             // A network has room for a million tasks.
             let options = InitOptions { availability: Availability::Drain, subnet_size: 12, ..InitOptions::default() };
             node.init(options).await.map_err(|e| e.to_string())?;
+            watch.begin(node.watch_manager().ok_or("the founder is no manager")?);
             let snapshot = store()?.current().await.map_err(|e| e.to_string())?;
             let cluster = snapshot.cluster().ok_or("there is no cluster")?;
             Ok(Answer::Token { token: cluster.join_tokens.manager.clone() })
@@ -200,6 +203,7 @@ async fn obey(node: &Node, order: &Order, args: &ManagerArgs) -> Result<Answer, 
         Order::AwaitLoss { zone } => await_loss(&*store()?, *zone).await,
         Order::Memory => Ok(Answer::Memory { bytes: resident_bytes()? }),
         Order::Cpu => Ok(Answer::Cpu { ms: cpu_ms()? }),
+        Order::Upsets => watch.upsets(),
     }
 }
 
@@ -325,7 +329,7 @@ async fn await_loss(store: &dyn StoreClient, zone: usize) -> Result<Answer, Stri
 }
 
 #[allow(clippy::disallowed_methods)] // it measures by the machine's own clock
-fn millis(since: Instant) -> u64 {
+pub(super) fn millis(since: Instant) -> u64 {
     since.elapsed().as_millis() as u64
 }
 

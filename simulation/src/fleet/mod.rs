@@ -8,10 +8,12 @@
 //! Unlike the rest of the simulation this runs by the machine's own clock: it measures.
 
 mod agents;
+mod hardware;
 mod listeners;
 mod manager;
 mod network;
 mod protocol;
+mod watch;
 
 use agents::Fleet;
 use clap::Args;
@@ -80,10 +82,17 @@ struct Figures {
     memory_bytes: u64,
     most_tasks: u64,
     memory_most_bytes: u64,
+    /// From the machines' start until all are ready, and from the last scaling until every task runs.
+    ready_ms: u64,
+    running_most_ms: u64,
+    /// What should not have happened at all: leaders after the first, and machines that were put down while they ran.
+    other_leaders: u64,
+    wrongly_down: usize,
 }
 
 /// Does what the command line says.
 pub fn main(args: &FleetArgs) -> ExitCode {
+    log_if_asked();
     if args.listeners > 0 {
         return network::main(args);
     }
@@ -101,12 +110,20 @@ pub fn main(args: &FleetArgs) -> ExitCode {
 
 /// The part of a manager's process.
 pub fn manager_main(args: &ManagerArgs) -> ExitCode {
+    log_if_asked();
     manager::main(args)
 }
 
 /// The part of a single machine's process.
 pub fn machine_main(args: &MachineArgs) -> ExitCode {
     agents::main(args)
+}
+
+fn log_if_asked() {
+    if std::env::var_os("RUST_LOG").is_some() {
+        let filter = tracing_subscriber::EnvFilter::from_default_env();
+        let _already_set = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init();
+    }
 }
 
 #[allow(clippy::disallowed_methods)] // it measures by the machine's own clock, outside any simulated world
@@ -127,9 +144,11 @@ fn measure(args: &FleetArgs) -> Result<Figures, String> {
         return Err("the manager did not enrol the machines".into());
     };
     let addrs = (1..=args.managers).map(protocol::manager_addr).collect();
+    let switched_on = Instant::now();
     let mut fleet = Fleet::start(&file, args.zones, addrs, 0, (0, Arc::default()))?;
     let mut figures = Figures { nodes: args.nodes, managers: args.managers, tasks: args.tasks, ..Figures::default() };
     leader.ask(&Order::AwaitReady { nodes: args.nodes }, patience)?;
+    figures.ready_ms = manager::millis(switched_on);
     figures.memory_empty_bytes = memory(leader, patience)?;
     say("all machines are ready; creating services");
     let each = args.tasks / args.services.max(1);
@@ -150,10 +169,17 @@ fn measure(args: &FleetArgs) -> Result<Figures, String> {
     if args.most_tasks > 0 {
         say(&format!("scaling to {} tasks", args.most_tasks));
         let each = args.most_tasks / args.services.max(1);
-        leader.ask(&Order::Scale { count: args.services, replicas: each }, patience)?;
-        figures.most_tasks = each * args.services;
+        let scale = Order::Scale { count: args.services, replicas: each };
+        let Answer::Placed { running_ms, .. } = leader.ask(&scale, patience)? else {
+            return Err("the manager did not say how tasks were placed".into());
+        };
+        (figures.most_tasks, figures.running_most_ms) = (each * args.services, running_ms);
         figures.memory_most_bytes = memory(leader, patience)?;
     }
+    let Answer::Upsets { other_leaders, put_down } = leader.ask(&Order::Upsets, patience)? else {
+        return Err("the manager did not say what it has been through".into());
+    };
+    (figures.other_leaders, figures.wrongly_down) = (other_leaders, put_down.saturating_sub(figures.lost_nodes));
     say("done");
     Ok(figures)
 }
@@ -187,6 +213,7 @@ fn print(f: &Figures, json: bool) {
     let mib = |bytes: u64| format!("{} MiB", bytes >> 20);
     let ms = |ms: u64| format!("{ms} ms");
     let mut rows = vec![
+        (format!("{} nodes are switched on: all are ready after", f.nodes), ms(f.ready_ms)),
         (format!("{} tasks on {} nodes: all have a node after", f.tasks, f.nodes), ms(f.assigned_ms)),
         ("all run after".into(), ms(f.running_ms)),
         (
@@ -199,10 +226,13 @@ fn print(f: &Figures, json: bool) {
         (format!("memory of the leader, {} tasks", f.tasks), mib(f.memory_bytes)),
     ];
     if f.most_tasks > f.tasks {
+        rows.push((format!("scaled to {} tasks: all run after", f.most_tasks), ms(f.running_most_ms)));
         rows.push((format!("memory of the leader, {} tasks", f.most_tasks), mib(f.memory_most_bytes)));
         let growth = f.memory_most_bytes.saturating_sub(f.memory_bytes) / (f.most_tasks - f.tasks);
         rows.push(("growth for each task".into(), format!("{growth} bytes")));
     }
+    rows.push(("leaders after the first".into(), f.other_leaders.to_string()));
+    rows.push(("living machines that were put down".into(), f.wrongly_down.to_string()));
     print_rows(&rows);
 }
 

@@ -27,6 +27,8 @@ pub(super) enum Order {
     Memory,
     /// Say for how long this process had a processor.
     Cpu,
+    /// Say what has happened since the swarm was made that is no part of a calm life.
+    Upsets,
 }
 
 /// What it says then.
@@ -39,6 +41,7 @@ pub(super) enum Answer {
     Replanned { lost_tasks: u64, detected_ms: u64, replanned_ms: u64, running_ms: u64 },
     Memory { bytes: u64 },
     Cpu { ms: u64 },
+    Upsets { other_leaders: u64, put_down: usize },
     Failed { why: String },
 }
 

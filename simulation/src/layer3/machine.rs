@@ -186,6 +186,7 @@ impl Machine {
                 networks: networks.clone(),
                 interfaces: Arc::new(OneInterface(self.ip)),
                 raft_logs: Arc::new(Logs { disk: self.disk.clone(), tasks: tasks.clone() }),
+                threads: node::ManagerThreads::default(),
             };
             match Node::open(config, world).await {
                 Ok(node) => return node,

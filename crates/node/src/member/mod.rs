@@ -301,6 +301,7 @@ impl Member {
             layout: self.layout.clone(),
             seams: self.world.seams.clone(),
             logs: self.world.raft_logs.clone(),
+            threads: self.world.threads.clone(),
             identity: self.identity.subscribe(),
             channels: self.channels.clone(),
             suspects: self.gossip.suspects(),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 use store::{Check, Kind, ProposeError, Snapshot, StoreClient, Transaction};
-use swarmlite_node::{Interfaces, Node, NodeConfig, OpenError, SledLogs, World};
+use swarmlite_node::{Interfaces, ManagerThreads, Node, NodeConfig, OpenError, SledLogs, World};
 
 /// Generous: a busy machine is slow, and every wait is on a condition.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -100,6 +100,7 @@ impl Host {
             networks: Arc::default(),
             interfaces: Arc::new(Loopback(self.ip.parse().expect("an address"))),
             raft_logs: Arc::new(SledLogs),
+            threads: ManagerThreads::real(),
         }
     }
 

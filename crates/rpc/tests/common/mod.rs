@@ -5,10 +5,10 @@ use ca::{Authority, CertificateGrant, Csr, Identity, NodeKey};
 use model::{ClusterId, NodeId, Role, RootCa};
 use parking_lot::Mutex;
 use seams::real::{FileDisk, OsRand};
-use seams::{BoxStream, Clock, Datagrams, Listener, Net, Seams, Tasks};
+use seams::{Aside, BoxStream, Clock, Datagrams, Listener, Net, Seams, Tasks};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
 
 pub(crate) const START: Duration = Duration::from_secs(1_800_000_000);
+pub(crate) const OTHER_MANAGER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 pub(crate) fn id<T: std::str::FromStr>(c: char) -> T
@@ -53,6 +54,8 @@ pub(crate) struct MemNet {
     listeners: Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Incoming>>>>,
     pub(crate) cut: Arc<AtomicBool>,
     pub(crate) connections: Arc<AtomicU64>,
+    /// Where the next connections come from, if not from the usual address.
+    pub(crate) source: Arc<Mutex<Option<Ipv4Addr>>>,
 }
 
 struct MemListener {
@@ -94,7 +97,7 @@ impl Net for MemNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<BoxStream> {
         let n = self.connections.fetch_add(1, Ordering::SeqCst);
         let (near, far) = tokio::io::duplex(256 * 1024);
-        let from = SocketAddr::from(([10, 0, 9, 9], 40_000 + n as u16));
+        let from = SocketAddr::from((self.source.lock().unwrap_or(Ipv4Addr::new(10, 0, 9, 9)), 40_000 + n as u16));
         let listeners = self.listeners.lock();
         let listener = listeners.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
         // One flag for both directions of a connection; later connections get a fresh one.
@@ -134,6 +137,10 @@ impl Admission for State {
     fn current_role(&self, node: &NodeId, _issued: &ca::Issued) -> Option<Role> {
         self.0.lock().get(node).copied()
     }
+
+    fn has_manager_at(&self, address: std::net::IpAddr) -> bool {
+        address == OTHER_MANAGER
+    }
 }
 
 /// A cluster with one manager `m` that listens, and whoever else is asked for.
@@ -143,6 +150,8 @@ pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) root: RootCa,
     pub(crate) tasks: Tasks,
+    /// None, unless a test gives it some: most stop the clock of their own runtime.
+    pub(crate) workers: Aside,
 }
 
 pub(crate) const MANAGER_ADDR: &str = "10.0.0.1:2377";
@@ -152,7 +161,14 @@ impl World {
         let clock = HandClock(Arc::default());
         clock.set(START);
         let root = ca::generate_root(START, &OsRand).unwrap();
-        World { net: MemNet::default(), clock, state: State::default(), root, tasks: Tasks::new() }
+        World {
+            net: MemNet::default(),
+            clock,
+            state: State::default(),
+            root,
+            tasks: Tasks::new(),
+            workers: Aside::default(),
+        }
     }
 
     pub(crate) fn seams(&self) -> Seams {
@@ -196,7 +212,12 @@ impl World {
     ) {
         let listener = self.net.listen(addr.parse().unwrap()).await.unwrap();
         let (admission, clock) = (Arc::new(self.state.clone()), Arc::new(self.clock.clone()));
-        serve(listener, ServeConfig { identity, admission, clock, limits }, routes, &self.tasks);
+        serve(
+            listener,
+            ServeConfig { identity, admission, clock, limits, workers: self.workers.clone() },
+            routes,
+            &self.tasks,
+        );
     }
 
     pub(crate) fn channels(&self, identity: Option<Arc<Identity>>) -> Channels {
