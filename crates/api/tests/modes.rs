@@ -151,6 +151,22 @@ async fn a_job_with_a_schedule_runs_when_that_says_so() {
     assert!(reply.message().contains("only a job runs by a schedule"), "{}", reply.message());
 }
 
+#[tokio::test]
+async fn a_job_with_a_schedule_has_no_last_run_before_its_first() {
+    let world = manager().await;
+    let mut spec = with_mode("job", json!({"ReplicatedJob": {}}));
+    spec["Labels"] = json!({"swarmlite.cron.schedule": "@daily"});
+    world.post("/services/create", &spec).await.ok(201);
+    let last_run = async || world.get("/services/job").await.json()["JobStatus"]["LastExecution"].clone();
+    assert_eq!(last_run().await, "1970-01-01T00:00:00Z");
+    let mut job = Service::clone(&service(&world, "job"));
+    job.progress.cron = Some(model::CronState { started: Some(0), ..model::CronState::default() });
+    let mut tx = Transaction::new(Timestamp(1));
+    tx.update(job);
+    world.store.propose(tx).await.expect("a change");
+    assert_eq!(last_run().await, "2023-11-14T22:13:20Z");
+}
+
 // Promise: api-modes
 #[tokio::test]
 async fn a_mode_stays_what_it_is() {

@@ -140,6 +140,19 @@ async fn what_cannot_be_created_is_refused_in_dockers_words() {
 }
 
 #[tokio::test]
+async fn a_stack_gives_other_data_only_to_what_is_its_own() {
+    let world = manager().await;
+    let of = |stack: &str, data: &str| json!({"Name": "key", "Labels": {"com.docker.stack.namespace": stack}, "Data": base64(data)});
+    for kind in ["secrets", "configs"] {
+        world.post(&format!("/{kind}/create"), &of("blog", "one")).await.ok(201);
+        let version = world.version_of(&format!("/{kind}/key")).await;
+        let reply = update(&world, kind, "key", version, &of("shop", "two")).await.ok(400);
+        assert!(reply.message().contains("key belongs to stack blog"), "{}", reply.message());
+        update(&world, kind, "key", version, &of("blog", "two")).await.ok(200);
+    }
+}
+
+#[tokio::test]
 async fn old_versions_of_the_api_do_not_know_them() {
     let world = manager().await;
     for (path, status) in

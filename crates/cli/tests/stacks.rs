@@ -119,16 +119,11 @@ fn daemon_with_port() -> FakeDaemon {
 
 /// The stack `shop` with this service.
 fn daemon_with(web: &Value) -> FakeDaemon {
-    let (id, made) = ("w".repeat(25), json!({"ID": "p".repeat(25)}));
-    FakeDaemon::start()
-        .on("GET /services", Reply::json(json!([web])))
-        .on("GET /networks", Reply::json(json!([])))
-        .on("GET /configs", Reply::json(json!([])))
+    let id = "w".repeat(25);
+    daemon_of(web.clone())
         .on(&format!("GET /services/{id}"), Reply::json(web.clone()))
         .on(&format!("POST /services/{id}/update"), Reply::json(json!({})))
-        .on("POST /services/create", Reply::json(made.clone()))
-        .on("POST /networks/create", Reply::json(made.clone()))
-        .on("POST /configs/create", Reply::json(made))
+        .on("POST /services/create", Reply::json(json!({"ID": "p".repeat(25)})))
 }
 
 #[tokio::test]
@@ -333,6 +328,52 @@ async fn nothing_is_pruned_for_a_file_that_names_what_is_not_there() {
     let run = with_input(&daemon, &args, file).await;
     assert!(run.code == Some(1) && run.stderr.contains("secret not found: key"), "{}", run.stderr);
     assert!(!daemon.requests().iter().any(|(line, _)| line.starts_with("DELETE")), "{}", run.stdout);
+}
+
+#[tokio::test]
+async fn nothing_is_deployed_on_a_network_of_another_stack() {
+    let network = json!({"Name": "shop_default", "Labels": {"com.docker.stack.namespace": "blog"}});
+    let daemon = daemon_with(&service(7, 1)).on("GET /networks/shop_default", Reply::json(network));
+    let (stderr, code, _) = deploy(&daemon).await;
+    assert!(code == Some(1) && stderr.contains("shop_default already exists, and is not of stack shop"), "{stderr}");
+    let requests = daemon.requests();
+    assert!(!requests.iter().any(|(line, _)| line.starts_with("POST")), "{requests:?}");
+}
+
+#[tokio::test]
+async fn no_service_is_changed_where_a_secret_or_config_of_another_stack_would_be_overwritten() {
+    let id = "c".repeat(25);
+    let spec = json!({"Name": "shop_key", "Labels": {"com.docker.stack.namespace": "blog"}});
+    let there = json!({"ID": id, "Version": {"Index": 3}, "Spec": spec});
+    for kind in ["secret", "config"] {
+        let daemon = daemon_with(&service(7, 1))
+            .on(&format!("GET /{kind}s/shop_key"), Reply::json(there.clone()))
+            .on(&format!("POST /{kind}s/{id}/update"), Reply::error(409, "it belongs to stack blog"));
+        let file = [FILE, kind.as_bytes(), b"s: {key: {content: two}}\n"].concat();
+        let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], &file).await;
+        let is_told = run.stderr.contains(&format!("failed to update {kind} shop_key: "));
+        assert!(run.code == Some(1) && is_told, "{}", run.stderr);
+        let requests = daemon.requests();
+        let mut updates = requests.iter().filter(|(line, _)| line.contains("/update?"));
+        assert!(updates.all(|(line, _)| line.contains("plan=1")), "{requests:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_paths_that_stack_config_prints_hold_in_any_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let here = directory.path().canonicalize().unwrap();
+    let mut page = tokio::fs::File::create(here.join("page.html")).await.unwrap();
+    tokio::io::copy(&mut b"hello".as_slice(), &mut page).await.unwrap();
+    let daemon = FakeDaemon::start();
+    let mut command = daemon.command(&["stack", "config", "-c", "-"]);
+    command.current_dir(&here);
+    let file = b"services: {web: {image: 'nginx:1', volumes: ['./site:/srv']}}\nconfigs: {page: {file: page.html}}\n";
+    let run = fed(command, file).await;
+    assert_eq!(run.code, Some(0), "{}", run.stderr);
+    for name in ["site", "page.html"] {
+        assert!(run.stdout.contains(here.join(name).to_str().unwrap()), "{name}: {}", run.stdout);
+    }
 }
 
 #[tokio::test]

@@ -100,9 +100,19 @@ fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
 
 #[cfg(test)]
 mod tests {
-    use super::{reserved, warnings};
-    use model::{ReservedHost, RoutePolicy, Timestamp, testing};
+    use super::{labels, reserved, warnings};
+    use model::{EndpointMode, EndpointSpec, PortConfig, PublishMode, ReservedHost, RoutePolicy, Timestamp, testing};
+    use routes::PORT_LABEL;
     use store::{Store, Transaction};
+
+    #[test]
+    fn a_port_in_host_mode_says_where_the_requests_of_a_route_go() {
+        let mut web = testing::service("web");
+        web.spec.routes = vec!["a.org".parse().unwrap()];
+        let ports = vec![PortConfig { target_port: 3000, mode: PublishMode::Host, ..testing::port(8080) }];
+        web.spec.endpoint = Some(EndpointSpec { mode: EndpointMode::Vip, ports });
+        assert_eq!(labels(&web, &RoutePolicy::default())[PORT_LABEL], "3000");
+    }
 
     #[test]
     fn who_takes_the_port_of_all_routes_is_told() {

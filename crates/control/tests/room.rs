@@ -128,6 +128,34 @@ fn a_full_state_keeps_no_history() {
     assert!(removed(&with_data(world.snapshot(), 394)) >= 2);
 }
 
+#[test]
+fn a_restart_policy_keeps_only_the_dead_tasks_that_its_window_may_count() {
+    let mut world = World::with_nodes(1);
+    let (delay, window) = (Some(SECOND * 30), Some(SECOND * 100));
+    let policy = RestartPolicy { delay, window, max_attempts: Some(1_000), ..RestartPolicy::default() };
+    let id = world.create_service("web", 1, with_policy(image("crash"), policy));
+    world.run_for(SECOND * 600);
+    // Of 21 failures, six lie within the window and the minute by which clocks may differ.
+    assert_eq!(world.tasks(&id).len(), 6 + 1, "with the one that is to follow");
+}
+
+// Promise: raft-room
+#[test]
+fn a_full_state_keeps_a_thousand_tasks_of_a_service_to_count_restarts_and_ten_of_each_slot_at_least() {
+    for (replicas, kept_of_each) in [(1, 14), (80, 12), (125, 10)] {
+        let mut world = World::with_nodes(1);
+        let policy = RestartPolicy { delay: Some(SECOND), max_attempts: Some(50), ..RestartPolicy::default() };
+        let task = with_policy(image("crash"), policy);
+        let id = world.create_service_with("web", replicas, task, |s| s.backoff.on = false);
+        world.run_for(SECOND * 12);
+        let tasks = world.tasks(&id).len() as u64;
+        assert_eq!(tasks, replicas * 14, "in each slot 13 have failed, and one waits");
+        let changes = reconcile(&with_data(world.snapshot(), 394), &Key::All, world.now).transaction.changes;
+        let removed = changes.iter().filter(|c| matches!(c, Change::Remove(store::ObjectId::Task(_)))).count() as u64;
+        assert_eq!(tasks - removed, replicas * kept_of_each, "{replicas} replicas");
+    }
+}
+
 // Promise: raft-room
 #[test]
 fn the_state_knows_how_large_it_is() {

@@ -302,6 +302,28 @@ fn start_first_never_runs_fewer() {
 }
 
 #[test]
+fn start_first_waits_between_its_tries_also_when_the_first_one_failed_late() {
+    let mut world = World::with_nodes(1);
+    let id = world.create_service_with("web", 1, image("v1"), |s| {
+        s.update = config(|c| (c.order, c.failure_action) = (UpdateOrder::StartFirst, FailureAction::Continue));
+    });
+    world.settle();
+    world.set_image(&id, "reject");
+    world.control();
+    // It outlives its watch, and the loops never see it run: the old task goes on.
+    let first = world.wanted(&id).into_iter().find(|t| t.spec.origin() == "reject").unwrap();
+    world.set_status(&first.id, TaskState::Running);
+    world.pass(SECOND * 10);
+    world.set_status(&first.id, TaskState::Failed);
+    let tries = |world: &World| world.tasks(&id).iter().filter(|t| t.spec.origin() == "reject").count();
+    world.run_for(SECOND * 9);
+    assert_eq!(tries(&world), 2, "after two failures the pause is 10 s");
+    world.run_for(SECOND * 2);
+    assert_eq!(tries(&world), 3);
+    assert_eq!(world.images(&id), ["v1"]);
+}
+
+#[test]
 fn a_node_that_dies_on_the_way_does_not_stop_an_update() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 6, image("v1"));

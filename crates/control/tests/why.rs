@@ -417,6 +417,52 @@ fn a_job_says_how_far_it_is() {
 }
 
 #[test]
+fn a_job_with_a_schedule_says_when_it_runs_next() {
+    let (mut world, _) = world(&["a"]);
+    let id = world.create_service_with("backup", 0, image("done"), |s| {
+        s.mode = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
+        s.cron = Some(CronSpec {
+            schedule: "20 19 * * *".parse().unwrap(),
+            timezone: "Asia/Kolkata".parse().unwrap(),
+            missed_run_window: SECOND * 60,
+            concurrency: Concurrency::Forbid,
+            history: 5,
+        });
+    });
+    // The world begins at 19:16:40 there.
+    world.run();
+    assert_eq!(ask(&world, &id).lines[1], "next run: 1970-01-12 19:20 Asia/Kolkata");
+    world.run_for(SECOND * 600);
+    assert_eq!(ask(&world, &id).lines[1], "next run: 1970-01-13 19:20 Asia/Kolkata");
+}
+
+#[test]
+fn on_a_paused_node_no_task_is_about_to_follow() {
+    let (mut world, nodes) = world(&["a"]);
+    let id = world.create_service_with("agent", 0, image("agent"), |s| s.mode = Mode::Global);
+    world.settle();
+    let task = world.running(&id)[0].clone();
+    world.set_availability(&nodes[0], Availability::Pause);
+    world.set_status(&task.id, TaskState::Failed);
+    world.run();
+    assert_eq!(lines(&ask(&world, &id)), ["agent.a: failed; another follows when node a takes tasks again"]);
+}
+
+#[test]
+fn a_task_of_a_run_that_is_over_is_promised_no_successor() {
+    let (mut world, _) = world(&["a"]);
+    let id = world.create_service_with("job", 0, image("crash"), |s| {
+        s.mode = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
+    });
+    world.run();
+    world.set_image(&id, "done");
+    world.run();
+    let failed = world.tasks(&id).into_iter().find(|t| t.status.state == TaskState::Failed).unwrap();
+    let why = why::task(&world.snapshot(), &failed, world.now).unwrap();
+    assert_eq!(why.tasks[0].line, "failed; its run is over");
+}
+
+#[test]
 fn a_task_of_a_service_that_is_gone_has_no_reason() {
     let (mut world, nodes) = world(&["a"]);
     let id = world.create_service("web", 1, image("nginx"));

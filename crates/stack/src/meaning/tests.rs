@@ -239,6 +239,43 @@ fn a_fault_says_where_it_is_and_what_to_write() {
 }
 
 #[test]
+fn an_image_with_an_empty_variable_is_a_fault() {
+    let file = |image: &str| format!("services: {{web: {{image: '{image}'}}}}");
+    for (image, left) in [("nginx:${TAG}", "nginx:"), ("${REGISTRY}/nginx", "/nginx")] {
+        let said = faults(&file(image));
+        assert_eq!(said.len(), 1, "{said:?}");
+        assert!(said[0].contains(&format!("services.web: `{left}` is no image")), "{said:?}");
+    }
+    assert!(meaning(&file("nginx:${TOKEN}")).is_ok());
+}
+
+#[test]
+fn a_word_that_is_not_known_is_a_fault_that_names_the_known_ones() {
+    for (section, key, known) in [
+        ("update_config", "order", "stop-first or start-first"),
+        ("rollback_config", "failure_action", "pause or continue or rollback"),
+        ("restart_policy", "condition", "none or on-failure or any"),
+    ] {
+        let said = faults(&web(&format!("deploy: {{{section}: {{{key}: always}}}}")));
+        let place = format!("shop.yml:4: services.web.deploy.{section}.{key}");
+        assert_eq!(said, [format!("{place}: `always` is not known here: it is {known}")]);
+    }
+}
+
+#[test]
+fn labels_of_routes_that_stand_on_the_container_alone_are_told() {
+    let notes = |lines: &str| meaning(&web(lines)).unwrap().1;
+    for label in ["traefik.enable", "swarmlite.route"] {
+        let misplaced = format!("labels: {{{label}: a}}");
+        let said = notes(&misplaced);
+        assert_eq!(said.len(), 1, "{said:?}");
+        assert!(said[0].contains(&format!("the label `{label}` counts below `deploy`")), "{said:?}");
+        assert!(notes(&format!("{misplaced}\ndeploy: {{{misplaced}}}")).is_empty(), "{label}");
+    }
+    assert!(notes("labels: {team: a}").is_empty());
+}
+
+#[test]
 fn a_limit_of_processes_can_be_taken_away() {
     for (lines, pids) in [
         ("pids_limit: 5", Some(5)),

@@ -107,6 +107,15 @@ async fn fewer_resolvers_have_more_time_each_and_an_engine_has_the_most() {
 }
 
 #[tokio::test]
+async fn there_is_no_answer_where_the_list_of_resolvers_cannot_be_read() {
+    let seams = Seams { net: Arc::new(Resolving), ..seams::real::seams() };
+    // A directory is no file that could be read.
+    let resolvers = Resolvers::new(seams, PathBuf::from(env!("CARGO_MANIFEST_DIR")));
+    assert!(resolvers.list().await.is_empty());
+    assert_eq!(resolvers.ask(QUESTION, Over::Udp).await, None);
+}
+
+#[tokio::test]
 async fn a_clients_cookie_stays_here() {
     let with_options = |options: &[u8]| {
         let record: Vec<u8> = [&b"\0\0\x29\x04\xd0\0\0\x80\0\0"[..], &[options.len() as u8], options].concat();
