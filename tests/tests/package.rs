@@ -173,11 +173,32 @@ fn codename() -> Outcome<String> {
     Ok(name.ok_or("/etc/os-release names no release of Debian")?.trim_matches('"').to_owned())
 }
 
+fn packages() -> Outcome<String> {
+    std::env::var(PACKAGES).map_err(|_| format!("{PACKAGES} is not set: run `cargo xtask test package`").into())
+}
+
+#[test]
+fn the_docker_command_comes_along_on_debian_13() -> Outcome<()> {
+    // Its docker.io only recommends the command.
+    const ENGINE: &str = "26.1.5+dfsg1-9";
+    let packages = packages()?;
+    let (package, _) = packages.split_once(':').ok_or("two packages are needed")?;
+    let depends = run(Command::new("dpkg-deb").args(["--field", package, "Depends"]))?;
+    let choices = depends.split(',').find(|choices| choices.split('|').any(|name| name.trim() == "docker-cli"));
+    let choices = choices.ok_or_else(|| format!("docker-cli is not among {depends}"))?;
+    for versions in choices.split('|').filter_map(|choice| choice.trim().strip_prefix("docker.io")) {
+        let versions = versions.trim_matches([' ', '(', ')']);
+        let (relation, version) = versions.split_once(' ').ok_or("any docker.io would do instead of docker-cli")?;
+        let compared = Command::new("dpkg").args(["--compare-versions", ENGINE, relation, version]).status()?;
+        assert_eq!(compared.code(), Some(1), "docker.io {ENGINE} would do instead of docker-cli: {choices}");
+    }
+    Ok(())
+}
+
 // Promise: network-daemon
 #[test]
 fn it_is_installed_upgraded_removed_and_purged() -> Outcome<()> {
-    let packages =
-        std::env::var(PACKAGES).map_err(|_| format!("{PACKAGES} is not set: run `cargo xtask test package`"))?;
+    let packages = packages()?;
     let (first, second) = packages.split_once(':').ok_or("two packages are needed")?;
     let directory = tempfile::Builder::new().prefix("swarmlite-package").tempdir()?;
     let mut machine = Machine::boot(directory.path().join("debian"))?;

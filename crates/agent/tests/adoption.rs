@@ -2,7 +2,7 @@
 
 use crate::common::{World, label_of, node_id, task, task_id, wanted};
 use engine::{Engine as _, NewContainer};
-use model::{ContainerSpec, Task, TaskState};
+use model::{ContainerSpec, ContainerStatus, Task, TaskState};
 use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_agent::{AgentCanaries, AgentConfig, Position};
@@ -138,6 +138,27 @@ async fn a_container_that_somebody_made_anew_is_stopped_with_the_task_that_had_i
     world.until("nothing runs", |w| w.running().is_empty()).await;
     world.manager().assign(1, vec![]);
     world.until("nothing is left", |w| w.engine.containers().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_somebody_made_anew_is_stopped_though_the_old_one_is_kept_under_another_name() {
+    let (mut world, mut web) = (World::started(1).await, task(1, "web"));
+    world.manager().assign(1, vec![web.clone()]);
+    world.until_state(1, TaskState::Running).await;
+    world.stop().await;
+    // This engine renames nothing: a copy with another name stands for the old one, and only the managers say which is the task's.
+    let renamed = NewContainer { name: "kept".into(), ..world.engine.created(&web.name()).unwrap() };
+    let id = world.engine.create(&renamed).await.unwrap();
+    world.engine.start(&id).await.unwrap();
+    assert!(world.engine.faults().kill(&id, 137));
+    world.disk.files.lock().clear();
+    web.status.state = TaskState::Running;
+    web.status.container = Some(ContainerStatus { id, pid: 0, exit_code: None });
+    world.manager().assign(1, vec![web.clone()]);
+    assert_eq!(world.running(), [web.name()]);
+    world.start().await;
+    world.until_state(1, TaskState::Failed).await;
+    world.until("nothing runs", |w| w.running().is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -156,6 +156,71 @@ async fn an_engine_that_never_forgets_a_network_has_the_new_one_under_another_na
     assert_eq!(world.engine.created(&new.name()).unwrap().networks[0].network, name);
 }
 
+/// A node on which the task 1 runs on the network 1, while the swarm has given its name `front` to the network 2.
+async fn with_front_made_anew() -> (World, Task) {
+    let (world, old) = (World::started(1).await, on_networks(1, &[1]));
+    tell(&world, &[(1, "front")]);
+    world.manager().assign(1, vec![old.clone()]);
+    world.until_state(1, TaskState::Running).await;
+    tell(&world, &[(2, "front"), (3, "back")]);
+    (world, old)
+}
+
+/// What the engine calls the networks that a task's container is on.
+fn places(world: &World, task: &Task) -> Vec<String> {
+    world.engine.created(&task.name()).unwrap().networks.into_iter().map(|place| place.network).collect()
+}
+
+// Promise: network-anew
+#[tokio::test(start_paused = true)]
+async fn a_network_that_had_another_name_on_the_engine_is_joined_when_it_has_its_own_again() {
+    let (world, old) = with_front_made_anew().await;
+    let (beside, later) = (on_networks(2, &[2]), on_networks(3, &[2]));
+    world.manager().assign(1, vec![old, beside.clone()]);
+    world.until_state(2, TaskState::Running).await;
+    assert_ne!(places(&world, &beside), ["front"]);
+    world.manager().assign(1, vec![]);
+    world.until("no container is left", |w| w.engine.containers().is_empty()).await;
+    world.until("no network is left", |w| networks(w).is_empty()).await;
+    world.manager().assign(1, vec![later.clone()]);
+    world.until_state(3, TaskState::Running).await;
+    assert_eq!(places(&world, &later), ["front"]);
+}
+
+// Promise: network-anew
+#[tokio::test(start_paused = true)]
+async fn a_container_that_was_created_before_a_restart_joins_the_new_network_and_not_the_old_one() {
+    let (mut world, old) = with_front_made_anew().await;
+    // It is given its second network when it is started.
+    let new = on_networks(2, &[3, 2]);
+    world.manager().assign(1, vec![old.clone(), wanted(new.clone(), TaskState::Ready)]);
+    world.until_state(2, TaskState::Ready).await;
+    world.stop().await;
+    world.start().await;
+    tell(&world, &[(2, "front"), (3, "back")]);
+    world.manager().assign(1, vec![old, new.clone()]);
+    world.until_state(2, TaskState::Running).await;
+    let name = format!("front.{}", &new.attachments[1].network.as_str()[..6]);
+    assert_eq!(places(&world, &new), ["back", name.as_str()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_ingress_network_that_was_made_anew_never_stands_beside_the_old_one() {
+    let world = World::started(1).await;
+    let (old, new) = (on_networks(1, &[1]), on_networks(2, &[2]));
+    tell(&world, &[(1, "ingress")]);
+    world.manager().assign(1, vec![old.clone()]);
+    world.until_state(1, TaskState::Running).await;
+    tell(&world, &[(2, "ingress")]);
+    world.manager().assign(1, vec![old.clone(), new.clone()]);
+    let waits = |w: &World| w.manager().status(&common::task_id(2)).err.contains("active endpoints");
+    world.until("the new task waits", waits).await;
+    assert_eq!(networks(&world), ["ingress"]);
+    world.manager().assign(1, vec![wanted(old, TaskState::Shutdown), new]);
+    world.until_state(2, TaskState::Running).await;
+    assert_eq!(networks(&world), ["ingress"]);
+}
+
 /// What is told of a task's service on the network 1.
 #[derive(Default)]
 struct Service {

@@ -133,6 +133,17 @@ fn without_an_engine_nothing_is_started() {
     assert_eq!(output.status.code(), Some(125), "{}", text(&output.stderr));
 }
 
+#[test]
+fn the_settings_of_the_machine_are_not_those_of_its_nodes() {
+    let dev = Dev::new("dev-settings");
+    // It takes the place of /etc/swarmlite/daemon.toml, and a daemon that looked for it would not start.
+    let settings = dev.dir.0.join("missing.toml");
+    let mut up = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
+    up.args(["dev", "--dir"]).arg(&dev.dir.0).args(["up", "--managers", "1", "--workers", "1", "--engine", "embedded"]);
+    let output = up.env_remove("DOCKER_HOST").env("SWARMLITE_CONFIG", settings).output().expect("starts");
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
 // Promise: plan-true
 #[test]
 fn what_swarm_never_had() {

@@ -1,12 +1,16 @@
 //! What whole nodes say on their health ports, as load balancers and Prometheus ask.
 
-use crate::support::{Host, cluster, create, new_net, state, until, until_running};
+use crate::support::{Host, cluster, create, ip, new_net, state, until, until_running};
+use agent::NodeNetworks;
 use api::{InitOptions, Swarm as _};
 use model::{Availability, Node, Timestamp};
+use network::FabricError;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use store::Transaction;
-use swarmlite_node::HealthPort;
+use swarmlite_node::{HealthPort, NodeConfig, World};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
 
 /// A host's port.
 struct Port {
@@ -119,6 +123,26 @@ async fn without_a_quorum_managers_take_no_changes_and_soon_no_traffic() {
     for host in &mut hosts {
         host.halt().await;
     }
+}
+
+// Promise: health-traffic
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_takes_no_traffic_while_its_data_path_has_lost_its_address() {
+    let mut host = Host::asleep(&ip(new_net(), 1));
+    let (data_path, trouble) = watch::channel(None);
+    let networks = Arc::new(NodeNetworks { trouble: Some(trouble), ..NodeNetworks::default() });
+    let world = World { networks, ..host.world() };
+    let config = NodeConfig { listen_addr: format!("{}:2377", host.ip), ..NodeConfig::new(host.dir.path()) };
+    host.node = Some(swarmlite_node::Node::open(config, world).await.expect("the node starts"));
+    host.node().init(InitOptions::default()).await.expect("init");
+    let port = Port::of(&host).await;
+    port.until("/health", 200, "ok").await;
+    let lost = FabricError { what: "use its address".into(), why: "no link of this machine has it any more".into() };
+    data_path.send_replace(Some(lost));
+    port.until("/health", 503, "network").await;
+    data_path.send_replace(None);
+    port.until("/health", 200, "ok").await;
+    host.halt().await;
 }
 
 // Promise: health-metrics

@@ -7,12 +7,12 @@ use model::{Availability, Cluster, NodeState, RaftTicks, Timestamp};
 use raft::RaftView;
 use seams::{BoxStream, Datagrams, Listener, Net, Seams};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Transaction;
-use swarmlite_node::{DiskKeys, FoundKeys, Layout, Membership, Node, NodeConfig, World};
+use swarmlite_node::{DiskKeys, FoundKeys, Interfaces, Layout, Membership, Node, NodeConfig, World};
 
 /// The machine's network, with the names that the test gives to addresses.
 struct Names {
@@ -374,6 +374,30 @@ async fn a_manager_that_cannot_reach_its_own_advertised_address_takes_tasks() {
     until_running(&manager, &service, 2).await;
     assert_eq!(state(&manager).await.node(&manager.id()).expect("a node").status.addr, support::ip(net, 99));
     manager.halt().await;
+}
+
+/// A machine with these addresses on these links.
+struct Links(Vec<(String, IpAddr)>);
+
+// === impl Links ===
+
+impl Interfaces for Links {
+    fn addresses(&self) -> Vec<(String, IpAddr)> {
+        self.0.clone()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_listens_where_it_did_while_it_has_that_address_though_its_setting_names_another_link() {
+    let mut manager = founder(new_net(), InitOptions::default()).await;
+    manager.halt().await;
+    let known = remembered(&manager).await.listen_addr;
+    let links = Links(vec![("eth0".into(), known.ip()), ("eth1".into(), IpAddr::from([192, 0, 2, 7]))]);
+    let world = World { interfaces: Arc::new(links), ..manager.world() };
+    let config = NodeConfig { listen_addr: "eth1:2377".into(), ..NodeConfig::new(manager.dir.path()) };
+    manager.node = Some(Node::open(config, world).await.expect("the node starts"));
+    manager.halt().await;
+    assert_eq!(remembered(&manager).await.listen_addr, known);
 }
 
 // Promise: join-next

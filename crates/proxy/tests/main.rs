@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods)] // clients and tasks of its own
 
+mod connections;
 mod labels;
 
 use ca::WebCertificate;

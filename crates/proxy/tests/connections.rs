@@ -1,0 +1,120 @@
+//! Connections that end, and those that must not yet.
+
+use crate::{Message, PORT, World, all_of_it, answer, ask};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use swarmlite_proxy::TaskAddress;
+use tokio::io::{AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Barrier;
+use tokio::time::Instant;
+
+/// Generous: a busy machine is slow, and every wait is on a condition.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+// Promise: proxy-tasks
+#[tokio::test]
+async fn a_request_that_only_looks_is_sent_again_when_its_connection_is_closed_on_the_way() {
+    let world = World::new().await;
+    let address = IpAddr::from([127, 82, 0, 1]);
+    let listener = TcpListener::bind((address, PORT)).await.unwrap();
+    let unanswered = Arc::new(AtomicUsize::new(0));
+    let (tasks, counted) = (world.tasks.clone(), Arc::clone(&unanswered));
+    world.tasks.spawn("task", async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let counted = Arc::clone(&counted);
+            // It answers one request, and is closed when the next one has come.
+            tasks.spawn("connection", async move {
+                let mut stream = BufReader::new(stream);
+                if Message::read(&mut stream).await.is_some() {
+                    stream.write_all(answer("x").as_bytes()).await.unwrap();
+                }
+                if Message::read(&mut stream).await.is_some() {
+                    counted.fetch_add(1, Ordering::SeqCst);
+                }
+            });
+        }
+    });
+    world.route(1, &[address]);
+    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let began = Instant::now();
+    while unanswered.load(Ordering::SeqCst) == 0 {
+        assert!(began.elapsed() < PATIENCE, "no connection is used twice");
+        let got = ask(&mut client, "GET / HTTP/1.1\nHost: a.org\n\n").await;
+        assert_eq!((got.status(), got.body.as_str()), ("200", "x"));
+    }
+}
+
+// Promise: proxy-limits
+#[tokio::test]
+async fn a_client_that_sends_all_of_a_refused_upload_hears_why() {
+    let world = World::new().await;
+    let task = TaskAddress { address: world.task(all_of_it).await, is_here: true };
+    world.label(&[("swarmlite.route", "a.org"), ("swarmlite.route.body-max", "5")], vec![task]);
+    // More than all buffers on the way take.
+    let body = vec![b'x'; 64 << 20];
+    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
+    client.write_all(head.as_bytes()).await.unwrap();
+    client.write_all(&body).await.expect("it is read to its end");
+    assert_eq!(Message::read(&mut client).await.unwrap().status(), "413");
+}
+
+/// A task's part: answers calls of `/together` when all of them have come, and others at once.
+async fn answer_together(stream: TcpStream, all: Arc<Barrier>) {
+    let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        let (all, waits) = (Arc::clone(&all), request.uri().path() == "/together");
+        async move {
+            if waits {
+                all.wait().await;
+            }
+            Ok::<_, std::io::Error>(http::Response::new(String::new()))
+        }
+    });
+    let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+    drop(serving.serve_connection(TokioIo::new(stream), service).await);
+}
+
+#[tokio::test]
+async fn of_the_connections_of_http2_that_no_request_needs_one_is_kept() {
+    // One more than the proxy sends on one connection.
+    const CALLS: usize = 101;
+    let world = World::new().await;
+    let address = IpAddr::from([127, 82, 0, 2]);
+    let listener = TcpListener::bind((address, PORT)).await.unwrap();
+    let (open, all) = (Arc::new(AtomicUsize::new(0)), Arc::new(Barrier::new(CALLS)));
+    let (tasks, counted) = (world.tasks.clone(), Arc::clone(&open));
+    world.tasks.spawn("task", async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (counted, all) = (Arc::clone(&counted), Arc::clone(&all));
+            tasks.spawn("connection", async move {
+                counted.fetch_add(1, Ordering::SeqCst);
+                answer_together(stream, all).await;
+                counted.fetch_sub(1, Ordering::SeqCst);
+            });
+        }
+    });
+    world.route(1, &[address]);
+    let stream = TokioIo::new(TcpStream::connect(world.at).await.unwrap());
+    let (client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    world.tasks.spawn("connection", async move { connection.await.unwrap() });
+    call(client.clone(), "/alone").await;
+    futures::future::join_all((0..CALLS).map(|_| call(client.clone(), "/together"))).await;
+    assert!(open.load(Ordering::SeqCst) > 1);
+    let began = Instant::now();
+    while open.load(Ordering::SeqCst) > 1 {
+        assert!(began.elapsed() < PATIENCE, "they stay open");
+        call(client.clone(), "/alone").await;
+    }
+    assert_eq!(open.load(Ordering::SeqCst), 1);
+}
+
+/// A call of gRPC, which reaches its task by HTTP/2.
+async fn call(mut client: hyper::client::conn::http2::SendRequest<String>, path: &str) {
+    let request = http::Request::post(format!("http://a.org{path}")).header("content-type", "application/grpc");
+    let got = client.send_request(request.body(String::new()).unwrap()).await.unwrap();
+    assert_eq!(got.status(), http::StatusCode::OK);
+}
