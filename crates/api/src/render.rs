@@ -21,32 +21,36 @@ pub(crate) struct Rendered {
 struct Cache<K> {
     objects: BTreeMap<K, (u64, Bytes)>,
     bytes: usize,
+    /// So many there were when those were last forgotten that are gone.
+    kept: usize,
 }
 
 // === impl Rendered ===
 
 impl Rendered {
-    /// A service.
-    pub(crate) fn service(&self, s: &Service) -> Bytes {
-        self.services.lock().get(&s.id, s.meta.version, || encode(&crate::convert::service(s)))
+    /// A service of the snapshot.
+    pub(crate) fn service(&self, snapshot: &Snapshot, s: &Service) -> Bytes {
+        let is_there = |id: &ServiceId| snapshot.service(id).is_some();
+        self.services.lock().get(&s.id, s.meta.version, is_there, || encode(&crate::convert::service(s)))
     }
 
     /// A task of the snapshot. The networks that it is on never change.
     pub(crate) fn task(&self, snapshot: &Snapshot, t: &Task) -> Bytes {
-        self.tasks.lock().get(&t.id, t.meta.version, || encode(&crate::convert::task(snapshot, t)))
+        let is_there = |id: &TaskId| snapshot.task(id).is_some();
+        self.tasks.lock().get(&t.id, t.meta.version, is_there, || encode(&crate::convert::task(snapshot, t)))
     }
 
     /// All services of a snapshot as a list: those that Docker shows to who asks for no runtime.
     pub(crate) fn all_services(&self, snapshot: &Snapshot) -> Bytes {
         let Some(cluster) = snapshot.cluster().map(|c| c.id.clone()) else {
-            return list(containers(snapshot).map(|s| self.service(s)));
+            return list(containers(snapshot).map(|s| self.service(snapshot, s)));
         };
         let index = snapshot.index();
         if let Some((_, _, bytes)) = self.all_services.lock().as_ref().filter(|(c, i, _)| *c == cluster && *i == index)
         {
             return bytes.clone();
         }
-        let bytes = list(containers(snapshot).map(|s| self.service(s)));
+        let bytes = list(containers(snapshot).map(|s| self.service(snapshot, s)));
         if bytes.len() <= CACHED_BYTES_MAX {
             *self.all_services.lock() = Some((cluster, index, bytes.clone()));
         }
@@ -58,19 +62,22 @@ impl Rendered {
 
 impl<K> Default for Cache<K> {
     fn default() -> Self {
-        Cache { objects: BTreeMap::new(), bytes: 0 }
+        Cache { objects: BTreeMap::new(), bytes: 0, kept: 0 }
     }
 }
 
 impl<K: Ord + Clone> Cache<K> {
-    fn get(&mut self, key: &K, version: u64, render: impl FnOnce() -> Bytes) -> Bytes {
+    fn get(&mut self, key: &K, version: u64, is_there: impl Fn(&K) -> bool, render: impl FnOnce() -> Bytes) -> Bytes {
         if let Some((_, bytes)) = self.objects.get(key).filter(|(v, _)| *v == version) {
             return bytes.clone();
         }
         let bytes = render();
+        if self.objects.len() > 2 * self.kept {
+            self.objects.retain(|key, _| is_there(key));
+            (self.kept, self.bytes) = (self.objects.len(), self.objects.values().map(|(_, bytes)| bytes.len()).sum());
+        }
         if self.bytes + bytes.len() > CACHED_BYTES_MAX {
-            self.objects.clear();
-            self.bytes = 0;
+            *self = Cache::default();
         }
         self.bytes += bytes.len();
         if let Some((_, old)) = self.objects.insert(key.clone(), (version, bytes.clone())) {
@@ -85,7 +92,9 @@ fn containers(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Service>> {
 }
 
 fn encode(value: &impl serde::Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("bodies are maps with string keys, which always encode").into()
+    let json = serde_json::to_vec(value).expect("bodies are maps with string keys, which always encode");
+    // Without the room that it grew in.
+    json.into_boxed_slice().into()
 }
 
 /// A JSON list of rendered objects, with the line end that Docker's encoder writes.
@@ -110,4 +119,21 @@ pub(crate) fn with_field(object: &Bytes, name: &str, value: &impl serde::Seriali
     out.extend_from_slice(&encode(value));
     out.put_u8(b'}');
     out.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_gone_is_forgotten_and_what_stays_is_rendered_once() {
+        let mut cache = Cache::default();
+        let stay = 0..10;
+        for key in 0..10_000 {
+            cache.get(&key, 1, |key| stay.contains(key), || Bytes::from_static(b"{}"));
+            assert!(cache.objects.len() <= 2 * stay.len() + 1, "{} after {key}", cache.objects.len());
+            assert_eq!(cache.bytes, 2 * cache.objects.len());
+        }
+        stay.for_each(|key| _ = cache.get(&key, 1, |_| true, || panic!("{key} is rendered again")));
+    }
 }

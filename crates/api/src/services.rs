@@ -30,7 +30,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     }
     let found = snapshot.services().filter(|s| matches(s, &filters));
     let rendered = found.map(|s| {
-        let plain = api.0.rendered.service(s);
+        let plain = api.0.rendered.service(&snapshot, s);
         if status { render::with_field(&plain, "ServiceStatus", &count(&snapshot, s)) } else { plain }
     });
     Ok(json_bytes(StatusCode::OK, render::list(rendered)))
@@ -84,7 +84,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
     let inserts_defaults = request.query.parsed_bool("insertDefaults")?.unwrap_or(false);
     let knows_networks = request.path.version.is_none_or(|v| v >= TASK_NETWORKS_SINCE);
     if !inserts_defaults && knows_networks {
-        return Ok(json_bytes(StatusCode::OK, api.0.rendered.service(found)));
+        return Ok(json_bytes(StatusCode::OK, api.0.rendered.service(&snapshot, found)));
     }
     let mut service = convert::service(found);
     if inserts_defaults {
