@@ -110,6 +110,7 @@ pub struct Api(Arc<Inner>, Arc<str>);
 struct Inner {
     deps: ApiDeps,
     rendered: render::Rendered,
+    long_lists: Arc<tokio::sync::Semaphore>,
     facts: engine_facts::EngineFactsCache,
     connections: Arc<tokio::sync::Semaphore>,
     streams: Arc<tokio::sync::Semaphore>,
@@ -132,6 +133,7 @@ impl Api {
         let inner = Inner {
             deps,
             rendered: render::Rendered::default(),
+            long_lists: Arc::new(tokio::sync::Semaphore::new(tasks::LONG_LISTS_AT_ONCE)),
             facts: engine_facts::EngineFactsCache::default(),
             connections: server::room(server::CONNECTIONS_MAX),
             streams: server::room(server::STREAMS_MAX),
@@ -148,6 +150,7 @@ impl Api {
         let inner = Inner {
             deps: self.0.deps.clone(),
             rendered: render::Rendered::default(),
+            long_lists: Arc::new(tokio::sync::Semaphore::new(tasks::LONG_LISTS_AT_ONCE)),
             facts: engine_facts::EngineFactsCache::default(),
             connections: self.0.connections.clone(),
             streams: self.0.streams.clone(),

@@ -84,7 +84,7 @@ impl Api {
 }
 
 /// The work keeps its place until it is done: whoever asks and does not wait for the answer must not have more of it than others.
-async fn bounded<T: Send + 'static>(
+pub(crate) async fn bounded<T: Send + 'static>(
     places: Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {

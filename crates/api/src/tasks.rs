@@ -13,6 +13,11 @@ use store::Snapshot;
 const FILTERS: [&str; 9] =
     ["name", "id", "label", "service", "node", "desired-state", "_up-to-date", "runtime", "is-task"];
 
+/// A list of more tasks is written on a thread of its own: that of all may take seconds, in which Raft's heartbeats must go on.
+const LONG_LIST: usize = 2_000;
+/// So many of those at once; others wait.
+pub(crate) const LONG_LISTS_AT_ONCE: usize = 2;
+
 /// The filters, with names looked up.
 struct Wanted {
     filters: Filters,
@@ -34,9 +39,13 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let nodes = filters.values("node").map(|n| lookup::node(&snapshot, n).map(|n| n.id.clone()));
     let nodes = nodes.collect::<Result<BTreeSet<_>, _>>()?;
     let wanted = Wanted { filters, services, nodes };
-    let rendered =
-        candidates(&snapshot, &wanted).filter(|t| wanted.has(&snapshot, t)).map(|t| api.0.rendered.task(&snapshot, t));
-    Ok(json_bytes(StatusCode::OK, render::list(rendered)))
+    let is_long = candidates(&snapshot, &wanted).nth(LONG_LIST).is_some();
+    let (api, places) = (api.clone(), Arc::clone(&api.0.long_lists));
+    let list = move || {
+        let found = candidates(&snapshot, &wanted).filter(|t| wanted.has(&snapshot, t));
+        json_bytes(StatusCode::OK, render::list(found.map(|t| api.0.rendered.task(&snapshot, t))))
+    };
+    if is_long { crate::plan::bounded(places, list).await } else { Ok(list()) }
 }
 
 /// The tasks among which to look: by an index where one fits.

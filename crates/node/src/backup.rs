@@ -314,7 +314,8 @@ impl Node {
             index: state.index(),
             key_check: String::new(),
         };
-        let file = Backup::seal(head, &state, key, &*seams.rand);
+        let (key, rand) = (key.clone(), Arc::clone(&seams.rand));
+        let file = self.world().threads.snapshots.run(async move { Backup::seal(head, &state, &key, &*rand) }).await;
         if file.len() > BACKUP_BYTES_MAX {
             return Err(SwarmError::Internal(format!("a backup of {} bytes is too large", file.len())));
         }

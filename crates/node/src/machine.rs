@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use model::limits::OLD_SNAPSHOTS_MAX;
 use raft::{ApplyError, SnapshotFn, StateMachine};
+use seams::Aside;
 use std::sync::Arc;
 use store::{Conflict, Store, Transaction};
 
@@ -10,6 +11,7 @@ use store::{Conflict, Store, Transaction};
 pub struct StoreMachine {
     store: Arc<Store>,
     canary: StoreCanary,
+    threads: Aside,
 }
 
 /// Deliberate bugs, for the simulation to catch. All off in production; there is no way to set them from outside.
@@ -24,7 +26,12 @@ pub struct StoreCanary {
 impl StoreMachine {
     /// Applies to this store.
     pub fn new(store: Arc<Store>, canary: StoreCanary) -> StoreMachine {
-        StoreMachine { store, canary }
+        StoreMachine { store, canary, threads: Aside::default() }
+    }
+
+    /// The same, with its snapshots made there.
+    pub(crate) fn with_threads(self, threads: Aside) -> StoreMachine {
+        StoreMachine { threads, ..self }
     }
 }
 
@@ -54,6 +61,10 @@ impl StateMachine for StoreMachine {
         let wanted = self.store.snapshot().cluster().map_or(0, |c| c.spec.raft.keep_old_snapshots);
         // A damaged spec must not fill the disk.
         usize::try_from(wanted.min(OLD_SNAPSHOTS_MAX)).unwrap_or_default()
+    }
+
+    fn snapshot_threads(&self) -> Aside {
+        self.threads.clone()
     }
 }
 

@@ -131,7 +131,9 @@ impl Manager {
                 ..parts.raft
             },
             log,
-            machine: Arc::new(StoreMachine::new(store.clone(), parts.store_canary)),
+            machine: Arc::new(
+                StoreMachine::new(store.clone(), parts.store_canary).with_threads(parts.threads.snapshots),
+            ),
             disk: parts.seams.disk.clone(),
             snapshot_dir: parts.layout.snapshots(),
         };

@@ -45,6 +45,8 @@ pub struct ManagerThreads {
     pub(crate) workers: Aside,
     /// For the leader's control loops.
     pub(crate) control: Aside,
+    /// For snapshots and backups: two, so that one can be read for a follower while the next is made.
+    pub(crate) snapshots: Aside,
 }
 
 /// What a node is told when it starts.
@@ -103,7 +105,11 @@ impl ManagerThreads {
     /// As many as this machine has use for. None is started before a manager needs it.
     pub fn real() -> ManagerThreads {
         let processors = available_parallelism().map_or(1, NonZero::get);
-        ManagerThreads { workers: Aside::new("workers", processors), control: Aside::new("control", 1) }
+        ManagerThreads {
+            workers: Aside::new("workers", processors),
+            control: Aside::new("control", 1),
+            snapshots: Aside::new("snapshots", 2),
+        }
     }
 }
 

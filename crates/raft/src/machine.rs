@@ -11,6 +11,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
+use seams::Aside;
 use std::io;
 use std::sync::Arc;
 
@@ -33,6 +34,10 @@ pub trait StateMachine: Send + Sync + 'static {
     fn old_snapshots_kept(&self) -> usize {
         0
     }
+    /// Where snapshots are made, read and restored. That of a large state takes longer than followers wait for a heartbeat.
+    fn snapshot_threads(&self) -> Aside {
+        Aside::default()
+    }
 }
 
 /// openraft's state machine: ours, its position in the log, and the snapshot files.
@@ -52,6 +57,7 @@ pub(crate) struct Builder<RT: AsyncRuntime> {
     encode: Mutex<Option<SnapshotFn>>,
     files: SnapshotFiles,
     keep_old: usize,
+    threads: Aside,
 }
 
 // === impl Machine ===
@@ -115,13 +121,18 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for Machine<RT> {
             encode: Mutex::new(Some(self.machine.snapshot())),
             files: self.files.clone(),
             keep_old: self.machine.old_snapshots_kept(),
+            threads: self.machine.snapshot_threads(),
         }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta<RT>, snapshot: Bytes) -> Result<(), io::Error> {
-        // On the disk first: what is applied must not be newer than what a restart finds.
-        self.files.write::<RT>(meta, &snapshot, self.machine.old_snapshots_kept()).await?;
-        let restored = caught(|| self.machine.restore(&snapshot)).unwrap_or_else(|words| Err(panicked(&words)));
+        let (machine, files, of_file) = (Arc::clone(&self.machine), self.files.clone(), meta.clone());
+        let install = async move {
+            // On the disk first: what is applied must not be newer than what a restart finds.
+            files.write::<RT>(&of_file, &snapshot, machine.old_snapshots_kept()).await?;
+            io::Result::Ok(caught(|| machine.restore(&snapshot)).unwrap_or_else(|words| Err(panicked(&words))))
+        };
+        let restored = self.machine.snapshot_threads().run(install).await?;
         restored.map_err(|reason| {
             let at = meta.last_log_id.map_or(0, |id| id.index);
             io::Error::other(format!("cannot restore the snapshot at log index {at}: {reason}"))
@@ -133,7 +144,8 @@ impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for Machine<RT> {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RT>>, io::Error> {
-        self.files.newest::<RT>().await
+        let files = self.files.clone();
+        self.machine.snapshot_threads().run(async move { files.newest::<RT>().await }).await
     }
 }
 
@@ -149,10 +161,56 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<RT>> for Builder<RT> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<RT>, io::Error> {
         let encode = self.encode.get_mut().take();
         let encode = encode.ok_or_else(|| io::Error::other("a captured state is encoded once"))?;
-        // Nobody awaits the task that this is in: without an answer there would never be a snapshot again.
-        let bytes = Bytes::from(caught(encode).map_err(|words| io::Error::other(panicked(&words)))?);
-        self.files.write::<RT>(&self.meta, &bytes, self.keep_old).await?;
-        tracing::debug!(bytes = bytes.len(), last = ?self.meta.last_log_id, "snapshot written");
-        Ok(Snapshot::<RT> { meta: self.meta.clone(), snapshot: bytes })
+        let (meta, files, keep_old) = (self.meta.clone(), self.files.clone(), self.keep_old);
+        let build = async move {
+            // Nobody awaits the task that this is in: without an answer there would never be a snapshot again.
+            let bytes = Bytes::from(caught(encode).map_err(|words| io::Error::other(panicked(&words)))?);
+            files.write::<RT>(&meta, &bytes, keep_old).await?;
+            tracing::debug!(bytes = bytes.len(), last = ?meta.last_log_id, "snapshot written");
+            Ok(Snapshot::<RT> { meta, snapshot: bytes })
+        };
+        self.threads.run(build).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft_rt_tokio::TokioRuntime;
+    use seams::MemoryDisk;
+    use std::thread;
+
+    /// Its state is the name of the thread that encodes it.
+    struct Telling(Aside);
+
+    fn this_thread() -> Vec<u8> {
+        thread::current().name().unwrap_or_default().into()
+    }
+
+    impl StateMachine for Telling {
+        fn apply(&self, _: u64, _: &[u8]) -> Result<Bytes, ApplyError> {
+            Ok(Bytes::new())
+        }
+        fn advance(&self, _: u64) {}
+        fn snapshot(&self) -> SnapshotFn {
+            Box::new(this_thread)
+        }
+        fn restore(&self, bytes: &[u8]) -> Result<(), String> {
+            if bytes == this_thread() { Ok(()) } else { Err("on another thread".into()) }
+        }
+        fn snapshot_threads(&self) -> Aside {
+            self.0.clone()
+        }
+    }
+
+    // Promise: raft-first
+    #[tokio::test]
+    async fn snapshots_are_made_and_restored_on_threads_of_their_own() {
+        let files = SnapshotFiles::new(Arc::new(MemoryDisk::default()), "/snapshots".into());
+        let telling = Arc::new(Telling(Aside::new("snapshots", 1)));
+        let mut machine = Machine::<TokioRuntime>::new(telling, files, Book::default());
+        let made = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        assert_eq!(made.snapshot, "snapshots");
+        machine.install_snapshot(&made.meta, made.snapshot.clone()).await.unwrap();
     }
 }
