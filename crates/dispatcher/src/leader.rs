@@ -151,6 +151,11 @@ impl LeaderReports {
             for done in waiting {
                 let _nobody_waits_any_more = done.send(outcome.clone());
             }
+            // Of many nodes somebody always has news, and a commit of few costs every manager nearly as much as one of many.
+            if reports.len() < COMMIT_STATUSES_MAX {
+                let nodes = store.local().nodes().len();
+                pace::rest_after(nodes).await;
+            }
         }
     }
 

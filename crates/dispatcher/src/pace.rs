@@ -1,4 +1,4 @@
-//! How often what goes through all nodes is done. When thousands come at once each of them is a reason to.
+//! How often the leader is told of nodes, judges them, and commits what they say: of thousands, one always gives a reason to.
 
 use std::time::Duration;
 

@@ -21,8 +21,8 @@ const WRITE: Duration = Duration::from_millis(2);
 /// Writes at once in a zone. An agent starts no task that is not on its disk, so this bounds how many machines of a zone work at the
 /// same time: they have one thread, and if all did, heartbeats would wait there for seconds, as on no real machine.
 const WRITES_AT_ONCE: usize = 8;
-/// Ten threads that are so nice count for as much as one of a manager.
-const NICE: i32 = 10;
+/// Three threads that are so nice count for as much as one of a manager.
+const NICE: i32 = 5;
 
 /// The thread that the machines of a zone share.
 pub(super) struct Rack {
