@@ -133,7 +133,7 @@ impl Api {
         let inner = Inner {
             deps,
             rendered: render::Rendered::default(),
-            long_lists: Arc::new(tokio::sync::Semaphore::new(tasks::LONG_LISTS_AT_ONCE)),
+            long_lists: server::room(tasks::LONG_LISTS_AT_ONCE),
             facts: engine_facts::EngineFactsCache::default(),
             connections: server::room(server::CONNECTIONS_MAX),
             streams: server::room(server::STREAMS_MAX),
@@ -150,7 +150,7 @@ impl Api {
         let inner = Inner {
             deps: self.0.deps.clone(),
             rendered: render::Rendered::default(),
-            long_lists: Arc::new(tokio::sync::Semaphore::new(tasks::LONG_LISTS_AT_ONCE)),
+            long_lists: self.0.long_lists.clone(),
             facts: engine_facts::EngineFactsCache::default(),
             connections: self.0.connections.clone(),
             streams: self.0.streams.clone(),
