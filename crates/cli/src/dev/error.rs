@@ -36,7 +36,7 @@ pub(crate) enum DevError {
     )]
     LongPath(PathBuf, usize),
     #[error(
-        "no loopback network is free: something listens on port 2377 of every 127.0.77.1 to 127.0.99.1; stop one of those clusters"
+        "no loopback network is free: something listens on port 2377 or 7946 of every 127.0.77.1 to 127.0.99.1; stop one of those clusters"
     )]
     NoAddress,
     #[error(

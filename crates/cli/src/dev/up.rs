@@ -73,7 +73,11 @@ fn plan(dir: &Path, args: &UpArgs) -> Result<Cluster, DevError> {
 
 /// Whether nobody listens on the control port of the addresses that are needed.
 fn is_free(network: u8, nodes: u8) -> bool {
-    (1..=nodes).all(|host| TcpListener::bind(SocketAddr::from(([127, 0, network, host], CONTROL_PORT))).is_ok())
+    (1..=nodes).all(|host| {
+        let at = |port| SocketAddr::from(([127, 0, network, host], port));
+        // Workers have the second alone.
+        TcpListener::bind(at(CONTROL_PORT)).is_ok() && std::net::UdpSocket::bind(at(node::GOSSIP_PORT)).is_ok()
+    })
 }
 
 async fn bring_up(api: &Api, place: &Place, cluster: &mut Cluster) -> Result<(), DevError> {
@@ -245,5 +249,7 @@ mod tests {
         let _taken = TcpListener::bind(SocketAddr::from(([127, 0, 98, 2], CONTROL_PORT))).expect("free");
         assert!(!is_free(98, 3));
         assert!(is_free(98, 1));
+        let _gossips = std::net::UdpSocket::bind(SocketAddr::from(([127, 0, 98, 1], node::GOSSIP_PORT))).expect("free");
+        assert!(!is_free(98, 1));
     }
 }
