@@ -42,6 +42,7 @@ mod swarm;
 mod tcp_port;
 #[cfg(test)]
 mod testing;
+mod threads;
 mod tunnel_keys;
 mod world;
 
@@ -61,4 +62,5 @@ pub use node::{Node, OpenError};
 pub use observe::ManagerWatch;
 pub use proxy::{KeepProxy, OpenProxy, ProxyConfig, drop_privileges, open_proxy, retire_proxy};
 pub use state::{KnownManager, Layout, Membership, StateError};
-pub use world::{Canaries, ManagerThreads, NodeConfig, SledLogs, World};
+pub use threads::ManagerThreads;
+pub use world::{Canaries, NodeConfig, SledLogs, World};

@@ -6,7 +6,7 @@ use crate::leader::{LeaderParts, lead_when_leader};
 use crate::machine::{StoreCanary, StoreMachine};
 use crate::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::state::Layout;
-use crate::world::ManagerThreads;
+use crate::threads::ManagerThreads;
 use async_trait::async_trait;
 use dispatcher::{
     Calls, Dispatcher, DispatcherParts, Leader, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,

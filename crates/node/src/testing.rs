@@ -1,6 +1,7 @@
 //! What several modules' tests need.
 
-use crate::world::{ManagerThreads, SledLogs, World};
+use crate::threads::ManagerThreads;
+use crate::world::{SledLogs, World};
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine::EmbeddedEngine;

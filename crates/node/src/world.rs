@@ -3,15 +3,14 @@
 use crate::addr::{CONTROL_PORT, DATA_PATH_PORT, GOSSIP_PORT, Interfaces};
 use crate::machine::StoreCanary;
 use crate::manager::RaftLogs;
+use crate::threads::ManagerThreads;
 use agent::NodeNetworks;
 use api::EngineDial;
 use engine::Engine;
 use raft::{LogStore, OpenLogError, RaftConfig, SledLog};
-use seams::{Aside, Seams};
-use std::num::NonZero;
+use seams::Seams;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::available_parallelism;
 use std::time::Duration;
 
 /// Nothing wears out in a month (random nonces of 192 bits); it bounds how much an old copy of the key file opens.
@@ -34,19 +33,6 @@ pub struct World {
     pub raft_logs: Arc<dyn RaftLogs>,
     /// What a manager has beside the runtime that the node runs in.
     pub threads: ManagerThreads,
-}
-
-/// Threads that keep a manager's long and many chores from Raft's heartbeats. The default has none, as the simulation needs it.
-///
-/// They are the world's, and not a manager's own: a channel that was first used there serves the node after it is demoted, too.
-#[derive(Debug, Clone, Default)]
-pub struct ManagerThreads {
-    /// For the connections of workers, with their sessions.
-    pub(crate) workers: Aside,
-    /// For the leader's control loops.
-    pub(crate) control: Aside,
-    /// For snapshots and backups: two, so that one can be read for a follower while the next is made.
-    pub(crate) snapshots: Aside,
 }
 
 /// What a node is told when it starts.
@@ -96,20 +82,6 @@ pub struct SledLogs;
 impl RaftLogs for SledLogs {
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError> {
         Ok(Arc::new(SledLog::open(&dir.join("log")).await?))
-    }
-}
-
-// === impl ManagerThreads ===
-
-impl ManagerThreads {
-    /// As many as this machine has use for. None is started before a manager needs it.
-    pub fn real() -> ManagerThreads {
-        let processors = available_parallelism().map_or(1, NonZero::get);
-        ManagerThreads {
-            workers: Aside::new("workers", processors),
-            control: Aside::new("control", 1),
-            snapshots: Aside::new("snapshots", 2),
-        }
     }
 }
 

@@ -94,6 +94,7 @@ mod tests {
             std::future::pending::<()>().await;
         });
         tokio::select! {
+            biased;
             () = endless => unreachable!(),
             _ = has_begun => {}
         }
