@@ -5,8 +5,6 @@ use std::num::NonZero;
 use std::thread::available_parallelism;
 
 /// Threads that keep a manager's long and many chores from Raft's heartbeats. The default has none, as the simulation needs it.
-///
-/// They are the world's, and not a manager's own: a channel that was first used there serves the node after it is demoted, too.
 #[derive(Debug, Clone, Default)]
 pub struct ManagerThreads {
     /// For the connections of workers, with their sessions.
