@@ -31,8 +31,8 @@ const COMMANDS: &str = include_str!("../../../compare/commands.txt");
 const DIFFERENCES: &str = include_str!("../../../compare/differences.txt");
 /// Sections at the same time: two processors are shared by both sides.
 const AT_A_TIME: usize = 10;
-/// Sections that are run once more: when more differ, that is no accident.
-const AGAIN_MAX: usize = 12;
+/// When so many sections have differed twice, no more are run again: the comparison has failed, and there is enough to read.
+const TWICE_MAX: usize = 3;
 /// For all sections; it is far less.
 const LIMIT: Duration = Duration::from_secs(1200);
 
@@ -132,17 +132,18 @@ async fn dockers(sides: &Sides, section: &Section) {
 }
 
 /// Runs the sections once more that should not differ, with nothing beside them. Ten at a time, one side or the other now and then
-/// does not come to something in time (Docker's resolver gives no answer, its start-first update takes the old task along); what
-/// differs for a reason differs again.
+/// does not come to something in time (Docker's resolver gives no answer, its start-first update takes the old task along), and on
+/// a machine that is slow for a minute neither does; what differs for a reason differs again.
 async fn again(sides: &Sides, rules: &[Rule], played: &mut [Played]) {
-    let differ: Vec<&mut Played> = played.iter_mut().filter(|played| !played.is_good()).collect();
-    if differ.len() > AGAIN_MAX {
-        return;
-    }
-    for first in differ {
+    let mut twice = 0;
+    for first in played.iter_mut().filter(|played| !played.is_good()) {
         println!("once more, with nothing beside it, as this should not differ:");
         first.report(false);
         *first = play(sides, rules, first.section.clone()).await;
+        twice += usize::from(!first.is_good());
+        if twice == TWICE_MAX {
+            return;
+        }
     }
 }
 

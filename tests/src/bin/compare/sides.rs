@@ -20,8 +20,11 @@ const PORT: u16 = 2377;
 const UNTIL_LIMIT: Duration = Duration::from_secs(40);
 /// For `until` once something in the section did not come to pass: what builds on it will not either.
 const DOUBTFUL_LIMIT: Duration = Duration::from_secs(2);
-/// How often it is looked: each look is a process, and many sections wait at the same time.
-const LOOK: Duration = Duration::from_millis(250);
+/// The least and the most rest between looks. Each look is a process, and many sections wait at the same time: where looks get slow
+/// they get rare, or they would take the processors from the engines that they wait for.
+const REST: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+/// A rest is so many times as long as the look before it.
+const REST_PER_LOOK: u32 = 4;
 /// For one side to come up.
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// The newest API that the engine of Debian's `docker.io` speaks. Both sides are asked in it: the command line leaves out
@@ -140,6 +143,7 @@ impl Side {
         let expected = expected.replace('|', "\n");
         let deadline = Instant::now() + limit;
         loop {
+            let began = Instant::now();
             let seen = self.once(step).await?;
             let printed = if seen.code == 0 { seen.stdout } else { seen.stderr };
             if expected.split(" or ").any(|expected| crate::judge::matches(expected, &printed)) {
@@ -149,7 +153,7 @@ impl Side {
                 let line = &step.line;
                 return Err(format!("{line}: not within {} s: it prints `{printed}`", limit.as_secs()));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep((began.elapsed() * REST_PER_LOOK).clamp(REST.0, REST.1)).await;
         }
     }
 
