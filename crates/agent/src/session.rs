@@ -26,7 +26,8 @@ use tonic::transport::Channel;
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Before another manager is tried (SwarmKit goes on to 8 s; a node that finds a manager sooner is down for less long).
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
-/// A session that lasted so long starts the pauses anew.
+/// A session that was open for so long starts the pauses anew. The wait for it does not count: managers that are too busy to answer
+/// are those that need the pauses.
 const GOOD_SESSION: Duration = Duration::from_secs(5);
 /// How often the description is compared with what the manager knows (SwarmKit).
 const DESCRIBE_EVERY: Duration = Duration::from_secs(20);
@@ -105,8 +106,8 @@ pub(crate) async fn run(context: Arc<Context>, worker: Handle, info: watch::Send
             () = group.stopped() => return,
             () = session.engine_is_away(false) => {}
         }
-        let began = Instant::now();
-        let ended = session.one(&group).await;
+        let mut open_since = None;
+        let ended = session.one(&group, &mut open_since).await;
         if let Err(Ended::Outdated) = ended {
             tracing::debug!("{}", Ended::Outdated);
             continue;
@@ -120,7 +121,7 @@ pub(crate) async fn run(context: Arc<Context>, worker: Handle, info: watch::Send
         }
         tracing::info!("no session with a manager: {ended}");
         session.context.link.failed(&ended.to_string());
-        if began.elapsed() > GOOD_SESSION {
+        if open_since.is_some_and(|since| since.elapsed() > GOOD_SESSION) {
             failures = 0;
         }
         failures += 1;
@@ -136,8 +137,8 @@ pub(crate) async fn run(context: Arc<Context>, worker: Handle, info: watch::Send
 // === impl Session ===
 
 impl Session {
-    /// One session, from the connection to its end. `Ok` when the agent stops.
-    async fn one(&self, group: &Tasks) -> Result<(), Ended> {
+    /// One session, from the connection to its end. `Ok` when the agent stops. Notes when the manager has greeted.
+    async fn one(&self, group: &Tasks, open_since: &mut Option<Instant>) -> Result<(), Ended> {
         let connecting = async {
             let channel =
                 timeout(RPC_TIMEOUT, self.context.link.channel()).await.map_err(|_| Ended::Timeout("connect"))??;
@@ -168,6 +169,7 @@ impl Session {
             () = self.engine_is_away(true) => return Err(Ended::NoEngine),
             connected = connecting => connected?,
         };
+        *open_since = Some(Instant::now());
         let session_id = first.session_id.clone();
         self.learn(first);
         let plain = &self.context.networks.node.plain;

@@ -232,6 +232,20 @@ async fn managers_out_of_sight_change_nothing_and_the_next_one_is_found_within_a
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_manager_that_is_too_busy_to_answer_is_asked_less_often() {
+    let mut world = World::new(1);
+    world.manager().told.lock().unanswered_sessions = Some(Vec::new());
+    world.start().await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    let asked = world.manager().told.lock().unanswered_sessions.take().unwrap();
+    // Each attempt takes 5 s. The pauses between them are by chance, up to 2 s.
+    let pauses: Vec<Duration> = asked.windows(2).map(|two| two[1] - two[0] - Duration::from_secs(5)).collect();
+    assert!(pauses[0] < Duration::from_millis(200), "{pauses:?}");
+    assert!(pauses.iter().any(|pause| *pause > Duration::from_secs(1)), "{pauses:?}");
+    world.until("it has a session", |w| w.manager().told.lock().heartbeats > 0).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_session_tells_the_node_about_the_cluster_and_hears_heartbeats_and_a_goodbye() {
     let mut world = World::started(1).await;
     let mut info = world.agent.as_ref().unwrap().session();

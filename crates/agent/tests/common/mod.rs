@@ -54,6 +54,8 @@ pub(crate) struct Told {
     pub(crate) reports: usize,
     /// So many reports are refused before one is acknowledged.
     pub(crate) refuse_reports: usize,
+    /// While this is there no session is opened, nor refused, and it notes when each was asked for.
+    pub(crate) unanswered_sessions: Option<Vec<tokio::time::Instant>>,
     /// A report with a status of this task is refused for good.
     pub(crate) never_take: Option<TaskId>,
     pub(crate) published: Vec<log_proto::PublishRequest>,
@@ -200,6 +202,10 @@ impl Dispatcher for Manager {
         request: Request<Streaming<proto::SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         self.check()?;
+        let noted = self.told.lock().unanswered_sessions.as_mut().map(|all| all.push(tokio::time::Instant::now()));
+        if noted.is_some() {
+            return std::future::pending().await;
+        }
         let number = self.sessions.fetch_add(1, Ordering::SeqCst);
         let told = Arc::clone(&self.told);
         let requests = request.into_inner().filter_map(move |request| {
