@@ -397,6 +397,37 @@ async fn a_node_is_removed_when_it_is_down_and_no_manager() {
     world.delete("/nodes/host3?force=true").await.ok(200);
 }
 
+/// The runtime has one thread for computations, which the test holds: what is written there waits, and nothing else does.
+#[test]
+fn a_long_list_of_tasks_is_whole_and_keeps_no_other_request_waiting() {
+    const TASKS: usize = 2_100;
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build();
+    let runtime = runtime.expect("a runtime");
+    let world = runtime.block_on(async {
+        let world = manager().await;
+        world.service("web", TASKS as u64).await;
+        for n in 1..=TASKS {
+            world.add_task("web", n, TaskState::Running, TaskState::Running).await;
+        }
+        world
+    });
+    let (go_on, may_go_on) = std::sync::mpsc::channel();
+    let held = runtime.spawn_blocking(move || may_go_on.recv());
+    runtime.block_on(async {
+        let mut long = std::pin::pin!(world.get("/tasks"));
+        for _ in 0..10 {
+            tokio::select! {
+                biased;
+                _ = &mut long => panic!("the long list was written on the thread that answers everybody"),
+                nodes = world.get("/nodes") => drop(nodes.ok(200)),
+            }
+        }
+        go_on.send(()).expect("the thread waits");
+        held.await.expect("no panic").expect("it was told");
+        assert_eq!(long.await.ok(200).json().as_array().map(Vec::len), Some(TASKS));
+    });
+}
+
 // Promise: api-filters
 #[tokio::test]
 async fn tasks_are_listed_filtered_and_counted() {
