@@ -162,10 +162,14 @@ async fn open(args: &ManagerArgs) -> Result<Node, String> {
 async fn obey(node: &Node, watch: &Watch, order: &Order, args: &ManagerArgs) -> Result<Answer, String> {
     let store = || node.store().map_err(|e| e.to_string());
     match order {
-        Order::Init => {
+        Order::Init { heartbeat_s } => {
             // Managers run no tasks: they are what is measured.
             // A network has room for a million tasks.
-            let options = InitOptions { availability: Availability::Drain, subnet_size: 12, ..InitOptions::default() };
+            let mut options =
+                InitOptions { availability: Availability::Drain, subnet_size: 12, ..InitOptions::default() };
+            if let Some(seconds) = heartbeat_s {
+                options.spec.heartbeat_period = Duration::from_secs(*seconds);
+            }
             node.init(options).await.map_err(|e| e.to_string())?;
             watch.begin(node.watch_manager().ok_or("the founder is no manager")?);
             let snapshot = store()?.current().await.map_err(|e| e.to_string())?;

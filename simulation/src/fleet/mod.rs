@@ -48,6 +48,9 @@ pub struct FleetArgs {
     /// Managers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
     managers: u8,
+    /// Seconds between a machine's heartbeats, as `swarm init --dispatcher-heartbeat`; the swarm's default without it.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=60))]
+    heartbeat_s: Option<u64>,
     /// Measure a network instead: every task publishes a port, so that every machine is told of every task, and so many of them count
     /// what they are told. No zone is lost.
     #[arg(long, default_value_t = 0)]
@@ -186,7 +189,7 @@ fn measure(args: &FleetArgs) -> Result<Figures, String> {
 
 fn start_managers(args: &FleetArgs, dir: &protocol::Scratch, patience: Duration) -> Result<Vec<Child>, String> {
     let mut founder = Child::start(1, dir)?;
-    let Answer::Token { token } = founder.ask(&Order::Init, patience)? else {
+    let Answer::Token { token } = founder.ask(&Order::Init { heartbeat_s: args.heartbeat_s }, patience)? else {
         return Err("the first manager did not make a swarm".into());
     };
     let mut managers = vec![founder];

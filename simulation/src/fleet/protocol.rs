@@ -10,7 +10,7 @@ const TICKS_PER_SECOND: u64 = 100;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Order {
     /// Make a swarm.
-    Init,
+    Init { heartbeat_s: Option<u64> },
     /// Join one.
     Join { addr: String, token: String },
     /// Make so many nodes, spread over so many zones, and a certificate for each.
