@@ -5,16 +5,15 @@ use crate::plan::Planner;
 use crate::restart::{self, Ending};
 use crate::scheduler::{ClusterView, Held, Placed, Request, Seat, Spread};
 use crate::slot::{Item, Next, Slot, Slots, Stop};
-use model::{Attachment, TaskState, Timestamp, UpdateState, limits};
+use model::{Attachment, NodeId, TaskState, Timestamp, UpdateState, limits};
 use std::sync::Arc;
 use std::time::Duration;
+use store::Snapshot;
 
 /// Gives nodes to tasks that have none, and says why where it cannot.
 pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut Planner<'_>) {
     let snapshot = context.snapshot;
-    let was_active = |i: &&Item| snapshot.task(&i.task.id).is_some_and(|t| t.is_active());
-    let relieved = slots.values().flat_map(|s| &s.items).filter(|i| !i.task.is_wanted()).filter(was_active);
-    relieved.filter_map(|i| i.task.node_id.as_ref()).for_each(|n| planner.relieve(n));
+    slots.values().flat_map(|s| relieved(snapshot, s)).for_each(|n| planner.relieve(n));
     if !slots.values().flat_map(|s| &s.items).any(Item::is_unplaced) {
         return;
     }
@@ -25,6 +24,15 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
     }
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref());
     let mut spread = Spread::of(tasks, context.service.spec_version, context.now);
+    // A plan may be cut short after any slot in which something begins. So where a node may have only so many tasks, what ends in
+    // such a slot makes room for nothing but what begins there.
+    let is_limited = |i: &Item| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
+    let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
+    let kept_by = |slot: &Slot| -> Vec<NodeId> {
+        let keeps = is_limited && slot.present().any(|i| i.is_new() || i.is_unplaced());
+        relieved(snapshot, slot).filter(|_| keeps).cloned().collect()
+    };
+    slots.values().flat_map(kept_by).for_each(|node| spread.add(&node));
     let mut fresh: Vec<&mut Item> = Vec::new();
     for slot in slots.values_mut() {
         // Beside a task that goes on (start-first) a new one starts at once, and cannot have what is still held.
@@ -38,6 +46,7 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
         // Only what is held of a node that takes tasks matters: nothing is placed on the others.
         let view = planner.view();
         let old: Vec<Held> = old.into_iter().filter(|h| view.takes_tasks(&h.node)).collect();
+        let mut kept = kept_by(slot);
         for item in slot.present_mut().filter(|i| i.is_unplaced()) {
             if old.is_empty() && item.task.for_node.is_none() {
                 fresh.push(item);
@@ -46,10 +55,15 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
             let (spec, ports) = (item.task.spec.clone(), item.task.host_ports.clone());
             let request = Request::new(&spec, &ports);
             let for_node = item.task.for_node.clone();
+            kept.iter().for_each(|node| spread.subtract(node));
             place_one(item, context, planner, |view| match &for_node {
                 Some(node) => view.place_on(node, &request, &mut spread, &old),
                 None => view.place_successor(&request, &mut spread, &old),
             });
+            if let Some(taken) = kept.iter().position(|node| item.task.node_id.as_ref() == Some(node)) {
+                kept.swap_remove(taken);
+            }
+            kept.iter().for_each(|node| spread.add(node));
         }
     }
     while !fresh.is_empty() {
@@ -79,6 +93,12 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
         }
     }
     make_room(context, slots, planner, &mut spread);
+}
+
+/// The nodes of the slot's tasks that this plan stops.
+fn relieved<'a>(snapshot: &'a Snapshot, slot: &'a Slot) -> impl Iterator<Item = &'a NodeId> {
+    let was_active = |i: &&Item| snapshot.task(&i.task.id).is_some_and(|t| t.is_active());
+    slot.items.iter().filter(|i| !i.task.is_wanted()).filter(was_active).filter_map(|i| i.task.node_id.as_ref())
 }
 
 /// Places one task, with its addresses, where `find` finds a node.

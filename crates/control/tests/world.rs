@@ -383,3 +383,31 @@ fn a_run_that_is_half_forgotten_does_not_begin_again() {
     }
     assert!(made.len() >= 5, "{made:?}");
 }
+
+/// Of two slots that changed places in one plan only the first fitted the transaction, and its node had a task too many.
+// Promise: S18
+#[test]
+fn a_plan_that_is_cut_short_keeps_to_the_tasks_that_a_node_may_have() {
+    for (nodes, changes, parallelism) in every_cut() {
+        let mut world = World::with_nodes(nodes);
+        world.budget = swarmlite_control::Budget { changes, bytes: 100_000 };
+        let mut run = Run::default();
+        let ops = [
+            Op::Create { replicas: 2 * nodes as u64, kind: 1 },
+            Op::Control,
+            Op::Configure { service: 0, parallelism, action: 0, start_first: false },
+            Op::Place { service: 0, kind: 3 },
+            Op::Image { service: 0, image: 1 },
+        ];
+        ops.into_iter().for_each(|op| run.step(&mut world, op));
+        world.settle();
+        let snapshot = world.snapshot();
+        let running = |n: &NodeId| snapshot.tasks_on_node(n).filter(|t| t.status.state == TaskState::Running).count();
+        assert_eq!(world.node_ids().iter().map(running).collect::<Vec<_>>(), vec![2; nodes]);
+    }
+}
+
+/// Nodes, changes in a transaction, and slots that are updated at a time.
+fn every_cut() -> impl Iterator<Item = (usize, usize, u64)> {
+    (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |at_once| (nodes, changes, at_once))))
+}
