@@ -208,7 +208,8 @@ impl Transaction {
         if bytes.len() > limits::TRANSACTION_BYTES_MAX || self.changes.len() > limits::TRANSACTION_CHANGES_MAX {
             return Err(TransactionTooLarge { changes: self.changes.len(), bytes: bytes.len() });
         }
-        Ok(bytes.into())
+        // The newest ones are kept, and counted by their length: without the room that was left while they grew.
+        Ok(bytes.into_boxed_slice().into())
     }
 
     /// Reads [`Transaction::encode`]'s form.
