@@ -3,17 +3,15 @@
 
 use crate::Canary;
 use crate::briefing;
+use crate::history::History;
 use crate::needs::{self, task_node};
 use crate::networks::Networks;
 use model::{NodeId, TaskId};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Changes, Commit, Event, Snapshot, StoreClient};
 use tokio::sync::{Notify, watch};
-
-/// Removals remembered on one manager. An agent that was away for more gets the whole set.
-const REMOVALS_MAX: usize = 10_000;
 
 pub(crate) struct Hub {
     store: Arc<dyn StoreClient>,
@@ -25,9 +23,8 @@ pub(crate) struct Hub {
 
 #[derive(Default)]
 struct State {
-    /// Nothing is remembered of what was removed up to this log index.
-    floor: u64,
-    removals: VecDeque<(u64, NodeId, TaskId)>,
+    /// An agent that was away for longer gets the whole set.
+    removals: History<(NodeId, TaskId)>,
     sessions: Waiting,
     assignments: Waiting,
 }
@@ -56,13 +53,14 @@ impl Hub {
         // First the stream, then the snapshot: nothing falls between.
         let changes = store.changes();
         let snapshot = store.local();
-        let floor = snapshot.index();
+        let mut state = State::default();
+        state.removals.forget(snapshot.index());
         let mut networks = Networks::new(canary);
         networks.start_over(&snapshot);
         let hub = Hub {
             networks: RwLock::new(networks),
-            state: Mutex::new(State { floor, ..State::default() }),
-            seen: watch::Sender::new(floor),
+            state: Mutex::new(state),
+            seen: watch::Sender::new(snapshot.index()),
             poke: Notify::new(),
             store,
         };
@@ -117,12 +115,8 @@ impl Hub {
     /// The tasks that left the node after `index`.
     pub(crate) fn removals(&self, node: &NodeId, index: u64) -> Removals {
         let state = self.state.lock();
-        if index < state.floor {
-            return Removals::Forgotten;
-        }
-        let after = state.removals.partition_point(|(at, ..)| *at <= index);
-        let of_node = state.removals.range(after..).filter(|(_, n, _)| n == node);
-        Removals::Known(of_node.map(|(.., task)| task.clone()).collect())
+        let Some(removals) = state.removals.after(index) else { return Removals::Forgotten };
+        Removals::Known(removals.filter(|(from, _)| from == node).map(|(_, task)| task.clone()).collect())
     }
 
     /// Who is on which network. Not to be kept while somebody waits for something else.
@@ -140,16 +134,14 @@ impl Hub {
     }
 
     fn commit(&self, commit: &Commit) {
-        let on_networks = self.networks.write().commit(commit, &self.store.local());
+        let snapshot = self.store.local();
+        let on_networks = self.networks.write().commit(commit, &snapshot);
         let mut state = self.state.lock();
         for delta in &commit.deltas {
             let (before, after) = (task_node(delta.before.as_ref()), task_node(delta.after.as_ref()));
             if let (Some((node, task)), true) = (before, before.map(|b| b.0) != after.map(|a| a.0)) {
-                state.removals.push_back((commit.index, node.clone(), task.clone()));
+                state.removals.remember(commit.index, (node.clone(), task.clone()), snapshot.task_count());
             }
-        }
-        while state.removals.len() > REMOVALS_MAX {
-            state.floor = state.removals.pop_front().map_or(state.floor, |(at, ..)| at);
         }
         // Before anybody is woken, so that whoever looks can say how far it has seen.
         self.raise_seen(commit.index);
@@ -172,8 +164,7 @@ impl Hub {
     fn start_over(&self, snapshot: &Snapshot) {
         self.networks.write().start_over(snapshot);
         let mut state = self.state.lock();
-        state.floor = state.floor.max(snapshot.index());
-        state.removals.clear();
+        state.removals.forget(snapshot.index());
         self.raise_seen(snapshot.index());
         state.assignments.wake_all();
         state.sessions.wake_all();

@@ -16,6 +16,7 @@ mod assign;
 mod attachments;
 mod briefing;
 mod encoder;
+mod history;
 mod hub;
 mod leader;
 mod liveness;

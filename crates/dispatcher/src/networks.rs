@@ -6,17 +6,15 @@
 
 use crate::Canary;
 use crate::encoder::encode;
+use crate::history::History;
 use crate::needs::{
     attachment_record, endpoint_record, is_everywhere, keys_record, node_record, service_record, way_to_containers,
 };
 use bytes::Bytes;
 use model::{Network, NetworkId, Node, NodeFacts, NodeId};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use store::{Commit, Delta, Object, ObjectId, Snapshot};
-
-/// Changes remembered of one network. An agent that was away for more is told everything.
-const CHANGES_MAX: usize = 10_000;
 
 /// All networks.
 #[derive(Debug, Default)]
@@ -36,11 +34,9 @@ struct Roster {
     records: BTreeMap<ObjectId, Record>,
     /// Of all records, in any order.
     digest: u64,
-    /// Whose record changed, came or went, in the order of the log.
-    changes: VecDeque<(u64, ObjectId)>,
-    /// Nothing is remembered of what changed up to this log index.
-    forgotten: u64,
-    /// The same of what others may have been told, of which this manager knows nothing.
+    /// Whose record changed, came or went. An agent that was away for longer is told everything.
+    changes: History<ObjectId>,
+    /// Up to this log index others may have been told things of which this manager knows nothing.
     missed: u64,
     /// The nodes that are to be told, and how many records are theirs.
     nodes: BTreeMap<NodeId, usize>,
@@ -139,25 +135,21 @@ impl Networks {
     /// all commits were taken.
     pub(crate) fn news(&self, network: &NetworkId, known: Option<&mut Known>, index: u64) -> Option<News> {
         let roster = self.by_id.get(network)?;
-        let since = match known {
+        let changed = match known {
             Some(known) if known.digest == roster.digest => {
                 (known.index, known.is_from_here) = (index, true);
                 return None;
             }
             // This manager has yet to see what the agent was told elsewhere.
             Some(known) if known.index > index => return None,
-            Some(known) if known.index >= roster.forgotten && (known.is_from_here || known.index >= roster.missed) => {
-                Some(known.index)
-            }
+            Some(known) if known.is_from_here || known.index >= roster.missed => roster.changes.after(known.index),
             _ => None,
         };
-        let (mut put, mut gone) = (Vec::new(), Vec::new());
-        match since {
+        let (whole, mut put, mut gone) = (changed.is_none(), Vec::new(), Vec::new());
+        match changed {
             None => put.extend(roster.records.iter().map(|(id, record)| (id.clone(), record.bytes.clone()))),
-            Some(since) => {
-                let from = roster.changes.partition_point(|(at, _)| *at <= since);
-                let ids: BTreeSet<&ObjectId> = roster.changes.range(from..).map(|(_, id)| id).collect();
-                for id in ids {
+            Some(ids) => {
+                for id in ids.collect::<BTreeSet<_>>() {
                     match roster.records.get(id) {
                         Some(record) => put.push((id.clone(), record.bytes.clone())),
                         None => gone.push(id.clone()),
@@ -165,7 +157,7 @@ impl Networks {
                 }
             }
         }
-        Some(News { network: network.clone(), whole: since.is_none(), put, gone, digest: roster.digest })
+        Some(News { network: network.clone(), whole, put, gone, digest: roster.digest })
     }
 
     /// Whose records the change of an object may touch, and on which networks.
@@ -279,10 +271,7 @@ impl Roster {
 
     /// Whoever knows the network as it was before that is told of this object again.
     fn remember(&mut self, at: u64, id: ObjectId) {
-        self.changes.push_back((at, id));
-        while self.changes.len() > CHANGES_MAX {
-            self.forgotten = self.changes.pop_front().map_or(self.forgotten, |(at, _)| at);
-        }
+        self.changes.remember(at, id, self.records.len());
     }
 }
 

@@ -138,6 +138,23 @@ async fn who_was_away_for_longer_than_this_manager_remembers_gets_the_whole_set(
     assert_eq!((message.kind(), put(&message)), (Kind::Complete, vec![10]));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_small_swarm_does_not_remember_thousands_of_tasks_that_have_left() {
+    let manager = Manager::start().await;
+    let mut client = manager.client(1);
+    let session = Session::open(&mut client).await.unwrap();
+    session.beat(&manager.tasks);
+    manager.put([task(10, 1, TaskState::Assigned), task(11, 1, TaskState::Assigned)]).await;
+    let have = next(&mut assignments(&mut client, &session, None).await).await.position;
+    manager.remove(11).await;
+    for n in 100..400 {
+        manager.put([task(n, 2, TaskState::Assigned)]).await;
+        manager.remove(n).await;
+    }
+    let message = next(&mut assignments(&mut client, &session, have).await).await;
+    assert_eq!((message.kind(), put(&message)), (Kind::Complete, vec![10]));
+}
+
 // Promise: S28
 #[tokio::test(start_paused = true)]
 async fn a_manager_that_is_behind_waits_and_then_sends_the_agent_away() {

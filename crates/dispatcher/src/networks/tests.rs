@@ -199,9 +199,9 @@ fn an_agent_goes_on_from_where_it_was_with_any_manager() {
     let mut ahead = Known { index: bench.index() + 1, digest: 1, is_from_here: false };
     assert_eq!(bench.news(&front, Some(&mut ahead)), None);
 
-    // More than it remembers.
+    // More than it remembers of so small a network.
     let mut known = bench.known(&bench.news(&front, None).unwrap());
-    for n in 0..=CHANGES_MAX {
+    for n in 0..=300 {
         let state = if n % 2 == 0 { TaskState::Starting } else { TaskState::Running };
         bench.commit([put(task(6, 1, state))]);
     }
