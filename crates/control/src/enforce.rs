@@ -24,7 +24,7 @@ fn suits(spec: &TaskSpec, node: &Node) -> bool {
 
 /// What the service says now decides (SwarmKit reads no other): what it has dropped holds no task to anything. What it says now,
 /// and did not when the task was made, is brought about by the updater, a few tasks at a time; but once that is done, a change of
-/// the node counts at once.
+/// the node counts at once. Of a job it is for the runs to come.
 fn is_suited(service: &Service, task: &Task, node: &Node) -> bool {
     if suits(&service.spec.task, node) {
         return true;
@@ -32,7 +32,7 @@ fn is_suited(service: &Service, task: &Task, node: &Node) -> bool {
     let is_over = |u: &UpdateStatus| matches!(u.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let updating = service.current_update().is_some_and(|u| !is_over(u));
     let node_came_after = node.meta.version > service.meta.version;
-    suits(&task.spec, node) && (updating || !node_came_after)
+    suits(&task.spec, node) && (service.spec.mode.is_job() || updating || !node_came_after)
 }
 
 /// What the task reserves is there, beside what the tasks reserve that came to the node before it.

@@ -250,3 +250,19 @@ fn a_global_job_runs_on_the_nodes_that_are_there_when_it_is_time() {
     let of = |run| world.tasks(&id).iter().filter(|t| t.job_iteration == Some(run)).count();
     assert_eq!((of(0), of(1)), (4, 3));
 }
+
+#[test]
+fn a_new_constraint_is_for_the_runs_to_come_whatever_is_written_of_the_node() {
+    let mut world = World::with_nodes(1);
+    let id = create(&mut world, image("done/50s"), cron("* * * * *"));
+    world.run_for(SECOND * 25);
+    let running = world.running(&id);
+    assert_eq!(running.len(), 1);
+    let placement = Placement { constraints: vec!["node.labels.disk==ssd".parse().unwrap()], ..Placement::default() };
+    world.change_service(&id, |s| Arc::make_mut(&mut s.task).placement = Some(placement));
+    world.run();
+    let node = world.node_ids().remove(0);
+    world.change_node(&node, |n| _ = n.spec.labels.insert("rack".into(), "7".into()));
+    world.run();
+    assert_eq!(world.wanted(&id), running);
+}
