@@ -1,14 +1,14 @@
 //! The jobs: services whose tasks are to end well (SwarmKit orchestrator/jobs). Each update of a job is another run of it;
 //! with a schedule, each time is.
 //!
-//! Nothing is written down of a run but its number and its tasks: a place of it is done when a task there has ended well, given
-//! up when its restart policy lets none follow, and goes on otherwise.
+//! Nothing is written down of a run but its number and its tasks: a place of it is done when a task there has ended well and
+//! none goes on, given up when its restart policy lets none follow, and goes on otherwise.
 
 use crate::context::Context;
 use crate::eligible::{Standing, standing};
 use crate::global;
 use crate::restart::may_follow;
-use crate::slot::{self, Next, Slot, Slots, Stop};
+use crate::slot::{self, Item, Next, Slot, Slots, Stop};
 use model::{Concurrency, Mode, Place, Service, SlotKey, TaskState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -102,10 +102,16 @@ fn stages(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) -> im
 
 fn stage(snapshot: &Snapshot, service: &Service, slot: &Slot) -> Stage {
     let open = || slot.key.node().is_none_or(|id| standing(snapshot, id, &service.spec.task) == Standing::Open);
-    if slot.present().any(|i| i.task.status.state == TaskState::Complete) {
-        Stage::Done
-    } else if slot.is_wanted() || slot.newest().is_some_and(|newest| may_follow(slot, newest) && open()) {
+    let ended_well = |i: &Item| i.task.status.state == TaskState::Complete;
+    // First, as a task that was given up with its node may turn out to have ended well: those in its place go on all the same.
+    let goes_on = match slot.is_wanted() {
+        true => slot.present().any(|i| i.is_wanted() && !ended_well(i)),
+        false => slot.newest().is_some_and(|newest| may_follow(slot, newest) && open()),
+    };
+    if goes_on {
         Stage::Goes
+    } else if slot.present().any(ended_well) {
+        Stage::Done
     } else {
         Stage::GivenUp
     }
@@ -132,7 +138,7 @@ fn fill(context: &Context<'_>, slots: &mut Slots, run: u64, at_once: u64, total:
 fn stop_others(context: &Context<'_>, slots: &mut Slots) {
     let how = if context.service.spec.cron.is_some() { Stop::Shutdown } else { Stop::Remove };
     for slot in slots.values_mut().filter(|s| s.key.run.is_none_or(|run| !context.runs.contains(&run))) {
-        let goes_on = |i: &&mut slot::Item| i.is_wanted() && !i.task.status.state.is_terminal();
+        let goes_on = |i: &&mut Item| i.is_wanted() && !i.task.status.state.is_terminal();
         slot.present_mut().filter(goes_on).for_each(|i| i.stop(how));
     }
 }

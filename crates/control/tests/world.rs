@@ -411,3 +411,24 @@ fn a_plan_that_is_cut_short_keeps_to_the_tasks_that_a_node_may_have() {
 fn every_cut() -> impl Iterator<Item = (usize, usize, u64)> {
     (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |at_once| (nodes, changes, at_once))))
 }
+
+/// The place counted as done, and another one was opened beside the successor.
+#[test]
+fn a_job_runs_no_more_at_once_when_a_task_that_was_given_up_turns_out_to_have_ended_well() {
+    let mut world = World::with_nodes(2);
+    let id = world.create_service_with("job", 0, image("done/20s"), |s| {
+        s.mode = Mode::ReplicatedJob { max_concurrent: 2, total_completions: 3 };
+    });
+    world.run();
+    let lost = world.running(&id).remove(0);
+    world.node_down(lost.node_id.as_ref().unwrap());
+    world.run();
+    world.set_status(&lost.id, TaskState::Complete);
+    world.run();
+    assert_eq!(world.running(&id).len(), 2);
+    let successor = world.running(&id).into_iter().find(|t| t.slot == lost.slot).unwrap();
+    world.set_status(&successor.id, TaskState::Failed);
+    world.settle();
+    let done = world.tasks(&id).into_iter().filter(|t| t.status.state == TaskState::Complete);
+    assert_eq!(done.map(|t| t.slot).collect::<std::collections::BTreeSet<_>>(), [0, 1, 2].into());
+}
