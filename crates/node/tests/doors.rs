@@ -49,6 +49,9 @@ async fn join(host: &Host, manager: &Host, token: &str) -> Result<(), SwarmError
 async fn a_token_admits_as_often_as_it_may_and_gives_its_labels() {
     let mut hosts = support::cluster(1, 0).await;
     let manager = hosts.remove(0);
+    // Whoever writes the cluster object forgets the tokens that have expired.
+    let has_key = async || state(&manager).await.cluster()?.tunnel_keys.keys.first().map(drop);
+    support::until("the leader to have made its first key", has_key).await;
     let (mut one, mut two) = (Host::start(240, 2).await, Host::start(240, 3).await);
     let single = token(&manager, "single", Some(1), None).await;
     join(&one, &manager, &single).await.expect("the first use");

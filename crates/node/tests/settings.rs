@@ -179,6 +179,21 @@ async fn as_many_old_snapshots_are_kept_as_the_swarm_wants() {
     manager.halt().await;
 }
 
+/// Stops it when its log has one entry of those that its newest snapshot covers. Another snapshot may be under way meanwhile.
+async fn halt_with_a_purged_log(host: &mut Host) {
+    for _ in 0..10 {
+        let all_but_one = |v: RaftView| v.snapshot.filter(|last| v.purged.is_some_and(|purged| purged + 1 >= *last));
+        let last = until("the log to be purged", async || all_but_one(view(host))).await;
+        host.halt().await;
+        let newest = snapshots(host).await.pop().expect("a snapshot");
+        if newest.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&format!("{last:020}-"))) {
+            return;
+        }
+        host.boot().await;
+    }
+    panic!("there is always a newer snapshot");
+}
+
 // Promise: raft-old
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_snapshot_is_gone_back_to_by_hand_only() {
@@ -190,9 +205,7 @@ async fn an_old_snapshot_is_gone_back_to_by_hand_only() {
     change(&manager, &settings).await;
     until_snapshots(&manager, 3).await;
     let last = state(&manager).await.cluster().expect("a cluster").spec.task_history_retention_limit;
-    let all_but_one = |v: RaftView| (v.purged? + 1 >= v.snapshot?).then_some(());
-    until("the log to be purged", async || all_but_one(view(&manager))).await;
-    manager.halt().await;
+    halt_with_a_purged_log(&mut manager).await;
     let (disk, mut files) = (manager.seams().disk, snapshots(&manager).await);
     let newest = files.pop().expect("a snapshot");
     disk.write_atomic(&newest, "noise".into(), 0o600).await.expect("written");
