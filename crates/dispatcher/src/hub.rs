@@ -140,7 +140,7 @@ impl Hub {
         for delta in &commit.deltas {
             let (before, after) = (task_node(delta.before.as_ref()), task_node(delta.after.as_ref()));
             if let (Some((node, task)), true) = (before, before.map(|b| b.0) != after.map(|a| a.0)) {
-                state.removals.remember(commit.index, (node.clone(), task.clone()), snapshot.task_count());
+                state.removals.remember(commit.index, (node.clone(), task.clone()), snapshot.tasks().len());
             }
         }
         // Before anybody is woken, so that whoever looks can say how far it has seen.

@@ -102,11 +102,6 @@ impl Snapshot {
         self.tasks_of_service.get(id).into_iter().flat_map(|m| m.values())
     }
 
-    /// How many tasks there are.
-    pub fn task_count(&self) -> usize {
-        self.objects.tasks.size()
-    }
-
     /// The tasks that have this node, by id.
     pub fn tasks_on_node(&self, id: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_on_node.get(id).into_iter().flat_map(|m| m.values())
