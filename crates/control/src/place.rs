@@ -30,7 +30,7 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
     let kept_by = |slot: &Slot| -> Vec<NodeId> {
         let keeps = is_limited && slot.present().any(|i| i.is_new() || i.is_unplaced());
-        relieved(snapshot, slot).filter(|_| keeps).cloned().collect()
+        if keeps { relieved(snapshot, slot).cloned().collect() } else { Vec::new() }
     };
     slots.values().flat_map(kept_by).for_each(|node| spread.add(&node));
     let mut fresh: Vec<&mut Item> = Vec::new();
