@@ -1,5 +1,6 @@
 //! Debian's Chromium, told by WebDriver what to do.
 
+use fantoccini::elements::Element;
 use fantoccini::{Client, ClientBuilder, Locator};
 use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
@@ -81,12 +82,28 @@ impl Browser {
         clicked.await
     }
 
-    /// Writes into a field.
+    /// A field of the dialog that is open, once there is one. The browser tells the page only later that a dialog
+    /// was closed: until then that one's fields are still there, and those of the next are not.
+    async fn field(&self, name: &str) -> Outcome<Element> {
+        let selector = format!("dialog[open] [name='{name}']");
+        let what = format!("a dialog asks for {name:?}");
+        let found = wait::until(&what, SOON, || async {
+            self.client.find(Locator::Css(&selector)).await.map_err(|error| error.to_string())
+        });
+        found.await
+    }
+
+    /// Writes into a dialog's field.
     pub(crate) async fn fill(&self, name: &str, text: &str) -> Outcome<()> {
-        let field = self.client.wait().for_element(Locator::Css(&format!("[name='{name}']"))).await;
-        let field = field.map_err(|error| format!("no field {name}: {error}"))?;
+        let field = self.field(name).await?;
         field.clear().await.map_err(|error| error.to_string())?;
         field.send_keys(text).await.map_err(|error| error.to_string())
+    }
+
+    /// What stands in a dialog's field.
+    pub(crate) async fn typed(&self, name: &str) -> Outcome<String> {
+        let value = self.field(name).await?.prop("value").await.map_err(|error| error.to_string())?;
+        value.ok_or_else(|| format!("{name} is no field"))
     }
 
     /// Waits until the page's text has all of these.

@@ -58,8 +58,7 @@ async fn what_was_typed_is_there_until_the_change_is_made() -> Outcome<()> {
     browser.click("Make web").await?;
     browser.shows(&["may or may not have been done"]).await?;
     browser.click("Back").await?;
-    browser.shows(&["New service"]).await?;
-    assert_eq!(browser.run("return document.querySelector('[name=image]').value").await?, json!("my/web:1"));
+    assert_eq!(browser.typed("image").await?, "my/web:1");
     browser.close().await
 }
 
@@ -87,7 +86,7 @@ async fn who_does_not_wait_for_a_change_is_told_that_it_has_failed() -> Outcome<
         browser.shows(&["may or may not have been done"]).await?;
         browser.click("Back").await?;
     }
-    browser.shows(&["New service"]).await?;
+    assert_eq!(browser.typed("image").await?, "my/web:1");
     browser.close().await
 }
 
