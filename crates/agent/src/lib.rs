@@ -51,7 +51,7 @@ pub use saved::SavedError;
 pub use set::Position;
 
 use engine::{ContainerSummary, Engine, EngineError};
-use model::{NodeDescription, NodeId, NodeTls, PayloadId, Task, persisted};
+use model::{BugSwitch, NodeDescription, NodeId, NodeTls, PayloadId, Task, persisted};
 use network::{Wanted, driver};
 use parking_lot::Mutex;
 use plain::Outward;
@@ -90,9 +90,9 @@ pub struct AgentConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AgentCanaries {
     /// After a restart, take no notice of the containers that are there.
-    pub adopt_nothing: bool,
+    pub adopt_nothing: BugSwitch,
     /// Let a lower position replace a higher one.
-    pub accept_stale_assignments: bool,
+    pub accept_stale_assignments: BugSwitch,
 }
 
 /// A running agent.

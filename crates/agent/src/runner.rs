@@ -78,7 +78,7 @@ impl Runner {
         changes: Arc<Semaphore>,
         status: TaskStatus,
     ) -> Runner {
-        let look = status.state > TaskState::Assigned && !context.config.canaries.adopt_nothing;
+        let look = status.state > TaskState::Assigned && !context.config.canaries.adopt_nothing.is_on();
         let container = status.container.as_ref().filter(|_| look).map(|c| c.id.clone());
         let seen = if look { Seen::Unknown } else { Seen::Absent };
         let files = Files::default();

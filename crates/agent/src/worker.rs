@@ -128,7 +128,7 @@ impl Worker {
             Input::Update(mut update, reply) => {
                 let (news, index) = (std::mem::take(&mut update.networks), update.position.index);
                 let put: Vec<TaskId> = update.put.iter().filter_map(Assignment::task).map(|t| t.id.clone()).collect();
-                let outcome = self.set.apply(update, self.context.config.canaries.accept_stale_assignments);
+                let outcome = self.set.apply(update, self.context.config.canaries.accept_stale_assignments.is_on());
                 if let Outcome::Applied { changed } = outcome {
                     self.synced = true;
                     effects.set_changed |= changed;
@@ -315,7 +315,7 @@ impl Worker {
     /// Removes this node's containers that no task explains. Only once a manager confirmed the set: an agent that lost its
     /// disk must not take its tasks' containers for orphans.
     fn sweep(&mut self, containers: Vec<ContainerSummary>) {
-        if !self.synced || self.context.config.canaries.adopt_nothing {
+        if !self.synced || self.context.config.canaries.adopt_nothing.is_on() {
             return;
         }
         if !std::mem::replace(&mut self.files_swept, true) {

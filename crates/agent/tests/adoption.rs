@@ -2,7 +2,7 @@
 
 use crate::common::{World, label_of, node_id, task, task_id, wanted};
 use engine::{Engine as _, NewContainer};
-use model::{ContainerSpec, ContainerStatus, Task, TaskState};
+use model::{BugSwitch, ContainerSpec, ContainerStatus, Task, TaskState};
 use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_agent::{AgentCanaries, AgentConfig, Position};
@@ -60,7 +60,7 @@ async fn the_canary_that_adopts_nothing_breaks_a_healthy_task() {
     world.manager().assign(1, vec![task(1, "web")]);
     world.until_state(1, TaskState::Running).await;
     world.stop().await;
-    world.config.canaries = AgentCanaries { adopt_nothing: true, ..AgentCanaries::default() };
+    world.config.canaries = AgentCanaries { adopt_nothing: BugSwitch::ON, ..AgentCanaries::default() };
     world.start().await;
     world.until_state(1, TaskState::Failed).await;
     assert_eq!(world.running().len(), 1, "its container still runs");

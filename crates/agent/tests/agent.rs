@@ -3,7 +3,9 @@
 use crate::common::{World, node_id, task, task_id, wanted};
 use engine::embedded::Call;
 use engine::{ContainerPhase, Engine as _, EngineError};
-use model::{Availability, Healthcheck, PortConfig, Protocol, PublishMode, RaftTicks, Role, Task, TaskState};
+use model::{
+    Availability, BugSwitch, Healthcheck, PortConfig, Protocol, PublishMode, RaftTicks, Role, Task, TaskState,
+};
 use rpc::proto::logs::subscription_message::Body;
 use rpc::proto::logs::{LogOptions, Subscription};
 use std::sync::Arc;
@@ -288,7 +290,7 @@ async fn a_manager_that_is_behind_changes_nothing_and_is_left() {
 #[tokio::test(start_paused = true)]
 async fn the_canary_that_accepts_stale_assignments_takes_a_task_away() {
     let mut world = World::new(2);
-    world.config.canaries = AgentCanaries { accept_stale_assignments: true, ..AgentCanaries::default() };
+    world.config.canaries = AgentCanaries { accept_stale_assignments: BugSwitch::ON, ..AgentCanaries::default() };
     world.start().await;
     world.manager().told.lock().position = Position { term: 3, index: 10 };
     world.manager().assign(3, vec![task(1, "web")]);

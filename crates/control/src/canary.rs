@@ -1,12 +1,14 @@
 //! Deliberate bugs of the control loops.
 
-/// Deliberate bugs, for the simulation to catch. All off in production; nothing outside the simulation sets them.
+use model::BugSwitch;
+
+/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Canary {
     /// The updater replaces everything at once, whatever parallelism the service asks for.
-    pub ignore_parallelism: bool,
+    pub ignore_parallelism: BugSwitch,
     /// The restart supervisor leaves tasks on nodes that are drained.
-    pub keep_drained: bool,
+    pub keep_drained: BugSwitch,
     /// An address is given again as soon as it is free.
-    pub reuse_addresses: bool,
+    pub reuse_addresses: BugSwitch,
 }

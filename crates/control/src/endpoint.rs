@@ -191,7 +191,7 @@ impl Given {
                 continue;
             }
             let last = on.newest[usize::from(is_ipv6)].or_else(|| snapshot.newest_address(&network.id, is_ipv6));
-            let last = last.filter(|_| !self.canary.reuse_addresses);
+            let last = last.filter(|_| !self.canary.reuse_addresses.is_on());
             let is_held =
                 |a: &IpAddr| on.addresses.contains(a) || on.nodes.contains(a) || snapshot.is_held(&network.id, *a);
             let next = subnets.find_map(|s| {

@@ -60,7 +60,7 @@ fn lost_its_node(context: &Context<'_>, item: &Item) -> bool {
     item.task.node_id.as_ref().is_some_and(|id| {
         let node = context.snapshot.node(id);
         is_away(node)
-            || !context.canary.keep_drained && node.is_some_and(|n| n.spec.availability == Availability::Drain)
+            || !context.canary.keep_drained.is_on() && node.is_some_and(|n| n.spec.availability == Availability::Drain)
     })
 }
 

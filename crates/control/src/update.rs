@@ -64,7 +64,7 @@ pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots) -> Option<Se
             FailureAction::Continue => {}
         }
     }
-    let all_at_once = config.parallelism == 0 || context.canary.ignore_parallelism;
+    let all_at_once = config.parallelism == 0 || context.canary.ignore_parallelism.is_on();
     let width = if all_at_once { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     let free = width.saturating_sub(progress.busy).min(context.room);
     // What a new task has failed to take over comes last, or it would hold up all others.

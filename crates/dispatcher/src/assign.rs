@@ -93,7 +93,7 @@ impl Assignments {
         let (networks, leave) = self.news(snapshot, networks, index);
         let data_path_port = snapshot.cluster().map_or(0, |c| c.data_path_port.into());
         let mut needs = needs(snapshot, &self.node);
-        if self.canary.grant_everything {
+        if self.canary.grant_everything.is_on() {
             needs.extend(snapshot.payloads().cloned().map(Assignment::Payload).map(|a| (a.id(), a)));
         }
         let follows = self.has.as_ref().map(Has::position);

@@ -36,6 +36,7 @@ pub use relay::{Calls, Conversation, OtherManagers, Relay, RelayError, TaskLogs}
 pub use server::{Dispatcher, DispatcherParts};
 
 use async_trait::async_trait;
+use model::BugSwitch;
 use rpc::proto::cluster::{Accepted, ReportRequest};
 use std::time::Duration;
 
@@ -70,19 +71,19 @@ pub enum ReportError {
     },
 }
 
-/// Deliberate bugs, for the simulation to catch. All off in production; there is no way to set them from outside.
+/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Canary {
     /// Never finds a node down.
-    pub count_down_as_ready: bool,
+    pub count_down_as_ready: BugSwitch,
     /// Puts any number of nodes down at once.
-    pub forget_brake: bool,
+    pub forget_brake: BugSwitch,
     /// Serves an agent the whole set from this manager's past, whatever it has seen elsewhere.
-    pub serve_from_behind: bool,
+    pub serve_from_behind: BugSwitch,
     /// Sends every secret and config to every node.
-    pub grant_everything: bool,
+    pub grant_everything: BugSwitch,
     /// Tells nodes to send new connections to tasks that do not run yet.
-    pub offer_early: bool,
+    pub offer_early: BugSwitch,
 }
 
 /// A session lapses after so many heartbeat periods of silence (SwarmKit's grace multiplier).

@@ -251,7 +251,7 @@ fn judge_node(node: &Node, world: World<'_>, period: Duration) -> Verdict {
         let wakes = node.status.state == NodeState::Ready && described(node, world);
         return if wakes { at(period * GRACE_PERIODS) } else { Verdict::Ready };
     }
-    if node.status.state == NodeState::Down || world.canary.count_down_as_ready {
+    if node.status.state == NodeState::Down || world.canary.count_down_as_ready.is_on() {
         return Verdict::Wait(None);
     }
     if closed && node.status.state == NodeState::Ready {
@@ -350,7 +350,7 @@ fn carry_out(tx: &mut Transaction, node: &Arc<Node>, verdict: Verdict, world: Wo
 /// that a new leader has not heard of counts from the first moment: it hears of the others within a period, and until it
 /// does, it cannot tell who is gone.
 fn brake(snapshot: &Snapshot, world: World<'_>, period: Duration) -> Option<Brake> {
-    if world.canary.forget_brake {
+    if world.canary.forget_brake.is_on() {
         return None;
     }
     let ready = || snapshot.nodes().filter(|n| n.status.state == NodeState::Ready);

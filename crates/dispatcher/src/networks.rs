@@ -286,7 +286,7 @@ impl Record {
             Object::Service(service) => (encode(&service_record(&service, network)?), None),
             Object::Task(task) => {
                 let mut endpoint = endpoint_record(&task, snapshot.node(task.node_id.as_ref()?)?, network)?;
-                endpoint.is_ready |= canary.offer_early;
+                endpoint.is_ready |= canary.offer_early.is_on();
                 (encode(&endpoint), Some(endpoint.node))
             }
             Object::NetworkAttachment(at) => {

@@ -348,7 +348,7 @@ impl Shared {
         ended: CancellationToken,
         sender: &Sender<AssignmentsMessage>,
     ) -> Status {
-        let have = request.have.filter(|_| !self.canary.serve_from_behind);
+        let have = request.have.filter(|_| !self.canary.serve_from_behind.is_on());
         if let Some(have) = &have
             && let Err(status) = self.catch_up(have).await
         {

@@ -1,7 +1,7 @@
 //! Who is ready and who is down, as tables.
 
 use crate::common::{cluster, id, node};
-use model::{EngineDescription, Node, NodeDescription, NodeId, NodeState, NodeTls, Role, Timestamp};
+use model::{BugSwitch, EngineDescription, Node, NodeDescription, NodeId, NodeState, NodeTls, Role, Timestamp};
 use rpc::proto::cluster::SessionReport;
 use seams::RandExt as _;
 use std::collections::BTreeSet;
@@ -199,9 +199,9 @@ async fn the_brake_holds_while_more_than_half_are_silent() {
 async fn the_canaries_are_bugs() {
     let led = Duration::from_secs(60);
     let gone = case(NodeState::Ready, Some(60_000), false, true);
-    let blind = Canary { count_down_as_ready: true, ..Default::default() };
+    let blind = Canary { count_down_as_ready: BugSwitch::ON, ..Default::default() };
     assert_eq!(verdict(&[GOOD, GOOD, gone], led, blind).0, vec![]);
-    let unbraked = Canary { forget_brake: true, ..Default::default() };
+    let unbraked = Canary { forget_brake: BugSwitch::ON, ..Default::default() };
     let soon = case(NodeState::Ready, Some(3000), false, true);
     assert_eq!(verdict(&[GOOD, soon, soon], led, unbraked).0.len(), 2);
     assert_eq!(verdict(&[GOOD, soon, soon], led, Canary::default()).0.len(), 0);
@@ -305,7 +305,7 @@ async fn what_the_leader_slept_through_is_forgiven() {
     tokio::time::advance(away).await;
     let suspects = BTreeSet::new();
     let judge_at = |sessions: &SessionsSeen, now| {
-        let canary = Canary { forget_brake: true, ..Default::default() };
+        let canary = Canary { forget_brake: BugSwitch::ON, ..Default::default() };
         let world = World { sessions, suspects: &suspects, leader_since: heard, now, wall: Timestamp(5), canary };
         judge(&snapshot, world).transaction.changes.len()
     };

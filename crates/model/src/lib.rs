@@ -16,6 +16,7 @@ pub mod testing;
 mod acme;
 mod after;
 mod attachment;
+mod bug_switch;
 mod cluster;
 mod constraint;
 mod container;
@@ -46,6 +47,7 @@ mod usage;
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, OpenOrder};
 pub use after::{Earlier, Until, Waits};
 pub use attachment::{AddressWish, NetworkAttachment, PlainContainer, ReportedPlace};
+pub use bug_switch::BugSwitch;
 pub use cluster::{
     CertificateRecord, Cluster, ClusterSecurity, ClusterSpec, ExternalCa, ExtraToken, GrantKey, JoinTokens, Login,
     RootCa, RootRotation, SharedKey, TunnelKeys, UnlockKey,

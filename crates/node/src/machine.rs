@@ -1,6 +1,7 @@
 //! The store as Raft's state machine, and the answers that travel back to the proposer.
 
 use bytes::Bytes;
+use model::BugSwitch;
 use model::limits::OLD_SNAPSHOTS_MAX;
 use raft::{ApplyError, SnapshotFn, StateMachine};
 use seams::Aside;
@@ -14,11 +15,11 @@ pub struct StoreMachine {
     threads: Aside,
 }
 
-/// Deliberate bugs, for the simulation to catch. All off in production; there is no way to set them from outside.
+/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreCanary {
     /// Applies a transaction whose version checks failed.
-    pub drop_checks: bool,
+    pub drop_checks: BugSwitch,
 }
 
 // === impl StoreMachine ===
@@ -38,7 +39,7 @@ impl StoreMachine {
 impl StateMachine for StoreMachine {
     fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
         let mut transaction = Transaction::decode(command).map_err(|e| ApplyError { index, reason: e.to_string() })?;
-        if self.canary.drop_checks {
+        if self.canary.drop_checks.is_on() {
             transaction.checks.clear();
         }
         Ok(encode_outcome(&self.store.apply(index, &transaction)))

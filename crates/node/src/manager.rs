@@ -14,8 +14,8 @@ use dispatcher::{
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use identity::{CaService, Signers, StoreAdmission};
-use model::NodeId;
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_MAX, SNAPSHOT_INTERVAL_MAX};
+use model::{BugSwitch, NodeId};
 use raft::{LogStore, OpenLogError, Raft, RaftConfig, RaftView, TokioRuntime};
 use rpc::proto::cluster::{self as pb, Accepted, ReportRequest};
 use rpc::proto::exec::{AgentMessage, ManagerMessage};
@@ -81,7 +81,7 @@ pub(crate) struct ManagerParts {
     pub(crate) store_canary: StoreCanary,
     pub(crate) control_canary: control::Canary,
     pub(crate) dispatcher_canary: dispatcher::Canary,
-    pub(crate) accept_removed: bool,
+    pub(crate) accept_removed: BugSwitch,
 }
 
 /// A manager that cannot start.
@@ -178,7 +178,7 @@ impl Manager {
         let admission: Arc<dyn Admission> = Arc::new(StoreAdmission(manager.client.clone()));
         let serve = ServeConfig {
             identity: parts.identity,
-            admission: if parts.accept_removed { Arc::new(Forgiving(admission)) } else { admission },
+            admission: if parts.accept_removed.is_on() { Arc::new(Forgiving(admission)) } else { admission },
             clock: parts.seams.clock,
             limits: ServerLimits::default(),
             workers: parts.threads.workers,

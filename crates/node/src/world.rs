@@ -7,6 +7,7 @@ use crate::threads::ManagerThreads;
 use agent::NodeNetworks;
 use api::EngineDial;
 use engine::Engine;
+use model::BugSwitch;
 use raft::{LogStore, OpenLogError, RaftConfig, SledLog};
 use seams::Seams;
 use std::path::{Path, PathBuf};
@@ -60,7 +61,7 @@ pub struct NodeConfig {
     pub canaries: Canaries,
 }
 
-/// Deliberate bugs, for the simulation to catch. All off in production; nothing outside the simulation sets them.
+/// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Canaries {
     /// In the state machine.
@@ -72,7 +73,7 @@ pub struct Canaries {
     /// In the agent.
     pub agent: agent::AgentCanaries,
     /// Managers let removed nodes in.
-    pub accept_removed: bool,
+    pub accept_removed: BugSwitch,
 }
 
 /// The production Raft log.

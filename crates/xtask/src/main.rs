@@ -22,6 +22,7 @@ mod named;
 mod newer_engine;
 mod package;
 mod reasons;
+mod release_features;
 mod run;
 mod security;
 mod sim;

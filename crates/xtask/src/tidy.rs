@@ -1,6 +1,6 @@
 //! The house rules that neither rustfmt nor clippy knows.
 
-use crate::{arrows, circles, matrix, named, run, security, specification};
+use crate::{arrows, circles, matrix, named, release_features, run, security, specification};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -27,6 +27,7 @@ pub(crate) fn check() -> Result<usize, String> {
     offences.extend(named::offences());
     offences.extend(security::offences());
     offences.extend(matrix::offences());
+    offences.extend(release_features::offences());
     offences.extend(forgotten_tests(&root, &files));
     for path in &files {
         let Ok(bytes) = fs::read(path) else { continue };

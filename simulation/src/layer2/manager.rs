@@ -9,7 +9,7 @@ use super::world::World;
 use crate::rng::SeededRand;
 use bytes::Bytes;
 use dispatcher::{Canary, SessionsSeen, World as Judged, judge};
-use model::{NodeId, TaskId, TaskState, TaskStatus, Timestamp};
+use model::{BugSwitch, NodeId, TaskId, TaskState, TaskStatus, Timestamp};
 use node::{StoreCanary, StoreMachine, decode_conflict};
 use parking_lot::Mutex;
 use raft::{ApplyError, Member, Parts, Raft, RaftConfig, Role, SnapshotFn, StateMachine};
@@ -178,7 +178,7 @@ impl Life {
         let (slot, name, raft_id, disk, error_ms) = parts;
         let store = Arc::new(Store::new());
         let weak = Arc::downgrade(world);
-        let drop_checks = world.bug == Some(crate::layer3::Bug::DropChecks);
+        let drop_checks = BugSwitch::new(world.bug == Some(crate::layer3::Bug::DropChecks));
         let machine = Watched {
             inner: StoreMachine::new(store.clone(), StoreCanary { drop_checks }),
             changes: Mutex::new(store.changes()),
@@ -276,8 +276,8 @@ impl Life {
         *self.reign.lock() = Some(reign.clone());
         let _abdicates = Abdicates(self);
         let canary = Canary {
-            count_down_as_ready: world.bug == Some(crate::layer3::Bug::CountDownAsReady),
-            forget_brake: world.bug == Some(crate::layer3::Bug::ForgetBrake),
+            count_down_as_ready: BugSwitch::new(world.bug == Some(crate::layer3::Bug::CountDownAsReady)),
+            forget_brake: BugSwitch::new(world.bug == Some(crate::layer3::Bug::ForgetBrake)),
             ..Canary::default()
         };
         loop {

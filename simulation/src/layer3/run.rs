@@ -14,6 +14,7 @@ use crate::event;
 use crate::rng::SeededRand;
 use crate::trace::{self, Fingerprint};
 use invariants::Violation;
+use model::BugSwitch;
 use node::Canaries;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -214,20 +215,20 @@ impl Bug {
         match self {
             // In the model disk, and in layer 2's own way to the log.
             Bug::AckBeforeSync | Bug::PlansTravel => {}
-            Bug::DropChecks => canaries.store.drop_checks = true,
+            Bug::DropChecks => canaries.store.drop_checks = BugSwitch::ON,
             Bug::StaleAssignments => {
-                canaries.agent.accept_stale_assignments = true;
-                canaries.dispatcher.serve_from_behind = true;
+                canaries.agent.accept_stale_assignments = BugSwitch::ON;
+                canaries.dispatcher.serve_from_behind = BugSwitch::ON;
             }
-            Bug::AdoptNothing => canaries.agent.adopt_nothing = true,
-            Bug::CountDownAsReady => canaries.dispatcher.count_down_as_ready = true,
-            Bug::ForgetBrake => canaries.dispatcher.forget_brake = true,
-            Bug::AcceptRemoved => canaries.accept_removed = true,
-            Bug::GrantEverything => canaries.dispatcher.grant_everything = true,
-            Bug::IgnoreParallelism => canaries.control.ignore_parallelism = true,
-            Bug::KeepDrained => canaries.control.keep_drained = true,
-            Bug::ReuseAddresses => canaries.control.reuse_addresses = true,
-            Bug::OfferEarly => canaries.dispatcher.offer_early = true,
+            Bug::AdoptNothing => canaries.agent.adopt_nothing = BugSwitch::ON,
+            Bug::CountDownAsReady => canaries.dispatcher.count_down_as_ready = BugSwitch::ON,
+            Bug::ForgetBrake => canaries.dispatcher.forget_brake = BugSwitch::ON,
+            Bug::AcceptRemoved => canaries.accept_removed = BugSwitch::ON,
+            Bug::GrantEverything => canaries.dispatcher.grant_everything = BugSwitch::ON,
+            Bug::IgnoreParallelism => canaries.control.ignore_parallelism = BugSwitch::ON,
+            Bug::KeepDrained => canaries.control.keep_drained = BugSwitch::ON,
+            Bug::ReuseAddresses => canaries.control.reuse_addresses = BugSwitch::ON,
+            Bug::OfferEarly => canaries.dispatcher.offer_early = BugSwitch::ON,
         }
         canaries
     }
