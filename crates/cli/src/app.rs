@@ -201,7 +201,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
         _ => None,
     };
     let client = Client::new(host, tls, seams.net, tasks.clone());
-    let ctx = Context { client, clock: seams.clock, disk: seams.disk };
+    let ctx = Context { client, clock: seams.clock, disk: seams.disk, registry_timeouts: Default::default() };
     let result = client_command(&ctx, command).await;
     tasks.stop();
     result.map(|()| ExitCode::SUCCESS)

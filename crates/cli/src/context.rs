@@ -24,6 +24,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     /// Files that flags name.
     pub(crate) disk: Arc<dyn Disk>,
+    /// Consecutive timeouts of each registry during this command.
+    pub(crate) registry_timeouts: parking_lot::Mutex<std::collections::BTreeMap<String, u32>>,
 }
 
 // === impl Context ===

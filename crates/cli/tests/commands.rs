@@ -198,6 +198,18 @@ async fn an_image_is_pinned_to_its_digest_when_the_registry_answers() {
 }
 
 #[tokio::test]
+async fn a_single_oci_manifest_is_pinned_without_platforms() {
+    let found = json!({"Descriptor": {"digest": "sha256:aa"}, "Platforms": null});
+    let daemon = FakeDaemon::start()
+        .on("POST /services/create", Reply::raw(201, "application/json", json!({"ID": SERVICE}).to_string()))
+        .on("GET /distribution/registry.example/nginx:latest/json", Reply::json(found));
+    let run = daemon.run(&["service", "create", "-d", "registry.example/nginx"]).await;
+    assert_eq!((run.stderr.as_str(), run.code), ("", Some(0)));
+    let task = &daemon.body_of("POST")["TaskTemplate"];
+    assert_eq!(task["ContainerSpec"]["Image"], "registry.example/nginx:latest@sha256:aa");
+}
+
+#[tokio::test]
 async fn an_update_to_the_same_tag_keeps_its_version_while_the_registry_is_away() {
     let mut web = service(1);
     web["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = json!("nginx:1@sha256:aa");

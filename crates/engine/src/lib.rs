@@ -13,6 +13,7 @@ pub mod embedded;
 mod error;
 mod exec;
 mod files;
+pub mod logins;
 mod networks;
 mod plugins;
 mod types;
@@ -42,8 +43,8 @@ pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     /// What the engine says of its machine and itself. Also the way to ask whether it is reachable.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
     /// Makes sure that the image is there: pulls it, and is content with a local one when the registry cannot be reached.
-    /// `registry_auth` is Docker's `X-Registry-Auth` value. Takes as long as the engine works at it, as `create` and `start` do:
-    /// who does not want it any more drops the call.
+    /// `registry_auth` is Docker's `X-Registry-Auth` value; if the registry rejects it, the node's own login is tried.
+    /// Takes as long as the engine works at it, as `create` and `start` do: who does not want it any more drops the call.
     async fn pull(&self, image: &str, registry_auth: Option<&str>) -> Result<(), EngineError>;
     /// Creates a container and returns its id. [`EngineError::Busy`] when the engine is still making one of that name.
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError>;
@@ -61,6 +62,8 @@ pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     /// All containers, running or not, that carry this label, by name. `label` is `key` (with whatever value) or `key=value`. One
     /// that hangs does not hold up the others.
     async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, EngineError>;
+    /// The containers of [`Engine::list`] that mount the named volume writable.
+    async fn volume_writers(&self, label: &str, volume: &str) -> Result<Vec<ContainerSummary>, EngineError>;
     /// What happens to containers that carry this label (`key` or `key=value`), from now on. The stream ends when the engine is lost; what
     /// happened meanwhile is found by [`Engine::list`].
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError>;

@@ -58,6 +58,8 @@ pub struct ContainerState {
     pub health: Health,
     /// Published ports.
     pub ports: Vec<PortStatus>,
+    /// Paths at which it has writable anonymous volumes, sorted.
+    pub anonymous_volumes: Vec<String>,
 }
 
 /// A container in a list: as much as an engine tells without waiting for the container itself, which may hang.

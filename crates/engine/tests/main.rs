@@ -7,5 +7,6 @@ mod exec;
 mod odd_engines;
 mod plugins;
 mod pull;
+mod registries;
 mod stand_in;
 mod support;

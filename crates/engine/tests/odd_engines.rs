@@ -49,7 +49,9 @@ async fn as_long_as_the_engine_holds_the_connection_open_it_works() {
         "GET /v1.51/images/web:1/json" => Answer::Json(200, "{}"),
         a if a.starts_with("POST /v1.51/images/create") => {
             let line = |text: &str| format!("{{\"status\":\"{text}\"}}\n").into_bytes();
-            Answer::Pieces(vec![(30 * MINUTE, line("Waiting")), (50 * MINUTE, line("Pull complete"))])
+            // An engine reports this as soon as it has the manifest.
+            let first = (Duration::ZERO, line("Pulling from library/web"));
+            Answer::Pieces(vec![first, (30 * MINUTE, line("Waiting")), (50 * MINUTE, line("Pull complete"))])
         }
         a if a.starts_with("POST /v1.51/containers/create") => {
             Answer::Late(20 * MINUTE, 201, r#"{"Id":"aa","Warnings":[]}"#)

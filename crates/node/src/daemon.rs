@@ -189,7 +189,9 @@ async fn open_engine(
         EngineChoice::Docker { host, run_dir, .. } => {
             let prefer_offline_images = std::env::var("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE").is_ok_and(|v| v == "1");
             let (host_of_engine, run_dir, generic) = (host.clone(), run_dir.clone(), config.generic.clone());
-            let options = DockerOptions { host: host_of_engine, prefer_offline_images, run_dir, generic };
+            let docker_config = engine::logins::config_path();
+            let options =
+                DockerOptions { host: host_of_engine, prefer_offline_images, run_dir, generic, docker_config };
             (Arc::new(DockerEngine::new(&options)?), Some(engine_dial(host)))
         }
         EngineChoice::Embedded => {

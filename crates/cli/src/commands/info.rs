@@ -38,7 +38,7 @@ struct Info {
     logging_driver: String,
     cgroup_driver: String,
     cgroup_version: String,
-    plugins: BTreeMap<String, Option<Vec<String>>>,
+    plugins: Option<BTreeMap<String, Option<Vec<String>>>>,
     swarm: SwarmInfo,
     kernel_version: String,
     operating_system: String,
@@ -96,9 +96,9 @@ fn write_info(out: &mut String, info: &Info) -> fmt::Result {
             writeln!(out, " {title}: {value}")?;
         }
     }
-    if info.plugins.values().flatten().next().is_some() {
+    if info.plugins.iter().flat_map(BTreeMap::values).flatten().next().is_some() {
         out.push_str(" Plugins:\n");
-        for (kind, names) in &info.plugins {
+        for (kind, names) in info.plugins.iter().flatten() {
             if let Some(names) = names.as_ref().filter(|n| !n.is_empty()) {
                 writeln!(out, "  {kind}: {}", names.join(" "))?;
             }

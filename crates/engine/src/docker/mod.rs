@@ -60,6 +60,8 @@ pub struct DockerOptions {
     pub run_dir: PathBuf,
     /// What its machine has beyond CPU and memory, besides what the engine itself says of that.
     pub generic: Vec<GenericResource>,
+    /// Docker's `config.json` with the node's own registry logins, for pulls that a registry rejects.
+    pub docker_config: Option<PathBuf>,
 }
 
 /// A Docker Engine. Connects at the first call. What was learned of it (the API version) is forgotten when it is lost, and when a
@@ -71,6 +73,7 @@ pub struct DockerEngine {
     prefer_offline_images: bool,
     run_dir: PathBuf,
     generic: Vec<GenericResource>,
+    docker_config: Option<PathBuf>,
     client: Arc<Mutex<Option<Docker>>>,
     /// By its last description.
     root: Arc<Mutex<Option<Root>>>,
@@ -97,6 +100,7 @@ impl Default for DockerOptions {
             prefer_offline_images: false,
             run_dir: "/run/swarmlite".into(),
             generic: Vec::new(),
+            docker_config: None,
         }
     }
 }
@@ -137,6 +141,7 @@ impl DockerEngine {
             prefer_offline_images: options.prefer_offline_images,
             run_dir: options.run_dir.clone(),
             generic: options.generic.clone(),
+            docker_config: options.docker_config.clone(),
             client: Arc::default(),
             root: Arc::default(),
             pulls: Arc::default(),
@@ -381,6 +386,14 @@ impl Engine for DockerEngine {
         let mut containers: Vec<ContainerSummary> = found.into_iter().map(observe::summary).collect();
         containers.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(containers)
+    }
+
+    async fn volume_writers(&self, label: &str, volume: &str) -> Result<Vec<ContainerSummary>, EngineError> {
+        let client = self.client().await?;
+        let filters = label_filters(label).into_iter().chain([("volume", vec![volume.to_owned()])]).collect();
+        let options = query::ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
+        let found = self.bound("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
+        Ok(found.into_iter().filter(|c| observe::writes_to(c, volume)).map(observe::summary).collect())
     }
 
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError> {

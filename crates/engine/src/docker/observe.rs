@@ -4,7 +4,8 @@ use crate::{ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, He
 use bollard::Docker;
 use bollard::models::{
     ContainerInspectResponse, ContainerStateStatusEnum as Status, ContainerSummary as Listed,
-    ContainerSummaryStateEnum as ListedStatus, Health as Probes, HealthStatusEnum, PortMap, PortSummaryTypeEnum,
+    ContainerSummaryStateEnum as ListedStatus, Health as Probes, HealthStatusEnum, MountPoint, PortMap,
+    PortSummaryTypeEnum,
 };
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
@@ -41,7 +42,22 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         stop_grace: config.stop_timeout.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs),
         health: state.health.map_or(Health::None, |probes| health(&probes, retries, is_paused)),
         ports: response.network_settings.and_then(|n| n.ports).map(ports).unwrap_or_default(),
+        anonymous_volumes: anonymous_volumes(response.mounts.unwrap_or_default()),
     }
+}
+
+/// The engine names an anonymous volume with 64 random hexadecimal digits.
+fn anonymous_volumes(mounts: Vec<MountPoint>) -> Vec<String> {
+    let is_random = |name: &str| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
+    let anonymous = mounts.into_iter().filter(|m| m.rw != Some(false) && m.name.as_deref().is_some_and(is_random));
+    let mut paths: Vec<String> = anonymous.filter_map(|m| m.destination).collect();
+    paths.sort();
+    paths
+}
+
+/// True when a listed container mounts the volume writable.
+pub(super) fn writes_to(listed: &Listed, volume: &str) -> bool {
+    listed.mounts.iter().flatten().any(|m| m.name.as_deref() == Some(volume) && m.rw != Some(false))
 }
 
 /// What the health check found. An engine says `unhealthy` of every container that it has stopped checking, because it is paused or
@@ -159,6 +175,8 @@ mod tests {
         let json = r#"{"Id":"abc","Name":"/web.1.x","State":{"Status":"exited","Running":false,"OOMKilled":true,"Pid":0,
             "ExitCode":137,"Error":"boom","Health":{"Status":"unhealthy","FailingStreak":3,"Log":[]}},
             "Config":{"Labels":{"a":"b"},"StopTimeout":80},
+            "Mounts":[{"Type":"volume","Name":"data","Destination":"/named","RW":true},{"Type":"bind","Destination":"/bound"},
+            {"Type":"volume","Name":"0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef","Destination":"/db","RW":true}],
             "NetworkSettings":{"Ports":{"80/tcp":[{"HostIp":"0.0.0.0","HostPort":"8080"},{"HostIp":"::","HostPort":"8080"}],
             "53/udp":[{"HostIp":"","HostPort":"5353"}],"99/tcp":null}}}"#;
         let state = state(serde_json::from_str(json).unwrap());
@@ -177,6 +195,7 @@ mod tests {
                 stop_grace: Some(Duration::from_secs(80)),
                 health: Health::Unhealthy,
                 ports: vec![port(Protocol::Udp, 53, 5353), port(Protocol::Tcp, 80, 8080)],
+                anonymous_volumes: vec!["/db".into()],
             }
         );
     }

@@ -4,11 +4,15 @@
 //! by digest that is there needs no pull. Beyond it, so that a dead registry or a hundred tasks at once cost little:
 //! pulls of one image run one after another and share a result that is fresh.
 //!
-//! Whether a pull has failed is for the engine to say. It gives up a registry that does not answer by itself, and is silent for long when
-//! a pull waits for its turn, or for a slow registry.
+//! The engine reports its first progress when it has the manifest. If the node already has the image, the registry gets only
+//! [`MANIFEST_TIMEOUT`] for that. Otherwise the engine decides whether a pull has failed: it can be silent for a long time while a pull
+//! waits for its turn, or for a slow registry.
+//!
+//! A pull that the registry rejects is repeated with the node's own login, and then without any.
 
+use super::raw::{self, Answer};
 use super::{DockerEngine, READ_TIMEOUT};
-use crate::EngineError;
+use crate::{EngineError, logins};
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
@@ -21,6 +25,10 @@ use tokio::time::Instant;
 pub(super) const PULL_SILENCE: Duration = Duration::from_secs(3600);
 /// No pull takes longer than this.
 pub(super) const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// How long a task whose image is already on the node waits for the registry to send the manifest.
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest description of an image that is read.
+const DESCRIPTION_BYTES_MAX: usize = 16 << 20;
 /// For so long a pull's result is good for other tasks that want the same image and have it.
 const RESULT_FRESH: Duration = Duration::from_secs(10);
 /// Images whose last pull is remembered.
@@ -29,6 +37,15 @@ const REMEMBERED_MAX: usize = 256;
 /// Which images were pulled lately. Keyed by reference.
 #[derive(Debug, Default)]
 pub(super) struct Pulls(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Instant>>>>>);
+
+/// How much of an image the engine has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LocalImage {
+    Missing,
+    /// The containerd image store knows the name, but has no layers for this node's platform.
+    OtherPlatform,
+    Complete,
+}
 
 // === impl Pulls ===
 
@@ -87,11 +104,12 @@ impl DockerEngine {
             .await
             .map_err(|_| EngineError::Timeout { call: "pull an image", after: PULL_TIMEOUT })?;
         // Another task may have pulled it while this one waited.
-        let present = self.is_present(&reference.full).await?;
+        let local = self.local_image(&reference.full).await?;
+        let present = local != LocalImage::Missing;
         if present && last.is_some_and(is_fresh) {
             return Ok(());
         }
-        let pulled = self.pull_once(&reference, registry_auth).await;
+        let pulled = self.pull_with_fallbacks(&reference, registry_auth, local).await;
         if let Err(e) = &pulled
             && e.is_engine_away()
         {
@@ -114,19 +132,76 @@ impl DockerEngine {
             // Nothing to pull: creating the container will say when it is not there.
             return Ok(true);
         }
-        Ok((reference.by_digest || self.prefer_offline_images) && self.is_present(&reference.full).await?)
+        let may_skip = reference.by_digest || self.prefer_offline_images;
+        Ok(may_skip && self.local_image(&reference.full).await? == LocalImage::Complete)
     }
 
-    async fn is_present(&self, image: &str) -> Result<bool, EngineError> {
-        let client = self.client().await?;
-        match self.bound("inspect an image", READ_TIMEOUT, client.inspect_image(image)).await {
-            Ok(_) => Ok(true),
-            Err(EngineError::NotFound(_)) => Ok(false),
-            Err(e) => Err(e),
+    /// Does not use bollard, which rejects the `"RootFS": {}` of an image for another platform.
+    async fn local_image(&self, image: &str) -> Result<LocalImage, EngineError> {
+        // Anything else would change the request's path or query.
+        if !image.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-+:/@[]".contains(&b)) {
+            return Err(EngineError::Refused(format!("invalid reference format: {image:?}")));
+        }
+        let version = self.client().await?.client_version();
+        let request = http::Request::get(format!("/v{version}/images/{image}/json"));
+        match self.raw("inspect an image", READ_TIMEOUT, request, Vec::new(), DESCRIPTION_BYTES_MAX).await? {
+            Answer::Whole(http::StatusCode::NOT_FOUND, _) => Ok(LocalImage::Missing),
+            Answer::Whole(status, body) if status.is_success() => {
+                let description: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+                let lacks_layers =
+                    description.get("RootFS").is_some_and(|fs| fs["Type"].as_str().is_none_or(str::is_empty));
+                Ok(if lacks_layers { LocalImage::OtherPlatform } else { LocalImage::Complete })
+            }
+            Answer::Whole(status, body) => Err(raw::refused(status, &body)),
+            Answer::Tunnel(..) => {
+                Err(EngineError::Failed("failed to inspect an image: unexpected protocol upgrade".into()))
+            }
         }
     }
 
-    async fn pull_once(&self, reference: &Reference, registry_auth: Option<&str>) -> Result<(), EngineError> {
+    /// Pulls with the service's login. If the registry rejects that, tries the node's login and then none, because an expired login
+    /// also fails for a public image. Returns the first error if all are rejected.
+    async fn pull_with_fallbacks(
+        &self,
+        reference: &Reference,
+        registry_auth: Option<&str>,
+        local: LocalImage,
+    ) -> Result<(), EngineError> {
+        let rejection = match self.pull_once(reference, registry_auth, local).await {
+            Err(error) if is_login_rejected(&error) => error,
+            pulled => return pulled,
+        };
+        let image = reference.full.as_str();
+        let own = self.node_login(image).await.filter(|own| Some(own.as_str()) != registry_auth);
+        let anonymous = registry_auth.map(|_| None);
+        for auth in own.as_deref().map(Some).into_iter().chain(anonymous) {
+            let login = if auth.is_some() { "with this node's login" } else { "without a login" };
+            tracing::info!(image, "retrying the pull {login}: {rejection}");
+            match self.pull_once(reference, auth, local).await {
+                Err(error) if is_login_rejected(&error) => {}
+                pulled => return pulled,
+            }
+        }
+        Err(rejection)
+    }
+
+    /// Reads the node's login for the image's registry. It is read for each pull, so a new `docker login` needs no restart.
+    async fn node_login(&self, image: &str) -> Option<String> {
+        match logins::header(&*seams::real::seams().disk, self.docker_config.as_ref()?, image).await {
+            Ok(header) => logins::is_login(&header).then_some(header),
+            Err(error) => {
+                tracing::warn!(image, "failed to read this node's registry login: {error}");
+                None
+            }
+        }
+    }
+
+    async fn pull_once(
+        &self,
+        reference: &Reference,
+        registry_auth: Option<&str>,
+        local: LocalImage,
+    ) -> Result<(), EngineError> {
         let mut client = self.client().await?;
         if let Some(auth) = registry_auth {
             let header = sensitive_header(auth)?;
@@ -138,7 +213,12 @@ impl DockerEngine {
             });
         }
         let options = CreateImageOptionsBuilder::new().from_image(&reference.full).build();
-        let mut progress = client.create_image(Some(options), None, None);
+        let mut progress = std::pin::pin!(client.create_image(Some(options), None, None).peekable());
+        if local == LocalImage::Complete
+            && tokio::time::timeout(MANIFEST_TIMEOUT, progress.as_mut().peek()).await.is_err()
+        {
+            return Err(EngineError::Failed(format!("the registry did not respond within {MANIFEST_TIMEOUT:?}")));
+        }
         let deadline = Instant::now() + PULL_TIMEOUT;
         while Instant::now() < deadline {
             match tokio::time::timeout(PULL_SILENCE, progress.next()).await {
@@ -150,6 +230,14 @@ impl DockerEngine {
         }
         Err(EngineError::Timeout { call: "finish a pull", after: PULL_TIMEOUT })
     }
+}
+
+/// True when a failed pull may succeed with another login. Engines pass the registry's wording on, mostly with status 500 or 404.
+fn is_login_rejected(error: &EngineError) -> bool {
+    const PHRASES: [&str; 7] =
+        ["unauthorized", "denied", "forbidden", "authenticat", "authoriz", "credentials", "docker login"];
+    let message = error.to_string().to_ascii_lowercase();
+    !error.is_engine_away() && PHRASES.iter().any(|phrase| message.contains(phrase))
 }
 
 pub(super) fn sensitive_header(auth: &str) -> Result<http::HeaderValue, EngineError> {

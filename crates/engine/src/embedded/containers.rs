@@ -7,7 +7,7 @@ use crate::{
     NewContainer,
 };
 use bytes::Bytes;
-use model::PortStatus;
+use model::{MountKind, PortStatus};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -92,7 +92,11 @@ impl Containers {
         let mut labels = new.spec.labels.clone();
         labels.extend(new.labels.clone());
         let (name, stop_grace) = (new.name.clone(), new.spec.stop_grace_period);
-        let state = ContainerState { id: id.clone(), name, labels, stop_grace, ..ContainerState::default() };
+        let anonymous = new.spec.mounts.iter().filter(|m| m.kind == MountKind::Volume && m.source.is_empty());
+        let mut anonymous_volumes: Vec<String> = anonymous.filter(|m| !m.read_only).map(|m| m.target.clone()).collect();
+        anonymous_volumes.sort();
+        let state =
+            ContainerState { id: id.clone(), name, labels, stop_grace, anonymous_volumes, ..ContainerState::default() };
         let record =
             Record { state, new: new.clone(), behaviour, ends: None, health_due: None, log: VecDeque::new(), lines: 0 };
         self.by_id.insert(id.clone(), record);

@@ -336,6 +336,17 @@ impl Engine for EmbeddedEngine {
         .await
     }
 
+    async fn volume_writers(&self, label: &str, volume: &str) -> Result<Vec<ContainerSummary>, EngineError> {
+        let writes = |m: &model::Mount| m.kind == model::MountKind::Volume && m.source == volume && !m.read_only;
+        self.call(Call::List, Duration::from_millis(3), |s, now| {
+            let is_writer = |id: &str| s.containers.created(id).is_some_and(|new| new.spec.mounts.iter().any(writes));
+            let mut all = s.containers.all(now);
+            all.retain(|c| has_label(c, label) && is_writer(&c.id));
+            Ok(all.into_iter().map(summary).collect())
+        })
+        .await
+    }
+
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError> {
         let (from, epoch) = self
             .call(Call::Events, Duration::from_millis(2), |s, _| Ok((s.containers.changes(), s.faults.epoch())))

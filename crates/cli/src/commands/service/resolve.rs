@@ -1,23 +1,26 @@
 //! Digest pinning: every node shall run the same image, though its tag may move on meanwhile.
 
-use super::auth::is_login;
 use super::flags::Flags;
 use crate::client::ClientError;
 use crate::context::Context;
 use docker_api::{Platform, ServiceSpec};
+use engine::logins::{is_login, registry_of};
 use serde::Deserialize;
 use std::time::Duration;
 
 /// How long the registry has: without an answer the service is created all the same.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Timeouts in a row after which a command stops querying a registry, so that a stack does not wait once for each service.
+const TIMEOUTS_MAX: u32 = 2;
 
 /// `GET /distribution/{image}/json`.
 #[derive(Debug, Deserialize)]
 struct Distribution {
     #[serde(rename = "Descriptor")]
     descriptor: Descriptor,
-    #[serde(rename = "Platforms", default)]
-    platforms: Vec<ImagePlatform>,
+    /// `null` for a tag that is a single OCI manifest.
+    #[serde(rename = "Platforms")]
+    platforms: Option<Vec<ImagePlatform>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -67,12 +70,19 @@ pub(crate) async fn pin_image(ctx: &Context, auth: &[(&str, String)], spec: &mut
     let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
         return Ok(());
     };
+    let registry = registry_of(&container.image);
+    let timeouts = ctx.registry_timeouts.lock().get(&registry).copied().unwrap_or(0);
+    if timeouts >= TIMEOUTS_MAX {
+        return Err(Unpinned { image: container.image.clone(), is_refused: false });
+    }
     let path = format!("/distribution/{}/json", container.image);
     let found = ctx.client.get_within::<Distribution>(&path, auth, PATIENCE).await;
+    let timed_out = matches!(found, Err(ClientError::Timeout { .. }));
+    ctx.registry_timeouts.lock().insert(registry, if timed_out { timeouts + 1 } else { 0 });
     match found {
         Ok(found) if found.descriptor.digest.contains(':') => {
             container.image = format!("{}@{}", container.image, found.descriptor.digest);
-            let platforms = found.platforms.into_iter().map(platform).collect();
+            let platforms = found.platforms.into_iter().flatten().map(platform).collect();
             task.placement.get_or_insert_default().platforms = platforms;
             Ok(())
         }

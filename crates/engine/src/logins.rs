@@ -1,0 +1,255 @@
+//! The registry credentials that `docker login` stored. The CLI sends the user's with `--with-registry-auth`, and a node falls back
+//! to its own when a registry rejects a pull.
+
+use seams::Disk;
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
+
+/// How long a credential helper has (it may ask a key ring).
+const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
+/// What a helper's user name is when its secret is a token.
+const TOKEN_USER: &str = "<token>";
+/// The name under which `docker login` stores Docker Hub.
+const HUB: &str = "https://index.docker.io/v1/";
+
+/// A stored login that cannot be read. The text never contains credentials.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LoginError(String);
+
+/// The part of Docker's `config.json` that is about registries.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct DockerConfig {
+    auths: Option<BTreeMap<String, Stored>>,
+    #[serde(rename = "credsStore")]
+    creds_store: Option<String>,
+    #[serde(rename = "credHelpers")]
+    cred_helpers: Option<BTreeMap<String, String>>,
+}
+
+/// A login as `config.json` keeps it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Stored {
+    /// User and password in one; other tools write them apart.
+    auth: String,
+    username: String,
+    password: String,
+    identitytoken: String,
+}
+
+/// A login as a helper tells it.
+#[derive(Deserialize)]
+struct Helped {
+    #[serde(rename = "Username")]
+    username: String,
+    #[serde(rename = "Secret")]
+    secret: String,
+}
+
+/// Returns the path of Docker's `config.json` for this process: in `DOCKER_CONFIG`, or in `.docker` of the home directory. systemd
+/// sets no `HOME` for system services, so the user database is the last resort.
+pub fn config_path() -> Option<PathBuf> {
+    let directory = std::env::var_os("DOCKER_CONFIG").filter(|d| !d.is_empty()).map(PathBuf::from);
+    Some(directory.or_else(|| Some(std::env::home_dir()?.join(".docker")))?.join("config.json"))
+}
+
+/// Returns the value of `X-Registry-Auth` for an image, from the `config.json` at `path` or the credential helper that it names.
+/// Without a login for the image's registry it is an empty login, as in Docker.
+///
+/// # Errors
+/// The file or the login in it is invalid, or the helper fails.
+pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String, LoginError> {
+    let registry = registry_of(image);
+    let there = disk.read(path).await.map_err(|e| LoginError(format!("cannot read {}: {e}", path.display())))?;
+    let config: DockerConfig = match there {
+        None => DockerConfig::default(),
+        Some(bytes) if bytes.trim_ascii().is_empty() => DockerConfig::default(),
+        Some(bytes) => serde_json::from_slice(&bytes).map_err(|e| {
+            // The parser's own message can quote a password.
+            let (path, line, column) = (path.display(), e.line(), e.column());
+            LoginError(format!("Docker's configuration {path} cannot be read: invalid at line {line} column {column}"))
+        })?,
+    };
+    let of_registry = config.cred_helpers.unwrap_or_default().remove(&registry);
+    let helper = of_registry.or(config.creds_store).unwrap_or_default();
+    let login = if helper.is_empty() {
+        stored(&registry, &config.auths.unwrap_or_default())?
+    } else {
+        helped(&registry, &helper).await?
+    };
+    Ok(base64(login.to_string().as_bytes()))
+}
+
+/// Whether such a value says anything.
+pub fn is_login(header: &str) -> bool {
+    header != base64(b"{}")
+}
+
+fn stored(registry: &str, logins: &BTreeMap<String, Stored>) -> Result<serde_json::Value, LoginError> {
+    // `https://host/v2/` is the host's, too.
+    let of_host = || logins.iter().find(|(address, _)| host_of(address) == registry).map(|(_, stored)| stored);
+    let Some(stored) = logins.get(registry).or_else(of_host) else { return Ok(json!({})) };
+    let decoded = unbase64(&stored.auth).and_then(|bytes| String::from_utf8(bytes).ok());
+    let login = match (stored.auth.as_str(), stored.username.as_str()) {
+        ("", "") => return Ok(json!({})),
+        ("", username) => Some((username, stored.password.as_str())),
+        _ => decoded.as_deref().and_then(|text| text.trim_end_matches('\0').split_once(':')),
+    };
+    let (username, password) = login.ok_or_else(|| {
+        LoginError(format!(
+            "the login for {registry} in Docker's configuration cannot be read: log in again with `docker login`"
+        ))
+    })?;
+    if stored.identitytoken.is_empty() {
+        return Ok(json!({"username": username, "password": password, "serveraddress": registry}));
+    }
+    Ok(json!({"username": username, "identitytoken": stored.identitytoken, "serveraddress": registry}))
+}
+
+fn host_of(address: &str) -> &str {
+    let rest = address.strip_prefix("https://").or_else(|| address.strip_prefix("http://")).unwrap_or(address);
+    rest.split('/').next().unwrap_or(rest)
+}
+
+/// Asks `docker-credential-NAME`.
+async fn helped(registry: &str, name: &str) -> Result<serde_json::Value, LoginError> {
+    let program = format!("docker-credential-{name}");
+    let failed = |reason: String| LoginError(format!("{program} cannot give the login for {registry}: {reason}"));
+    let mut command = tokio::process::Command::new(&program);
+    let mut child = command
+        .arg("get")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|e| failed(e.to_string()))?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A helper that ends without reading says why in its output.
+        let _ = stdin.write_all(registry.as_bytes()).await;
+    }
+    let output = tokio::time::timeout(HELPER_TIMEOUT, child.wait_with_output()).await;
+    let output = output
+        .map_err(|_| failed(format!("no answer within {HELPER_TIMEOUT:?}")))?
+        .map_err(|e| failed(e.to_string()))?;
+    if !output.status.success() {
+        let reason = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        // Not an error: nobody logged in.
+        if reason.contains("credentials not found") {
+            return Ok(json!({}));
+        }
+        return Err(failed(reason));
+    }
+    let login: Helped =
+        serde_json::from_slice(&output.stdout).map_err(|_| failed("its answer cannot be read".to_owned()))?;
+    Ok(if login.username == TOKEN_USER {
+        json!({"identitytoken": login.secret, "serveraddress": registry})
+    } else {
+        json!({"username": login.username, "password": login.secret, "serveraddress": registry})
+    })
+}
+
+/// The registry of an image, by the name under which its login is stored.
+pub fn registry_of(image: &str) -> String {
+    match image.split_once('/') {
+        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => {
+            if host == "docker.io" || host == "index.docker.io" { HUB.to_owned() } else { host.to_owned() }
+        }
+        _ => HUB.to_owned(),
+    }
+}
+
+const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// Base64 with the alphabet for URLs, which this header uses.
+fn base64(bytes: &[u8]) -> String {
+    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
+    for chunk in bytes.chunks(3) {
+        let group = chunk.iter().fold(0u32, |n, b| n << 8 | u32::from(*b)) << (8 * (3 - chunk.len()));
+        for digit in 0..4 {
+            let value = (group >> (18 - 6 * digit) & 63) as usize;
+            out.push(if digit > chunk.len() { '=' } else { char::from(DIGITS[value]) });
+        }
+    }
+    out
+}
+
+/// Reads base64 in either alphabet; `None` when it is none.
+fn unbase64(text: &str) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(text.len() / 4 * 3);
+    let (mut group, mut bits) = (0u32, 0);
+    for b in text.trim_end_matches('=').bytes() {
+        let b = match b {
+            b'+' => b'-',
+            b'/' => b'_',
+            b => b,
+        };
+        group = group << 6 | u32::try_from(DIGITS.iter().position(|d| *d == b)?).ok()?;
+        bits += 6;
+        if bits >= 8 {
+            bits -= 8;
+            out.push((group >> bits & 255) as u8);
+            group &= (1 << bits) - 1;
+        }
+    }
+    Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn base64_goes_both_ways() {
+        for (bytes, text) in
+            [(b"" as &[u8], ""), (b"f", "Zg=="), (b"fo", "Zm8="), (b"foo", "Zm9v"), (b"\xfb\xff", "-_8=")]
+        {
+            assert_eq!(base64(bytes), text);
+            assert_eq!(unbase64(text).as_deref(), Some(bytes));
+        }
+        assert_eq!(unbase64("+/8=").as_deref(), Some(b"\xfb\xff" as &[u8]));
+        assert_eq!(unbase64("a b"), None);
+    }
+
+    #[test]
+    fn an_image_names_its_registry() {
+        for (image, want) in [
+            ("nginx:latest", HUB),
+            ("library/nginx", HUB),
+            ("docker.io/library/nginx", HUB),
+            ("registry.example/a/b:1", "registry.example"),
+            ("localhost:5000/a", "localhost:5000"),
+        ] {
+            assert_eq!(registry_of(image), want);
+        }
+    }
+
+    // As `docker` reads them, whichever tool wrote them.
+    #[test]
+    fn a_stored_login_is_read() {
+        let login = |auths: serde_json::Value| {
+            let config: DockerConfig = serde_json::from_value(json!({ "auths": auths })).unwrap();
+            stored("r:5000", &config.auths.unwrap_or_default())
+        };
+        let want = json!({"username": "user", "password": "pa:ss", "serveraddress": "r:5000"});
+        let whole = json!({"auth": "dXNlcjpwYTpzcw=="});
+        for found in [
+            json!({ "r:5000": &whole }),
+            json!({ "https://r:5000/v2/": &whole }),
+            json!({ "http://r:5000": &whole, "r:5000": {"username": "user", "password": "pa:ss"} }),
+        ] {
+            assert_eq!(login(found.clone()).unwrap(), want, "{found}");
+        }
+        for none in [json!(null), json!({}), json!({ "r:5000": {} }), json!({ "r": &whole, "r:5001": whole })] {
+            assert_eq!(login(none.clone()).unwrap(), json!({}), "{none}");
+        }
+        assert!(login(json!({ "r:5000": {"auth": "!"} })).is_err());
+    }
+}

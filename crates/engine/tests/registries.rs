@@ -1,0 +1,112 @@
+//! Pulls from registries that hang or reject a login, and of images for another platform.
+
+#![allow(clippy::disallowed_methods)] // a server and a file of the test's own
+
+use crate::stand_in::{Answer, stand_in};
+use std::time::Duration;
+use swarmlite_engine::{DockerEngine, DockerOptions, Engine as _, logins};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+
+const COMPLETE: &str = r#"{"RepoTags":null,"RootFS":{"Type":"layers","Layers":null}}"#;
+/// How long an engine waits for a registry that does not respond.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(50);
+
+// Promise: engine-registry
+#[tokio::test(start_paused = true)]
+async fn hanging_registry_barely_delays_a_local_image() {
+    let engine = stand_in(|asked| match asked {
+        "GET /v1.51/images/web:1/json" => Answer::Json(200, COMPLETE),
+        "GET /v1.51/images/web:2/json" => Answer::Json(404, "{}"),
+        a if a.starts_with("POST /v1.51/images/create") => Answer::Late(ENGINE_TIMEOUT, 200, "{}"),
+        _ => Answer::Never,
+    });
+    let began = Instant::now();
+    let (first, second) = tokio::join!(engine.engine.pull("web:1", None), engine.engine.pull("web:1", None));
+    assert_eq!((first, second), (Ok(()), Ok(())));
+    assert!(began.elapsed() < Duration::from_secs(10), "virtual time: {:?}", began.elapsed());
+    assert_eq!(engine.engine.pull("web:2", None).await, Ok(()), "a missing image is waited for");
+}
+
+#[tokio::test]
+async fn image_with_layers_for_another_platform_is_pulled() {
+    for (description, pulls) in [(r#"{"RepoTags":null,"RootFS":{}}"#, 1), (COMPLETE, 0)] {
+        let engine = stand_in(move |asked| match asked {
+            a if a.starts_with("GET /v1.51/images/") => Answer::Json(200, description),
+            a if a.starts_with("POST /v1.51/images/create") => Answer::Json(200, "{}"),
+            _ => Answer::Never,
+        });
+        assert_eq!(engine.engine.pull(&format!("web@sha256:{}", "a".repeat(64)), None).await, Ok(()));
+        assert_eq!(engine.asked().await.iter().filter(|a| a.starts_with("POST")).count(), pulls, "{description}");
+    }
+}
+
+/// Starts an engine without images whose registry accepts only the login `valid` (`None`: only anonymous pulls).
+async fn engine_accepting(valid: Option<String>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let host = format!("tcp://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+            let head = String::from_utf8(head).unwrap();
+            // bollard sends an empty login where there is none.
+            let login = head.lines().find_map(|line| line.strip_prefix("x-registry-auth: "));
+            let login = login.filter(|login| login.len() > "e30=".len());
+            let (status, body) = match head.split(' ').nth(1).unwrap() {
+                "/version" => (200, r#"{"ApiVersion":"1.41"}"#),
+                path if !path.contains("/images/create") => (404, "{}"),
+                _ if login == valid.as_deref() => (200, "{}"),
+                _ => (500, r#"{"message":"denied: Your authorization token has expired"}"#),
+            };
+            let length = body.len();
+            let response =
+                format!("HTTP/1.1 {status} S\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    host
+}
+
+// Promise: engine-login
+#[tokio::test]
+async fn rejected_login_falls_back_to_the_nodes_and_then_to_none() {
+    const IMAGE: &str = "registry.example/web:1";
+    let path = std::env::temp_dir().join(format!("swarmlite-logins-{}.json", std::process::id()));
+    let config = r#"{"auths":{"registry.example":{"auth":"dTpw"}},"credHelpers":null,"credsStore":null}"#;
+    std::fs::write(&path, config).unwrap();
+    let own = logins::header(&*seams::real::seams().disk, &path, IMAGE).await.unwrap();
+    let mut outcomes = Vec::new();
+    for (image, of_service, valid) in [
+        (IMAGE, Some("expired"), Some(own.as_str())),
+        (IMAGE, None, Some(own.as_str())),
+        (IMAGE, Some("expired"), None),
+        (IMAGE, Some("expired"), Some("another")),
+        // The node's login goes to no other registry.
+        ("elsewhere.example/web:1", Some("expired"), Some(own.as_str())),
+    ] {
+        let host = engine_accepting(valid.map(str::to_owned)).await;
+        let options = DockerOptions { host, docker_config: Some(path.clone()), ..DockerOptions::default() };
+        let pulled = DockerEngine::new(&options).unwrap().pull(image, of_service).await;
+        outcomes.push(pulled.map_err(|error| error.to_string().contains("token has expired")));
+    }
+    std::fs::remove_file(&path).unwrap();
+    assert_eq!(outcomes, [Ok(()), Ok(()), Ok(()), Err(true), Err(true)]);
+}
+
+#[tokio::test]
+async fn volume_writers_excludes_readers_and_null_mounts() {
+    let engine = stand_in(|asked| match asked {
+        a if a.starts_with("GET /v1.51/containers/json") => Answer::Json(
+            200,
+            r#"[{"Id":"writes","Mounts":[{"Type":"volume","Name":"data","RW":true}],"Ports":null,"Labels":null},
+                {"Id":"reads","Mounts":[{"Type":"volume","Name":"data","RW":false}]},{"Id":"none","Mounts":null}]"#,
+        ),
+        _ => Answer::Never,
+    });
+    let writers = engine.engine.volume_writers("x", "data").await.unwrap();
+    assert_eq!(writers.iter().map(|c| c.id.as_str()).collect::<Vec<_>>(), ["writes"]);
+}
