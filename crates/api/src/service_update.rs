@@ -36,8 +36,12 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
         })
         .await;
     api.unless_local_network(updated).await?;
-    if let Ok(service) = lookup::service(&api.store()?.local(), id) {
+    let state = api.store()?.local();
+    if let Ok(service) = lookup::service(&state, id) {
         warn(api, &service.id, &mut warnings)?;
+        if let Some(warning) = control::anonymous_volumes::warning(&state, service) {
+            warnings.get_or_insert_default().push(warning);
+        }
     }
     Ok(json(&ServiceUpdateResponse { warnings }))
 }

@@ -41,7 +41,7 @@ async fn container(world: &World, n: usize, node: usize) -> (String, String) {
     engine.start(&container).await.expect("it starts");
     task.status = TaskStatus {
         state: TaskState::Running,
-        container: Some(ContainerStatus { id: container.clone(), pid: 7, exit_code: None }),
+        container: Some(ContainerStatus { id: container.clone(), pid: 7, ..Default::default() }),
         ..TaskStatus::default()
     };
     world.put(task).await;
@@ -249,7 +249,7 @@ async fn attack_07_a_node_cannot_hide_a_container_of_another_behind_a_longer_id(
     forged.slot = 9;
     forged.node_id = Some(node_id(3));
     forged.meta = model::Meta::default();
-    let claimed = ContainerStatus { id: format!("{container}00"), pid: 7, exit_code: None };
+    let claimed = ContainerStatus { id: format!("{container}00"), pid: 7, ..Default::default() };
     forged.status.container = Some(claimed);
     world.put(forged).await;
     let found = world.get(&format!("/v1.47/containers/{container}/json")).await.ok(200);

@@ -36,6 +36,24 @@ async fn a_service_is_created_and_echoed_as_docker_does() {
     );
 }
 
+// Promise: update-anonymous-volumes
+#[tokio::test]
+async fn update_warns_before_it_discards_an_anonymous_volume() {
+    let world = manager().await;
+    let id = world.service("db", 1).await;
+    let mut task = support::task(world.store.local().services().next().expect("it was created"), 1);
+    task.status.container.as_mut().expect("it runs").anonymous_volumes = vec!["/var/lib/db".into()];
+    world.put(task).await;
+    let mut spec = minimal("db", 2);
+    for discards in [false, true] {
+        spec["TaskTemplate"]["ForceUpdate"] = json!(u8::from(discards));
+        let version = world.version_of(&format!("/v1.47/services/{id}")).await;
+        let warnings =
+            update(&world, &id, &format!("version={version}"), &spec).await.ok(200).json()["Warnings"].to_string();
+        assert_eq!(warnings.contains("discards the data in /var/lib/db"), discards, "{warnings}");
+    }
+}
+
 #[tokio::test]
 async fn inserted_defaults_are_dockers() {
     let world = manager().await;

@@ -102,8 +102,9 @@ fn service_and(service: &ServiceId, freed: bool) -> BTreeSet<Key> {
 
 fn task_changed(before: &Task, after: &Task) -> BTreeSet<Key> {
     let (b, a) = (before.status.state, after.status.state);
-    // The steps between are the agent's own business.
-    let telling = a != b && (a.is_terminal() || a == TaskState::Running);
+    // The steps between are the agent's own business, except that an old task waits for its standby to be ready.
+    let is_prepared = a == TaskState::Ready && after.is_held_back();
+    let telling = a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
     if telling || before.desired != after.desired || before.node_id != after.node_id {
         service_and(&after.service_id, holds_resources(before) && !holds_resources(after))
     } else {

@@ -2,7 +2,7 @@
 //! (SwarmKit manager/orchestrator/constraintenforcer).
 
 use model::{Availability, GenericResource, Node, Service, Task, TaskSpec, UpdateState, UpdateStatus};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
@@ -46,6 +46,10 @@ fn has_room(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
         return true;
     }
     let mut tasks: Vec<&Arc<Task>> = snapshot.tasks_on_node(&node.id).filter(|t| t.is_active()).collect();
+    // A standby shares the reservations of the task that it replaces here, and is checked once that one is stopped.
+    let started = tasks.iter().filter(|t| !t.is_held_back()).map(|t| (t.service_id.clone(), t.slot_key()));
+    let started: BTreeSet<_> = started.collect();
+    tasks.retain(|t| !t.is_held_back() || !started.contains(&(t.service_id.clone(), t.slot_key())));
     tasks.sort_by(|a, b| a.meta.created_at.cmp(&b.meta.created_at).then_with(|| a.id.cmp(&b.id)));
     let mut left = description.resources;
     let mut generic = Generic::of(&description.generic);

@@ -18,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod anonymous_volumes;
 pub mod autopilot;
 pub mod certificates;
 pub mod change;
@@ -57,6 +58,7 @@ mod restart;
 mod room;
 mod service;
 mod slot;
+mod standby;
 mod update;
 mod words;
 

@@ -5,6 +5,7 @@ use crate::plan::Planner;
 use crate::restart::{self, Ending};
 use crate::scheduler::{ClusterView, Held, Placed, Request, Seat, Spread};
 use crate::slot::{Item, Next, Slot, Slots, Stop};
+use crate::standby;
 use model::{Attachment, NodeId, TaskState, Timestamp, UpdateState, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,25 +25,29 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
     }
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref());
     let mut spread = Spread::of(tasks, context.service.spec_version, context.now);
+    standby::discount_old_tasks(slots, &mut spread);
     // A plan may be cut short after any slot in which something begins. So where a node may have only so many tasks, what ends in
     // such a slot makes room for nothing but what begins there.
     let is_limited = |i: &Item| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
     let kept_by = |slot: &Slot| -> Vec<NodeId> {
         let keeps = is_limited && slot.present().any(|i| i.is_new() || i.is_unplaced());
-        if keeps { relieved(snapshot, slot).cloned().collect() } else { Vec::new() }
+        // The old task stays if its standby fails, so no other slot may take its place yet.
+        let vacated = standby::vacated_node(slot).filter(|_| is_limited);
+        relieved(snapshot, slot).filter(|_| keeps).chain(vacated).cloned().collect()
     };
     slots.values().flat_map(kept_by).for_each(|node| spread.add(&node));
     let mut fresh: Vec<&mut Item> = Vec::new();
     for slot in slots.values_mut() {
         // Beside a task that goes on (start-first) a new one starts at once, and cannot have what is still held.
-        let alone = !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
+        let alone =
+            standby::handover(slot).is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
         // It would run as soon as it has a node; but the node of what was there before is back, and that still runs.
         let would_run = |i: &Item| i.is_unplaced() && i.task.desired >= TaskState::Running;
         if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {
             continue;
         }
-        let old = Held::by(slot.present().filter(|i| alone && !i.is_wanted()).map(|i| i.task.as_ref()));
+        let old = Held::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
         // Only what is held of a node that takes tasks matters: nothing is placed on the others.
         let view = planner.view();
         let old: Vec<Held> = old.into_iter().filter(|h| view.takes_tasks(&h.node)).collect();
@@ -93,6 +98,7 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
         }
     }
     make_room(context, slots, planner, &mut spread);
+    standby::resolve_deadlocks(context, slots, planner, &spread);
 }
 
 /// The nodes of the slot's tasks that this plan stops.
@@ -123,14 +129,15 @@ fn place_one(
 }
 
 /// In a start-first update the old task goes once the new one runs. One that fits nowhere beside the old one would wait for ever:
-/// where it fits in the old one's place, that one stops first.
+/// where it fits in the old one's place, it becomes a standby, and the old one stops first.
 fn make_room(context: &mut Context<'_>, slots: &mut Slots, planner: &mut Planner<'_>, spread: &mut Spread) {
     let state = context.service.current_update().map(|u| u.state);
     if !state.is_none_or(UpdateState::is_in_progress) {
         return;
     }
     let is_old = |i: &&Item| i.is_wanted() && i.task.node_id.is_some() && !i.task.status.state.is_terminal();
-    let waits = |s: &Slot| s.present().any(Item::is_unplaced) && s.present().any(|i| is_old(&i));
+    let starts_first = |i: &Item| i.is_unplaced() && !i.task.is_held_back();
+    let waits = |s: &Slot| s.present().any(starts_first) && s.present().any(|i| is_old(&i));
     if !slots.values().any(waits) {
         return;
     }
@@ -173,10 +180,11 @@ fn make_room(context: &mut Context<'_>, slots: &mut Slots, planner: &mut Planner
             spread.add(&from);
             continue;
         };
+        let keeps_old = old.status.state == TaskState::Running && standby::is_supported(context);
         if seat.node != from {
-            planner.relieve(&from);
+            if keeps_old { spread.add(&from) } else { planner.relieve(&from) }
         }
-        for item in slot.present_mut().filter(|i| i.is_wanted()) {
+        for item in slot.present_mut().filter(|i| i.is_wanted() && !(keeps_old && i.task.id == old.id)) {
             if item.is_unplaced() { item.remove() } else { item.stop(Stop::Shutdown) }
         }
         slot.add(context, Next { failures: new.failures, ..Next::default() });

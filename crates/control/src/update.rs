@@ -5,7 +5,7 @@ use crate::change::service::{begin_rollback, check_host_access, with_spec};
 use crate::context::Context;
 use crate::restart::{may_follow, pause};
 use crate::slot::{Item, Next, Slot, Slots, Stop};
-use crate::{grants, rebalance};
+use crate::{grants, rebalance, standby};
 use model::{
     DependencyId, FailureAction, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder,
     UpdateState, UpdateStatus, limits,
@@ -18,6 +18,9 @@ struct Progress {
     outdated: Vec<SlotKey>,
     /// Slots that were updated and do not run (and rest) yet.
     busy: usize,
+    /// Slots in which a standby is tried after a failure. They count against the parallelism, because each stops an old task, but
+    /// do not keep the update from completing.
+    retrying: usize,
     /// Slots whose old task goes on, as the new one failed before it could take over, and that have waited for the next try like
     /// for any restart.
     tried: Vec<SlotKey>,
@@ -41,6 +44,14 @@ struct Watch {
 
 /// Takes the update one step on. The service is returned when its update status (or, in a rollback, its spec) changes.
 pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots) -> Option<Service> {
+    let service = context.service;
+    let changed = replace_next(context, slots);
+    standby::advance(context, slots, changed.as_ref().unwrap_or(service));
+    changed
+}
+
+/// Evaluates the update's failures, and creates replacements for as many outdated tasks as its parallelism allows.
+fn replace_next(context: &mut Context<'_>, slots: &mut Slots) -> Option<Service> {
     finish_start_first(context, slots);
     let service = context.service;
     let status = service.current_update();
@@ -66,11 +77,12 @@ pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots) -> Option<Se
     }
     let all_at_once = config.parallelism == 0 || context.canary.ignore_parallelism;
     let width = if all_at_once { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
-    let free = width.saturating_sub(progress.busy).min(context.room);
+    let free = width.saturating_sub(progress.busy + progress.retrying).min(context.room);
+    let keeps_running = free > 0 && (config.order == UpdateOrder::StartFirst || standby::is_supported(context));
     // What a new task has failed to take over comes last, or it would hold up all others.
     for key in progress.outdated.iter().chain(&progress.tried).take(free) {
         if let Some(slot) = slots.get_mut(key) {
-            replace(context, slot, config.order);
+            replace(context, slot, config.order, keeps_running);
         }
     }
     // As in Docker, an update is over when each slot was tried: a failure that is borne is a matter of restarts from then on.
@@ -125,7 +137,7 @@ fn look(context: &mut Context<'_>, slots: &Slots, config: &UpdateConfig) -> Prog
     let service = context.service;
     let watch = watch(context, slots, config);
     let (outdated, failed) = (Vec::new(), Vec::new());
-    let mut progress = Progress { outdated, busy: 0, tried: Vec::new(), slots: 0, failed, watched: true };
+    let mut progress = Progress { outdated, busy: 0, retrying: 0, tried: Vec::new(), slots: 0, failed, watched: true };
     let mut running_outdated = Vec::new();
     for slot in slots.values() {
         let Some(newest) = slot.newest().filter(|_| is_concerned(context, slot)) else { continue };
@@ -151,7 +163,12 @@ fn look(context: &mut Context<'_>, slots: &Slots, config: &UpdateConfig) -> Prog
         // the update does not wait for those.
         let over = !newest.is_wanted() && !may_follow(slot, newest);
         if over || failures(context, slot) > 0 {
-            progress.busy += usize::from(!has_rested(context, slot, newest, config.delay));
+            let failed = |i: &Item| i.ended_by_itself() && i.task.spec_version == service.spec_version;
+            if has_rested(context, slot, newest, config.delay) {
+                progress.retrying += usize::from(standby::is_taking_over(context, slot, failed));
+            } else {
+                progress.busy += 1;
+            }
             continue;
         }
         let since = newest.since();
@@ -223,10 +240,10 @@ fn too_many(progress: &Progress, config: &UpdateConfig) -> bool {
     progress.failed.len() as u128 * 1_000_000 > progress.slots as u128 * u128::from(config.max_failure_ratio_ppm)
 }
 
-fn replace(context: &Context<'_>, slot: &mut Slot, order: UpdateOrder) {
-    let start_first = order == UpdateOrder::StartFirst;
+/// Adds the slot's new task. With `keeps_running` a running task stays: until the new one runs (start-first) or is ready (stop-first).
+fn replace(context: &Context<'_>, slot: &mut Slot, order: UpdateOrder, keeps_running: bool) {
     let running = |i: &Item| i.is_wanted() && i.task.status.state == TaskState::Running;
-    let keep = start_first && slot.present().any(running);
+    let keep = keeps_running && slot.present().any(running);
     let mut kept = false;
     for item in slot.present_mut().filter(|i| i.is_wanted()) {
         if keep && !kept && running(item) {
@@ -237,7 +254,10 @@ fn replace(context: &Context<'_>, slot: &mut Slot, order: UpdateOrder) {
     }
     let failures = failures(context, slot);
     slot.add(context, Next { failures, ..Next::default() });
-    if kept && let Some(new) = slot.items.last_mut() {
+    if kept
+        && order == UpdateOrder::StartFirst
+        && let Some(new) = slot.items.last_mut()
+    {
         new.edit().desired = TaskState::Running;
     }
 }

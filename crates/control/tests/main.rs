@@ -1,10 +1,12 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
+mod anonymous_volumes;
 mod autopilot;
 mod common;
 mod cron;
 mod driver;
 mod enforce;
+mod failing_nodes;
 mod filters;
 mod forecast;
 mod grants;
@@ -21,6 +23,7 @@ mod replicated;
 mod room;
 mod scenarios;
 mod script;
+mod standby;
 mod update;
 mod way;
 mod why;

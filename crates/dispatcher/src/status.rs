@@ -45,6 +45,10 @@ impl Reported {
         tidy(&mut status.message);
         tidy(&mut status.err);
         status.container = status.container.filter(|c| is_engine_id(&c.id));
+        if let Some(container) = &mut status.container {
+            container.anonymous_volumes.truncate(limits::STATUS_ANONYMOUS_VOLUMES_MAX);
+            container.anonymous_volumes.iter_mut().for_each(tidy);
+        }
         Ok(Reported { node: node.clone(), task, status })
     }
 

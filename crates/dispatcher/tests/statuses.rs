@@ -137,6 +137,18 @@ async fn attack_07_a_container_is_called_by_an_id_of_an_engine_or_not_at_all() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reported_anonymous_volumes_are_bounded_and_printable() {
+    let manager = Manager::start().await;
+    let mut client = manager.client(1);
+    let session = Session::open(&mut client).await.unwrap();
+    manager.put([task(10, 1, TaskState::Assigned)]).await;
+    let container = Some(ContainerStatus { anonymous_volumes: vec!["/a\x1b".into(); 100], ..Default::default() });
+    report(&mut client, &session, &[(10, TaskStatus { container, ..status(TaskState::Running) })]).await.unwrap();
+    let stored = manager.store.local().task(&id(10)).unwrap().status.container.clone().unwrap();
+    assert_eq!(stored.anonymous_volumes, ["/a"; model::limits::STATUS_ANONYMOUS_VOLUMES_MAX]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_leader_the_agent_is_told_to_try_again() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);

@@ -129,8 +129,10 @@ fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], ou
         let limit = limits.entry(&task.service_id).or_default();
         *limit = (*limit).max(if max == 0 { u64::MAX } else { max });
     }
+    let slots = slots(after, node);
     for (service, max) in limits {
-        let there = after.tasks_on_node(node).filter(|t| t.service_id == *service && t.is_active()).count();
+        let of_service = slots.iter().filter(|((id, _), _)| *id == service);
+        let there: usize = of_service.map(|(_, slot)| slot.wanted.len()).sum();
         if there as u64 > max {
             let what = format!("service {service} has {there} tasks on node {node}, of {max} allowed");
             out.push(Violation::new("S18", what));
@@ -220,6 +222,10 @@ fn slots<'a>(snapshot: &'a Snapshot, node: &NodeId) -> BTreeMap<(&'a ServiceId, 
     for task in snapshot.tasks_on_node(node).filter(|t| !t.status.state.is_terminal()) {
         let slot = slots.entry((&task.service_id, task.slot_key())).or_default();
         if task.is_wanted() { &mut slot.wanted } else { &mut slot.stopping }.push(task);
+    }
+    // A standby starts only after the task that it replaces has stopped.
+    for slot in slots.values_mut().filter(|s| s.wanted.iter().any(|t| t.is_held_back())) {
+        slot.stopping.extend(slot.wanted.extract_if(.., |t| !t.is_held_back()));
     }
     slots
 }

@@ -1,5 +1,5 @@
-//! S17: at most one task of a slot is wanted; two, one of them outdated, in a start-first update, or while the one is moved to
-//! another node. And at most one runs: none is let run while another of its slot is being stopped on a node that would say so.
+//! S17: at most one task of a slot is wanted; two, one of them outdated, in a start-first update, while the new one is a standby, or
+//! while the one is moved to another node. And at most one runs: none is let run while another of its slot is being stopped on a node that would say so.
 
 use crate::Violation;
 use model::{Node, NodeState, Service, ServiceId, SlotKey, Task, TaskState, UpdateOrder};
@@ -21,7 +21,7 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     }
 }
 
-/// A second task of a slot is made only where the service says start-first, or to be moved to.
+/// A second task of a slot is made only where the service says start-first, as a standby, or to be moved to.
 // Promise: S17
 pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let created = commit.deltas.iter().filter(|d| d.before.is_none()).filter_map(|d| match &d.after {
@@ -31,8 +31,10 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
     let slots: BTreeSet<(ServiceId, SlotKey)> = created.collect();
     let services: BTreeSet<&ServiceId> = slots.iter().map(|(s, _)| s).collect();
     for service in services {
-        let may_have_two =
-            |wanted: &[&Arc<Task>]| after.service(service).is_some_and(|s| says_start_first(s) || is_moved(s, wanted));
+        let may_have_two = |wanted: &[&Arc<Task>]| {
+            let has_standby = wanted.iter().any(|t| t.is_held_back());
+            has_standby || after.service(service).is_some_and(|s| says_start_first(s) || is_moved(s, wanted))
+        };
         for (slot, wanted) in wanted_by_slot(after, service) {
             if wanted.len() > 1 && !may_have_two(&wanted) && slots.contains(&(service.clone(), slot.clone())) {
                 out.push(too_many(service, &slot, &wanted));
@@ -59,6 +61,12 @@ pub(crate) fn check_ends(before: &Snapshot, commit: &Commit, after: &Snapshot, o
             let Some(new) = begun.get(&key).filter(|_| is_alone()) else { continue };
             let what = format!("task {} may run while task {} of its slot is being stopped", new.id, old.id);
             out.push(Violation::new("S17", what));
+        }
+        let was_held_back = |t: &Task| before.task(&t.id).is_some_and(|t| t.is_held_back());
+        for (key, new) in begun.iter().filter(|(_, new)| was_held_back(new)) {
+            if wanted.get(key).is_some_and(|tasks| tasks.len() > 1) {
+                out.push(Violation::new("S17", format!("standby task {} may run beside the task it replaces", new.id)));
+            }
         }
     }
 }

@@ -19,6 +19,9 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
             (None, Some(Object::Task(t))) if t.is_wanted() && replaces(before, after, t) => {
                 begun.entry(t.service_id.clone()).or_default().insert(t.slot_key());
             }
+            (Some(Object::Task(b)), Some(Object::Task(a))) if is_wanted_and_runs(b) && !a.is_wanted() => {
+                stopped(before, after, a, out);
+            }
             _ => {}
         }
     }
@@ -29,6 +32,30 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot,
             continue;
         };
         replacing(before, after, service, slots.len(), out);
+    }
+}
+
+/// An update does not stop a running container while the node of its replacement is still pulling the image.
+fn stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<Violation>) {
+    let Some(service) = before.service(&old.service_id).filter(|s| !s.spec.mode.is_job()) else { return };
+    let is_updated = old.desired == TaskState::Shutdown
+        && service.spec.task.container().is_some()
+        && is_outdated(service, old)
+        && is_well_placed(before, service, old)
+        && !had_to_leave(after, old);
+    if !is_updated || before.nodes().any(|n| n.manager.is_some() && !n.knows_standby_tasks()) {
+        return;
+    }
+    let key = old.slot_key();
+    let others: Vec<_> = after.tasks_of_service(&service.id).filter(|t| t.is_wanted() && t.slot_key() == key).collect();
+    let is_preparing = |t: &Task| t.node_id.is_some() && t.status.state < TaskState::Ready;
+    if let [new] = others[..]
+        && is_preparing(new)
+    {
+        out.push(Violation::new(
+            "S21",
+            format!("task {} was stopped before its replacement {} was ready", old.id, new.id),
+        ));
     }
 }
 

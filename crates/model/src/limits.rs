@@ -66,6 +66,8 @@ pub const NANO_CPUS_MIN: i64 = 1_000_000;
 pub const MEMORY_BYTES_MIN: i64 = 4 << 20;
 /// A task's error or message is cut at this many bytes, so that an engine's novel does not travel the log.
 pub const STATUS_TEXT_BYTES_MAX: usize = 1024;
+/// Anonymous volumes that a task's status lists; further ones are left out.
+pub const STATUS_ANONYMOUS_VOLUMES_MAX: usize = 8;
 /// A container's id; Docker's have 64.
 pub const CONTAINER_ID_BYTES_MAX: usize = 128;
 /// Restart delay when the service has no policy (SwarmKit api/defaults).

@@ -225,6 +225,11 @@ impl Node {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
     }
 
+    /// True when its release, as the leader, keeps a standby task from starting while the task that it replaces runs.
+    pub fn knows_standby_tasks(&self) -> bool {
+        self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_STANDBY_TASKS)
+    }
+
     /// Where it takes packets from other nodes. A manager of the release before does not keep what the node says of it: then it is the
     /// address of its session, as for most.
     pub fn data_path(&self) -> Option<IpAddr> {

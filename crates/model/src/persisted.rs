@@ -4,11 +4,15 @@
 use serde::Deserialize;
 
 /// The newest format of what managers store that this release reads. 1 is that of the first release.
-pub const FORMAT: u32 = FORMAT_WITH_NETWORKS;
+pub const FORMAT: u32 = 3;
 
 /// The first format with networks. What holds none is written in the one before, which managers of the release before can read:
 /// while a swarm has one of those, no network is made ([`crate::Node::knows_networks`]).
 pub const FORMAT_WITH_NETWORKS: u32 = 2;
+
+/// The first format in which a slot can have a standby task beside its running one. An earlier leader would start the standby
+/// immediately, so updates create none while the swarm has such a manager ([`crate::Node::knows_standby_tasks`]).
+pub const FORMAT_WITH_STANDBY_TASKS: u32 = 3;
 
 /// Arrays and maps inside each other. Our deepest object has about fifteen; a reader recurses, and its stack has an end: with
 /// the library's own bound (1024) two kilobytes from a worker could end a manager's process.

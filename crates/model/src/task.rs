@@ -104,6 +104,9 @@ pub struct ContainerStatus {
     pub pid: i64,
     /// Exit code, once it ended.
     pub exit_code: Option<i64>,
+    /// Paths in the container at which anonymous volumes are mounted, sorted. The next task does not get their data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub anonymous_volumes: Vec<String>,
 }
 
 /// A port that the engine published.
@@ -262,6 +265,11 @@ impl Task {
     /// True when the task should run (now, or after its restart delay), or run to its end.
     pub fn is_wanted(&self) -> bool {
         self.desired <= TaskState::Complete
+    }
+
+    /// True when the task is to be prepared on its node (image and container) but may not start yet.
+    pub fn is_held_back(&self) -> bool {
+        self.desired == TaskState::Ready
     }
 
     /// True when its container runs or may come to run: it counts for the scheduler's spreading.

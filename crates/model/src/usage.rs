@@ -8,7 +8,7 @@ pub type HostPort = (Protocol, u16);
 
 /// What the tasks of one slot hold of one node. Those that are wanted may run side by side, and hold what each of them asks
 /// for. Those that are being stopped run before them, one after another, so they hold the most that any of them asks for, and
-/// what follows them shares it.
+/// what follows them shares it. A task that is held back starts after all others of its slot have stopped, and shares likewise.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Holding {
     /// Tasks that are wanted and not over.
@@ -58,6 +58,7 @@ impl Task {
             (true, true) => {
                 self.node_id == other.node_id
                     && self.is_wanted() == other.is_wanted()
+                    && self.is_held_back() == other.is_held_back()
                     && self.spec.reservations() == other.spec.reservations()
                     && self.generic == other.generic
                     && self.host_ports == other.host_ports
@@ -74,9 +75,10 @@ impl Holding {
     pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Holding {
         let (mut wanted, mut stopping) = (Holding::default(), Holding::default());
         for task in tasks.into_iter().filter(|t| t.holds_its_node()) {
-            let into = if task.is_wanted() { &mut wanted } else { &mut stopping };
-            let combine: fn(i64, i64) -> i64 = if task.is_wanted() { i64::saturating_add } else { i64::max };
-            into.active += usize::from(task.is_wanted());
+            wanted.active += usize::from(task.is_wanted());
+            let may_run = task.is_wanted() && !task.is_held_back();
+            let into = if may_run { &mut wanted } else { &mut stopping };
+            let combine: fn(i64, i64) -> i64 = if may_run { i64::saturating_add } else { i64::max };
             let asks = task.spec.reservations();
             into.resources.nano_cpus = combine(into.resources.nano_cpus, asks.nano_cpus.max(0));
             into.resources.memory_bytes = combine(into.resources.memory_bytes, asks.memory_bytes.max(0));

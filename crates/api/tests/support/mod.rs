@@ -265,7 +265,7 @@ pub fn task(service: &Service, n: usize) -> Task {
             state: TaskState::Running,
             at: model::Timestamp(1_600_000_000_000_000_000),
             message: "started".into(),
-            container: Some(ContainerStatus { id: "abc".into(), pid: 7, exit_code: None }),
+            container: Some(ContainerStatus { id: "abc".into(), pid: 7, ..Default::default() }),
             ..TaskStatus::default()
         },
         ..testing::task()

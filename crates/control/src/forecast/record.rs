@@ -134,10 +134,13 @@ impl Recorder {
         at: Duration,
     ) {
         let from = before.node_id.clone();
+        // The step that placed a standby already stands for the end of the old task.
+        let is_standby = |t: &Arc<Task>| t.id != before.id && t.is_held_back() && t.node_id.is_some();
+        let is_replaced = succeeded.contains(&place(before)) || self.newest.get(&place(before)).is_some_and(is_standby);
         if task.is_none_or(|t| t.desired == TaskState::Remove) {
             let why = why::removed(&self.base, after, before, &self.names);
             self.task_step(at, Action::Remove, before, (from, None), why);
-        } else if !succeeded.contains(&place(before)) && agents.is_there(before) && !before.status.state.is_terminal() {
+        } else if !is_replaced && agents.is_there(before) && !before.status.state.is_terminal() {
             let why = why::stopped(after, before, &self.names);
             self.task_step(at, Action::Stop, before, (from, None), why);
         }

@@ -114,6 +114,7 @@ impl Spread {
     /// How these tasks of one service lie; failures count when they are of this version, and of the last five minutes.
     pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>, spec_version: u64, now: Timestamp) -> Spread {
         let mut spread = Spread::default();
+        let mut unable = Vec::new();
         for task in tasks {
             let Some(node) = &task.node_id else { continue };
             let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
@@ -124,7 +125,13 @@ impl Spread {
                 && now.since(task.status.at) < limits::NODE_FAILURE_WINDOW
             {
                 *count(&mut spread.failures, node) += 1;
+                unable.extend(never_started(task).then_some(node));
             }
+        }
+        // A node that could not even start a task (its disk is full, for example) comes last immediately.
+        for node in unable {
+            let failures = count(&mut spread.failures, node);
+            *failures = (*failures).max(limits::NODE_FAILURES_MAX);
         }
         spread
     }
@@ -158,6 +165,13 @@ impl Spread {
         let tasks = count(&mut self.tasks, node);
         *tasks = tasks.saturating_sub(1);
     }
+}
+
+/// True when a failed task's process never ran, so that the node is a more likely cause than the application.
+fn never_started(task: &Task) -> bool {
+    let status = &task.status;
+    let has_no_exit_code = status.container.as_ref().is_some_and(|c| c.exit_code.is_none());
+    status.state == TaskState::Rejected || status.running_at.is_none() && has_no_exit_code
 }
 
 fn are_many(failures: usize) -> bool {

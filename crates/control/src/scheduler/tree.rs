@@ -34,8 +34,9 @@ pub(super) enum Tree {
     Nodes(BinaryHeap<Reverse<Rank>>),
     /// A branch for each value.
     Fork {
-        /// The branches that can take a task: how many tasks of the service are in each, its best node, and which it is.
-        order: BinaryHeap<Reverse<(usize, Rank, usize)>>,
+        /// The branches that can take a task: whether the best node of each has many failures, how many tasks of the service are in
+        /// it, that node, and which branch it is.
+        order: BinaryHeap<Reverse<(bool, usize, Rank, usize)>>,
         branches: Vec<Tree>,
     },
 }
@@ -62,7 +63,7 @@ impl Tree {
             let tasks = leaves.iter().map(|l| l.of_service).sum();
             let branch = Tree::grow_from(leaves, level + 1, levels);
             if let Some(best) = branch.best() {
-                order.push(Reverse((tasks, best, branches.len())));
+                order.push(Reverse((best.failures > 0, tasks, best, branches.len())));
                 branches.push(branch);
             }
         }
@@ -73,7 +74,7 @@ impl Tree {
     pub(super) fn best(&self) -> Option<Rank> {
         match self {
             Tree::Nodes(nodes) => nodes.peek().map(|Reverse(rank)| *rank),
-            Tree::Fork { order, .. } => order.peek().map(|Reverse((_, best, _))| *best),
+            Tree::Fork { order, .. } => order.peek().map(|Reverse((_, _, best, _))| *best),
         }
     }
 
@@ -86,9 +87,9 @@ impl Tree {
                 true
             }
             Tree::Fork { order, branches } => {
-                let Some(Reverse((tasks, _, i))) = order.pop() else { return false };
+                let Some(Reverse((_, tasks, _, i))) = order.pop() else { return false };
                 let taken = branches[i].take_best(take);
-                order.extend(branches[i].best().map(|best| Reverse((tasks + 1, best, i))));
+                order.extend(branches[i].best().map(|best| Reverse((best.failures > 0, tasks + 1, best, i))));
                 taken
             }
         }

@@ -111,7 +111,8 @@ pub fn task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<Why> {
 impl<'a> Asking<'a> {
     fn new(snapshot: &'a Snapshot, service: &'a Service, slots: &Slots, now: Timestamp) -> Asking<'a> {
         let tasks = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref);
-        let spread = Spread::of(tasks, service.spec_version, now);
+        let mut spread = Spread::of(tasks, service.spec_version, now);
+        slots.values().filter_map(crate::standby::doubled_node).for_each(|node| spread.subtract(node));
         let held = service.progress.waits.as_ref().and_then(|_| after::lacks(snapshot, service));
         let (runs, view) = (job::runs(snapshot, service, slots), ClusterView::new(snapshot));
         Asking { snapshot, service, now, held, runs, names: Names(snapshot), view, spread }

@@ -7,6 +7,7 @@ use crate::endpoint::lack;
 use crate::restart::{Ending, ending, goes_before, may_follow, pause};
 use crate::scheduler::{Held, Request};
 use crate::slot::{Item, Slot};
+use crate::standby;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };
@@ -21,8 +22,8 @@ pub(super) fn rejections(asking: &mut Asking<'_>, slot: &Slot, task: &Task) -> V
         return Vec::new();
     }
     // As the loops place it: it may have what those before it hold, unless it runs beside one.
-    let alone = !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
-    let old = Held::by(slot.present().filter(|i| alone && !i.is_wanted()).map(|i| i.task.as_ref()));
+    let alone = standby::handover(slot).is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
+    let old = Held::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
     let request = Request::new(&task.spec, &task.host_ports);
     asking.view.rejections(&request, &asking.spread, task.for_node.as_ref(), &old)
 }
@@ -63,12 +64,18 @@ fn wanted(asking: &Asking<'_>, slot: &Slot, task: &Task, rejected: &[Rejection])
     if is_away(asking.snapshot.node(node)) {
         return format!("node {name} is gone or down; another task is about to take its place");
     }
+    if let Some(handover) = standby::handover(slot) {
+        return match handover.standby.id == task.id {
+            true => format!("{}{}", on_its_way(asking, task, &name), said(task)),
+            false => format!("runs on node {name} until its replacement has its image and is ready to start"),
+        };
+    }
     if task.desired < TaskState::Running {
         let prepared = if state < TaskState::Ready { format!(" (meanwhile {state} on {name})") } else { String::new() };
         return format!("{}{prepared}", waits_to_start(asking, slot, task));
     }
     if state == TaskState::Running {
-        return outdated(asking, task, &name);
+        return format!("{}{}", outdated(asking, task, &name), replacement_error(asking, slot));
     }
     format!("{}{}{}", on_its_way(asking, task, &name), takes_over(asking, slot, task), said(task))
 }
@@ -195,6 +202,13 @@ fn outdated(asking: &Asking<'_>, task: &Task, node: &str) -> String {
         _ => "waits for its turn in the update",
     };
     format!("runs on node {node} as the service was before; {waits}")
+}
+
+/// The error of the last task that failed to replace the slot's running one.
+fn replacement_error(asking: &Asking<'_>, slot: &Slot) -> String {
+    let of_update = |i: &&Item| i.ended_by_itself() && i.task.spec_version == asking.service.spec_version;
+    let error = slot.present().rfind(of_update).map(|i| &i.task.status.err).filter(|error| !error.is_empty());
+    error.map_or_else(String::new, |error| format!(" (last error: {error})"))
 }
 
 fn stopping(asking: &Asking<'_>, task: &Task) -> String {

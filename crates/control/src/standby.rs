@@ -1,0 +1,134 @@
+//! Standby tasks: an update pulls the new image before it stops the old task.
+//!
+//! The updater creates the replacement with the desired state `Ready` while the old task keeps running. The agent pulls the image and
+//! creates the container, but does not start it. Once the standby reports `Ready`, the old task is stopped, and `restart::promote`
+//! starts the standby when that has ended. The two never run together, so they share reservations, host ports and one place of
+//! `--replicas-max-per-node`. A standby that is rejected counts as a failure of the update and leaves the old task running.
+
+use crate::context::Context;
+use crate::plan::Planner;
+use crate::restart;
+use crate::scheduler::{Held, Request, Spread};
+use crate::slot::{Item, Slot, Slots, Stop};
+use model::{NodeId, NodeState, Service, Task, TaskId, TaskState, UpdateState, limits};
+
+/// A running task and the standby that is to replace it.
+pub(crate) struct Handover<'a> {
+    pub(crate) old: &'a Task,
+    pub(crate) standby: &'a Task,
+}
+
+/// Returns the slot's standby and the task that it replaces, if the slot has a standby.
+pub(crate) fn handover(slot: &Slot) -> Option<Handover<'_>> {
+    let wanted = || slot.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref());
+    let standby = wanted().rfind(|t| t.is_held_back())?;
+    let old = wanted().find(|t| !t.is_held_back() && t.node_id.is_some())?;
+    Some(Handover { old, standby })
+}
+
+/// Returns the node that the slot's old task is about to leave, unless the standby was placed on the same node.
+pub(crate) fn vacated_node(slot: &Slot) -> Option<&NodeId> {
+    handover(slot).filter(|h| h.old.node_id != h.standby.node_id)?.old.node_id.as_ref()
+}
+
+/// Returns the node that has both the slot's old task and its standby, which count as one task there.
+pub(crate) fn doubled_node(slot: &Slot) -> Option<&NodeId> {
+    handover(slot).filter(|h| h.old.node_id == h.standby.node_id)?.old.node_id.as_ref()
+}
+
+/// Removes the tasks that standbys replace from the count, so that new tasks are spread as they will be after the update.
+pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut Spread) {
+    slots.values().filter_map(|slot| handover(slot)?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
+}
+
+/// True when the service's updates can use standby tasks. Preparing a plugin already replaces the installed one.
+pub(crate) fn is_supported(context: &Context<'_>) -> bool {
+    let mut managers = context.snapshot.nodes().filter(|n| n.manager.is_some());
+    context.service.spec.task.container().is_some() && managers.all(|n| n.knows_standby_tasks())
+}
+
+/// Stops the old tasks whose standby is ready; a paused update drops its standbys instead. `service` is the service as this pass
+/// of the updater leaves it.
+pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots, service: &Service) {
+    // A rollback has just begun: the next pass finds the standbys outdated.
+    if service.spec_version != context.service.spec_version {
+        return;
+    }
+    let state = service.current_update().map(|u| u.state);
+    let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+    for slot in slots.values_mut() {
+        let Some(Handover { old, standby }) = handover(slot) else { continue };
+        if is_paused {
+            stop(slot, &standby.id.clone());
+        } else if can_start(context, standby) && restart::is_free(context, slot) {
+            stop(slot, &old.id.clone());
+        }
+    }
+}
+
+fn can_start(context: &Context<'_>, standby: &Task) -> bool {
+    let node = standby.node_id.as_ref().and_then(|id| context.snapshot.node(id));
+    standby.status.state == TaskState::Ready && node.is_some_and(|n| n.status.state == NodeState::Ready)
+}
+
+/// Stops old tasks whose standby cannot be placed while they run. Otherwise an old task outlasts a standby that fits nowhere.
+pub(crate) fn resolve_deadlocks(
+    context: &mut Context<'_>,
+    slots: &mut Slots,
+    planner: &mut Planner<'_>,
+    spread: &Spread,
+) {
+    if !context.service.current_update().is_none_or(|u| u.state.is_in_progress()) {
+        return;
+    }
+    for slot in slots.values_mut() {
+        let Some(handover) = handover(slot).filter(|h| h.standby.node_id.is_none()) else { continue };
+        let must_stop = match planner.attach(context.service) {
+            // The subnet is full: the standby can only get the old task's address.
+            Err(lack) => lack.is_held_by(handover.old),
+            Ok(attachments) => {
+                planner.given.take_back(&attachments);
+                may_block_another_service(context, planner, spread, &handover)
+            }
+        };
+        if must_stop {
+            stop(slot, &handover.old.id.clone());
+        }
+    }
+}
+
+/// True when the standby has waited for capacity while a task of another service waits too. Each may need what the other's old task
+/// holds, as when two services swap their host ports.
+fn may_block_another_service(
+    context: &mut Context<'_>,
+    planner: &mut Planner<'_>,
+    spread: &Spread,
+    &Handover { old, standby }: &Handover<'_>,
+) -> bool {
+    let reserves = |task: &Task| Request::new(&task.spec, &task.host_ports).reserves();
+    if !reserves(old) || !context.passed(standby.meta.created_at, limits::ROOM_PATIENCE) {
+        return false;
+    }
+    let request = Request::new(&standby.spec, &standby.host_ports);
+    let mut lacks_capacity = || {
+        let rejections = planner.view().rejections(&request, spread, standby.for_node.as_ref(), &Held::by([old]));
+        rejections.iter().any(|r| r.filter.is_for_room())
+    };
+    context.snapshot.unplaced_tasks().any(|t| t.service_id != old.service_id && reserves(t)) && lacks_capacity()
+}
+
+/// True when the slot's newest task is a standby, or was one and has not started yet. `failed` selects the update's failed tasks.
+pub(crate) fn is_taking_over(context: &Context<'_>, slot: &Slot, failed: impl Fn(&Item) -> bool) -> bool {
+    if handover(slot).is_some() {
+        return true;
+    }
+    let is_starting = slot.newest().is_some_and(|i| i.is_wanted() && i.task.status.state < TaskState::Running);
+    let last_failure = slot.present().filter(|i| failed(i)).map(|i| i.task.meta.version).max();
+    let stopped_since = |i: &Item| !i.is_wanted() && Some(i.task.meta.version) > last_failure && i.is_dirty(context);
+    is_starting && slot.present().any(stopped_since)
+}
+
+fn stop(slot: &mut Slot, task: &TaskId) {
+    slot.present_mut().filter(|i| i.task.id == *task).for_each(|i| i.stop(Stop::Shutdown));
+    slot.sort();
+}
