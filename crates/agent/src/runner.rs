@@ -5,6 +5,8 @@ mod interrupted;
 mod networks;
 mod reach;
 mod socket;
+mod start;
+mod volumes;
 
 use crate::Context;
 use crate::facts;
@@ -14,9 +16,10 @@ use crate::step::{self, Action, Failures, Seen, Step, Verdict, View, Wanted};
 use engine::{ContainerPhase, ContainerState, ContainerSummary, EngineError};
 use files::Files;
 use interrupted::Life;
-use model::{NodeFacts, Task, TaskId, TaskState, TaskStatus, Timestamp};
+use model::{ContainerStatus, NodeFacts, Task, TaskId, TaskState, TaskStatus, Timestamp};
 use reach::Reach;
 use seams::RandExt as _;
+use start::StartAttempts;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
@@ -63,6 +66,7 @@ pub(crate) struct Runner {
     pub(crate) files: Files,
     /// Its container may have the socket of a daemon that is gone.
     pub(crate) has_old_socket: bool,
+    pub(crate) attempts: StartAttempts,
 }
 
 // === impl Runner ===
@@ -99,6 +103,7 @@ impl Runner {
             failures,
             files,
             has_old_socket: look,
+            attempts: StartAttempts::default(),
         }
     }
 
@@ -145,6 +150,7 @@ impl Runner {
             seen: &self.seen,
             was_unhealthy: self.was_unhealthy,
             was_interrupted: self.life.was_interrupted,
+            is_unstarted: self.attempts.is_unstarted,
             pause: Duration::ZERO,
         }
     }
@@ -190,22 +196,7 @@ impl Runner {
                 self.seen = seen;
             }
             Action::Prepare => self.prepare(order).await?,
-            Action::Start => {
-                let Some(id) = self.container.clone() else { return Ok(()) };
-                // After a reboot they are gone, and the engine would refuse.
-                if self.place_files(order).await?.is_none() {
-                    self.wait().await;
-                    return Ok(());
-                }
-                if !self.connect(order, &id).await? {
-                    return Ok(());
-                }
-                // Whatever the answer, the engine knows better what became of it.
-                self.seen = Seen::Unknown;
-                self.life.ran_after = Some(self.engine_losses());
-                let (slot, context) = (self.slot().await, Arc::clone(&self.context));
-                self.patiently(order, "starting the container", slot, context.engine.start(&id)).await?;
-            }
+            Action::Start => self.start(order).await?,
             Action::Stop { grace, unhealthy } => {
                 self.was_unhealthy |= unhealthy;
                 let Some(id) = self.container.clone() else { return Ok(()) };
@@ -354,9 +345,16 @@ impl Runner {
             }
             // Made by an attempt whose answer was lost, or before this agent lost its disk.
             Err(conflict @ EngineError::Conflict(_)) => self.find(&order.task).await?.ok_or(conflict)?,
+            // The image or a network was pruned since this attempt provided it: the next attempt provides it again.
+            Err(EngineError::NotFound(why)) if self.attempts.may_recreate(&order.task, &why) => return Ok(()),
             Err(e) => return Err(e),
         };
         self.container = Some(made.id.clone());
+        // The engine's events are matched by the id in the status.
+        if container_of(&self.status).is_some_and(|id| id != made.id) {
+            let container = Some(ContainerStatus { id: made.id.clone(), ..ContainerStatus::default() });
+            self.moved(order, TaskStatus { container, ..self.status.clone() }).await;
+        }
         self.seen = Seen::Present(made);
         Ok(())
     }

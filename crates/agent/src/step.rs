@@ -60,6 +60,8 @@ pub struct View<'a> {
     pub was_unhealthy: bool,
     /// Its container was stopped because its engine was, as far as can be told.
     pub was_interrupted: bool,
+    /// Its container is known never to have been started, so another one can take its place.
+    pub is_unstarted: bool,
     /// It goes on like this for so long: it was just started and cannot be spoken to yet, or it is to stop and others still speak to it.
     pub pause: Duration,
 }
@@ -218,6 +220,7 @@ fn live(view: View<'_>, now: Timestamp) -> Step {
             }
         }
         (_, Seen::Present(container)) => started(view, container, now),
+        (Starting, _) if view.is_unstarted => Step::Do(Action::Prepare),
         (_, _) => Step::Move(failed(view, format!("No such container: {}", view.task.name()), now)),
     }
 }
@@ -285,7 +288,8 @@ fn stop(view: View<'_>, unhealthy: bool) -> Step {
 fn moved(view: View<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
     let (container, ports) = match view.seen {
         Seen::Present(c) => {
-            let status = ContainerStatus { id: c.id.clone(), pid: c.pid, exit_code: c.exit_code };
+            let anonymous_volumes = c.anonymous_volumes.clone();
+            let status = ContainerStatus { id: c.id.clone(), pid: c.pid, exit_code: c.exit_code, anonymous_volumes };
             let ports = if c.phase == ContainerPhase::Running { ports(view.task, c) } else { Vec::new() };
             (Some(status), ports)
         }

@@ -153,7 +153,7 @@ async fn a_container_that_somebody_made_anew_is_stopped_though_the_old_one_is_ke
     assert!(world.engine.faults().kill(&id, 137));
     world.disk.files.lock().clear();
     web.status.state = TaskState::Running;
-    web.status.container = Some(ContainerStatus { id, pid: 0, exit_code: None });
+    web.status.container = Some(ContainerStatus { id, pid: 0, ..Default::default() });
     world.manager().assign(1, vec![web.clone()]);
     assert_eq!(world.running(), [web.name()]);
     world.start().await;

@@ -12,4 +12,6 @@ mod docker_secrets;
 mod exec;
 mod odd_engines;
 mod plugins;
+mod prune;
 mod secrets;
+mod volumes;

@@ -31,12 +31,22 @@ fn exited(code: i64) -> Seen {
 }
 
 fn status(state: TaskState) -> TaskStatus {
-    let container = (state >= TaskState::Ready).then(|| ContainerStatus { id: "c".into(), pid: 0, exit_code: None });
+    let container =
+        (state >= TaskState::Ready).then(|| ContainerStatus { id: "c".into(), pid: 0, ..Default::default() });
     TaskStatus { state, message: format!("was {state}"), container, ..TaskStatus::default() }
 }
 
 fn view<'a>(task: &'a Task, wanted: Wanted, status: &'a TaskStatus, seen: &'a Seen) -> View<'a> {
-    View { task, wanted, status, seen, was_unhealthy: false, was_interrupted: false, pause: Duration::ZERO }
+    View {
+        task,
+        wanted,
+        status,
+        seen,
+        was_unhealthy: false,
+        was_interrupted: false,
+        is_unstarted: false,
+        pause: Duration::ZERO,
+    }
 }
 
 fn step_of(wanted: Wanted, state: TaskState, seen: &Seen) -> Step {
@@ -226,7 +236,7 @@ fn a_status_carries_container_and_ports() {
     let ports = vec![PortStatus { protocol: model::Protocol::Tcp, target_port: 80, published_port: 8080 }];
     let seen = Seen::Present(ContainerState { ports: ports.clone(), ..container(ContainerPhase::Running) });
     let Step::Move(status) = step_of(Wanted::Running, TaskState::Starting, &seen) else { panic!() };
-    assert_eq!(status.container, Some(ContainerStatus { id: "c".into(), pid: 42, exit_code: None }));
+    assert_eq!(status.container, Some(ContainerStatus { id: "c".into(), pid: 42, ..Default::default() }));
     assert_eq!((status.ports, status.at), (ports, NOW));
     // A container restarted by hand has another process id: the status follows, the time of the start stays.
     let Step::Move(status) = step_of(Wanted::Running, TaskState::Running, &seen) else { panic!() };
