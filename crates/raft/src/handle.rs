@@ -1,5 +1,6 @@
 //! The handle to a Raft member.
 
+use crate::check_quorum::CheckQuorum;
 use crate::config::RaftConfig;
 use crate::error::{InitializeError, ProposeError, ReadError, StartError, WaitError};
 use crate::life::Life;
@@ -16,7 +17,7 @@ use futures::future::{BoxFuture, Either, select};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::impls::OneshotResponder;
 use openraft::network::RaftNetworkFactory;
-use openraft::raft::{AppendEntriesRequest, ClientWriteResult};
+use openraft::raft::{AppendEntriesRequest, ClientWriteResult, VoteRequest};
 use openraft::storage::RaftLogStorage as _;
 use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::{AsyncRuntime, WatchReceiver as _};
@@ -40,6 +41,7 @@ pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
     pub(crate) config: Arc<RaftConfig>,
     pub(crate) stuck: Arc<Stuck<RT>>,
     pub(crate) life: Arc<Life>,
+    check_quorum: Arc<CheckQuorum>,
     /// Gone when nobody has a handle any more.
     held: Arc<()>,
 }
@@ -74,7 +76,8 @@ pub struct Applied {
 impl<RT: AsyncRuntime> Clone for Raft<RT> {
     fn clone(&self) -> Self {
         let (config, stuck) = (self.config.clone(), self.stuck.clone());
-        Raft { inner: self.inner.clone(), config, stuck, life: self.life.clone(), held: self.held.clone() }
+        let (life, check_quorum) = (self.life.clone(), self.check_quorum.clone());
+        Raft { inner: self.inner.clone(), config, stuck, life, check_quorum, held: self.held.clone() }
     }
 }
 
@@ -91,11 +94,16 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// When the settings contradict each other, or the log or the snapshot is damaged.
     pub async fn start_with_transport(parts: Parts, transport: Arc<dyn PeerTransport>) -> Result<Raft<RT>, StartError> {
-        let book = Book::default();
-        Raft::start_on(parts, PeerNetwork::new(transport, book.clone()), book).await
+        let (book, check_quorum) = (Book::default(), Arc::new(CheckQuorum::new(&parts.config)));
+        Raft::start_on(parts, PeerNetwork::new(transport, book.clone(), check_quorum.clone()), book, check_quorum).await
     }
 
-    pub(crate) async fn start_on<N>(parts: Parts, network: N, book: Book) -> Result<Raft<RT>, StartError>
+    pub(crate) async fn start_on<N>(
+        parts: Parts,
+        network: N,
+        book: Book,
+        check_quorum: Arc<CheckQuorum>,
+    ) -> Result<Raft<RT>, StartError>
     where
         N: RaftNetworkFactory<TypeConfig<RT>>,
         N::Network: openraft::network::NetSnapshot<TypeConfig<RT>, SnapshotData = Bytes>,
@@ -109,8 +117,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
         let inner = life.scope(openraft::Raft::new(parts.raft_id, config, network, log, machine));
         let inner = inner.await.map_err(|e| StartError::Storage(e.to_string()))?;
         let (config, held) = (Arc::new(parts.config), Arc::new(()));
-        drop(RT::spawn(attend::<RT>(inner.clone(), config.clone(), life.clone(), Arc::downgrade(&held))));
-        Ok(Raft { inner, config, stuck: Arc::default(), life, held })
+        drop(RT::spawn(attend::<RT>(
+            inner.clone(),
+            config.clone(),
+            life.clone(),
+            check_quorum.clone(),
+            Arc::downgrade(&held),
+        )));
+        Ok(Raft { inner, config, stuck: Arc::default(), life, check_quorum, held })
     }
 
     /// This member's id.
@@ -399,7 +413,11 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 answer(self.inner.append_entries(append).await)
             }
             PeerCall::Vote(body) => answer(self.inner.vote(parse(&body)?).await),
-            PeerCall::PreVote(body) => answer(self.inner.pre_vote(parse(&body)?).await),
+            PeerCall::PreVote(body) => {
+                let request: VoteRequest<TypeConfig<RT>> = parse(&body)?;
+                self.check_quorum.pre_vote_from(request.vote.leader_id.voted_for);
+                answer(self.inner.pre_vote(request).await)
+            }
             PeerCall::TransferLeader(body) => answer(self.inner.handle_transfer_leader(parse(&body)?).await),
             PeerCall::Snapshot { header, state } => {
                 let (vote, meta) = read_header::<RT>(&header).map_err(|e| PeerError::Failed(e.to_string()))?;
@@ -410,18 +428,19 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 }
 
-/// Looks after a member's patience and the length of its log, until it stops or nobody has a handle to it.
+/// Looks after a member's patience, its majority and the length of its log, until it stops or nobody has a handle to it.
 async fn attend<RT: AsyncRuntime>(
     raft: openraft::Raft<TypeConfig<RT>, Machine<RT>>,
     config: Arc<RaftConfig>,
     life: Arc<Life>,
+    check_quorum: Arc<CheckQuorum>,
     held: Weak<()>,
 ) {
     let metrics = raft.metrics();
     let mut pause = config.election_max;
     loop {
         RT::sleep(pause).await;
-        let (look, purge) = {
+        let (look, leads, purge) = {
             let m: &RaftMetrics<TypeConfig<RT>> = &metrics.borrow_watched();
             if m.running_state.is_err() || held.strong_count() == 0 {
                 return;
@@ -435,7 +454,7 @@ async fn attend<RT: AsyncRuntime>(
                 confirmed: m.last_quorum_acked.filter(|_| leads).map(|at| at.into_inner()),
             };
             let index = |id: &Option<LogId<RT>>| id.as_ref().map(|id| id.index).unwrap_or_default();
-            (look, config.purge_due(index(&m.snapshot), index(&m.purged)))
+            (look, leads, config.purge_due(index(&m.snapshot), index(&m.purged)))
         };
         if let Some(through) = purge
             && raft.trigger().purge_log(through).await.is_err()
@@ -443,8 +462,10 @@ async fn attend<RT: AsyncRuntime>(
             return;
         }
         let beats = life.look(look);
-        pause = if beats { config.heartbeat } else { config.election_max };
-        if beats && raft.trigger().heartbeat().await.is_err() {
+        let leading_term = (leads && look.needs_others).then_some(look.term);
+        let is_paused = check_quorum.update(life.now(), leading_term, look.confirmed);
+        pause = if beats || is_paused { config.heartbeat } else { config.election_max };
+        if beats && !is_paused && raft.trigger().heartbeat().await.is_err() {
             return;
         }
     }
@@ -483,9 +504,9 @@ impl Raft<TokioRuntime> {
     /// As [`Raft::start_with_transport`].
     pub fn start(parts: Parts, dial: Arc<dyn crate::Dial>) -> BoxFuture<'static, Result<Raft, StartError>> {
         Box::pin(async move {
-            let book = Book::default();
-            let network = crate::grpc::Network::new(&parts.config, dial, book.clone());
-            let raft = Raft::start_on(parts, network.clone(), book).await?;
+            let (book, check_quorum) = (Book::default(), Arc::new(CheckQuorum::new(&parts.config)));
+            let network = crate::grpc::Network::new(&parts.config, dial, book.clone(), check_quorum.clone());
+            let raft = Raft::start_on(parts, network.clone(), book, check_quorum).await?;
             drop(TokioRuntime::spawn(crate::grpc::keep(network, raft.inner.clone(), Arc::downgrade(&raft.held))));
             Ok(raft)
         })

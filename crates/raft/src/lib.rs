@@ -10,6 +10,7 @@
 //! * [`Raft`] is the handle that everybody else holds: propose, read, watch, change membership. It is generic over
 //!   openraft's runtime, so that the same code runs on tokio and on a simulated executor.
 //! * `patience` is a member's own time, which openraft's waits are measured with, and `life` the runtime that shows it to openraft.
+//! * `check_quorum` pauses the appends of a leader that has lost its majority.
 //! * [`StateMachine`] is what commands are applied to.
 //! * [`LogStore`] is the disk under the log: [`SledLog`] in production, [`MemoryLog`] in tests; a simulation brings a model
 //!   with latency and loss of what was not synced. [`SealedLog`] seals what goes to any of them.
@@ -23,6 +24,7 @@
 //! `Unknown`, and is never reported as a failure.
 #![forbid(unsafe_code)]
 
+mod check_quorum;
 mod compact;
 mod config;
 mod error;

@@ -1,5 +1,6 @@
 //! Messages between members as opaque bytes, for a transport that is not gRPC.
 
+use crate::check_quorum::{CheckQuorum, Lane};
 use crate::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -71,6 +72,7 @@ const BOOK_MAX: usize = 256;
 pub(crate) struct PeerNetwork<RT> {
     transport: Arc<dyn PeerTransport>,
     book: Book,
+    check_quorum: Arc<CheckQuorum>,
     runtime: PhantomData<fn() -> RT>,
 }
 
@@ -78,7 +80,9 @@ pub(crate) struct PeerNetwork<RT> {
 pub(crate) struct Peer<RT> {
     transport: Arc<dyn PeerTransport>,
     target: u64,
+    lane: Lane,
     book: Book,
+    check_quorum: Arc<CheckQuorum>,
     runtime: PhantomData<fn() -> RT>,
 }
 
@@ -116,8 +120,18 @@ impl Book {
 // === impl PeerNetwork ===
 
 impl<RT: AsyncRuntime> PeerNetwork<RT> {
-    pub(crate) fn new(transport: Arc<dyn PeerTransport>, book: Book) -> PeerNetwork<RT> {
-        PeerNetwork { transport, book, runtime: PhantomData }
+    pub(crate) fn new(
+        transport: Arc<dyn PeerTransport>,
+        book: Book,
+        check_quorum: Arc<CheckQuorum>,
+    ) -> PeerNetwork<RT> {
+        PeerNetwork { transport, book, check_quorum, runtime: PhantomData }
+    }
+
+    fn peer(&self, target: u64, member: &Member, lane: Lane) -> Peer<RT> {
+        self.book.note(target, member);
+        let (book, check_quorum) = (self.book.clone(), self.check_quorum.clone());
+        Peer { transport: self.transport.clone(), target, lane, book, check_quorum, runtime: PhantomData }
     }
 }
 
@@ -125,8 +139,11 @@ impl<RT: AsyncRuntime> RaftNetworkFactory<TypeConfig<RT>> for PeerNetwork<RT> {
     type Network = Peer<RT>;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Peer<RT> {
-        self.book.note(target, node);
-        Peer { transport: self.transport.clone(), target, book: self.book.clone(), runtime: PhantomData }
+        self.peer(target, node, Lane::Bulk)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Peer<RT> {
+        self.peer(target, node, Lane::Heartbeat)
     }
 }
 
@@ -161,6 +178,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         rpc: AppendEntriesRequest<TypeConfig<RT>>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig<RT>>, Rpc<RT>> {
+        self.check_quorum.allows(rpc.vote.leader_id.term, self.target, self.lane).map_err(|e| Unreachable::new(&e))?;
         let call = PeerCall::Append(self.body(&rpc)?);
         self.exchange(option.hard_ttl(), call).await
     }

@@ -3,6 +3,7 @@
 use super::disk::Manners;
 use super::manager::Life;
 use super::net::{Addr, WORKERS, Weather};
+use super::partial::Topology;
 use super::runtime::{sleep, within};
 use super::worker::Loss;
 use super::world::{Phase, World};
@@ -83,10 +84,12 @@ pub enum Kind {
     /// A manager's machine loses power while it compacts its log, or just after.
     // Promise: raft-compaction
     CutCompaction,
+    /// The leader loses its majority but still reaches some managers.
+    PartialPartition,
 }
 
 /// All kinds.
-pub const KINDS: [Kind; 17] = [
+pub const KINDS: [Kind; 18] = [
     Kind::CutPair,
     Kind::CutOneWay,
     Kind::IsolateLeader,
@@ -104,6 +107,7 @@ pub const KINDS: [Kind; 17] = [
     Kind::WorkerCut,
     Kind::Blackout,
     Kind::CutCompaction,
+    Kind::PartialPartition,
 ];
 
 /// The machines that a fault has in hand, so that no other one befalls them meanwhile.
@@ -118,7 +122,7 @@ impl Shape {
     pub(super) fn draw(seed: u64) -> Shape {
         let rand = SeededRand::new(seed, "shape");
         let one_of = |options: &[u64]| *rand.pick(options).expect("there are some");
-        let managers = if rand.chance(650) { 3 } else { 5 };
+        let managers = *rand.pick(&[3, 3, 3, 3, 3, 3, 5, 5, 5, 7]).expect("the list is not empty");
         let workers = usize::try_from(rand.between(3, 8)).expect("a small number");
         let rough = rand.chance(500);
         let maybe = |chance: PerMille| if rough && rand.chance(600) { rand.between(0, chance) } else { 0 };
@@ -250,6 +254,7 @@ impl Fault {
             Kind::WorkerCut => self.worker_cut().await,
             Kind::Blackout => self.blackout().await,
             Kind::CutCompaction => self.cut_compaction().await,
+            Kind::PartialPartition => self.partial_partition().await,
         }
     }
 
@@ -322,6 +327,14 @@ impl Fault {
             all.clone().filter(|a| on(*a)).flat_map(|a| all.clone().filter(|b| !on(*b)).map(move |b| (a, b))).collect();
         self.begins(Kind::Split, format_args!("{side:b}"));
         self.cut_for(&ways, true, self.rand.millis(300, 4000)).await;
+    }
+
+    async fn partial_partition(&self) {
+        let Some(leader) = self.world.leader() else { return };
+        let topology = Topology::draw(&self.rand);
+        let cuts = topology.apply(self.world.managers.len(), leader, &self.rand).cuts;
+        self.begins(Kind::PartialPartition, format_args!("{topology:?} around m{leader}"));
+        self.cut_for(&cuts, false, self.rand.millis(1000, 9000)).await;
     }
 
     // --- managers ---

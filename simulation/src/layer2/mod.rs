@@ -11,6 +11,7 @@ mod faults;
 mod judge;
 mod manager;
 mod net;
+mod partial;
 mod run;
 mod runtime;
 mod sweep;

@@ -2,6 +2,7 @@
 
 use super::faults::{CALM, Kind, Shape, rage, regroup};
 use super::manager::Manager;
+use super::partial::{Topology, majority_recovers};
 use super::runtime::{panic_text, sleep, within};
 use super::user::{LABEL, LABEL_VALUES, NAMES, User};
 use super::worker::{HEARTBEAT, Loss};
@@ -95,6 +96,10 @@ async fn story(world: &Arc<World>, seed: u64) -> Result<Summary, Failure> {
     storm(world, seed).await?;
     calm(world, seed).await?;
     last_words(world, seed).await?;
+    if shape.managers >= 5 {
+        let rand = SeededRand::new(seed, "partial partition");
+        majority_recovers(world, Topology::draw(&rand), &rand).await?;
+    }
     let desk = world.desk.lock();
     if let Err(e) = desk.history.check() {
         let what = vec![Violation { invariant: "S9", what: e.to_string() }];
@@ -120,7 +125,7 @@ pub(super) fn verdict(world: &World) -> Result<(), Failure> {
     if what.is_empty() { Ok(()) } else { Err(Failure { at: world.elapsed(), what }) }
 }
 
-fn late(world: &World, invariant: &'static str, what: &str) -> Failure {
+pub(super) fn late(world: &World, invariant: &'static str, what: &str) -> Failure {
     let what = Violation { invariant, what: what.to_owned() };
     world.event("judge", format_args!("{what}"));
     Failure { at: world.elapsed(), what: vec![what] }

@@ -2,6 +2,7 @@
 
 use super::appends::Appends;
 use super::{Dial, RECEIPTS, TARGET, snapshots};
+use crate::check_quorum::{CheckQuorum, Lane};
 use crate::config::RaftConfig;
 use crate::peer::Book;
 use crate::types::{Member, Snapshot, TypeConfig, Vote, decode, encode};
@@ -37,13 +38,6 @@ pub(super) type Rpc = RPCError<C>;
 /// Channels kept; far more than a group has members.
 const CHANNELS_MAX: usize = 256;
 
-/// Heartbeats have a connection of their own.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
-    Bulk,
-    Heartbeat,
-}
-
 /// openraft's network over gRPC. Clones share their channels.
 #[derive(Clone)]
 pub(crate) struct Network {
@@ -51,6 +45,7 @@ pub(crate) struct Network {
     snapshot_timeout: Duration,
     book: Book,
     channels: Channels,
+    check_quorum: Arc<CheckQuorum>,
 }
 
 /// Open channels, shared by everything that talks to a member.
@@ -68,6 +63,7 @@ pub(crate) struct Peer {
     lane: Lane,
     book: Book,
     channels: Channels,
+    check_quorum: Arc<CheckQuorum>,
     append_timeout: Duration,
     snapshot_timeout: Duration,
 }
@@ -75,16 +71,22 @@ pub(crate) struct Peer {
 // === impl Network ===
 
 impl Network {
-    pub(crate) fn new(config: &RaftConfig, dial: Arc<dyn Dial>, book: Book) -> Network {
+    pub(crate) fn new(config: &RaftConfig, dial: Arc<dyn Dial>, book: Book, check_quorum: Arc<CheckQuorum>) -> Network {
         let RaftConfig { append_timeout, snapshot_timeout, .. } = *config;
-        Network { append_timeout, snapshot_timeout, book, channels: Channels { dial, open: Arc::default() } }
+        Network {
+            append_timeout,
+            snapshot_timeout,
+            book,
+            channels: Channels { dial, open: Arc::default() },
+            check_quorum,
+        }
     }
 
     fn peer(&self, target: u64, member: &Member, lane: Lane) -> Peer {
         self.book.note(target, member);
-        let (book, channels) = (self.book.clone(), self.channels.clone());
+        let (book, channels, check_quorum) = (self.book.clone(), self.channels.clone(), self.check_quorum.clone());
         let Network { append_timeout, snapshot_timeout, .. } = *self;
-        Peer { target, lane, book, channels, append_timeout, snapshot_timeout }
+        Peer { target, lane, book, channels, check_quorum, append_timeout, snapshot_timeout }
     }
 
     /// Connects to a member, unless there are connections already.
@@ -235,6 +237,10 @@ impl RaftNetworkV2<C> for Peer {
             // be reached from being dialled, and complained about, without a pause.
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>) };
+            // Each heartbeat and each retry opens a stream. One that is open already falls idle: without a majority the log does not grow.
+            self.check_quorum
+                .allows(first.vote.leader_id.term, self.target, self.lane)
+                .map_err(|e| Unreachable::new(&e))?;
             // Before the channel is chosen: a change in between ends the stream at once. What openraft has not handed over by
             // then stays with it, for the next stream.
             let input = input.take_until(Box::pin(outdated(&*self.channels.dial)));

@@ -1,0 +1,144 @@
+//! CheckQuorum: a leader that has lost its majority pauses its appends, so that the other members can replace it.
+//!
+//! A follower neither campaigns nor votes while it hears its leader, and openraft's leader does not step down by itself. In a partial
+//! partition, a leader that still reaches a minority can therefore hold back the votes that a connected majority needs.
+//!
+//! openraft's `quorum_loss_probe_interval` is not used, for two reasons. It pauses as soon as one lease has run out, which turns every
+//! short stall of the followers into an election. And it does not pause replication, whose retries renew the followers' leases when only
+//! their responses are lost. The transport asks [`CheckQuorum::allows`] instead.
+//!
+//! Safety does not depend on this module: an append that is held back is the same as one that the network lost.
+
+use crate::config::RaftConfig;
+use crate::patience::Moment;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Leases without a response from a majority before the first pause. A shorter silence may come from followers that are only late.
+const GRACE_LEASES: u32 = 5;
+/// Leases in a pause. A follower campaigns within two of its own, and its clock is at most twice as slow as that of a leader that has
+/// been without a majority for this long (see `patience`).
+const PAUSE_LEASES: u32 = 4;
+/// Leases between two pauses, in which the leader finds its majority again or learns of its successor.
+const PROBE_LEASES: u32 = 2;
+
+/// The two kinds of append. Over gRPC, each has its own connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lane {
+    /// Log replication.
+    Bulk,
+    /// Heartbeats, including those that confirm a read.
+    Heartbeat,
+}
+
+/// Decides whether the leader may send appends. Times are measured with the member's patient clock.
+#[derive(Debug)]
+pub(crate) struct CheckQuorum {
+    lease: Duration,
+    /// `None` unless this member leads and needs other members for a majority.
+    leadership: Mutex<Option<Leadership>>,
+}
+
+#[derive(Debug)]
+struct Leadership {
+    term: u64,
+    /// The last confirmation by a majority, or the start of the term.
+    confirmed: Moment,
+    /// During a pause: the members that have asked for a pre-vote since it began.
+    candidates: Option<BTreeSet<u64>>,
+}
+
+/// The error for an append that is held back.
+#[derive(Debug, thiserror::Error)]
+#[error("the leader has lost its majority and pauses its appends so that another manager can be elected")]
+pub(crate) struct Paused;
+
+// === impl CheckQuorum ===
+
+impl CheckQuorum {
+    pub(crate) fn new(config: &RaftConfig) -> CheckQuorum {
+        CheckQuorum { lease: config.election_max, leadership: Mutex::default() }
+    }
+
+    /// Starts or ends a pause. `term` is set while this member leads and needs others; `confirmed` is when it sent the last append that a
+    /// majority acknowledged. Returns true during a pause.
+    pub(crate) fn update(&self, now: Moment, term: Option<u64>, confirmed: Option<Moment>) -> bool {
+        let mut leadership = self.leadership.lock();
+        leadership.take_if(|known| Some(known.term) != term);
+        let Some(term) = term else { return false };
+        let leadership = leadership.get_or_insert(Leadership { term, confirmed: now, candidates: None });
+        leadership.confirmed = confirmed.unwrap_or(leadership.confirmed);
+        let leases = (now - leadership.confirmed).as_nanos() / self.lease.as_nanos().max(1);
+        let after_grace = leases.checked_sub(GRACE_LEASES.into());
+        let pauses = after_grace.is_some_and(|n| n % u128::from(PAUSE_LEASES + PROBE_LEASES) < PAUSE_LEASES.into());
+        if pauses && leadership.candidates.is_none() {
+            tracing::warn!(term, "no majority of the managers responds; pausing heartbeats to allow an election");
+        }
+        leadership.candidates = pauses.then(|| leadership.candidates.take().unwrap_or_default());
+        pauses
+    }
+
+    /// Records a member's pre-vote request. During a pause that member still gets the log: it cannot win this leader's vote without it, and
+    /// its acknowledgement may restore the majority.
+    pub(crate) fn pre_vote_from(&self, member: u64) {
+        if let Some(Leadership { candidates: Some(candidates), .. }) = &mut *self.leadership.lock() {
+            candidates.insert(member);
+        }
+    }
+
+    /// Checks whether an append of `term` may be sent to `target`.
+    pub(crate) fn allows(&self, term: u64, target: u64, lane: Lane) -> Result<(), Paused> {
+        let leadership = self.leadership.lock();
+        match leadership.as_ref().filter(|known| known.term == term).and_then(|known| known.candidates.as_ref()) {
+            Some(candidates) if lane == Lane::Heartbeat || !candidates.contains(&target) => Err(Paused),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(leases: u32) -> Moment {
+        Moment::default() + RaftConfig::default().election_max * leases
+    }
+
+    fn paused_in_term_1() -> CheckQuorum {
+        let check = CheckQuorum::new(&RaftConfig::default());
+        assert!(check.update(after(GRACE_LEASES), Some(1), Some(after(0))));
+        check
+    }
+
+    #[test]
+    fn leader_without_a_majority_alternates_pauses_and_probes() {
+        // A leader may lose its majority before the first acknowledgement.
+        for confirmed in [Some(after(0)), None] {
+            let check = CheckQuorum::new(&RaftConfig::default());
+            let phase = |n| if check.update(after(n), Some(1), confirmed) { '-' } else { 's' };
+            assert_eq!((0..18).map(phase).collect::<String>(), "sssss----ss----ss-");
+        }
+    }
+
+    #[test]
+    fn pause_ends_with_a_majority_or_with_the_term() {
+        let now = after(GRACE_LEASES);
+        assert!(paused_in_term_1().allows(1, 2, Lane::Heartbeat).is_err());
+        assert!(paused_in_term_1().allows(2, 2, Lane::Heartbeat).is_ok());
+        for (term, confirmed) in [(Some(1), Some(now)), (Some(2), None), (None, None)] {
+            let check = paused_in_term_1();
+            assert!(!check.update(now, term, confirmed), "{term:?}");
+            assert!(check.allows(1, 2, Lane::Heartbeat).is_ok(), "{term:?}");
+        }
+    }
+
+    #[test]
+    fn candidate_gets_the_log_but_no_heartbeats_in_a_pause() {
+        let check = paused_in_term_1();
+        check.pre_vote_from(2);
+        assert!(check.update(after(GRACE_LEASES + 1), Some(1), Some(after(0))));
+        let allowed = |target, lane| check.allows(1, target, lane).is_ok();
+        assert_eq!([allowed(2, Lane::Bulk), allowed(2, Lane::Heartbeat), allowed(3, Lane::Bulk)], [true, false, false]);
+    }
+}
