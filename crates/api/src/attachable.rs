@@ -42,7 +42,7 @@ pub(crate) fn find(networks: &[Arc<Network>], what: &str) -> Option<Arc<Network>
 impl Api {
     /// The swarm's network that a client means; `None` for one of the engine's own. Nobody is asked who may be away: containers are
     /// started without managers, too.
-    async fn meant(&self, what: &str) -> Result<Option<Arc<Network>>, Failure> {
+    pub(crate) async fn meant(&self, what: &str) -> Result<Option<Arc<Network>>, Failure> {
         let is_of_engine =
             |what: &str| matches!(what, "" | "default" | "bridge" | "host" | "none") || what.contains(':');
         if is_of_engine(what) {

@@ -96,11 +96,8 @@ fn subnet_size(bits: u32) -> Result<u32, Failure> {
 }
 
 fn addr_pools(pools: Vec<String>) -> Result<Vec<String>, Failure> {
-    let is_cidr = |p: &str| {
-        p.split_once('/').is_some_and(|(addr, bits)| {
-            addr.parse::<std::net::Ipv4Addr>().is_ok() && bits.parse::<u8>().is_ok_and(|b| b <= 32)
-        })
-    };
+    // Clients decode the pools strictly: without signs or leading zeros.
+    let is_cidr = |p: &str| p.parse::<ipnet::Ipv4Net>().is_ok_and(|pool| pool.to_string() == p);
     match pools.iter().find(|p| !is_cidr(p)) {
         Some(bad) => Err(Failure::bad_request(format_args!(
             "invalid CIDR address: {}",

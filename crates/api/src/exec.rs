@@ -33,6 +33,11 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Resu
         return api.with_swarm_ids(here?).await;
     }
     let Some((node, container)) = elsewhere(api, what).await? else { return here };
+    if request.query.is_on("size") {
+        return Err(Failure::bad_request(format_args!(
+            "the size of container {what} is not available, because it runs on node {node}: remove --size, or inspect it on that node"
+        )));
+    }
     match api.exec(node, ExecCall::Inspect { container }).await? {
         ExecAnswer::Container(said) => Ok(json_bytes(StatusCode::OK, api.with_swarm_ids_of_task(said))),
         _ => Err(nonsense()),

@@ -1,32 +1,41 @@
 //! `/networks`: the swarm's and the local engine's in one list.
 
+pub(crate) mod endpoints;
 mod members;
+mod status;
 
 use crate::attachable::SWARM_NETWORK;
 use crate::proxy::{changed_json, changed_list, engine_knows};
 use crate::refusal::name_taken;
-use crate::reply::{Reply, empty, full, json, json_with};
-use crate::request::{Request, with_query};
+use crate::reply::{Reply, empty, json, json_with};
+use crate::request::{ApiVersion, Request, unix_ns, with_query};
 use crate::swarm::networks::ToldNetwork;
 use crate::{Api, attachable, convert, lookup};
 use control::change::network;
-use docker_api::{Failure, Filters, NetworkCreate, NetworkCreateResponse, NetworkPruneResponse};
+use docker_api::{
+    Failure, Filters, NetworkCreate, NetworkCreateResponse, NetworkKind, NetworkPruneResponse, moment_in_utc,
+};
 use http::StatusCode;
 use members::Members;
-use model::{Network, NetworkId};
+use model::{Network, NetworkId, Timestamp};
 use seams::RandExt as _;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use store::{Kind, ObjectId, Snapshot, Transaction};
 
 /// The filters of the list.
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
+/// The filters of `prune`.
+const PRUNE_FILTERS: [&str; 3] = ["label", "label!", "until"];
+/// The first API version in which `inspect` returns `Status`.
+const STATUS_SINCE: ApiVersion = ApiVersion(1, 52);
 
 /// `GET /networks`
 pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let filters = request.query.filters()?;
-    filters.allow_only(&FILTERS)?;
+    check_filters(&filters)?;
     let shown = |n: docker_api::Network| serde_json::to_value(n).expect("plain data");
     let ours: Vec<Value> = match api.store().ok() {
         Some(store) => {
@@ -56,6 +65,20 @@ pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failu
     .await
 }
 
+/// Validates the list's filters, with Docker's messages. An engine would do it too, but a node may have none.
+fn check_filters(filters: &Filters) -> Result<(), Failure> {
+    filters.allow_only(&FILTERS)?;
+    if let Some(kind) = filters.values("type").find(|kind| !matches!(*kind, "custom" | "builtin")) {
+        return Err(Failure::bad_request(format_args!("invalid filter: 'type'='{kind:.64}'")));
+    }
+    if filters.values("dangling").any(|value| !matches!(value, "true" | "1" | "false" | "0")) {
+        return Err(Failure::bad_request(
+            r#"invalid value for filter 'dangling', must be "true" (or "1"), or "false" (or "0")"#,
+        ));
+    }
+    Ok(())
+}
+
 fn is_dangling(state: &Snapshot, network: &Network) -> bool {
     state.users_of(&ObjectId::from(&network.id)).next().is_none() && !network.spec.ingress
 }
@@ -82,7 +105,9 @@ fn is_like(text: &str, asked: &str) -> bool {
 
 /// `GET /networks/{id}`
 pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
-    let (scope, verbose) = (request.query.get("scope").to_owned(), request.query.is_on("verbose"));
+    let scope = request.query.get("scope").to_owned();
+    let verbose = request.query.parsed_bool("verbose")?.unwrap_or(false);
+    let has_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
     if scope != "swarm" && api.is_engines(what).await {
         return api.proxy(&mut request).await;
     }
@@ -91,10 +116,14 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Resu
             Ok(state) => (state, None),
             Err(no_leader) => (store.local(), Some(no_leader)),
         };
+        let with_status = |shown, found: &Network| docker_api::Network {
+            status: has_status.then(|| status::of_network(&state, found)),
+            ..shown
+        };
         match lookup::network(&state, what) {
             // Clients ask so before they name it in a service: what there is in the swarm is enough for them.
-            Ok(found) if scope == "swarm" && !verbose => Ok(convert::network(found)),
-            Ok(found) => Ok(api.described(found, Members::of_state(&state, found), verbose).await),
+            Ok(found) if scope == "swarm" && !verbose => Ok(with_status(convert::network(found), found)),
+            Ok(found) => Ok(with_status(api.described(found, Members::of_state(&state, found), verbose).await, found)),
             Err(failure) if scope == "swarm" => convert::predefined(what).ok_or(no_leader.unwrap_or(failure)),
             Err(failure) => Err(failure),
         }
@@ -105,7 +134,9 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Resu
             None => Err(Failure::not_found("network", what)),
         }
     };
-    match of_swarm {
+    // As in Docker, another scope hides a swarm network's name but not its id.
+    let is_in_scope = |n: &docker_api::Network| matches!(scope.as_str(), "" | "swarm") || n.id.starts_with(what);
+    match of_swarm.and_then(|n| if is_in_scope(&n) { Ok(n) } else { Err(Failure::not_found("network", what)) }) {
         Ok(found) => Ok(json(&found)),
         Err(failure) if scope == "swarm" || api.is_only_part(what).await => Err(failure),
         Err(failure) => {
@@ -117,14 +148,11 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Resu
 
 /// `POST /networks/create`
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    let bytes = request.bytes().await?;
-    // What is no JSON is the engine's to refuse.
-    let sent: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    request.body = full(bytes);
-    let is_of_swarm = sent["Driver"] == "overlay" || sent["Scope"] == "swarm" || sent["Ingress"] == true;
+    let sent: NetworkKind = endpoints::peek(&mut request).await?;
+    let is_of_swarm = sent.driver == "overlay" || sent.scope == "swarm" || sent.ingress;
     // A configuration for others is an engine's own, whatever driver it names.
-    if !is_of_swarm || sent["ConfigOnly"] == true {
-        if let Some(taken) = api.known_networks().iter().find(|n| sent["Name"] == n.spec.name.as_str()) {
+    if !is_of_swarm || sent.config_only {
+        if let Some(taken) = api.known_networks().iter().find(|n| sent.name == n.spec.name.as_str()) {
             return Err(name_taken(Kind::Network, taken.spec.name.as_str()));
         }
         return api.proxy(&mut request).await;
@@ -140,7 +168,10 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     if spec.attachable {
         api.until_here(&id).await;
     }
-    Ok(json_with(StatusCode::CREATED, &NetworkCreateResponse { id: id.to_string(), warning: String::new() }))
+    Ok(json_with(
+        StatusCode::CREATED,
+        &NetworkCreateResponse { id: id.to_string(), warning: convert::ignored_options(&spec) },
+    ))
 }
 
 /// `DELETE /networks/{id}`
@@ -165,12 +196,16 @@ pub(crate) async fn remove(api: &Api, mut request: Request, what: &str) -> Resul
 /// `POST /networks/prune`: those of the swarm that nobody is on, and the engine's.
 pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let mut filters = request.query.filters()?;
+    // Validate first: with a mistyped filter ignored, every unused network would be removed.
+    filters.allow_only(&PRUNE_FILTERS)?;
+    let until = until(&filters, api.now())?;
     let mut removed = BTreeSet::new();
-    // Of which age they are only the engine's are asked. Without a leader none of the swarm's can go.
-    if !filters.has("until")
-        && let Ok(state) = api.read_soon(&request).await
-    {
-        let is_kept = |n: &Network| filters.has("label!") && filters.labels("label!", &n.spec.labels);
+    // Without a leader none of the swarm's can go.
+    if let Ok(state) = api.read_soon(&request).await {
+        let is_kept = |n: &Network| {
+            until.is_some_and(|until| n.meta.created_at > until)
+                || (filters.has("label!") && filters.labels("label!", &n.spec.labels))
+        };
         let wanted = |n: &&Arc<Network>| !n.spec.ingress && filters.labels("label", &n.spec.labels) && !is_kept(n);
         for found in state.networks().filter(wanted) {
             let remove = |state: &Snapshot, now| match state.network(&found.id) {
@@ -198,4 +233,19 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
         said.networks_deleted = (!removed.is_empty()).then(|| removed.into_iter().collect());
     })
     .await
+}
+
+/// Reads the `until` filter: networks created later are kept.
+fn until(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Failure> {
+    let mut values = filters.values("until");
+    let Some(text) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
+        return Err(Failure::bad_request("more than one until filter specified"));
+    }
+    let seconds = moment_in_utc(text, Duration::from_nanos(now.0)).ok_or_else(|| {
+        Failure::bad_request(format_args!(
+            "invalid filter 'until={text:.64}': use a duration such as 24h, a date such as 2026-01-02T15:04:05Z, or a Unix time"
+        ))
+    })?;
+    Ok(Some(Timestamp(unix_ns("until", &seconds)?.unwrap_or(0))))
 }

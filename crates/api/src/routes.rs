@@ -6,6 +6,7 @@
 
 use crate::caller::Right::{self, Admin, Viewer};
 use crate::logs::Whose;
+use crate::networks::endpoints;
 use crate::request::{Path, ReadFn, WriteFn};
 use crate::{
     attachable, backup, check, cluster, containers, events, exec, info, lock, logins, logs, networks, nodes, rebalance,
@@ -144,7 +145,7 @@ pub static TABLE: &[Row] = &[
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
     // --- the local engine ---
     both("GET", "/containers/json", Viewer, |api, r, _| Box::pin(containers::list(api, r))),
-    both("POST", "/containers/create", Admin, |api, r, _| Box::pin(attachable::create(api, r))),
+    both("POST", "/containers/create", Admin, |api, r, _| Box::pin(endpoints::create(api, r))),
     engine("POST", "/containers/prune", Admin),
     both("GET", "/containers/{name..}/json", Viewer, |api, r, name| Box::pin(exec::inspect(api, r, name))),
     // It runs `ps` with the caller's flags, environments included.
@@ -201,7 +202,7 @@ pub static TABLE: &[Row] = &[
     both("GET", "/networks/{id}", Viewer, |api, r, id| Box::pin(networks::inspect(api, r, id))),
     both("POST", "/networks/create", Admin, |api, r, _| Box::pin(networks::create(api, r))),
     both("POST", "/networks/prune", Admin, |api, r, _| Box::pin(networks::prune(api, r))),
-    both("POST", "/networks/{id}/connect", Admin, |api, r, id| Box::pin(attachable::connect(api, r, id))),
+    both("POST", "/networks/{id}/connect", Admin, |api, r, id| Box::pin(endpoints::connect(api, r, id))),
     both("POST", "/networks/{id}/disconnect", Admin, |api, r, id| Box::pin(attachable::disconnect(api, r, id))),
     both("DELETE", "/networks/{id}", Admin, |api, r, id| Box::pin(networks::remove(api, r, id))),
     engine("GET", "/volumes", Viewer),

@@ -103,6 +103,8 @@ async fn a_command_runs_on_another_node_with_its_input_and_its_exit_code() {
         let found = world.get(&format!("/v1.47/containers/{what}/json")).await.ok(200);
         assert_eq!(found.json()["Id"], json!(container), "{what}");
     }
+    let message = world.get(&format!("/containers/{name}/json?size=1")).await.ok(400).message();
+    assert!(message.contains("remove --size"), "{message}");
     let exec = create(&world, &container[..12], &attached(&["cat"])).await;
     let large: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
     let (head, output) = hijack(&world, &exec, false, &large).await;

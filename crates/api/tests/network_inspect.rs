@@ -170,8 +170,10 @@ async fn inspect_shows_containers_nodes_and_services_as_docker_does() {
     let (world, _dir) = with_engine().await;
     put_agent(&world).await;
     let whole = world.get("/networks/private?verbose=true").await.ok(200).json();
-    assert_eq!(without(whole, &["Created"]), golden());
-    let short = world.get(&format!("/networks/{}", &PRIVATE[..9])).await.ok(200).json();
+    let usage = json!({"10.0.5.0/24": {"IPsInUse": 7, "DynamicIPsAvailable": 249}});
+    assert_eq!(whole["Status"], json!({"IPAM": {"Subnets": usage}}));
+    assert_eq!(without(whole, &["Created", "Status"]), golden());
+    let short = world.get(&format!("/v1.51/networks/{}", &PRIVATE[..9])).await.ok(200).json();
     assert_eq!(without(short, &["Created"]), without(golden(), &["Services"]));
     // Before a service is made, clients look for its networks: the engine has no part in that.
     let asked = world.get("/networks/private?scope=swarm").await.ok(200).json();

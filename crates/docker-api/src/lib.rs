@@ -18,12 +18,14 @@ pub mod errors;
 pub mod filters;
 pub mod stdcopy;
 
+mod address;
 mod beyond;
 mod container;
 mod exec;
 mod go;
 mod image;
 mod login;
+mod moment;
 mod network;
 mod node;
 mod secret;
@@ -36,6 +38,7 @@ mod token;
 mod unsupported;
 mod watch;
 
+pub use address::is_ip_address;
 pub use beyond::{
     CheckedNode, Forecast, ForecastNode, ForecastService, ForecastStep, ForecastUnplaced, NetworkCheck,
     NetworkCheckRequest, NetworkWay, NetworkWayStep, OpenWays, RebalanceRequest, RejectedNode, SimulateRequest, Why,
@@ -52,11 +55,13 @@ pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};
 pub use image::is_reference;
 pub use login::{LoginCreateRequest, LoginCreateResponse, LoginSummary};
+pub use moment::{moment_in, moment_in_utc};
 pub use network::{
-    ConfigFrom, Endpoint, EndpointIpamConfig, EndpointResource, EndpointSettings, EndpointSpec, EndpointVirtualIp,
-    Ipam, IpamConfig, IpamOptions, Network, NetworkAttachment, NetworkAttachmentConfig, NetworkConnect, NetworkCreate,
-    NetworkCreateResponse, NetworkDisconnect, NetworkPeer, NetworkPruneResponse, NetworkService, NetworkServiceTask,
-    PortConfig, SwarmIpamConfig, SwarmNetwork, SwarmNetworkSpec,
+    ConfigFrom, ContainerCreate, Endpoint, EndpointIpamConfig, EndpointResource, EndpointSettings, EndpointSpec,
+    EndpointVirtualIp, Ipam, IpamConfig, IpamOptions, IpamStatus, Network, NetworkAttachment, NetworkAttachmentConfig,
+    NetworkConnect, NetworkCreate, NetworkCreateResponse, NetworkDisconnect, NetworkKind, NetworkPeer,
+    NetworkPruneResponse, NetworkService, NetworkServiceTask, NetworkStatus, NetworkingConfig, PortConfig,
+    SubnetStatus, SwarmIpamConfig, SwarmNetwork, SwarmNetworkSpec,
 };
 pub use node::{
     EngineDescription, ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, Platform, PluginDescription,
@@ -78,6 +83,9 @@ pub use task::{
     SpreadOver, Task, TaskSpec, TaskStatus,
 };
 pub use token::{TokenCreateRequest, TokenCreateResponse, TokenSummary};
-pub use unsupported::{Unsupported, unsupported_in_service_spec};
+pub use unsupported::{
+    Unsupported, unsupported_in_attachment, unsupported_in_endpoint, unsupported_in_network,
+    unsupported_in_service_spec,
+};
 pub use watch::{NodeInShort, Picture, ServiceInShort, TaskInShort};
 pub use wire::{ObjectVersion, TlsInfo};

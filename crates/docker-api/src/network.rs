@@ -158,6 +158,28 @@ bodies! {
         "Peers" peers: Vec<NetworkPeer>, "omit";
         /// The services in it, by name; only when asked for (`verbose`).
         "Services" services: BTreeMap<String, NetworkService>, "omit";
+        /// Address usage. Since API 1.52, and only when one network is inspected.
+        "Status" status: Option<NetworkStatus>, "omit";
+    }
+
+    /// The runtime state of a network.
+    pub struct NetworkStatus {
+        /// Address usage.
+        "IPAM" ipam: IpamStatus;
+    }
+
+    /// The address usage of a network.
+    pub struct IpamStatus {
+        /// Usage by subnet, in CIDR notation.
+        "Subnets" subnets: BTreeMap<String, SubnetStatus>, "omit";
+    }
+
+    /// The address usage of a subnet. Both counts saturate.
+    pub struct SubnetStatus {
+        /// Addresses that are allocated or reserved.
+        "IPsInUse" ips_in_use: u64;
+        /// Addresses of the subnet's IP range that are free.
+        "DynamicIPsAvailable" dynamic_ips_available: u64;
     }
 
     /// `POST /networks/create`.
@@ -188,6 +210,20 @@ bodies! {
         "Options" options: BTreeMap<String, String>;
         /// User labels.
         "Labels" labels: BTreeMap<String, String>;
+    }
+
+    /// The fields of [`NetworkCreate`] that decide whether the swarm or the local engine creates the network.
+    pub struct NetworkKind {
+        /// The network's name.
+        "Name" name: String;
+        /// Such as `bridge` or `overlay`.
+        "Driver" driver: String;
+        /// `local`, `swarm`, or empty.
+        "Scope" scope: String;
+        /// The network is the routing mesh.
+        "Ingress" ingress: bool;
+        /// The network is only a configuration for others.
+        "ConfigOnly" config_only: bool;
     }
 
     /// The reply to the creation of a network.
@@ -284,6 +320,18 @@ bodies! {
         "Container" container: String;
         /// How it is in the network.
         "EndpointConfig" endpoint_config: Option<EndpointSettings>, "omit";
+    }
+
+    /// The part of `POST /containers/create` that concerns network endpoints.
+    pub struct ContainerCreate {
+        /// The container's endpoints.
+        "NetworkingConfig" networking_config: NetworkingConfig;
+    }
+
+    /// The endpoints of a new container.
+    pub struct NetworkingConfig {
+        /// Endpoint settings by network name or id.
+        "EndpointsConfig" endpoints_config: BTreeMap<String, Option<EndpointSettings>>;
     }
 
     /// How a container shall be in a network.

@@ -1,6 +1,6 @@
 //! Fields that Docker knows and Swarmlite does not support yet: named in a refusal, never dropped.
 
-use crate::{ContainerSpec, Mount, ServiceSpec, TaskSpec};
+use crate::{ContainerSpec, EndpointSettings, Mount, NetworkAttachmentConfig, NetworkCreate, ServiceSpec, TaskSpec};
 
 /// A field that is not supported yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +45,71 @@ const MOUNT: &[Rule<Mount>] = &[
         "use a volume of a driver that all nodes have",
     ),
 ];
+
+/// The endpoint option for the interface's name. Engines apply it only for their built-in drivers.
+const IFNAME: &str = "com.docker.network.endpoint.ifname";
+const IFNAME_FIELD: &str = "DriverOpts com.docker.network.endpoint.ifname";
+const IFNAME_WHY: &str = "the engine names the interfaces on swarm networks";
+const IFNAME_INSTEAD: &str = "remove the option (interface_name in Compose), and find the interface by its subnet";
+
+const NETWORK: &[Rule<NetworkCreate>] = &[
+    (
+        |n| n.ipam.as_ref().and_then(|ipam| ipam.options.as_ref()).is_some_and(|options| !options.is_empty()),
+        "IPAM.Options",
+        "the swarm's address allocator has no options",
+        "remove --ipam-opt",
+    ),
+    (
+        |n| n.options.contains_key("com.docker.network.driver.overlay.vxlanid_list"),
+        "Options com.docker.network.driver.overlay.vxlanid_list",
+        "the swarm assigns VXLAN IDs, so that a new network never receives the packets of a removed one",
+        "remove the option; to avoid a conflict with another VXLAN, use swarm init --data-path-port",
+    ),
+    (
+        |n| n.options.keys().any(|name| name.starts_with("swarmlite.")),
+        "Options swarmlite.*",
+        "these names are reserved for the network driver",
+        "remove the option",
+    ),
+];
+
+const ATTACHMENT: &[Rule<NetworkAttachmentConfig>] = &[
+    (
+        |a| {
+            matches!(a.target.as_str(), "host" | "bridge" | "none")
+                && !(a.aliases.is_empty() && a.driver_opts.is_empty())
+        },
+        "Networks.Aliases or Networks.DriverOpts on the network host, bridge or none",
+        "the swarm does not manage these networks",
+        "remove them, or use an overlay network",
+    ),
+    (|a| a.driver_opts.contains_key(IFNAME), IFNAME_FIELD, IFNAME_WHY, IFNAME_INSTEAD),
+];
+
+const ENDPOINT: &[Rule<EndpointSettings>] = &[
+    (|e| e.driver_opts.as_ref().is_some_and(|o| o.contains_key(IFNAME)), IFNAME_FIELD, IFNAME_WHY, IFNAME_INSTEAD),
+    (
+        |e| e.ipam_config.as_ref().is_some_and(|ipam| !ipam.link_local_ips.is_empty()),
+        "IPAMConfig.LinkLocalIPs",
+        "a swarm network carries only the addresses that the swarm has assigned",
+        "remove --link-local-ip, and use --ip for a fixed address",
+    ),
+];
+
+/// Returns the first unsupported field of a new swarm network.
+pub fn unsupported_in_network(network: &NetworkCreate) -> Option<Unsupported> {
+    first(network, NETWORK)
+}
+
+/// Returns the first unsupported field of a service's attachment to a network.
+pub fn unsupported_in_attachment(attachment: &NetworkAttachmentConfig) -> Option<Unsupported> {
+    first(attachment, ATTACHMENT)
+}
+
+/// Returns the first unsupported field of a standalone container's endpoint on a swarm network.
+pub fn unsupported_in_endpoint(endpoint: &EndpointSettings) -> Option<Unsupported> {
+    first(endpoint, ENDPOINT)
+}
 
 /// The first field of a service that is not supported.
 pub fn unsupported_in_service_spec(spec: &ServiceSpec) -> Option<Unsupported> {

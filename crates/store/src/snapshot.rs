@@ -8,6 +8,7 @@ use model::{
 };
 use rpds::RedBlackTreeMapSync as Map;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
 /// The whole state at one log index.
@@ -178,6 +179,12 @@ impl Snapshot {
     /// True when a service, a task that is not over or another container has the address.
     pub fn is_held(&self, network: &NetworkId, address: IpAddr) -> bool {
         self.addresses.contains_key(&(network.clone(), address))
+    }
+
+    /// The addresses within a range that are [held](Snapshot::is_held) on a network, in ascending order.
+    pub fn held_addresses(&self, network: &NetworkId, range: RangeInclusive<IpAddr>) -> impl Iterator<Item = IpAddr> {
+        let keys = (network.clone(), *range.start())..=(network.clone(), *range.end());
+        self.addresses.range(keys).map(|((_, address), _)| *address)
     }
 
     /// The address of the network, of IPv6 or of IPv4, that was given last.

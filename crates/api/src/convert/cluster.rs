@@ -8,6 +8,7 @@ use docker_api::{
     CaConfig, ClusterInfo, DispatcherConfig, EncryptionConfig, Failure, GoDuration, JoinTokens, OrchestrationConfig,
     RaftConfig, Swarm, SwarmSpec, TaskDefaults, TlsInfo,
 };
+use ipnet::IpNet;
 use model::limits::{EXTERNAL_CA_BYTES_MAX, EXTERNAL_CAS_MAX, SNAPSHOT_INTERVAL_MAX};
 use model::{Cluster, ClusterSpec, ExternalCa, InvalidRaftSettings, RaftSettings, RaftTicks};
 use std::time::Duration;
@@ -30,7 +31,12 @@ pub(crate) fn cluster_info(c: &Cluster, tls: &TlsInfo) -> ClusterInfo {
         spec: SwarmSpec { ca_config: ca_config(c), ..spec_out(&c.spec) },
         tls_info: tls.clone(),
         root_rotation_in_progress: c.security.root_rotation.is_some(),
-        default_addr_pool: c.default_addr_pool.clone(),
+        // As the allocator reads them. Earlier releases also stored `/08` and `/+8`, which make a client reject the whole response.
+        default_addr_pool: c
+            .default_addr_pool
+            .iter()
+            .filter_map(|p| Some(p.parse::<IpNet>().ok()?.to_string()))
+            .collect(),
         subnet_size: c.subnet_size,
         data_path_port: c.data_path_port.into(),
     }

@@ -4,7 +4,7 @@ use super::mount::mount_in;
 use super::privileges::privileges_in;
 use super::secret::references_in;
 use super::service_in::not_negative;
-use docker_api::{Failure, GoDuration, is_reference};
+use docker_api::{Failure, GoDuration, is_ip_address, is_reference};
 use model::{ContainerSpec, DnsConfig, Healthcheck, HostAccess, Ulimit};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(super) fn container(c: docker_api::ContainerSpec) -> Result<ContainerSpec, F
         mounts,
         healthcheck: c.healthcheck.map(healthcheck).transpose()?,
         hosts: c.hosts,
-        dns: c.dns_config.map(|d| DnsConfig { nameservers: d.nameservers, search: d.search, options: d.options }),
+        dns: c.dns_config.map(dns).transpose()?,
         sysctls: c.sysctls,
         cap_add: c.capability_add,
         cap_drop: c.capability_drop,
@@ -72,6 +72,16 @@ fn check_linux(isolation: &str, oom_score_adj: i64) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+fn dns(sent: docker_api::DnsConfig) -> Result<DnsConfig, Failure> {
+    if let Some(invalid) = sent.nameservers.iter().find(|server| !is_ip_address(server)) {
+        let shown: String = invalid.chars().take(64).collect();
+        return Err(Failure::invalid(format_args!(
+            "ContainerSpec: invalid DNS server {shown:?} in DNSConfig.Nameservers: use an IP address without a port, such as 192.0.2.1"
+        )));
+    }
+    Ok(DnsConfig { nameservers: sent.nameservers, search: sent.search, options: sent.options })
 }
 
 fn healthcheck(h: docker_api::HealthConfig) -> Result<Healthcheck, Failure> {

@@ -6,7 +6,7 @@ use crate::refusal::{Refused, name_taken};
 use control::change::Refusal;
 use docker_api::{
     Driver, Failure, Ipam, IpamConfig, IpamOptions, NetworkAttachment, NetworkAttachmentConfig, NetworkCreate,
-    SwarmIpamConfig, SwarmNetwork, SwarmNetworkSpec,
+    SwarmIpamConfig, SwarmNetwork, SwarmNetworkSpec, unsupported_in_attachment, unsupported_in_network,
 };
 use ipnet::IpNet;
 use model::{Attachment, NetworkName, NetworkRequest, NetworkSpec, NetworkTarget, Subnet, SubnetSpec};
@@ -185,6 +185,14 @@ pub(super) fn requests_in(
     Ok(requests)
 }
 
+/// Rejects attachment options that would have no effect. An attachment that the service already has stays valid, so that a service
+/// from an earlier release can still be updated.
+pub(super) fn check_requests(state: &Snapshot, service: &str, requests: &[NetworkRequest]) -> Result<(), Failure> {
+    let stored = lookup::service_exactly(state, service).map_or(&[][..], |s| &s.spec.task.networks);
+    let new: Vec<NetworkRequest> = requests.iter().filter(|r| !stored.contains(r)).cloned().collect();
+    requests_out(&new).iter().find_map(unsupported_in_attachment).map_or(Ok(()), |e| Err(Failure::bad_request(e)))
+}
+
 fn network_target(state: &Snapshot, target: &str) -> Result<NetworkTarget, Refused> {
     if let Some((.., found)) = OF_ENGINES.iter().find(|(name, ..)| *name == target) {
         return Ok(found.clone());
@@ -221,6 +229,13 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
     if sent.scope == "local" {
         return Err(Failure::new(403, "cannot downgrade network scope for overlay networks"));
     }
+    if !matches!(sent.scope.as_str(), "" | "swarm" | "global") {
+        let shown: String = sent.scope.chars().take(64).collect();
+        return Err(Failure::bad_request(format_args!("invalid scope {shown:?} for an overlay network: use swarm")));
+    }
+    if let Some(unsupported) = unsupported_in_network(&sent) {
+        return Err(Failure::bad_request(unsupported));
+    }
     if !matches!(sent.driver.as_str(), "" | "overlay") {
         return Err(Failure::invalid("only overlay driver is currently supported for swarm networks"));
     }
@@ -252,12 +267,10 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
         )));
     }
     let subnets = ipam.config.iter().map(subnet_spec).collect::<Result<Vec<_>, _>>()?;
-    let mut options = sent.options;
-    options.remove(VXLAN_ID);
-    check_options(&options)?;
+    check_options(&sent.options)?;
     Ok(NetworkSpec {
         labels: sent.labels,
-        options,
+        options: sent.options,
         ipv6: sent.enable_ipv6.unwrap_or(false),
         internal: sent.internal,
         attachable: sent.attachable,
@@ -285,6 +298,17 @@ fn check_options(options: &BTreeMap<String, String>) -> Result<(), Failure> {
     }
 }
 
+/// Returns a warning that names the options of other drivers, or an empty text. As in Docker they are stored and have no effect:
+/// Compose files written for a bridge network often contain them.
+pub(crate) fn ignored_options(spec: &NetworkSpec) -> String {
+    let names = spec.options.keys().map(String::as_str);
+    let ignored: Vec<&str> = names.filter(|name| ![MTU, NetworkSpec::ENCRYPTED].contains(name)).collect();
+    if ignored.is_empty() {
+        return String::new();
+    }
+    format!("these options have no effect on overlay network {}: {}", spec.name, ignored.join(", "))
+}
+
 fn subnet_spec(sent: &IpamConfig) -> Result<SubnetSpec, Failure> {
     fn read<T: std::str::FromStr>(what: &str, text: &str) -> Result<Option<T>, Failure> {
         let wrong = || Failure::invalid(format_args!("ipam configuration: invalid {what} {text}"));
@@ -303,8 +327,15 @@ fn subnet_spec(sent: &IpamConfig) -> Result<SubnetSpec, Failure> {
     let reserved: BTreeMap<String, IpAddr> = reserved.into_iter().filter_map(|(n, a)| Some((n, a?))).collect();
     // Docker takes an address with its host's part set for the subnet around it.
     let subnet = subnet.map(|s| s.trunc());
-    if subnet.is_none() && (range.is_some() || gateway.is_some() || !reserved.is_empty()) {
+    let has_addresses = range.is_some() || gateway.is_some() || !reserved.is_empty();
+    if subnet.is_none() && has_addresses {
         return Err(Failure::invalid("every ip-range or gateway must have a corresponding subnet"));
+    }
+    if let Some(size) = subnet.filter(|s| s.addr().is_unspecified() && has_addresses) {
+        return Err(Failure::invalid(format_args!(
+            "ipam configuration: subnet {size} gives only a size, so it cannot have a gateway, ip-range or aux-address: remove them, or \
+             give the subnet's address"
+        )));
     }
     let outside = |address: &IpAddr| subnet.is_none_or(|s| !s.contains(address));
     if let Some(range) = range.filter(|r| outside(&r.network()) || outside(&r.broadcast())) {

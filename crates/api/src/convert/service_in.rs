@@ -2,7 +2,7 @@
 
 use super::container_in::container;
 use super::labels::{checked_labels, extensions};
-use super::network::requests_in;
+use super::network::{check_requests, requests_in};
 use super::placement::{placement_in, resources_in};
 use super::{plugin, templates};
 use crate::refusal::Refused;
@@ -52,6 +52,7 @@ pub(crate) fn service_spec(
         Runtime::Plugin(_) => plugin::check(&extensions.host_access, endpoint.as_ref(), &networks)?,
     }
     task.networks = requests_in(state, networks)?;
+    check_requests(state, name.as_str(), &task.networks)?;
     let mut spec = ServiceSpec {
         name,
         labels: spec.labels,

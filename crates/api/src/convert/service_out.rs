@@ -8,7 +8,7 @@ use super::{protocol, time, version};
 use docker_api::{
     ContainerSpec, DnsConfig, Endpoint, EndpointSpec, EndpointVirtualIp, GlobalService, GoDuration, HealthConfig,
     JobStatus, PortConfig, Ratio, ReplicatedJob, ReplicatedService, RestartPolicy, Service, ServiceMode, ServiceSpec,
-    TaskSpec, UpdateConfig,
+    TaskSpec, UpdateConfig, is_ip_address,
 };
 use model::{EndpointMode, FailureAction, Mode, PublishMode, RestartCondition, Timestamp, UpdateOrder, limits};
 use std::time::Duration;
@@ -163,7 +163,8 @@ fn container(c: &model::ContainerSpec) -> ContainerSpec {
         healthcheck: c.healthcheck.as_ref().map(healthcheck),
         hosts: c.hosts.clone(),
         dns_config: c.dns.as_ref().map(|d| DnsConfig {
-            nameservers: d.nameservers.clone(),
+            // Earlier releases stored any text, and one invalid address makes a client reject the whole response.
+            nameservers: d.nameservers.iter().filter(|server| is_ip_address(server)).cloned().collect(),
             search: d.search.clone(),
             options: d.options.clone(),
         }),

@@ -45,6 +45,16 @@ pub enum NoSubnet {
         /// The pools.
         pools: String,
     },
+    /// The pools have no free subnet of the requested size.
+    #[error(
+        "could not find an available, non-overlapping /{prefix} subnet in the swarm's pools ({pools}): request a smaller subnet, or give its address"
+    )]
+    NoneOfSize {
+        /// The requested prefix length.
+        prefix: u8,
+        /// The pools.
+        pools: String,
+    },
 }
 
 /// Makes a network, and gives it its subnets and the number of its packets.
@@ -144,7 +154,7 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
 
 fn subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> Result<Vec<Subnet>, NoSubnet> {
     let of_others = || state.networks().flat_map(|n| n.subnets.iter().map(move |s| (n, s.subnet)));
-    let asked = spec.subnets.iter().filter_map(|s| s.subnet);
+    let asked = spec.subnets.iter().filter_map(|s| s.subnet).filter(|s| !s.addr().is_unspecified());
     let mut taken: Vec<IpNet> = of_others().map(|(_, subnet)| subnet).chain(asked).collect();
     let pools: Vec<IpNet> = cluster.default_addr_pool.iter().filter_map(|p| p.parse().ok()).collect();
     let prefix = u8::try_from(cluster.subnet_size).unwrap_or(u8::MAX);
@@ -156,13 +166,21 @@ fn subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> Result<Ve
     // routes to all that the pools have, as into a large company's network, any will do.
     let routes = state.nodes().filter(|_| !spec.ingress).filter_map(|node| node.description.as_ref());
     let reached: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
-    let free = |taken: &[IpNet]| {
+    let free = |pools: &[IpNet], prefix: u8, taken: &[IpNet]| {
         let avoided: Vec<IpNet> = taken.iter().chain(&reached).copied().collect();
-        address::subnet(&pools, prefix, &avoided).or_else(|| address::subnet(&pools, prefix, taken))
+        address::subnet(pools, prefix, &avoided).or_else(|| address::subnet(pools, prefix, taken))
     };
     let mut subnets: Vec<Subnet> = Vec::new();
     for asked in wanted {
         let subnet = match asked.subnet {
+            // `0.0.0.0/26` and `::/56` request any free subnet of that size.
+            Some(size) if size.addr().is_unspecified() => {
+                let pools = if size.addr().is_ipv6() { &[unique_local_pool(cluster)][..] } else { &pools };
+                free(pools, size.prefix_len(), &taken).ok_or_else(|| NoSubnet::NoneOfSize {
+                    prefix: size.prefix_len(),
+                    pools: pools.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+                })?
+            }
             Some(subnet) => {
                 if let Some((of, _)) = of_others().find(|(_, other)| address::overlap(other, &subnet)) {
                     return Err(NoSubnet::Taken { subnet, of: of.spec.name.clone() });
@@ -172,13 +190,15 @@ fn subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> Result<Ve
                 }
                 subnet
             }
-            None => free(&taken).ok_or_else(|| NoSubnet::NoneLeft { pools: cluster.default_addr_pool.join(", ") })?,
+            None => free(&pools, prefix, &taken)
+                .ok_or_else(|| NoSubnet::NoneLeft { pools: cluster.default_addr_pool.join(", ") })?,
         };
         taken.push(subnet);
         subnets.push(given(asked, subnet));
     }
     if spec.ipv6 && !subnets.iter().any(|s| s.subnet.addr().is_ipv6()) {
-        let subnet = unique_local(cluster, &taken);
+        let pool = unique_local_pool(cluster);
+        let subnet = address::subnet(&[pool], IPV6_PREFIX, &taken).unwrap_or(pool);
         subnets.push(given(SubnetSpec::default(), subnet));
     }
     Ok(subnets)
@@ -193,12 +213,11 @@ fn given(asked: SubnetSpec, subnet: IpNet) -> Subnet {
     given
 }
 
-/// An IPv6 subnet of the swarm's own: its first 48 bits follow from the cluster's id (RFC 4193), the next 16 are free.
-fn unique_local(cluster: &Cluster, taken: &[IpNet]) -> IpNet {
+/// The swarm's IPv6 pool: a /48 that is derived from the cluster's id (RFC 4193).
+fn unique_local_pool(cluster: &Cluster) -> IpNet {
     let id = cluster.id.as_str().bytes().fold(0_u64, |sum, b| sum.wrapping_mul(36).wrapping_add(b.into()));
     let site = 0xfd00_u128 << 112 | u128::from(id & 0xff_ffff_ffff) << 80;
-    let pool = IpNet::new(IpAddr::V6(Ipv6Addr::from_bits(site)), 48).expect("48 is a prefix length");
-    address::subnet(&[pool], IPV6_PREFIX, taken).unwrap_or(pool)
+    IpNet::new(IpAddr::V6(Ipv6Addr::from_bits(site)), 48).expect("48 is a prefix length")
 }
 
 /// The number after the newest network's, so that a late packet of a removed network reaches nobody.
