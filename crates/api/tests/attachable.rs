@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 /// What it was asked, and what it answers.
 #[derive(Default)]
-pub struct FakeEngine {
+pub(crate) struct FakeEngine {
     asked: Mutex<Vec<(String, Value)>>,
     answers: Mutex<Vec<(&'static str, Value)>>,
 }
@@ -89,7 +89,7 @@ fn network(name: &str, attachable: bool) -> Network {
 }
 
 /// A manager with a network that any container can join, and one for tasks alone. The engine has its parts of both.
-pub async fn swarm() -> (World, Arc<FakeEngine>) {
+pub(crate) async fn swarm() -> (World, Arc<FakeEngine>) {
     let engine = Arc::new(FakeEngine::default());
     let world = World::new(Some(Arc::new(Dial(engine.clone()))));
     world.put(support::cluster()).await;

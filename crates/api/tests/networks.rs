@@ -24,7 +24,7 @@ fn network(name: &str, id: &str, subnet: &str, vni: u32) -> Network {
 }
 
 /// A manager of this release, with the networks of the golden files.
-pub async fn with_networks() -> World {
+pub(crate) async fn with_networks() -> World {
     let world = manager().await;
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
     node.description.as_mut().expect("it says what it is").reads_format = FORMAT_WITH_NETWORKS;
@@ -35,13 +35,13 @@ pub async fn with_networks() -> World {
     world
 }
 
-pub async fn change(world: &World, f: impl FnOnce(&mut Transaction)) {
+pub(crate) async fn change(world: &World, f: impl FnOnce(&mut Transaction)) {
     let mut tx = Transaction::new(model::Timestamp(1));
     f(&mut tx);
     world.store.propose(tx).await.expect("nobody else writes");
 }
 
-pub fn on(name: &str, networks: Value) -> Value {
+pub(crate) fn on(name: &str, networks: Value) -> Value {
     let mut spec = minimal(name, 1);
     spec["TaskTemplate"]["Networks"] = networks;
     spec

@@ -4,7 +4,7 @@
 //! partition, a leader that still reaches a minority can therefore hold back the votes that a connected majority needs.
 //!
 //! openraft's `quorum_loss_probe_interval` is not used, for two reasons. It pauses as soon as one lease has run out, which turns every
-//! short stall of the followers into an election. And it does not pause replication, whose retries renew the followers' leases when only
+//! short stall of the followers into an election. And it does not pause replication, whose retries can renew the followers' leases when only
 //! their responses are lost. The transport asks [`CheckQuorum::allows`] instead.
 //!
 //! Safety does not depend on this module: an append that is held back is the same as one that the network lost.
