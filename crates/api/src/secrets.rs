@@ -4,12 +4,14 @@
 use crate::reply::{Reply, empty, json, json_with};
 use crate::request::{ApiVersion, Request};
 use crate::{Api, convert, lookup};
+use control::certificate_use::{CertificateScope, HttpsHosts};
 use control::change::secret::{self, Update};
 use docker_api::{Driver, Failure, Filters, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 use http::StatusCode;
 use model::{Data, Dependency, DependencyId, DependencyKind, DependencySpec, Template, Templating, Timestamp};
 use seams::RandExt as _;
-use std::collections::BTreeMap;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 use store::Snapshot;
 
 /// The first version of the API that has templates.
@@ -61,12 +63,28 @@ fn check_driver(kind: DependencyKind, driver: Option<&Driver>) -> Result<(), Fai
 }
 
 /// With the data of a config. That of a secret is nowhere near.
-fn shown(one: &Dependency, snapshot: &Snapshot) -> SecretOrConfig {
+fn shown<'a>(
+    one: &Dependency,
+    snapshot: &'a Snapshot,
+    hosts: &OnceCell<HttpsHosts<'a>>,
+    now: Timestamp,
+) -> SecretOrConfig {
     let data = match one.id.kind() {
         DependencyKind::Secret => None,
         DependencyKind::Config => snapshot.payload(&one.payload_id()).map(|p| &p.data),
     };
-    convert::dependency(one, data)
+    let mut users = BTreeSet::new();
+    if let Some(scope) = CertificateScope::of(snapshot, one, certificate_scope, now) {
+        let served = hosts.get_or_init(|| HttpsHosts::new(snapshot)).served_by(&scope);
+        users.extend(served.map(|(_, service)| service.id.to_string()));
+    }
+    SecretOrConfig { certificate_for: users.into_iter().collect(), ..convert::dependency(one, data) }
+}
+
+fn certificate_scope(pem: &[u8]) -> Option<CertificateScope> {
+    let read = ca::WebCertificate::parse(pem).ok()?;
+    let hosts = read.names.iter().filter_map(|name| name.parse().ok()).collect();
+    Some(CertificateScope { hosts, expires_at: Timestamp::from_unix(read.validity.1), is_staging: read.is_trial })
 }
 
 fn matches(one: &Dependency, filters: &Filters) -> bool {
@@ -84,14 +102,15 @@ pub(crate) async fn list(api: &Api, request: &Request, kind: DependencyKind) -> 
     filters.allow_only(&["names", "name", "id", "label"])?;
     let snapshot = api.read(request).await?;
     let found = all(kind, &snapshot).filter(|d| matches(d, &filters));
-    Ok(json(&found.map(|d| shown(&d, &snapshot)).collect::<Vec<_>>()))
+    let (hosts, now) = (OnceCell::new(), api.now());
+    Ok(json(&found.map(|d| shown(&d, &snapshot, &hosts, now)).collect::<Vec<_>>()))
 }
 
 /// `GET /secrets/{id}`, `GET /configs/{id}`
 pub(crate) async fn inspect(api: &Api, request: &Request, kind: DependencyKind, what: &str) -> Result<Reply, Failure> {
     check_version(kind, request)?;
     let snapshot = api.read(request).await?;
-    Ok(json(&shown(&find(kind, &snapshot, what)?, &snapshot)))
+    Ok(json(&shown(&find(kind, &snapshot, what)?, &snapshot, &OnceCell::new(), api.now())))
 }
 
 /// `POST /secrets/create`, `POST /configs/create`
@@ -177,7 +196,13 @@ pub(crate) async fn update(
         let (labels, data) = changes(&old, &sent)?;
         let kept = state.payload(&old.payload_id()).map(|payload| &payload.data);
         checked_certificate(&old.id, &labels, data.as_ref().or(kept), now)?;
-        Ok(secret::update(state, &old, Update { version, labels, data }, now)?)
+        // Removing the label is the explicit way to stop serving a certificate.
+        let new = data.clone().filter(|_| labels.contains_key(DependencySpec::CERTIFICATE));
+        let tx = secret::update(state, &old, Update { version, labels, data }, now)?;
+        match new {
+            Some(new) => Ok(secret::keep_https(state, &old, Some(&new), certificate_scope, now, tx)?),
+            None => Ok(tx),
+        }
     })
     .await?;
     Ok(empty())
@@ -204,7 +229,12 @@ fn changes(old: &Dependency, sent: &SecretOrConfigSpec) -> Result<(BTreeMap<Stri
 /// `DELETE /secrets/{id}`, `DELETE /configs/{id}`
 pub(crate) async fn remove(api: &Api, request: &Request, kind: DependencyKind, what: &str) -> Result<Reply, Failure> {
     check_version(kind, request)?;
-    api.change(|state, now| Ok(secret::remove(state, &find(kind, state, what)?, now)?)).await?;
+    api.change(|state, now| {
+        let old = find(kind, state, what)?;
+        let tx = secret::remove(state, &old, now)?;
+        Ok(secret::keep_https(state, &old, None, certificate_scope, now, tx)?)
+    })
+    .await?;
     let mut reply = empty();
     *reply.status_mut() = StatusCode::NO_CONTENT;
     Ok(reply)

@@ -4,6 +4,7 @@ mod attachable;
 mod attacks;
 mod autopilot;
 mod backup;
+mod certificates;
 mod cluster;
 mod connections;
 mod credentials;

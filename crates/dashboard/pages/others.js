@@ -68,6 +68,7 @@ export function stored(main) {
     /** @param {any} one */
     const users = (one) =>
       services.filter((/** @type {any} */ service) => {
+        if (one.CertificateFor?.includes(service.ID)) return true;
         const container = service.Spec.TaskTemplate.ContainerSpec ?? {};
         return [...(container.Secrets ?? []), ...(container.Configs ?? [])].some((used) => [used.SecretID, used.ConfigID].includes(one.ID));
       });

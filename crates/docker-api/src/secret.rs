@@ -26,6 +26,8 @@ bodies! {
         "UpdatedAt" updated_at: GoTime;
         /// What the user said.
         "Spec" spec: SecretOrConfigSpec;
+        /// Not in Docker: the IDs of the services whose routes use the certificate in this secret.
+        "CertificateFor" certificate_for: Vec<String>, "omit";
     }
 
     /// What a user says of a secret or a config.

@@ -28,6 +28,7 @@ pub(crate) fn dependency(one: &Dependency, data: Option<&Data>) -> SecretOrConfi
         created_at: time(one.meta.created_at),
         updated_at: time(one.meta.updated_at),
         spec,
+        certificate_for: Vec::new(),
     }
 }
 

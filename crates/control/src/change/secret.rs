@@ -1,7 +1,8 @@
 //! Secrets and configs, which are changed by the same rules: made, given other labels or data, removed.
 
 use super::Refusal;
-use model::{Data, Dependency, Meta, Payload, STACK_LABEL, Timestamp, limits};
+use crate::certificate_use::{ParseCertificate, replacements};
+use model::{Data, Dependency, DependencySpec, Meta, Payload, STACK_LABEL, Timestamp, limits};
 use std::collections::BTreeMap;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 
@@ -30,6 +31,8 @@ pub struct InUse {
     pub name: String,
     /// The names of the services.
     pub services: Vec<String>,
+    /// The services use it as the certificate of their routes.
+    pub is_certificate: bool,
 }
 
 /// Data that cannot be updated now: as many versions as are kept are in use.
@@ -115,11 +118,35 @@ pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Tran
     let services: Vec<String> = state.services_naming(&id).map(|s| s.spec.name.to_string()).collect();
     if !services.is_empty() {
         let (kind, name) = called(old);
-        return Err(Refusal::InUse(InUse { kind, name, services }));
+        return Err(Refusal::InUse(InUse { kind, name, services, is_certificate: false }));
     }
     let mut tx = Transaction::new(now);
     tx.check(Check::Unreferenced { id: id.clone() });
     tx.remove(id, old.meta.version);
+    Ok(tx)
+}
+
+/// Extends the removal or update of a secret, so that no routed host loses its last certificate. `new` is the data after an update.
+///
+/// # Errors
+/// A host would lose HTTPS.
+pub fn keep_https(
+    state: &Snapshot,
+    old: &Dependency,
+    new: Option<&Data>,
+    parse: ParseCertificate,
+    now: Timestamp,
+    mut tx: Transaction,
+) -> Result<Transaction, Refusal> {
+    let new = new.and_then(|data| parse(data.expose()));
+    let others = replacements(state, old, new.as_ref(), parse, now).map_err(|services| {
+        let (kind, name) = called(old);
+        Refusal::InUse(InUse { kind, name, services, is_certificate: true })
+    })?;
+    for other in others {
+        // Two certificates for one host must not be removed concurrently.
+        tx.check(Check::Unchanged { id: ObjectId::from(&other.id), version: other.meta.version });
+    }
     Ok(tx)
 }
 
@@ -139,7 +166,17 @@ impl std::fmt::Display for InUse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let plural = if self.services.len() == 1 { "" } else { "s" };
         let services = self.services.join(", ");
-        write!(f, "{} '{}' is in use by the following service{plural}: {services}", self.kind, self.name)
+        write!(f, "{} '{}' is in use by the following service{plural}: {services}", self.kind, self.name)?;
+        if self.is_certificate {
+            write!(
+                f,
+                "; it holds the only certificate for a routed host: add another certificate or remove the route first, or stop \
+                 serving it with `secret update --label-rm {} {}`",
+                DependencySpec::CERTIFICATE,
+                self.name
+            )?;
+        }
+        Ok(())
     }
 }
 

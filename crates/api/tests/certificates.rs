@@ -1,0 +1,66 @@
+//! Secrets that hold the certificates of routes.
+
+use crate::support::{World, manager, minimal};
+use base64::Engine as _;
+use serde_json::{Value, json};
+use std::time::Duration;
+use store::StoreClient as _;
+
+fn certificate(name: &str, host: &str) -> Value {
+    let pem = ca::self_signed(host, Duration::from_secs(1_700_000_000), &seams::real::OsRand).unwrap();
+    json!({"Name": name, "Labels": {"swarmlite.certificate": "yes"}, "Data": base64::engine::general_purpose::STANDARD.encode(pem)})
+}
+
+/// A swarm with the service `web`, which has this label, and the certificate `tls`. Returns the service's ID too.
+async fn site(label: (&str, &str), host: &str) -> (World, Value) {
+    let world = manager().await;
+    let mut cluster = model::Cluster::clone(world.store.local().cluster().unwrap());
+    cluster.spec.policy.route_nodes = Some(Vec::new());
+    world.put(cluster).await;
+    if !world.store.local().networks().any(|network| network.spec.ingress) {
+        let mut ingress = model::testing::network("ingress");
+        ingress.spec.ingress = true;
+        world.put(ingress).await;
+    }
+    let mut spec = minimal("web", 1);
+    spec["Labels"] = json!({label.0: label.1});
+    let id = world.post("/services/create", &spec).await.ok(201).json()["ID"].clone();
+    world.post("/secrets/create", &certificate("tls", host)).await.ok(201);
+    (world, id)
+}
+
+#[tokio::test]
+async fn live_certificate_is_in_use_until_its_route_is_removed() {
+    for (label, host) in [
+        (("swarmlite.route", "a.example.org"), "a.example.org"),
+        (("swarmlite.route", "*.example.org"), "a.example.org"),
+        (("traefik.http.routers.a.rule", "Host(`a.example.org`)"), "*.example.org"),
+    ] {
+        let (world, id) = site(label, host).await;
+        assert_eq!(world.get("/secrets").await.ok(200).json()[0]["CertificateFor"], json!([id]), "{label:?}");
+        let message = world.delete("/secrets/tls").await.ok(400).message();
+        assert!(message.contains("secret 'tls' is in use by the following service: web;"), "{message}");
+        world.delete("/services/web").await.ok(200);
+        assert_eq!(world.get("/secrets/tls").await.ok(200).json().get("CertificateFor"), None);
+        world.delete("/secrets/tls").await.ok(204);
+    }
+}
+
+#[tokio::test]
+async fn certificate_can_be_replaced_but_not_lost() {
+    let (world, _) = site(("swarmlite.route", "a.org"), "a.org").await;
+    let update = async |name: &str, spec: Value| {
+        let version = world.version_of(&format!("/secrets/{name}")).await;
+        world.post(&format!("/secrets/{name}/update?version={version}"), &spec).await
+    };
+    update("tls", certificate("tls", "b.org")).await.ok(400);
+    update("tls", certificate("tls", "a.org")).await.ok(200);
+    world.post("/secrets/create", &certificate("other", "b.org")).await.ok(201);
+    world.delete("/secrets/tls").await.ok(400);
+    world.delete("/secrets/other").await.ok(204);
+    world.post("/secrets/create", &certificate("next", "a.org")).await.ok(201);
+    world.delete("/secrets/tls").await.ok(204);
+    world.delete("/secrets/next").await.ok(400);
+    update("next", json!({"Name": "next", "Labels": {}})).await.ok(200);
+    world.delete("/secrets/next").await.ok(204);
+}
