@@ -71,7 +71,7 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
 /// Which ones these are is no matter of its tasks.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
-    task.node_id.is_none() || !service.spec.is_open_to_nodes() || ingress(snapshot).is_none_or(is_on)
+    task.node_id.is_none() || !service.needs_ingress() || ingress(snapshot).is_none_or(is_on)
 }
 
 /// Why a task of the service, made now, would get no addresses; `None` when it would.
@@ -89,7 +89,7 @@ pub(crate) fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConf
 
 /// The networks of the swarm that the service and its tasks are on: that of published ports first, as in Docker.
 fn networks<'a>(snapshot: &'a Snapshot, service: &'a Service) -> impl Iterator<Item = Result<&'a Arc<Network>, Lack>> {
-    let ingress = service.spec.is_open_to_nodes().then(|| ingress(snapshot).ok_or(Lack::Ingress));
+    let ingress = service.needs_ingress().then(|| ingress(snapshot).ok_or(Lack::Ingress));
     let named = service.spec.task.swarm_networks();
     ingress.into_iter().chain(named.map(|id| snapshot.network(id).ok_or_else(|| Lack::Network(id.clone()))))
 }

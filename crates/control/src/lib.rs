@@ -18,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod authenticators;
 pub mod autopilot;
 pub mod certificate_use;
 pub mod certificates;
@@ -44,6 +45,7 @@ mod dirty;
 mod eligible;
 mod endpoint;
 mod enforce;
+mod forward_auth;
 mod global;
 mod group;
 mod ids;

@@ -1,7 +1,9 @@
 //! Which HTTP requests are for which service, as the labels of all services say it together. Pure.
 
+use crate::forward_auth::AuthenticatorResolver;
 use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
-use routes::{Host, Labels, PORT_LABEL, ROUTE_LABEL, Reading};
+use routes::{AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ROUTE_LABEL, Reading, Table};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
@@ -9,14 +11,19 @@ use store::Snapshot;
 const HTTP: u16 = 80;
 /// The ports of routes, where daemons name no others.
 pub(crate) const WEB_PORTS: [u16; 2] = [HTTP, 443];
+/// The most overridden routes that the warnings for one service list.
+const OVERRIDES_MAX: usize = 10;
 
 /// The services whose labels say something of requests, for themselves or for others, and those labels. The oldest comes first: of two
 /// services that want the same, it has it. There are none where no node takes requests.
 pub fn labelled(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
     let Some(policy) = policy else { return Vec::new() };
-    let services = snapshot.services().map(|service| (service, labels(service, &policy.routes)));
-    let mut found: Vec<_> = services.filter(|(_, labels)| !labels.is_empty()).collect();
+    let resolver = AuthenticatorResolver::new(snapshot);
+    let services = snapshot.services().map(|service| (service, resolved_labels(&resolver, service, &policy.routes)));
+    // The proxies need the tasks of an authenticator even if it has no labels.
+    let mut found: Vec<_> =
+        services.filter(|(service, labels)| !labels.is_empty() || service.progress.is_authenticator).collect();
     found.sort_by_key(|(service, _)| (service.meta.created_at, &service.id));
     found
 }
@@ -26,10 +33,51 @@ pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
     labels_of(service.present_spec(), policy)
 }
 
-/// Those services, and what their labels ask for.
+/// Returns [`labels`], and the services that the addresses of its `forwardauth` middlewares resolve to.
+pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Service, policy: &RoutePolicy) -> Labels {
+    let mut labels = labels(service, policy);
+    for (host, found) in resolver.of(service) {
+        let name = found.map(|found| found.spec.name.to_string()).unwrap_or_default();
+        labels.insert(format!("{AUTHENTICATOR_PREFIX}{host}"), name);
+    }
+    labels
+}
+
+/// Those services, and what their labels ask for, without inactive routes.
 pub(crate) fn readings(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Reading)> {
     let (services, labels): (Vec<_>, Vec<_>) = labelled(snapshot).into_iter().unzip();
-    services.into_iter().zip(routes::read(&labels)).collect()
+    let mut readings = routes::read(&labels);
+    readings.iter_mut().for_each(|reading| reading.routes.retain(|route| route.is_active));
+    services.into_iter().zip(readings).collect()
+}
+
+/// Describes where a service's routes block or redirect requests that Traefik might serve, or lose requests in that way.
+pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
+    let (services, labels): (Vec<_>, Vec<_>) = labelled(snapshot).into_iter().unzip();
+    let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
+    let (table, _) = Table::new(routes::read(&labels));
+    let describe = |Override { route, by, is_redirect }: Override<'_>| {
+        let (own, other) = (&services.get(route.0)?.spec.name, &services.get(by.0)?.spec.name);
+        let (loser, winner) =
+            (format!("route {} of service {own}", route.1.name), format!("route {} of service {other}", by.1.name));
+        Some(match (is_redirect, by.1.is_active) {
+            (true, _) => format!(
+                "some requests for {loser} are redirected to HTTPS, where {winner} restricts access: give both the same middlewares to serve them on port 80"
+            ),
+            (false, true) => format!(
+                "some requests for {loser} are rejected, because {winner} takes precedence and is closed: `service why {other}` names the label to correct"
+            ),
+            (false, false) => format!(
+                "some requests for {loser} are rejected, because {winner} takes precedence and is inactive: see `service why {other}`, or give it the label traefik.enable=false"
+            ),
+        })
+    };
+    let all: BTreeSet<String> = table.overrides(at).into_iter().filter_map(describe).collect();
+    let more = all.len().checked_sub(OVERRIDES_MAX).filter(|more| *more > 0);
+    all.into_iter()
+        .take(OVERRIDES_MAX)
+        .chain(more.map(|more| format!("{more} more routes lose requests in this way")))
+        .collect()
 }
 
 /// What keeps requests from where they should go, and is a service's own doing, a sentence each: labels that let nobody in, as they are
@@ -44,7 +92,7 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
             format!("it gets all requests that come to port {port}, also those for the routes of other services, such as {name}")
         })
     });
-    troubles.chain(ports).collect()
+    troubles.chain(override_warnings(snapshot, id)).chain(ports).collect()
 }
 
 /// Whether a service has a port of all nodes: what comes there is its own, before anybody looks at routes.
@@ -71,7 +119,8 @@ pub(crate) fn reserved<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> Optio
 /// The hosts that a service's own labels name.
 pub(crate) fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
     let readings = routes::read([&labels_of(spec, policy)]);
-    readings.iter().flat_map(|r| &r.routes).flat_map(|route| route.rule.hosts()).cloned().collect()
+    let active = readings.iter().flat_map(|r| &r.routes).filter(|route| route.is_active);
+    active.flat_map(|route| route.rule.hosts()).cloned().collect()
 }
 
 /// Where HTTP is spoken, as far as published ports say it: at 80 if that is one of them, and else at the first. `None` for none.
@@ -87,6 +136,9 @@ fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
         true => Labels::new(),
         false => routes::of_traefik(&spec.labels, spec.has_traefik_routes),
     };
+    if !policy.ignores_traefik && !spec.has_traefik_routes && !spec.mode.is_job() {
+        labels.extend(routes::inactive_labels(&spec.labels));
+    }
     if !spec.routes.is_empty() {
         let routes: Vec<String> = spec.routes.iter().map(ToString::to_string).collect();
         labels.insert(ROUTE_LABEL.to_owned(), routes.join(","));

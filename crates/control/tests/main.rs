@@ -1,5 +1,6 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
+mod authenticators;
 mod autopilot;
 mod common;
 mod cron;

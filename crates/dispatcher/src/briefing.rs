@@ -95,7 +95,11 @@ pub(crate) fn concerned(delta: &Delta) -> Option<&NodeId> {
 /// Whether a change touches what nodes that take HTTP requests are told of them.
 fn concerns_routes(delta: &Delta) -> bool {
     let said = |object: &Option<Object>| match object {
-        Some(Object::Service(service)) => Some(routing::labels(service, &RoutePolicy::default())),
+        Some(Object::Service(service)) => {
+            // Its names on networks decide what the address of a `forwardauth` middleware resolves to.
+            let networks = service.present_spec().task.networks.clone();
+            Some((routing::labels(service, &RoutePolicy::default()), networks, service.progress.is_authenticator))
+        }
         _ => None,
     };
     said(&delta.before).unwrap_or_default() != said(&delta.after).unwrap_or_default()
@@ -131,7 +135,7 @@ mod tests {
         let routed = |host: &str| vec![host.parse().unwrap()];
         let mut certificate = testing::secret("a.org");
         certificate.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), "a.org".into());
-        let steps: [(&str, Change, &[u64]); 14] = [
+        let steps: [(&str, Change, &[u64]); 15] = [
             ("a node joins", node(1, |_| {}), &[1, 2]),
             ("another one", node(2, |_| {}), &[1, 2]),
             ("the cluster changes", Change::Put(cluster.into()), &[1, 2]),
@@ -141,6 +145,7 @@ mod tests {
             ("it moves", node(2, |n| n.manager = manages("10.0.0.3:2377")), &[1, 2]),
             ("a service without routes", service(|_| {}), &[]),
             ("its task", Change::Put(testing::task().into()), &[]),
+            ("it is an authenticator", service(|s| s.progress.is_authenticator = true), &[1, 2]),
             ("it gets a route", service(|s| s.spec.routes = routed("a.org")), &[1, 2]),
             ("and another one", service(|s| s.spec.routes = routed("b.org")), &[1, 2]),
             ("a certificate", Change::Put(certificate.into()), &[1, 2]),

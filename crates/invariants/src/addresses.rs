@@ -171,7 +171,7 @@ impl Turns {
 /// The task waits for an address, and each network that its service is on has one.
 pub(crate) fn lacks_nothing(snapshot: &Snapshot, task: &Task) -> bool {
     let Some(service) = snapshot.service(&task.service_id) else { return false };
-    let publishes = service.spec.is_open_to_nodes();
+    let publishes = service.needs_ingress();
     let is_on =
         |n: &Network| (n.spec.ingress && publishes) || service.spec.task.swarm_networks().any(|named| *named == n.id);
     let is_free = |n: &Network, a: &IpAddr| !snapshot.is_held(&n.id, *a);

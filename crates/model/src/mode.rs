@@ -55,6 +55,9 @@ pub struct Progress {
     pub rebalance: Option<Rebalance>,
     /// Nodes that came to take tasks until then are no reason any more to spread the tasks anew.
     pub joins_considered: Timestamp,
+    /// The address of a `forwardauth` middleware resolves to the service, so the proxies must reach its tasks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_authenticator: bool,
     /// The last change waits for the services that come before this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits: Option<Waits>,

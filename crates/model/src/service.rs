@@ -399,6 +399,11 @@ impl UpdateState {
 // === impl Service ===
 
 impl Service {
+    /// Returns true if its tasks must be on the ingress network: for a published port, a route, or a `forwardauth` middleware.
+    pub fn needs_ingress(&self) -> bool {
+        self.spec.is_open_to_nodes() || self.progress.is_authenticator
+    }
+
     /// The update status, if it speaks of the spec that the service has now.
     pub fn current_update(&self) -> Option<&UpdateStatus> {
         self.update_status.as_ref().filter(|u| u.spec_version == self.spec_version)

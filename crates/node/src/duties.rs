@@ -12,7 +12,8 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// All of them.
-pub(crate) const DUTIES: &[Duty] = &[ROOT, MARKS, GOSSIP_KEYS, TUNNEL_KEYS, AUTOPILOT, INGRESS, ATTACHMENTS];
+pub(crate) const DUTIES: &[Duty] =
+    &[ROOT, MARKS, GOSSIP_KEYS, TUNNEL_KEYS, AUTOPILOT, INGRESS, ATTACHMENTS, AUTHENTICATORS];
 
 /// How often the log names the nodes that a change of the root waits for.
 const ROOT_WORDS: Duration = Duration::from_secs(10);
@@ -29,6 +30,17 @@ const INGRESS_LOOK: Duration = Duration::from_secs(30);
 
 /// Between two looks for attachments of removed nodes. The removal wakes the duty.
 const ATTACHMENTS_LOOK: Duration = Duration::from_secs(60);
+
+/// Services that `forwardauth` middlewares name join the ingress network.
+const AUTHENTICATORS: Duty = Duty {
+    name: "forwardauth services",
+    pace: PACE,
+    warns: false,
+    next: |state, _, now| match control::authenticators::connect(state, now) {
+        Some(change) => Next::Propose { change, done: "updated a forwardauth service", step: None },
+        None => Next::Look(IDLE),
+    },
+};
 
 /// A change of the root is brought to its end.
 const ROOT: Duty = Duty {

@@ -3,11 +3,11 @@
 use crate::answer::{Body, sentence, too_long};
 use crate::headers::{Client, cookie as cookie_of, end_connection, go_on_with, introduce};
 use crate::logins::Logins;
-use crate::on_the_way::{allow, change_headers};
+use crate::on_the_way::{allow, change_response};
 use crate::question::{Question, Unclear};
 use crate::rates::Rates;
 use crate::resolver::is_authority;
-use crate::site::Site;
+use crate::site::{Found, Site};
 use crate::task::{Answer, Failure, Task};
 use crate::upload::{Progress, Upload, discard};
 use crate::ways::Ways;
@@ -18,7 +18,7 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::TokioIo;
-use routes::{Asked, Cors, Protocol, Redirect, Route};
+use routes::{Asked, Cors, Protocol, Redirect};
 use rustls::server::ClientHello;
 use seams::{Clock, Tasks};
 use sources::Slot;
@@ -149,14 +149,14 @@ impl Forwarder {
         if !question.is_same_in_all_readings(route_of) {
             return sentence(StatusCode::BAD_REQUEST, Unclear::Path.as_str());
         }
-        let cors = found.route.on_the_way.cors.as_ref();
+        let cors = found.route.on_the_way.cors();
         let origin = cors.and_then(|_| request.headers().get(ORIGIN).cloned());
-        let mut answer = match self.at_the_door(&site, &found, &question, client, &request).await {
+        let mut answer = match self.at_the_door(&site, found.route, &question, client, &asked) {
             Some(answer) => {
                 discard(request, &self.connections);
                 answer
             }
-            None => self.forward(request, question, client, found.route, slot).await,
+            None => self.forward(request, question, client, &found, slot).await,
         };
         if let Some(cors) = cors {
             // A page of another site reads the proxy's own words, too.
@@ -204,7 +204,7 @@ impl Forwarder {
         mut request: Request<Incoming>,
         mut question: Question,
         client: Client,
-        route: &Route,
+        found @ &Found { route, .. }: &Found<'_>,
         slot: &Arc<Slot>,
     ) -> Response<Body> {
         let wants_http2 = route.protocol == Protocol::H2c || is_grpc(&request);
@@ -216,16 +216,10 @@ impl Forwarder {
             upgrade::on(&mut request)
         });
         introduce(request.headers_mut(), client, question.host_header());
-        if let Some(auth) = &route.on_the_way.auth
-            && let Some(answer) = self.judge(auth, &question, &mut request, slot).await
-        {
+        if let Some(answer) = self.run_middlewares(found, &mut question, &mut request, client, slot).await {
             discard(request, &self.connections);
             return answer;
         }
-        if let Err(unclear) = question.change(&route.on_the_way.path, request.headers_mut()) {
-            return sentence(StatusCode::BAD_REQUEST, unclear.as_str());
-        }
-        change_headers(request.headers_mut(), &route.on_the_way.request_headers);
         let target = if speaks_http2 { question.whole_target(route.protocol) } else { question.target() };
         let Some(target) = target else {
             return sentence(StatusCode::BAD_REQUEST, Unclear::Path.as_str());
@@ -262,7 +256,7 @@ impl Forwarder {
             Ok((answer, task)) => {
                 let mark = cookie.map(|_| task.mark());
                 let mut answer = self.pass_on(answer, of_client, &task, slot);
-                change_headers(answer.headers_mut(), &route.on_the_way.response_headers);
+                change_response(answer.headers_mut(), &route.on_the_way.steps);
                 if let Some(cookie) = cookie.filter(|_| own != mark)
                     && let Ok(cookie) = cookie.with(&mark.unwrap_or_default()).parse()
                 {

@@ -53,6 +53,8 @@ pub(crate) struct Client {
     pub(crate) with_tls: bool,
     /// A proxy in front has passed its request on.
     pub(crate) is_behind_proxy: bool,
+    /// That proxy terminated TLS, and connected to the port without TLS.
+    pub(crate) is_offloaded: bool,
 }
 
 // === impl Client ===
@@ -76,7 +78,7 @@ impl Client {
         // Some say it of WebSockets in their words.
         let is_secure = |scheme: &str| ["https", "wss"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
         if !self.with_tls && last_first(headers, &FORWARDED_PROTO).next().flatten().is_some_and(is_secure) {
-            (client.with_tls, client.port) = (true, HTTPS_PORT);
+            (client.with_tls, client.port, client.is_offloaded) = (true, HTTPS_PORT, true);
         }
         client
     }
@@ -220,8 +222,13 @@ mod tests {
             ("cookie", "b=2"),
             ("host", "b.org"),
         ]);
-        let client =
-            Client { address: "::ffff:192.0.2.7".parse().unwrap(), port: 80, with_tls: false, is_behind_proxy: false };
+        let client = Client {
+            address: "::ffff:192.0.2.7".parse().unwrap(),
+            port: 80,
+            with_tls: false,
+            is_behind_proxy: false,
+            is_offloaded: false,
+        };
         introduce(&mut all, client, Some(HeaderValue::from_static("a.org")));
         let expected = headers(&[
             ("x-forwarded-for", "192.0.2.7"),
@@ -240,7 +247,13 @@ mod tests {
     fn proxies_that_are_trusted_say_who_their_client_is() {
         let trusted: Vec<IpNet> = vec!["10.0.0.0/8".parse().unwrap(), "2001:db8::/32".parse().unwrap()];
         let behind = |from: &str, all: &[(&str, &str)]| {
-            let client = Client { address: from.parse().unwrap(), port: 80, with_tls: false, is_behind_proxy: false };
+            let client = Client {
+                address: from.parse().unwrap(),
+                port: 80,
+                with_tls: false,
+                is_behind_proxy: false,
+                is_offloaded: false,
+            };
             let client = client.behind(&trusted, &headers(all));
             (client.address.to_string(), client.with_tls, client.port)
         };

@@ -3,6 +3,7 @@
 use crate::answer::{Body, sentence};
 use crate::forward::{Forwarder, Unanswered};
 use crate::headers::{INTRODUCTION, end_connection, forget};
+use crate::on_the_way::normal_target;
 use crate::question::Question;
 use crate::upload::Upload;
 use http::header::{CONTENT_LENGTH, HOST};
@@ -36,7 +37,7 @@ impl Forwarder {
         slot: &Arc<Slot>,
     ) -> Option<Response<Body>> {
         let nobody = || {
-            let text = "who decides on requests for this route is no service with a route of its own";
+            let text = "the authentication service of this route was not found";
             sentence(StatusCode::SERVICE_UNAVAILABLE, text)
         };
         let Some(asking) = asking(auth, question, request) else { return Some(nobody()) };
@@ -78,14 +79,14 @@ fn asking(auth: &ForwardAuth, question: &Question, about: &Request<Incoming>) ->
         others.iter().for_each(|name| drop(headers.remove(name)));
     }
     headers.insert(METHOD, HeaderValue::from_str(about.method().as_str()).ok()?);
-    headers.insert(ADDRESS, HeaderValue::from_str(&question.target()?.to_string()).ok()?);
+    headers.insert(ADDRESS, HeaderValue::from_str(&normal_target(question)?).ok()?);
     headers.insert(HOST, host(&auth.judge)?);
     let mut request = Request::new(Upload::default());
     (*request.uri_mut(), *request.headers_mut()) = (auth.page.parse::<Uri>().ok()?, headers);
     Some(request)
 }
 
-fn host(Judge { host, port, protocol }: &Judge) -> Option<HeaderValue> {
+fn host(Judge { host, port, protocol, .. }: &Judge) -> Option<HeaderValue> {
     let is_usual = matches!((protocol, port), (Protocol::Http, 80) | (Protocol::Https, 443));
     HeaderValue::from_str(&if is_usual { host.clone() } else { format!("{host}:{port}") }).ok()
 }

@@ -94,7 +94,9 @@ impl Question {
                 }
                 PathChange::Add(prefix) => self.sent.insert_str(0, prefix),
                 PathChange::Replace(rewrite) => {
-                    let Some(path) = rewrite.of(&self.sent) else { continue };
+                    // Traefik normalizes the path first, so `//admin` must not evade a rewrite of `/admin`.
+                    let normalized = || rewrite.of(&routes::normal_path(&self.sent)?);
+                    let Some(path) = rewrite.of(&self.sent).or_else(normalized) else { continue };
                     // Parts of it could come together to lead elsewhere.
                     let path = if climbs(&path) { None } else { routes::normal_path(&path) }.ok_or(Unclear::Path)?;
                     let before = std::mem::replace(&mut self.sent, path);
@@ -239,7 +241,10 @@ mod tests {
             let route = routes::read([&labels]).remove(0).routes.remove(0);
             let request = Request::builder().uri(path).header(HOST, "a.org").body(()).unwrap();
             let (mut question, mut headers) = (Question::of(&request).unwrap(), HeaderMap::new());
-            question.change(&route.on_the_way.path, &mut headers)?;
+            for step in route.on_the_way.steps {
+                let routes::Step::Path(change) = step else { panic!("{step:?}") };
+                question.change(&[change], &mut headers)?;
+            }
             let said: Vec<_> =
                 headers.iter().map(|(name, value)| format!(" {name}={}", value.to_str().unwrap())).collect();
             Ok(format!("{}{}", question.target().unwrap(), said.concat()))

@@ -176,8 +176,13 @@ impl Proxy {
                 continue;
             };
             let connections = self.connections.clone();
-            let client =
-                Client { address: remote.ip(), port: door.port, with_tls: door.with_tls, is_behind_proxy: false };
+            let client = Client {
+                address: remote.ip(),
+                port: door.port,
+                with_tls: door.with_tls,
+                is_behind_proxy: false,
+                is_offloaded: false,
+            };
             self.threads.spawn_to_end(&self.connections.clients, "client", async move {
                 // In one piece it is copied each time that it changes hands.
                 let served = async { Box::pin(connections.serve(open()?, client, Arc::new(slot))).await };

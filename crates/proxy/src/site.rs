@@ -5,7 +5,7 @@ use crate::config::{Config, TaskAddress};
 use crate::headers::Client;
 use crate::task::Task;
 use ipnet::IpNet;
-use routes::{Asked, Judge, Labels, Protocol, Reading, Route, Table, Taken};
+use routes::{Asked, Judge, Labels, Protocol, Reading, Resolution, Route, Table, Taken};
 use rustls::sign::CertifiedKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -141,8 +141,7 @@ impl Routes {
         let ends = |reading: &Reading| reading.routes.iter().map(End::of).collect();
         let ends: Vec<Vec<End>> = readings.iter().map(ends).collect();
         let routes = readings.iter().flat_map(|reading| &reading.routes);
-        let auths = routes.filter_map(|route| route.on_the_way.auth.as_ref());
-        let judges: BTreeSet<Judge> = auths.map(|auth| auth.judge.clone()).collect();
+        let judges: BTreeSet<Judge> = routes.flat_map(|route| route.on_the_way.authenticators()).cloned().collect();
         // Which routes are an older service's alone, managers tell users.
         let (table, taken) = Table::new(readings);
         Arc::new(Routes { labels, table, ends, judges, taken })
@@ -176,9 +175,16 @@ impl Site {
         let (mut services, mut tasks) = (Vec::new(), Tasks { before, all: BTreeMap::new() });
         let mut judges = BTreeMap::new();
         for judge in &routes.judges {
-            // Only tasks of services that have routes can be reached.
-            let candidates = config.services.iter().zip(&routes.ends).filter(|(_, ends)| !ends.is_empty());
-            if let Some(service) = judge.find(candidates.map(|(service, _)| (service, service.name.as_str()))) {
+            let found = match &judge.resolution {
+                Resolution::Service(name) => config.services.iter().find(|service| service.name == *name),
+                Resolution::Failed => None,
+                Resolution::Unavailable => {
+                    // Under an older manager, only tasks of services that have routes can be reached.
+                    let candidates = config.services.iter().zip(&routes.ends).filter(|(_, ends)| !ends.is_empty());
+                    judge.find(candidates.map(|(service, _)| (service, service.name.as_str())))
+                }
+            };
+            if let Some(service) = found {
                 let tasks = tasks.at(judge.port, judge.protocol, &service.tasks);
                 judges.insert(judge.clone(), (service.name.clone(), tasks));
             }
@@ -239,7 +245,19 @@ impl Site {
     /// The same for a client. Where a proxy in front has passed its request on, routes without TLS are meant as well: it may have ended there.
     pub(crate) fn find_for(&self, client: Client, asked: &Asked<'_>) -> Option<Found<'_>> {
         let found = self.find(client.with_tls, asked);
-        found.or_else(|| self.find(false, asked).filter(|_| client.is_behind_proxy))
+        let plain = client.is_behind_proxy.then(|| self.find(false, asked)).flatten();
+        // Traefik applies the routers of the port that the request arrives at, so their restrictions still hold.
+        let restricts =
+            |plain: &Route, secure: &Route| plain.is_stricter_than(secure) && !plain.on_the_way.requires_https();
+        match (found, plain) {
+            (Some(secure), Some(plain)) if client.is_offloaded && restricts(plain.route, secure.route) => Some(plain),
+            (found, plain) => found.or(plain),
+        }
+    }
+
+    /// Returns true if the route on port 443 for a request is stricter than its route on port 80.
+    pub(crate) fn is_stricter_with_tls(&self, plain: &Route, asked: &Asked<'_>) -> bool {
+        self.routes.table.stricter_with_tls(plain, asked).is_some()
     }
 
     /// Who decides on requests: the service's name, and its tasks.

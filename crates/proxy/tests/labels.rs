@@ -8,7 +8,7 @@ use seams::Clock as _;
 use seams::real::{OsRand, SystemClock};
 use std::net::IpAddr;
 use std::sync::Arc;
-use swarmlite_proxy::{Config, Service, TaskAddress};
+use swarmlite_proxy::{Config, Pem, Service, TaskAddress};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -226,6 +226,124 @@ async fn pages_of_other_sites_may_ask_where_a_route_says_so() {
         let got = world.get(&format!("PUT / HTTP/1.1\nHost: a.org\nOrigin: {origin}\n{login}\n\n")).await;
         assert_eq!((got.status(), got.header("vary")), ("200", Some("origin")));
         assert_eq!(got.header("access-control-allow-origin"), expected);
+    }
+}
+
+/// Configures one service with these labels, each without the prefix `traefik.http.`, and a login for ann.
+async fn with_routers(labels: &[(&str, &str)], config: Config) -> World {
+    let world = World::new().await;
+    let tasks = vec![TaskAddress { address: world.task(all_of_it).await, is_here: true }];
+    let login = ("middlewares.login.basicauth.users", "ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=");
+    let labels =
+        labels.iter().chain([&login]).map(|(name, value)| (format!("traefik.http.{name}"), (*value).to_owned()));
+    let services = vec![Service { name: "web".into(), labels: labels.collect(), port: PORT, tasks }];
+    world.proxy.tell(Config { services, ..config });
+    world
+}
+
+// Promise: proxy-labels
+#[tokio::test]
+async fn noop_router_and_tls_login_cannot_be_bypassed() {
+    let labels = [
+        ("routers.plain.rule", "Host(`a.org`)"),
+        ("routers.plain.entrypoints", "web"),
+        ("routers.office.rule", "Host(`a.org`)"),
+        ("routers.office.entrypoints", "office"),
+        ("routers.hide.rule", "Host(`a.org`) && PathPrefix(`/hidden`)"),
+        ("routers.hide.service", "noop@internal"),
+        ("routers.admin.rule", "Host(`a.org`) && PathPrefix(`/admin`)"),
+        ("routers.admin.tls", "true"),
+        ("routers.admin.middlewares", "login"),
+    ];
+    let world = with_routers(&labels, Config::default()).await;
+    for (path, expected) in [("/", "200"), ("/hidden", "418"), ("/admin", "307"), ("/x%2F..%2Fadmin", "307")] {
+        assert_eq!(world.get(&format!("GET {path} HTTP/1.1\nHost: a.org\n\n")).await.status(), expected, "{path}");
+    }
+}
+
+// Promise: proxy-certificate
+#[tokio::test]
+async fn plain_twin_redirects_once_the_host_has_a_certificate() {
+    let labels = [
+        ("routers.plain.rule", "Host(`a.org`)"),
+        ("routers.plain.entrypoints", "web"),
+        ("routers.secure.rule", "Host(`a.org`) && Path(`/both`)"),
+        ("routers.secure.tls", "true"),
+    ];
+    let certificates = vec![Pem(ca::self_signed("a.org", SystemClock.unix_now(), &OsRand).unwrap())];
+    let world = with_routers(&labels, Config { certificates, ..Config::default() }).await;
+    for (path, expected) in [("/both", "307"), ("/plain-only", "200")] {
+        assert_eq!(world.get(&format!("GET {path} HTTP/1.1\nHost: a.org\n\n")).await.status(), expected, "{path}");
+    }
+}
+
+// Promise: proxy-labels
+#[tokio::test]
+async fn tls_offloading_keeps_the_guards_of_port_80() {
+    let labels = [
+        ("routers.site.rule", "Host(`a.org`)"),
+        ("routers.admin.rule", "Host(`a.org`) && PathPrefix(`/admin`)"),
+        ("routers.admin.entrypoints", "web"),
+        ("routers.admin.middlewares", "login"),
+    ];
+    let world =
+        with_routers(&labels, Config { trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()], ..Config::default() })
+            .await;
+    for (path, expected) in [("/", "200"), ("/admin", "401")] {
+        let got = world.get(&format!("GET {path} HTTP/1.1\nHost: a.org\nX-Forwarded-Proto: https\n\n")).await;
+        assert_eq!(got.status(), expected, "{path}");
+    }
+}
+
+// Promise: proxy-labels
+#[tokio::test]
+async fn middlewares_run_in_declared_order() {
+    let definitions = [
+        ("routers.a.rule", "Host(`a.org`)"),
+        ("middlewares.away.redirectregex.regex", "^http://a.org/x"),
+        ("middlewares.away.redirectregex.replacement", "http://b.org/"),
+        ("middlewares.cut.stripprefix.prefixes", "/x"),
+        ("middlewares.frame.headers.framedeny", "true"),
+        ("middlewares.anonymous.headers.customrequestheaders.Authorization", ""),
+    ];
+    let login = "Authorization: Basic YW5uOmEgbG9uZyBwYXNzd29yZCwg\n";
+    for (order, header, expected) in [
+        ("login,away", "", ("401", None)),
+        ("away,login", "", ("307", None)),
+        ("cut,away", "", ("200", None)),
+        ("frame,login", "", ("401", Some("DENY"))),
+        ("login,frame", "", ("401", None)),
+        ("anonymous,login", login, ("401", None)),
+        ("login,anonymous", login, ("200", None)),
+    ] {
+        let world =
+            with_routers(&[&definitions[..], &[("routers.a.middlewares", order)]].concat(), Config::default()).await;
+        let got = world.get(&format!("GET /x HTTP/1.1\nHost: a.org\n{header}\n")).await;
+        assert_eq!((got.status(), got.header("x-frame-options")), expected, "{order}");
+    }
+}
+
+// Promise: proxy-labels
+#[tokio::test]
+async fn only_the_resolved_authenticator_is_asked() {
+    let world = World::new().await;
+    let deny = |_: &Message| answer("").replace("200 OK", "401 Unauthorized");
+    let (allows, denies) = (world.task(all_of_it).await, world.task(deny).await);
+    let service = |name: &str, labels: &[(&str, &str)], address: IpAddr| {
+        let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        Service { name: name.into(), labels, port: PORT, tasks: vec![TaskAddress { address, is_here: true }] }
+    };
+    for (resolved, expected) in [("shop_gate", "401"), ("", "503")] {
+        let labels = [
+            ("traefik.http.routers.a.rule", "Host(`a.org`)"),
+            ("traefik.http.routers.a.middlewares", "sso"),
+            ("traefik.http.middlewares.sso.forwardauth.address", "http://gate:18080/"),
+            ("swarmlite.route.authenticator.gate", resolved),
+        ];
+        let other = service("toll_gate", &[("swarmlite.route", "b.org")], allows);
+        let services = vec![other, service("shop_gate", &[], denies), service("shop_web", &labels, allows)];
+        world.proxy.tell(Config { services, ..Config::default() });
+        assert_eq!(world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.status(), expected, "{resolved}");
     }
 }
 

@@ -1,8 +1,12 @@
 //! Traefik's `forwardauth`: a service is asked of each request whether it may pass.
 
-use crate::Protocol;
 use crate::middleware::is_header;
 use crate::values::{list, truth};
+use crate::{Labels, Protocol};
+
+/// The prefix of the labels in which a manager passes the resolved addresses of a service's `forwardauth` middlewares to the proxies.
+/// The host follows the prefix. The value is a service name, or empty if the host does not resolve.
+pub const AUTHENTICATOR_PREFIX: &str = "swarmlite.route.authenticator.";
 
 /// Who is asked, and what is said.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -26,6 +30,20 @@ pub struct Judge {
     pub port: u16,
     /// What they speak there.
     pub protocol: Protocol,
+    /// The service that the manager resolved the host to.
+    pub resolution: Resolution,
+}
+
+/// The result of resolving the host of a `forwardauth` address.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Resolution {
+    /// The manager runs an earlier release, which does not resolve hosts.
+    #[default]
+    Unavailable,
+    /// The host resolves to no service, or is ambiguous.
+    Failed,
+    /// The name of the service.
+    Service(String),
 }
 
 // === impl ForwardAuth ===
@@ -76,13 +94,23 @@ fn address(text: &str) -> Result<(Judge, String), String> {
         return Err(what());
     }
     let page = if page.starts_with('/') { page.to_owned() } else { format!("/{page}") };
-    Ok((Judge { host: host.to_owned(), port, protocol }, page))
+    Ok((Judge { host: host.to_owned(), port, protocol, resolution: Resolution::Unavailable }, page))
 }
 
 // === impl Judge ===
 
 impl Judge {
-    /// The service that it is: the one of this name, or the only one that is called so in its stack.
+    /// Reads the manager's result from the labels of the service that defines the middleware.
+    pub(crate) fn resolve(&mut self, labels: &Labels) {
+        self.resolution = match labels.get(&format!("{AUTHENTICATOR_PREFIX}{}", self.host)) {
+            None => Resolution::Unavailable,
+            Some(name) if name.is_empty() => Resolution::Failed,
+            Some(name) => Resolution::Service(name.clone()),
+        };
+    }
+
+    /// Matches the host against service names as earlier releases do. This keeps logins working during an upgrade, while the
+    /// resolution is [`Resolution::Unavailable`].
     pub fn find<'a, T>(&self, services: impl Iterator<Item = (T, &'a str)>) -> Option<T> {
         let mut in_stacks = Vec::new();
         for (service, name) in services {

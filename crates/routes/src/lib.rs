@@ -8,6 +8,8 @@
 
 mod cookie;
 mod cors;
+#[cfg(test)]
+mod fail_closed_tests;
 mod forward_auth;
 mod host;
 mod key;
@@ -16,9 +18,11 @@ mod limits;
 mod middleware;
 mod own;
 mod path;
+mod pattern;
 mod reading;
 mod rewrite;
 mod rule;
+mod step;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -28,18 +32,18 @@ mod values;
 
 pub use cookie::Cookie;
 pub use cors::Cors;
-pub use forward_auth::{ForwardAuth, Judge};
+pub use forward_auth::{AUTHENTICATOR_PREFIX, ForwardAuth, Judge, Resolution};
 pub use host::{Host, HostError};
-pub use labels::{PORT_LABEL, of_traefik, read};
-pub use limits::{BODY_LABEL, Clients, Limits, Rate, TIMEOUT_LABEL};
+pub use labels::{PORT_LABEL, authenticator_hosts, inactive_labels, of_traefik, read};
+pub use limits::{BODY_LABEL, Limits, Rate, TIMEOUT_LABEL, is_allowed};
 pub use own::{OwnRoute, OwnRouteError, ROUTE_LABEL};
 pub use path::normal_path;
+pub use pattern::Pattern;
 pub use reading::{Labels, Reading, Trouble};
 pub use rewrite::{PathChange, Rewrite};
 pub use rule::{Asked, Rule, RuleError};
-pub use table::{Table, Taken};
-
-use std::collections::BTreeMap;
+pub use step::Step;
+pub use table::{Override, Table, Taken};
 
 /// Where requests of some kind go, and what happens to them on the way.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +56,10 @@ pub struct Route {
     pub rule: Rule,
     /// Nobody gets in when it is false: something about the route is not understood.
     pub is_open: bool,
+    /// False if the proxy cannot reach the service's tasks. The route still blocks the requests that it matches.
+    pub is_active: bool,
+    /// The router's service is `noop@internal`: its middlewares run, and no task receives the request.
+    pub is_noop: bool,
     /// Of two routes for one request, the one with more; the longer rule where nobody said.
     pub priority: i64,
     /// Over which doors they come.
@@ -90,27 +98,13 @@ pub enum Protocol {
 /// What happens to a request before a task gets it, and to the answer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OnTheWay {
-    /// Those who come without TLS are sent to the same page with it.
+    /// Set if the route is meant to redirect clients without TLS once the host has a certificate.
     pub to_https: Option<Redirect>,
-    /// Those who are sent to another page, and how.
-    pub rewrites: Vec<(Rewrite, Redirect)>,
+    /// The actions of the middlewares, in declared order.
+    pub steps: Vec<Step>,
     /// Leads a client back to the same task.
     pub cookie: Option<Cookie>,
-    /// Who may in, as `htpasswd` writes it: `name:hash`. Nobody is asked when there are none.
-    pub users: Vec<String>,
-    /// A service that is asked of each request whether it may pass.
-    pub auth: Option<ForwardAuth>,
-    /// What becomes of the path, one after the other.
-    pub path: Vec<PathChange>,
-    /// Headers that the task gets; an empty value takes one away.
-    pub request_headers: BTreeMap<String, String>,
-    /// Headers that the client gets; an empty value takes one away.
-    pub response_headers: BTreeMap<String, String>,
-    /// The pages of other sites that may ask.
-    pub cors: Option<Cors>,
-    /// The clients that it is for.
-    pub clients: Clients,
-    /// What their requests may ask of the service.
+    /// Limits for each request.
     pub limits: Limits,
 }
 
@@ -128,7 +122,54 @@ impl Doors {
     pub const ALL: Doors = Doors { http: true, https: true };
 }
 
+impl OnTheWay {
+    /// The CORS settings, if a middleware has any.
+    pub fn cors(&self) -> Option<&Cors> {
+        self.steps.iter().find_map(|step| if let Step::Preflight(cors) = step { Some(cors) } else { None })
+    }
+
+    /// The authentication services that must approve a request.
+    pub fn authenticators(&self) -> impl Iterator<Item = &Judge> {
+        self.steps.iter().filter_map(|step| if let Step::ForwardAuth(auth) = step { Some(&auth.judge) } else { None })
+    }
+
+    /// Returns true if a middleware redirects every client without TLS.
+    pub fn requires_https(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::RedirectToHttps(_)))
+    }
+
+    fn access_checks(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| step.is_access_check())
+    }
+}
+
 impl Route {
+    /// Returns true if the route rejects all requests, because of a label or because it is inactive.
+    pub fn is_blocked(&self) -> bool {
+        !self.is_open || !self.is_active
+    }
+
+    /// Returns true if this route may reject a client that `other` admits.
+    pub fn is_stricter_than(&self, other: &Route) -> bool {
+        let is_missing = |check: &Step| !other.on_the_way.steps.contains(check);
+        let admits_some = !other.is_blocked() && !other.is_noop;
+        admits_some && (self.is_blocked() || self.is_noop || self.on_the_way.access_checks().any(is_missing))
+    }
+
+    /// Ranks how much the labels restrict access; 0 is no restriction.
+    pub(crate) fn strictness(&self) -> u8 {
+        match self {
+            Route { is_open: false, .. } => 3,
+            Route { is_noop: true, .. } if !self.on_the_way.requires_https() => 2,
+            _ => u8::from(self.on_the_way.access_checks().next().is_some()),
+        }
+    }
+
+    /// Returns true if the route only redirects port 80 to HTTPS, so that no service sees its requests.
+    pub fn is_https_redirect(&self) -> bool {
+        self.on_the_way.requires_https() && !self.doors.https && self.on_the_way.authenticators().next().is_none()
+    }
+
     /// Nobody knows which requests it means, beside some that may be another service's.
     pub fn is_vague(&self) -> bool {
         !self.is_open && (self.rule.unclear().is_some() || !self.rule.names_hosts())
@@ -136,10 +177,9 @@ impl Route {
 
     /// Whether requests can be told by its rule. One that names no host may only send everybody on to https.
     pub(crate) fn check_rule(&self, example: &str) -> Result<(), String> {
-        let sends_on = self.on_the_way.to_https.is_some() && !self.doors.https;
         match self.rule.unclear() {
             Some(condition) => Err(format!("`{condition}` is not understood")),
-            None if self.rule.names_hosts() || sends_on => Ok(()),
+            None if self.rule.names_hosts() || self.is_https_redirect() => Ok(()),
             None => Err(format!("it would take requests for all hosts: add {example}")),
         }
     }

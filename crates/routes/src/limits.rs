@@ -29,15 +29,6 @@ pub struct Rate {
     pub burst: u32,
 }
 
-/// The clients that a route is for.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Clients {
-    /// `None` for everybody.
-    pub only: Option<Vec<IpNet>>,
-    /// How often each may ask.
-    pub rate: Option<Rate>,
-}
-
 // === impl Limits ===
 
 impl Limits {
@@ -68,14 +59,9 @@ impl Limits {
     }
 }
 
-// === impl Clients ===
-
-impl Clients {
-    /// Whether a client with this address may ask at all.
-    pub fn include(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        self.only.as_ref().is_none_or(|only| only.iter().any(|network| network.contains(&address)))
-    }
+/// Returns true if a client's address is in one of the networks of an allow list.
+pub fn is_allowed(networks: &[IpNet], address: IpAddr) -> bool {
+    networks.iter().any(|network| network.contains(&address.to_canonical()))
 }
 
 /// Networks, or addresses alone, with commas between them.
@@ -107,7 +93,7 @@ mod tests {
 
     #[test]
     fn clients_are_known_by_their_networks() {
-        let only = |text| Clients { only: Some(networks(text).unwrap()), rate: None };
+        let only = |text| networks(text).unwrap();
         let office = only("10.0.0.0/8, 192.0.2.7, 2001:db8::/32");
         for (address, expected) in [
             ("10.1.2.3", true),
@@ -116,10 +102,9 @@ mod tests {
             ("2001:db8::1", true),
             ("192.0.2.8", false),
         ] {
-            assert_eq!(office.include(address.parse().unwrap()), expected, "{address}");
+            assert_eq!(is_allowed(&office, address.parse().unwrap()), expected, "{address}");
         }
-        assert!(!only("").include([10, 0, 0, 1].into()), "nobody is named");
-        assert!(Clients::default().include([10, 0, 0, 1].into()));
+        assert!(!is_allowed(&only(""), [10, 0, 0, 1].into()), "nobody is named");
         assert!(networks("10.0.0.0/40").is_err() && networks("office").is_err());
     }
 }

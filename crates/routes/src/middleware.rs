@@ -4,13 +4,15 @@ use crate::key::{Key, local};
 use crate::limits::networks;
 use crate::reading::Labels;
 use crate::values::{Fault, list, truth};
-use crate::{Cors, Limits, OnTheWay, PathChange, Rate, Redirect, Rewrite, normal_path};
-use std::collections::BTreeMap;
+use crate::{Cors, ForwardAuth, Limits, OnTheWay, PathChange, Rate, Redirect, Rewrite, Step, normal_path};
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
 /// How many chains may stand in each other.
 const CHAIN_MAX: usize = 8;
+/// The most middlewares of one router, including those in chains.
+const PER_ROUTER_MAX: usize = 100;
 /// The greatest work that a hash may ask for: it doubles with each step, and 14 takes a second.
 const COST_MAX: u32 = 14;
 
@@ -49,7 +51,14 @@ pub(crate) struct Known<'a> {
 pub(crate) struct Middleware {
     /// `basicauth`, `headers` …
     kind: String,
-    does: OnTheWay,
+    /// Its action, where a single option defines that.
+    step: Option<Step>,
+    to_https: Option<Redirect>,
+    auth: Option<ForwardAuth>,
+    cors: Cors,
+    request_headers: BTreeMap<String, String>,
+    response_headers: BTreeMap<String, String>,
+    limits: Limits,
     /// Others that it stands for, one after the other.
     chain: Vec<String>,
     /// Which addresses or paths become others, and which.
@@ -73,13 +82,20 @@ impl Middlewares {
                 of_service.entry(name).or_default().set(&option, label, value);
             }
         }
-        for (name, middleware) in of_service {
+        for (name, mut middleware) in of_service {
+            middleware.auth.iter_mut().for_each(|auth| auth.judge.resolve(labels));
             let known = self.0.entry(name.clone()).or_insert_with(|| middleware.clone());
             if *known != middleware {
                 let text = "the labels of two other services say different things: define it beside this route";
                 known.faults.push((format!("traefik.http.middlewares.{name}.{}", middleware.kind), text.to_owned()));
             }
         }
+    }
+
+    /// The hosts in the addresses of the `forwardauth` middlewares.
+    pub(crate) fn authenticator_hosts(self) -> BTreeSet<String> {
+        let hosts = self.0.into_values().filter_map(|middleware| Some(middleware.auth?.judge.host));
+        hosts.filter(|host| !host.is_empty()).collect()
     }
 }
 
@@ -92,56 +108,67 @@ impl<'a> Known<'a> {
         Known { own, all }
     }
 
-    /// Adds what one of them does, as `label` asks for it, or says what keeps it from being known.
-    pub(crate) fn apply(&self, name: &str, label: &str, to: &mut OnTheWay) -> Result<(), Vec<Fault>> {
-        self.apply_within(name, label, to, CHAIN_MAX)
+    /// Appends the steps of the middlewares that `label` lists, and returns the errors.
+    pub(crate) fn apply(&self, names: &str, label: &str, to: &mut OnTheWay) -> Vec<Fault> {
+        let (mut faults, mut left) = (Vec::new(), PER_ROUTER_MAX);
+        for name in list(names).take(PER_ROUTER_MAX + 1) {
+            faults.extend(self.apply_within(name, label, to, CHAIN_MAX, &mut left).err().unwrap_or_default());
+        }
+        faults.dedup();
+        faults
     }
 
-    fn apply_within(&self, name: &str, label: &str, to: &mut OnTheWay, depth: usize) -> Result<(), Vec<Fault>> {
-        let fail = |text: String| Err(vec![(label.to_owned(), text)]);
-        let Some(middleware) = local(name).and_then(|name| self.own.0.get(&name).or(self.all.0.get(&name))) else {
-            return fail(format!(
-                "there is no middleware `{name}` in any service's labels; if it went with Traefik's own service, define it here"
-            ));
+    fn get(&self, name: &str) -> Option<&Middleware> {
+        local(name).and_then(|name| self.own.0.get(&name).or(self.all.0.get(&name)))
+    }
+
+    /// Explains how to fix a reference to a middleware that no label defines.
+    fn missing(&self, name: &str) -> String {
+        let (short, provider) = name.split_once('@').unwrap_or((name, ""));
+        let define = format!("define it with labels `traefik.http.middlewares.{short}.*` on any service");
+        let advice = match (local(name), self.get(short)) {
+            (Some(_), _) => define,
+            (None, Some(_)) => format!("labels define `{short}`, so remove `@{provider}` from the name"),
+            (None, None) => format!(
+                "the swarm does not read Traefik's own configuration, so {define}, and remove `@{provider}` from the name"
+            ),
         };
+        format!("there is no middleware `{name}`: {advice}")
+    }
+
+    fn apply_within(
+        &self,
+        name: &str,
+        label: &str,
+        to: &mut OnTheWay,
+        depth: usize,
+        left: &mut usize,
+    ) -> Result<(), Vec<Fault>> {
+        let fail = |text: String| Err(vec![(label.to_owned(), text)]);
+        let Some(fewer) = left.checked_sub(1) else {
+            return fail(format!("a router can have at most {PER_ROUTER_MAX} middlewares, including those in chains"));
+        };
+        *left = fewer;
+        let Some(middleware) = self.get(name) else { return fail(self.missing(name)) };
         if !middleware.faults.is_empty() {
             return Err(middleware.faults.clone());
         }
         if middleware.kind == "chain" {
             let Some(depth) = depth.checked_sub(1) else { return fail(format!("the chain `{name}` has no end")) };
-            return middleware.chain.iter().try_for_each(|name| self.apply_within(name, label, to, depth));
+            let label = format!("traefik.http.middlewares.{}.chain.middlewares", local(name).unwrap_or_default());
+            return middleware.chain.iter().try_for_each(|name| self.apply_within(name, &label, to, depth, left));
         }
-        if middleware.kind == "basicauth" && middleware.does.users.is_empty() {
+        if middleware.kind == "basicauth" && middleware.step.is_none() {
             return fail(format!("the middleware `{name}` names no users: give it `basicauth.users`"));
         }
-        if middleware.does.auth.as_ref().is_some_and(|auth| auth.judge.host.is_empty()) {
+        if middleware.auth.as_ref().is_some_and(|auth| auth.judge.host.is_empty()) {
             return fail(format!("the middleware `{name}` does not say who decides: give it `forwardauth.address`"));
         }
-        let does = middleware.done().map_err(|text| vec![(label.to_owned(), text)])?;
-        if !to.users.is_empty() && !does.users.is_empty() {
+        if to.cors().is_some() && middleware.cors != Cors::default() {
             return fail(format!("two middlewares of the kind `{}` are not understood", middleware.kind));
         }
-        to.to_https = to.to_https.or(does.to_https);
-        to.rewrites.extend(does.rewrites);
-        to.users.extend(does.users);
-        to.path.extend(does.path);
-        // Requests pass the first one first, and answers pass it last.
-        to.request_headers.extend(does.request_headers);
-        for (name, value) in does.response_headers {
-            to.response_headers.entry(name).or_insert(value);
-        }
-        if to.cors.is_some() && does.cors.is_some()
-            || to.auth.is_some() && does.auth.is_some()
-            || to.clients.rate.is_some() && does.clients.rate.is_some()
-            || to.clients.only.is_some() && does.clients.only.is_some()
-        {
-            return fail(format!("two middlewares of the kind `{}` are not understood", middleware.kind));
-        }
-        to.cors = to.cors.take().or(does.cors);
-        to.auth = to.auth.take().or(does.auth);
-        to.clients.rate = to.clients.rate.or(does.clients.rate);
-        to.clients.only = to.clients.only.take().or(does.clients.only);
-        to.limits = to.limits.and(does.limits);
+        to.steps.extend(middleware.steps().map_err(|text| vec![(label.to_owned(), text)])?);
+        to.limits = to.limits.and(middleware.limits);
         Ok(())
     }
 }
@@ -149,28 +176,33 @@ impl<'a> Known<'a> {
 // === impl Middleware ===
 
 impl Middleware {
-    /// What it does, all its options together.
-    pub(crate) fn done(&self) -> Result<OnTheWay, String> {
-        let mut does = self.does.clone();
-        does.response_headers.extend(self.strict_transport());
+    /// The steps that its options define together.
+    pub(crate) fn steps(&self) -> Result<Vec<Step>, String> {
+        let mut steps: Vec<Step> = self.step.iter().cloned().collect();
+        steps.extend(self.to_https.map(Step::RedirectToHttps));
+        steps.extend(self.auth.clone().map(Step::ForwardAuth));
         match &self.rewrite {
             (None, None) => {}
             (Some(from), Some(to)) if self.kind == "replacepathregex" => {
-                does.path.push(PathChange::Replace(Rewrite::new(from.trim(), to.trim())?));
+                steps.push(Step::Path(PathChange::Replace(Rewrite::new(from.trim(), to.trim())?)));
             }
             (Some(from), Some(to)) => {
                 let how = if self.is_permanent { Redirect::Permanent } else { Redirect::Temporary };
-                does.rewrites.push((Rewrite::new(from, to)?, how));
+                steps.push(Step::Redirect(Rewrite::new(from, to)?, how));
             }
             _ => return Err(format!("`{}` needs both `regex` and `replacement`", self.kind)),
         }
         // Options that switch something off leave the answer to the service.
-        does.cors = does.cors.filter(|cors| *cors != Cors::default());
+        steps.extend((self.cors != Cors::default()).then(|| Step::Preflight(self.cors.clone())));
         let (average, period, burst) = self.rate;
         // Traefik's defaults: a second, and one at once. Without an average there is no limit.
         let period = if period.is_zero() { Duration::from_secs(1) } else { period };
-        does.clients.rate = period.checked_div(average).map(|every| Rate { every, burst: burst.max(1) });
-        Ok(does)
+        steps.extend(period.checked_div(average).map(|every| Step::RateLimit(Rate { every, burst: burst.max(1) })));
+        let mut response_headers = self.response_headers.clone();
+        response_headers.extend(self.strict_transport());
+        steps.extend((!self.request_headers.is_empty()).then(|| Step::RequestHeaders(self.request_headers.clone())));
+        steps.extend((!response_headers.is_empty()).then_some(Step::ResponseHeaders(response_headers)));
+        Ok(steps)
     }
 
     /// What is wrong with it.
@@ -204,10 +236,10 @@ impl Middleware {
     fn effect(&mut self, kind: &str, option: &str, value: &str) -> Result<(), String> {
         match (kind, option) {
             ("redirectscheme", "scheme") if value == "https" => {
-                self.does.to_https.get_or_insert(Redirect::Temporary);
+                self.to_https.get_or_insert(Redirect::Temporary);
             }
             ("redirectscheme", "permanent") if truth(value) == Some(true) => {
-                self.does.to_https = Some(Redirect::Permanent);
+                self.to_https = Some(Redirect::Permanent);
             }
             ("redirectscheme", "permanent") if truth(value) == Some(false) => {}
             ("redirectscheme", "port") if value == "443" => {}
@@ -216,27 +248,27 @@ impl Middleware {
             ("redirectregex", "permanent") if truth(value).is_some() => self.is_permanent = truth(value) == Some(true),
             // The swarm asks another task where nothing of a request has left.
             ("retry", _) | ("contenttype", _) => {}
-            ("basicauth", "users") => self.does.users = users(value)?,
+            ("basicauth", "users") => self.step = Some(Step::BasicAuth(users(value)?)),
             ("basicauth", "realm") => {}
             ("basicauth", "removeheader") if truth(value) == Some(true) => {
-                self.does.request_headers.insert("Authorization".to_owned(), String::new());
+                self.request_headers.insert("Authorization".to_owned(), String::new());
             }
             ("basicauth", "removeheader") if truth(value) == Some(false) => {}
             ("stripprefix", "prefixes") => {
-                self.does.path = vec![PathChange::Strip(list(value).map(str::to_owned).collect())];
+                self.step = Some(Step::Path(PathChange::Strip(list(value).map(str::to_owned).collect())));
             }
             ("stripprefix", "forceslash") => {}
-            ("addprefix", "prefix") => self.does.path = vec![PathChange::Add(whole_path(value)?)],
+            ("addprefix", "prefix") => self.step = Some(Step::Path(PathChange::Add(whole_path(value)?))),
             ("replacepath", "path") => {
                 let all = Rewrite::new("^.*$", &whole_path(value)?.replace('$', "$$"))?;
-                self.does.path = vec![PathChange::Replace(all)];
+                self.step = Some(Step::Path(PathChange::Replace(all)));
             }
             ("chain", "middlewares") => self.chain = list(value).map(str::to_owned).collect(),
-            ("forwardauth", _) => self.does.auth.get_or_insert_default().set(option, value)?,
+            ("forwardauth", _) => self.auth.get_or_insert_default().set(option, value)?,
             // Only the answer's size is another one.
             ("compress", _) => {}
             // The second is the name in version 2.
-            ("ipallowlist" | "ipwhitelist", "sourcerange") => self.does.clients.only = Some(networks(value)?),
+            ("ipallowlist" | "ipwhitelist", "sourcerange") => self.step = Some(Step::AllowList(networks(value)?)),
             ("ratelimit", "average") => self.rate.0 = number(value)?,
             ("ratelimit", "burst") => self.rate.2 = number(value)?,
             ("ratelimit", "period") => {
@@ -245,7 +277,7 @@ impl Middleware {
             ("buffering", "maxrequestbodybytes") => {
                 // None, in Traefik's words.
                 let bytes = Some(number(value)?).filter(|bytes| *bytes > 0);
-                self.does.limits = Limits { body_bytes: bytes, timeout: None };
+                self.limits = Limits { body_bytes: bytes, timeout: None };
             }
             // How much of a request, and of an answer, lies where on the way.
             ("buffering", "memrequestbodybytes" | "memresponsebodybytes") => {}
@@ -263,8 +295,8 @@ impl Middleware {
                 return Err(text.to_owned());
             }
             let headers = match direction {
-                "customrequestheaders" => &mut self.does.request_headers,
-                "customresponseheaders" => &mut self.does.response_headers,
+                "customrequestheaders" => &mut self.request_headers,
+                "customresponseheaders" => &mut self.response_headers,
                 _ => return Err("this is not understood".to_owned()),
             };
             headers.insert(name.to_owned(), value.to_owned());
@@ -274,15 +306,13 @@ impl Middleware {
             self.strict.insert(option.to_owned(), value.to_owned());
             return Ok(());
         }
-        let mut cors = self.does.cors.clone().unwrap_or_default();
-        if cors.set(option, value).is_some() {
-            self.does.cors = Some(cors);
+        if self.cors.set(option, value).is_some() {
             return Ok(());
         }
         let (name, value) = match (option, truth(value)) {
             // The exact one counts.
-            ("framedeny", Some(true)) if self.does.response_headers.contains_key("X-Frame-Options") => return Ok(()),
-            ("browserxssfilter", Some(true)) if self.does.response_headers.contains_key("X-XSS-Protection") => {
+            ("framedeny", Some(true)) if self.response_headers.contains_key("X-Frame-Options") => return Ok(()),
+            ("browserxssfilter", Some(true)) if self.response_headers.contains_key("X-XSS-Protection") => {
                 return Ok(());
             }
             ("framedeny", Some(true)) => ("X-Frame-Options", "DENY"),
@@ -295,7 +325,7 @@ impl Middleware {
             // A redirect to https looks at the connection itself.
             _ if option.starts_with("sslproxyheaders") => return Ok(()),
             ("sslredirect", Some(true)) => {
-                self.does.to_https = Some(Redirect::Permanent);
+                self.to_https = Some(Redirect::Permanent);
                 return Ok(());
             }
             ("featurepolicy", _) => ("Feature-Policy", value),
@@ -310,7 +340,7 @@ impl Middleware {
         if value.contains(|letter: char| letter.is_control()) {
             return Err("the value of a header is one line".to_owned());
         }
-        self.does.response_headers.insert(name.to_owned(), value.to_owned());
+        self.response_headers.insert(name.to_owned(), value.to_owned());
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use crate::host::{Host, HostError};
 use crate::path::normal_path;
+use crate::pattern::Pattern;
 
 /// The longest rule, in bytes.
 const BYTES_MAX: usize = 16 << 10;
@@ -9,10 +10,7 @@ const BYTES_MAX: usize = 16 << 10;
 const DEPTH_MAX: usize = 32;
 
 /// Conditions of Traefik's that are not understood; the last ones are of version 1.
-const NOT_UNDERSTOOD: [&str; 16] = [
-    "HostRegexp",
-    "HostHeader",
-    "PathRegexp",
+const NOT_UNDERSTOOD: [&str; 13] = [
     "Header",
     "Headers",
     "HeaderRegexp",
@@ -43,6 +41,8 @@ pub enum Rule {
     PathPrefix(String),
     /// Those with this method.
     Method(String),
+    /// Requests whose host or path matches a regular expression.
+    Pattern(Pattern),
     /// Some, by a condition that Traefik knows and this does not.
     Unclear(String),
     /// All others.
@@ -117,6 +117,7 @@ impl Rule {
             Rule::Path(path) => Some(asked.path == path),
             Rule::PathPrefix(start) => Some(asked.path.starts_with(start.as_str())),
             Rule::Method(method) => Some(asked.method == method),
+            Rule::Pattern(pattern) => pattern.matches(asked),
             Rule::Unclear(_) => None,
             Rule::Not(rule) => rule.decide(asked).map(|said| !said),
             Rule::All(rules) => settled(rules, false),
@@ -130,7 +131,7 @@ impl Rule {
             Rule::Unclear(condition) => Some(condition),
             Rule::Not(rule) => rule.unclear(),
             Rule::All(rules) | Rule::Any(rules) => rules.iter().find_map(Rule::unclear),
-            Rule::Host(_) | Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) => None,
+            Rule::Host(_) | Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) => None,
         }
     }
 
@@ -141,7 +142,7 @@ impl Rule {
             Rule::All(rules) | Rule::Any(rules) => rules.iter().flat_map(Rule::hosts).collect(),
             // Those are the hosts that it does not mean.
             Rule::Not(_) => Vec::new(),
-            Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Unclear(_) => Vec::new(),
+            Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) | Rule::Unclear(_) => Vec::new(),
         }
     }
 
@@ -151,18 +152,38 @@ impl Rule {
             Rule::Host(_) => true,
             Rule::All(rules) => rules.iter().any(Rule::names_hosts),
             Rule::Any(rules) => rules.iter().all(Rule::names_hosts),
-            Rule::Not(_) | Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Unclear(_) => false,
+            Rule::Not(_)
+            | Rule::Path(_)
+            | Rule::PathPrefix(_)
+            | Rule::Method(_)
+            | Rule::Pattern(_)
+            | Rule::Unclear(_) => false,
+        }
+    }
+
+    /// The paths and methods in the rule, from which sample requests are built.
+    pub(crate) fn samples<'a>(&'a self, paths: &mut Vec<&'a str>, methods: &mut Vec<&'a str>) {
+        match self {
+            Rule::Path(path) | Rule::PathPrefix(path) => paths.push(path),
+            Rule::Method(method) => methods.push(method),
+            Rule::Not(rule) => rule.samples(paths, methods),
+            Rule::All(rules) | Rule::Any(rules) => rules.iter().for_each(|rule| rule.samples(paths, methods)),
+            Rule::Host(_) | Rule::Pattern(_) | Rule::Unclear(_) => {}
         }
     }
 
     /// Reads what Traefik 2 and 3 take for a rule.
     pub fn parse(text: &str) -> Result<Rule, RuleError> {
+        Rule::parse_with(text, false)
+    }
+
+    fn parse_with(text: &str, is_lenient: bool) -> Result<Rule, RuleError> {
         if text.len() > BYTES_MAX {
             return Err(RuleError::TooLarge);
         }
-        let mut reader = Reader { rest: text, depth: 0 };
+        let mut reader = Reader { rest: text, depth: 0, is_lenient };
         let rule = reader.any()?;
-        if reader.rest.trim_start().is_empty() { Ok(rule) } else { Err(reader.missing("`&&` or `||`")) }
+        if skip_space(reader.rest).is_empty() { Ok(rule) } else { Err(reader.missing("`&&` or `||`")) }
     }
 
     /// The condition of this name, with these values: one of them must hold.
@@ -175,10 +196,12 @@ impl Rule {
             "hostregexp" if values.iter().all(|value| is_any_host(value)) => {
                 return Ok(Rule::All(Vec::new()));
             }
-            "hostregexp" if patterns(values).is_some() => {
-                let hosts = patterns(values).into_iter().flatten().map(Rule::Host).collect();
-                return Ok(Rule::Any(hosts).simplified());
+            "hostregexp" => {
+                let hosts = patterns(values).map(|hosts| Rule::Any(hosts).simplified());
+                return Ok(hosts.unwrap_or_else(|| unsupported(name, values, Pattern::host)));
             }
+            "hostheader" => return Ok(unsupported_hosts(name, values)),
+            "pathregexp" => return Ok(unsupported(name, values, Pattern::path)),
             _ if NOT_UNDERSTOOD.iter().any(|known| name.eq_ignore_ascii_case(known)) => {
                 return Ok(Rule::Unclear(name.to_owned()));
             }
@@ -186,12 +209,17 @@ impl Rule {
         };
         // Traefik 1 and 2 take braces in a path for a pattern.
         if known.starts_with("Path") && values.iter().any(|value| value.contains('{')) {
-            return Ok(Rule::Unclear(name.to_owned()));
+            return Ok(unsupported(name, values, Pattern::path_template));
         }
         let path = |text: &String| normal_path(text).ok_or_else(|| RuleError::Path(text.clone()));
         let rule = |value: &String| match known {
             "Host" => value.parse::<Host>().map(Rule::Host).map_err(RuleError::from),
             "Path" => path(value).map(Rule::Path),
+            // `/.` is the start of `/.git`, and not a dot segment.
+            "PathPrefix" if value.ends_with('.') => {
+                let longer = path(value).and_then(|_| path(&format!("{value}x")))?;
+                Ok(Rule::PathPrefix(longer.strip_suffix('x').unwrap_or(&longer).to_owned()))
+            }
             "PathPrefix" => path(value).map(Rule::PathPrefix),
             _ => Ok(Rule::Method(value.to_ascii_uppercase())),
         };
@@ -199,12 +227,20 @@ impl Rule {
         if rules.is_empty() { Err(RuleError::Values(known, example)) } else { Ok(Rule::Any(rules).simplified()) }
     }
 
-    /// What a text may mean that is no rule: requests for the hosts that it names. `None` when it names none.
+    /// Returns a rule that matches at least the requests that Traefik matches, for a text that [`Rule::parse`] rejects. If Traefik
+    /// rejects the text too, the rule covers the hosts in it, and is `None` without any.
     pub(crate) fn vague(text: &str) -> Option<Rule> {
-        let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-._*".contains(letter));
-        let hosts = words.filter(|word| word.contains('.')).filter_map(|word| word.parse().ok()).map(Rule::Host);
-        let hosts: Vec<Rule> = hosts.collect();
-        (!hosts.is_empty()).then(|| Rule::All(vec![Rule::Any(hosts), Rule::Unclear(text.to_owned())]))
+        let unclear = Rule::Unclear(text.to_owned());
+        let has_only_hosts =
+            || !text.contains('!') && text.matches('(').count() == text.to_ascii_lowercase().matches("host(").count();
+        match Rule::parse_with(text, true) {
+            Ok(rule) => Some(Rule::All(vec![rule, unclear])),
+            Err(RuleError::TooLarge) if !has_only_hosts() => Some(unclear),
+            Err(_) => {
+                let hosts = hosts_in(text);
+                (!hosts.is_empty()).then(|| Rule::All(vec![Rule::Any(hosts), unclear]))
+            }
+        }
     }
 
     /// One of one is that one.
@@ -216,6 +252,39 @@ impl Rule {
     }
 }
 
+/// The words of a text that look like host names.
+fn hosts_in(text: &str) -> Vec<Rule> {
+    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-._*".contains(letter));
+    words.filter(|word| word.contains('.')).filter_map(|word| word.parse().ok()).map(Rule::Host).collect()
+}
+
+/// A condition that closes its route. Its patterns limit which requests the route blocks.
+fn unsupported(name: &str, values: &[String], compile: fn(&str) -> Option<Pattern>) -> Rule {
+    let patterns: Option<Vec<Rule>> = values.iter().map(|value| compile(value).map(Rule::Pattern)).collect();
+    Rule::All(patterns.map(Rule::Any).into_iter().chain([Rule::Unclear(name.to_owned())]).collect()).simplified()
+}
+
+/// A list of hosts that closes its route, which then blocks only those hosts.
+fn unsupported_hosts(name: &str, values: &[String]) -> Rule {
+    let hosts = |value: &String| match value.parse() {
+        Ok(host) => vec![Rule::Host(host)],
+        Err(_) if value == "*" => vec![Rule::All(Vec::new())],
+        Err(_) => hosts_in(value),
+    };
+    Rule::All(vec![Rule::Any(values.iter().flat_map(hosts).collect()), Rule::Unclear(name.to_owned())])
+}
+
+/// Skips white space and comments: Traefik parses a rule as a Go expression.
+fn skip_space(mut text: &str) -> &str {
+    loop {
+        text = text.trim_start();
+        let block = text.strip_prefix("/*").and_then(|rest| rest.split_once("*/"));
+        let line = || text.strip_prefix("//").map(|rest| rest.split_once('\n').unwrap_or_default());
+        let Some((_, rest)) = block.or_else(line) else { return text };
+        text = rest;
+    }
+}
+
 fn is_any_host(pattern: &str) -> bool {
     let named = pattern.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')?.split_once(':'));
     let pattern = named.map_or(pattern, |(_, pattern)| pattern);
@@ -223,12 +292,15 @@ fn is_any_host(pattern: &str) -> bool {
 }
 
 /// The hosts that all of these patterns stand for.
-fn patterns(values: &[String]) -> Option<Vec<Host>> {
+fn patterns(values: &[String]) -> Option<Vec<Rule>> {
     // Where braces are patterns, in versions 1 and 2, all else is as it stands there.
     let has_braces = values.iter().any(|value| value.starts_with('{'));
     let as_it_stands = |value: &String| value.parse().ok().filter(|host: &Host| has_braces && !host.is_wildcard());
-    let hosts = values.iter().map(|value| wildcard(value).or_else(|| as_it_stands(value)));
-    hosts.collect::<Option<Vec<Host>>>().filter(|hosts| !hosts.is_empty())
+    // The wildcard selects the certificate, and the pattern decides: `[a-z]+` matches no digits.
+    let exact =
+        |value: &String| Some(Rule::All(vec![Rule::Host(wildcard(value)?), Rule::Pattern(Pattern::host(value)?)]));
+    let hosts = values.iter().map(|value| exact(value).or_else(|| as_it_stands(value).map(Rule::Host)));
+    hosts.collect::<Option<Vec<Rule>>>().filter(|hosts| !hosts.is_empty())
 }
 
 /// Whether a pattern fits any one part of a host's name.
@@ -262,17 +334,19 @@ fn wildcard(pattern: &str) -> Option<Host> {
 struct Reader<'a> {
     rest: &'a str,
     depth: usize,
+    /// Values that only Traefik accepts become unclear conditions instead of errors.
+    is_lenient: bool,
 }
 
 impl<'a> Reader<'a> {
     fn missing(&self, expected: &'static str) -> RuleError {
-        let rest = self.rest.trim_start();
+        let rest = skip_space(self.rest);
         let shown: String = rest.chars().take(40).collect();
         RuleError::Missing { expected, rest: if shown.is_empty() { "the end".to_owned() } else { shown } }
     }
 
     fn take(&mut self, token: &str) -> bool {
-        let found = self.rest.trim_start().strip_prefix(token);
+        let found = skip_space(self.rest).strip_prefix(token);
         found.inspect(|rest| self.rest = rest).is_some()
     }
 
@@ -313,7 +387,7 @@ impl<'a> Reader<'a> {
     }
 
     fn condition(&mut self) -> Result<Rule, RuleError> {
-        let rest = self.rest.trim_start();
+        let rest = skip_space(self.rest);
         let end = rest.find(|letter: char| !letter.is_ascii_alphanumeric()).unwrap_or(rest.len());
         let (name, rest) = rest.split_at(end);
         if name.is_empty() {
@@ -328,27 +402,49 @@ impl<'a> Reader<'a> {
             if !values.is_empty() && !self.take(",") {
                 return Err(self.missing("`)`"));
             }
+            if !values.is_empty() && self.take(")") {
+                break;
+            }
             values.push(self.value()?);
         }
-        Rule::condition(name, &values)
+        if values.contains(&None) {
+            return Ok(Rule::Unclear(name.to_owned()));
+        }
+        let values: Vec<String> = values.into_iter().flatten().collect();
+        match Rule::condition(name, &values) {
+            Err(RuleError::Host(_)) if self.is_lenient => Ok(unsupported_hosts(name, &values)),
+            Err(RuleError::Path(path)) if self.is_lenient && path.starts_with('/') => {
+                let start = |value: &String| normal_path(value.split('%').next()?).map(Rule::PathPrefix);
+                Ok(Rule::All(vec![
+                    Rule::Any(values.iter().filter_map(start).collect()),
+                    Rule::Unclear(name.to_owned()),
+                ]))
+            }
+            result => result,
+        }
     }
 
-    /// A text in backticks, or in double quotes, where a backslash takes the next letter as it is.
-    fn value(&mut self) -> Result<String, RuleError> {
-        let rest = self.rest.trim_start();
+    /// A text in backticks, or in double quotes, where a backslash takes the next letter as it is. `None` for a text with a numeric
+    /// escape such as `\x61`.
+    fn value(&mut self) -> Result<Option<String>, RuleError> {
+        let rest = skip_space(self.rest);
         let mut letters = rest.char_indices();
         let quote = match letters.next() {
             Some((_, quote @ ('`' | '"'))) => quote,
             _ => return Err(self.missing("a value in backticks")),
         };
-        let mut value = String::new();
+        let (mut value, mut is_exact) = (String::new(), true);
         while let Some((at, letter)) = letters.next() {
             match letter {
                 _ if letter == quote => {
                     self.rest = rest.get(at + letter.len_utf8()..).unwrap_or_default();
-                    return Ok(value);
+                    return Ok(is_exact.then_some(value));
                 }
-                '\\' if quote == '"' => value.extend(letters.next().map(|(_, letter)| letter)),
+                '\\' if quote == '"' => {
+                    let escaped = letters.next().map(|(_, letter)| letter);
+                    is_exact &= !matches!(escaped, Some('x' | 'u' | 'U' | '0'..='7'));
+                    value.extend(escaped);
+                }
                 letter => value.push(letter),
             }
         }
@@ -436,7 +532,10 @@ mod tests {
         ] {
             let rule = Rule::parse(&format!("HostRegexp(`{pattern}`)")).unwrap();
             assert_eq!(rule.unclear().is_none(), expected, "{pattern}");
-            assert!(rule.matches(&Asked { host: "x.a.org", path: "/", method: "GET" }), "{pattern}");
+            let matches = |host| rule.matches(&Asked { host, path: "/", method: "GET" });
+            assert!(["x.a.org", "1.a.org", "xyz.a.org", "y-x.a.org"].into_iter().any(matches), "{pattern}");
+            assert!(!expected || matches("x.a.org"), "{pattern}");
+            assert!(!matches("x.example.com"), "{pattern}");
         }
         assert!(!meant("HostRegexp(`{s:[a-z]+}.a.org`)", "a.org", "/"));
     }

@@ -3,7 +3,10 @@
 use crate::reading::Reading;
 use crate::{Asked, Host, Route};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+/// The most hosts, paths and methods that [`Table::overrides`] samples for two routes.
+const SAMPLES_MAX: usize = 8;
 
 /// The routes, and which of them each host has to do with.
 #[derive(Debug, Default)]
@@ -30,6 +33,19 @@ pub struct Taken {
     pub by_route: String,
     /// Both take its requests, as their labels name the same service of Traefik's for it; else the older one does.
     pub is_shared: bool,
+    /// The other route takes the requests because it restricts access more, whichever service is older.
+    pub is_stricter: bool,
+}
+
+/// A route that loses requests to another route although Traefik might serve them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Override<'a> {
+    /// The position of the service that loses requests, and its route.
+    pub route: (usize, &'a Route),
+    /// The position of the other service, and its route.
+    pub by: (usize, &'a Route),
+    /// True if the requests are redirected to HTTPS, false if they are rejected.
+    pub is_redirect: bool,
 }
 
 impl Table {
@@ -38,66 +54,136 @@ impl Table {
         let services = readings.into_iter().enumerate();
         let mut routes: Vec<(usize, Route)> =
             services.flat_map(|(at, reading)| reading.routes.into_iter().map(move |route| (at, route))).collect();
-        routes.sort_by(|(one, a), (other, b)| {
-            (Reverse(a.priority), one, &a.name).cmp(&(Reverse(b.priority), other, &b.name))
+        // Traefik does not define the order of routers with equal priority, so the stricter one comes first.
+        routes.sort_by_cached_key(|(service, route)| {
+            (Reverse((route.priority, route.strictness(), route.is_active)), *service, route.name.clone())
         });
-        let mut taken = Vec::new();
-        for (at, (service, route)) in routes.iter().enumerate() {
-            let has_it = |(older, other): &&(usize, Route)| {
-                let doors = (other.doors.http || !route.doors.http) && (other.doors.https || !route.doors.https);
-                older != service && other.priority == route.priority && doors && other.rule == route.rule
-            };
-            if let Some((by_service, other)) = routes.iter().take(at).find(has_it) {
-                // Each has a port of its own.
-                let is_shared = route.server.is_some() && Route { port: other.port, ..route.clone() } == *other;
-                let (route, by_route) = (route.name.clone(), other.name.clone());
-                taken.push(Taken { service: *service, route, by_service: *by_service, by_route, is_shared });
-            }
-        }
-        let table = Table { by_host: BTreeMap::new(), others: Vec::new(), routes };
-        (table.indexed(), taken)
+        let table = Table { by_host: BTreeMap::new(), others: Vec::new(), routes }.indexed();
+        let taken = (0..table.routes.len()).filter_map(|at| table.taken(at)).collect();
+        (table, taken)
     }
 
     fn indexed(mut self) -> Table {
-        let of_route = |(_, route): &(usize, Route)| -> Option<Vec<Host>> {
-            route.rule.names_hosts().then(|| route.rule.hosts().into_iter().cloned().collect())
-        };
-        let hosts: Vec<Option<Vec<Host>>> = self.routes.iter().map(of_route).collect();
-        let all: BTreeSet<&Host> = hosts.iter().flatten().flatten().collect();
-        for host in all {
-            let name = host.to_string();
-            let means = |named: &Host| named == host || !host.is_wildcard() && named.is(&name);
-            let can = |hosts: &Option<Vec<Host>>| hosts.as_ref().is_none_or(|hosts| hosts.iter().any(means));
-            self.by_host.insert(name.clone(), positions(&hosts, can));
+        let mut named: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+        for (at, (_, route)) in self.routes.iter().enumerate() {
+            if route.rule.names_hosts() {
+                route.rule.hosts().iter().for_each(|host| named.entry(host.to_string()).or_default().push(at));
+            } else {
+                self.others.push(at);
+            }
         }
-        self.others = positions(&hosts, Option::is_none);
+        for (host, own) in &named {
+            let by_wildcard = wildcard(host).and_then(|wildcard| named.get(&wildcard)).into_iter().flatten();
+            let mut all: Vec<usize> = own.iter().chain(by_wildcard).chain(&self.others).copied().collect();
+            all.sort_unstable();
+            all.dedup();
+            self.by_host.insert(host.clone(), all);
+        }
         self
+    }
+
+    /// Finds an earlier route of another service with the same rule as the route at this position.
+    fn taken(&self, at: usize) -> Option<Taken> {
+        let (service, route) = self.routes.get(at)?;
+        let host = route.rule.hosts().first().map(ToString::to_string).unwrap_or_default();
+        let earlier = self.candidates(&host).iter().take_while(|other| **other < at);
+        let (by_service, other) = earlier.filter_map(|at| self.routes.get(*at)).find(|(older, other)| {
+            let doors = (other.doors.http || !route.doors.http) && (other.doors.https || !route.doors.https);
+            older != service && other.is_active && other.priority == route.priority && doors && other.rule == route.rule
+        })?;
+        Some(Taken {
+            service: *service,
+            route: route.name.clone(),
+            by_service: *by_service,
+            by_route: other.name.clone(),
+            // Each has a port of its own.
+            is_shared: route.server.is_some() && Route { port: other.port, ..route.clone() } == *other,
+            is_stricter: other.strictness() > route.strictness(),
+        })
+    }
+
+    /// The positions of the routes that can match requests for a host, in order.
+    fn candidates(&self, host: &str) -> &[usize] {
+        let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        self.by_host.get(&host).or_else(|| self.by_host.get(&wildcard(&host)?)).unwrap_or(&self.others)
     }
 
     /// The service and the route that a request is for.
     pub fn find(&self, with_tls: bool, asked: &Asked<'_>) -> Option<(usize, &Route)> {
-        let host = asked.host.strip_suffix('.').unwrap_or(asked.host).to_ascii_lowercase();
-        let wildcard = || self.by_host.get(&format!("*.{}", host.split_once('.')?.1));
-        let candidates = self.by_host.get(&host).or_else(wildcard).unwrap_or(&self.others);
         let is_asked = |(_, route): &&(usize, Route)| {
             let door = if with_tls { route.doors.https } else { route.doors.http };
             door && route.rule.matches(asked)
         };
-        let mut routes = candidates.iter().filter_map(|at| self.routes.get(*at)).filter(is_asked);
-        let first = routes.next()?;
-        // What is not understood closes its own service's other routes, as they may be weaker, and no other service's.
-        let (service, route) = match first.1.is_vague() {
-            true => routes.find(|(service, route)| *service != first.0 && !route.is_vague()).unwrap_or(first),
-            // A redirect for all hosts, however long its rule, is no matter of somebody who writes none for Traefik.
-            false if !first.1.rule.names_hosts() => routes.find(|(_, route)| route.is_own).unwrap_or(first),
-            false => first,
+        let mut routes = self.candidates(asked.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_asked);
+        let mut found = routes.next()?;
+        // Traefik never saw `swarmlite.route`, so inactive routers and routers for all hosts were not written to guard it.
+        let is_general = |route: &Route| !route.is_active || !route.rule.names_hosts();
+        if is_general(&found.1)
+            && let Some((owner, _)) = routes.clone().find(|(_, route)| route.is_own)
+        {
+            let applies = |(service, route): &&(usize, Route)| {
+                !is_general(route) || service == owner && route.is_active && !route.is_open
+            };
+            found = [found].into_iter().chain(routes).find(applies)?;
+        }
+        Some((found.0, &found.1))
+    }
+
+    /// Returns the route on port 443 for a request on port 80, if it is stricter than `plain`. Traefik's own settings usually redirect
+    /// all of port 80, so the labels do not show that `plain` was unreachable.
+    pub fn stricter_with_tls(&self, plain: &Route, asked: &Asked<'_>) -> Option<(usize, &Route)> {
+        self.find(true, asked).filter(|(_, secure)| secure.is_stricter_than(plain) && !plain.is_https_redirect())
+    }
+
+    /// Lists the overrides that involve a service, as far as sample requests built from the rules reveal them.
+    pub fn overrides(&self, service: usize) -> Vec<Override<'_>> {
+        let mut found = Vec::new();
+        for (owner, route) in self.routes.iter().filter(|(_, route)| !route.is_blocked()) {
+            let first = found.len();
+            for host in route.rule.hosts().into_iter().take(SAMPLES_MAX) {
+                let others = self.candidates(&host.to_string()).iter().filter_map(|at| self.routes.get(*at));
+                for (by_service, by) in others.filter(|(other, _)| [*owner, *other].contains(&service)) {
+                    let one = self.sample((*owner, route), (*by_service, by), host);
+                    found.extend(one.filter(|one| !found[first..].contains(one)));
+                }
+            }
+        }
+        found
+    }
+
+    fn sample<'a>(&self, route: (usize, &'a Route), by: (usize, &'a Route), host: &Host) -> Option<Override<'a>> {
+        let may_block = by.1.is_blocked() && by.0 != route.0 && by.1.priority >= route.1.priority;
+        let way = &route.1.on_the_way;
+        let may_redirect = route.1.doors.http && way.to_https.is_none() && !way.requires_https();
+        if !(may_block || may_redirect && by.1.is_stricter_than(route.1)) {
+            return None;
+        }
+        let (host, mut paths, mut methods) = (host.to_string().replace('*', "any"), vec!["/"], vec!["GET"]);
+        by.1.rule.samples(&mut paths, &mut methods);
+        route.1.rule.samples(&mut paths, &mut methods);
+        let is = |found: Option<(usize, &Route)>, wanted: &Route| {
+            found.is_some_and(|(_, found)| std::ptr::eq(found, wanted))
         };
-        Some((*service, route))
+        let pairs = paths
+            .iter()
+            .take(SAMPLES_MAX)
+            .flat_map(|path| methods.iter().take(SAMPLES_MAX).map(move |method| (path, method)));
+        let requests = pairs.map(|(path, method)| Asked { host: &host, path, method });
+        requests.filter(|asked| route.1.rule.matches(asked)).find_map(|asked| {
+            let (plain, secure) = (self.find(false, &asked), self.find(true, &asked));
+            let is_rejected = route.1.doors.http && is(plain, by.1) || route.1.doors.https && is(secure, by.1);
+            if may_block && is_rejected {
+                return Some(Override { route, by, is_redirect: false });
+            }
+            let is_redirect = may_redirect && is(plain, route.1) && is(self.stricter_with_tls(route.1, &asked), by.1);
+            is_redirect.then_some(Override { route, by, is_redirect })
+        })
     }
 }
 
-fn positions(hosts: &[Option<Vec<Host>>], is: impl Fn(&Option<Vec<Host>>) -> bool) -> Vec<usize> {
-    hosts.iter().enumerate().filter(|(_, hosts)| is(hosts)).map(|(at, _)| at).collect()
+/// The wildcard that covers a host.
+fn wildcard(host: &str) -> Option<String> {
+    Some(format!("*.{}", host.split_once('.')?.1))
 }
 
 #[cfg(test)]
@@ -155,7 +241,14 @@ mod tests {
         let (table, taken) = table(&["a.org", "b.org,a.org", "a.org/x"]);
         assert_eq!((found(&table, "a.org", "/"), found(&table, "b.org", "/")), (Some(0), Some(1)));
         let route = "a.org".to_owned();
-        let expected = Taken { service: 1, route: route.clone(), by_service: 0, by_route: route, is_shared: false };
+        let expected = Taken {
+            service: 1,
+            route: route.clone(),
+            by_service: 0,
+            by_route: route,
+            is_shared: false,
+            is_stricter: false,
+        };
         assert_eq!(taken, [expected]);
     }
 
@@ -171,19 +264,6 @@ mod tests {
         let (_, taken) = Table::new(read([&label("a", "80"), &label("a", "8080"), &label("b", "80")]));
         let shared: Vec<(usize, bool)> = taken.iter().map(|taken| (taken.service, taken.is_shared)).collect();
         assert_eq!(shared, [(1, true), (2, false)]);
-    }
-
-    #[test]
-    fn what_is_not_understood_closes_no_other_service() {
-        let label = |rule: &str| -> Labels { [("traefik.http.routers.r.rule".to_owned(), rule.to_owned())].into() };
-        let mut odd = label("HostRegexp(`(shop|blog).example.org`)");
-        odd.insert("traefik.http.routers.s.rule".into(), "Host(`own.org`)".into());
-        let (table, _) = Table::new(read([&odd, &label("Host(`shop.example.org`)"), &label("PathPrefix(`/`)")]));
-        for (host, expected) in [("shop.example.org", 1), ("own.org", 0), ("other.org", 0)] {
-            assert_eq!(found(&table, host, "/"), Some(expected), "{host}");
-        }
-        let own = table.find(true, &Asked { host: "own.org", path: "/", method: "GET" }).unwrap();
-        assert!(!own.1.is_open, "the other one may ask for a password there");
     }
 
     proptest! {

@@ -1,15 +1,15 @@
 //! Labels as people have them.
 
-use crate::{Asked, Clients, Doors, Labels, Limits, PathChange, Protocol, Rate, Reading, Redirect, Route, read};
+use crate::{Asked, Doors, Labels, Limits, PathChange, Protocol, Rate, Reading, Redirect, Route, Step, read};
 use std::time::Duration;
 
 /// Labels written as in a Compose file, a line each.
-fn labels(text: &str) -> Labels {
+pub(crate) fn labels(text: &str) -> Labels {
     let pairs = text.lines().filter_map(|line| line.trim().split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn of(text: &str) -> Reading {
+pub(crate) fn of(text: &str) -> Reading {
     read([&labels(text)]).remove(0)
 }
 
@@ -17,9 +17,16 @@ fn takes(route: &Route, host: &str, path: &str) -> bool {
     route.rule.matches(&Asked { host, path, method: "GET" })
 }
 
-fn strip(prefixes: &[&str]) -> PathChange {
-    PathChange::Strip(prefixes.iter().map(|prefix| (*prefix).to_owned()).collect())
+fn strip(prefixes: &[&str]) -> Step {
+    Step::Path(PathChange::Strip(prefixes.iter().map(|prefix| (*prefix).to_owned()).collect()))
 }
+
+fn response_headers(headers: &[(&str, &str)]) -> Step {
+    Step::ResponseHeaders(headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+}
+
+const TEMPORARY: Step = Step::RedirectToHttps(Redirect::Temporary);
+const PERMANENT: Step = Step::RedirectToHttps(Redirect::Permanent);
 
 const HTTP: Doors = Doors { http: true, https: false };
 const HTTPS: Doors = Doors { http: false, https: true };
@@ -86,14 +93,12 @@ fn what_people_write_for_traefik_2_and_3() {
         traefik.http.middlewares.headers.headers.stsSeconds=31536000");
     assert_eq!(reading.troubles, []);
     let [shop, plain] = &reading.routes[..] else { panic!("{reading:?}") };
-    assert_eq!((plain.doors, plain.on_the_way.to_https), (HTTP, Some(Redirect::Permanent)));
+    assert_eq!((plain.doors, &plain.on_the_way.steps[..]), (HTTP, &[PERMANENT][..]));
     assert_eq!((shop.doors, shop.port, shop.protocol), (HTTPS, Some(8080), Protocol::H2c));
     assert!(shop.priority > plain.priority, "the longer rule comes first");
-    assert_eq!(shop.on_the_way.path, [strip(&["/admin"])]);
-    assert_eq!(shop.on_the_way.users, ["ann:$apr1$H6uskkkW$IgXLP6ewTrSuBkTrqE8wj/"]);
-    let headers = &shop.on_the_way.response_headers;
-    let headers: Vec<_> = headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
-    assert_eq!(headers, ["Strict-Transport-Security: max-age=31536000", "X-Robots-Tag: none"]);
+    let login = Step::BasicAuth(vec!["ann:$apr1$H6uskkkW$IgXLP6ewTrSuBkTrqE8wj/".into()]);
+    let headers = response_headers(&[("Strict-Transport-Security", "max-age=31536000"), ("X-Robots-Tag", "none")]);
+    assert_eq!(shop.on_the_way.steps, [login, strip(&["/admin"]), headers]);
 }
 
 #[test]
@@ -101,7 +106,7 @@ fn middlewares_of_one_service_are_for_all() {
     let traefik = labels("traefik.http.middlewares.https.redirectscheme.scheme=https");
     let web = labels("traefik.http.routers.web.rule=Host(`a.org`)\ntraefik.http.routers.web.middlewares=https");
     let readings = read([&traefik, &web]);
-    assert_eq!(readings[1].routes[0].on_the_way.to_https, Some(Redirect::Temporary));
+    assert_eq!(readings[1].routes[0].on_the_way.steps, [TEMPORARY]);
     assert_eq!(readings[0], Reading::default());
 
     let other = labels(
@@ -123,8 +128,13 @@ fn paths_change_in_the_order_of_the_middlewares() {
         traefik.http.middlewares.admin.addprefix.prefix=admin
         traefik.http.middlewares.one.replacepath.path=/$1");
     assert_eq!(reading.troubles, []);
-    let [PathChange::Replace(dav), cut, again, PathChange::Add(admin), PathChange::Replace(one)] =
-        &reading.routes[0].on_the_way.path[..]
+    let [
+        Step::Path(PathChange::Replace(dav)),
+        cut,
+        again,
+        Step::Path(PathChange::Add(admin)),
+        Step::Path(PathChange::Replace(one)),
+    ] = &reading.routes[0].on_the_way.steps[..]
     else {
         panic!("{reading:?}")
     };
@@ -145,11 +155,12 @@ fn middlewares_can_stand_for_others() {
         traefik.http.middlewares.safe.headers.browserXssFilter=true
         traefik.http.middlewares.safe.headers.contentSecurityPolicyReportOnly=default-src 'self'");
     assert_eq!(reading.troubles, []);
-    let way = &reading.routes[0].on_the_way;
-    assert_eq!(way.response_headers["X-XSS-Protection"], "0");
-    assert_eq!(way.response_headers["Content-Security-Policy-Report-Only"], "default-src 'self'");
-    assert_eq!(way.path, [strip(&["/x"])]);
-    assert_eq!(way.response_headers["X-Frame-Options"], "SAMEORIGIN");
+    let headers = [
+        ("X-XSS-Protection", "0"),
+        ("Content-Security-Policy-Report-Only", "default-src 'self'"),
+        ("X-Frame-Options", "SAMEORIGIN"),
+    ];
+    assert_eq!(reading.routes[0].on_the_way.steps, [strip(&["/x"]), response_headers(&headers)]);
     for (middleware, says) in [
         ("chain.middlewares=m", "has no end"),
         ("basicauth.realm=x", "names no users"),
@@ -186,8 +197,8 @@ fn a_services_own_middleware_counts() {
         ))
     };
     let readings = read([&stack("true"), &stack("false")]);
-    let how: Vec<_> = readings.iter().map(|reading| reading.routes[0].on_the_way.to_https).collect();
-    assert_eq!(how, [Some(Redirect::Permanent), Some(Redirect::Temporary)]);
+    let how: Vec<_> = readings.iter().map(|reading| &reading.routes[0].on_the_way.steps[..]).collect();
+    assert_eq!(how, [[PERMANENT], [TEMPORARY]]);
 }
 
 #[test]
@@ -208,11 +219,13 @@ fn who_may_ask_how_often_and_how_much() {
     let (timeout, half) = (Some(Duration::from_millis(1500)), Duration::from_millis(500));
     assert_eq!(own.on_the_way.limits, Limits { body_bytes: Some(2000), timeout });
     assert_eq!(theirs.on_the_way.limits, Limits { body_bytes: Some(1000), timeout });
-    let clients = &theirs.on_the_way.clients;
-    assert_eq!((clients.only.as_ref().map(Vec::len), clients.rate), (Some(2), Some(Rate { every: half, burst: 5 })));
-    assert!(theirs.on_the_way.cors.is_some() && own.on_the_way.clients == Clients::default());
+    let [Step::AllowList(office), Step::RateLimit(rate), Step::Preflight(_)] = &theirs.on_the_way.steps[..] else {
+        panic!("{theirs:?}")
+    };
+    assert_eq!((office.len(), *rate), (2, Rate { every: half, burst: 5 }));
+    assert_eq!(own.on_the_way.steps, []);
     let old = of("traefik.frontend.rule=Host:a.org\ntraefik.frontend.whiteList.sourceRange=10.0.0.0/8");
-    assert!(!old.routes[0].on_the_way.clients.include([192, 0, 2, 7].into()));
+    assert_eq!(old.routes[0].on_the_way.steps, [Step::AllowList(vec!["10.0.0.0/8".parse().unwrap()])]);
 }
 
 #[test]
@@ -234,11 +247,12 @@ fn a_cookie_and_a_host_with_www() {
     for (reading, cookie) in [(&two, "io"), (&one, "sid")] {
         assert_eq!(reading.troubles, []);
         let way = &reading.routes[0].on_the_way;
-        assert_eq!(way.rewrites[0].0.of("https://www.a.org/x").as_deref(), Some("https://a.org/x"));
+        let Step::Redirect(rewrite, _) = &way.steps[0] else { panic!("{way:?}") };
+        assert_eq!(rewrite.of("https://www.a.org/x").as_deref(), Some("https://a.org/x"));
         assert_eq!(way.cookie.as_ref().map(|cookie| cookie.name.as_str()), Some(cookie));
     }
-    let headers: Vec<_> = one.routes[0].on_the_way.response_headers.iter().map(|(n, v)| format!("{n}: {v}")).collect();
-    assert_eq!(headers, ["Strict-Transport-Security: max-age=60", "X-A: 1", "X-B: 2"]);
+    let headers = [("Strict-Transport-Security", "max-age=60"), ("X-A", "1"), ("X-B", "2")];
+    assert_eq!(one.routes[0].on_the_way.steps[1..], [response_headers(&headers)]);
 }
 
 /// They would replace each other in the browser.
@@ -288,7 +302,8 @@ fn a_priority_can_be_below_all_others() {
         traefik.http.routers.odd.priority=low");
     let priorities: Vec<i64> = reading.routes.iter().map(|route| route.priority).collect();
     assert_eq!(priorities, [-1, 13, i64::MAX]);
-    assert_eq!(reading.troubles.len(), 1, "{reading:?}");
+    let labels: Vec<&str> = reading.troubles.iter().map(|trouble| trouble.label.as_str()).collect();
+    assert_eq!(labels, ["traefik.http.routers.odd.priority"; 3], "Traefik ignores all routers of the service");
 }
 
 /// A router that sends everybody on to https, beside one that speaks of TLS, must not answer there.
@@ -321,7 +336,8 @@ fn what_people_wrote_for_traefik_1() {
     let [redirector, web] = &reading.routes[..] else { panic!("{reading:?}") };
     assert_eq!((redirector.name.as_str(), web.name.as_str()), ("redirectorservice", "webservice"));
     assert_eq!((redirector.doors, web.doors), (HTTP, HTTPS));
-    assert_eq!((redirector.on_the_way.to_https, web.on_the_way.to_https), (Some(Redirect::Temporary), None));
+    assert_eq!(redirector.on_the_way.steps, [TEMPORARY]);
+    assert_eq!(web.on_the_way, crate::OnTheWay::default());
     for route in [redirector, web] {
         assert!(takes(route, "portainer.example.org", "/") && !takes(route, "example.org", "/"));
         assert_eq!(route.port, Some(9000));
@@ -332,12 +348,15 @@ fn what_people_wrote_for_traefik_1() {
 fn rules_and_segments_of_traefik_1() {
     let route = of("traefik.frontend.rule=Host:a.org,b.org;PathPrefixStrip:/a,/api").routes.remove(0);
     assert!(takes(&route, "b.org", "/api/x") && !takes(&route, "b.org", "/"));
-    assert_eq!(route.on_the_way.path, [strip(&["/api", "/a"])]);
+    assert_eq!(route.on_the_way.steps, [strip(&["/api", "/a"])]);
     let route = of("traefik.a.b.frontend.rule=Host:a.org;Path:/x
         traefik.a.b.frontend.auth.basic=ann:$2y$05$x")
     .routes
     .remove(0);
-    assert_eq!((route.name.as_str(), route.on_the_way.users.len()), ("a.b", 1));
+    assert_eq!(
+        (route.name.as_str(), &route.on_the_way.steps),
+        ("a.b", &vec![Step::BasicAuth(vec!["ann:$2y$05$x".into()])])
+    );
     assert!(takes(&route, "a.org", "/x") && takes(&route, "a.org", "/x/") && !takes(&route, "a.org", "/x/y"));
 }
 
@@ -370,7 +389,7 @@ fn what_is_not_understood_opens_no_route() {
         (
             "routers.a.service=api@internal\ntraefik.http.services.api.loadbalancer.server.port=1",
             "routers.a.service",
-            "must name one",
+            "Traefik's own dashboard",
         ),
         (
             "services.x.loadbalancer.server.port=1\ntraefik.http.services.y.loadbalancer.server.port=2",

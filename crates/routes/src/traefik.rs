@@ -3,15 +3,23 @@
 use crate::key::{Key, local};
 use crate::middleware::Known;
 use crate::reading::{Labels, Reading};
-use crate::values::{Fault, doors, list, protocol, truth};
+use crate::values::{Fault, doors, protocol, truth};
 use crate::{Cookie, Doors, OnTheWay, Protocol, Redirect, Route, Rule};
 use std::collections::BTreeMap;
+
+/// The router options of Traefik 2 and 3.
+const ROUTER_OPTIONS: [&str; 8] =
+    ["entrypoints", "middlewares", "observability", "priority", "rule", "rulesyntax", "service", "tls"];
+/// Traefik's built-in service that responds with 418.
+const NOOP: &str = "noop@internal";
 
 /// What a router is told, and by which label.
 #[derive(Default)]
 struct Router<'a> {
     rule: Option<(&'a str, &'a str)>,
     doors: Option<Doors>,
+    /// Set if the router is only on entry points that the swarm does not serve.
+    unserved: Option<Fault>,
     tls: Option<bool>,
     priority: Option<i64>,
     service: Option<&'a str>,
@@ -64,6 +72,7 @@ pub(crate) fn read(labels: &Labels, middlewares: &Known<'_>, reading: &mut Readi
         match Key::of(label) {
             Some(Key::Router { name, option }) => {
                 service.routers.entry(name).or_default().set(&option, label, value);
+                service.faults.extend(invalid_for_traefik(&option, value).map(|text| (label.clone(), text)));
             }
             Some(Key::Server { name, option }) => {
                 service.servers.entry(name).or_default().set(&option, label, value);
@@ -83,11 +92,40 @@ pub(crate) fn read(labels: &Labels, middlewares: &Known<'_>, reading: &mut Readi
     }
 }
 
+/// Describes an error for which Traefik ignores all labels of the service. The misspelled router may be the one that guards the others.
+fn invalid_for_traefik(option: &str, value: &str) -> Option<String> {
+    if option == "priority" && value.parse::<i64>().is_err() {
+        return Some(format!("`{value}` is no priority: write a whole number"));
+    }
+    let first = option.split(['.', '[']).next().unwrap_or(option);
+    (!ROUTER_OPTIONS.contains(&first)).then(|| format!("unknown router option `{first}`: correct or remove the label"))
+}
+
+/// Explains why a router's `service` is not supported.
+fn unknown_service(name: Option<&str>) -> String {
+    let advice = "it must name one of the services in this service's labels";
+    match name.and_then(|name| name.split_once('@')) {
+        Some((name @ ("api" | "dashboard"), "internal")) => {
+            format!(
+                "`{name}@internal` is Traefik's own dashboard, which the swarm does not have: remove the router, and use `swarmlite dashboard`"
+            )
+        }
+        Some((name, "internal")) => {
+            format!("`{name}@internal` is built into Traefik, and the swarm does not have it: remove the router")
+        }
+        Some((_, provider)) if !matches!(provider, "swarm" | "docker") => format!("{advice}, without `@{provider}`"),
+        _ => advice.to_owned(),
+    }
+}
+
 // === impl Service ===
 
 impl Service<'_> {
     /// A router's route, which is closed when anything is wrong with it. One without a rule takes no requests in Traefik either.
     fn route(&self, name: &str, router: &Router<'_>, middlewares: &Known<'_>) -> (Option<Route>, Vec<Fault>) {
+        if let Some(fault) = &router.unserved {
+            return (None, vec![fault.clone()]);
+        }
         let mut faults = [self.faults.clone(), router.faults.clone()].concat();
         let own = |option: &str| format!("traefik.http.routers.{name}.{option}");
         let Some((rule_label, rule_text)) = router.rule else {
@@ -103,21 +141,14 @@ impl Service<'_> {
         };
         let mut on_the_way = OnTheWay::default();
         if let Some((label, names)) = router.middlewares {
-            for name in list(names) {
-                let found = middlewares.apply(name, label, &mut on_the_way);
-                faults.extend(found.err().unwrap_or_default());
-            }
+            faults.extend(middlewares.apply(names, label, &mut on_the_way));
         }
         let doors = self.doors(router);
         if doors == (Doors { http: false, https: false }) {
             faults.push((own("tls"), "a router with TLS needs the entry point `websecure`".to_owned()));
         }
-        // Most people say it for all routers at once, in Traefik's own settings.
-        if router.doors.is_none() && doors == Doors::ALL {
-            on_the_way.to_https.get_or_insert(Redirect::Temporary);
-        }
         let (server_name, server) = self.server(router).unwrap_or_else(|| {
-            faults.push((own("service"), "it must name one of the services in this service's labels".to_owned()));
+            faults.push((own("service"), unknown_service(router.service)));
             (None, &ANY)
         });
         faults.extend(server.faults.iter().cloned());
@@ -127,6 +158,8 @@ impl Service<'_> {
             is_own: false,
             rule,
             is_open: true,
+            is_active: true,
+            is_noop: router.service == Some(NOOP),
             priority: router.priority.filter(|priority| *priority != 0).unwrap_or(rule_text.len() as i64),
             doors,
             server: server_name.cloned(),
@@ -140,6 +173,14 @@ impl Service<'_> {
             faults.push((rule_label.to_owned(), text));
         }
         route.is_open = faults.is_empty();
+        if router.doors.is_none() {
+            // Traefik's own settings may enable TLS for all routers, so a guard without `tls` applies on port 443 too.
+            let is_twin =
+                |other: &Router<'_>| other.tls == Some(true) && other.rule.is_some_and(|(_, text)| text == rule_text);
+            route.doors.https |= route.strictness() > 0 && !self.routers.values().any(is_twin);
+            // Most people say it for all routers at once, in Traefik's own settings.
+            route.on_the_way.to_https = (route.doors == Doors::ALL).then_some(Redirect::Temporary);
+        }
         (Some(route), faults)
     }
 
@@ -158,8 +199,7 @@ impl Service<'_> {
     fn server(&self, router: &Router<'_>) -> Option<(Option<&String>, &Server)> {
         let named = |(name, server)| (Some(name), server);
         match router.service.map(local) {
-            // Nobody is to get there: a redirect comes first.
-            Some(None) if router.service == Some("noop@internal") => Some((None, &ANY)),
+            Some(None) if router.service == Some(NOOP) => Some((None, &ANY)),
             Some(name) => self.servers.get_key_value(&name?).map(named),
             None if self.servers.is_empty() => Some((None, &ANY)),
             None => self.servers.iter().next().filter(|_| self.servers.len() == 1).map(named),
@@ -183,20 +223,18 @@ impl<'a> Router<'a> {
             _ if option.starts_with("tls.domains[") => self.tls = Some(true),
             "entrypoints" => match doors(value) {
                 Ok(doors) => self.doors = Some(doors),
-                Err(text) => fail(text),
+                // An empty list means all entry points.
+                Err(_) if value.trim().is_empty() => {}
+                Err(text) => self.unserved = Some((label.to_owned(), text)),
             },
-            "priority" => match value.parse() {
-                Ok(priority) => self.priority = Some(priority),
-                Err(_) => {
-                    // It may be any: nothing else shall get these requests.
-                    self.priority = Some(i64::MAX);
-                    fail(format!("`{value}` is no priority: write a whole number"));
-                }
-            },
+            // It may be any: nothing else shall get these requests.
+            "priority" => self.priority = Some(value.parse().unwrap_or(i64::MAX)),
             "service" => self.service = Some(value),
             "middlewares" => self.middlewares = Some((label, value)),
             "rulesyntax" => {}
             _ if option.starts_with("observability.") => {}
+            // The whole service reports it.
+            _ if invalid_for_traefik(option, value).is_some() => {}
             _ => fail("this is not understood".to_owned()),
         }
     }

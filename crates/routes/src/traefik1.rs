@@ -4,7 +4,7 @@ use crate::limits::networks;
 use crate::middleware::{Middleware, users};
 use crate::reading::{Labels, Reading};
 use crate::values::{Fault, doors, list, protocol, truth};
-use crate::{Doors, OnTheWay, PathChange, Protocol, Redirect, Route, Rule};
+use crate::{Doors, OnTheWay, PathChange, Protocol, Redirect, Route, Rule, Step};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -61,9 +61,14 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<Fault>) {
         let text = "this is missing: write Host:app.example.org".to_owned();
         return (None, vec![("traefik.frontend.rule".to_owned(), text)]);
     };
+    if let Some((label, names)) = segment.get("frontend.entryPoints").filter(|(_, names)| !names.trim().is_empty())
+        && let Err(text) = doors(names)
+    {
+        return (None, vec![((*label).to_owned(), text)]);
+    }
     let mut on_the_way = OnTheWay::default();
     let mut faults = Vec::new();
-    let rule = match rule(rule_text, &mut on_the_way.path) {
+    let rule = match rule(rule_text, &mut on_the_way.steps) {
         Ok(rule) => rule,
         Err(text) => {
             faults.push(((*rule_label).to_owned(), text));
@@ -78,6 +83,8 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<Fault>) {
         is_own: false,
         rule,
         is_open: true,
+        is_active: true,
+        is_noop: false,
         priority: rule_text.len() as i64,
         doors: Doors::ALL,
         server: None,
@@ -90,6 +97,9 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<Fault>) {
             faults.push(((*label).to_owned(), text));
         }
     }
+    let way = &mut route.on_the_way;
+    way.steps.extend(way.to_https.take().map(Step::RedirectToHttps));
+    way.steps.sort_by_key(position);
     // Without a name of their own, those behind a route are told from others of its host by its rule.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
     route.on_the_way.cookie = route.on_the_way.cookie.map(|cookie| cookie.of(server));
@@ -102,6 +112,18 @@ fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<Fault>) {
     }
     route.is_open = faults.is_empty();
     (Some(route), faults)
+}
+
+/// The position of a step in Traefik 1, where the order is fixed.
+fn position(step: &Step) -> u8 {
+    match step {
+        Step::AllowList(_) => 0,
+        Step::Redirect(..) => 1,
+        Step::RedirectToHttps(_) => 2,
+        Step::Preflight(_) | Step::ResponseHeaders(_) => 3,
+        Step::RateLimit(_) | Step::BasicAuth(_) | Step::ForwardAuth(_) => 4,
+        Step::Path(_) | Step::RequestHeaders(_) => 5,
+    }
 }
 
 /// Headers, and redirects by a pattern, are as later versions have them, but for their names. Returns what is wrong with them.
@@ -130,12 +152,8 @@ fn as_later(segment: &Segment<'_>, rule_label: &str, on_the_way: &mut OnTheWay) 
     }
     for middleware in [headers, rewrite] {
         faults.extend(middleware.faults().iter().cloned());
-        match middleware.done() {
-            Ok(does) => {
-                on_the_way.request_headers.extend(does.request_headers);
-                on_the_way.response_headers.extend(does.response_headers);
-                on_the_way.rewrites.extend(does.rewrites);
-            }
+        match middleware.steps() {
+            Ok(steps) => on_the_way.steps.extend(steps),
             Err(text) => faults.push((rule_label.to_owned(), text)),
         }
     }
@@ -164,14 +182,17 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
             way.to_https.get_or_insert(Redirect::Temporary);
         }
         "frontend.redirect.regex" | "frontend.redirect.replacement" => {}
-        "frontend.redirect.permanent" if !way.rewrites.is_empty() => {}
+        "frontend.redirect.permanent" if way.steps.iter().any(|step| matches!(step, Step::Redirect(..))) => {}
         "frontend.redirect.permanent" | "frontend.headers.SSLRedirect" => match truth(value) {
             Some(true) => way.to_https = Some(Redirect::Permanent),
             Some(false) => {}
             None => return Err(format!("`{value}` is neither `true` nor `false`")),
         },
-        "frontend.auth.basic" | "frontend.auth.basic.users" => way.users = users(value)?,
-        "frontend.whiteList.sourceRange" => way.clients.only = Some(networks(value)?),
+        "frontend.auth.basic" | "frontend.auth.basic.users" => {
+            way.steps.retain(|step| !matches!(step, Step::BasicAuth(_)));
+            way.steps.push(Step::BasicAuth(users(value)?));
+        }
+        "frontend.whiteList.sourceRange" => way.steps.push(Step::AllowList(networks(value)?)),
         "frontend.passHostHeader" if truth(value) == Some(true) => {}
         "port" => {
             let port = value.parse().ok().filter(|port| *port > 0);
@@ -195,7 +216,7 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
 }
 
 /// `Host:a.org,b.org;PathPrefix:/x`: each part must hold, with any of its values.
-fn rule(text: &str, path: &mut Vec<PathChange>) -> Result<Rule, String> {
+fn rule(text: &str, steps: &mut Vec<Step>) -> Result<Rule, String> {
     let (mut rules, mut strip) = (Vec::new(), Vec::new());
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, values) = part.split_once(':').ok_or_else(|| format!("`{part}` has no `:`, as in Host:a.org"))?;
@@ -221,6 +242,6 @@ fn rule(text: &str, path: &mut Vec<PathChange>) -> Result<Rule, String> {
     }
     // The longest first: a shorter one may begin it.
     strip.sort_by_key(|path: &String| Reverse(path.len()));
-    path.extend((!strip.is_empty()).then_some(PathChange::Strip(strip)));
+    steps.extend((!strip.is_empty()).then_some(Step::Path(PathChange::Strip(strip))));
     Ok(Rule::All(rules).simplified())
 }

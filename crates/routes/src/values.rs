@@ -32,7 +32,10 @@ pub(crate) fn doors(names: &str) -> Result<Doors, String> {
     if doors.http || doors.https {
         return Ok(doors);
     }
-    Err(format!("the entry points `{names}` are not known: `web` is port 80, `websecure` port 443"))
+    Err(format!(
+        "the entry points `{names}` are not served, so the router neither serves nor protects requests: `web` is port 80, \
+         `websecure` port 443"
+    ))
 }
 
 /// What a task speaks, as Traefik calls it.

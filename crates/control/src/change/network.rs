@@ -119,7 +119,7 @@ fn made(state: &Snapshot, cluster: &Cluster, id: NetworkId, spec: NetworkSpec) -
 /// # Errors
 /// Services or tasks are on it.
 pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Transaction, Refusal> {
-    if let Some(user) = state.services().find(|s| network.spec.ingress && s.spec.is_open_to_nodes()) {
+    if let Some(user) = state.services().find(|s| network.spec.ingress && s.needs_ingress()) {
         return Err(Refusal::IngressInUse(user.id.clone()));
     }
     let id = ObjectId::from(&network.id);

@@ -1,9 +1,10 @@
 //! What keeps requests from a service that has routes.
 
 use crate::certificates::lack;
+use crate::forward_auth::AuthenticatorResolver;
 use crate::routing;
 use model::{Service, ServiceSpec, Timestamp};
-use routes::Table;
+use routes::{Resolution, Table};
 use std::collections::BTreeSet;
 use store::{Kind, Snapshot};
 
@@ -19,7 +20,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     }
     // Its labels ask for requests, whether or not its tasks get them.
     let asks = Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
-    let own = routing::labels(&asks, &policy.routes);
+    let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &asks, &policy.routes);
     let Some(known) = snapshot.service(&service.id).filter(|_| !own.is_empty()) else { return Vec::new() };
     let mut all = routing::labelled(snapshot);
     all.retain(|(other, _)| other.id != service.id);
@@ -57,19 +58,20 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         );
     }
     for route in &reading.routes {
-        let Some(auth) = &route.on_the_way.auth else { continue };
-        let candidates = all.iter().filter(|(other, _)| other.spec.has_routes());
-        if auth.judge.find(candidates.map(|(other, _)| ((), other.spec.name.as_str()))).is_none() {
-            let (route, judge) = (&route.name, &auth.judge.host);
+        for judge in route.on_the_way.authenticators().filter(|judge| judge.resolution == Resolution::Failed) {
+            let (route, judge) = (&route.name, &judge.host);
             lines.push(format!(
-                "nobody gets through route {route}: {judge} decides on it, and no service with a route has this name"
+                "nobody gets through route {route}: {judge} decides on it, and the name resolves to no service, or to several: \
+                 write its full name, and put it on a network of the service that defines the middleware"
             ));
         }
     }
+    lines.extend(routing::override_warnings(snapshot, &service.id));
     let (_, taken) = Table::new(readings);
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {
         let (owner, _) = all.get(taken.by_service)?;
-        Some(format!("requests for {} go to service {}, which is older", taken.route, owner.spec.name))
+        let reason = if taken.is_stricter { "whose route is stricter" } else { "which is older" };
+        Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));
     let hosts: BTreeSet<_> = reading.routes.iter().flat_map(|route| route.rule.hosts()).collect();
     lines.extend(hosts.into_iter().filter_map(|host| lack(cluster, host, now)));

@@ -6,6 +6,7 @@ mod registry;
 mod routes;
 mod stacks;
 mod traefik;
+mod traefik_oracle;
 mod watchers;
 
 use std::path::{Path, PathBuf};

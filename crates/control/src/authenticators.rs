@@ -1,0 +1,37 @@
+//! Connects the services that `forwardauth` middlewares name to the ingress network, where the proxies reach them. Pure.
+
+use crate::change::service::with_spec;
+use crate::endpoint::{ingress, is_in_mesh};
+use crate::forward_auth::AuthenticatorResolver;
+use model::{Service, ServiceId, Timestamp, UpdateState};
+use std::collections::BTreeSet;
+use store::{Snapshot, Transaction};
+
+/// Returns the next change that keeps exactly the authenticators reachable for the proxies, or `None` if there is nothing to do.
+pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
+    let resolver = AuthenticatorResolver::new(snapshot);
+    let resolved = snapshot.services().flat_map(|service| resolver.of(service)).filter_map(|(_, found)| found);
+    let needed: BTreeSet<&ServiceId> = resolved.map(|service| &service.id).collect();
+    let has_ingress = ingress(snapshot).is_some();
+    let changed = snapshot.services().find_map(|service| {
+        let is_needed = has_ingress && needed.contains(&service.id);
+        if is_needed != service.progress.is_authenticator {
+            let mut service = Service::clone(service);
+            service.progress.is_authenticator = is_needed;
+            return Some(service);
+        }
+        // A new version of the same spec makes the updater replace the tasks that are not on the ingress network.
+        (is_needed && needs_new_tasks(snapshot, service)).then(|| with_spec(service, service.spec.clone()))
+    })?;
+    let mut tx = Transaction::new(now);
+    tx.update(changed);
+    Some(tx)
+}
+
+/// An update or rollback that is waiting, running or paused finishes first.
+fn needs_new_tasks(snapshot: &Snapshot, service: &Service) -> bool {
+    let is_over = |state| matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
+    let is_idle = service.earlier().is_none() && service.current_update().is_none_or(|update| is_over(update.state));
+    let mut current = snapshot.tasks_of_service(&service.id).filter(|task| task.spec_version == service.spec_version);
+    is_idle && current.any(|task| task.is_wanted() && !is_in_mesh(snapshot, service, task))
+}

@@ -1,0 +1,91 @@
+//! Resolves the addresses of `forwardauth` middlewares to services. Pure.
+
+use model::{NetworkId, NetworkTarget, STACK_LABEL, Service};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use store::Snapshot;
+
+/// Services by network and lowercase name or alias.
+type Names<'a> = BTreeMap<(&'a NetworkId, String), Vec<&'a Arc<Service>>>;
+
+/// Resolves hosts as a container of the service that defines the middleware would.
+pub(crate) struct AuthenticatorResolver<'a> {
+    snapshot: &'a Snapshot,
+    /// Built on first use: most swarms have no `forwardauth`.
+    names: OnceCell<Names<'a>>,
+}
+
+// === impl AuthenticatorResolver ===
+
+impl<'a> AuthenticatorResolver<'a> {
+    pub(crate) fn new(snapshot: &'a Snapshot) -> Self {
+        AuthenticatorResolver { snapshot, names: OnceCell::new() }
+    }
+
+    /// Returns the host of each `forwardauth` address in a service's labels, and the service that it resolves to.
+    pub(crate) fn of(&self, service: &Service) -> Vec<(String, Option<&'a Arc<Service>>)> {
+        let policy = self.snapshot.cluster().map(|cluster| &cluster.spec.policy);
+        if policy.is_none_or(|policy| policy.route_nodes.is_none() || policy.routes.ignores_traefik) {
+            return Vec::new();
+        }
+        let hosts = routes::authenticator_hosts(&service.present_spec().labels);
+        hosts.into_iter().map(|host| (host.clone(), self.resolve(service, &host))).collect()
+    }
+
+    /// The client's own stack comes first, then its networks in the order of its spec. A name that several services share resolves
+    /// to none of them, because a service of any stack could otherwise approve requests.
+    fn resolve(&self, client: &Service, host: &str) -> Option<&'a Arc<Service>> {
+        let names = self.names.get_or_init(|| names(self.snapshot));
+        let on_network = |network: &NetworkId| names.get(&(network, host.to_ascii_lowercase())).cloned();
+        let found: Vec<Vec<&Arc<Service>>> =
+            client.present_spec().task.swarm_networks().filter_map(on_network).collect();
+        let only = |services: &[&'a Arc<Service>]| if let [one] = services { Some(*one) } else { None };
+        if let Some(own) = stack(client) {
+            let is_own = |service: &&Arc<Service>| stack(service) == Some(own);
+            let mut in_stack = found.iter().map(|all| all.iter().copied().filter(is_own).collect::<Vec<_>>());
+            if let Some(services) = in_stack.find(|services| !services.is_empty()) {
+                return only(&services);
+            }
+            if let Some(service) = self.named(&format!("{own}_{host}")).filter(is_own) {
+                return Some(service);
+            }
+        }
+        if let Some(services) = found.first() {
+            return only(services);
+        }
+        // The full name of a service with a route needs no shared network. Within a stack, a name without a stack is a short name.
+        let is_full_name = |service: &Service| stack(client).is_none() || stack(service).is_some();
+        self.named(host).filter(|service| service.present_spec().has_routes() && is_full_name(service))
+    }
+
+    fn named(&self, name: &str) -> Option<&'a Arc<Service>> {
+        self.snapshot.service_named(&name.parse().ok()?).filter(|service| can_authenticate(service))
+    }
+}
+
+fn stack(service: &Service) -> Option<&String> {
+    service.spec.labels.get(STACK_LABEL)
+}
+
+/// Jobs, plugins and services on the networks `host` and `none` cannot join the ingress network.
+fn can_authenticate(service: &Service) -> bool {
+    let spec = service.present_spec();
+    !spec.mode.is_job()
+        && spec.task.plugin().is_none()
+        && spec.task.networks.iter().all(|request| request.network.is_own())
+}
+
+fn names(snapshot: &Snapshot) -> Names<'_> {
+    let mut names = Names::new();
+    for service in snapshot.services().filter(|service| can_authenticate(service)) {
+        for request in &service.present_spec().task.networks {
+            let NetworkTarget::Swarm(network) = &request.network else { continue };
+            let all = request.aliases.iter().map(String::as_str).chain([service.spec.name.as_str()]);
+            for name in all.map(str::to_ascii_lowercase).collect::<BTreeSet<_>>() {
+                names.entry((network, name)).or_default().push(service);
+            }
+        }
+    }
+    names
+}

@@ -1,0 +1,120 @@
+//! Traefik labels that involve several services: `forwardauth` addresses, and guard routers.
+
+use crate::common::World;
+use model::*;
+use swarmlite_control::{authenticators, routing};
+
+const ADDRESS: &str = "traefik.http.middlewares.sso.forwardauth.address";
+
+/// A swarm with routes, an ingress network, and the networks `a` and `b`.
+fn world() -> World {
+    let mut world = World::with_nodes(1);
+    world.change_cluster(|cluster| cluster.spec.policy.route_nodes = Some(Vec::new()));
+    for (number, name) in ["ingress", "a", "b"].into_iter().enumerate() {
+        let subnet: ipnet::IpNet = format!("10.0.{number}.0/24").parse().unwrap();
+        let given = Subnet { subnet, range: None, gateway: subnet.hosts().next().unwrap(), reserved: Vec::new() };
+        let mut network = Network { id: world.id().parse().unwrap(), subnets: vec![given], ..testing::network(name) };
+        network.spec.ingress = name == "ingress";
+        world.must(|t| _ = t.create(network));
+    }
+    world
+}
+
+/// Creates a service as `stack deploy` does: `STACK_SHORT` has the alias `SHORT` on each of its networks.
+fn deploy(world: &mut World, name: &str, networks: &str, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
+    let (state, parts) = (world.snapshot(), name.split_once('_'));
+    let request = |network: &str| NetworkRequest {
+        network: NetworkTarget::Swarm(state.networks().find(|n| n.spec.name.as_str() == network).unwrap().id.clone()),
+        aliases: parts.iter().map(|(_, short)| (*short).to_owned()).collect(),
+        options: Default::default(),
+    };
+    let task = TaskSpec { networks: networks.split_whitespace().map(request).collect(), ..TaskSpec::default() };
+    world.create_service_with(name, 1, task, |spec| {
+        spec.labels.extend(parts.map(|(stack, _)| (STACK_LABEL.to_owned(), stack.to_owned())));
+        change(spec);
+    })
+}
+
+fn define(world: &mut World, name: &str, networks: &str, host: &str) -> ServiceId {
+    deploy(world, name, networks, |spec| _ = spec.labels.insert(ADDRESS.into(), format!("http://{host}/")))
+}
+
+/// Runs the leader's duty and the control loops until neither has anything to do.
+fn settle(world: &mut World) {
+    for _ in 0..10 {
+        world.settle();
+        let Some(change) = authenticators::connect(&world.snapshot(), world.now) else { return };
+        world.apply(&change).unwrap();
+    }
+    panic!("the duty does not come to rest");
+}
+
+// Promise: proxy-labels
+#[test]
+fn forwardauth_resolves_as_a_container_would() {
+    for (client, host, others, expected) in [
+        ("shop_web", "gate", &[("sso_gate", "b"), ("shop_gate", "a")][..], "shop_gate"),
+        ("shop_web", "gate", &[("gate", "b"), ("shop_gate", "")], "shop_gate"),
+        ("shop_web", "GATE", &[("one_gate", "a"), ("two_gate", "b")], "two_gate"),
+        ("shop_web", "gate", &[("one_gate", "b"), ("two_gate", "b"), ("three_gate", "a")], ""),
+        ("shop_web", "gate", &[("toll_gate", ""), ("x_toll_gate", "a"), ("gate", "")], ""),
+        ("shop_web", "sso_gate", &[("sso_gate", "")], "sso_gate"),
+        ("web", "gate", &[("gate", "")], "gate"),
+    ] {
+        let mut world = world();
+        for (name, networks) in others {
+            deploy(&mut world, name, networks, |spec| spec.routes = vec![format!("{name}.org").parse().unwrap()]);
+        }
+        let id = define(&mut world, client, "b a", host);
+        let state = world.snapshot();
+        let (_, labels) = routing::labelled(&state).into_iter().find(|(service, _)| service.id == id).unwrap();
+        assert_eq!(labels[&format!("swarmlite.route.authenticator.{host}")], expected, "{host} among {others:?}");
+    }
+}
+
+#[test]
+fn authenticator_without_route_joins_the_ingress_network() {
+    let mut world = world();
+    let (gate, other) = (deploy(&mut world, "shop_gate", "a", |_| {}), deploy(&mut world, "shop_db", "a", |_| {}));
+    settle(&mut world);
+    let networks = |world: &World, id| world.running(id).iter().map(|task| task.attachments.len()).collect::<Vec<_>>();
+    let is_listed = |world: &World| routing::labelled(&world.snapshot()).iter().any(|(service, _)| service.id == gate);
+    assert_eq!((networks(&world, &gate), is_listed(&world)), (vec![1], false));
+
+    let web = define(&mut world, "shop_web", "a", "gate");
+    settle(&mut world);
+    assert_eq!((networks(&world, &gate), networks(&world, &other), is_listed(&world)), (vec![2], vec![1], true));
+
+    let tasks = world.running(&gate);
+    world.remove_service(&web);
+    settle(&mut world);
+    assert_eq!((world.running(&gate), is_listed(&world)), (tasks, false), "no second restart");
+}
+
+#[test]
+fn both_services_are_warned_of_an_overriding_router() {
+    for (option, value, is_active, expected) in [
+        ("middlewares", "login@file", true, "takes precedence and is closed"),
+        ("priority", "99", false, "takes precedence and is inactive"),
+        ("service", "noop@internal", true, "redirected to HTTPS"),
+    ] {
+        let mut world = world();
+        let mut router = |name: &str, is_active, options: &[(&str, &str)]| {
+            deploy(&mut world, name, "a", |spec| {
+                let label = |(option, value): &(&str, &str)| {
+                    (format!("traefik.http.routers.{name}.{option}"), (*value).to_owned())
+                };
+                spec.labels.extend(options.iter().map(label));
+                spec.has_traefik_routes = is_active;
+            })
+        };
+        let site = router("site", true, &[("rule", "Host(`a.org`)"), ("entrypoints", "web,websecure")]);
+        let guard =
+            router("guard", is_active, &[("rule", "Host(`a.org`) && Path(`/x`)"), ("tls", "true"), (option, value)]);
+        for id in [site, guard] {
+            let warnings = routing::warnings(&world.snapshot(), &id);
+            let is_it = |text: &String| text.contains("route site of service site") && text.contains(expected);
+            assert!(warnings.iter().any(is_it), "{expected}: {warnings:?}");
+        }
+    }
+}
