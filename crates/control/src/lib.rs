@@ -19,7 +19,9 @@
 #![forbid(unsafe_code)]
 
 pub mod anonymous_volumes;
+pub mod authenticators;
 pub mod autopilot;
+pub mod certificate_use;
 pub mod certificates;
 pub mod change;
 pub mod driver;
@@ -44,6 +46,7 @@ mod dirty;
 mod eligible;
 mod endpoint;
 mod enforce;
+mod forward_auth;
 mod global;
 mod group;
 mod ids;

@@ -1,6 +1,7 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
 mod anonymous_volumes;
+mod authenticators;
 mod autopilot;
 mod common;
 mod cron;
