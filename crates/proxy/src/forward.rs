@@ -1,5 +1,6 @@
 //! The way of a request to a task, and of the answer back.
 
+use crate::affinity::pinned_task;
 use crate::answer::{Body, sentence, too_long};
 use crate::headers::{Client, cookie as cookie_of, end_connection, go_on_with, introduce};
 use crate::logins::Logins;
@@ -290,7 +291,8 @@ impl Forwarder {
             let now = Arc::clone(&site.borrow_and_update());
             let (service, tasks) = there(&now).ok_or(Unanswered::Changed)?;
             let mut left: Vec<&Arc<Task>> = tasks.iter().collect();
-            let mut again = known.and_then(|mark| left.iter().position(|task| task.mark() == mark));
+            let marked = || known.and_then(|mark| left.iter().position(|task| task.mark() == mark));
+            let mut again = pinned_task(&request, &left).or_else(marked);
             while let Some(at) = again.take().or_else(|| least_busy(&left)) {
                 let task = left.swap_remove(at);
                 request = match task.ask(request, way, &self.connections).await {
@@ -329,6 +331,10 @@ impl Forwarder {
     ) -> Response<Body> {
         let of_task = (answer.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| upgrade::on(&mut answer));
         let protocol: Option<HeaderValue> = end_connection(answer.headers_mut());
+        if answer.status() == StatusCode::NO_CONTENT {
+            // HTTP/2 clients reset a stream that has this header (RFC 9110, 8.6).
+            answer.headers_mut().remove(http::header::CONTENT_LENGTH);
+        }
         match (of_client, of_task) {
             (Some(of_client), Some(of_task)) => {
                 protocol.into_iter().for_each(|protocol| go_on_with(answer.headers_mut(), protocol));

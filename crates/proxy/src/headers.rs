@@ -1,8 +1,8 @@
 //! What a task is told beside the request, and what neither it nor the client is told, as it was about one connection alone.
 
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, TE, TRANSFER_ENCODING,
-    UPGRADE,
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, TE,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
@@ -109,10 +109,28 @@ pub(crate) fn end_connection(headers: &mut HeaderMap) -> Option<HeaderValue> {
     named.into_iter().for_each(|name| drop(headers.remove(name)));
     OF_CONNECTION.iter().for_each(|name| drop(headers.remove(name)));
     headers.remove(TE);
+    merge_content_lengths(headers);
     if says_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     upgrade
+}
+
+/// Replaces a repeated `Content-Length` with its single value (RFC 9110, 8.6). Conflicting values are removed, so that hyper frames the
+/// body itself.
+fn merge_content_lengths(headers: &mut HeaderMap) {
+    let merged = {
+        let mut values = last_first(headers, &CONTENT_LENGTH).peekable();
+        let Some(first) = values.next() else { return };
+        if values.peek().is_none() {
+            return;
+        }
+        first.filter(|_| values.all(|value| value == first)).and_then(|length| length.parse::<u64>().ok())
+    };
+    match merged {
+        Some(length) => drop(headers.insert(CONTENT_LENGTH, length.into())),
+        None => drop(headers.remove(CONTENT_LENGTH)),
+    }
 }
 
 /// Goes on with another protocol on the next connection, too.

@@ -82,6 +82,9 @@ fn asking(auth: &ForwardAuth, question: &Question, about: &Request<Incoming>) ->
     headers.insert(HOST, host(&auth.judge)?);
     let mut request = Request::new(Upload::default());
     (*request.uri_mut(), *request.headers_mut()) = (auth.page.parse::<Uri>().ok()?, headers);
+    if let Some(client) = about.extensions().get::<crate::affinity::ClientContext>() {
+        request.extensions_mut().insert(client.clone());
+    }
     Some(request)
 }
 

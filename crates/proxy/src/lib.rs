@@ -7,13 +7,16 @@
 
 #![forbid(unsafe_code)]
 
+mod affinity;
 mod answer;
 mod balancer;
 mod certificates;
+mod client_stream;
 mod config;
 mod door;
 mod forward;
 mod headers;
+mod http2_pool;
 mod judge;
 mod log;
 mod logins;
@@ -21,6 +24,7 @@ mod on_the_way;
 mod password;
 mod question;
 mod rates;
+mod request_target;
 mod resolver;
 mod server;
 mod site;

@@ -1,16 +1,20 @@
 //! The ports that clients come to.
 
+use crate::affinity::{ClientContext, PinnedConnections};
 use crate::answer::{self, Body};
 use crate::balancer;
+use crate::client_stream::{ClientStream, StreamControl};
 use crate::config::Config;
 use crate::forward::Forwarder;
 use crate::headers::Client;
+use crate::http2_pool::{STREAM_WINDOW, connection_window};
 use crate::log::Line;
 use crate::logins::Logins;
 use crate::rates::Rates;
 use crate::resolver::Newest;
 use crate::site::Site;
 use crate::spawn::Spawn;
+use crate::task::HEADERS_MAX;
 use crate::ways::Ways;
 use ca::WebServerConfigs;
 use hyper::body::Incoming;
@@ -47,9 +51,8 @@ const HEAD_LIMIT: Duration = Duration::from_secs(90);
 const IDLE_LIMIT: Duration = Duration::from_secs(180);
 /// For the first request of somebody who had just come when the proxy ends.
 const FIRST_LIMIT: Duration = Duration::from_secs(5);
-/// The longest head, and its lines.
+/// The longest head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-const HEADERS_MAX: usize = 200;
 /// For connections to tasks to end that nobody needs any more.
 const CUT_LIMIT: Duration = Duration::from_secs(1);
 /// For the handshake of TLS.
@@ -88,6 +91,8 @@ struct Answers {
     slot: Arc<Slot>,
     requests: Requests,
     counts: Arc<Counts>,
+    pinned: Arc<PinnedConnections>,
+    stream: Arc<StreamControl>,
 }
 
 /// How many requests were answered, by the first digit of their status.
@@ -212,7 +217,16 @@ impl Connections {
             client.address = said?.unwrap_or(address);
         }
         let (forwarder, requests, counts) = (self.forwarder.clone(), Requests::default(), self.counts.clone());
-        let mut answers = Answers { forwarder, client, server_name: None, slot, requests, counts };
+        let mut answers = Answers {
+            forwarder,
+            client,
+            server_name: None,
+            slot,
+            requests,
+            counts,
+            pinned: Arc::default(),
+            stream: Arc::default(),
+        };
         if !client.with_tls {
             return self.speak(stream, Arc::new(answers)).await;
         }
@@ -233,11 +247,17 @@ impl Connections {
     async fn speak(self, stream: impl Stream, answers: Arc<Answers>) -> Result<(), Failure> {
         let mut builder = auto::Builder::new(Spawn(self.clients.clone()));
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_LIMIT);
-        builder.http1().max_headers(HEADERS_MAX).max_buf_size(HEAD_BYTES_MAX);
+        builder.http1().max_headers(HEADERS_MAX).max_buf_size(HEAD_BYTES_MAX).preserve_header_case(true);
         builder.http2().timer(TokioTimer::new()).keep_alive_interval(HEAD_LIMIT);
         builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX as u32);
-        let serving = Arc::clone(&answers);
-        let service = service_fn(move |request| Arc::clone(&serving).answer(request));
+        // An upload that a task does not read must not block the other uploads of the connection.
+        builder.http2().initial_stream_window_size(STREAM_WINDOW);
+        builder.http2().initial_connection_window_size(connection_window(STREAMS_MAX));
+        let (serving, stream) = (Arc::clone(&answers), ClientStream::new(stream, Arc::clone(&answers.stream)));
+        let service = service_fn(move |mut request| {
+            serving.stream.begin(&mut request);
+            Arc::clone(&serving).answer(request)
+        });
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let is_stopped = tokio::select! {
             biased;
@@ -312,8 +332,8 @@ impl Requests {
 // === impl Answers ===
 
 impl Answers {
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let Answers { forwarder, client, server_name, slot, requests, counts } = &*self;
+    async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        let Answers { forwarder, client, server_name, slot, requests, counts, pinned, stream } = &*self;
         let under_way = UnderWay::begin(requests);
         let wants_head = request.method() == Method::HEAD;
         let (is_logged, client) = {
@@ -321,7 +341,9 @@ impl Answers {
             (site.is_logged, client.behind(&site.trusted_proxies, request.headers()))
         };
         let line = is_logged.then(|| Line::begin(&request, client));
+        request.extensions_mut().insert(ClientContext::new(pinned, client));
         let answer = forwarder.answer(request, client, server_name.as_deref(), slot).await;
+        stream.interim_sent().await;
         drop(under_way);
         counts.add(answer.status());
         line.into_iter().for_each(|line| line.end(&answer));

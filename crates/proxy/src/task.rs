@@ -1,5 +1,7 @@
 //! A port of a task, and the connections to it.
 
+use crate::affinity::{ClientContext, authenticates_connection};
+use crate::http2_pool::{Http2Lease, Http2Pool, STREAM_WINDOW, STREAMS_MAX, connection_window};
 use crate::spawn::Spawn;
 use crate::upload::Upload;
 use crate::while_there::WhileThere;
@@ -35,12 +37,12 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 const REST_LIMIT: Duration = Duration::from_secs(1);
 /// Connections that wait for the next request.
 const IDLE_COUNT_MAX: usize = 1024;
-/// Requests at once on a connection of HTTP/2: many servers take no more, and the next one would wait for one of them to end.
-const STREAMS_MAX: usize = 100;
 /// Of what stands for a task in a cookie.
 const MARK_BYTES: usize = 8;
 /// The longest head of an answer.
 const HEAD_BYTES_MAX: usize = 256 << 10;
+/// Header lines of one HTTP/1 request or response.
+pub(crate) const HEADERS_MAX: usize = 1024;
 
 /// A port of a task.
 pub(crate) struct Task {
@@ -55,16 +57,7 @@ pub(crate) struct Task {
     pub(crate) missing: watch::Sender<Option<Instant>>,
     idle: Mutex<Idle>,
     /// Those for HTTP/2, which take many requests at once.
-    shared: Mutex<Vec<Shared>>,
-}
-
-/// A connection for many requests; each of them has a place.
-#[derive(Clone)]
-struct Shared {
-    sender: http2::SendRequest<Upload>,
-    place: Arc<()>,
-    /// The runtime that moves it on.
-    runtime: runtime::Id,
+    shared: Http2Pool,
 }
 
 /// Counts requests.
@@ -72,7 +65,7 @@ static REQUESTS: AtomicUsize = AtomicUsize::new(0);
 
 /// A connection for one request after the other. It moves on only while somebody who waits for something of it polls it: a request, its
 /// answer and the client's connection are one task, and no other thread is woken on the way.
-struct Connection {
+pub(crate) struct Connection {
     sender: http1::SendRequest<Upload>,
     /// What moves it on; `None` where it has a task of its own, or has ended.
     work: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -99,9 +92,18 @@ struct Waiting {
 }
 
 /// A connection for one request.
-enum Sender {
+pub(crate) enum Sender {
     Http1(Connection),
-    Http2(Shared),
+    Http2(Http2Lease),
+}
+
+/// The requests that may use a connection after the current one.
+enum ConnectionReuse {
+    AnyClient,
+    /// The connection is authenticated as this client.
+    OnlyClient(ClientContext),
+    /// The connection is authenticated, and the client is unknown.
+    Never,
 }
 
 /// Counts as a request that a task has not answered to the end, until dropped.
@@ -110,9 +112,8 @@ pub(crate) struct Busy(Arc<Task>);
 /// A request that a task has, until its answer has ended.
 struct UnderWay {
     task: Busy,
-    connection: Option<Connection>,
-    /// On a connection that others use, too.
-    place: Option<Arc<()>>,
+    sender: Option<Sender>,
+    reuse: ConnectionReuse,
     /// For a connection that is not free yet.
     connections: seams::Tasks,
 }
@@ -142,7 +143,7 @@ impl Task {
             last: AtomicUsize::new(0),
             missing: watch::Sender::new(None),
             idle: Mutex::default(),
-            shared: Mutex::default(),
+            shared: Http2Pool::default(),
         }
     }
 
@@ -187,12 +188,27 @@ impl Task {
         connections: &seams::Tasks,
     ) -> Result<Response<Answer>, Failure> {
         let mut under_way = UnderWay::begin(self, connections);
+        let client = request.extensions().get::<ClientContext>().cloned();
+        let (is_http2, has_credentials) =
+            (request.version() == Version::HTTP_2, authenticates_connection(request.headers()));
+        let uploader = client.as_ref().filter(|_| !request.body().is_end_stream());
         loop {
-            let is_http2 = request.version() == Version::HTTP_2;
-            let known = if is_http2 { self.shared().map(Sender::Http2) } else { self.idle().map(Sender::Http1) };
+            let pinned = match client.as_ref().and_then(|client| client.take(self, &request)) {
+                Some(pinned) => pinned.await.ok().and_then(|mut sender| sender.is_ready().then_some(sender)),
+                None => None,
+            };
+            let is_private = has_credentials || pinned.is_some();
+            let known = pinned.or_else(|| match (is_http2, is_private) {
+                (false, _) => self.idle().map(Sender::Http1),
+                (true, false) => self.shared.lease(uploader).map(Sender::Http2),
+                (true, true) => None,
+            });
             let (mut sender, is_new) = match known {
                 Some(sender) => (sender, false),
                 None => match self.connect(is_http2, net, connections).await {
+                    Ok(Sender::Http2(new)) if !is_private => {
+                        (Sender::Http2(self.shared.add(new.sender, uploader, connections)), true)
+                    }
                     Ok(sender) => (sender, true),
                     Err(error) => return Err(Failure::Untouched(Box::new(request), error)),
                 },
@@ -201,18 +217,19 @@ impl Task {
             let upload = request.body().left();
             match sender.send(request).await {
                 Ok(response) => {
-                    match sender {
-                        Sender::Http1(mut connection) => {
-                            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                                connection.go_alone(connections);
-                            } else if upload.strong_count() > 0 {
-                                // Both go on beside each other.
-                                connection.alone = connection.go_alone(connections).map(Alone);
-                            }
-                            under_way.connection = Some(connection);
+                    if let Sender::Http1(connection) = &mut sender {
+                        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                            connection.go_alone(connections);
+                        } else if upload.strong_count() > 0 && connection.work.is_some() {
+                            // Both go on beside each other.
+                            connection.alone = connection.go_alone(connections).map(Alone);
                         }
-                        Sender::Http2(shared) => under_way.place = Some(shared.place),
                     }
+                    under_way.sender = Some(sender);
+                    under_way.reuse = match is_private {
+                        true => client.map_or(ConnectionReuse::Never, ConnectionReuse::OnlyClient),
+                        false => ConnectionReuse::AnyClient,
+                    };
                     return Ok(response.map(|body| Answer::new(body, under_way)));
                 }
                 Err(mut error) => match error.take_message() {
@@ -248,38 +265,29 @@ impl Task {
         }
     }
 
-    /// One of this runtime that has a place left. Of those without requests it keeps one.
-    fn shared(&self) -> Option<Shared> {
-        let (here, mut has_spare) = (Handle::current().id(), false);
-        let mut shared = self.shared.lock();
-        shared.retain(|connection| {
-            let is_own = connection.runtime == here;
-            let is_spare = is_own && Arc::strong_count(&connection.place) == 1;
-            let is_needless = is_spare && std::mem::replace(&mut has_spare, true);
-            !connection.sender.is_closed() && !is_needless
-        });
-        let has_place = |one: &&Shared| one.runtime == here && Arc::strong_count(&one.place) <= STREAMS_MAX;
-        shared.iter().find(has_place).cloned()
-    }
-
     async fn connect(&self, is_http2: bool, net: &dyn Net, connections: &seams::Tasks) -> io::Result<Sender> {
         let stream = timeout(CONNECT_LIMIT, net.connect(self.address)).await??;
         let stream = WhileThere::new(stream, self.missing.subscribe());
         if is_http2 {
             let mut builder = http2::Builder::new(Spawn(connections.clone()));
             builder.timer(TokioTimer::new()).max_header_list_size(HEAD_BYTES_MAX as u32);
+            builder.initial_stream_window_size(STREAM_WINDOW);
+            builder.initial_connection_window_size(connection_window(STREAMS_MAX));
             let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
             connections.spawn("connection of HTTP/2 to a task", async move {
                 if let Err(error) = connection.await {
                     tracing::debug!(%error, "a connection to a task ended");
                 }
             });
-            let shared = Shared { sender, place: Arc::default(), runtime: Handle::current().id() };
-            self.shared.lock().push(shared.clone());
-            return Ok(Sender::Http2(shared));
+            return Ok(Sender::Http2(Http2Lease::exclusive(sender)));
         }
         let mut builder = http1::Builder::new();
-        builder.max_buf_size(HEAD_BYTES_MAX);
+        builder.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+        // Names without an original case, as from an HTTP/2 client, get the one that is usual in HTTP/1.
+        builder.preserve_header_case(true).title_case_headers(true);
+        // Browsers accept all of this. The client never sees it, because the proxy encodes each response anew.
+        builder.allow_spaces_after_header_name_in_responses(true);
+        builder.allow_obsolete_multiline_headers_in_responses(true).ignore_invalid_headers_in_responses(true);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         let work = async move {
             if let Err(error) = connection.with_upgrades().await {
@@ -323,6 +331,7 @@ fn repeatable(request: &Request<Upload>) -> Option<Request<Upload>> {
     let mut again = Request::new(Upload::default());
     (*again.method_mut(), *again.uri_mut()) = (request.method().clone(), request.uri().clone());
     (*again.version_mut(), *again.headers_mut()) = (request.version(), request.headers().clone());
+    *again.extensions_mut() = request.extensions().clone();
     Some(again)
 }
 
@@ -380,10 +389,18 @@ impl Drop for Alone {
 // === impl Sender ===
 
 impl Sender {
+    /// Returns whether the connection accepts a request now.
+    fn is_ready(&mut self) -> bool {
+        match self {
+            Sender::Http1(connection) => connection.is_ready(),
+            Sender::Http2(lease) => !lease.sender.is_closed(),
+        }
+    }
+
     async fn send(&mut self, request: Request<Upload>) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
         match self {
             Sender::Http1(connection) => connection.send(request).await,
-            Sender::Http2(shared) => shared.sender.try_send_request(request).await,
+            Sender::Http2(lease) => lease.sender.try_send_request(request).await,
         }
     }
 }
@@ -401,20 +418,31 @@ impl Drop for Busy {
 impl UnderWay {
     fn begin(task: &Arc<Task>, connections: &seams::Tasks) -> UnderWay {
         task.last.store(REQUESTS.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-        UnderWay { task: task.begin(), connection: None, place: None, connections: connections.clone() }
+        UnderWay { task: task.begin(), sender: None, reuse: ConnectionReuse::Never, connections: connections.clone() }
     }
 
     /// The answer has ended as it should. The request may not have: a task can refuse an upload before it has come.
-    fn end(mut self) {
-        let Some(mut connection) = self.connection.take() else { return };
-        let Busy(task) = &self.task;
-        if connection.is_ready() {
-            return task.keep(connection, &self.connections);
+    fn end(self) {
+        let (Busy(task), connections) = (&self.task, &self.connections);
+        let Some(mut sender) = self.sender else { return };
+        let pin = match (&self.reuse, &sender) {
+            (ConnectionReuse::OnlyClient(client), _) => Some(client.pin(task, matches!(sender, Sender::Http2(_)))),
+            (ConnectionReuse::AnyClient, Sender::Http1(_)) => None,
+            (ConnectionReuse::AnyClient, Sender::Http2(_)) | (ConnectionReuse::Never, _) => return,
+        };
+        let release = |sender, task: &Arc<Task>, connections: &seams::Tasks| match (pin, sender) {
+            (Some(pin), sender) => drop(pin.send(sender)),
+            (None, Sender::Http1(connection)) => task.keep(connection, connections),
+            (None, Sender::Http2(_)) => {}
+        };
+        if sender.is_ready() {
+            return release(sender, task, connections);
         }
-        let (task, connections) = (Arc::clone(task), self.connections.clone());
-        self.connections.spawn("a connection that is not free yet", async move {
+        let Sender::Http1(mut connection) = sender else { return };
+        let (task, tasks) = (Arc::clone(task), connections.clone());
+        connections.spawn("a connection that is not free yet", async move {
             if timeout(REST_LIMIT, connection.ready()).await == Ok(true) {
-                task.keep(connection, &connections);
+                release(Sender::Http1(connection), &task, &tasks);
             }
         });
     }
@@ -443,7 +471,7 @@ impl Body for Answer {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let mut frame = Pin::new(&mut self.body).poll_frame(cx);
         if frame.is_pending()
-            && let Some(connection) = self.under_way.as_mut().and_then(|under_way| under_way.connection.as_mut())
+            && let Some(UnderWay { sender: Some(Sender::Http1(connection)), .. }) = &mut self.under_way
         {
             connection.poll(cx);
             frame = Pin::new(&mut self.body).poll_frame(cx);

@@ -2,8 +2,11 @@
 
 #![allow(clippy::disallowed_methods)] // clients and tasks of its own
 
+mod affinity;
 mod connections;
+mod flow_control;
 mod labels;
+mod transparency;
 
 use ca::WebCertificate;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -149,8 +152,11 @@ fn answer(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
+/// Echoes the request, with header names in lower case.
 fn all_of_it(request: &Message) -> String {
-    answer(&format!("{}\n{}", request.head.join("\n"), request.body))
+    let headers = request.head[1..].iter().filter_map(|line| line.split_once(':'));
+    let headers: String = headers.map(|(name, value)| format!("{}:{value}\n", name.to_lowercase())).collect();
+    answer(&format!("{}\n{headers}{}", request.head[0], request.body))
 }
 
 // Promise: proxy-request

@@ -1,0 +1,141 @@
+//! HTTP/2 connections to one task, shared so that no client can stall another through flow control.
+//!
+//! For responses, the proxy chooses the windows: the connection window is larger than all stream windows together. For request bodies,
+//! the task chooses them, and one body that it does not read can fill its connection window. A connection therefore carries the request
+//! bodies of only one client at a time.
+
+use crate::affinity::ClientContext;
+use crate::upload::Upload;
+use hyper::client::conn::http2::SendRequest;
+use parking_lot::Mutex;
+use seams::Tasks;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::runtime::{self, Handle};
+use tokio::time::sleep;
+
+/// Concurrent requests on one connection. Many servers allow no more, and would make the next request wait.
+pub(crate) const STREAMS_MAX: u32 = 100;
+/// Unread bytes of one body that the proxy buffers, in either direction.
+pub(crate) const STREAM_WINDOW: u32 = 1 << 20;
+/// Interval between two checks for idle connections. A connection that is idle in two consecutive checks is closed.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns a connection window that this many stalled streams cannot exhaust.
+pub(crate) const fn connection_window(streams: u32) -> u32 {
+    (streams + 1) * STREAM_WINDOW
+}
+
+/// The shared HTTP/2 connections to one task.
+#[derive(Default)]
+pub(crate) struct Http2Pool(Arc<Mutex<PoolState>>);
+
+#[derive(Default)]
+struct PoolState {
+    /// Oldest first.
+    connections: Vec<PooledConnection>,
+    has_idle_check: bool,
+}
+
+struct PooledConnection {
+    sender: SendRequest<Upload>,
+    /// Each request in flight holds a clone.
+    streams: Arc<()>,
+    /// The client whose requests with a body are in flight.
+    uploader: Weak<ClientContext>,
+    /// The runtime that drives the connection.
+    runtime: runtime::Id,
+    was_idle: bool,
+}
+
+/// The right to send one request on a connection. Holding it until the response ends keeps the stream counted.
+pub(crate) struct Http2Lease {
+    pub(crate) sender: SendRequest<Upload>,
+    _stream: Option<Arc<()>>,
+    _uploader: Option<Arc<ClientContext>>,
+}
+
+// === impl Http2Pool ===
+
+impl Http2Pool {
+    /// Leases a connection of the current runtime. `uploader` is the client of a request that has a body.
+    pub(crate) fn lease(&self, uploader: Option<&ClientContext>) -> Option<Http2Lease> {
+        let runtime = Handle::current().id();
+        let mut state = self.0.lock();
+        let found = state.connections.iter_mut().rev().find(|one| one.runtime == runtime && one.accepts(uploader))?;
+        Some(found.lease(uploader))
+    }
+
+    /// Adds a new connection and leases it.
+    pub(crate) fn add(
+        &self,
+        sender: SendRequest<Upload>,
+        uploader: Option<&ClientContext>,
+        tasks: &Tasks,
+    ) -> Http2Lease {
+        let (streams, runtime) = (Arc::default(), Handle::current().id());
+        let mut connection = PooledConnection { sender, streams, uploader: Weak::new(), runtime, was_idle: false };
+        let lease = connection.lease(uploader);
+        let mut state = self.0.lock();
+        state.connections.push(connection);
+        if !std::mem::replace(&mut state.has_idle_check, true) {
+            tasks.spawn("idle HTTP/2 connections", close_idle(Arc::downgrade(&self.0)));
+        }
+        lease
+    }
+}
+
+/// Closes idle connections until only the newest one of each runtime is left.
+async fn close_idle(state: Weak<Mutex<PoolState>>) {
+    loop {
+        sleep(IDLE_CHECK_INTERVAL).await;
+        let Some(state) = state.upgrade() else { return };
+        let mut state = state.lock();
+        let mut runtimes = Vec::new();
+        state.connections.reverse();
+        state.connections.retain_mut(|connection| {
+            if connection.sender.is_closed() {
+                return false;
+            }
+            if !runtimes.contains(&connection.runtime) {
+                runtimes.push(connection.runtime);
+                return true;
+            }
+            let is_idle = Arc::strong_count(&connection.streams) == 1;
+            !(std::mem::replace(&mut connection.was_idle, is_idle) && is_idle)
+        });
+        state.connections.reverse();
+        if state.connections.len() == runtimes.len() {
+            state.has_idle_check = false;
+            return;
+        }
+    }
+}
+
+// === impl PooledConnection ===
+
+impl PooledConnection {
+    fn accepts(&self, uploader: Option<&ClientContext>) -> bool {
+        Arc::strong_count(&self.streams) <= STREAMS_MAX as usize
+            && uploader.is_none_or(|new| self.uploader.upgrade().is_none_or(|current| current.is_same_client(new)))
+            && !self.sender.is_closed()
+    }
+
+    fn lease(&mut self, uploader: Option<&ClientContext>) -> Http2Lease {
+        self.was_idle = false;
+        let uploader = uploader.map(|new| self.uploader.upgrade().unwrap_or_else(|| Arc::new(new.clone())));
+        if let Some(uploader) = &uploader {
+            self.uploader = Arc::downgrade(uploader);
+        }
+        Http2Lease { sender: self.sender.clone(), _stream: Some(Arc::clone(&self.streams)), _uploader: uploader }
+    }
+}
+
+// === impl Http2Lease ===
+
+impl Http2Lease {
+    /// Wraps a connection that is in no pool.
+    pub(crate) fn exclusive(sender: SendRequest<Upload>) -> Http2Lease {
+        Http2Lease { sender, _stream: None, _uploader: None }
+    }
+}

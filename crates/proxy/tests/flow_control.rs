@@ -1,0 +1,123 @@
+//! Stalled HTTP/2 streams must not block other streams.
+
+use crate::{PORT, World};
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+/// Only a deadlock takes this long.
+const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Larger than the buffers of one stream.
+const LARGE: usize = 4 << 20;
+
+/// Starts an HTTP/2 backend with hyper's default windows. `respond` receives each request and the number of its connection.
+pub(crate) async fn http2_backend<F: Future<Output = Bytes> + Send + 'static>(
+    world: &World,
+    host: u8,
+    respond: impl Fn(Request<Incoming>, usize) -> F + Clone + Send + 'static,
+) -> IpAddr {
+    let address = IpAddr::from([127, 84, 1, host]);
+    let (listener, tasks) = (TcpListener::bind((address, PORT)).await.unwrap(), world.tasks.clone());
+    world.tasks.spawn("backend", async move {
+        for connection in 0.. {
+            let (stream, respond) = (TokioIo::new(listener.accept().await.unwrap().0), respond.clone());
+            let service = hyper::service::service_fn(move |request| {
+                let body = respond(request, connection);
+                async move { Ok::<_, std::io::Error>(Response::new(Full::new(body.await))) }
+            });
+            let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            tasks.spawn("connection", async move { drop(serving.serve_connection(stream, service).await) });
+        }
+    });
+    address
+}
+
+/// Connects a client whose own windows never block one stream because of another.
+pub(crate) async fn http2_client(world: &World) -> SendRequest<Full<Bytes>> {
+    let stream = TcpStream::connect(world.at).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30);
+    let (client, connection) = builder.handshake(TokioIo::new(stream)).await.unwrap();
+    world.tasks.spawn("client", async move { drop(connection.await) });
+    client
+}
+
+fn call(path: &str, body_bytes: usize) -> Request<Full<Bytes>> {
+    let request = Request::post(format!("http://a.org{path}")).header("content-type", "application/grpc");
+    request.body(vec![0; body_bytes].into()).unwrap()
+}
+
+// Promise: proxy-flow-control
+#[tokio::test]
+async fn slow_readers_do_not_block_other_responses() {
+    let world = World::new().await;
+    let body = Bytes::from(vec![0; LARGE]);
+    world.route(1, &[http2_backend(&world, 1, move |_, _| std::future::ready(body.clone())).await]);
+    let (mut client, mut unread) = (http2_client(&world).await, Vec::new());
+    let reading = async {
+        for _ in 0..12 {
+            unread.push(client.send_request(call("/", 0)).await.unwrap());
+        }
+        client.send_request(call("/", 0)).await.unwrap().collect().await.unwrap().to_bytes().len()
+    };
+    assert_eq!(timeout(DEADLOCK_TIMEOUT, reading).await, Ok(LARGE));
+}
+
+/// Starts a backend that never reads the body of `/stall`, and responds to other requests with the length of theirs.
+async fn upload_backend(world: &World, host: u8) -> (IpAddr, mpsc::UnboundedReceiver<Incoming>) {
+    let (stalled, bodies) = mpsc::unbounded_channel();
+    let respond = move |request: Request<Incoming>, _| {
+        let stalled = stalled.clone();
+        async move {
+            if request.uri().path() == "/stall" {
+                stalled.send(request.into_body()).unwrap();
+                return std::future::pending().await;
+            }
+            request.collect().await.unwrap().to_bytes().len().to_string().into()
+        }
+    };
+    (http2_backend(world, host, respond).await, bodies)
+}
+
+async fn assert_upload_completes(client: &mut SendRequest<Full<Bytes>>) {
+    let request = call("/", LARGE);
+    let uploading = async { client.send_request(request).await.unwrap().collect().await.unwrap().to_bytes() };
+    assert_eq!(timeout(DEADLOCK_TIMEOUT, uploading).await, Ok(LARGE.to_string().into()));
+}
+
+// Promise: proxy-flow-control
+#[tokio::test]
+async fn unread_upload_does_not_block_other_clients() {
+    let world = World::new().await;
+    let (backend, mut bodies) = upload_backend(&world, 2).await;
+    world.route(1, &[backend]);
+    let mut stalled = Vec::new();
+    // One for each thread of the proxy, because each thread has its own backend connections.
+    for _ in 0..std::thread::available_parallelism().unwrap().get() {
+        let response = http2_client(&world).await.send_request(call("/stall", LARGE));
+        stalled.push((response, bodies.recv().await.unwrap()));
+    }
+    assert_upload_completes(&mut http2_client(&world).await).await;
+}
+
+// Promise: proxy-flow-control
+#[tokio::test]
+async fn unread_upload_does_not_block_the_client_connection() {
+    let world = World::new().await;
+    let (stalling, mut bodies) = upload_backend(&world, 3).await;
+    let (reading, _bodies) = upload_backend(&world, 5).await;
+    world.route(1, &[stalling]);
+    let mut client = http2_client(&world).await;
+    let _stalled = (client.send_request(call("/stall", LARGE)), bodies.recv().await.unwrap());
+    world.route(1, &[reading]);
+    assert_upload_completes(&mut client).await;
+}
