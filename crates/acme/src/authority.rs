@@ -1,12 +1,13 @@
 //! The way to the authority.
 
+use crate::retry_after::{RetryAfter, is_busy};
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use model::AcmePolicy;
 use rustls::ClientConfig;
-use seams::{Net, Seams};
+use seams::{Clock, Net, Seams};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,11 +28,13 @@ const TRUSTED: [&str; 4] = [
 pub(crate) struct Https {
     net: Arc<dyn Net>,
     tls: Arc<ClientConfig>,
+    clock: Arc<dyn Clock>,
+    retry_after: RetryAfter,
 }
 
 impl Https {
     /// Trusts what the policy says, beside what this machine does.
-    pub(crate) async fn new(policy: &AcmePolicy, seams: &Seams) -> Result<Https, String> {
+    pub(crate) async fn new(policy: &AcmePolicy, seams: &Seams, retry_after: RetryAfter) -> Result<Https, String> {
         let own = policy.root_pem.clone().unwrap_or_default();
         let roots = match trusted(seams).await {
             Ok(roots) => [own.as_bytes(), b"\n", &roots].concat(),
@@ -39,7 +42,7 @@ impl Https {
             Err(why) => return Err(why),
         };
         let tls = ca::web_client_config(&roots, seams.clock.clone()).map_err(|error| error.to_string())?;
-        Ok(Https { net: seams.net.clone(), tls })
+        Ok(Https { net: seams.net.clone(), tls, clock: seams.clock.clone(), retry_after })
     }
 }
 
@@ -61,14 +64,20 @@ impl HttpClient for Https {
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
         let (net, tls) = (self.net.clone(), self.tls.clone());
+        let (clock, retry_after) = (self.clock.clone(), self.retry_after.clone());
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let url = head.uri.clone();
+            let (url, is_post) = (head.uri.clone(), head.method == Method::POST);
             // It is in memory.
             let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let asked = identity::https::ask(&*net, tls, Request::from_parts(head, Full::new(body)));
             let answer = timeout(ANSWER_LIMIT, asked).await.unwrap_or_else(|_| Err("no answer in time".into()));
-            let answer = answer.map_err(|why| Error::Other(format!("{url}: {why}").into()))?;
+            let mut answer = answer.map_err(|why| Error::Other(format!("{url}: {why}").into()))?;
+            retry_after.record(&mut answer, clock.unix_now());
+            // The library would report a parse error for a load balancer's error page, or for a directory that is an error.
+            if is_busy(answer.status()) && !(is_post && answer.body().trim_ascii_start().starts_with(b"{")) {
+                return Err(Error::Other(format!("{url}: {}", answer.status()).into()));
+            }
             Ok(BytesResponse::from(Response::map(answer, Full::new)))
         })
     }

@@ -11,6 +11,7 @@
 mod authority;
 mod order;
 mod question;
+mod retry_after;
 
 use control::certificates::{Certificate, Due, due, forget, ordered_from};
 use control::renewal::Renewal;

@@ -1,7 +1,8 @@
 //! An order, from the account to the certificate.
 
 use crate::authority::Https;
-use control::certificates::{Certificate, ends_at, failed, keep, noted, replaced};
+use crate::retry_after::RetryAfter;
+use control::certificates::{Certificate, ends_at, failed, keep, noted, postponed, replaced};
 use instant_acme::{
     Account, AuthorizationHandle, AuthorizationStatus, CertificateIdentifier, ChallengeHandle, ChallengeType,
     Identifier, NewAccount, NewOrder, Order, OrderState, OrderStatus, Problem, RetryPolicy,
@@ -21,7 +22,8 @@ const WORDS_MAX: usize = 500;
 const WRITES_MAX: u32 = 10;
 /// What an authority says that knows the account no more.
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
-/// What an authority says that has had too many orders of us (RFC 8555, 6.7), and how long that is respected.
+/// What an authority says that has had too many orders of us (RFC 8555, 6.7), and how long that is respected
+/// without `Retry-After`.
 const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
 const RATE_PATIENCE: Duration = Duration::from_secs(3 * 3600);
 /// What else says nothing of what it was asked for, and passes.
@@ -48,6 +50,9 @@ pub(crate) enum Failure {
     /// The order has come to nothing.
     #[error("the authority has ended the order, and does not say why")]
     Over,
+    /// The server wants the next poll later than an attempt may last.
+    #[error("the ACME server is still processing the order")]
+    Processing,
     /// Somebody else said something.
     #[error("{0}")]
     Other(String),
@@ -69,6 +74,7 @@ impl From<instant_acme::Error> for Failure {
     fn from(error: instant_acme::Error) -> Failure {
         match error {
             instant_acme::Error::Api(problem) => Failure::Refused(problem),
+            instant_acme::Error::Timeout(Some(_)) => Failure::Processing,
             error => Failure::Other(error.to_string()),
         }
     }
@@ -111,26 +117,32 @@ pub(crate) fn identifier(id: &str) -> Option<CertificateIdentifier<'_>> {
 impl Orders<'_> {
     /// Orders a certificate for a host, or goes on with the order that there is. What fails is noted, for another time.
     pub(crate) async fn follow(&self, host: &str) {
-        let failure = match self.order(host).await {
+        let retry_after = RetryAfter::default();
+        let failure = match self.order(host, &retry_after).await {
             Ok(()) => return tracing::info!(host, "there is a new certificate"),
             Err(Failure::Unwritten(error)) => {
                 return tracing::debug!(host, %error, "an order is left to the next leader");
             }
             Err(failure) => failure,
         };
-        self.note(host, &failure).await;
+        self.note(host, &failure, &retry_after).await;
     }
 
     /// Writes down that there is no certificate, for another time.
-    async fn note(&self, host: &str, failure: &Failure) {
+    async fn note(&self, host: &str, failure: &Failure, retry_after: &RetryAfter) {
         tracing::warn!(host, "no certificate: {failure}");
         let said = if let Failure::Refused(problem) = failure { problem.r#type.as_deref() } else { None };
-        let patience = (said == Some(RATE_LIMITED)).then_some(RATE_PATIENCE);
+        // Let's Encrypt also sheds load with this error type, and then with status 503.
+        let patience = (said == Some(RATE_LIMITED) && !retry_after.was_unavailable()).then_some(RATE_PATIENCE);
+        let delay = if matches!(failure, Failure::Processing) { retry_after.latest() } else { retry_after.when_busy() };
         let is_over = matches!(failure, Failure::Refused(_) | Failure::Over);
         let ends_at = ends_at(host, self.there);
         let note = self.change(|cluster, now| {
             let order = cluster.acme.orders.get(host).cloned().unwrap_or_default();
-            let order = failed(&order, failure.to_string(), is_over, patience, ends_at, now);
+            let order = match delay {
+                Some(delay) => postponed(&order, failure.to_string(), delay, ends_at, now),
+                None => failed(&order, failure.to_string(), is_over, patience, ends_at, now),
+            };
             let mut cluster = noted(cluster, host, Some(order));
             if said == Some(NO_ACCOUNT) {
                 // The next order makes another.
@@ -145,21 +157,24 @@ impl Orders<'_> {
 
     /// Sees to it that there is an account before several hosts need one. Without one none of them gets a certificate.
     pub(crate) async fn have_account(&self, hosts: &[String]) -> bool {
+        let retry_after = RetryAfter::default();
         let account = match self.policy() {
-            Ok(policy) => self.account(&policy).await.map(drop),
+            Ok(policy) => self.account(&policy, &retry_after).await.map(drop),
             Err(failure) => Err(failure),
         };
         match &account {
             Ok(()) => {}
             Err(Failure::Unwritten(error)) => tracing::debug!(%error, "an account is left to the next leader"),
-            Err(failure) => futures::future::join_all(hosts.iter().map(|host| self.note(host, failure))).await.clear(),
+            Err(failure) => {
+                futures::future::join_all(hosts.iter().map(|host| self.note(host, failure, &retry_after))).await.clear()
+            }
         }
         account.is_ok()
     }
 
-    async fn order(&self, host: &str) -> Result<(), Failure> {
+    async fn order(&self, host: &str, retry_after: &RetryAfter) -> Result<(), Failure> {
         let policy = self.policy()?;
-        let account = self.account(&policy).await?;
+        let account = self.account(&policy, retry_after).await?;
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
         let (mut order, open) = match known.unwrap_or_default().open {
             Some(open) => match account.order(open.url.clone()).await {
@@ -168,10 +183,12 @@ impl Orders<'_> {
                 }
                 order => (order?, open),
             },
-            None => self.begin(&account, &policy.directory, host).await?,
+            None => self.begin(&account, &policy.directory, host, retry_after).await?,
         };
         let pem = match self.finish(host, &mut order, &open).await {
-            Err(Failure::Refused(problem)) if goes_on(&order.refresh().await) => return Err(Failure::Delayed(problem)),
+            Err(Failure::Refused(problem)) if retry_after.when_busy().is_some() || goes_on(&order.refresh().await) => {
+                return Err(Failure::Delayed(problem));
+            }
             pem => pem?,
         };
         let data = Data::of_secret(pem.into_bytes()).map_err(|error| Failure::Other(error.to_string()))?;
@@ -206,8 +223,10 @@ impl Orders<'_> {
     }
 
     /// The swarm's account at the authority, which is made with the first order.
-    pub(crate) async fn account(&self, policy: &AcmePolicy) -> Result<Account, Failure> {
-        let https = || async { Https::new(policy, self.seams).await.map(Box::new).map_err(Failure::Other) };
+    pub(crate) async fn account(&self, policy: &AcmePolicy, retry_after: &RetryAfter) -> Result<Account, Failure> {
+        let https = || async {
+            Https::new(policy, self.seams, retry_after.clone()).await.map(Box::new).map_err(Failure::Other)
+        };
         let state = self.store.local();
         let known = state.cluster().and_then(|cluster| cluster.acme.account.clone());
         if let Some(known) = known.filter(|known| known.directory == policy.directory) {
@@ -236,8 +255,14 @@ impl Orders<'_> {
     }
 
     /// Opens an order, and has the nodes know what the authority wants to hear.
-    async fn begin(&self, account: &Account, directory: &str, host: &str) -> Result<(Order, OpenOrder), Failure> {
-        let mut order = self.new_order(account, directory, host).await?;
+    async fn begin(
+        &self,
+        account: &Account,
+        directory: &str,
+        host: &str,
+        retry_after: &RetryAfter,
+    ) -> Result<(Order, OpenOrder), Failure> {
+        let mut order = self.new_order(account, directory, host, retry_after).await?;
         // Not every host has port 80 open: after a failure the other port is tried.
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
         let by_tls = known.is_some_and(|order| order.failures % 2 == 1);
@@ -262,12 +287,19 @@ impl Orders<'_> {
     }
 
     /// Says which certificate is replaced, where there is one: some authorities count such an order against no limit (RFC 9773, 5).
-    async fn new_order(&self, account: &Account, directory: &str, host: &str) -> Result<Order, instant_acme::Error> {
+    async fn new_order(
+        &self,
+        account: &Account,
+        directory: &str,
+        host: &str,
+        retry_after: &RetryAfter,
+    ) -> Result<Order, instant_acme::Error> {
         let hosts = [Identifier::Dns(host.to_owned())];
         if let Some(old) = replaced(host, directory, self.there).and_then(identifier) {
             match account.new_order(&NewOrder::new(&hosts).replaces(old)).await {
                 Ok(order) => return Ok(order),
                 Err(instant_acme::Error::Api(problem)) if is_passing(&problem) => return Err(problem.into()),
+                Err(error) if retry_after.when_busy().is_some() => return Err(error),
                 // It knows nothing of that, or not this certificate, or has replaced it already.
                 Err(error) => tracing::debug!(host, %error, "an order does not say what it replaces"),
             }

@@ -1,6 +1,7 @@
 //! Whether an authority wants certificates replaced (RFC 9773).
 
 use crate::order::{Orders, identifier};
+use crate::retry_after::RetryAfter;
 use control::renewal::{Renewal, Suggestion};
 use futures::future::join_all;
 use instant_acme::{Account, Error};
@@ -13,7 +14,7 @@ impl Orders<'_> {
     /// Asks the authority about certificates. That it does not answer, or has no answers to such questions, changes nothing.
     pub(crate) async fn ask(&self, about: Vec<Renewal>) -> Vec<Renewal> {
         let account = match self.policy() {
-            Ok(policy) => self.account(&policy).await,
+            Ok(policy) => self.account(&policy, &RetryAfter::default()).await,
             Err(failure) => Err(failure),
         };
         let answers = about.into_iter().map(async |one| {

@@ -56,6 +56,19 @@ struct Said {
     questions: usize,
     /// Orders that it has refused, as the certificate was replaced before.
     refused: usize,
+    outage: Option<Outage>,
+    /// The times of the requests for the outage's path, in seconds.
+    attempts: Vec<u64>,
+}
+
+/// Error responses to the first requests for a path.
+#[derive(Debug, Clone, Copy)]
+struct Outage {
+    path: &'static str,
+    responses: usize,
+    status: u16,
+    retry_after: Option<&'static str>,
+    body: &'static str,
 }
 
 struct Order {
@@ -107,6 +120,9 @@ impl Authority {
     async fn answer(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
         let path = request.uri().path().to_owned();
         let body = request.into_body().collect().await.unwrap().to_bytes();
+        if let Some(response) = self.outage(&path) {
+            return Ok(response);
+        }
         let signed: Value = serde_json::from_slice(&body).unwrap_or_default();
         let payload = BASE64.decode(signed["payload"].as_str().unwrap_or_default()).unwrap();
         let (status, answer) = self.say(&path, &serde_json::from_slice(&payload).unwrap_or_default());
@@ -114,6 +130,17 @@ impl Authority {
         let response = Response::builder().status(status).header("replay-nonce", "n").header("retry-after", "21600");
         let order = self.0.said.lock().unwrap().orders.len();
         Ok(response.header("location", format!("{URL}/order/{order}")).body(Full::from(answer)).unwrap())
+    }
+
+    fn outage(&self, path: &str) -> Option<Response<Full<Bytes>>> {
+        let mut said = self.0.said.lock().unwrap();
+        let outage = said.outage.filter(|outage| path.starts_with(outage.path))?;
+        said.attempts.push(self.0.time.0.elapsed().as_secs());
+        let mut response = Response::builder().status(outage.status).header("replay-nonce", "n");
+        if let Some(delay) = outage.retry_after {
+            response = response.header("retry-after", delay);
+        }
+        (said.attempts.len() <= outage.responses).then(|| response.body(Full::from(outage.body)).unwrap())
     }
 
     fn say(&self, path: &str, asked: &Value) -> (u16, Value) {
@@ -213,8 +240,13 @@ impl Net for Authority {
 
 /// What an authority has to do with a swarm that has one host.
 async fn season(tells: bool, days: u32) -> Authority {
+    season_with(tells, days, None).await
+}
+
+async fn season_with(tells: bool, days: u32, outage: Option<Outage>) -> Authority {
     let time = Time(Instant::now());
     let (authority, root_pem) = Authority::new(time.clone(), tells);
+    authority.0.said.lock().unwrap().outage = outage;
     let store = LocalStore::default();
     let mut cluster = testing::cluster();
     cluster.spec.policy.route_nodes = Some(Vec::new());
@@ -257,4 +289,29 @@ async fn an_authority_that_does_not_say_when_is_asked_for_another_in_time() {
     let days: Vec<u32> = said.orders.iter().map(|order| order.at).collect();
     assert!(matches!(days[..], [0, 50..=60]), "{days:?}");
     assert!(said.orders.iter().all(|order| order.replaces.is_none()) && said.questions == 0);
+}
+
+// Promise: certificate-retry-after
+#[tokio::test(start_paused = true)]
+async fn next_attempt_follows_retry_after() {
+    let body = r#"{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "Service busy; retry later."}"#;
+    let busy = Outage { path: "/new-order", responses: 1, status: 503, retry_after: Some("3"), body };
+    let processing = r#"{"status": "processing", "authorizations": [], "finalize": "https://localhost/finalize/1"}"#;
+    for (outage, expected) in [
+        (busy, &[3][..]),
+        (Outage { responses: 5, ..busy }, &[3, 3, 4, 8, 16]),
+        (Outage { retry_after: None, ..busy }, &[60]),
+        (Outage { status: 429, retry_after: Some("40000"), ..busy }, &[40_000]),
+        (Outage { status: 429, retry_after: None, ..busy }, &[3 * 3600]),
+        (Outage { path: "/finalize", ..busy }, &[3]),
+        (Outage { path: "/dir", retry_after: Some("20"), body: "<html>", ..busy }, &[20]),
+        (Outage { path: "/nonce", retry_after: Some("20"), body: "", ..busy }, &[20]),
+        (Outage { path: "/order", status: 200, retry_after: Some("900"), body: processing, ..busy }, &[900]),
+    ] {
+        let authority = season_with(false, 1, Some(outage)).await;
+        let said = authority.0.said.lock().unwrap();
+        let delays: Vec<u64> = said.attempts.windows(2).map(|pair| pair[1] - pair[0]).take(expected.len()).collect();
+        assert_eq!(delays, expected, "{outage:?}");
+        assert!(matches!(&said.orders[..], [Order { issued: Some(_), .. }]), "{outage:?}");
+    }
 }

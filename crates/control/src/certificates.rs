@@ -24,7 +24,7 @@ const PAUSES: [Duration; 5] = [
 /// The shortest one that the end of a certificate asks for.
 const HASTE: Duration = PAUSES[1];
 /// The longest that an authority can have an order wait: Let's Encrypt counts a week.
-const PATIENCE_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
+pub const PATIENCE_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
 /// Orders at a time.
 const AT_ONCE: usize = 8;
 /// Whose directories are public: they know no names within a company (RFC 6761, RFC 6762, RFC 8375).
@@ -69,10 +69,9 @@ pub struct Due {
 /// Why a host has no certificate yet, or no new one, in one sentence.
 pub(crate) fn lack(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
     let order = cluster.acme.orders.get(&host.to_string())?;
-    let minutes = order.try_at.since(now).as_secs().div_ceil(60);
     match order.error.as_str() {
         "" => Some(format!("a certificate for {host} is ordered")),
-        error => Some(format!("no certificate for {host} yet: {error}; it is tried again in {minutes} min")),
+        _ => Some(crate::certificate_health::describe(&host.to_string(), order, now)),
     }
 }
 
@@ -230,7 +229,23 @@ pub fn failed(
     let pause = to_end.map_or(pause, |to_end| pause.min((to_end / 4).max(HASTE)));
     let try_at = now.plus(pause.max(patience.unwrap_or_default().min(PATIENCE_MAX)));
     let open = order.open.clone().filter(|_| !is_over);
-    CertificateOrder { open, failures: order.failures.saturating_add(1), error, try_at, is_limited: patience.is_some() }
+    let (failures, is_limited) = (order.failures.saturating_add(1), patience.is_some());
+    CertificateOrder { open, failures, error, try_at, is_limited, postponements: 0, expires_at: ends_at }
+}
+
+/// Returns an order that the server postponed with `Retry-After`. The order stays open and has not failed. If the server keeps
+/// postponing it, the shortest delay doubles from one second to ten minutes.
+pub fn postponed(
+    order: &CertificateOrder,
+    error: String,
+    retry_after: Duration,
+    expires_at: Option<Timestamp>,
+    now: Timestamp,
+) -> CertificateOrder {
+    let backoff = Duration::from_secs(2_u64.saturating_pow(order.postponements)).min(PAUSES[1]);
+    let try_at = now.plus(retry_after.clamp(backoff, PATIENCE_MAX));
+    let postponements = order.postponements.saturating_add(1);
+    CertificateOrder { error, try_at, is_limited: true, postponements, expires_at, ..order.clone() }
 }
 
 /// Keeps a certificate from the authority with this directory, and ends its order.

@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 pub mod autopilot;
+pub mod certificate_health;
 pub mod certificates;
 pub mod change;
 pub mod driver;

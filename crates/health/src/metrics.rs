@@ -31,6 +31,10 @@ pub struct ManagerMetrics {
     pub lag: u64,
     /// Elections won by anybody that it has heard of since it became a manager.
     pub elections: u64,
+    /// Hosts whose last certificate order or renewal failed.
+    pub failing_certificates: u64,
+    /// The earliest expiry among the certificates that fail to renew, since the Unix epoch.
+    pub failing_certificate_expiry: Option<Duration>,
 }
 
 /// The text under way.
@@ -49,6 +53,12 @@ impl Metrics {
             text.one("swarmlite_raft_leader", "gauge", "1 on the manager that leads.", u64::from(m.leads));
             text.one("swarmlite_raft_lag_entries", "gauge", "Log entries that wait to be applied here.", m.lag);
             text.one("swarmlite_raft_elections_total", "counter", "Leaders elected, as seen from here.", m.elections);
+            let help = "Hosts whose last certificate order or renewal failed.";
+            text.one("swarmlite_certificates_failing", "gauge", help, m.failing_certificates);
+            if let Some(expiry) = m.failing_certificate_expiry {
+                let help = "The earliest expiry among the certificates that fail to renew.";
+                text.one("swarmlite_certificates_failing_expiry_timestamp_seconds", "gauge", help, expiry.as_secs());
+            }
         }
         if let Some(latency) = self.engine_latency {
             let help = "How long the container engine took to answer last.";
@@ -107,6 +117,8 @@ mod tests {
             leads: true,
             lag: 3,
             elections: 2,
+            failing_certificates: 5,
+            failing_certificate_expiry: Some(Duration::from_secs(1_800_000_000)),
         };
         let metrics = Metrics {
             manager: Some(manager),
@@ -124,6 +136,8 @@ mod tests {
             "swarmlite_raft_lag_entries 3",
             "# TYPE swarmlite_raft_elections_total counter",
             "swarmlite_raft_elections_total 2",
+            "swarmlite_certificates_failing 5",
+            "swarmlite_certificates_failing_expiry_timestamp_seconds 1800000000",
             "swarmlite_engine_latency_seconds 0.012",
             "swarmlite_api_requests_total{status=\"4xx\"} 1",
             "swarmlite_route_requests_total{status=\"2xx\"} 7",

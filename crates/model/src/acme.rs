@@ -49,6 +49,12 @@ pub struct CertificateOrder {
     pub try_at: Timestamp,
     /// The authority has set a limit that it waits for: nobody's wish shortens that.
     pub is_limited: bool,
+    /// Consecutive attempts that the server postponed with `Retry-After`. They do not count as failures.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub postponements: u32,
+    /// The expiry of the host's current certificate, as of the last failed attempt. `None` if the host has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Timestamp>,
 }
 
 /// An order at the authority. Its key is never shown by `Debug`.

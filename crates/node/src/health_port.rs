@@ -129,7 +129,11 @@ fn figures(manager: &Manager) -> ManagerMetrics {
     for task in state.tasks() {
         tasks.iter_mut().filter(|(of, _)| *of == task.status.state).for_each(|(_, count)| *count += 1);
     }
+    let failing = control::certificate_health::failing(&state);
+    let first_expiry = failing.first().and_then(|(_, order)| order.expires_at);
     ManagerMetrics {
+        failing_certificates: failing.len() as u64,
+        failing_certificate_expiry: first_expiry.map(|at| at.since(model::Timestamp(0))),
         nodes: nodes.map(|(state, count)| (state.as_str(), count)).to_vec(),
         tasks: tasks.map(|(state, count)| (state.as_str(), count)).to_vec(),
         term: view.term,

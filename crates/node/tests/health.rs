@@ -159,6 +159,7 @@ async fn a_managers_figures_are_the_swarms() {
         "swarmlite_raft_leader 1",
         "swarmlite_raft_lag_entries 0",
         "swarmlite_raft_elections_total 1",
+        "swarmlite_certificates_failing 0",
     ];
     until("the figures", async || {
         let (_, text) = of_manager.get("/metrics").await;
