@@ -38,6 +38,8 @@ pub struct NodeNetworks {
     pub routing: watch::Sender<Routing>,
     /// HTTP requests for routes that were answered here, by the first digit of their status; `None` where none are taken.
     pub route_requests: watch::Sender<Option<[u64; 5]>>,
+    /// The reason why this node's HTTP proxy does not start.
+    pub proxy_error: watch::Sender<Option<String>>,
     /// The data of secrets and configs that the node has; `None` until managers have said, also after a restart.
     pub granted: watch::Sender<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// Those of its containers that are no tasks.

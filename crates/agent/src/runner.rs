@@ -2,6 +2,7 @@
 
 mod files;
 mod interrupted;
+mod listeners;
 mod networks;
 mod reach;
 mod socket;
@@ -112,9 +113,9 @@ impl Runner {
             }
             let pause = self.pause(&order).await;
             match step::step(View { pause, ..self.view(&order) }, self.now()) {
-                Step::Move(status) => self.moved(&order, status).await,
+                Step::Move(status) => self.moved(&order, self.with_listeners(&order, status).await).await,
                 Step::Do(Action::Wait) => match self.keep_mounted(&order).await {
-                    Ok(()) => self.wait().await,
+                    Ok(()) => self.wait_and_report_listeners(&order).await,
                     Err(error) => {
                         // Perhaps it runs no more, and that is why it cannot be told.
                         self.seen = Seen::Unknown;

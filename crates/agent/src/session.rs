@@ -221,7 +221,8 @@ impl Session {
         };
         let tls = self.context.link.tls().and_then(|tls| tls.borrow().clone());
         let routes = self.context.networks.node.routes().await;
-        NodeDescription { routes, ..self.context.config.describe(engine, tls) }
+        let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
+        NodeDescription { routes, proxy_error, ..self.context.config.describe(engine, tls) }
     }
 
     fn learn(&self, message: proto::SessionMessage) {
@@ -290,6 +291,7 @@ impl Session {
     /// Sends the description again when it changed.
     async fn keep_described(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> Ended {
         let mut tls = self.context.link.tls();
+        let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
         loop {
             let sent = self.described.lock().clone();
             // What changed before this loop listened is sent at once.
@@ -299,6 +301,7 @@ impl Session {
                 tokio::select! {
                     biased;
                     () = changed(&mut tls) => {}
+                    _ = proxy_error.wait_for(|error| *error != sent.proxy_error) => {}
                     () = wait => {}
                 }
             }

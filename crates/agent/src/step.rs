@@ -293,7 +293,7 @@ fn moved(view: View<'_>, state: TaskState, message: &str, now: Timestamp) -> Tas
         _ => (view.status.container.clone().map(|c| ContainerStatus { pid: 0, ..c }), Vec::new()),
     };
     let running_at = view.status.running_at.or((state == TaskState::Running).then_some(now));
-    TaskStatus { state, at: now, message: message.to_owned(), err: String::new(), running_at, container, ports }
+    TaskStatus { state, at: now, message: message.to_owned(), running_at, container, ports, ..TaskStatus::default() }
 }
 
 /// The node's own ports that lead to the container. An engine does not show those that the network publishes for it, beside ports that are

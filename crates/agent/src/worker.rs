@@ -306,7 +306,10 @@ impl Worker {
     fn report_what_is_newer(&self, put: Vec<TaskId>) {
         for id in put {
             let (Some(running), Some(task)) = (self.running.get(&id), self.set.task(&id)) else { continue };
-            if running.status.state > task.status.state && !self.handle.outbox.has(&id) {
+            // A manager of an earlier release drops the listeners.
+            let lacks_listeners = running.status.listeners.is_some() && task.status.listeners.is_none();
+            let is_newer = (running.status.state, lacks_listeners) > (task.status.state, false);
+            if is_newer && !self.handle.outbox.has(&id) {
                 self.handle.outbox.push(id, running.status.clone());
             }
         }

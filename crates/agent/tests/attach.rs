@@ -342,3 +342,36 @@ async fn a_task_runs_when_it_listens_and_one_that_never_does_is_not_waited_for_l
         assert!((at_least..at_most).contains(&took), "{what}: {took} ms");
     }
 }
+
+// Promise: route-health
+#[tokio::test(start_paused = true)]
+async fn listeners_are_reported_once_the_service_has_routes() {
+    let listening = |port: u16| model::Listeners { ports: [port].into(), ..Default::default() };
+    let (world, task) = assigned(Service::default()).await;
+    world.engine.set_listeners(listening(3000));
+    world.until_state(1, TaskState::Running).await;
+    assert_eq!(world.manager().status(&task.id).listeners, None);
+    world.networks.wanted.send_modify(|wanted| {
+        let services = Arc::make_mut(wanted.as_mut().unwrap()).services.values_mut();
+        services.for_each(|service| Arc::make_mut(service).has_routes = true);
+    });
+    for port in [3000, 80] {
+        world.engine.set_listeners(listening(port));
+        tokio::time::sleep(Duration::from_secs(31)).await;
+        assert_eq!(world.manager().status(&task.id).listeners, Some(Box::new(listening(port))));
+    }
+    let reports = world.manager().told.lock().statuses.len();
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    assert_eq!(world.manager().told.lock().statuses.len(), reports, "unchanged listeners are not reported again");
+}
+
+// Promise: route-health
+#[tokio::test(start_paused = true)]
+async fn proxy_error_is_reported_immediately() {
+    let world = World::started(1).await;
+    for error in [Some("port 80 is in use".to_owned()), None] {
+        world.networks.proxy_error.send_replace(error.clone());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(world.manager().told.lock().descriptions.last().unwrap().proxy_error, error);
+    }
+}

@@ -11,7 +11,7 @@ use model::Timestamp;
 use seams::Clock;
 use std::sync::Arc;
 use std::time::Duration;
-use store::{Changes, Event, Object, Snapshot};
+use store::{Changes, Delta, Event, Object, Snapshot};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -77,6 +77,19 @@ impl Watch {
     }
 }
 
+/// Returns whether a change can alter which nodes run a working proxy.
+fn affects_routes(delta: &Delta) -> bool {
+    let proxy_error = |node: &model::Node| node.description.as_ref().and_then(|d| d.proxy_error.clone());
+    match (&delta.before, &delta.after) {
+        (Some(Object::Cluster(old)), Some(Object::Cluster(new))) => old.spec.policy != new.spec.policy,
+        (Some(Object::Node(old)), Some(Object::Node(new))) => {
+            (&old.spec, old.status.state, proxy_error(old)) != (&new.spec, new.status.state, proxy_error(new))
+        }
+        (Some(Object::Node(_)), None) | (None, Some(Object::Node(_))) => true,
+        _ => false,
+    }
+}
+
 /// `None` when there will be no more.
 fn note(changed: &mut Changed, event: &Event) -> Option<()> {
     match event {
@@ -88,8 +101,10 @@ fn note(changed: &mut Changed, event: &Event) -> Option<()> {
                         changed.nodes.extend(task.node_id.clone());
                         // How far a job is, its tasks say.
                         changed.services.extend(task.job_iteration.map(|_| task.service_id.clone()));
+                        changed.services.extend(task.status.listeners.as_ref().map(|_| task.service_id.clone()));
                     }
                 }
+                changed.routes |= affects_routes(delta);
                 changed.add(delta.id());
             }
         }

@@ -24,6 +24,7 @@ mod noise;
 mod outcomes;
 mod plan;
 mod plugins;
+mod route_health;
 mod secrets;
 mod services;
 mod streams;

@@ -192,6 +192,7 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         task: task.id.clone(),
         service: task.service_id.clone(),
         is_plain: false,
+        default_route_port: None,
         name: task.name(),
         aliases: Vec::new(),
         addresses: task.attachments[0].addresses.iter().map(|a| a.addr()).collect(),

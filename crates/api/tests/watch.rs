@@ -7,14 +7,14 @@ use store::{StoreClient as _, Transaction};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream, Lines};
 
 /// Follows the swarm on a connection of its own.
-async fn watch(world: &World) -> Lines<BufReader<DuplexStream>> {
+pub(crate) async fn watch(world: &World) -> Lines<BufReader<DuplexStream>> {
     let mut stream = world.connect();
     stream.write_all(b"GET /swarmlite/watch HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
     BufReader::new(stream).lines()
 }
 
 /// The next line that is a picture: others are the head's, and say how long a piece is.
-async fn picture(lines: &mut Lines<BufReader<DuplexStream>>) -> Value {
+pub(crate) async fn picture(lines: &mut Lines<BufReader<DuplexStream>>) -> Value {
     loop {
         let line = lines.next_line().await.expect("readable").expect("it goes on");
         if line.starts_with('{') {

@@ -320,6 +320,30 @@ async fn who_waits_for_a_deployment_hears_of_its_rollback_and_not_of_an_earlier_
     }
 }
 
+// Promise: route-health
+#[tokio::test]
+async fn wait_fails_on_a_lasting_route_fault() {
+    let id = "w".repeat(25);
+    let fault = |provisional| json!({"RouteFaults": [{"Message": "port 80 is closed", "Provisional": provisional}]});
+    let mut web = service(7, 0);
+    web["Spec"]["UpdateConfig"] = json!({"Monitor": 1});
+    for (first, later, code, expected) in [
+        (fault(true), json!({}), 0, "Waiting for the routes of shop_web: port 80 is closed"),
+        (fault(true), fault(false), 1, "service shop_web runs, but its routes fail: port 80 is closed"),
+    ] {
+        let daemon = daemon_of(web.clone())
+            .on(&format!("GET /services/{id}"), Reply::json(web.clone()))
+            .on(&format!("POST /services/{id}/update"), Reply::json(json!({})))
+            .on(&format!("GET /swarmlite/services/{id}/why"), Reply::json(first))
+            .on(&format!("GET /swarmlite/services/{id}/why"), Reply::json(later))
+            .on("GET /tasks", Reply::json(json!([])))
+            .on("GET /nodes", Reply::json(json!([])));
+        let args = ["stack", "deploy", "--wait", "--resolve-image", "never", "-c", "-", "shop"];
+        let run = with_input(&daemon, &args, FILE).await;
+        assert_eq!((run.code, run.stderr.contains(expected)), (Some(code), true), "{}", run.stderr);
+    }
+}
+
 #[tokio::test]
 async fn nothing_is_pruned_for_a_file_that_names_what_is_not_there() {
     let file = b"services: {front: {image: 'nginx:1', secrets: [key]}}\nsecrets: {key: {external: true}}".as_slice();

@@ -111,7 +111,7 @@ function troubles() {
     const stopped = service.Update?.includes("paused");
     if (tone !== "bad" && !stopped) continue;
     const failures = Math.max(0, ...tasks.map((task) => task.Failures ?? 0));
-    const reason = tasks.find((task) => task.Error)?.Error ?? (failures > 0 && `it has failed ${count(failures, "time")} in a row`);
+    const reason = tasks.find((task) => task.Error)?.Error ?? service.RouteFault ?? (failures > 0 && `it has failed ${count(failures, "time")} in a row`);
     const text = `${words}${stopped ? ", and its update has stopped" : ""}${reason ? `: ${reason}` : ""}`;
     found.push({ name: service.Name, page: `#/service/${service.ID}`, missing: should - up, text });
   }

@@ -103,8 +103,9 @@ export function service(main, id) {
     // The first says how it is as a whole, which is news only where it is not well.
     const lines = reasons.Lines.slice(tasks.length ? 0 : 1);
     if (!lines.length && !tasks.length) return fill(page.notice);
-    const title = isMoving ? "What happens now" : tasks.length ? "Why it is not as it should be" : "Worth knowing";
-    const about = element(`div.notice${tasks.length && !isMoving ? "" : ".mild"}`, {}, element("strong", {}, title), element("ul", {},
+    const isUnwell = tasks.length > 0 || Boolean(reasons.RouteFaults);
+    const title = isMoving ? "What happens now" : isUnwell ? "Why it is not as it should be" : "Worth knowing";
+    const about = element(`div.notice${isUnwell && !isMoving ? "" : ".mild"}`, {}, element("strong", {}, title), element("ul", {},
       lines.map((/** @type {string} */ line) => element("li", {}, line)),
       tasks.map(({ name, more, line, rejected }) => element("li", {}, `${name}${more ? ` and ${more} more` : ""}: ${line}`,
         rejected.length > 0 && element("ul", {}, rejected.slice(0, 12).map((node) => element("li", {}, `${node.Hostname}: ${node.Reason}`)))))));

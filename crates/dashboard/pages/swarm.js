@@ -4,7 +4,7 @@
 import * as api from "./api.js";
 
 /** @typedef {{ID: string, Name: string, Role: string, State: string, Availability: string, Message?: string, NanoCPUs: number, MemoryBytes: number, FreeNanoCPUs: number, FreeMemoryBytes: number, CertificateEnds?: number, CertificateIsOld?: number}} SwarmNode */
-/** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[]}} Service */
+/** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string}} Service */
 /** @typedef {{ID: string, Service: string, Slot?: number, Node?: string, State: string, Desired: string, Since: number, Error?: string, Failures?: number, Image?: string}} Task */
 
 /** No longer than this is a manager silent (docs/compat.md). */
@@ -79,6 +79,7 @@ export function state(service, own) {
   // A global service has as many as there are nodes for it.
   const should = service.Replicas ?? new Set(wanted.map((task) => task.Node)).size;
   const words = should ? `${up} of ${should} run` : service.Replicas === 0 ? "scaled to 0" : "no node takes it";
+  if (should && service.RouteFault) return { up, should, words: `${words}, route failing`, tone: "bad" };
   return { up, should, words, tone: up < should ? "bad" : should ? "good" : "quiet" };
 }
 

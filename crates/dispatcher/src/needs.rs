@@ -155,11 +155,13 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
     let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID));
     // What the container takes for its own name, and tells others: members of a cluster find each other by it.
     let own = short_id.map(str::to_owned).into_iter().chain(task.hostname_on(node));
+    let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
     (!task.status.state.is_terminal()).then_some(EndpointRecord {
         network: network.id.clone(),
         task: task.id.clone(),
         service: task.service_id.clone(),
         is_plain: false,
+        default_route_port: listeners.and_then(|listeners| listeners.default_route_port()),
         name: task.name(),
         aliases: place.aliases.iter().cloned().chain(own).collect(),
         addresses: place.addresses.iter().map(|a| a.addr()).collect(),
@@ -180,6 +182,7 @@ pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &N
         task: id.parse().ok()?,
         service: of_container.or_else(|| id.parse().ok())?,
         is_plain: true,
+        default_route_port: None,
         name: at.container.as_ref().map_or(id, |container| &container.name).to_owned(),
         aliases: place.aliases.clone(),
         addresses: place.addresses.iter().map(|a| a.addr()).collect(),

@@ -452,6 +452,7 @@ fn description(bytes: &[u8]) -> Result<NodeDescription, Status> {
         .map_err(|e| Status::invalid_argument(format!("cannot read the node description: {e}")))?;
     // It is shown on operators' terminals, which would take some of them for commands.
     description.hostname.retain(|c| !c.is_control());
+    description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
     Ok(description)
 }
 

@@ -42,6 +42,7 @@ impl Reported {
         if local.task(&task).is_some_and(|t| t.node_id.as_ref() != Some(node)) {
             return Err(Refused::Foreign { task, node: node.clone() });
         }
+        status.listeners.iter_mut().for_each(|listeners| listeners.truncate());
         tidy(&mut status.message);
         tidy(&mut status.err);
         status.container = status.container.filter(|c| is_engine_id(&c.id));

@@ -16,6 +16,16 @@ bodies! {
         "Update" update: String;
         /// The tasks that are not where they should be, and only those.
         "Tasks" tasks: Vec<WhyTask>;
+        /// The faults of the service's routes. Their messages are also in `Lines`.
+        "RouteFaults" route_faults: Vec<WhyRouteFault>, "omit";
+    }
+
+    /// A reason why requests for a service's routes fail.
+    pub struct WhyRouteFault {
+        /// The cause and the remedy.
+        "Message" message: String;
+        /// The cause may be a task that is still starting.
+        "Provisional" is_provisional: bool;
     }
 
     /// The service that a [`Why`] is about.

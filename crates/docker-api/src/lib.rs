@@ -39,7 +39,7 @@ mod watch;
 pub use beyond::{
     CheckedNode, Forecast, ForecastNode, ForecastService, ForecastStep, ForecastUnplaced, NetworkCheck,
     NetworkCheckRequest, NetworkWay, NetworkWayStep, OpenWays, RebalanceRequest, RejectedNode, SimulateRequest, Why,
-    WhyService, WhyTask,
+    WhyRouteFault, WhyService, WhyTask,
 };
 pub use container::{
     AppArmorOptions, BindOptions, ClusterOptions, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig,

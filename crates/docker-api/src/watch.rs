@@ -82,6 +82,8 @@ bodies! {
         "Ports" ports: Vec<String>, "omit";
         /// HTTP routes that it has by `swarmlite.route`.
         "Routes" routes: Vec<String>, "omit";
+        /// The first fault of its routes, if they have one.
+        "RouteFault" route_fault: String, "omit";
     }
 
     /// A task.

@@ -93,4 +93,6 @@ pub trait Networks: Send + Sync + 'static {
     async fn network_left_out(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError>;
     /// The sockets of a container that has a network of its own; `None` when they cannot be seen.
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets>;
+    /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if they cannot be seen.
+    async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners>;
 }

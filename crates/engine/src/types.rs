@@ -54,6 +54,8 @@ pub struct ContainerState {
     pub oom_killed: bool,
     /// How long it has to stop, where that was said when it was made.
     pub stop_grace: Option<Duration>,
+    /// Its exposed TCP port, if it has exactly one.
+    pub exposed_port: Option<u16>,
     /// Its health.
     pub health: Health,
     /// Published ports.

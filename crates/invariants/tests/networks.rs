@@ -99,6 +99,7 @@ fn a_node_knows_its_networks_and_who_runs_there() {
         task: id(n),
         service: testing::service("web").id,
         is_plain: false,
+        default_route_port: None,
         name: "web.1".into(),
         aliases: Vec::new(),
         addresses: Vec::new(),

@@ -26,6 +26,7 @@ mod facts;
 mod generic;
 mod grant;
 mod id;
+mod listeners;
 mod meta;
 mod mode;
 mod network;
@@ -65,6 +66,7 @@ pub use grant::{
     SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
 };
 pub use id::{AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+pub use listeners::{Listeners, most_common_route_port};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Move, Place, Progress, Rebalance, SlotKey};
 pub use network::{

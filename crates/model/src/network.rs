@@ -196,6 +196,9 @@ pub struct EndpointRecord {
     pub aliases: Vec<String>,
     /// Its addresses there.
     pub addresses: Vec<IpAddr>,
+    /// The task's port for routes without an explicit or published port, if known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_route_port: Option<u16>,
     /// Its node.
     pub node: NodeId,
     /// Where the node takes packets from other nodes.

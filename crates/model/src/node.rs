@@ -82,6 +82,9 @@ pub struct NodeDescription {
     /// Why its containers cannot be on networks of the swarm; `None` where they can, as far as it knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_networks: Option<String>,
+    /// The reason why the node's HTTP proxy does not start, if it is a route node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_error: Option<String>,
     /// The subnets that its machine reaches in other ways, which networks of the swarm had better not have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<IpNet>,

@@ -93,6 +93,9 @@ pub struct TaskStatus {
     pub container: Option<ContainerStatus>,
     /// Ports the engine published (host mode).
     pub ports: Vec<PortStatus>,
+    /// The ports on which the container listens. Known only while a task with routes runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listeners: Option<Box<crate::Listeners>>,
 }
 
 /// A task's container.

@@ -130,6 +130,7 @@ pub fn put_container_on(
         task: id(number),
         service: id(service),
         is_plain: false,
+        default_route_port: None,
         name: name.into(),
         aliases: Vec::new(),
         addresses: addresses(at),

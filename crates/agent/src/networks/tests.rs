@@ -18,6 +18,7 @@ fn endpoint(n: u64, network: &Network) -> EndpointRecord {
         task: id(n),
         service: id(100),
         is_plain: false,
+        default_route_port: None,
         name: format!("web.{n}"),
         aliases: Vec::new(),
         addresses: vec!["10.0.1.5".parse().unwrap()],

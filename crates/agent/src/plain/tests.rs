@@ -21,6 +21,7 @@ fn tell(wanted: &mut Wanted, n: u8, at: &str, node: &str, is_plain: bool) {
         task: task_id(n),
         service: id(100),
         is_plain,
+        default_route_port: None,
         name: format!("c{n}"),
         aliases: Vec::new(),
         addresses: vec![at.parse().unwrap()],

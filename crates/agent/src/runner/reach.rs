@@ -116,10 +116,10 @@ fn service<'a>(task: &Task, at: &Attachment, wanted: &'a Wanted) -> Option<&'a A
     wanted.services.get(&(at.network.clone(), task.service_id.clone()))
 }
 
-/// True when the task's service has ports that are open on every node.
+/// True when the task's service has routes, or ports that are open on every node.
 fn publishes(task: &Task, wanted: &Wanted) -> bool {
     let mut services = task.attachments.iter().filter_map(|at| service(task, at, wanted));
-    services.any(|service| !service.ports.is_empty())
+    services.any(|service| !service.ports.is_empty() || service.has_routes)
 }
 
 /// How long a task that is not wanted any more goes on at least. It ends at once when its service is gone, or has nobody else to answer:

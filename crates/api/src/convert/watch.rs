@@ -2,6 +2,7 @@
 
 use super::protocol;
 use crate::swarm::{RaftView, Reachability};
+use control::why::RouteHealth;
 use docker_api::{NodeInShort, Picture, ServiceInShort, TaskInShort};
 use model::{Mode, NodeId, PortConfig, STACK_LABEL, ServiceId, TaskId, TaskState, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,8 @@ const ERROR_CHARS_MAX: usize = 200;
 pub(crate) struct Changed {
     /// Everything may have.
     pub(crate) all: bool,
+    /// The route faults of any service may have changed.
+    pub(crate) routes: bool,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) services: BTreeSet<ServiceId>,
     pub(crate) tasks: BTreeSet<TaskId>,
@@ -34,11 +37,16 @@ pub(crate) fn picture(state: &Snapshot, changed: &Changed, raft: &RaftView, now:
         kinds: changed.kinds.iter().map(ToString::to_string).collect(),
         ..Picture::default()
     };
+    let routes = RouteHealth::new(state, now);
     if changed.all {
         picture.nodes = state.nodes().map(|n| node(state, n)).collect();
-        picture.services = state.services().map(|s| service(state, s)).collect();
+        picture.services = state.services().map(|s| service(state, s, &routes)).collect();
         picture.tasks = state.tasks().filter(|t| is_shown(t)).map(|t| task(state, t)).collect();
         return picture;
+    }
+    if changed.routes {
+        let routed = state.services().filter(|s| s.spec.has_routes() && !changed.services.contains(&s.id));
+        picture.services = routed.map(|s| service(state, s, &routes)).collect();
     }
     let gone = &mut picture.gone;
     let mut or_gone = |id: &dyn ToString| gone.push(id.to_string());
@@ -46,7 +54,7 @@ pub(crate) fn picture(state: &Snapshot, changed: &Changed, raft: &RaftView, now:
         state.node(id).map_or_else(|| or_gone(id), |found| picture.nodes.push(node(state, found)));
     }
     for id in &changed.services {
-        state.service(id).map_or_else(|| or_gone(id), |found| picture.services.push(service(state, found)));
+        state.service(id).map_or_else(|| or_gone(id), |found| picture.services.push(service(state, found, &routes)));
     }
     for id in &changed.tasks {
         let found = state.task(id).filter(|found| is_shown(found));
@@ -110,7 +118,7 @@ fn image(spec: &model::TaskSpec) -> &str {
     spec.container().map_or("", |container| &container.image)
 }
 
-fn service(state: &Snapshot, s: &model::Service) -> ServiceInShort {
+fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> ServiceInShort {
     let run = run(state, s);
     let port = |p: &PortConfig| format!("{}:{}/{}", p.published_port, p.target_port, protocol(p.protocol));
     ServiceInShort {
@@ -126,6 +134,7 @@ fn service(state: &Snapshot, s: &model::Service) -> ServiceInShort {
         stack: s.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
         ports: s.endpoint.ports.iter().map(port).collect(),
         routes: s.spec.routes.iter().map(ToString::to_string).collect(),
+        route_fault: routes.faults(s).into_iter().next().map(|fault| fault.message).unwrap_or_default(),
     }
 }
 

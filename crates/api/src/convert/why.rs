@@ -20,7 +20,12 @@ pub(crate) fn why(w: Why) -> docker_api::Why {
         lines,
         update: w.update,
         tasks: w.tasks.into_iter().take(TASKS_MAX).map(task).collect(),
+        route_faults: w.route_faults.into_iter().map(route_fault).collect(),
     }
+}
+
+fn route_fault(fault: control::why::RouteFault) -> docker_api::WhyRouteFault {
+    docker_api::WhyRouteFault { message: fault.message, is_provisional: fault.is_provisional }
 }
 
 fn task(t: TaskWhy) -> WhyTask {

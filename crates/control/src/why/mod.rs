@@ -3,6 +3,7 @@
 //! It asks the scheduler's own filters, and the clocks that the loops themselves ask, so that what it says is what they do.
 
 pub mod reach;
+mod route_health;
 mod routes;
 mod task;
 mod update;
@@ -10,6 +11,7 @@ mod way;
 mod words;
 
 pub use crate::scheduler::Rejection;
+pub use route_health::{RouteFault, RouteHealth};
 pub use way::{Part, Way, WayStep, named, way, way_to_container};
 
 use crate::after;
@@ -39,6 +41,8 @@ pub struct Why {
     pub update: String,
     /// The tasks that are not where they should be, by their place in the service.
     pub tasks: Vec<TaskWhy>,
+    /// The faults of the service's routes. Their messages are also in `lines`.
+    pub route_faults: Vec<RouteFault>,
 }
 
 /// Why a task is not where it should be.
@@ -89,8 +93,9 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Why {
     let of_runs: Vec<&Slot> = slots.values().filter(|slot| counts(&asking, slot)).collect();
     let tasks: Vec<TaskWhy> = of_runs.into_iter().flat_map(|slot| asking.of_slot(slot)).collect();
     let update = update::waits_for(&asking, &slots);
-    let lines = asking.lines(&slots, &tasks, &update);
-    Why { service: service.id.clone(), name: service.spec.name.to_string(), lines, update, tasks }
+    let route_faults = RouteHealth::new(snapshot, now).faults(service);
+    let lines = asking.lines(&slots, &tasks, &update, &route_faults);
+    Why { service: service.id.clone(), name: service.spec.name.to_string(), lines, update, tasks, route_faults }
 }
 
 /// Why the task is not where it should be, at this time; says where it is when it is there. `None` when its service is gone: then
@@ -103,7 +108,8 @@ pub fn task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<Why> {
     let why = asking.of_task(slot, task);
     let update = update::waits_for(&asking, &slots);
     let lines = vec![format!("{}: {}", why.name, why.line)];
-    Some(Why { service: service.id.clone(), name: service.spec.name.to_string(), lines, update, tasks: vec![why] })
+    let (name, route_faults) = (service.spec.name.to_string(), Vec::new());
+    Some(Why { service: service.id.clone(), name, lines, update, tasks: vec![why], route_faults })
 }
 
 // === impl Asking ===
@@ -157,15 +163,17 @@ impl<'a> Asking<'a> {
         }
     }
 
-    fn lines(&self, slots: &Slots, tasks: &[TaskWhy], update: &str) -> Vec<String> {
+    fn lines(&self, slots: &Slots, tasks: &[TaskWhy], update: &str, route_faults: &[RouteFault]) -> Vec<String> {
         let counted = self.counted(slots);
         let worst = tasks.iter().find(|t| t.node.is_none()).or(tasks.first());
         let first = match (worst, update) {
             (Some(t), _) => format!("{counted}; {}: {}", t.name, t.line),
+            (None, "") if !route_faults.is_empty() => format!("{counted}, but its routes fail"),
             (None, "") => counted,
             (None, update) => format!("{counted}; {update}"),
         };
         let mut lines = vec![first];
+        lines.extend(route_faults.iter().map(|fault| fault.message.clone()));
         lines.extend(self.next_run());
         lines.extend((!update.is_empty()).then(|| update.to_owned()));
         lines.extend(rebalance::line(self.service));

@@ -11,11 +11,8 @@ use store::{Kind, Snapshot};
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(cluster) = snapshot.cluster() else { return Vec::new() };
     let policy = &cluster.spec.policy;
-    let nodes = "choose some with `swarm update --route-nodes managers`";
     if policy.route_nodes.is_none() {
-        // Labels for Traefik are Traefik's matter then.
-        let has_some = !service.spec.routes.is_empty();
-        return has_some.then(|| format!("no node takes requests for its routes: {nodes}")).into_iter().collect();
+        return Vec::new();
     }
     // Its labels ask for requests, whether or not its tasks get them.
     let asks = Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
@@ -32,12 +29,10 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         return lines;
     }
     if reading.routes.iter().any(|route| route.port.is_none()) {
-        lines.push(
-            "requests go to port 80 of its tasks: another one stands after `=` in --route, or is published".into(),
-        );
-    }
-    if !snapshot.nodes().any(|node| policy.has_routes_on(node)) {
-        lines.push(format!("no node is as --route-nodes wants those that take requests: {nodes}"));
+        let port = super::route_health::default_port(snapshot, service);
+        lines.push(format!(
+            "requests go to port {port} of its tasks: another one stands after `=` in --route, or is published"
+        ));
     }
     if !service.spec.has_routes() {
         lines.push(match service.spec.task.networks.iter().any(|r| !r.network.is_own()) {
@@ -131,7 +126,9 @@ mod tests {
             let state = store.snapshot();
             let lines = |name: &str| {
                 let service = state.services().find(|s| s.spec.name.as_str() == name).unwrap().clone();
-                lines(&state, &service, Timestamp(0))
+                let faults = crate::why::RouteHealth::new(&state, Timestamp(0)).faults(&service);
+                let faults = faults.into_iter().map(|fault| fault.message);
+                faults.chain(lines(&state, &service, Timestamp(0))).collect::<Vec<_>>()
             };
             (lines("new"), lines("labelled"))
         };

@@ -119,6 +119,13 @@ impl Networks for DockerEngine {
             Endpoint::Tcp(_) => None,
         }
     }
+
+    async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners> {
+        match self.endpoint {
+            Endpoint::Unix(_) => sockets::listeners(container).await,
+            Endpoint::Tcp(_) => None,
+        }
+    }
 }
 
 fn request(network: &NewNetwork) -> NetworkCreateRequest {

@@ -1,8 +1,10 @@
 //! The sockets of a container, as this machine's kernel lists them for its main process.
 #![allow(clippy::disallowed_methods)] // the kernel's lists are no files of anybody's
 
-use crate::Sockets;
+use crate::{ContainerState, Sockets};
+use model::Listeners;
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// The kernel's words for a TCP socket that takes connections, and for a UDP socket that takes datagrams from anybody.
@@ -10,6 +12,8 @@ const LISTENS: &str = "0A";
 const UNCONNECTED: &str = "07";
 /// What the lists begin with: addresses in hexadecimal digits, each group of four bytes in the machine's order.
 const LOOPBACK_V4: u8 = 127;
+/// The address of the engine's DNS server in each container.
+const ENGINE_DNS: [u8; 4] = [127, 0, 0, 11];
 
 /// The sockets in the network of a process; `None` when it is gone, or has this process's own network.
 pub(super) async fn of(pid: i64) -> Option<Sockets> {
@@ -19,9 +23,47 @@ pub(super) async fn of(pid: i64) -> Option<Sockets> {
     tokio::task::spawn_blocking(move || look(&Path::new("/proc").join(pid.to_string()))).await.ok()?
 }
 
-fn look(process: &Path) -> Option<Sockets> {
+/// Returns a container's listening TCP ports, or `None` if its process is gone or shares this process's network namespace.
+pub(super) async fn listeners(container: &ContainerState) -> Option<Listeners> {
+    let process = Path::new("/proc").join(container.pid.to_string());
+    let mut listeners = Listeners { exposed_port: container.exposed_port, ..Listeners::default() };
+    let read = move || {
+        let open = |name: &str| fs::File::open(process.join("net").join(name)).map(BufReader::new).ok();
+        add_listeners(&mut listeners, open("tcp")?);
+        // A kernel without IPv6 has no such list.
+        open("tcp6").into_iter().for_each(|list| add_listeners(&mut listeners, list));
+        has_own_network(&process)?.then_some(listeners)
+    };
+    tokio::task::spawn_blocking(read).await.ok()?
+}
+
+/// Reads only the start of the list: the kernel puts listening sockets before connections, which may be many.
+fn add_listeners(listeners: &mut Listeners, list: impl BufRead) {
+    let engine_dns = format!("{:08X}", u32::from_ne_bytes(ENGINE_DNS));
+    for line in list.lines().skip(1).map_while(Result::ok) {
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        let (Some(local), Some(LISTENS)) = (fields.next(), fields.nth(1)) else { return };
+        let Some((address, port)) = local.split_once(':').filter(|(address, _)| *address != engine_dns) else {
+            continue;
+        };
+        let ports = if is_loopback(address) { &mut listeners.loopback_ports } else { &mut listeners.ports };
+        ports.extend(u16::from_str_radix(port, 16));
+    }
+}
+
+/// Returns the TCP port among exposed ports such as `80/tcp`, if there is exactly one.
+pub(super) fn only_tcp_port<'a>(exposed: impl Iterator<Item = &'a String>) -> Option<u16> {
+    let mut ports = exposed.filter_map(|port| port.strip_suffix("/tcp").unwrap_or(port).parse().ok());
+    ports.next().filter(|first| ports.all(|other| other == *first))
+}
+
+fn has_own_network(process: &Path) -> Option<bool> {
     let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
-    if network(process)? == network(Path::new("/proc/self"))? {
+    Some(network(process)? != network(Path::new("/proc/self"))?)
+}
+
+fn look(process: &Path) -> Option<Sockets> {
+    if !has_own_network(process)? {
         return None;
     }
     let list = |name: &str| fs::read_to_string(process.join("net").join::<PathBuf>(name.into())).unwrap_or_default();
@@ -90,6 +132,30 @@ mod tests {
             assert!(!has_open(&line(&address, "01"), LISTENS), "somebody is connected there");
         }
         assert!(!has_open("", LISTENS) && !has_open("x\n\n1:\n", LISTENS));
+    }
+
+    // Promise: route-default-port
+    #[test]
+    fn listening_and_exposed_ports_are_parsed() {
+        let line = |address: [u8; 4], port: u16, state: &str| {
+            format!("   0: {:08X}:{port:04X} 00000000:0000 {state} 00000000:00000000\n", u32::from_ne_bytes(address))
+        };
+        let list = [
+            "  sl  local_address rem_address   st\n".to_owned(),
+            line(ENGINE_DNS, 40000, LISTENS),
+            line([0, 0, 0, 0], 3000, LISTENS),
+            line([127, 0, 0, 1], 9000, LISTENS),
+            line([10, 0, 0, 2], 50000, "01"),
+        ];
+        let mut listeners = Listeners::default();
+        add_listeners(&mut listeners, list.concat().as_bytes());
+        assert_eq!((listeners.ports, listeners.loopback_ports), ([3000].into(), [9000].into()));
+        for (exposed, expected) in
+            [("3000/tcp 53/udp", Some(3000)), ("3000", Some(3000)), ("1/tcp 2/tcp", None), ("", None)]
+        {
+            let ports: Vec<String> = exposed.split(' ').map(str::to_owned).collect();
+            assert_eq!(only_tcp_port(ports.iter()), expected, "{exposed}");
+        }
     }
 
     #[test]

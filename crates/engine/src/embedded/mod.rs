@@ -88,6 +88,7 @@ pub(crate) struct State {
     networks: networks::Made,
     /// Of any container.
     sockets: Option<crate::Sockets>,
+    listeners: Option<model::Listeners>,
     plugins: plugins::Installed,
 }
 

@@ -61,6 +61,11 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.sockets = Some(sockets));
     }
 
+    /// Sets the listeners of every container. Initially none can be seen.
+    pub fn set_listeners(&self, listeners: model::Listeners) {
+        self.inner.with(|s, _| s.listeners = Some(listeners));
+    }
+
     /// Has this driver asked from now on. There is one for an engine's life.
     pub fn drive_networks(&self, driver: Arc<dyn NetworkDriver>) {
         let _there_is_one = self.inner.driver.set(driver);
@@ -202,5 +207,9 @@ impl Networks for EmbeddedEngine {
 
     async fn sockets(&self, _: &ContainerState) -> Option<Sockets> {
         self.inner.with(|s, _| s.sockets)
+    }
+
+    async fn listeners(&self, _: &ContainerState) -> Option<model::Listeners> {
+        self.inner.with(|s, _| s.listeners.clone())
     }
 }

@@ -12,6 +12,7 @@ mod wire;
 pub use keep::{KeepProxy, OpenProxy, open_proxy};
 pub use privileges::drop_privileges;
 
+use crate::daemon_error::DaemonError;
 use crate::networks::spawn;
 use crate::state::Layout;
 use agent::{NodeNetworks, RoutedService, Routing};
@@ -40,8 +41,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 const START_AGAIN: Duration = Duration::from_secs(5);
 /// Between two looks at how many requests were answered.
 const COUNT_EVERY: Duration = Duration::from_secs(5);
-/// Tasks have this port unless their service says otherwise.
-const PORT_DEFAULT: u16 = 80;
+/// How long a new proxy may take to open its socket before the daemon checks whether the ports are free.
+const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
 
 /// Where a machine's proxy is. Nodes that share a machine share it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +77,8 @@ struct Follower {
     wanted: watch::Receiver<Option<Arc<Wanted>>>,
     /// The data that the node has, that of certificates among it.
     granted: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
+    /// The reason why the proxy does not start, which the agent reports to the managers.
+    error: watch::Sender<Option<String>>,
 }
 
 /// Has a proxy there while this node takes requests for routes, until `tasks` stop. It goes on without the daemon.
@@ -87,6 +90,7 @@ pub(crate) fn follow(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks
         routing: networks.routing.subscribe(),
         wanted: networks.for_data_path(tasks),
         granted: networks.granted.subscribe(),
+        error: networks.proxy_error.clone(),
     };
     tasks.spawn("proxy followed", follower.run());
     tasks.spawn(
@@ -143,10 +147,11 @@ fn services(wanted: &Wanted, routed: &[RoutedService]) -> Vec<Service> {
         });
         let ports = records.get(&service.id).into_iter().flat_map(|record| &record.ports);
         let published = ports.into_iter().find(|port| port.protocol == Protocol::Tcp);
+        let default_ports = ready.get(&service.id).into_iter().flatten().filter_map(|task| task.default_route_port);
         Service {
             name: service.name.clone(),
             labels: service.labels.clone(),
-            port: published.map_or(PORT_DEFAULT, |port| port.target_port),
+            port: published.map_or_else(|| model::most_common_route_port(default_ports), |port| port.target_port),
             tasks: tasks.collect(),
         }
     });
@@ -201,7 +206,9 @@ impl Follower {
 
     /// Tells the proxy of each change, while this node is to have one.
     async fn tell(&mut self) -> io::Result<()> {
-        let mut stream = self.reach().await?;
+        let reached = self.reach().await;
+        self.report(reached.as_ref().err().map(ToString::to_string));
+        let mut stream = reached?;
         let mut told = None;
         self.wanted.mark_changed();
         loop {
@@ -234,7 +241,7 @@ impl Follower {
     /// The proxy of this program, which is started where it is not there.
     async fn reach(&self) -> io::Result<UnixStream> {
         let reaching = async {
-            let mut is_started = false;
+            let (mut is_started, since) = (false, Instant::now());
             loop {
                 match welcome(&self.socket).await {
                     Ok((stream, Welcome { name })) if name == self.config.keep.name() => return Ok(stream),
@@ -242,17 +249,35 @@ impl Follower {
                         spawn(&self.config.command)?;
                         is_started = true;
                     }
+                    Err(_) if since.elapsed() >= CHECK_PORTS_AFTER => {
+                        if let Some(error) = self.port_error() {
+                            self.report(Some(error));
+                        }
+                    }
                     _ => {}
                 }
                 sleep(PAUSE).await;
             }
         };
-        let late =
-            |_| io::Error::new(io::ErrorKind::TimedOut, "the proxy was started and does not answer: its log says why");
+        let late = |_| {
+            let unknown = || "the proxy was started and does not answer: its log says why".to_owned();
+            io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
+        };
         timeout(START_LIMIT, reaching).await.map_err(late)?
     }
 
+    /// Returns the error that a new proxy gets when it opens its ports.
+    fn port_error(&self) -> Option<String> {
+        let error = |port| ports::check(port).err().map(|source| DaemonError::RoutePort { port, source }.to_string());
+        error(self.config.keep.http_port).or_else(|| error(self.config.keep.https_port))
+    }
+
+    fn report(&self, error: Option<String>) {
+        self.error.send_if_modified(|old| std::mem::replace(old, error.clone()) != error);
+    }
+
     async fn give_up(&self) -> io::Result<()> {
+        self.report(None);
         leave(&self.socket).await
     }
 }
@@ -284,6 +309,7 @@ mod tests {
                 task: id(number.into()),
                 service: id(1),
                 is_plain: false,
+                default_route_port: Some(if is_ready { 3000 } else { 80 }),
                 name: "web".into(),
                 aliases: Vec::new(),
                 addresses: vec![address(number)],
@@ -298,6 +324,35 @@ mod tests {
         let routed = RoutedService { id: id(1), name: "web".into(), labels: BTreeMap::new() };
         let services = services(&wanted, &[routed]);
         assert_eq!(services[0].tasks, [TaskAddress { address: address(1), is_here: true }]);
+        assert_eq!(services[0].port, 3000, "only ready tasks choose the default port");
+    }
+
+    // Promise: route-health
+    #[tokio::test]
+    async fn occupied_port_is_reported_until_routes_are_off() {
+        let (directory, occupied) = (tempfile::tempdir().unwrap(), ports::open(0).unwrap());
+        let https_port = ports::number(&occupied).unwrap();
+        let keep = KeepProxy { dir: directory.path().to_owned(), http_port: 0, https_port };
+        let (networks, tasks) = (NodeNetworks::default(), Tasks::new());
+        let mut follower = Follower {
+            socket: Layout::new(&keep.dir).proxy_socket(),
+            // Exits without opening the socket, as a proxy does that cannot bind its port.
+            config: ProxyConfig { keep, command: vec!["false".into()] },
+            routing: networks.routing.subscribe(),
+            wanted: networks.for_data_path(&tasks),
+            granted: networks.granted.subscribe(),
+            error: networks.proxy_error.clone(),
+        };
+        let mut errors = networks.proxy_error.subscribe();
+        tokio::select! {
+            biased;
+            _ = errors.wait_for(Option::is_some) => {}
+            _ = follower.tell() => {}
+        }
+        let error = errors.borrow().clone().unwrap();
+        assert!(error.starts_with(&format!("cannot listen on port {https_port} ")), "{error}");
+        follower.give_up().await.unwrap();
+        assert_eq!(*errors.borrow(), None);
     }
 
     #[test]

@@ -44,14 +44,25 @@ pub(super) fn socket(port: &TcpPort) -> io::Result<StdListener> {
     Ok(port.0.as_fd().try_clone_to_owned()?.into())
 }
 
+/// Fails if [`open`] would. The socket never listens, so it cannot keep a starting proxy from the port.
+pub(super) fn check(number: u16) -> io::Result<()> {
+    let bound = bind(Domain::IPV6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, number)));
+    bound.or_else(|_| bind(Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, number)))).map(drop)
+}
+
 fn listen(domain: Domain, at: SocketAddr) -> io::Result<Socket> {
+    let socket = bind(domain, at)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket)
+}
+
+fn bind(domain: Domain, at: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
     if domain == Domain::IPV6 {
         socket.set_only_v6(false)?;
     }
     socket.set_reuse_address(true)?;
     socket.bind(&at.into())?;
-    socket.listen(BACKLOG)?;
     Ok(socket)
 }
 

@@ -127,6 +127,7 @@ pub(crate) fn node() -> Node {
             reads_format: 0,
             data_path: None,
             no_networks: None,
+            proxy_error: None,
             routes: Vec::new(),
         }),
         status: NodeStatus {
@@ -284,6 +285,7 @@ pub(crate) fn task() -> Task {
         status: TaskStatus {
             state: TaskState::Failed,
             at: Timestamp(12),
+            listeners: None,
             message: "started".into(),
             err: "task: non-zero exit (1)".into(),
             running_at: Some(Timestamp(11)),

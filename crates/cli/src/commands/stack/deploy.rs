@@ -309,7 +309,8 @@ impl<'a> Deployment<'a> {
         }
         let wait = async {
             progress::wait_for_all(ctx, id, self.how.quiet).await?;
-            self.check_not_rolled_back(name, id).await
+            self.check_not_rolled_back(name, id).await?;
+            super::route_check::wait(ctx, name, id).await
         };
         let error = match tokio::time::timeout(limit, wait).await {
             Ok(Ok(())) => return Ok(()),

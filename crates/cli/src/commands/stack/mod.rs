@@ -6,6 +6,7 @@ mod list;
 mod ports;
 mod record;
 mod remove;
+mod route_check;
 mod same;
 
 use crate::client::{ClientError, escape};

@@ -1,0 +1,35 @@
+//! The last step of `stack deploy --wait`: checks that a service's routes reach its tasks.
+
+use crate::client::ClientError;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::Why;
+use std::time::Duration;
+
+/// Interval between two checks while a task may still be starting.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits until the service's routes have no fault. Fails as soon as a starting task cannot explain one.
+pub(super) async fn wait(ctx: &Context, name: &str, id: &str) -> Result<(), CliError> {
+    let mut printed = String::new();
+    loop {
+        let faults = match ctx.client.get::<Why>(&format!("/swarmlite/services/{id}/why"), &[]).await {
+            Ok(why) => why.route_faults,
+            // Docker Swarm has no routes.
+            Err(ClientError::Daemon { status: 404, .. }) => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        if faults.is_empty() {
+            return Ok(());
+        }
+        let messages = faults.iter().map(|fault| fault.message.as_str()).collect::<Vec<_>>().join("; ");
+        if !faults.iter().all(|fault| fault.is_provisional) {
+            return Err(CliError::text(format!("service {name} runs, but its routes fail: {messages}")));
+        }
+        if messages != printed {
+            ctx.note(format_args!("Waiting for the routes of {name}: {messages}"));
+            printed = messages;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

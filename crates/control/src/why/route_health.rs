@@ -1,0 +1,239 @@
+//! Faults that keep HTTP requests from a service although its tasks run.
+
+use super::words::{Names, listed};
+use crate::routing;
+use model::{Listeners, NodeState, Service, ServiceId, Task, TaskState, Timestamp};
+use routes::Route;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use store::Snapshot;
+
+/// Nodes, tasks or ports that one message names.
+const NAMED_MAX: usize = 3;
+/// How long a task may take to open a route's port while it listens on another port.
+const STARTUP_TIME: Duration = Duration::from_secs(30);
+/// How long a task may take to open its first port.
+const STARTUP_TIME_WITHOUT_PORTS: Duration = Duration::from_secs(300);
+
+/// A reason why requests for a service's routes fail.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RouteFault {
+    /// The cause and the remedy, in one sentence.
+    pub message: String,
+    /// The cause may be a task that is still starting.
+    pub is_provisional: bool,
+}
+
+/// Finds route faults in one snapshot. Work that concerns all services is done at most once, and only if needed.
+pub struct RouteHealth<'a> {
+    snapshot: &'a Snapshot,
+    now: Timestamp,
+    node_faults: OnceCell<Vec<String>>,
+    forwarded_ports: OnceCell<BTreeMap<ServiceId, RoutePorts>>,
+}
+
+/// The ports of a service's routes. `None` stands for the default port.
+type RoutePorts = BTreeSet<Option<u16>>;
+
+// === impl RouteHealth ===
+
+impl<'a> RouteHealth<'a> {
+    /// Prepares to check the services of a snapshot.
+    pub fn new(snapshot: &'a Snapshot, now: Timestamp) -> RouteHealth<'a> {
+        RouteHealth { snapshot, now, node_faults: OnceCell::new(), forwarded_ports: OnceCell::new() }
+    }
+
+    /// Returns the faults of a service's routes.
+    pub fn faults(&self, service: &Service) -> Vec<RouteFault> {
+        let lasting = |message: &str| RouteFault { message: message.to_owned(), is_provisional: false };
+        let Some(cluster) = self.snapshot.cluster().filter(|_| service.spec.has_routes()) else { return Vec::new() };
+        let policy = &cluster.spec.policy;
+        if policy.route_nodes.is_none() {
+            // Traefik serves its own labels then.
+            let message = "no node takes requests for its routes, because routes are switched off: run `swarm update --route-nodes managers`";
+            return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
+        }
+        let own = routes::read([&routing::labels(service, &policy.routes)]);
+        let ports: RoutePorts = own.iter().flat_map(|reading| &reading.routes).map(|route| route.port).collect();
+        if ports.is_empty() {
+            return Vec::new();
+        }
+        let of_nodes = self.node_faults.get_or_init(|| node_faults(self.snapshot)).iter().map(|fault| lasting(fault));
+        let of_tasks = ports.into_iter().filter_map(|port| self.port_fault(service, port));
+        of_nodes.chain(of_tasks).collect()
+    }
+
+    fn port_fault(&self, service: &Service, port: Option<u16>) -> Option<RouteFault> {
+        let is_closed = |listeners: &Listeners| {
+            port.map_or_else(|| listeners.default_route_port().is_none(), |p| listeners.lacks(p))
+        };
+        let mut closed: Vec<(&Task, &Listeners)> =
+            listeners(self.snapshot, service).filter(|(_, listeners)| is_closed(listeners)).collect();
+        closed.sort_by_key(|(task, _)| task.slot);
+        let (_, example) = closed.first()?;
+        // Only the labels of all services together say whether a route forwards requests.
+        if !self.forwarded_ports.get_or_init(|| forwarded_ports(self.snapshot)).get(&service.id)?.contains(&port) {
+            return None;
+        }
+        let names: Vec<String> = closed.iter().map(|(task, _)| Names(self.snapshot).task(task)).collect();
+        let subject = format!("{} {}", listed(&names, "and", NAMED_MAX), if names.len() == 1 { "does" } else { "do" });
+        let is_starting = |(task, listeners): &(&Task, &Listeners)| {
+            let limit = if listeners.ports.is_empty() && listeners.loopback_ports.is_empty() {
+                STARTUP_TIME_WITHOUT_PORTS
+            } else {
+                STARTUP_TIME
+            };
+            task.status.running_at.is_some_and(|at| self.now.since(at) < limit)
+        };
+        let message = format!("{subject} not listen on {}", describe_closed_port(port, example));
+        Some(RouteFault { message, is_provisional: closed.iter().all(is_starting) })
+    }
+}
+
+/// Returns the port to which the proxy sends a service's routes that have no explicit or published port.
+pub(super) fn default_port(snapshot: &Snapshot, service: &Service) -> u16 {
+    model::most_common_route_port(listeners(snapshot, service).filter_map(|(_, ports)| ports.default_route_port()))
+}
+
+/// Returns the tasks that get requests and have reported their listeners.
+fn listeners<'a>(snapshot: &'a Snapshot, service: &'a Service) -> impl Iterator<Item = (&'a Task, &'a Listeners)> {
+    let tasks = snapshot.tasks_of_service(&service.id);
+    let running = tasks.filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
+    running.filter_map(|task| Some((&**task, task.status.listeners.as_deref()?)))
+}
+
+fn describe_closed_port(port: Option<u16>, listeners: &Listeners) -> String {
+    let number = port.unwrap_or(Listeners::HTTP_PORT);
+    let exposed = listeners.exposed_port.filter(|exposed| port.is_none() && *exposed != number);
+    let or_exposed = exposed.map(|exposed| format!(" or the image's exposed port {exposed}")).unwrap_or_default();
+    let open: Vec<String> = listeners.ports.iter().map(ToString::to_string).collect();
+    let advice = match [number].into_iter().chain(exposed).find(|port| listeners.loopback_ports.contains(port)) {
+        Some(port) => format!("port {port} is bound to localhost only; make the application listen on 0.0.0.0"),
+        None if open.is_empty() => "no TCP port is open; check `service logs`".to_owned(),
+        None => format!(
+            "found {} instead; set the route's port (HOST=PORT, or Traefik's loadbalancer.server.port)",
+            listed(&open, "and", NAMED_MAX)
+        ),
+    };
+    format!("the route's port {number}{or_exposed}: {advice}")
+}
+
+fn node_faults(snapshot: &Snapshot) -> Vec<String> {
+    let is_route_node = |node: &model::Node| snapshot.cluster().is_some_and(|c| c.spec.policy.has_routes_on(node));
+    let (down, up): (Vec<_>, Vec<_>) =
+        snapshot.nodes().filter(|node| is_route_node(node)).partition(|node| node.status.state == NodeState::Down);
+    if up.is_empty() {
+        let cause = if down.is_empty() { "no node matches --route-nodes" } else { "all route nodes are down" };
+        return vec![format!(
+            "no node takes requests for its routes, because {cause}: choose others with `swarm update --route-nodes`"
+        )];
+    }
+    let mut by_error = BTreeMap::<&str, Vec<String>>::new();
+    for node in up {
+        if let Some(error) = node.description.as_ref().and_then(|description| description.proxy_error.as_deref()) {
+            by_error.entry(error).or_default().push(Names(snapshot).node(&node.id));
+        }
+    }
+    let message = |(error, nodes): (&str, Vec<String>)| {
+        format!("the proxy is not running on {}: {error}", listed(&nodes, "and", NAMED_MAX))
+    };
+    by_error.into_iter().take(NAMED_MAX).map(message).collect()
+}
+
+fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
+    let ports = |routes: &[Route]| routes.iter().filter(|route| forwards(route)).map(|route| route.port).collect();
+    routing::readings(snapshot).iter().map(|(service, reading)| (service.id.clone(), ports(&reading.routes))).collect()
+}
+
+/// Returns false for a route that may never reach a task. Traefik requires a port even then, so stack files name an arbitrary one.
+fn forwards(route: &Route) -> bool {
+    let only_redirects = route.on_the_way.to_https.is_some() && !route.doors.https;
+    route.is_open && !only_redirects && route.on_the_way.rewrites.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::{Node, testing};
+    use store::{Store, Transaction};
+
+    const STARTED: Timestamp = Timestamp(1_000);
+
+    /// Returns the faults of `service`, whose only task has run for `age` seconds on the route node `node`.
+    fn faults(service: &Service, node: Node, listeners: Option<Listeners>, age: u64) -> Vec<(String, bool)> {
+        let (store, mut tx) = (Store::new(), Transaction::new(STARTED));
+        let (mut cluster, mut task) = (testing::cluster(), testing::task());
+        cluster.spec.policy.route_nodes = Some(Vec::new());
+        (task.status.listeners, task.status.running_at) = (listeners.map(Box::new), Some(STARTED));
+        tx.create(cluster);
+        tx.create(node);
+        tx.create(service.clone());
+        tx.create(task);
+        store.apply(1, &tx).unwrap();
+        let faults = RouteHealth::new(&store.snapshot(), STARTED.plus(Duration::from_secs(age))).faults(service);
+        faults.into_iter().map(|fault| (fault.message, fault.is_provisional)).collect()
+    }
+
+    fn routed(route: &str) -> Service {
+        let mut service = testing::service("web");
+        service.spec.routes = vec![route.parse().unwrap()];
+        service
+    }
+
+    fn listening(ports: &[u16], loopback_ports: &[u16], exposed_port: Option<u16>) -> Option<Listeners> {
+        let [ports, loopback_ports] = [ports, loopback_ports].map(|ports| ports.iter().copied().collect());
+        Some(Listeners { ports, loopback_ports, exposed_port })
+    }
+
+    // Promise: route-health
+    #[test]
+    fn task_must_listen_on_the_route_port() {
+        for (route, listeners, age, expected) in [
+            ("a.org", None, 60, None),
+            ("a.org", listening(&[80], &[], None), 60, None),
+            ("a.org", listening(&[3000], &[], Some(3000)), 60, None),
+            ("a.org=8080", listening(&[3000], &[], Some(3000)), 60, Some(("port 8080: found 3000 instead", false))),
+            ("a.org", listening(&[3000], &[], None), 10, Some(("port 80: found 3000 instead", true))),
+            ("a.org", listening(&[], &[3000], Some(3000)), 60, Some(("3000 is bound to localhost only", false))),
+            ("a.org", listening(&[], &[], Some(3000)), 60, Some(("exposed port 3000: no TCP port is open", true))),
+            ("a.org", listening(&[], &[], None), 600, Some(("web.1 does not listen on the route's port 80", false))),
+        ] {
+            let found = faults(&routed(route), testing::node("h1"), listeners, age);
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{expected:?}: {found:?}");
+            for ((message, is_provisional), (text, provisional)) in found.iter().zip(expected) {
+                assert!(message.contains(text) && *is_provisional == provisional, "{text}: {found:?}");
+            }
+        }
+    }
+
+    // Promise: route-health
+    #[test]
+    fn port_of_a_redirect_is_not_checked() {
+        let mut service = testing::service("web");
+        service.spec.has_traefik_routes = true;
+        for (entry_point, expected) in [("web", 0), ("websecure", 1)] {
+            let labels = [
+                ("routers.a.rule", "Host(`a.org`)"),
+                ("routers.a.entrypoints", entry_point),
+                ("routers.a.middlewares", "https"),
+                ("middlewares.https.redirectscheme.scheme", "https"),
+                ("services.dummy.loadbalancer.server.port", "9999"),
+            ];
+            service.spec.labels = labels.map(|(name, value)| (format!("traefik.http.{name}"), value.to_owned())).into();
+            assert_eq!(faults(&service, testing::node("h1"), listening(&[80], &[], None), 60).len(), expected);
+        }
+    }
+
+    // Promise: route-health
+    #[test]
+    fn failed_proxy_affects_only_services_with_routes() {
+        let mut node = testing::node("h1");
+        node.description.as_mut().unwrap().proxy_error = Some("cannot listen on port 80".into());
+        let expected = ("the proxy is not running on h1: cannot listen on port 80".to_owned(), false);
+        assert_eq!(faults(&routed("a.org"), node.clone(), None, 0), [expected]);
+        assert_eq!(faults(&testing::service("web"), node.clone(), None, 0), []);
+        node.status.state = NodeState::Down;
+        assert!(faults(&routed("a.org"), node, None, 0)[0].0.contains("all route nodes are down"));
+    }
+}
