@@ -22,6 +22,7 @@ pub mod anonymous_volumes;
 pub mod authenticators;
 pub mod autopilot;
 pub mod certificate_use;
+pub mod certificate_health;
 pub mod certificates;
 pub mod change;
 pub mod driver;

@@ -42,7 +42,7 @@ pub use address::is_ip_address;
 pub use beyond::{
     CheckedNode, Forecast, ForecastNode, ForecastService, ForecastStep, ForecastUnplaced, NetworkCheck,
     NetworkCheckRequest, NetworkWay, NetworkWayStep, OpenWays, RebalanceRequest, RejectedNode, SimulateRequest, Why,
-    WhyService, WhyTask,
+    WhyRouteFault, WhyService, WhyTask,
 };
 pub use container::{
     AppArmorOptions, BindOptions, ClusterOptions, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig,
