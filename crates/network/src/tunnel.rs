@@ -19,8 +19,8 @@ use model::{SharedKey, Vni};
 use parking_lot::{Mutex, RwLock};
 use peers::Peers;
 use seams::Rand;
-use session::{Clear, Opener, SEAL_BYTES, Sealer, SessionId};
-use std::collections::BTreeMap;
+use session::{Clear, Opener, SEAL_BYTES, Sealer, SessionHistory, SessionId};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -32,12 +32,17 @@ use wire::Wire;
 /// What a packet grows by on its way to another node, beside the outer IP header: UDP, the seal, and the inner Ethernet header.
 pub(crate) const OVERHEAD: u32 = 8 + SEAL_BYTES as u32 + PLACE_BYTES as u32 + 14;
 
+/// Removed tunnels whose replay state is kept.
+const REMOVED_MAX: usize = 256;
+
 /// This node's ends of encrypted tunnels.
 pub(crate) struct Ends {
     rand: Arc<dyn Rand>,
     /// Of each network, or why there is none.
     ends: Mutex<BTreeMap<Vni, Result<Arc<End>, String>>>,
     wires: Mutex<BTreeMap<SocketAddr, Weak<Shared>>>,
+    /// The replay state of removed tunnels, oldest first. A tunnel is recreated whenever a container returns to its network.
+    removed: Mutex<VecDeque<(Vni, SessionHistory)>>,
 }
 
 /// The end of one network's tunnel.
@@ -68,7 +73,7 @@ struct Shared {
 
 impl Ends {
     pub(crate) fn new(rand: Arc<dyn Rand>) -> Ends {
-        Ends { rand, ends: Mutex::default(), wires: Mutex::default() }
+        Ends { rand, ends: Mutex::default(), wires: Mutex::default(), removed: Mutex::default() }
     }
 
     /// Makes the end of a network's tunnel: a link with this name in the network's namespace. It knows nobody yet, and has no key.
@@ -106,7 +111,11 @@ impl Ends {
     }
 
     fn start(&self, network: Vni, tunnel: &Tunnel, tap: Tap, wire: Arc<Shared>) -> io::Result<Arc<End>> {
-        let opener = Opener::new(tunnel.sealed_for.unwrap_or(tunnel.local));
+        let history = {
+            let mut removed = self.removed.lock();
+            removed.iter().position(|(vni, _)| *vni == network).and_then(|at| removed.remove(at)).unzip().1
+        };
+        let opener = Opener::new(tunnel.sealed_for.unwrap_or(tunnel.local), history.unwrap_or_default());
         let incoming = Incoming { opener, joiner: Joiner::default() };
         let end = Arc::new(End {
             network,
@@ -128,6 +137,12 @@ impl Ends {
     pub(crate) fn remove(&self, network: Vni) {
         if let Some(Ok(end)) = self.ends.lock().remove(&network) {
             end.finish();
+            let history = end.incoming.lock().opener.close();
+            let mut removed = self.removed.lock();
+            if removed.len() == REMOVED_MAX {
+                removed.pop_front();
+            }
+            removed.push_back((network, history));
         }
     }
 
@@ -252,13 +267,12 @@ impl End {
             return;
         }
         let Incoming { opener, joiner } = &mut *self.incoming.lock();
-        let segment = match opener.open(clear, from, datagram) {
-            Ok(segment) => segment,
-            Err(bad) => return tracing::trace!(network = %self.network, %from, ?bad, "a datagram is dropped"),
+        let is_sender_valid = |segment: &Segment<'_>| {
+            segment.ends().is_some_and(|(_, sender)| self.peers.read().node(Mac(sender)) == Some(from))
         };
-        let sender = segment.ends().map(|(_, sender)| Mac(sender));
-        if sender.is_some_and(|sender| self.peers.read().node(sender) == Some(from)) {
-            joiner.add(&segment, clear.place(), |frame| self.tap.write(frame));
+        match opener.open(clear, datagram, is_sender_valid) {
+            Ok(segment) => joiner.add(&segment, clear.place(), |frame| self.tap.write(frame)),
+            Err(bad) => tracing::trace!(network = %self.network, %from, ?bad, "a datagram is dropped"),
         }
     }
 

@@ -13,7 +13,7 @@ use super::window::Window;
 use model::{SharedKey, Vni};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
 const VERSION: u8 = 1;
@@ -23,11 +23,20 @@ const CLEAR_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 /// What a datagram has beside the segment.
 pub(super) const SEAL_BYTES: usize = CLEAR_BYTES + TAG_BYTES;
-/// A node begins one when it starts to send on a network, with each new key, and after four thousand million datagrams.
-const SESSIONS_MAX: usize = 16;
+/// Sessions that keep a derived key and a full replay window. A node starts a session when it begins to send on a network, with each
+/// new key, and after 2^32 datagrams.
+const ACTIVE_MAX: usize = 4096;
+/// Sessions that are tracked in all. Further ones are rejected until the key rotates, because evicting one would allow replays.
+const SESSIONS_MAX: usize = 262_144;
 
 /// Names a session.
 pub(super) type SessionId = [u8; 12];
+
+/// The id of a network key, and a session under it. Both are authenticated, unlike a datagram's source address.
+type SessionKey = (u32, SessionId);
+
+/// The highest accepted datagram number of each inactive session.
+pub(super) type SessionHistory = BTreeMap<SessionKey, u32>;
 
 /// What is clear of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,13 +58,13 @@ pub(super) struct Opener {
     /// The address at which this node takes it.
     here: IpAddr,
     keys: Vec<SharedKey>,
-    /// Of each sender the newest ones last.
-    sessions: BTreeMap<IpAddr, Vec<Session>>,
+    active: BTreeMap<SessionKey, Session>,
+    /// The keys of `active`, oldest first.
+    order: VecDeque<SessionKey>,
+    history: SessionHistory,
 }
 
 struct Session {
-    id: SessionId,
-    key_id: u32,
     key: LessSafeKey,
     window: Window,
 }
@@ -67,6 +76,9 @@ pub(super) enum Bad {
     UnknownKey,
     Forged,
     Replayed,
+    /// The frame's sender is not on the node that the datagram came from.
+    WrongSender,
+    TooManySessions,
 }
 
 fn key_of(session: &SessionId, key: &SharedKey) -> LessSafeKey {
@@ -156,52 +168,72 @@ impl Sealer {
 // === impl Opener ===
 
 impl Opener {
-    pub(super) fn new(here: IpAddr) -> Opener {
-        Opener { here, keys: Vec::new(), sessions: BTreeMap::new() }
+    /// Creates an opener without keys that rejects the datagrams recorded in `history`.
+    pub(super) fn new(here: IpAddr, history: SessionHistory) -> Opener {
+        Opener { here, keys: Vec::new(), active: BTreeMap::new(), order: VecDeque::new(), history }
+    }
+
+    /// Drops the keys and returns the replay state, for the network's next opener.
+    pub(super) fn close(&mut self) -> SessionHistory {
+        self.keys.clear();
+        while self.deactivate_oldest() {}
+        std::mem::take(&mut self.history)
     }
 
     /// Changes the keys. What was sealed under one that is not among them opens no more.
     pub(super) fn set_keys(&mut self, keys: Vec<SharedKey>) {
-        let stays = |session: &Session| {
-            let key = |keys: &[SharedKey]| keys.iter().find(|key| key.id == session.key_id).map(|key| key.key);
-            key(&keys) == key(&self.keys)
-        };
-        self.sessions.retain(|_, sessions| {
-            sessions.retain(stays);
-            !sessions.is_empty()
-        });
+        let key = |keys: &[SharedKey], id: u32| keys.iter().find(|key| key.id == id).map(|key| key.key);
+        self.active.retain(|(id, _), _| key(&keys, *id) == key(&self.keys, *id));
+        self.order.retain(|session| self.active.contains_key(session));
+        self.history.retain(|(id, _), _| key(&keys, *id).is_some());
         self.keys = keys;
     }
 
-    /// Opens a datagram in its place.
-    pub(super) fn open<'a>(&mut self, clear: &Clear, from: IpAddr, datagram: &'a mut [u8]) -> Result<Segment<'a>, Bad> {
+    /// Decrypts a datagram in place. The replay state changes only if the datagram is authentic and `is_sender_valid` accepts it, so
+    /// a copy from another address cannot displace the original.
+    pub(super) fn open<'a>(
+        &mut self,
+        clear: &Clear,
+        datagram: &'a mut [u8],
+        is_sender_valid: impl FnOnce(&Segment<'a>) -> bool,
+    ) -> Result<Segment<'a>, Bad> {
         let sealed = datagram.get_mut(CLEAR_BYTES..).ok_or(Bad::Malformed)?;
-        let (nonce, associated) = (clear.nonce(), clear.associated(self.here));
-        let sessions = self.sessions.get_mut(&from).map(Vec::as_mut_slice).unwrap_or_default();
-        let known = sessions.iter_mut().rev().find(|s| s.id == clear.session && s.key_id == clear.key);
-        let opened = match known {
-            Some(session) => {
-                let opened = session.key.open_in_place(nonce, associated, sealed).map_err(|_| Bad::Forged)?;
-                if !session.window.take(clear.number) {
-                    return Err(Bad::Replayed);
-                }
-                opened
-            }
-            None => {
-                let key = self.keys.iter().find(|key| key.id == clear.key).ok_or(Bad::UnknownKey)?;
-                let key = key_of(&clear.session, key);
-                let opened = key.open_in_place(nonce, associated, sealed).map_err(|_| Bad::Forged)?;
-                let mut window = Window::new();
-                window.take(clear.number);
-                let sessions = self.sessions.entry(from).or_default();
-                if sessions.len() == SESSIONS_MAX {
-                    sessions.remove(0);
-                }
-                sessions.push(Session { id: clear.session, key_id: clear.key, key, window });
-                opened
-            }
+        let (id, associated) = ((clear.key, clear.session), clear.associated(self.here));
+        let verify = move |key: &LessSafeKey| {
+            let buffer = sealed;
+            let opened = key.open_in_place(clear.nonce(), associated, buffer).map_err(|_| Bad::Forged)?;
+            let segment = Segment::read(opened).ok_or(Bad::Malformed)?;
+            if is_sender_valid(&segment) { Ok(segment) } else { Err(Bad::WrongSender) }
         };
-        Segment::read(opened).ok_or(Bad::Malformed)
+        if let Some(session) = self.active.get_mut(&id) {
+            let segment = verify(&session.key)?;
+            return if session.window.take(clear.number) { Ok(segment) } else { Err(Bad::Replayed) };
+        }
+        let key = self.keys.iter().find(|key| key.id == clear.key).ok_or(Bad::UnknownKey)?;
+        let key = key_of(&clear.session, key);
+        let segment = verify(&key)?;
+        let mut window = match self.history.get(&id) {
+            Some(highest) => Window::after(*highest),
+            None if self.active.len() + self.history.len() >= SESSIONS_MAX => return Err(Bad::TooManySessions),
+            None => Window::new(),
+        };
+        if !window.take(clear.number) {
+            return Err(Bad::Replayed);
+        }
+        if self.active.len() == ACTIVE_MAX {
+            self.deactivate_oldest();
+        }
+        self.history.remove(&id);
+        self.order.push_back(id);
+        self.active.insert(id, Session { key, window });
+        Ok(segment)
+    }
+
+    /// Reduces the oldest active session to its highest number. Returns `false` if there is none.
+    fn deactivate_oldest(&mut self) -> bool {
+        let Some(id) = self.order.pop_front() else { return false };
+        self.history.extend(self.active.remove(&id).map(|session| (id, session.window.newest())));
+        true
     }
 }
 

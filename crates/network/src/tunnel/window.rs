@@ -20,6 +20,18 @@ impl Window {
         Window { newest: 0, seen: [0; WORDS] }
     }
 
+    /// Creates a window that rejects every number up to and including `newest`.
+    pub(super) fn after(newest: u32) -> Window {
+        let mut seen = [u64::MAX; WORDS];
+        seen[index(newest / WORD)] = u64::MAX >> (WORD - 1 - newest % WORD);
+        Window { newest, seen }
+    }
+
+    /// Returns the highest number taken so far.
+    pub(super) fn newest(&self) -> u32 {
+        self.newest
+    }
+
     /// Takes a number: `false` when it has come already, or may have.
     pub(super) fn take(&mut self, number: u32) -> bool {
         let word = |number: u32| number / WORD;
@@ -57,6 +69,16 @@ mod tests {
         let expected =
             [true, false, true, true, false, false, true, false, false, true, true, true, false, false].to_vec();
         assert_eq!(taken, expected);
+    }
+
+    #[test]
+    fn resumed_window_accepts_only_higher_numbers() {
+        for newest in [0, 1, 63, 64, 5000] {
+            let mut window = Window::after(newest);
+            assert!(window.take(newest + 100));
+            assert!((0..=newest).all(|number| !window.take(number)), "{newest}");
+            assert!((newest + 1..newest + 100).all(|number| window.take(number)), "{newest}");
+        }
     }
 
     proptest::proptest! {

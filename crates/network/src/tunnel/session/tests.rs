@@ -24,15 +24,15 @@ fn seal(sealer: &mut Sealer, text: &str, to: u8) -> Vec<u8> {
     datagram
 }
 
-/// Opens a datagram from the node 1: whether it is this text.
+/// Opens a datagram: whether it is this text.
 fn open(opener: &mut Opener, datagram: &[u8], text: &str) -> Result<bool, Bad> {
     let (clear, mut datagram) = (Clear::read(datagram).ok_or(Bad::Malformed)?, datagram.to_vec());
-    let opened = opener.open(&clear, address(1), &mut datagram)?;
+    let opened = opener.open(&clear, &mut datagram, |_| true)?;
     Ok(opened == Segment::of(&frame(text)).next().unwrap())
 }
 
 fn opener(here: u8, keys: &[u32]) -> Opener {
-    let mut opener = Opener::new(address(here));
+    let mut opener = Opener::new(address(here), SessionHistory::new());
     opener.set_keys(keys.iter().map(|id| key(*id)).collect());
     opener
 }
@@ -65,7 +65,7 @@ fn a_changed_byte_opens_nothing() {
         changed[at] ^= 1;
         let mut opener = opener(2, &[1]);
         assert!(open(&mut opener, &changed, "").is_err(), "{at}");
-        assert!(opener.sessions.is_empty(), "{at}: nothing is kept of what did not open");
+        assert!(opener.active.is_empty(), "{at}: nothing is kept of what did not open");
         assert!(open(&mut opener, &datagram[..at], "").is_err(), "{at}");
     }
 }
@@ -100,12 +100,61 @@ fn keys_change_without_loss() {
     assert_eq!(open(&mut here, &seal(&mut new, "new", 2), "new"), Ok(true));
 }
 
+fn numbered_session(number: usize) -> SessionId {
+    let mut session = [0xff; 12];
+    session[..8].copy_from_slice(&(number as u64).to_be_bytes());
+    session
+}
+
 #[test]
-fn a_node_that_begins_again_and_again_takes_no_memory() {
+fn replay_is_rejected_after_many_other_sessions() {
     let mut here = opener(2, &[1]);
-    for n in 0..100 {
-        let datagram = seal(&mut Sealer::new(NETWORK, &key(1), [n; 12]), "hello", 2);
+    let mut first = Sealer::new(NETWORK, &key(1), [1; 12]);
+    let recorded = seal(&mut first, "first", 2);
+    assert_eq!(open(&mut here, &recorded, "first"), Ok(true));
+    for number in 0..ACTIVE_MAX + 10 {
+        let datagram = seal(&mut Sealer::new(NETWORK, &key(1), numbered_session(number)), "hello", 2);
         assert_eq!(open(&mut here, &datagram, "hello"), Ok(true));
     }
-    assert_eq!(here.sessions.values().map(Vec::len).collect::<Vec<_>>(), [SESSIONS_MAX]);
+    assert_eq!(here.active.len(), ACTIVE_MAX);
+    assert_eq!(open(&mut here, &recorded, ""), Err(Bad::Replayed));
+    assert_eq!(open(&mut here, &seal(&mut first, "next", 2), "next"), Ok(true), "the session resumes");
+    assert_eq!(open(&mut here, &recorded, ""), Err(Bad::Replayed));
+}
+
+#[test]
+fn copy_from_another_node_changes_no_state() {
+    let mut here = opener(2, &[1]);
+    let mut sealer = Sealer::new(NETWORK, &key(1), [1; 12]);
+    // The first datagram starts a session, and the second belongs to a known one.
+    for sessions in [0, 1] {
+        let datagram = seal(&mut sealer, "text", 2);
+        let clear = Clear::read(&datagram).unwrap();
+        assert_eq!(here.open(&clear, &mut datagram.clone(), |_| false).err(), Some(Bad::WrongSender));
+        assert_eq!(here.active.len(), sessions);
+        assert_eq!(open(&mut here, &datagram, "text"), Ok(true));
+    }
+}
+
+#[test]
+fn replay_is_rejected_after_the_tunnel_is_recreated() {
+    let mut here = opener(2, &[1]);
+    let mut sealer = Sealer::new(NETWORK, &key(1), [1; 12]);
+    let recorded = seal(&mut sealer, "first", 2);
+    assert_eq!(open(&mut here, &recorded, "first"), Ok(true));
+    let mut next = Opener::new(address(2), here.close());
+    next.set_keys(vec![key(1)]);
+    assert_eq!(open(&mut next, &recorded, ""), Err(Bad::Replayed));
+    assert_eq!(open(&mut next, &seal(&mut sealer, "next", 2), "next"), Ok(true));
+}
+
+#[test]
+fn session_limit_rejects_new_sessions_until_rotation() {
+    let history = (0..SESSIONS_MAX).map(|number| ((1, numbered_session(number)), 0)).collect();
+    let mut here = Opener::new(address(2), history);
+    here.set_keys(vec![key(1), key(2)]);
+    let datagram = seal(&mut Sealer::new(NETWORK, &key(2), [1; 12]), "new", 2);
+    assert_eq!(open(&mut here, &datagram, ""), Err(Bad::TooManySessions));
+    here.set_keys(vec![key(2)]);
+    assert_eq!(open(&mut here, &datagram, "new"), Ok(true));
 }
