@@ -1,14 +1,14 @@
 //! The machine's firewall, where it is one of iptables: an engine's refuses to forward what it did not ask for itself.
 //!
 //! Rules of ours let packets to and from published containers pass, which our own nftables have judged already: a firewall can close
-//! what those leave open, and nothing opens what they close. They stand behind `DOCKER-USER`, so that what people write there about
-//! published ports holds for these, too.
+//! what those leave open, and nothing opens what they close. They match only connections that those have marked. The jump to them
+//! follows `DOCKER-USER` and the engine's isolation chains, so the user's rules and the engine's `--internal` networks take precedence.
 //!
 //! firewalld refuses what other nodes send to containers here, unless their links are in a zone that lets it pass. It is asked to put them
 //! there each time, as it forgets that when it is loaded again.
 
 use crate::balance::{Family, Namespace};
-use crate::ingress::Firewall;
+use crate::ingress::{Firewall, OURS_MASK, TO_CONTAINERS};
 use crate::namespace::on_thread;
 use crate::step::CONTAINER_LINKS;
 use std::io;
@@ -20,8 +20,10 @@ use tokio::time::timeout;
 
 /// For a run of `iptables`, which waits for others' for as long as that.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The engine's chain for its users' rules, which comes first.
-const USERS: &str = "-A FORWARD -j DOCKER-USER";
+/// The jumps that must precede ours: to the user's rules, and to the engine's isolation rules in older and newer versions. An engine
+/// inserts them at the top, so they stay ahead when it starts later.
+const ENGINE_JUMPS: [&str; 3] =
+    ["-A FORWARD -j DOCKER-USER", "-A FORWARD -j DOCKER-ISOLATION-STAGE-1", "-A FORWARD -j DOCKER-FORWARD"];
 /// Our chain, and how it is called.
 const CHAIN: &str = "SWARMLITE";
 const CALL: &str = "-A FORWARD -j SWARMLITE";
@@ -111,14 +113,20 @@ async fn run(program: &str, words: &[&str], input: &str) -> io::Result<Output> {
 
 /// The rules of our chain.
 fn own() -> [String; 2] {
-    ["-i", "-o"].map(|direction| format!("-A {CHAIN} {direction} {CONTAINER_LINKS}+ -j ACCEPT"))
+    let is_marked = format!("-m connmark --mark {TO_CONTAINERS:#x}/{OURS_MASK:#x}");
+    ["-i", "-o"].map(|direction| format!("-A {CHAIN} {direction} {CONTAINER_LINKS}+ {is_marked} -j ACCEPT"))
+}
+
+/// Returns the number of rules up to and including the engine's last jump.
+fn engine_rules_end<'a>(rules: impl Iterator<Item = &'a str>) -> usize {
+    rules.enumerate().filter(|(_, rule)| ENGINE_JUMPS.contains(rule)).last().map_or(0, |(at, _)| at + 1)
 }
 
 fn judge(rules: &str) -> Firewall {
     let place = |rule: &str| rules.lines().position(|line| line == rule);
     let is_whole = rules.lines().filter(|line| line.starts_with("-A SWARMLITE ")).eq(own().iter().map(String::as_str));
     match place(CALL) {
-        Some(call) if is_whole && place(USERS) < Some(call) => Firewall::Open,
+        Some(call) if is_whole && engine_rules_end(rules.lines()) <= call => Firewall::Open,
         None if place(&format!("-N {CHAIN}")).is_none() => Firewall::Alone,
         _ => Firewall::Half,
     }
@@ -143,8 +151,7 @@ fn script(rules: &str, is_open: bool) -> Option<String> {
     if is_open {
         lines.extend(own());
         let rest = rules.lines().filter(|line| line.starts_with("-A FORWARD ") && *line != CALL);
-        let users = rest.clone().position(|line| line == USERS).map_or(1, |place| place + 2);
-        lines.push(format!("-I FORWARD {users} -j {CHAIN}"));
+        lines.push(format!("-I FORWARD {} -j {CHAIN}", engine_rules_end(rest) + 1));
     } else {
         lines.push(format!("-X {CHAIN}"));
     }
@@ -169,25 +176,49 @@ mod tests {
 -A DOCKER-USER -j RETURN
 ";
 
+    const USERS: &str = ENGINE_JUMPS[0];
+    const ISOLATION: &str = ENGINE_JUMPS[1];
+    const OWN: &str = "-A SWARMLITE -i slwm+ -m connmark --mark 0x52000000/0xfe000000 -j ACCEPT
+-A SWARMLITE -o slwm+ -m connmark --mark 0x52000000/0xfe000000 -j ACCEPT
+";
+
+    /// The rules with our chain, and the jump to it after the rule `after`.
+    fn with_chain(rules: &str, after: &str, chain: &str) -> String {
+        format!("{}-N SWARMLITE\n{chain}", rules.replace(after, &format!("{after}\n{CALL}")))
+    }
+
     #[test]
     fn published_ports_are_open_behind_the_users_own_rules() {
         assert_eq!(judge(ENGINE), Firewall::Alone);
         let script = script(ENGINE, true).unwrap();
-        assert_eq!(
-            script,
-            "*filter\n:SWARMLITE - [0:0]\n-A SWARMLITE -i slwm+ -j ACCEPT\n-A SWARMLITE -o slwm+ -j ACCEPT\n\
-             -I FORWARD 2 -j SWARMLITE\nCOMMIT\n"
-        );
-        let own = "-N SWARMLITE\n-A SWARMLITE -i slwm+ -j ACCEPT\n-A SWARMLITE -o slwm+ -j ACCEPT\n";
-        let open = format!("{}{own}", ENGINE.replace(USERS, &format!("{USERS}\n{CALL}")));
+        assert_eq!(script, format!("*filter\n:SWARMLITE - [0:0]\n{OWN}-I FORWARD 3 -j SWARMLITE\nCOMMIT\n"));
+        let open = with_chain(ENGINE, ISOLATION, OWN);
         assert_eq!(judge(&open), Firewall::Open);
         assert!(is_closed(ENGINE) && !is_closed(&open) && is_closed(&open.replace(CALL, "")));
         // An engine that was started again puts its users' rules first, and others may write before ours.
         assert_eq!(judge(&open.replace(USERS, &format!("{USERS}\n-A FORWARD -i tun0 -j DROP"))), Firewall::Open);
-        let swapped = format!("{}{own}", ENGINE.replace(USERS, &format!("{CALL}\n{USERS}")));
+        let swapped = with_chain(ENGINE, "-N DOCKER-USER", OWN);
         assert_eq!(judge(&swapped), Firewall::Half);
         assert!(self::script(&swapped, true).unwrap().contains("-D FORWARD -j SWARMLITE\n-A"), "it is moved");
         assert_eq!(judge(&open.replace(" -o slwm+", " -o slwm0")), Firewall::Half);
+    }
+
+    // Promise: network-isolation
+    #[test]
+    fn previous_rules_are_replaced_in_one_commit() {
+        let released = "-A SWARMLITE -i slwm+ -j ACCEPT\n-A SWARMLITE -o slwm+ -j ACCEPT\n";
+        let engine_28 = "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-FORWARD\n";
+        for engine in [ENGINE, engine_28] {
+            assert_eq!(judge(&with_chain(engine, USERS, OWN)), Firewall::Half, "the jump precedes the isolation rules");
+            let before = with_chain(engine, USERS, released);
+            assert_eq!(judge(&before), Firewall::Half);
+            assert_eq!(
+                script(&before, true).unwrap(),
+                format!(
+                    "*filter\n:SWARMLITE - [0:0]\n-D FORWARD -j SWARMLITE\n{OWN}-I FORWARD 3 -j SWARMLITE\nCOMMIT\n"
+                )
+            );
+        }
     }
 
     #[test]
