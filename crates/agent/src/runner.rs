@@ -17,7 +17,7 @@ use interrupted::Life;
 use model::{NodeFacts, Task, TaskId, TaskState, TaskStatus, Timestamp};
 use reach::Reach;
 use seams::RandExt as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -400,8 +400,7 @@ pub(crate) fn disagrees(id: &TaskId, status: &TaskStatus, listed: &BTreeMap<Task
         TaskState::Running => {
             // An engine that lists none may have left them to the network.
             let other_ports = |c: &ContainerSummary| {
-                !c.ports.is_empty() && c.ports.len() != status.ports.len()
-                    || c.ports.iter().any(|p| !status.ports.contains(p))
+                !c.ports.is_empty() && BTreeSet::from_iter(&c.ports) != BTreeSet::from_iter(&status.ports)
             };
             let is_other = |c: &ContainerSummary| container_of(status) != Some(c.id.as_str());
             !running || container.is_some_and(|c| is_other(c) || c.maybe_unhealthy || other_ports(c))

@@ -37,6 +37,7 @@ async fn a_task_comes_to_run_under_docker_swarms_name_and_labels() {
         target_port: 80,
         published_port: 8080,
         mode: PublishMode::Host,
+        host_ips: Vec::new(),
     }];
     world.manager().assign(1, vec![new]);
     world.until_state(1, TaskState::Running).await;

@@ -94,6 +94,12 @@ fn in_dockers_words(why: Refusal) -> Failure {
             Code::FailedPrecondition,
             format_args!("manager {node} runs an older release that knows no networks; upgrade it first"),
         ),
+        Refusal::HostIpUnsupported(node) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "cannot bind a published port to a host IP: node {node} runs an older release; upgrade or remove that node first"
+            ),
+        ),
         Refusal::TooManyTokens => Failure::rpc(
             Code::FailedPrecondition,
             format_args!(

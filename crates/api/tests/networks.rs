@@ -271,3 +271,29 @@ async fn a_network_is_made_and_goes_when_nobody_is_on_it() {
     world.delete("/networks/mine").await.ok(204);
     world.get("/networks/mine?scope=swarm").await.is(404, "network mine not found");
 }
+
+// Promise: network-host-ip
+#[tokio::test]
+async fn host_ip_label_binds_ports_once_all_nodes_support_it() {
+    let world = with_networks().await;
+    let with_label = |label: &str| {
+        let mut spec = publishing("db", json!([{"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]));
+        spec["Labels"] = json!({ docker_api::HOST_IP_LABEL: label });
+        spec
+    };
+    let rejection = async |spec: Value| world.post("/services/create", &spec).await.message();
+    assert!(rejection(with_label("127.0.0.1:8080")).await.contains("runs an older release"));
+    let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
+    node.description.as_mut().expect("a description").reads_format = model::persisted::FORMAT_WITH_HOST_IPS;
+    change(&world, |tx| _ = tx.update(node)).await;
+    assert!(rejection(with_label("127.0.0.1:8081")).await.contains("does not publish port 8081/tcp"));
+    let with_field = publishing("db", json!([{"TargetPort": 80, "HostIPs": ["127.0.0.1"]}]));
+    assert!(rejection(with_field).await.contains("HostIPs is read-only"));
+
+    world.post("/services/create", &with_label("127.0.0.1:8080")).await.ok(201);
+    // A client that knows only Docker's fields sends the spec back.
+    let service = world.get("/services/db").await.ok(200).json();
+    assert!(!service["Spec"].to_string().contains("HostIPs"));
+    world.post(&format!("/services/db/update?version={}", service["Version"]["Index"]), &service["Spec"]).await.ok(200);
+    assert_eq!(world.get("/services/db").await.ok(200).json()["Endpoint"]["Ports"][0]["HostIPs"], json!(["127.0.0.1"]));
+}

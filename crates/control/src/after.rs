@@ -12,6 +12,7 @@ use crate::words::several;
 use model::{
     Earlier, Mode, PortConfig, Progress, PublishMode, Service, ServiceName, ServiceSpec, Task, TaskState, Until, Waits,
 };
+use std::collections::BTreeSet;
 use store::Snapshot;
 
 // === What a user's change brings about ===
@@ -54,15 +55,17 @@ pub(crate) fn begin(old: Option<&Service>, new: &mut Service) {
 /// Whether a change does nothing but give up ports of all nodes. It starts nothing that could wait, and somebody else may want them.
 fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let [mut was, is] = [old, new].map(|spec| spec.endpoint.clone().unwrap_or_default());
-    was.ports.retain(|port| port.mode == PublishMode::Host || is.ports.contains(port));
+    let kept = BTreeSet::from_iter(&is.ports);
+    was.ports.retain(|port| port.mode == PublishMode::Host || kept.contains(port));
     old.task == new.task && was == is
 }
 
 /// Takes from what a service was the ports that a change gives up.
 fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
-    let has = |spec: &ServiceSpec, port: &PortConfig| spec.endpoint.iter().any(|e| e.ports.contains(port));
+    let [old, new]: [BTreeSet<&PortConfig>; 2] =
+        [old, new].map(|spec| spec.endpoint.iter().flat_map(|e| &e.ports).collect());
     if let Some(endpoint) = &mut earlier.endpoint {
-        endpoint.ports.retain(|port| has(new, port) || !has(old, port));
+        endpoint.ports.retain(|port| new.contains(port) || !old.contains(port));
     }
 }
 

@@ -83,8 +83,8 @@ pub(crate) fn lack(snapshot: &Snapshot, service: &Service) -> Option<Lack> {
 
 /// The ports that the service is to publish on every node and does not, as another service has them.
 pub(crate) fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConfig> {
-    let given = &service.endpoint.ports;
-    service.spec.mesh_ports().filter(move |wanted| !given.iter().any(|g| g.is_given_for(wanted)))
+    let ports = service.spec.match_mesh_ports(&service.endpoint.ports);
+    ports.filter_map(|(wanted, allocated)| allocated.is_none().then_some(wanted))
 }
 
 /// The networks of the swarm that the service and its tasks are on: that of published ports first, as in Docker.
@@ -213,23 +213,20 @@ impl Given {
 
     /// The ports that the service publishes on every node, each with its number; without those that another service has.
     fn ports(&mut self, snapshot: &Snapshot, service: &Service) -> Vec<PortConfig> {
-        let names = |protocol: Protocol, port: u16| {
-            service.spec.mesh_ports().any(|p| p.protocol == protocol && p.published_port == port)
-        };
-        let is_chosen = |p: &PortConfig| !names(p.protocol, p.published_port);
-        let mut had: Vec<&PortConfig> = service.endpoint.ports.iter().collect();
+        let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect();
+        // Each search resumes where the previous one for its protocol ended.
+        let mut candidates = BTreeMap::new();
         let mut ports = Vec::new();
-        for wanted in service.spec.mesh_ports() {
-            let fits = |p: &&PortConfig| p.is_given_for(wanted) && (wanted.published_port != 0 || is_chosen(p));
-            if let Some(at) = had.iter().position(fits) {
-                ports.push(had.remove(at).clone());
+        for (wanted, allocated) in service.spec.match_mesh_ports(&service.endpoint.ports) {
+            if let Some(allocated) = allocated {
+                ports.push(PortConfig { published_port: allocated.published_port, ..wanted.clone() });
                 continue;
             }
             let taken = self.ports.get_or_insert_with(|| published(snapshot));
             let port = match wanted.published_port {
-                0 => CHOSEN_PORTS
-                    .clone()
-                    .find(|port| !taken.contains_key(&(wanted.protocol, *port)) && !names(wanted.protocol, *port)),
+                0 => candidates.entry(wanted.protocol).or_insert(CHOSEN_PORTS).find(|port| {
+                    !taken.contains_key(&(wanted.protocol, *port)) && !named.contains(&(wanted.protocol, *port))
+                }),
                 named => Some(named).filter(|n| taken.get(&(wanted.protocol, *n)).is_none_or(|by| *by == service.id)),
             };
             if let Some(published_port) = port {

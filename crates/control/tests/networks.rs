@@ -31,7 +31,7 @@ fn request(id: &NetworkId, aliases: &[&str]) -> NetworkRequest {
 
 fn mesh_port(target_port: u16, published_port: u16) -> PortConfig {
     let (protocol, mode) = (Protocol::Tcp, PublishMode::Ingress);
-    PortConfig { name: String::new(), protocol, target_port, published_port, mode }
+    PortConfig { name: String::new(), protocol, target_port, published_port, mode, host_ips: Vec::new() }
 }
 
 fn publish(ports: &[(u16, u16)]) -> Option<EndpointSpec> {
@@ -246,4 +246,21 @@ proptest! {
             }
         }
     }
+}
+
+// Promise: network-host-ip
+#[test]
+fn binding_a_port_keeps_its_number_and_its_tasks() {
+    let mut world = World::with_nodes(1);
+    network(&mut world, "ingress", "10.0.0.0/24");
+    let web = world.create_service_with("web", 1, on(&[]), |s| s.endpoint = publish(&[(80, 8080), (81, 0)]));
+    world.run();
+    let (before, loopback) = (world.running(&web), vec![std::net::IpAddr::from([127, 0, 0, 1])]);
+    world.change_service(&web, |s| {
+        s.endpoint.iter_mut().flat_map(|e| &mut e.ports).for_each(|port| port.host_ips.clone_from(&loopback));
+    });
+    world.run_for(SECOND * 60);
+    assert_eq!(published(&world, &web), [8080, 30000]);
+    assert!(world.service(&web).endpoint.ports.iter().all(|port| port.host_ips == loopback));
+    assert_eq!(world.running(&web), before);
 }

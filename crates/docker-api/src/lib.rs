@@ -22,6 +22,7 @@ mod beyond;
 mod container;
 mod exec;
 mod go;
+mod host_ip;
 mod image;
 mod login;
 mod network;
@@ -50,6 +51,7 @@ pub use errors::Failure;
 pub use exec::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest};
 pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};
+pub use host_ip::{HOST_IP_LABEL, InvalidHostIp, host_prefix, parse_host_ip};
 pub use image::is_reference;
 pub use login::{LoginCreateRequest, LoginCreateResponse, LoginSummary};
 pub use network::{

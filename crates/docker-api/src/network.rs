@@ -35,6 +35,9 @@ bodies! {
         "PublishedPort" published_port: u32, "omit";
         /// `ingress` or `host`.
         "PublishMode" publish_mode: String, "omit";
+        /// The node addresses that the port is bound to; empty for all. Docker has no such field, so it appears only in a service's
+        /// `Endpoint.Ports` and a task's status. A spec carries [`HOST_IP_LABEL`](crate::HOST_IP_LABEL) instead.
+        "HostIPs" host_ips: Vec<std::net::IpAddr>, "omit";
     }
 
     /// A service's address in one network.

@@ -32,6 +32,7 @@ async fn the_life_of_a_container() {
             target_port: 80,
             published_port: 0,
             mode: PublishMode::Host,
+            host_ips: Vec::new(),
         }];
         let id = b.engine.create(&new).await.unwrap();
         let state = b.engine.inspect(&id).await.unwrap().unwrap();

@@ -85,6 +85,7 @@ fn rows_of_the_process() -> Vec<Row> {
                     target_port: 53,
                     published_port: 45353,
                     mode: PublishMode::Host,
+                    host_ips: Vec::new(),
                 }];
             },
             vec![("/HostConfig/PortBindings", json!({"53/udp": [{"HostIp": "", "HostPort": "45353"}]}))],

@@ -83,6 +83,7 @@ async fn names_and_ports_conflict_as_with_docker() {
         target_port: 80,
         published_port,
         mode: PublishMode::Host,
+        host_ips: Vec::new(),
     };
     let mut first = container("a", "web");
     first.ports = vec![port(8080), port(0)];

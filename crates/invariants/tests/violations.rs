@@ -225,6 +225,7 @@ fn ports() -> Vec<PortConfig> {
         target_port: 80,
         published_port: 80,
         mode: PublishMode::Host,
+        host_ips: Vec::new(),
     }]
 }
 

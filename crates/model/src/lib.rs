@@ -33,6 +33,7 @@ mod node;
 mod normal;
 mod placement;
 mod policy;
+mod ports;
 mod probe;
 mod raft_settings;
 mod runtime;

@@ -5,6 +5,7 @@ use crate::{
     AppArmor, ContainerSpec, Healthcheck, Mount, PortConfig, Privileges, ResourceRequirements, RestartPolicy, Runtime,
     Seccomp, Signal, TaskSpec, limits,
 };
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// What a health check has that does not say (moby `daemon/health.go`).
@@ -26,7 +27,7 @@ fn said<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
 
 /// True when the ports are the same, in whatever order.
 pub fn are_same_ports(a: &[PortConfig], b: &[PortConfig]) -> bool {
-    a == b || a.len() == b.len() && a.iter().all(|port| b.contains(port))
+    a == b || a.len() == b.len() && BTreeSet::from_iter(a) == BTreeSet::from_iter(b)
 }
 
 // === impl TaskSpec ===

@@ -9,6 +9,7 @@ use crate::{
 use routes::OwnRoute;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -270,7 +271,8 @@ pub enum EndpointMode {
 }
 
 /// A published port.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "StoredPort", into = "StoredPort")]
 pub struct PortConfig {
     /// An optional name.
     pub name: String,
@@ -282,6 +284,30 @@ pub struct PortConfig {
     pub published_port: u16,
     /// Where it is published.
     pub mode: PublishMode,
+    /// The node addresses that the port is bound to, sorted; empty for all. `0.0.0.0` and `::` stand for a whole family. From labels.
+    pub host_ips: Vec<IpAddr>,
+}
+
+/// The persisted form of a [`PortConfig`].
+///
+/// Older releases drop unknown fields, and would open a bound port on every address. A bound port therefore keeps its numbers in
+/// `bound` and stores 0 in their usual fields: an older node reads it as a port that is not published and has no target.
+#[derive(Serialize, Deserialize)]
+struct StoredPort {
+    name: String,
+    protocol: Protocol,
+    target_port: u16,
+    published_port: u16,
+    mode: PublishMode,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    bound: Option<BoundPort>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct BoundPort {
+    target_port: u16,
+    published_port: u16,
+    host_ips: Vec<IpAddr>,
 }
 
 /// Transport protocols.
@@ -297,7 +323,7 @@ pub enum Protocol {
 }
 
 /// Where a port is published.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum PublishMode {
     /// On every node (the routing mesh).
     #[default]
@@ -336,13 +362,23 @@ impl std::str::FromStr for ServiceName {
 
 // === impl PortConfig ===
 
-impl PortConfig {
-    /// True when this port, which has a number, was given to who asked for that one, whether or not it named the number.
-    pub fn is_given_for(&self, wanted: &PortConfig) -> bool {
-        let (given, asked) = (self.published_port, wanted.published_port);
-        (asked == 0 || asked == given)
-            && (&self.name, self.protocol, self.target_port, self.mode)
-                == (&wanted.name, wanted.protocol, wanted.target_port, wanted.mode)
+impl From<PortConfig> for StoredPort {
+    fn from(port: PortConfig) -> StoredPort {
+        let PortConfig { name, protocol, target_port, published_port, mode, host_ips } = port;
+        if host_ips.is_empty() {
+            return StoredPort { name, protocol, target_port, published_port, mode, bound: None };
+        }
+        let bound = Some(BoundPort { target_port, published_port, host_ips });
+        StoredPort { name, protocol, target_port: 0, published_port: 0, mode, bound }
+    }
+}
+
+impl From<StoredPort> for PortConfig {
+    fn from(port: StoredPort) -> PortConfig {
+        let StoredPort { name, protocol, target_port, published_port, mode, bound } = port;
+        let BoundPort { target_port, published_port, host_ips } =
+            bound.unwrap_or(BoundPort { target_port, published_port, host_ips: Vec::new() });
+        PortConfig { name, protocol, target_port, published_port, mode, host_ips }
     }
 }
 

@@ -107,7 +107,7 @@ pub struct ContainerStatus {
 }
 
 /// A port that the engine published.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortStatus {
     /// Protocol.
     pub protocol: crate::Protocol,

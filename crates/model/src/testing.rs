@@ -63,7 +63,7 @@ pub fn node(hostname: &str) -> Node {
 /// TCP port 80 of a container, published on every node; 0 for one that the swarm chooses.
 pub fn port(published_port: u16) -> PortConfig {
     let (protocol, mode) = (Protocol::Tcp, PublishMode::Ingress);
-    PortConfig { name: String::new(), protocol, target_port: 80, published_port, mode }
+    PortConfig { name: String::new(), protocol, target_port: 80, published_port, mode, host_ips: Vec::new() }
 }
 
 /// A service of one replica.

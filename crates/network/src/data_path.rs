@@ -328,13 +328,13 @@ impl DataPath {
     /// lead to it already stay its own, whoever listens there by now.
     async fn refuse_taken_ports(&self, endpoint: &str, ports: &[driver::HostPort]) -> Result<(), Refusal> {
         let known = self.state.borrow().endpoints.get(endpoint).map(|endpoint| endpoint.host_ports.clone());
-        let known = known.unwrap_or_default();
-        for port in ports {
-            if !known.contains(port) && self.fabric.is_port_taken(port.protocol, port.published).await? {
-                return Err(Refusal::PortTaken(port.published));
-            }
+        let known = BTreeSet::from_iter(known.unwrap_or_default());
+        let new = ports.iter().filter(|port| !known.contains(port));
+        let new: Vec<_> = new.map(|port| (port.protocol, port.published, port.host_ip)).collect();
+        if new.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        self.fabric.find_taken_port(new).await?.map_or(Ok(()), |port| Err(Refusal::PortTaken(port)))
     }
 
     /// The answer, once what has to be remembered is on disk, and whoever is to be plugged in before the engine has it.

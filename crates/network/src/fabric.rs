@@ -28,6 +28,9 @@ pub struct Uplink {
     pub mtu: u32,
 }
 
+/// A protocol, a port of the host, and the address that the port is bound to, if any.
+pub type PortBinding = (Protocol, u16, Option<IpAddr>);
+
 /// Networks as a kernel has them.
 #[async_trait]
 pub trait Fabric: Send + Sync + 'static {
@@ -44,9 +47,9 @@ pub trait Fabric: Send + Sync + 'static {
     async fn change_ingress(&self, changes: &[IngressChange]) -> Result<(), FabricError>;
     /// Makes the machine's published ports and tunnels follow these rules, and no others.
     async fn publish(&self, rules: HostRules) -> Result<(), FabricError>;
-    /// Whether something else on the machine listens on a port, so that it is not to lead to a container.
-    async fn is_port_taken(&self, _protocol: Protocol, _port: u16) -> Result<bool, FabricError> {
-        Ok(false)
+    /// Returns the first of these ports that another program on the host listens on, so that it must not lead to a container.
+    async fn find_taken_port(&self, _ports: Vec<PortBinding>) -> Result<Option<u16>, FabricError> {
+        Ok(None)
     }
     /// Returns when somebody else has changed the machine's rules: a firewall that is loaded again takes ours away.
     async fn disturbed(&self) {
@@ -170,8 +173,8 @@ impl Fabric for MemoryFabric {
         Ok(())
     }
 
-    async fn is_port_taken(&self, protocol: Protocol, port: u16) -> Result<bool, FabricError> {
-        Ok(self.taken().contains(&(protocol, port)))
+    async fn find_taken_port(&self, ports: Vec<PortBinding>) -> Result<Option<u16>, FabricError> {
+        Ok(ports.into_iter().find(|(protocol, port, _)| self.taken().contains(&(*protocol, *port))).map(|port| port.1))
     }
 
     async fn identify(&self, network: Vni, containers: Identities) -> Result<(), FabricError> {

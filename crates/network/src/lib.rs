@@ -28,7 +28,7 @@ mod underlay;
 mod wanted;
 
 pub use data_path::DataPath;
-pub use fabric::{Fabric, FabricError, MemoryFabric, NameSockets, Uplink};
+pub use fabric::{Fabric, FabricError, MemoryFabric, NameSockets, PortBinding, Uplink};
 pub use mac::{InvalidMac, Mac};
 pub use step::PlugName;
 pub use underlay::{Probes, Underlay};

@@ -90,6 +90,7 @@ pub fn publish(wanted: &mut Wanted, ingress: &NetworkId, service: usize, publish
         target_port: 80,
         published_port,
         mode: PublishMode::Ingress,
+        host_ips: Vec::new(),
     };
     let record = wanted.services.get_mut(&(ingress.clone(), id(service))).expect("a service");
     Arc::make_mut(record).ports = vec![port(Protocol::Tcp), port(Protocol::Udp)];

@@ -114,9 +114,11 @@ fn a_published_port_leads_to_whoever_is_ready() {
     let both = mesh(&wanted, []);
     let change = both.changes_from(&before).unwrap();
     let expected = "add chain ip swarmlite_mesh tcp_8080
-add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat ip addr . port to numgen random mod 2 map { 0 : 10.0.0.5 . 80, 1 : 10.0.0.6 . 80 }
-add element ip swarmlite_mesh ports { tcp . 8080 : goto tcp_8080 }
+add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp numgen random mod 2 == 0 ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.5 : 80
+add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.6 : 80
 ";
+    let elements = "add element ip swarmlite_mesh ports { tcp . 8080 : goto tcp_8080, udp . 8080 : goto udp_8080 }";
+    assert!(change.as_str().contains(elements), "{}", change.as_str());
     assert!(change.as_str().contains(expected), "{}", change.as_str());
 
     // A service that prefers the tasks of the node that is asked.
@@ -124,17 +126,24 @@ add element ip swarmlite_mesh ports { tcp . 8080 : goto tcp_8080 }
     assert!(!mesh(&wanted, []).forbids_more_than(&both), "whoever speaks to another node's already goes on");
     let own = mesh(&wanted, []).changes_from(&both).unwrap();
     let expected = "flush chain ip swarmlite_mesh tcp_8080
-add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat ip addr . port to numgen random mod 1 map { 0 : 10.0.0.5 . 80 }
+add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.5 : 80
 ";
     assert!(own.as_str().starts_with(expected), "{}", own.as_str());
     put_container(&mut wanted, &ingress, (1, 1), "web.1", "10.0.0.5", false);
     let others = mesh(&wanted, []).whole();
-    assert!(others.as_str().contains("mod 1 map { 0 : 10.0.0.6 . 80 }"), "{}", others.as_str());
+    assert!(
+        others.as_str().contains(&format!("{}.6 : 80", expected.lines().nth(1).unwrap().trim_end_matches(".5 : 80"))),
+        "{}",
+        others.as_str()
+    );
 
     wanted.services.clear();
     wanted.endpoints.clear();
     let nothing = mesh(&wanted, []).changes_from(&both).unwrap();
-    assert_eq!(nothing.as_str(), "table ip swarmlite_mesh\ndelete table ip swarmlite_mesh\n");
+    assert_eq!(
+        nothing.as_str(),
+        ["ip", "bridge"].map(|f| format!("table {f} swarmlite_mesh\ndelete table {f} swarmlite_mesh\n")).concat()
+    );
 }
 
 #[test]
@@ -183,4 +192,39 @@ fn datagrams_go_where_their_port_leads_now() {
     assert!(!allows(&closed, udp, "10.0.0.5:80") && !allows(&moved, udp, "10.0.0.5:80"));
     assert!(allows(&moved, udp, "10.0.0.6:80"));
     assert!(allows(&closed, tcp, "10.0.0.5:80"), "a connection goes on while its container is there");
+}
+
+/// A node that is told of `services` services, each with `ports` ports and `tasks` ready tasks.
+fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_network::Wanted {
+    let mut wanted = nothing();
+    let ingress = put_network(&mut wanted, 1, "ingress", "10.0.0.0/16");
+    for service in 0..services {
+        put_service(&mut wanted, &ingress, service, &format!("s{service}"), "10.0.0.2");
+        publish(&mut wanted, &ingress, service, 1);
+        let record = Arc::make_mut(wanted.services.get_mut(&(ingress.clone(), id(service))).unwrap());
+        let port = |number: usize| model::PortConfig {
+            published_port: u16::try_from(10_000 + service * ports + number).unwrap(),
+            target_port: u16::try_from(1 + number).unwrap(),
+            ..record.ports[0].clone()
+        };
+        record.ports = (0..ports).map(port).collect();
+        for task in service * tasks..(service + 1) * tasks {
+            let at = format!("10.0.{}.{}", 1 + task / 250, 1 + task % 250);
+            put_container(&mut wanted, &ingress, (service, task), "c", &at, true);
+        }
+    }
+    wanted
+}
+
+// Promise: network-many-ports
+#[test]
+fn rules_for_many_ports_have_linear_cost() {
+    // The kernel needs quadratic time for anonymous maps.
+    for (services, ports, tasks, maps) in [(1, 10_000, 1, 2), (1, 10_000, 200, 2), (2000, 2, 2, 0)] {
+        let script = mesh(&with_many_ports(services, ports, tasks), []).whole();
+        assert_eq!(script.as_str().matches(" map { ").count(), maps, "{services} x {ports} x {tasks}");
+        assert!(script.as_str().len() < 300 * services * (ports + tasks));
+    }
+    let [one, two] = [1, 2].map(|services| mesh(&with_many_ports(services, 10_000, 1), []));
+    assert!(!two.changes_from(&one).unwrap().as_str().contains("tcp_10000"), "the first service is not rewritten");
 }

@@ -173,7 +173,8 @@ fn kernel_knows_which_ports_the_machine_uses_itself() {
             (Protocol::Tcp, 50051, true),
             (Protocol::Tcp, 40000, false),
         ] {
-            assert_eq!(fabric.is_port_taken(protocol, port).await, Ok(is_taken), "{protocol:?} {port}");
+            let taken = fabric.find_taken_port(vec![(protocol, port, None)]).await;
+            assert_eq!(taken, Ok(is_taken.then_some(port)), "{protocol:?} {port}");
         }
     });
 }

@@ -2,6 +2,9 @@
 //! `nft` and `iptables`.
 #![allow(clippy::disallowed_methods)] // processes are what this is about
 
+mod addresses;
+mod isolation;
+
 use crate::common::lab::{Lab, ip, repeats, who_answers};
 use crate::common::node::{Node, endpoint};
 use model::{NetworkId, Protocol};
@@ -157,7 +160,7 @@ fn kernel_a_port_of_one_node_beside_published_ones_is_open_over_ipv6_too() {
     }
     let node = &bench.nodes[0];
     let publish = |published| {
-        let port = HostPort { protocol: Protocol::Tcp, target: 80, published };
+        let port = HostPort { protocol: Protocol::Tcp, target: 80, published, host_ip: None };
         node.ask(Request::HostPorts(endpoint(CONTAINERS[0]), vec![port]));
     };
     let until = |is_open: bool, port: u16| {

@@ -35,13 +35,14 @@ pub(super) const WHOSE_SOCKET: [(&str, DockerSocket); 2] =
 
 /// Those that only a service with a schedule may have.
 const OF_A_SCHEDULE: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
-const OTHERS: [&str; 15] = [
+const OTHERS: [&str; 16] = [
     SCHEDULE,
     BACKOFF,
     BACKOFF_MAX,
     SHUTDOWN_DELAY,
     DEPENDS_ON,
     PREFER_LOCAL,
+    docker_api::HOST_IP_LABEL,
     ROUTE_LABEL,
     TIMEOUT_LABEL,
     BODY_LABEL,

@@ -28,6 +28,7 @@ pub(crate) fn service_spec(
     if let Some(unsupported) = unsupported_in_service_spec(&spec) {
         return Err(Failure::bad_request(unsupported).into());
     }
+    apply_host_ip_label(&mut spec)?;
     // Old clients name the networks elsewhere.
     let networks = std::mem::take(&mut spec.task_template.networks);
     let networks = if networks.is_empty() { spec.networks } else { networks };
@@ -211,6 +212,21 @@ fn update_config(c: docker_api::UpdateConfig) -> Result<UpdateConfig, Failure> {
     })
 }
 
+/// Sets the ports' host addresses from the label, which stays as it was sent.
+fn apply_host_ip_label(spec: &mut docker_api::ServiceSpec) -> Result<(), Failure> {
+    // Other clients would drop the field with their next update, and so open the port.
+    if spec.endpoint_spec.iter().flat_map(|e| &e.ports).any(|port| !port.host_ips.is_empty()) {
+        return Err(Failure::invalid(format_args!(
+            "EndpointSpec: HostIPs is read-only: set the service label {} instead",
+            docker_api::HOST_IP_LABEL
+        )));
+    }
+    let labels = spec.labels.clone();
+    spec.load_host_ips().map_err(Failure::invalid)?;
+    spec.labels = labels;
+    Ok(())
+}
+
 fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
     let mode = match e.mode.to_ascii_lowercase().as_str() {
         "" | "vip" => EndpointMode::Vip,
@@ -260,5 +276,6 @@ fn port(p: docker_api::PortConfig) -> Result<PortConfig, Failure> {
     if target_port == 0 {
         return Err(Failure::invalid("EndpointSpec: a port needs a target port"));
     }
-    Ok(PortConfig { name: p.name, protocol, target_port, published_port: number(p.published_port, "published")?, mode })
+    let published_port = number(p.published_port, "published")?;
+    Ok(PortConfig { name: p.name, protocol, target_port, published_port, mode, host_ips: p.host_ips })
 }

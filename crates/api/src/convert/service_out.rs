@@ -52,15 +52,13 @@ pub(crate) fn service(s: &model::Service) -> Service {
 
 /// The ports that are published, each with its number.
 fn published(s: &model::Service) -> Vec<PortConfig> {
-    let mut given: Vec<&model::PortConfig> = s.endpoint.ports.iter().collect();
-    let as_it_is = |wanted: &model::PortConfig| match wanted.mode {
-        PublishMode::Host => Some(port(wanted)),
-        PublishMode::Ingress => {
-            let at = given.iter().position(|p| p.is_given_for(wanted))?;
-            Some(port(given.remove(at)))
-        }
+    let mut allocated = s.spec.match_mesh_ports(&s.endpoint.ports);
+    let as_it_is = |wanted| match wanted {
+        &model::PortConfig { mode: PublishMode::Host, .. } => Some(wanted),
+        _ => allocated.next()?.1,
     };
-    s.spec.endpoint.iter().flat_map(|e| &e.ports).filter_map(as_it_is).collect()
+    let with_addresses = |p: &model::PortConfig| PortConfig { host_ips: p.host_ips.clone(), ..port(p) };
+    s.spec.endpoint.iter().flat_map(|e| &e.ports).filter_map(as_it_is).map(with_addresses).collect()
 }
 
 /// A service's spec.
@@ -248,5 +246,7 @@ fn port(p: &model::PortConfig) -> PortConfig {
         target_port: p.target_port.into(),
         published_port: p.published_port.into(),
         publish_mode: mode.into(),
+        // A spec has them in its label.
+        host_ips: Vec::new(),
     }
 }

@@ -5,6 +5,7 @@ use super::placement::given;
 use super::service_out::task_spec;
 use super::{protocol, time, version};
 use docker_api::{ContainerStatus, PortConfig, PortStatus, Task, TaskSpec, TaskStatus};
+use std::collections::BTreeMap;
 use store::Snapshot;
 
 /// A task, with the networks that it is on.
@@ -24,20 +25,27 @@ pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
         node_id: t.node_id.as_ref().or(t.for_node.as_ref()).map(ToString::to_string).unwrap_or_default(),
         generic_resources: given(&t.generic),
         job_iteration: t.job_iteration.map(version),
-        status: status(&t.status),
+        status: status(&t.status, &t.host_ports),
         desired_state: t.desired.as_str().to_owned(),
         networks_attachments: networks.map(|a| serde_json::to_value(a).expect("plain data")).collect(),
         ..Task::default()
     }
 }
 
-fn status(s: &model::TaskStatus) -> TaskStatus {
+fn status(s: &model::TaskStatus, requested: &[model::PortConfig]) -> TaskStatus {
+    let requested: BTreeMap<_, _> =
+        requested.iter().map(|p| ((p.protocol, p.target_port, p.published_port), &p.host_ips)).collect();
+    let host_ips = |p: &model::PortStatus| {
+        let found = [p.published_port, 0].into_iter().find_map(|n| requested.get(&(p.protocol, p.target_port, n)));
+        found.map(|addresses| addresses.to_vec()).unwrap_or_default()
+    };
     let container = s.container.as_ref();
     let port = |p: &model::PortStatus| PortConfig {
         protocol: protocol(p.protocol),
         target_port: p.target_port.into(),
         published_port: p.published_port.into(),
         publish_mode: "host".into(),
+        host_ips: host_ips(p),
         ..PortConfig::default()
     };
     TaskStatus {

@@ -119,7 +119,8 @@ fn task_row(task: &Task, name: String, names: &Names, flags: &PsFlags, now: Dura
         .port_status
         .ports
         .iter()
-        .map(|p| format!("*:{}->{}/{}", p.published_port, p.target_port, p.protocol))
+        .flat_map(|p| crate::opts::host_prefixes(p).into_iter().map(move |host| (host, p)))
+        .map(|(host, p)| format!("{host}:{}->{}/{}", p.published_port, p.target_port, p.protocol))
         .collect();
     row! {
         "ID": if full { task.id.as_str() } else { short_id(&task.id) },

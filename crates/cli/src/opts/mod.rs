@@ -14,7 +14,7 @@ pub(crate) use file_reference::{config, names_reference, secret};
 pub(crate) use moment::moment;
 pub(crate) use mount::{mount, mount_target};
 pub(crate) use network::{dns_search, network};
-pub(crate) use port::{NamedPorts, Ports, long_form, named_ports, port};
+pub(crate) use port::{NamedPorts, Ports, host_prefixes, long_form, named_ports, port};
 pub(crate) use resource::{credential_spec, device, generic_resource, generic_resources, gpus, swap_bytes};
 pub(crate) use words::words;
 

@@ -1,6 +1,8 @@
 //! `--publish`: published ports, in the short and in the long form.
 
-use docker_api::PortConfig;
+use docker_api::{PortConfig, parse_host_ip};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 /// The ports that one flag publishes: a range gives several.
@@ -33,10 +35,19 @@ impl NamedPorts {
     /// Takes the ports out of a service's; true when there were any. A number alone is a target port, as in Docker; where no
     /// target port has it, it is a published one.
     pub(crate) fn take(&self, published: &mut Vec<PortConfig>) -> bool {
-        let before = published.len();
+        // Positions by target and by published port.
+        let mut positions: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
+        for (at, port) in published.iter().enumerate() {
+            for number in [port.target_port, port.published_port] {
+                positions.entry(number).or_default().insert(at);
+            }
+        }
+        let (mut removed, mut is_changed) = (BTreeSet::new(), false);
         for named in &self.ports {
             let fits = |p: &PortConfig| {
-                p.protocol == named.protocol && (self.any_mode || p.publish_mode == named.publish_mode)
+                p.protocol == named.protocol
+                    && (self.any_mode || p.publish_mode == named.publish_mode)
+                    && named.host_ips.iter().all(|address| p.host_ips.contains(address))
             };
             // Where the swarm chose the published port, the spec has none.
             let either_open = |p: &PortConfig| named.published_port == 0 || p.published_port == 0;
@@ -47,17 +58,41 @@ impl NamedPorts {
             };
             let is_published =
                 |p: &PortConfig| fits(p) && named.published_port == 0 && p.published_port == named.target_port;
-            let by_target = published.iter().any(is_target);
-            published.retain(|p| if by_target { !is_target(p) } else { !is_published(p) });
+            let candidates = positions.get(&named.target_port).into_iter().flatten().copied();
+            let mut matches: Vec<usize> = candidates.filter(|at| !removed.contains(at)).collect();
+            let by_target = matches.iter().any(|at| is_target(&published[*at]));
+            matches.retain(|at| if by_target { is_target(&published[*at]) } else { is_published(&published[*at]) });
+            for at in matches {
+                is_changed = true;
+                // Naming an address removes only that one. The port goes with its last address.
+                published[at]
+                    .host_ips
+                    .retain(|address| !named.host_ips.is_empty() && !named.host_ips.contains(address));
+                if published[at].host_ips.is_empty() {
+                    removed.insert(at);
+                }
+            }
         }
-        published.len() < before
+        let kept = std::mem::take(published).into_iter().enumerate().filter(|(at, _)| !removed.contains(at));
+        published.extend(kept.map(|(_, port)| port));
+        is_changed
     }
 
     /// Whether a port has one of the numbers, whatever else is said of it.
     pub(crate) fn is_near(&self, port: &PortConfig) -> bool {
-        let numbers = |p: &PortConfig| [p.target_port, p.published_port];
-        self.ports.iter().flat_map(numbers).any(|n| n != 0 && numbers(port).contains(&n))
+        // The named ports are one range on each side.
+        let (Some(first), Some(last)) = (self.ports.first(), self.ports.last()) else { return false };
+        let ranges = [first.target_port..=last.target_port, first.published_port..=last.published_port];
+        [port.target_port, port.published_port].iter().any(|n| *n != 0 && ranges.iter().any(|range| range.contains(n)))
     }
+}
+
+/// Formats the addresses that a port is open on, each as it appears in front of `:PORT`.
+pub(crate) fn host_prefixes(port: &PortConfig) -> Vec<String> {
+    if port.host_ips.is_empty() {
+        return vec!["*".to_owned()];
+    }
+    port.host_ips.iter().copied().map(docker_api::host_prefix).collect()
 }
 
 /// A port in the long form of `--publish`.
@@ -67,19 +102,20 @@ pub(crate) fn long_form(port: &PortConfig) -> String {
     format!("{published}target={},protocol={},mode={}", port.target_port, port.protocol, port.publish_mode)
 }
 
-/// Parses `8080:80`, `8080-8082:80-82/udp`, `80`, or `published=8080,target=80,protocol=tcp,mode=host`.
+/// Parses `8080:80`, `8080-8082:80-82/udp`, `80`, `127.0.0.1:8080:80`, or `published=8080,target=80,protocol=tcp,mode=host,host_ip=::1`.
 pub(crate) fn port(text: &str) -> Result<Ports, String> {
     if text.contains('=') { long(text) } else { short(text) }
 }
 
 fn long(text: &str) -> Result<Ports, String> {
-    let (mut target, mut published) = (None, None);
+    let (mut target, mut published, mut host_ips) = (None, None, Vec::new());
     let (mut protocol, mut mode) = ("tcp".to_owned(), "ingress".to_owned());
     for field in text.split(',') {
         let (key, value) = field.split_once('=').ok_or_else(|| format!("invalid field: {field}"))?;
         let (key, value) = (key.trim().to_ascii_lowercase(), value.trim().to_ascii_lowercase());
         match key.as_str() {
             "protocol" => protocol = known_protocol(&value)?,
+            "host_ip" | "host-ip" => host_ips.push(parse_host_ip(&value)?),
             "mode" if value == "ingress" || value == "host" => mode = value,
             "mode" => return Err(format!("invalid publish mode value ({value}): must be either 'ingress' or 'host'")),
             "target" => {
@@ -96,7 +132,7 @@ fn long(text: &str) -> Result<Ports, String> {
         }
     }
     let target = target.ok_or_else(|| format!("invalid port publish, target is required: {text}"))?;
-    pair(published, target, &protocol, &mode)
+    pair(published, target, &protocol, &mode, &host_ips)
         .ok_or_else(|| format!("invalid port range in {text}: published and target must be of equal length"))
 }
 
@@ -107,17 +143,16 @@ fn short(text: &str) -> Result<Ports, String> {
         Some((published, target)) => (Some(published), target),
         None => (None, ports),
     };
-    if published.is_some_and(|p| p.contains(':') || p.parse::<std::net::IpAddr>().is_ok()) {
-        return Err(format!(
-            "hostip is not supported: a service's port is published on every address of a node: {text}"
-        ));
-    }
+    let (host_ip, published) = match published.and_then(|before| before.rsplit_once(':')) {
+        Some((address, published)) => (Some(parse_host_ip(address)?), Some(published)),
+        None => (None, published),
+    };
     let target = range(target).map_err(|()| format!("invalid containerPort: {target}"))?;
     let published = match published {
         None | Some("") => None,
         Some(published) => Some(range(published).map_err(|()| format!("invalid hostPort: {published}"))?),
     };
-    pair(published, target, &protocol, "ingress")
+    pair(published, target, &protocol, "ingress", host_ip.as_slice())
         .ok_or_else(|| format!("invalid ranges specified for container and host Ports: {text}"))
 }
 
@@ -143,6 +178,7 @@ fn pair(
     target: RangeInclusive<u32>,
     protocol: &str,
     mode: &str,
+    host_ips: &[IpAddr],
 ) -> Option<Ports> {
     let targets: Vec<u32> = target.collect();
     let published: Vec<u32> = match published {
@@ -155,6 +191,7 @@ fn pair(
             target_port,
             published_port,
             publish_mode: mode.to_owned(),
+            host_ips: host_ips.to_vec(),
             ..PortConfig::default()
         });
         Ports(ports.collect())
@@ -231,7 +268,9 @@ mod tests {
             "80:80/foo",
             "1-2:3",
             "9-1:1-9",
-            "127.0.0.1:80:80",
+            "127.0.0.1:80",
+            "localhost:80:80",
+            "target=80,host_ip=",
             "published=80",
             "target=x",
             "target=1,mode=x",

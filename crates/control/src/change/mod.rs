@@ -15,6 +15,7 @@ pub mod secret;
 pub mod service;
 pub mod token;
 
+mod host_ip;
 mod names;
 mod refusal;
 #[cfg(test)]

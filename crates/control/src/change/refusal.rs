@@ -94,6 +94,8 @@ pub enum Refusal {
     },
     /// A manager of an older release could not read what would be written.
     OldManager(NodeId),
+    /// A node of an older release cannot bind a published port to a host address.
+    HostIpUnsupported(NodeId),
     /// There are as many join tokens with an end as there can be.
     TooManyTokens,
     /// Somebody has a login of this name.

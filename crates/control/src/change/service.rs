@@ -1,6 +1,6 @@
 //! Services: made, updated, taken back, removed, spread anew.
 
-use super::{Refusal, names, network};
+use super::{Refusal, host_ip, names, network};
 use crate::routing;
 use crate::{after, endpoint, grants};
 use model::limits::GOSSIP_PORT;
@@ -71,6 +71,7 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Service, name: name.clone() });
     check_ports(state, &id, &spec)?;
+    host_ip::check_supported(state, &spec, None)?;
     check_wants(state, &spec, &mut tx)?;
     if state.service_named(&spec.name).is_some() {
         return Err(Refusal::NameTaken { kind: Kind::Service, name });
@@ -161,6 +162,7 @@ pub fn update(state: &Snapshot, service: &Service, wanted: Update, now: Timestam
     let mut tx = Transaction::new(now);
     if new.spec.endpoint != service.spec.endpoint {
         check_ports(state, &new.id, &new.spec)?;
+        host_ip::check_supported(state, &new.spec, Some(&service.spec))?;
     }
     check_wants(state, &new.spec, &mut tx)?;
     let is_forced = new.spec.task.force_update > service.spec.task.force_update;
@@ -174,18 +176,18 @@ pub fn update(state: &Snapshot, service: &Service, wanted: Update, now: Timestam
 
 /// What nobody asks for any more is free at once: the next request may give it to another service.
 fn give_up_ports(service: &mut Service) {
-    let wanted: Vec<PortConfig> = service.present_spec().mesh_ports().cloned().collect();
-    let is_named = |given: &PortConfig, wanted: &PortConfig| {
-        (given.protocol, given.published_port) == (wanted.protocol, wanted.published_port)
-    };
-    let is_wanted = |given: &PortConfig| wanted.iter().any(|w| is_named(given, w) || given.is_given_for(w));
-    service.endpoint.ports.retain(is_wanted);
+    let spec = service.present_spec();
+    let allocated = spec.match_mesh_ports(&service.endpoint.ports).filter_map(|(_, allocated)| allocated);
+    let wanted: BTreeSet<_> = spec.mesh_ports().chain(allocated).filter_map(PortConfig::fixed).collect();
+    service.endpoint.ports.retain(|port| wanted.contains(&(port.protocol, port.published_port)));
 }
 
 /// What a user should know who gives a service a port that the nodes themselves may need.
 pub fn warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
     let has = |spec: &ServiceSpec, port: (Protocol, u16)| {
-        spec.mesh_ports().any(|published| (published.protocol, published.published_port) == port)
+        let is_on_every_node =
+            |p: &&PortConfig| p.host_ips.is_empty() || p.host_ips.iter().any(|ip| ip.is_unspecified());
+        spec.mesh_ports().filter(is_on_every_node).any(|published| published.fixed() == Some(port))
     };
     let is_new = |port: (Protocol, u16)| has(spec, port) && !before.is_some_and(|before| has(before, port));
     let needed = [
@@ -349,9 +351,10 @@ fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Refusal> {
 fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(), Refusal> {
     let named = spec.endpoint.iter().flat_map(|e| &e.ports).filter(|p| p.published_port != 0);
     let wanted: Vec<&PortConfig> = named.collect();
-    let clash = |a: &PortConfig, b: &PortConfig| {
-        (a.published_port, a.protocol) == (b.published_port, b.protocol)
-            && (a.mode == PublishMode::Ingress || b.mode == PublishMode::Ingress)
+    let modes: BTreeSet<_> = wanted.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect();
+    let clashes = |other: &&PortConfig| {
+        let is_wanted = |mode| modes.contains(&(other.protocol, other.published_port, mode));
+        is_wanted(PublishMode::Ingress) || other.mode == PublishMode::Ingress && is_wanted(PublishMode::Host)
     };
     if let Some(port) = wanted.iter().find(|port| port.mode == PublishMode::Ingress && is_of_swarm(state, port)) {
         return Err(Refusal::PortOfSwarm(port.published_port));
@@ -359,7 +362,7 @@ fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(
     for other in state.services().filter(|s| !wanted.is_empty() && s.id != *id) {
         let specs = [&other.spec, other.present_spec()].into_iter().flat_map(|spec| &spec.endpoint);
         let mut has = specs.flat_map(|e| &e.ports).chain(&other.endpoint.ports);
-        if let Some(port) = has.find(|has| wanted.iter().any(|w| clash(has, w))) {
+        if let Some(port) = has.find(clashes) {
             let (name, service) = (other.spec.name.clone(), other.id.clone());
             let how = match port.mode {
                 PublishMode::Ingress => "an ingress port",

@@ -531,6 +531,7 @@ pub fn host_port(port: u16) -> EndpointSpec {
         target_port: 80,
         published_port: port,
         mode: PublishMode::Host,
+        host_ips: Vec::new(),
     };
     EndpointSpec { mode: EndpointMode::Vip, ports: vec![port] }
 }

@@ -291,6 +291,7 @@ fn every_node_is_told_of_published_ports_and_of_all_nodes() {
         target_port: 80,
         published_port: 8080,
         mode,
+        host_ips: Vec::new(),
     };
     let mut web = testing::service("web");
     web.endpoint.ports = vec![port(model::PublishMode::Ingress), port(model::PublishMode::Host)];

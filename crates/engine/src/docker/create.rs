@@ -164,12 +164,13 @@ fn ports(ports: &[PortConfig]) -> (Option<Vec<String>>, Option<PortMap>) {
         };
         // An empty host port lets the engine choose.
         let host_port = if port.published_port == 0 { String::new() } else { port.published_port.to_string() };
-        let binding = PortBinding { host_ip: None, host_port: Some(host_port) };
+        let host_ips =
+            port.host_ips.iter().map(|ip| Some(ip.to_string())).chain(port.host_ips.is_empty().then_some(None));
         bindings
             .entry(format!("{}/{protocol}", port.target_port))
             .or_default()
             .get_or_insert_with(Vec::new)
-            .push(binding);
+            .extend(host_ips.map(|host_ip| PortBinding { host_ip, host_port: Some(host_port.clone()) }));
     }
     if bindings.is_empty() {
         return (None, None);

@@ -9,7 +9,7 @@ use bollard::models::{
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use model::{PortStatus, Protocol};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Events that may change what [`state`] says. Health checks make `exec_*` events by the dozen; they are left out.
@@ -67,7 +67,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
         Some(ListedStatus::EXITED | ListedStatus::DEAD | ListedStatus::REMOVING) => ContainerPhase::Exited,
         Some(ListedStatus::CREATED | ListedStatus::EMPTY) | None => ContainerPhase::Created,
     };
-    let mut ports = Vec::new();
+    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for port in listed.ports.unwrap_or_default() {
         let protocol = match port.typ {
             Some(PortSummaryTypeEnum::UDP) => Protocol::Udp,
@@ -76,7 +76,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
         };
         let Some(published_port) = port.public_port.filter(|p| *p != 0) else { continue };
         let port = PortStatus { protocol, target_port: port.private_port, published_port };
-        if !ports.contains(&port) {
+        if seen.insert((protocol, port.target_port, published_port)) {
             ports.push(port);
         }
     }
@@ -96,7 +96,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
 /// Docker lists a binding for IPv4 and one for IPv6; a container port counts once here for each port of the node.
 fn ports(map: PortMap) -> Vec<PortStatus> {
     let map: BTreeMap<_, _> = map.into_iter().collect();
-    let mut ports = Vec::new();
+    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for (key, bindings) in map {
         let (target, protocol) = key.split_once('/').unwrap_or((&key, "tcp"));
         let protocol = match protocol {
@@ -108,7 +108,7 @@ fn ports(map: PortMap) -> Vec<PortStatus> {
         for binding in bindings.unwrap_or_default() {
             let Some(published_port) = binding.host_port.and_then(|p| p.parse().ok()) else { continue };
             let port = PortStatus { protocol, target_port, published_port };
-            if !ports.contains(&port) {
+            if seen.insert((protocol, target_port, published_port)) {
                 ports.push(port);
             }
         }

@@ -3,8 +3,9 @@
 //! The node that a client speaks to puts a container's address in the place of its own, and sends the packet through the mesh's
 //! tunnel. The container's node remembers with the connection which node that was, and sends the answers back there.
 
-use super::script::{Script, nat_chains, one_of};
-use super::{Flow, Rules, number};
+use super::ports::{Backends, PortTable, Upstream};
+use super::script::{Script, elements, nat_chains};
+use super::{Flow, Rules, isolation, number};
 use crate::Wanted;
 use crate::ingress::{TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
 use crate::step::CONTAINER_LINKS;
@@ -12,7 +13,7 @@ use ipnet::{IpNet, Ipv4Net};
 use model::{NetworkId, PortConfig, Protocol, PublishMode, ServiceId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 /// The link that leads to the other nodes of the mesh. It has the prefix of the containers' links, so that rules can mean both.
 pub const MESH_LINK: &str = "slwmesh";
@@ -42,20 +43,13 @@ pub(crate) struct Peer {
     pub mark: u32,
 }
 
-/// Containers' addresses and their own ports, sorted, by the ports that lead to them.
-type Ports = BTreeMap<(Protocol, u16), Vec<(Ipv4Addr, u16)>>;
-
-/// A node's part in the mesh. IPv4 only.
+/// A node's part in the mesh. Its rules are for IPv4; a relay serves IPv6 clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mesh {
     /// Whether the node has a part in it.
     is_used: bool,
     /// Who shares the connections to a port. A port without anybody is as closed as one that is not published.
-    ports: Ports,
-    /// Those that are ready elsewhere, of services that prefer this node's: whoever speaks to one already goes on.
-    far: Ports,
-    /// Those of them over TCP that are published on this node alone.
-    host_ports: BTreeMap<u16, SocketAddrV4>,
+    ports: PortTable,
     /// All published containers, and whether they are ready.
     containers: BTreeMap<Ipv4Addr, bool>,
     /// Who must not see which client's address, as its answers would never come back here: a container's own, and its
@@ -96,8 +90,8 @@ pub(crate) fn peers(wanted: &Wanted, ingress: &NetworkId) -> BTreeMap<IpAddr, Pe
     nodes.into_iter().map(peer).collect()
 }
 
-/// What the mesh needs on this node. `own_ports` are published on it alone.
-pub fn mesh(wanted: &Wanted, own_ports: impl IntoIterator<Item = (Protocol, u16, (Ipv4Addr, u16))>) -> Mesh {
+/// What the mesh needs on this node. `own_ports` are published on it alone, by container address.
+pub fn mesh(wanted: &Wanted, own_ports: impl IntoIterator<Item = (Ipv4Addr, Vec<PortConfig>)>) -> Mesh {
     let v4 = |address: &IpAddr| if let IpAddr::V4(v4) = address { Some(*v4) } else { None };
     let mut found = Mesh::default();
     let Some(network) = wanted.networks.values().find(|network| network.spec.ingress) else { return found };
@@ -116,28 +110,23 @@ pub fn mesh(wanted: &Wanted, own_ports: impl IntoIterator<Item = (Protocol, u16,
             }
         }
     }
-    let is_published = |port: &&PortConfig| port.mode == PublishMode::Ingress && port.published_port != 0;
+    // They come first, so that they take precedence.
+    for (address, ports) in own_ports {
+        found.ports.add(&ports, Backends { active: [address].into(), standby: Vec::new() });
+    }
     for service in wanted.services_on(&network.id) {
-        for port in service.ports.iter().filter(is_published) {
-            let all = ready.get(&service.service).map_or(&[][..], Vec::as_slice);
-            let only_here = service.prefer_local && all.iter().any(|(_, is_here)| *is_here);
-            for (address, is_here) in all {
-                let ports = if *is_here || !only_here { &mut found.ports } else { &mut found.far };
-                let backends = ports.entry((port.protocol, port.published_port)).or_default();
-                backends.push((*address, port.target_port));
-            }
-        }
+        let mut all = ready.remove(&service.service).unwrap_or_default();
+        all.sort_unstable();
+        let only_here = service.prefer_local && all.iter().any(|(_, is_here)| *is_here);
+        let addresses = |is_active: bool| {
+            all.iter().filter(move |(_, is_here)| (*is_here || !only_here) == is_active).map(|(address, _)| *address)
+        };
+        let backends = Backends { active: addresses(true).collect(), standby: addresses(false).collect() };
+        found.ports.add(service.ports.iter().filter(|port| port.mode == PublishMode::Ingress), backends);
     }
-    for (protocol, published, target) in own_ports {
-        found.ports.insert((protocol, published), vec![target]);
-        if protocol == Protocol::Tcp {
-            found.host_ports.insert(published, SocketAddrV4::new(target.0, target.1));
-        }
-    }
-    if found.ports.is_empty() && !has_own && !wanted.leads_to(&network.id) {
+    if found.ports.ports().next().is_none() && !has_own && !wanted.leads_to(&network.id) {
         return Mesh::default();
     }
-    found.ports.values_mut().chain(found.far.values_mut()).for_each(|backends| backends.sort_unstable());
     found.is_used = true;
     let others = wanted.networks.values().filter(|network| !network.spec.ingress).flat_map(|network| &network.subnets);
     found.networks =
@@ -180,29 +169,30 @@ impl Mesh {
 
     /// The published ports that lead to somebody.
     pub fn ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
-        self.ports.keys().copied()
+        self.ports.ports()
     }
 
-    /// The ports over TCP that are published on this node alone, and where they lead.
-    pub fn host_ports(&self) -> &BTreeMap<u16, SocketAddrV4> {
-        &self.host_ports
+    /// The IPv6 addresses and ports to listen on, and the containers behind each.
+    pub(crate) fn ipv6_ports(&self) -> impl Iterator<Item = ((Protocol, SocketAddrV6), Upstream)> {
+        self.ports().flat_map(move |port| {
+            let listener = move |address| (port.0, SocketAddrV6::new(address, port.1, 0, 0));
+            self.ports
+                .ipv6_addresses(port)
+                .filter_map(move |address| Some((listener(address), self.ports.upstream(port)?)))
+        })
     }
 
     /// Who shares the connections to a port: containers' addresses and their own ports.
     pub fn behind(&self, protocol: Protocol, port: u16) -> impl Iterator<Item = (IpAddr, u16)> {
-        self.ports.get(&(protocol, port)).into_iter().flatten().map(|(address, port)| ((*address).into(), *port))
-    }
-
-    /// Whether what was sent to a port goes to this container still, where no connection binds it.
-    fn leads(&self, port: (Protocol, u16), to: &(Ipv4Addr, u16)) -> bool {
-        [&self.ports, &self.far].iter().any(|ports| ports.get(&port).is_some_and(|all| all.binary_search(to).is_ok()))
+        let backends = |to: Upstream| (0..to.addresses.len()).map(move |at| (to.addresses[at].into(), to.port));
+        self.ports.upstream((protocol, port)).into_iter().flat_map(backends)
     }
 }
 
 impl Rules for Mesh {
     fn whole(&self) -> Script {
         const TABLE: &str = "table ip swarmlite_mesh";
-        let mut text = format!("{TABLE}\ndelete {TABLE}\n");
+        let mut text = format!("{TABLE}\ndelete {TABLE}\n{}", isolation::REMOVAL);
         if !self.is_used {
             return Script::new(text);
         }
@@ -212,8 +202,11 @@ impl Rules for Mesh {
         let through = format!("ct mark and {TO_NODES_MASK:#x} == {TO_NODES:#x}");
         let by = with_bit(BY_CONTAINER);
         let to_port = "fib daddr type local meta l4proto . th dport vmap @ports";
-        let from_outside = nat_chains("from_outside", "prerouting", -105, to_port);
-        let from_here = format!("ip daddr {RESOLVED} th dport 53 accept\n  {to_port}");
+        let to_bound_port = "fib daddr type local ip daddr . meta l4proto . th dport vmap @bound_ports";
+        // Translation precedes the kernel's check that packets for loopback addresses come from this node.
+        let from_outside = format!("{to_port}\n  ip daddr != 127.0.0.0/8 {to_bound_port}");
+        let from_outside = nat_chains("from_outside", "prerouting", -105, &from_outside);
+        let from_here = format!("ip daddr {RESOLVED} th dport 53 accept\n  {to_port}\n  {to_bound_port}");
         let from_here = nat_chains("from_here", "output", -105, &from_here);
         let sources = format!(
             "oifname \"{links}*\" ip saddr 127.0.0.0/8 masquerade
@@ -242,6 +235,12 @@ impl Rules for Mesh {
  set open {{
   type inet_proto . inet_service
  }}
+ map bound_ports {{
+  type ipv4_addr . inet_proto . inet_service : verdict
+ }}
+ set bound_open {{
+  type ipv4_addr . inet_proto . inet_service
+ }}
  map peers {{
   type ether_addr : mark
  }}
@@ -267,6 +266,7 @@ impl Rules for Mesh {
   type filter hook prerouting priority -150; policy accept;
   iifname \"{links}*\" ct state invalid drop
   ct state invalid fib daddr type local meta l4proto . th dport @open drop
+  ct state invalid fib daddr type local ip daddr . meta l4proto . th dport @bound_open drop
   ct state new iifname \"{links}*\" jump beginning_there
   ct mark 0 accept
   {through} ct direction reply meta mark set ct mark
@@ -314,9 +314,8 @@ impl Rules for Mesh {
         elements(&mut text, "add", "hidden", self.hidden.iter().map(pair));
         elements(&mut text, "add", "networks", self.networks.iter().map(Ipv4Net::to_string));
         elements(&mut text, "add", "peers", self.peers.iter().map(mark));
-        for (port, backends) in &self.ports {
-            open(&mut text, *port, backends);
-        }
+        self.ports.write_changes(&PortTable::default(), &marking(), &mut text);
+        text.push_str(&isolation::rules());
         Script::new(text)
     }
 
@@ -333,34 +332,14 @@ impl Rules for Mesh {
         elements(&mut text, "add", "hidden", self.hidden.difference(&made.hidden).map(pair));
         elements(&mut text, "delete", "networks", made.networks.difference(&self.networks).map(Ipv4Net::to_string));
         elements(&mut text, "add", "networks", self.networks.difference(&made.networks).map(Ipv4Net::to_string));
-        for port in made.ports.keys().filter(|port| !self.ports.contains_key(port)) {
-            let (chain, protocol, number) = (chain_of(*port), word(port.0), port.1);
-            elements(&mut text, "delete", "ports", [format!("{protocol} . {number}")]);
-            elements(&mut text, "delete", "open", [format!("{protocol} . {number}")]);
-            let _ = writeln!(text, "flush chain ip swarmlite_mesh {chain}\ndelete chain ip swarmlite_mesh {chain}");
-        }
-        for (port, backends) in &self.ports {
-            match made.ports.get(port) {
-                None => open(&mut text, *port, backends),
-                Some(before) if before != backends => {
-                    let _ = writeln!(text, "flush chain ip swarmlite_mesh {}", chain_of(*port));
-                    spread(&mut text, *port, backends);
-                }
-                Some(_) => {}
-            }
-        }
+        self.ports.write_changes(&made.ports, &marking(), &mut text);
         (!text.is_empty()).then(|| Script::new(text))
     }
 
     /// Who has spoken to a port before it was open goes on to speak to nobody, unless he is forgotten. Who has spoken
     /// to one that leads elsewhere now goes on with whoever had it.
     fn forbids_more_than(&self, made: &Mesh) -> bool {
-        let opens = |port: &&(Protocol, u16)| port.0 == Protocol::Udp && !made.ports.contains_key(port);
-        if self.ports.keys().any(|port| opens(&port)) {
-            return true;
-        }
-        let mut before = made.ports.iter().chain(&made.far).filter(|(port, _)| port.0 == Protocol::Udp);
-        if before.any(|(port, backends)| backends.iter().any(|to| !self.leads(*port, to))) {
+        if self.ports.invalidates_udp_flows(&made.ports) {
             return true;
         }
         made.containers
@@ -371,30 +350,21 @@ impl Rules for Mesh {
     /// A connection that was sent to a container may go on while there is one. What needs none goes where its port
     /// leads.
     fn allows(&self, before: Option<&Mesh>, flow: &Flow) -> bool {
-        let SocketAddr::V4(at) = flow.at else { return true };
-        if flow.at.ip() == flow.to.ip() {
-            let is_published = self.ports.contains_key(&(Protocol::Udp, flow.to.port()));
-            return flow.is_answered || flow.protocol != number(Protocol::Udp) || !is_published;
+        let (SocketAddr::V4(to), SocketAddr::V4(at)) = (flow.to, flow.at) else { return true };
+        let protocol = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|p| number(*p) == flow.protocol);
+        let is_published = protocol.is_some_and(|protocol| self.ports.is_open(protocol, to));
+        if at.ip() == to.ip() {
+            // The IPv6 relay sends straight to containers.
+            let is_relayed = self.containers.contains_key(to.ip());
+            return flow.is_answered || protocol != Some(Protocol::Udp) || !is_published || is_relayed;
         }
         match (self.containers.contains_key(at.ip()), before) {
             (true, _) if flow.is_bound() => true,
-            (true, _) => {
-                let protocols = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter();
-                let mut of_flow = protocols.filter(|protocol| number(*protocol) == flow.protocol);
-                of_flow.any(|protocol| self.leads((protocol, flow.to.port()), &(*at.ip(), at.port())))
-            }
+            (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),
             // A daemon that has just started does not know who was there; but nobody else has the published ports.
-            (false, None) => !self.ports.keys().any(|(p, port)| number(*p) == flow.protocol && *port == flow.to.port()),
+            (false, None) => !is_published,
         }
-    }
-}
-
-/// Adds elements to a set or a map, or deletes them.
-fn elements(text: &mut String, verb: &str, set: &str, elements: impl IntoIterator<Item = String>) {
-    let elements: Vec<String> = elements.into_iter().collect();
-    if !elements.is_empty() {
-        let _ = writeln!(text, "{verb} element ip swarmlite_mesh {set} {{ {} }}", elements.join(", "));
     }
 }
 
@@ -406,38 +376,12 @@ fn mark(([a, b, c, d, e, f], mark): (&[u8; 6], &u32)) -> String {
     format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x} : {mark:#x}")
 }
 
-/// Opens a port that was closed.
-fn open(text: &mut String, port: (Protocol, u16), backends: &[(Ipv4Addr, u16)]) {
-    let chain = chain_of(port);
-    let _ = writeln!(text, "add chain ip swarmlite_mesh {chain}");
-    spread(text, port, backends);
-    elements(text, "add", "ports", [format!("{} . {} : goto {chain}", word(port.0), port.1)]);
-    elements(text, "add", "open", [format!("{} . {}", word(port.0), port.1)]);
-}
-
-fn spread(text: &mut String, port: (Protocol, u16), backends: &[(Ipv4Addr, u16)]) {
-    let (chain, protocol, marked) = (chain_of(port), word(port.0), with_bit(FOR_CONTAINER));
-    // The first packet is marked here, and those that follow by the connection.
-    let _ = write!(
-        text,
-        "add rule ip swarmlite_mesh {chain} meta l4proto {protocol} {marked} meta mark set {TO_CONTAINERS:#x} dnat ip addr . port to "
-    );
-    one_of(text, backends);
+/// The statements that mark a connection to a published port, and its first packet. Later packets are marked by their connection.
+fn marking() -> String {
+    format!("{} meta mark set {TO_CONTAINERS:#x}", with_bit(FOR_CONTAINER))
 }
 
 /// Marks a connection as one of ours, with a bit more than it has.
 fn with_bit(bit: u32) -> String {
     format!("ct mark set ct mark and {:#x} or {:#x}", !TO_NODES_MASK, TO_CONTAINERS | bit)
-}
-
-fn chain_of((protocol, port): (Protocol, u16)) -> String {
-    format!("{}_{port}", word(protocol))
-}
-
-fn word(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
-    }
 }

@@ -5,10 +5,12 @@
 
 mod flows;
 mod identities;
+mod isolation;
 mod mesh;
 mod namespace;
 mod netlink;
 mod nudge;
+mod ports;
 mod ruleset;
 mod script;
 mod senders;
@@ -21,6 +23,7 @@ pub use mesh::{MESH_LINK, MESH_TABLE, Mesh, mesh};
 pub use namespace::{Namespace, NamespaceError};
 pub(crate) use netlink::Changes;
 pub use netlink::Family;
+pub(crate) use ports::Upstream;
 pub use ruleset::{DnsRedirect, Ruleset, rules};
 pub use script::Script;
 pub use senders::{Senders, senders};

@@ -221,6 +221,7 @@ fn spread(text: &mut String, family: Family, address: IpAddr, backends: &Backend
     }
     let _ = write!(text, "add rule {} swarmlite {} dnat to ", family.table, chain_of(address));
     one_of(text, &backends.ready);
+    text.push('\n');
 }
 
 /// The chain of a virtual address: `to_` and the address in hexadecimal digits.

@@ -2,36 +2,26 @@
 //! of a rule.
 
 use std::fmt::{Display, Write as _};
-use std::net::{IpAddr, Ipv4Addr};
 
 /// Commands for `nft` that are carried out all or not at all.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script(String);
 
-/// What a connection can be sent to.
-pub(super) trait Target {
-    fn text(&self) -> impl Display;
-}
-
-impl Target for IpAddr {
-    fn text(&self) -> impl Display {
-        self
-    }
-}
-
-impl Target for (Ipv4Addr, u16) {
-    fn text(&self) -> impl Display {
-        format!("{} . {}", self.0, self.1)
+/// Adds elements to a set or a map of the mesh's table, or deletes them.
+pub(super) fn elements(text: &mut String, verb: &str, set: &str, elements: impl IntoIterator<Item = String>) {
+    let elements: Vec<String> = elements.into_iter().collect();
+    if !elements.is_empty() {
+        let _ = writeln!(text, "{verb} element ip swarmlite_mesh {set} {{ {} }}", elements.join(", "));
     }
 }
 
 /// One of the targets for each new connection, by chance.
-pub(super) fn one_of(text: &mut String, targets: &[impl Target]) {
+pub(super) fn one_of(text: &mut String, targets: &[impl Display]) {
     let _ = write!(text, "numgen random mod {} map {{ ", targets.len());
     for (number, target) in targets.iter().enumerate() {
-        let _ = write!(text, "{}{number} : {}", if number == 0 { "" } else { ", " }, target.text());
+        let _ = write!(text, "{}{number} : {target}", if number == 0 { "" } else { ", " });
     }
-    text.push_str(" }\n");
+    text.push_str(" }");
 }
 
 /// A chain that translates addresses, and the same again behind it as `NAME_again`. The kernel changes rules in one step, but a packet

@@ -171,7 +171,7 @@ async fn a_container_takes_no_port_that_something_else_has_and_keeps_its_own() {
     let data_path = bench.open().await;
     start_container(&data_path).await;
     let publish = |published| {
-        let port = driver::HostPort { protocol: Protocol::Tcp, target: 80, published };
+        let port = driver::HostPort { protocol: Protocol::Tcp, target: 80, published, host_ip: None };
         Request::HostPorts(ENDPOINT.into(), vec![port])
     };
     bench.fabric.taken().insert((Protocol::Tcp, 22));

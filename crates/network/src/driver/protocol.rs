@@ -77,7 +77,7 @@ pub struct NewEndpoint {
 }
 
 /// A port of the machine that leads to a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HostPort {
     /// Its protocol.
     pub protocol: Protocol,
@@ -85,6 +85,9 @@ pub struct HostPort {
     pub target: u16,
     /// The machine's port; 0 for any.
     pub published: u16,
+    /// The host address that the port is bound to; `None` for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_ip: Option<IpAddr>,
 }
 
 #[derive(Deserialize)]
@@ -95,6 +98,8 @@ struct PortBody {
     target: u16,
     #[serde(rename = "HostPort", default)]
     published: u16,
+    #[serde(rename = "HostIP", default)]
+    host_ip: Option<String>,
 }
 
 /// A request that cannot be answered as it stands.
@@ -317,7 +322,8 @@ impl EndpointBody {
                 [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|p| balance::number(*p) == number);
             let protocol =
                 known.ok_or_else(|| malformed(&format_args!("no ports are published over protocol {number}")))?;
-            Ok(HostPort { protocol, target: port.target, published: port.published })
+            let host_ip = port.host_ip.filter(|ip| !ip.is_empty()).map(|ip| value(method, &ip)).transpose()?;
+            Ok(HostPort { protocol, target: port.target, published: port.published, host_ip })
         };
         ports.into_iter().flatten().map(port).collect()
     }

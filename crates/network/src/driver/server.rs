@@ -18,8 +18,8 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 
-/// The engine's requests are short; a network with all its options has room.
-const BODY_BYTES_MAX: usize = 1 << 20;
+/// The longest request lists a container's host-mode ports, at about 130 bytes each.
+const BODY_BYTES_MAX: usize = 16 << 20;
 /// The engine has a few connections; more than this wait.
 const CONNECTIONS_MAX: usize = 64;
 /// For a request's head and for its body.

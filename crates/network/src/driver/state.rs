@@ -4,7 +4,7 @@ use super::HostPort;
 use crate::ingress::Container;
 use crate::{Mac, PlugName};
 use ipnet::IpNet;
-use model::{NetworkId, Protocol, Vni};
+use model::{NetworkId, PortConfig, PublishMode, Vni};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -84,6 +84,23 @@ impl Endpoint {
         let v4 = |address: &IpNet| if let IpNet::V4(v4) = address { Some(v4.addr()) } else { None };
         Some(Container { address: self.addresses.iter().find_map(v4)?, mac: self.mac })
     }
+
+    /// Its host-mode ports. The engine lists a port once for each address that it is bound to.
+    fn port_configs(&self) -> Vec<PortConfig> {
+        let mut ports = BTreeMap::new();
+        for HostPort { protocol, target, published, host_ip } in self.host_ports.iter().copied() {
+            let new = || PortConfig {
+                name: String::new(),
+                protocol,
+                target_port: target,
+                published_port: published,
+                mode: PublishMode::Host,
+                host_ips: Vec::new(),
+            };
+            ports.entry((protocol, published)).or_insert_with(new).host_ips.extend(host_ip);
+        }
+        ports.into_values().collect()
+    }
 }
 
 // === impl State ===
@@ -134,12 +151,9 @@ impl State {
     }
 
     /// Where the machine's own ports lead, which are published on this node alone.
-    pub(crate) fn host_ports(&self) -> impl Iterator<Item = (Protocol, u16, (Ipv4Addr, u16))> {
-        let plugged = self.endpoints.values().filter(|endpoint| endpoint.sandbox.is_some());
-        plugged.flat_map(|endpoint| {
-            let address = endpoint.published().map(|container| container.address);
-            endpoint.host_ports.iter().filter_map(move |p| Some((p.protocol, p.published, (address?, p.target))))
-        })
+    pub(crate) fn host_ports(&self) -> impl Iterator<Item = (Ipv4Addr, Vec<PortConfig>)> {
+        let publishing = self.endpoints.values().filter(|end| end.sandbox.is_some() && !end.host_ports.is_empty());
+        publishing.filter_map(|endpoint| Some((endpoint.published()?.address, endpoint.port_configs())))
     }
 
     /// Whether any container is plugged in.

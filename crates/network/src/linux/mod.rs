@@ -7,6 +7,7 @@ mod container_names;
 mod firewall;
 mod host_ports;
 mod ingress;
+mod ipv6_relay;
 mod look;
 mod namespace;
 mod netlink;
@@ -19,15 +20,15 @@ pub use to_containers::ToContainers;
 use crate::balance::{
     Balancer, Changes, HostRules, Identities, MESH_LINK, MESH_TABLE, Namespace, NamespaceError, Rules, Ruleset,
 };
-use crate::fabric::{Fabric, FabricError, NAMES_PORT, NameSockets, Uplink};
+use crate::fabric::{Fabric, FabricError, NAMES_PORT, NameSockets, PortBinding, Uplink};
 use crate::ingress::{Ingress, IngressChange};
 use crate::namespace::{inside, on_thread, open};
 use crate::step::{Segments, Step};
 use crate::tunnel::Ends;
 use async_trait::async_trait;
-use host_ports::HostPorts;
 use ipnet::IpNet;
-use model::{Protocol, Vni};
+use ipv6_relay::Ipv6Relay;
+use model::Vni;
 use namespace::Namespaces;
 use netlink::{Link, Netlink};
 use parking_lot::Mutex;
@@ -72,7 +73,7 @@ pub struct LinuxFabric {
     /// By sandbox.
     balancers: Mutex<BTreeMap<String, Busy<Ruleset>>>,
     published: Busy<HostRules>,
-    host_ports: tokio::sync::Mutex<HostPorts>,
+    ipv6_relay: tokio::sync::Mutex<Ipv6Relay>,
     identities: Mutex<BTreeMap<Vni, Busy<Identities>>>,
 }
 
@@ -121,7 +122,7 @@ impl LinuxFabric {
             ends: Ends::new(seams::real::seams().rand),
             balancers: Mutex::default(),
             published: busy(HERE),
-            host_ports: tokio::sync::Mutex::new(HostPorts::new(tasks.clone())),
+            ipv6_relay: tokio::sync::Mutex::new(Ipv6Relay::new(tasks.clone())),
             tasks,
             identities: Mutex::default(),
         }
@@ -206,7 +207,7 @@ impl Fabric for LinuxFabric {
 
     async fn publish(&self, rules: HostRules) -> Result<(), FabricError> {
         let (is_used, failed) = (rules.0.is_used(), |why: String| FabricError::new("open published ports", why));
-        self.host_ports.lock().await.follow(rules.0.host_ports()).await;
+        self.ipv6_relay.lock().await.update(rules.0.ipv6_ports().collect()).await;
         self.published.lock().await.make(rules).await.map_err(|error| failed(error.to_string()))?;
         if is_used && !settings::forwards().await {
             return Err(failed("this machine forwards no packets: set `sysctl -w net.ipv4.ip_forward=1`".into()));
@@ -214,13 +215,18 @@ impl Fabric for LinuxFabric {
         Ok(())
     }
 
-    async fn is_port_taken(&self, protocol: Protocol, port: u16) -> Result<bool, FabricError> {
+    async fn find_taken_port(&self, ports: Vec<PortBinding>) -> Result<Option<u16>, FabricError> {
         let addresses = self.here().await?.addresses().await;
         let addresses = addresses.map_err(|error| FabricError::new("look at this machine's addresses", error))?;
         let v4 = |(_, address): (u32, IpNet)| if let IpAddr::V4(v4) = address.addr() { Some(v4) } else { None };
         let v4: Vec<_> = addresses.into_iter().filter_map(v4).collect();
-        let is_taken = on_thread(move || Ok(host_ports::is_taken(protocol, port, v4.into_iter()))).await;
-        is_taken.map_err(|error| FabricError::new("look at this machine's ports", error))
+        let is_taken = move |(protocol, port, host_ip): &PortBinding| {
+            // The rules shadow other programs on IPv4 only, and only on the addresses that the port is bound to.
+            let is_covered = |at: &Ipv4Addr| host_ip.is_none_or(|ip| ip == *at || ip == Ipv4Addr::UNSPECIFIED);
+            host_ports::is_taken(*protocol, *port, v4.iter().copied().filter(is_covered))
+        };
+        let taken = on_thread(move || Ok(ports.into_iter().find(is_taken).map(|(_, port, _)| port))).await;
+        taken.map_err(|error| FabricError::new("look at this machine's ports", error))
     }
 
     async fn disturbed(&self) {

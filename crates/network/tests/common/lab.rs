@@ -92,7 +92,8 @@ impl Lab {
 
     /// A socket that takes answers from one address alone.
     pub(crate) fn datagrams(&self, from: &str, to: &str) -> UdpSocket {
-        let socket = self.inside(from, || UdpSocket::bind("0.0.0.0:0").unwrap());
+        let any = if to.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
+        let socket = self.inside(from, || UdpSocket::bind(any).unwrap());
         socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         socket.connect(to).unwrap();
         socket

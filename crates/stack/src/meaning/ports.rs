@@ -13,14 +13,12 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
     for field in field.map(|field| field.items()).unwrap_or_default() {
         match field.scalar() {
             Some(text) => match short(&text) {
-                Ok((found, address)) => {
-                    if let Some(address) = address.filter(|address| !is_everywhere(address)) {
-                        field.note(format_args!(
-                            "the port is open at all addresses of each node, not at {address} alone"
-                        ));
+                Ok((found, address)) => match host_ips(&address.unwrap_or_default()) {
+                    Ok(host_ips) => {
+                        ports.extend(found.into_iter().map(|port| PortConfig { host_ips: host_ips.clone(), ..port }));
                     }
-                    ports.extend(found);
-                }
+                    Err(why) => field.fault(why),
+                },
                 Err(why) => field.fault(why),
             },
             None => ports.extend(long(&field)),
@@ -40,11 +38,9 @@ fn long(field: &Field<'_>) -> Vec<PortConfig> {
         protocol: port.text_or("protocol", "tcp"),
         target_port: port.take("target").and_then(|target| target.number()).unwrap_or_default(),
         publish_mode: port.text_or("mode", "ingress"),
+        host_ips: port.take("host_ip").and_then(|address| address.parse(host_ips)).unwrap_or_default(),
         ..PortConfig::default()
     };
-    if let Some(address) = port.take("host_ip").filter(|address| !is_everywhere(&address.text().unwrap_or_default())) {
-        address.note("is passed over: the port is open at all addresses of each node");
-    }
     port.pass_over(&[("app_protocol", "the swarm passes on every protocol")]);
     port.end();
     if one.target_port == 0 {
@@ -53,13 +49,12 @@ fn long(field: &Field<'_>) -> Vec<PortConfig> {
     published.map(|published_port| PortConfig { published_port, ..one.clone() }).collect()
 }
 
-/// Whether an address stands for all.
-fn is_everywhere(address: &str) -> bool {
-    let address = address.trim_start_matches('[').trim_end_matches(']');
-    address.is_empty() || address.parse().is_ok_and(|address: IpAddr| address.is_unspecified())
+/// The address that a port is bound to; none if the text is empty.
+fn host_ips(address: &str) -> Result<Vec<IpAddr>, String> {
+    if address.is_empty() { Ok(Vec::new()) } else { Ok(vec![docker_api::parse_host_ip(address)?]) }
 }
 
-/// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. The address is said besides: a swarm has one for each node.
+/// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. The address is returned separately.
 fn short(text: &str) -> Result<(Vec<PortConfig>, Option<String>), String> {
     let (ports, protocol) = text.trim().split_once('/').unwrap_or((text.trim(), "tcp"));
     let protocol = protocol.to_ascii_lowercase();

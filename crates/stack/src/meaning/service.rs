@@ -92,7 +92,7 @@ pub(super) fn service(scope: Scope<'_>, name: &str, field: &Field<'_>, shared: &
     labels.extend(gpus.or(all_gpus).map(|gpus| ("swarmlite.gpus".to_owned(), gpus)));
     labels.extend(access);
     labels.insert(IMAGE_LABEL.to_owned(), container.image.clone());
-    let spec = ServiceSpec {
+    let mut spec = ServiceSpec {
         name: scope.name(name),
         labels,
         mode: deploy::mode(&mut deploy, field, scale),
@@ -111,6 +111,12 @@ pub(super) fn service(scope: Scope<'_>, name: &str, field: &Field<'_>, shared: &
         ..ServiceSpec::default()
     };
     deploy.end();
+    // The file may also set the label itself.
+    spec.store_host_ips();
+    if let Err(error) = spec.load_host_ips() {
+        field.fault(error);
+    }
+    spec.store_host_ips();
     StackService { spec, after, optional }
 }
 

@@ -72,11 +72,6 @@ fn ports_in_every_form() {
         ]
     );
     assert_eq!(published("ports: [{target: 80, published: 443, mode: host}]"), [port(443, 80, "tcp", "host")]);
-    let (_, notes) = meaning(&web("ports: ['127.0.0.1:8080:80']")).unwrap();
-    assert_eq!(
-        notes,
-        ["shop.yml:4: services.web.ports[0]: the port is open at all addresses of each node, not at 127.0.0.1 alone"]
-    );
     for bad in ["'80:70000'", "'80-81:80-82'", "'80:80/http'", "'a:b'", "{published: 80}"] {
         assert_eq!(faults(&web(&format!("ports: [{bad}]"))).len(), 1, "{bad}");
     }
@@ -293,4 +288,32 @@ fn numbers_and_flags_may_come_from_variables() {
     assert_eq!(service.mode.replicated.unwrap().replicas, Some(3));
     assert!(service.task_template.container_spec.unwrap().tty);
     assert_eq!(container("environment: {A: 1, B: true, C: }").env, ["A=1", "B=true", "C"]);
+}
+
+// Promise: network-host-ip
+#[test]
+fn host_ips_of_ports_become_a_label() {
+    let label = |lines: &str| {
+        let (mut stack, notes) = meaning(&web(lines)).unwrap();
+        assert_eq!(notes, [""; 0]);
+        let mut spec = stack.services.remove(0).spec;
+        (spec.labels.remove(docker_api::HOST_IP_LABEL).unwrap_or_default(), spec.endpoint_spec.unwrap().ports.len())
+    };
+    for (ports, expected, count) in [
+        ("'127.0.0.1:8080:80', '81:81'", "127.0.0.1:8080/tcp", 2),
+        ("'127.0.0.1:53:53/udp', '[::1]:53:53/udp'", "127.0.0.1:53/udp,[::1]:53/udp", 1),
+        ("'::1:6000-6001:6000-6001'", "[::1]:6000-6001/tcp", 2),
+        ("'127.0.0.1::80'", "127.0.0.1::80/tcp", 1),
+        ("{target: 80, published: 8080, host_ip: 10.0.0.5, mode: host}", "10.0.0.5:8080/tcp", 1),
+        ("'0.0.0.0:80:80', '[::]:80:80'", "", 1),
+    ] {
+        assert_eq!(label(&format!("ports: [{ports}]")), (expected.to_owned(), count), "{ports}");
+    }
+    for bad in [
+        "ports: ['localhost:80:80']",
+        "ports: [{target: 80, host_ip: nowhere}]",
+        "ports: ['80:80']\ndeploy: {labels: {swarmlite.publish.host-ip: '127.0.0.1:81'}}",
+    ] {
+        assert_eq!(faults(&web(bad)).len(), 1, "{bad}");
+    }
 }

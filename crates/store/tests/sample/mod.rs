@@ -229,7 +229,14 @@ fn mount() -> Mount {
 }
 
 fn port(mode: PublishMode) -> PortConfig {
-    PortConfig { name: "http".into(), protocol: Protocol::Udp, target_port: 80, published_port: 8080, mode }
+    PortConfig {
+        name: "http".into(),
+        protocol: Protocol::Udp,
+        target_port: 80,
+        published_port: 8080,
+        mode,
+        host_ips: Vec::new(),
+    }
 }
 
 pub(crate) fn service() -> Service {

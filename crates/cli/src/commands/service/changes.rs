@@ -7,7 +7,7 @@ use super::removal::{Removals, take};
 use crate::error::CliError;
 use crate::opts::{self, NamedPorts, Ports, key, to_map};
 use docker_api::{Driver, GenericResource, HealthConfig, Mount, PlacementPreference, PortConfig, ServiceSpec, Ulimit};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Puts each new entry in the place of the one with the same key, or at the end.
 fn put<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
@@ -114,17 +114,23 @@ pub(super) fn preferences(flags: &Flags, gone: &mut Removals, spec: &mut Service
 
 /// `--publish`
 pub(super) fn ports(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
-    let ports = &mut endpoint(spec).ports;
+    endpoint(spec);
+    spec.edit_ports(|ports| change_ports(flags, gone, ports))
+}
+
+fn change_ports(flags: &Flags, gone: &mut Removals, ports: &mut Vec<PortConfig>) -> Result<(), CliError> {
     let add: Vec<PortConfig> = flags.many::<Ports>("publish").into_iter().flat_map(|p| p.0).collect();
     if flags.creates() {
         *ports = add;
         return Ok(());
     }
+    let key = |p: &PortConfig| format!("{}:{}/{}/{}", p.published_port, p.target_port, p.protocol, p.publish_mode);
+    let added: BTreeSet<String> = add.iter().map(key).collect();
     let named = flags.many::<NamedPorts>("publish-rm");
     let in_vain: Vec<&NamedPorts> = named.iter().filter(|named| !named.take(ports)).collect();
     for named in in_vain {
         // What this very command wants published is meant to stay.
-        if let Some(port) = ports.iter().find(|p| named.is_near(p) && !add.contains(p)) {
+        if let Some(port) = ports.iter().find(|p| named.is_near(p) && !added.contains(&key(p))) {
             return Err(CliError::text(format!(
                 "--publish-rm {}: the service publishes no such port, but it does publish {port}; to remove that one, name it so",
                 named.text(),
@@ -133,13 +139,28 @@ pub(super) fn ports(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) 
         }
         gone.note("publish-rm", named.text(), false);
     }
-    let key = |p: &PortConfig| format!("{}:{}/{}/{}", p.published_port, p.target_port, p.protocol, p.publish_mode);
+    let mut positions: BTreeMap<String, usize> = ports.iter().enumerate().map(|(at, p)| (key(p), at)).collect();
     for new in add {
-        if !ports.iter().any(|p| key(p) == key(&new)) {
-            ports.push(new);
+        let at = *positions.entry(key(&new)).or_insert(ports.len());
+        match ports.get_mut(at) {
+            None => ports.push(new),
+            Some(port) if new.host_ips.is_empty() && !port.host_ips.is_empty() => {
+                return Err(CliError::text(format!(
+                    "--publish-add {}: the port is bound to {}; to open it on all addresses, also pass it to --publish-rm",
+                    opts::long_form(port),
+                    opts::host_prefixes(port).join(", ")
+                )));
+            }
+            Some(port) => {
+                // A specific address replaces `0.0.0.0` and `::`, just as it binds a port that had no address.
+                if new.host_ips.iter().any(|address| !address.is_unspecified()) {
+                    port.host_ips.retain(|address| !address.is_unspecified());
+                }
+                port.host_ips.extend(new.host_ips);
+            }
         }
     }
-    ports.sort_by_key(key);
+    ports.sort_by_cached_key(key);
     Ok(())
 }
 

@@ -103,26 +103,29 @@ fn mode_and_replicas(service: &Service) -> (&'static str, String) {
 
 /// Published ports of the routing mesh; neighbours in one go: `*:8000-8002->80-82/tcp`.
 fn ports(ports: &[PortConfig]) -> String {
-    let mut mesh: Vec<&PortConfig> = ports.iter().filter(|p| p.publish_mode == "ingress").collect();
-    mesh.sort_by_key(|p| (p.protocol.clone(), p.published_port, p.target_port));
-    let mut runs: Vec<(&str, u32, u32, u32)> = Vec::new();
-    for port in mesh {
+    let mesh = ports.iter().filter(|p| p.publish_mode == "ingress");
+    let mut mesh: Vec<(String, &PortConfig)> =
+        mesh.flat_map(|port| opts::host_prefixes(port).into_iter().map(move |host| (host, port))).collect();
+    mesh.sort_by_key(|(host, p)| (p.protocol.clone(), host.clone(), p.published_port, p.target_port));
+    let mut runs: Vec<(String, &str, u32, u32, u32)> = Vec::new();
+    for (host, port) in mesh {
         match runs.last_mut() {
-            Some((protocol, published, target, length))
-                if *protocol == port.protocol
+            Some((address, protocol, published, target, length))
+                if *address == host
+                    && *protocol == port.protocol
                     && *published + *length == port.published_port
                     && *target + *length == port.target_port =>
             {
                 *length += 1;
             }
-            _ => runs.push((&port.protocol, port.published_port, port.target_port, 1)),
+            _ => runs.push((host, &port.protocol, port.published_port, port.target_port, 1)),
         }
     }
     let range = |first: u32, length: u32| {
         if length == 1 { first.to_string() } else { format!("{first}-{}", first + length - 1) }
     };
-    let shown = runs.iter().map(|(protocol, published, target, length)| {
-        format!("*:{}->{}/{protocol}", range(*published, *length), range(*target, *length))
+    let shown = runs.iter().map(|(host, protocol, published, target, length)| {
+        format!("{host}:{}->{}/{protocol}", range(*published, *length), range(*target, *length))
     });
     shown.collect::<Vec<_>>().join(", ")
 }

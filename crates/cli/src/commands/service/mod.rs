@@ -9,6 +9,8 @@ mod flag_table;
 mod flags;
 #[cfg(test)]
 mod golden_tests;
+#[cfg(test)]
+mod host_ip_tests;
 mod list;
 pub(crate) mod logs;
 mod places;

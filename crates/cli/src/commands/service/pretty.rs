@@ -259,6 +259,7 @@ fn endpoint(out: &mut String, service: &Service, spec: Option<&EndpointSpec>) ->
                 "\n PublishedPort = {}\n  Protocol = {}\n  TargetPort = {}\n  PublishMode = {}",
                 p.published_port, p.protocol, p.target_port, p.publish_mode
             )?;
+            p.host_ips.iter().try_for_each(|address| write!(out, "\n  HostIP = {address}"))?;
         }
         out.push(' ');
     }

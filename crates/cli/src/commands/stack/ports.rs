@@ -2,7 +2,7 @@
 
 use docker_api::{PortConfig, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The order in which services are to be changed, as their places among `wanted`: who gives up a port comes before who gets it, as far
 /// as `depends_on` lets it. Otherwise they stay as they were.
@@ -26,11 +26,9 @@ pub(super) fn in_the_way(ordered: &[&ServiceSpec], there: &BTreeMap<String, Serv
         let mut spec = there.get(&late.name)?.spec.clone();
         let may_wait = late.labels.contains_key(DEPENDS_ON_LABEL);
         let others = ordered.iter().enumerate().filter(|(other, _)| *other < at || may_wait && *other > at);
-        let wanted: Vec<&PortConfig> = others.flat_map(|(_, other)| ports(other)).collect();
-        let has = &mut spec.endpoint_spec.as_mut()?.ports;
-        let before = has.len();
-        has.retain(|port| !wanted.iter().any(|wanted| is_same(wanted, port)));
-        let is_less = has.len() < before;
+        let wanted = PortSet::of(others.flat_map(|(_, other)| ports(other)));
+        let is_less = ports(&spec).any(|port| wanted.conflicts(port));
+        spec.edit_ports(|ports| ports.retain(|port| !wanted.conflicts(port)));
         let is_job = spec.mode.replicated_job.is_some() || spec.mode.global_job.is_some();
         (is_less && !is_job).then_some(spec)
     };
@@ -41,11 +39,10 @@ pub(super) fn in_the_way(ordered: &[&ServiceSpec], there: &BTreeMap<String, Serv
 /// have them, and a port's number changes nothing in where tasks go.
 pub(super) fn take_as_free<'a>(spec: &mut ServiceSpec, givers: impl Iterator<Item = &'a Service>) {
     let own = spec.name.clone();
-    let given: Vec<&PortConfig> = givers.filter(|s| s.spec.name != own).flat_map(|s| ports(&s.spec)).collect();
-    let wanted = spec.endpoint_spec.iter_mut().flat_map(|endpoint| &mut endpoint.ports);
-    for port in wanted.filter(|port| given.iter().any(|given| is_same(given, port))) {
-        port.published_port = 0;
-    }
+    let given = PortSet::of(givers.filter(|s| s.spec.name != own).flat_map(|s| ports(&s.spec)));
+    spec.edit_ports(|ports| {
+        ports.iter_mut().filter(|port| given.conflicts(port)).for_each(|port| port.published_port = 0);
+    });
 }
 
 fn comes_after(spec: &ServiceSpec, name: &str) -> bool {
@@ -54,7 +51,8 @@ fn comes_after(spec: &ServiceSpec, name: &str) -> bool {
 }
 
 fn clash(a: &ServiceSpec, b: &ServiceSpec) -> bool {
-    ports(a).any(|port| ports(b).any(|other| is_same(port, other)))
+    let other = PortSet::of(ports(b));
+    ports(a).any(|port| other.conflicts(port))
 }
 
 /// Those whose number somebody has named.
@@ -62,10 +60,19 @@ fn ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortConfig> {
     spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.published_port != 0)
 }
 
-/// Two services cannot both have it. On the nodes of their tasks alone they can: the scheduler keeps these apart.
-fn is_same(a: &PortConfig, b: &PortConfig) -> bool {
-    (a.published_port, &a.protocol) == (b.published_port, &b.protocol)
-        && (a.publish_mode != "host" || b.publish_mode != "host")
+/// Published ports as (number, protocol, is in host mode).
+struct PortSet(BTreeSet<(u32, String, bool)>);
+
+impl PortSet {
+    fn of<'a>(ports: impl Iterator<Item = &'a PortConfig>) -> PortSet {
+        PortSet(ports.map(|port| (port.published_port, port.protocol.clone(), port.publish_mode == "host")).collect())
+    }
+
+    /// Whether another service cannot have this port. Two in host mode do not conflict: the scheduler keeps their tasks apart.
+    fn conflicts(&self, port: &PortConfig) -> bool {
+        let has = |is_host| self.0.contains(&(port.published_port, port.protocol.clone(), is_host));
+        has(false) || port.publish_mode != "host" && has(true)
+    }
 }
 
 #[cfg(test)]

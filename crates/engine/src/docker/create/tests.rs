@@ -102,6 +102,7 @@ fn every_field_reaches_its_place() {
                 target_port: 53,
                 published_port: 5353,
                 mode: PublishMode::Host,
+                host_ips: Vec::new(),
             },
             PortConfig {
                 name: text(""),
@@ -109,6 +110,7 @@ fn every_field_reaches_its_place() {
                 target_port: 80,
                 published_port: 0,
                 mode: PublishMode::Host,
+                host_ips: Vec::new(),
             },
         ],
         networks: vec![
@@ -325,4 +327,19 @@ fn options_without_a_log_driver_are_for_the_engine_s_own() {
         let json = serde_json::to_value(body(&container, NEW).unwrap()).unwrap();
         assert_eq!(json["HostConfig"]["LogConfig"], shown);
     }
+}
+
+// Promise: network-host-ip
+#[test]
+fn bound_port_has_one_binding_per_address() {
+    let port = PortConfig {
+        name: text(""),
+        protocol: Protocol::Tcp,
+        target_port: 80,
+        published_port: 8080,
+        mode: PublishMode::Host,
+        host_ips: vec![[127, 0, 0, 1].into(), "::1".parse().unwrap()],
+    };
+    let bindings = json!([{"HostIp": "127.0.0.1", "HostPort": "8080"}, {"HostIp": "::1", "HostPort": "8080"}]);
+    assert_eq!(serde_json::to_value(ports(&[port]).1).unwrap(), json!({ "80/tcp": bindings }));
 }

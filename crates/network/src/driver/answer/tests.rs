@@ -68,16 +68,26 @@ fn published_ports_are_answered_the_way_they_came() {
     assert!(state.is_used() && state.sandboxes().is_empty(), "no service is called there");
 
     // Ports of this node alone: the engine leaves them to whoever has the container's way out.
-    let with = |port: u16| {
-        let port = json!({ "Proto": 6, "IP": "", "Port": 80, "HostIP": "", "HostPort": port, "HostPortEnd": port });
+    let with = |port: u16, at: &str| {
+        let port = json!({ "Proto": 6, "IP": "", "Port": 80, "HostIP": at, "HostPort": port, "HostPortEnd": port });
         let options = json!({ "com.docker.network.portmap": [port], "com.docker.network.endpoint.exposedports": [] });
         let body = json!({ "NetworkID": NETWORK, "EndpointID": ENDPOINT, "Options": options }).to_string();
         ask(state.clone(), "NetworkDriver.ProgramExternalConnectivity", body.as_bytes())
     };
-    let (open, said, _) = with(8081);
-    let target = ("10.0.1.5".parse().unwrap(), 80);
-    assert_eq!((said, open.host_ports().collect()), (Ok(json!({})), vec![(Protocol::Tcp, 8081, target)]));
-    assert!(matches!(with(0).1, Err(Refusal::AnyPort(80))));
+    let (open, said, _) = with(8081, "");
+    let container = "10.0.1.5".parse().unwrap();
+    let port = |host_ips| model::PortConfig {
+        name: String::new(),
+        protocol: Protocol::Tcp,
+        target_port: 80,
+        published_port: 8081,
+        mode: model::PublishMode::Host,
+        host_ips,
+    };
+    assert_eq!((said, open.host_ports().collect()), (Ok(json!({})), vec![(container, vec![port(Vec::new())])]));
+    let bound: Vec<_> = with(8081, "127.0.0.1").0.host_ports().collect();
+    assert_eq!(bound, [(container, vec![port(vec![[127, 0, 0, 1].into()])])]);
+    assert!(matches!(with(0, "").1, Err(Refusal::AnyPort(80))));
     let revoke = json!({ "NetworkID": NETWORK, "EndpointID": ENDPOINT }).to_string();
     let (state, ..) = ask(open, "NetworkDriver.RevokeExternalConnectivity", revoke.as_bytes());
     assert_eq!(state.host_ports().count(), 0);

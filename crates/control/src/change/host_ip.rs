@@ -1,0 +1,25 @@
+//! The upgrade gate for published ports that are bound to host addresses.
+
+use super::Refusal;
+use model::persisted::FORMAT_WITH_HOST_IPS;
+use model::{Node, NodeState, PortConfig, ServiceSpec};
+use std::collections::BTreeSet;
+use store::Snapshot;
+
+/// Rejects newly bound ports while a node runs an older release. An older manager would lose them from its state, and an older worker
+/// would keep them closed. A worker that is down does not count: it loses nothing.
+pub(super) fn check_supported(state: &Snapshot, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Refusal> {
+    if bound_ports(spec).is_subset(&old.map(bound_ports).unwrap_or_default()) {
+        return Ok(());
+    }
+    let is_outdated = |node: &Node| match &node.description {
+        Some(description) if description.reads_format >= FORMAT_WITH_HOST_IPS => false,
+        Some(_) => node.manager.is_some() || node.status.state != NodeState::Down,
+        None => node.manager.is_some(),
+    };
+    state.nodes().find(|node| is_outdated(node)).map_or(Ok(()), |node| Err(Refusal::HostIpUnsupported(node.id.clone())))
+}
+
+fn bound_ports(spec: &ServiceSpec) -> BTreeSet<&PortConfig> {
+    spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| !port.host_ips.is_empty()).collect()
+}

@@ -1,0 +1,60 @@
+//! Matching of a service's requested ports with the ports allocated to it.
+
+use crate::{PortConfig, ServiceSpec};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+impl ServiceSpec {
+    /// Pairs each ingress port of the spec with its entry in `allocated`, if it has one. A port without a published number gets an
+    /// entry whose number the spec does not name elsewhere.
+    pub fn match_mesh_ports<'a>(
+        &'a self,
+        allocated: &'a [PortConfig],
+    ) -> impl Iterator<Item = (&'a PortConfig, Option<&'a PortConfig>)> {
+        let named: BTreeSet<_> = self.mesh_ports().filter_map(PortConfig::fixed).collect();
+        let key = |port: &'a PortConfig, number: u16| (port.protocol, number, port.target_port, &port.name, port.mode);
+        let mut unmatched: BTreeMap<_, VecDeque<&PortConfig>> = BTreeMap::new();
+        for port in allocated {
+            let number = if named.contains(&(port.protocol, port.published_port)) { port.published_port } else { 0 };
+            unmatched.entry(key(port, number)).or_default().push_back(port);
+        }
+        self.mesh_ports()
+            .map(move |port| (port, unmatched.get_mut(&key(port, port.published_port)).and_then(VecDeque::pop_front)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::persisted::decode;
+    use crate::{EndpointSpec, Protocol, PublishMode, testing};
+
+    #[test]
+    fn unnumbered_port_does_not_take_a_named_number() {
+        let mut spec = testing::service("web").spec;
+        let ports = [0, 8080, 0, 9090].map(testing::port).into();
+        spec.endpoint = Some(EndpointSpec { ports, ..EndpointSpec::default() });
+        let allocated = [8080, 30000].map(testing::port);
+        let matched = spec.match_mesh_ports(&allocated).map(|(_, port)| port.map(|port| port.published_port));
+        assert_eq!(matched.collect::<Vec<_>>(), [Some(30000), Some(8080), None, None]);
+    }
+
+    // Promise: network-host-ip
+    #[test]
+    fn older_release_reads_a_bound_port_as_closed() {
+        #[derive(Debug, PartialEq, serde::Deserialize)]
+        struct ReleasedPort {
+            name: String,
+            protocol: Protocol,
+            target_port: u16,
+            published_port: u16,
+            mode: PublishMode,
+        }
+        let bound = PortConfig { host_ips: vec![[127, 0, 0, 1].into(), "::1".parse().unwrap()], ..testing::port(8080) };
+        for (port, numbers) in [(bound, (0, 0)), (testing::port(8080), (8080, 80))] {
+            let bytes = rmp_serde::to_vec_named(&port).unwrap();
+            assert_eq!(decode::<PortConfig>(&bytes).unwrap(), port);
+            let old: ReleasedPort = decode(&bytes).unwrap();
+            assert_eq!((old.published_port, old.target_port), numbers);
+        }
+    }
+}

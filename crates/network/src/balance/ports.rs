@@ -1,0 +1,234 @@
+//! A node's published ports, and their chains and set elements in the mesh's nftables table.
+//!
+//! The cost of loading them is linear. The kernel needs quadratic time for anonymous maps, so a rule has one only if it stands for
+//! more than [`PLAIN_RULES_MAX`] ports or backends.
+
+use super::script::{elements, one_of};
+use model::{PortConfig, Protocol};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::sync::Arc;
+
+/// A service with at most this many ports and backends gets a chain per port, with a rule per backend.
+const PLAIN_RULES_MAX: usize = 8;
+
+/// A protocol and a published port number.
+pub(super) type Port = (Protocol, u16);
+
+/// The ready containers behind a service's ports. Both lists are sorted.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Backends {
+    /// The containers that receive new connections.
+    pub(super) active: Arc<[Ipv4Addr]>,
+    /// Containers on other nodes, while the service prefers this node's. They keep their existing UDP flows.
+    pub(super) standby: Vec<Ipv4Addr>,
+}
+
+/// The containers that a published port forwards to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Upstream {
+    /// Their addresses: sorted, and never empty.
+    pub addresses: Arc<[Ipv4Addr]>,
+    /// Their port.
+    pub port: u16,
+}
+
+/// The published ports that have at least one backend.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct PortTable {
+    ports: BTreeMap<Port, Entry>,
+    /// Each chain is named after its lowest port.
+    chains: BTreeMap<Port, Chain>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Entry {
+    chain: Port,
+    target: u16,
+    /// Empty for all addresses.
+    host_ips: Vec<IpAddr>,
+}
+
+/// Ports of one protocol that share their backends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Chain {
+    backends: Arc<Backends>,
+    /// Target ports by published port.
+    targets: BTreeMap<u16, u16>,
+}
+
+/// An element of a verdict map: the IPv4 address that a port is bound to, the port, and its chain.
+type Element = (Option<Ipv4Addr>, Port, Port);
+
+// === impl Entry ===
+
+impl Entry {
+    /// The IPv4 addresses that the port is open on; `None` stands for all.
+    fn ipv4(&self) -> impl Iterator<Item = Option<Ipv4Addr>> {
+        let bound = self.host_ips.iter().filter_map(|address| match address {
+            IpAddr::V4(v4) => Some(Some(*v4).filter(|v4| !v4.is_unspecified())),
+            IpAddr::V6(_) => None,
+        });
+        bound.chain(self.host_ips.is_empty().then_some(None))
+    }
+
+    /// The IPv6 addresses that the port is open on.
+    fn ipv6(&self) -> impl Iterator<Item = Ipv6Addr> {
+        let bound = self.host_ips.iter().filter_map(|ip| if let IpAddr::V6(v6) = ip { Some(*v6) } else { None });
+        bound.chain(self.host_ips.is_empty().then_some(Ipv6Addr::UNSPECIFIED))
+    }
+}
+
+// === impl PortTable ===
+
+impl PortTable {
+    /// Adds the ports of one service or container. A port that is already in the table keeps its backends.
+    pub(super) fn add<'a>(&mut self, ports: impl IntoIterator<Item = &'a PortConfig>, backends: Backends) {
+        if backends.active.is_empty() {
+            return;
+        }
+        let ports = ports.into_iter().filter_map(|port| Some((port.fixed()?, port)));
+        let ports: BTreeMap<Port, &PortConfig> = ports.filter(|(key, _)| !self.ports.contains_key(key)).collect();
+        let shares_chains = ports.len().max(backends.active.len()) > PLAIN_RULES_MAX;
+        let (backends, mut lowest) = (Arc::new(backends), BTreeMap::new());
+        for (key, port) in ports {
+            let chain = if shares_chains { *lowest.entry(port.protocol).or_insert(key) } else { key };
+            let new = || Chain { backends: Arc::clone(&backends), targets: BTreeMap::new() };
+            self.chains.entry(chain).or_insert_with(new).targets.insert(port.published_port, port.target_port);
+            self.ports.insert(key, Entry { chain, target: port.target_port, host_ips: port.host_ips.clone() });
+        }
+    }
+
+    pub(super) fn ports(&self) -> impl Iterator<Item = Port> {
+        self.ports.keys().copied()
+    }
+
+    /// Returns the containers that receive a port's new connections.
+    pub(super) fn upstream(&self, port: Port) -> Option<Upstream> {
+        let entry = self.ports.get(&port)?;
+        Some(Upstream { addresses: Arc::clone(&self.backends(entry).active), port: entry.target })
+    }
+
+    /// Returns the IPv6 addresses that a port is open on.
+    pub(super) fn ipv6_addresses(&self, port: Port) -> impl Iterator<Item = Ipv6Addr> {
+        self.ports.get(&port).into_iter().flat_map(Entry::ipv6)
+    }
+
+    fn backends(&self, entry: &Entry) -> &Backends {
+        &self.chains[&entry.chain].backends
+    }
+
+    /// Whether the rules translate connections to this address and port.
+    pub(super) fn is_open(&self, protocol: Protocol, at: SocketAddrV4) -> bool {
+        let entry = self.ports.get(&(protocol, at.port()));
+        entry.is_some_and(|entry| entry.ipv4().any(|address| address.is_none_or(|address| address == *at.ip())))
+    }
+
+    /// Whether a flow without a connection may continue from a published address to a container.
+    pub(super) fn forwards(&self, protocol: Protocol, published: SocketAddrV4, container: SocketAddrV4) -> bool {
+        let is_backend = |entry: &Entry| entry.target == container.port() && self.backends(entry).has(container.ip());
+        self.is_open(protocol, published) && self.ports.get(&(protocol, published.port())).is_some_and(is_backend)
+    }
+
+    /// Whether tracked UDP flows may be stale: a port was opened, closed or rebound, or lost a backend.
+    pub(super) fn invalidates_udp_flows(&self, made: &PortTable) -> bool {
+        let is_udp = |(port, _): &(&Port, &Entry)| port.0 == Protocol::Udp;
+        if !self.ports.iter().filter(is_udp).map(|p| p.0).eq(made.ports.iter().filter(is_udp).map(|p| p.0)) {
+            return true;
+        }
+        let mut compared = BTreeSet::new();
+        self.ports.iter().filter(is_udp).any(|(port, now)| {
+            let before = &made.ports[port];
+            let (old, new) = (made.backends(before), self.backends(now));
+            (before.target, &before.host_ips) != (now.target, &now.host_ips)
+                || compared.insert((before.chain, now.chain))
+                    && !old.active.iter().chain(&old.standby).all(|address| new.has(address))
+        })
+    }
+
+    /// Writes the commands that turn `made` into this table. `marking` holds the statements that precede each translation.
+    pub(super) fn write_changes(&self, made: &PortTable, marking: &str, text: &mut String) {
+        let (before, now) = (made.elements(), self.elements());
+        write_elements(text, "delete", before.difference(&now));
+        for name in made.chains.keys().filter(|name| !self.chains.contains_key(name)).map(chain_name) {
+            let _ = writeln!(text, "flush chain ip swarmlite_mesh {name}\ndelete chain ip swarmlite_mesh {name}");
+        }
+        for (name, chain) in &self.chains {
+            let verb = match made.chains.get(name) {
+                None => "add",
+                Some(old) if old.backends.active != chain.backends.active || old.targets != chain.targets => "flush",
+                Some(_) => continue,
+            };
+            let _ = writeln!(text, "{verb} chain ip swarmlite_mesh {}", chain_name(name));
+            chain.write_rules(name, marking, text);
+        }
+        write_elements(text, "add", now.difference(&before));
+    }
+
+    fn elements(&self) -> BTreeSet<Element> {
+        self.ports.iter().flat_map(|(port, entry)| entry.ipv4().map(|address| (address, *port, entry.chain))).collect()
+    }
+}
+
+// === impl Backends, Chain ===
+
+impl Backends {
+    fn has(&self, address: &Ipv4Addr) -> bool {
+        self.active.binary_search(address).is_ok() || self.standby.binary_search(address).is_ok()
+    }
+}
+
+impl Chain {
+    fn write_rules(&self, name: &Port, marking: &str, text: &mut String) {
+        let (protocol, backends) = (keyword(name.0), &self.backends.active);
+        let rule = format!("add rule ip swarmlite_mesh {} meta l4proto {protocol}", chain_name(name));
+        let target = match (self.targets.len(), self.targets.first_key_value()) {
+            (1, Some((_, target))) => format!(" : {target}"),
+            _ if self.targets.iter().all(|(published, target)| published == target) => String::new(),
+            _ => {
+                let pairs: Vec<String> = self.targets.iter().map(|(from, to)| format!("{from} : {to}")).collect();
+                format!(" : {protocol} dport map {{ {} }}", pairs.join(", "))
+            }
+        };
+        if self.targets.len() > 1 || backends.len() > PLAIN_RULES_MAX {
+            let _ = write!(text, "{rule} {marking} dnat to ");
+            one_of(text, backends);
+            let _ = writeln!(text, "{target}");
+            return;
+        }
+        // Each rule takes an equal share of the connections that the previous ones left.
+        for (backend, left) in backends.iter().zip((1..=backends.len()).rev()) {
+            let share = if left > 1 { format!(" numgen random mod {left} == 0") } else { String::new() };
+            let _ = writeln!(text, "{rule}{share} {marking} dnat to {backend}{target}");
+        }
+    }
+}
+
+fn write_elements<'a>(text: &mut String, verb: &str, all: impl Iterator<Item = &'a Element>) {
+    let (bound, unbound): (Vec<&Element>, Vec<&Element>) = all.partition(|(address, ..)| address.is_some());
+    let key = |(address, (protocol, port), _): &Element| {
+        let address = address.map(|address| format!("{address} . ")).unwrap_or_default();
+        format!("{address}{} . {port}", keyword(*protocol))
+    };
+    let with_verdict = |element: &Element| match verb {
+        "add" => format!("{} : goto {}", key(element), chain_name(&element.2)),
+        _ => key(element),
+    };
+    for (map, set, changed) in [("ports", "open", unbound), ("bound_ports", "bound_open", bound)] {
+        elements(text, verb, map, changed.iter().copied().map(with_verdict));
+        elements(text, verb, set, changed.iter().copied().map(key));
+    }
+}
+
+fn chain_name((protocol, port): &Port) -> String {
+    format!("{}_{port}", keyword(*protocol))
+}
+
+fn keyword(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "tcp",
+        Protocol::Udp => "udp",
+        Protocol::Sctp => "sctp",
+    }
+}

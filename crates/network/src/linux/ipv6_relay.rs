@@ -1,0 +1,138 @@
+//! Published ports over IPv6. The ingress network is IPv4 only, so the data path accepts IPv6 clients itself and relays their TCP
+//! connections and UDP datagrams to the containers.
+
+mod tcp;
+mod udp;
+
+use crate::balance::Upstream;
+use model::Protocol;
+use seams::Tasks;
+use socket2::{Domain, Socket, Type};
+use sources::Slots;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddrV4, SocketAddrV6};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+/// TCP connections on all ports, in total and from one source. The same limits apply to UDP flows.
+const CLIENTS_MAX: (usize, usize) = (10_000, 8_000);
+/// The listen backlog; the kernel may allow less.
+const BACKLOG: i32 = 4096;
+/// The interval between attempts to bind a port that another program uses.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The relay's listeners.
+pub(super) struct Ipv6Relay {
+    tasks: Tasks,
+    connections: Slots,
+    flows: Slots,
+    listeners: BTreeMap<(Protocol, SocketAddrV6), Listener>,
+}
+
+struct Listener {
+    upstream: watch::Sender<Upstream>,
+    task: JoinHandle<()>,
+}
+
+/// Round-robin selection among a port's current backends.
+struct BackendSelector {
+    upstream: watch::Receiver<Upstream>,
+    turn: usize,
+}
+
+// === impl Ipv6Relay ===
+
+impl Ipv6Relay {
+    /// Creates a relay without listeners.
+    pub(super) fn new(tasks: Tasks) -> Ipv6Relay {
+        let slots = || Slots::new(CLIENTS_MAX.0, CLIENTS_MAX.1);
+        Ipv6Relay { tasks, connections: slots(), flows: slots(), listeners: BTreeMap::new() }
+    }
+
+    /// Listens on exactly these ports. A listener stays open while its backends change, and established TCP connections continue.
+    pub(super) async fn update(&mut self, wanted: BTreeMap<(Protocol, SocketAddrV6), Upstream>) {
+        let closed: Vec<_> = self.listeners.extract_if(.., |key, _| !wanted.contains_key(key)).collect();
+        closed.iter().for_each(|(_, listener)| listener.task.abort());
+        for (_, listener) in closed {
+            // The port is free once the task has ended.
+            let _ = listener.task.await;
+        }
+        for ((protocol, at), upstream) in wanted {
+            if let Some(listener) = self.listeners.get(&(protocol, at)) {
+                listener.upstream.send_replace(upstream);
+                continue;
+            }
+            let (kind, slots) = match protocol {
+                Protocol::Tcp => (Type::STREAM, self.connections.clone()),
+                Protocol::Udp => (Type::DGRAM, self.flows.clone()),
+                Protocol::Sctp => continue,
+            };
+            let (upstream, receiver) = watch::channel(upstream);
+            let (backends, tasks) = (BackendSelector { upstream: receiver, turn: 0 }, self.tasks.clone());
+            // The first attempt is made here, so that the port is open when this function returns.
+            let bound = bind(kind, at);
+            let task = self.tasks.spawn("published port over IPv6", async move {
+                let Some(socket) = retry_bind(bound, kind, at).await else { return };
+                let served = match protocol {
+                    Protocol::Udp => udp::serve(socket, backends, slots).await,
+                    _ => tcp::serve(socket, backends, slots, tasks).await,
+                };
+                if let Err(error) = served {
+                    tracing::warn!(%error, "failed to serve published port {at}");
+                }
+            });
+            self.listeners.insert((protocol, at), Listener { upstream, task });
+        }
+    }
+}
+
+/// Retries a failed bind until it succeeds. Returns `None` if the host has no IPv6.
+async fn retry_bind(first: io::Result<Socket>, kind: Type, at: SocketAddrV6) -> Option<Socket> {
+    match first {
+        Ok(socket) => return Some(socket),
+        Err(error) if error.raw_os_error() == Some(nix::libc::EAFNOSUPPORT) => return None,
+        Err(error) => tracing::warn!(%error, "failed to open published port {at}; retrying"),
+    }
+    loop {
+        sleep(RETRY_INTERVAL).await;
+        if let Ok(socket) = bind(kind, at) {
+            return Some(socket);
+        }
+    }
+}
+
+fn bind(kind: Type, at: SocketAddrV6) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV6, kind, None)?;
+    // The nftables rules handle IPv4.
+    socket.set_only_v6(true)?;
+    // The address may belong to another node, or appear later.
+    socket.set_freebind_v6(true)?;
+    socket.set_nonblocking(true)?;
+    if kind == Type::STREAM {
+        socket.set_reuse_address(true)?;
+        socket.bind(&at.into())?;
+        socket.listen(BACKLOG)?;
+    } else {
+        nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Ipv6RecvPacketInfo, &true)?;
+        socket.bind(&at.into())?;
+    }
+    Ok(socket)
+}
+
+// === impl BackendSelector ===
+
+impl BackendSelector {
+    fn select(&mut self) -> Option<SocketAddrV4> {
+        let upstream = self.upstream.borrow();
+        self.turn = (self.turn + 1).checked_rem(upstream.addresses.len())?;
+        Some(SocketAddrV4::new(upstream.addresses[self.turn], upstream.port))
+    }
+
+    fn contains(&self, backend: SocketAddrV4) -> bool {
+        let upstream = self.upstream.borrow();
+        upstream.port == backend.port() && upstream.addresses.binary_search(backend.ip()).is_ok()
+    }
+}

@@ -1,0 +1,81 @@
+//! Isolation between tasks with published ports and the engine's bridge networks.
+
+use super::*;
+
+const DATABASE: &str = "172.30.0.2";
+const NEIGHBOR: &str = "172.31.0.2";
+
+impl Bench {
+    /// Adds a bridge `.1` to the first node, with a server at `.2` behind the bridge port `port`.
+    fn add_bridge(&mut self, bridge: &str, port: &str, at: &'static str) {
+        let (node, host, gateway) = (self.lab.host(NODES[0]), self.lab.add(at), at.replace(".0.2", ".0.1"));
+        for command in [
+            format!("-n {node} link add {bridge} type bridge"),
+            format!("-n {node} addr add {gateway}/16 dev {bridge}"),
+            format!("-n {node} link set {bridge} up"),
+            format!("-n {node} link add {port} type veth peer name eth0 netns {host}"),
+            format!("-n {node} link set {port} master {bridge} up"),
+            format!("-n {host} addr add {at}/16 dev eth0"),
+            format!("-n {host} link set eth0 up"),
+            format!("-n {host} route add default via {gateway}"),
+        ] {
+            ip(&command);
+        }
+        self.lab.serve(at);
+    }
+
+    fn iptables(&self, commands: &[&str]) {
+        for command in commands {
+            ip(&format!("netns exec {} iptables {command}", self.lab.host(NODES[0])));
+        }
+    }
+}
+
+// Promise: network-isolation
+#[test]
+fn kernel_task_reaches_only_published_ports_on_bridges() {
+    let mut bench = Bench::new("ib");
+    // No firewall protects these networks, and they are newer than the rules.
+    bench.add_bridge("custom-name", "veth1a2b3c4", DATABASE);
+    bench.add_bridge("br-lan", "enp1s0", NEIGHBOR);
+    bench.iptables(&["-t nat -A PREROUTING -p tcp --dport 5432 -j DNAT --to-destination 172.30.0.2:80"]);
+    let task = CONTAINERS[0];
+    assert_eq!(bench.lab.connect(task, "10.1.0.21:5432").unwrap().1, DATABASE, "a port that the engine publishes");
+    assert_eq!(bench.lab.connect(task, "172.31.0.2:80").unwrap().1, NEIGHBOR, "a host behind an uplink bridge");
+    assert_eq!(bench.lab.connect(NODES[0], "172.30.0.2:80").unwrap().1, DATABASE, "the node itself");
+    assert_eq!(who(bench.seen(DATABASE, "10.1.0.21:8080")), CONTAINERS, "replies to a container on a bridge");
+    bench.lab.connect(task, "172.30.0.2:80").expect_err("the port is not published");
+    ip(&format!("netns exec {} nft delete table bridge swarmlite_mesh", bench.lab.host(NODES[0])));
+    assert_eq!(bench.lab.connect(task, "172.30.0.2:80").unwrap().1, DATABASE, "only our rules block it");
+}
+
+// Promise: network-isolation
+#[test]
+fn kernel_upgrade_restores_isolation_and_keeps_connections() {
+    let mut bench = Bench::new("iu");
+    bench.add_bridge("br-internal", "veth1a2b3c4", DATABASE);
+    // An engine with an internal network, and the chain of the previous release.
+    bench.iptables(&[
+        "-P FORWARD DROP",
+        "-N DOCKER-USER",
+        "-N DOCKER-FORWARD",
+        "-A DOCKER-FORWARD -i br-internal ! -o br-internal -j DROP",
+        "-N SWARMLITE",
+        "-A SWARMLITE -i slwm+ -j ACCEPT",
+        "-A SWARMLITE -o slwm+ -j ACCEPT",
+        "-A FORWARD -j DOCKER-USER",
+        "-A FORWARD -j SWARMLITE",
+        "-A FORWARD -j DOCKER-FORWARD",
+    ]);
+    bench.lab.connect(DATABASE, "172.30.0.1:8080").expect("the previous rules bypass the engine's");
+    let mut streams = [(CLIENT, "10.1.0.21:8080"), (CLIENT, "10.1.0.22:8080")]
+        .map(|(from, to)| bench.lab.connect(from, to).unwrap().0);
+    bench.nodes[0].restart();
+    streams.iter_mut().for_each(|stream| repeats(stream).unwrap());
+    for node in NODES {
+        assert_eq!(bench.seen(CLIENT, &format!("{node}:8080")), all_as(CLIENT), "through {node}");
+    }
+    bench.lab.serve(CLIENT);
+    assert_eq!(bench.lab.connect(CONTAINERS[0], "10.1.0.29:80").unwrap().1, CLIENT, "tasks still reach other hosts");
+    bench.lab.connect(DATABASE, "172.30.0.1:8080").expect_err("the network is internal");
+}
