@@ -14,6 +14,9 @@ pub const FORMAT_WITH_NETWORKS: u32 = 2;
 /// immediately, so updates create none while the swarm has such a manager ([`crate::Node::knows_standby_tasks`]).
 pub const FORMAT_WITH_STANDBY_TASKS: u32 = 3;
 
+/// The first format in which a published port can be bound to host addresses ([`crate::PortConfig::host_ips`]).
+pub const FORMAT_WITH_HOST_IPS: u32 = 3;
+
 /// Arrays and maps inside each other. Our deepest object has about fifteen; a reader recurses, and its stack has an end: with
 /// the library's own bound (1024) two kilobytes from a worker could end a manager's process.
 pub const DEPTH_MAX: usize = 64;
