@@ -8,6 +8,7 @@ use network::{FabricError, Underlay, Wanted, driver};
 use seams::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,6 +17,8 @@ use tokio::time::{Instant, sleep};
 
 /// On each network that an engine has because of the swarm's: the id of the swarm's network. `NODE_LABEL` says which node made it.
 const NETWORK_LABEL: &str = "com.swarmlite.network";
+/// On an engine network for a subnet that was added to the ingress network: the subnet's number, from 2.
+const SUBNET_LABEL: &str = "com.swarmlite.subnet";
 
 /// For a network that another node of the machine makes.
 const OTHERS_LIMIT: Duration = Duration::from_secs(5);
@@ -46,6 +49,8 @@ pub struct NodeNetworks {
     pub silent: watch::Sender<BTreeSet<NodeId>>,
     /// The engine does not answer at the moment, and may have stopped all containers: others are better asked.
     pub engine_lost: watch::Sender<bool>,
+    /// See [`Wanted::mapped_hosts_dir`].
+    pub mapped_hosts_dir: watch::Sender<Option<PathBuf>>,
     /// Why its containers cannot be on any, and what to do about it.
     pub unavailable: Option<String>,
     /// The links that they go over, for whoever wants to know which ways between nodes are open; `None` where networks are pretended.
@@ -98,7 +103,7 @@ pub(crate) struct EngineNetworks {
     /// Some may be there that this agent made.
     any: AtomicBool,
     /// What the engine calls those that it was asked for: some could not get their own name there.
-    names: parking_lot::Mutex<BTreeMap<NetworkId, String>>,
+    names: parking_lot::Mutex<BTreeMap<(NetworkId, Option<String>), String>>,
 }
 
 /// A place of a task's container, and the network, where it is the swarm's.
@@ -138,8 +143,8 @@ impl NodeNetworks {
     /// containers. Follows them until `tasks` stop.
     pub fn for_data_path(&self, tasks: &Tasks) -> watch::Receiver<Option<Arc<Wanted>>> {
         let (mut told, mut silent) = (self.wanted.subscribe(), self.silent.subscribe());
-        let mut outward = self.plain.outward();
-        let (wanted, for_data_path) = watch::channel(as_it_is(&mut told, &mut silent, &mut outward));
+        let (mut outward, mut hosts_dir) = (self.plain.outward(), self.mapped_hosts_dir.subscribe());
+        let (wanted, for_data_path) = watch::channel(as_it_is(&mut told, &mut silent, &mut outward, &mut hosts_dir));
         tasks.spawn("silent nodes avoided", async move {
             loop {
                 let changed = tokio::select! {
@@ -147,14 +152,19 @@ impl NodeNetworks {
                     changed = told.changed() => changed,
                     changed = silent.changed() => changed,
                     changed = outward.changed() => changed,
+                    changed = hosts_dir.changed() => changed,
                 };
                 if changed.is_err() {
                     return;
                 }
-                wanted.send_replace(as_it_is(&mut told, &mut silent, &mut outward));
+                wanted.send_replace(as_it_is(&mut told, &mut silent, &mut outward, &mut hosts_dir));
             }
         });
         for_data_path
+    }
+
+    pub(crate) fn set_mapped_hosts_dir(&self, dir: Option<PathBuf>) {
+        self.mapped_hosts_dir.send_if_modified(|known| std::mem::replace(known, dir) != *known);
     }
 
     /// A node in no swarm has none.
@@ -171,12 +181,15 @@ fn as_it_is(
     told: &mut watch::Receiver<Option<Arc<Wanted>>>,
     silent: &mut watch::Receiver<BTreeSet<NodeId>>,
     outward: &mut watch::Receiver<Outward>,
+    hosts_dir: &mut watch::Receiver<Option<PathBuf>>,
 ) -> Option<Arc<Wanted>> {
     let outward = outward.borrow_and_update().keys().cloned().collect();
+    let hosts_dir = hosts_dir.borrow_and_update().clone();
     let told = told.borrow_and_update().clone();
     let mut wanted = told?.avoiding(&silent.borrow_and_update());
-    if wanted.outward != outward {
-        Arc::make_mut(&mut wanted).outward = outward;
+    if wanted.outward != outward || wanted.mapped_hosts_dir != hosts_dir {
+        let wanted = Arc::make_mut(&mut wanted);
+        (wanted.outward, wanted.mapped_hosts_dir) = (outward, hosts_dir);
     }
     Some(wanted)
 }
@@ -195,12 +208,12 @@ impl EngineNetworks {
 
     /// What the engine calls a network that it has.
     fn name(&self, network: &Network) -> String {
-        self.names.lock().get(&network.id).cloned().unwrap_or_else(|| network.spec.name.to_string())
+        self.names.lock().get(&part_key(network)).cloned().unwrap_or_else(|| part_name(network))
     }
 
     /// Whether the engine was asked for it since this agent was started.
     pub(crate) fn is_known(&self, network: &Network) -> bool {
-        self.names.lock().contains_key(&network.id)
+        self.names.lock().contains_key(&part_key(network))
     }
 
     /// Where a task's container is to be, in the order in which its service says it; published ports come last.
@@ -241,12 +254,39 @@ fn places(task: &Task, known: &[Arc<Network>], name: impl Fn(&Network) -> String
     Ok(places)
 }
 
+/// Narrows a network to the subnets that the engine needs for a task's addresses.
+///
+/// An engine cannot add a subnet to a network that is in use, and rejects addresses outside a network's subnets. So each subnet
+/// that the swarm adds to the ingress network gets an engine network of its own. The driver treats them all as one network.
+pub(crate) fn narrow(network: &Arc<Network>, attachment: &Attachment) -> Arc<Network> {
+    let ipv4 = network.subnets.iter().map(|s| s.subnet).filter(|subnet| subnet.addr().is_ipv4());
+    let used = ipv4.zip(1..).find(|(subnet, _)| attachment.addresses.iter().any(|a| subnet.contains(&a.addr())));
+    let Some((used, number)) = used.filter(|_| network.is_growable()) else { return Arc::clone(network) };
+    let mut narrowed = Network::clone(network);
+    narrowed.subnets.retain(|s| s.subnet == used || s.subnet.addr().is_ipv6());
+    if number > 1_usize {
+        narrowed.spec.labels.insert(SUBNET_LABEL.to_owned(), number.to_string());
+    }
+    Arc::new(narrowed)
+}
+
+/// Identifies the engine network for a result of [`narrow`].
+fn part_key(network: &Network) -> (NetworkId, Option<String>) {
+    (network.id.clone(), network.spec.labels.get(SUBNET_LABEL).cloned())
+}
+
+/// The name of that engine network: `ingress`, `ingress.2` and so on. No swarm network has a dot in its name.
+fn part_name(network: &Network) -> String {
+    let number = network.spec.labels.get(SUBNET_LABEL).filter(|_| network.spec.ingress);
+    number.map_or_else(|| network.spec.name.to_string(), |number| format!("{}.{number}", network.spec.name))
+}
+
 /// The engine's own part of a network.
 fn part_of(network: &Network, node: &NodeId) -> NewNetwork {
     let mut labels = network.spec.labels.clone();
     labels.extend([(NETWORK_LABEL.to_owned(), network.id.to_string()), (NODE_LABEL.to_owned(), node.to_string())]);
     NewNetwork {
-        name: network.spec.name.to_string(),
+        name: part_name(network),
         driver: driver::DRIVER.to_owned(),
         options: driver::options(network),
         labels,
@@ -263,14 +303,16 @@ fn is_own(found: &NetworkState, config: &AgentConfig) -> bool {
 /// The engine's own part of a network, if it has one.
 fn part_there<'a>(network: &Network, config: &AgentConfig, there: &'a [NetworkState]) -> Option<&'a NetworkState> {
     let is_it = |found: &NetworkState| found.labels.get(NETWORK_LABEL).is_some_and(|id| id == network.id.as_str());
-    there.iter().find(|found| is_own(found, config) && is_it(found))
+    let has_subnet = |found: &NetworkState| found.labels.get(SUBNET_LABEL) == network.spec.labels.get(SUBNET_LABEL);
+    there.iter().find(|found| is_own(found, config) && is_it(found) && has_subnet(found))
 }
 
 fn due(network: &Network, config: &AgentConfig, there: &[NetworkState]) -> Due {
     if part_there(network, config, there).is_some() {
         return Due::Nothing;
     }
-    match there.iter().find(|found| found.name == network.spec.name.as_str()) {
+    let name = part_name(network);
+    match there.iter().find(|found| found.name == name) {
         None => Due::Create,
         Some(found) if is_own(found, config) => Due::Replace(found.id.clone()),
         Some(_) => Due::Refuse,
@@ -295,11 +337,11 @@ pub(crate) async fn put_all(context: &Context, networks: &[Arc<Network>]) -> Res
 }
 
 async fn make(context: &Context, network: &Network, there: &[NetworkState]) -> Result<(), EngineError> {
-    let (engine, config, name) = (&context.engine, &context.config, &network.spec.name);
+    let (engine, config, name) = (&context.engine, &context.config, part_name(network));
     let mut part = part_of(network, &config.node_id);
     match due(network, config, there) {
         Due::Nothing => {
-            let found = part_there(network, config, there).map(|found| (network.id.clone(), found.name.clone()));
+            let found = part_there(network, config, there).map(|found| (part_key(network), found.name.clone()));
             context.networks.names.lock().extend(found);
             return Ok(());
         }
@@ -327,7 +369,7 @@ async fn make(context: &Context, network: &Network, there: &[NetworkState]) -> R
         }
     }
     context.networks.any.store(true, Ordering::Relaxed);
-    context.networks.names.lock().insert(network.id.clone(), part.name.clone());
+    context.networks.names.lock().insert(part_key(network), part.name.clone());
     let say = |why| format!("the engine of this node cannot make the network {name}: {why}");
     let mut made = engine.network_create(&part).await;
     if made.is_err() && config.shares_engine() && is_made_by_other(context, network).await? {

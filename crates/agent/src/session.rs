@@ -220,6 +220,7 @@ impl Session {
             _ => self.described.lock().clone(),
         };
         let tls = self.context.link.tls().and_then(|tls| tls.borrow().clone());
+        self.context.networks.node.set_mapped_hosts_dir(self.context.engine.mapped_hosts_dir());
         let routes = self.context.networks.node.routes().await;
         NodeDescription { routes, ..self.context.config.describe(engine, tls) }
     }
@@ -419,7 +420,7 @@ fn ends_session(code: Code) -> bool {
 }
 
 fn client(channel: &Channel) -> DispatcherClient<Channel> {
-    DispatcherClient::new(channel.clone()).max_decoding_message_size(model::limits::RPC_MESSAGE_BYTES_MAX)
+    DispatcherClient::new(channel.clone()).max_decoding_message_size(model::limits::SESSION_MESSAGE_BYTES_MAX)
 }
 
 fn request(body: Body) -> proto::SessionRequest {

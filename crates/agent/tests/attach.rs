@@ -342,3 +342,30 @@ async fn a_task_runs_when_it_listens_and_one_that_never_does_is_not_waited_for_l
         assert!((at_least..at_most).contains(&took), "{what}: {took} ms");
     }
 }
+
+// Promise: network-growth
+#[tokio::test(start_paused = true)]
+async fn added_ingress_subnet_gets_its_own_engine_network() {
+    let world = World::started(1).await;
+    let published = |n, address: &str| {
+        let attachment = Attachment { network: id(1), addresses: vec![address.parse().unwrap()], aliases: Vec::new() };
+        Task { attachments: vec![attachment], ..task(n, "web") }
+    };
+    let (first, second) = (published(1, "10.0.1.7/24"), published(2, "10.255.252.7/22"));
+    tell(&world, &[(1, "ingress")]);
+    world.manager().assign(1, vec![first.clone()]);
+    world.until_state(1, TaskState::Running).await;
+
+    let mut grown = nothing();
+    put_network(&mut grown, 1, "ingress", "10.0.1.0/24 10.255.252.0/22");
+    world.networks.wanted.send_replace(Some(Arc::new(grown)));
+    world.manager().assign(1, vec![first.clone(), second.clone(), published(3, "10.0.1.8/24")]);
+    world.until_state(2, TaskState::Running).await;
+    world.until_state(3, TaskState::Running).await;
+    let subnets = |network: NewNetwork| (network.name, network.subnets.iter().map(|s| s.0.to_string()).collect());
+    let mut made: Vec<(String, String)> = world.engine.made_networks().into_iter().map(subnets).collect();
+    made.sort();
+    assert_eq!(made, [("ingress".into(), "10.0.1.0/24".into()), ("ingress.2".into(), "10.255.252.0/22".into())]);
+    let network_of = |task: &Task| world.engine.created(&task.name()).unwrap().networks[0].network.clone();
+    assert_eq!([network_of(&first), network_of(&second)], ["ingress", "ingress.2"]);
+}

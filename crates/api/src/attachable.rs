@@ -12,6 +12,7 @@ use http::header;
 use model::{Network, NetworkId};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -221,6 +222,7 @@ impl Api {
 fn is_called(network: &Network, name: &str) -> bool {
     match name.strip_prefix(network.spec.name.as_str()) {
         Some("") => true,
+        Some(rest) if network.spec.ingress && rest.strip_prefix('.').is_some_and(|n| n.parse::<u8>().is_ok()) => true,
         Some(rest) => rest.strip_prefix('.').is_some_and(|id| !id.is_empty() && network.id.as_str().starts_with(id)),
         None => false,
     }
@@ -260,6 +262,8 @@ async fn put_on_networks(api: &Api, sent: &mut Value) -> Result<bool, Failure> {
     if let Some(network) = api.meant(mode).await? {
         api.joinable(&network).await?;
         sent["HostConfig"]["NetworkMode"] = json!(network.spec.name.as_str());
+        // Before API 1.44 the MAC address on the first network is a field of the container.
+        drop_generated_mac(sent, &network);
         is_on_any = true;
     }
     let places = sent.pointer_mut("/NetworkingConfig/EndpointsConfig").and_then(Value::as_object_mut);
@@ -271,9 +275,7 @@ async fn put_on_networks(api: &Api, sent: &mut Value) -> Result<bool, Failure> {
                 continue;
             };
             api.joinable(&network).await?;
-            if let Some(place) = place.as_object_mut() {
-                place.remove("NetworkID");
-            }
+            drop_operational_data(&mut place, &network);
             renamed.insert(network.spec.name.to_string(), place);
             is_on_any = true;
         }
@@ -282,13 +284,82 @@ async fn put_on_networks(api: &Api, sent: &mut Value) -> Result<bool, Failure> {
     Ok(is_on_any)
 }
 
+/// Removes the fields of endpoint settings that describe an earlier run. Portainer and Watchtower recreate a container by sending
+/// back the settings that `inspect` returned.
+fn drop_operational_data(settings: &mut Value, network: &Network) {
+    drop_generated_mac(settings, network);
+    if let Some(settings) = settings.as_object_mut() {
+        // The engine knows the network by another id.
+        settings.remove("NetworkID");
+    }
+}
+
+/// Removes a `MacAddress` that the swarm derived from an earlier IP address. The engine would request it for the next start, which
+/// gets another IP address. A MAC address that the user chose stays, and the driver rejects it.
+fn drop_generated_mac(settings: &mut Value, network: &Network) {
+    let Some(address) = settings["MacAddress"].as_str().and_then(address_in_mac) else { return };
+    let has_run = settings["EndpointID"].as_str().is_some_and(|id| !id.is_empty());
+    if (has_run || network.subnets.iter().any(|s| s.subnet.contains(&address)))
+        && let Some(settings) = settings.as_object_mut()
+    {
+        settings.remove("MacAddress");
+    }
+}
+
+/// The IPv4 address that a MAC address such as `02:42:0a:00:01:05` was derived from.
+fn address_in_mac(mac: &str) -> Option<IpAddr> {
+    let octets = mac.strip_prefix("02:42:")?.split(':').map(|octet| u8::from_str_radix(octet, 16).ok());
+    <[u8; 4]>::try_from(octets.collect::<Option<Vec<_>>>()?).ok().map(IpAddr::from)
+}
+
 /// `POST /networks/{id}/connect`
 pub(crate) async fn connect(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
-    if let Some(network) = api.meant(what).await? {
-        let part = api.joinable(&network).await?;
-        request.path.rest = format!("/networks/{part}/connect");
+    let Some(network) = api.meant(what).await? else { return api.proxy(&mut request).await };
+    let part = api.joinable(&network).await?;
+    let bytes = request.bytes().await?;
+    let Ok(mut sent) = serde_json::from_slice::<Value>(&bytes) else {
+        // The engine reports invalid JSON.
+        (request.path.rest, request.body) = (format!("/networks/{part}/connect"), full(bytes));
+        return api.proxy(&mut request).await;
+    };
+    let mut post = async |action: &str, body: &Value| {
+        request.headers.remove(header::CONTENT_LENGTH);
+        (request.path.rest, request.body) = (format!("/networks/{part}/{action}"), full(body.to_string()));
+        api.proxy(&mut request).await
+    };
+    let Some(settings) = sent.get_mut("EndpointConfig").filter(|settings| settings.is_object()) else {
+        return post("connect", &sent).await;
+    };
+    drop_operational_data(settings, &network);
+    let Some(mut previous) = settings_of_stopped(api, &sent["Container"], &network).await else {
+        return post("connect", &sent).await;
+    };
+    // On a swarm network Docker replaces the settings of a stopped container. To the engine ours is a local network, where it
+    // would keep the old settings and report success.
+    let disconnected = post("disconnect", &json!({ "Container": sent["Container"] })).await?;
+    if !disconnected.status().is_success() {
+        return Ok(disconnected);
     }
-    api.proxy(&mut request).await
+    let connected = post("connect", &sent).await;
+    if !connected.as_ref().is_ok_and(|reply| reply.status().is_success()) {
+        drop_operational_data(&mut previous, &network);
+        let restored = post("connect", &json!({ "Container": sent["Container"], "EndpointConfig": previous })).await;
+        if !restored.is_ok_and(|reply| reply.status().is_success()) {
+            tracing::warn!(container = %sent["Container"], network = %network.spec.name, "failed to reconnect a container");
+        }
+    }
+    connected
+}
+
+/// The endpoint settings of a container that is configured for the network and is not running.
+async fn settings_of_stopped(api: &Api, container: &Value, network: &Network) -> Option<Value> {
+    let is_name = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
+    let container = container.as_str().map(|name| name.trim_start_matches('/')).filter(is_name)?;
+    let mut found = Value::Object(api.engine_json(&format!("/containers/{container}/json")).await.ok()?);
+    if found["State"]["Running"] != false {
+        return None;
+    }
+    places_of(&mut found).find(|(name, _)| *name == network.spec.name.as_str()).map(|(_, settings)| settings.take())
 }
 
 /// `POST /networks/{id}/disconnect`

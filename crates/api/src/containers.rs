@@ -53,8 +53,13 @@ async fn name_parts(api: &Api, filters: &mut Filters) {
         let network =
             attachable::find(&known, &name).filter(|n| n.spec.name.as_str() == name || name.len() >= SHORT_ID);
         let is_it = |id: &str| network.as_ref().is_some_and(|network| network.id.as_str() == id);
-        let part = parts.iter().find(|(_, id)| is_it(id)).map(|(part, _)| part.clone());
-        filters.add(NETWORK, part.unwrap_or(name));
+        let own: Vec<&String> = parts.iter().filter(|(_, id)| is_it(id)).map(|(part, _)| part).collect();
+        if own.is_empty() {
+            filters.add(NETWORK, name);
+        }
+        for part in own {
+            filters.add(NETWORK, part.clone());
+        }
     }
 }
 

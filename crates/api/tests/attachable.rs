@@ -39,11 +39,16 @@ impl EngineDial for Dial {
             async move {
                 let path = request.uri().to_string();
                 let body = request.into_body().collect().await.expect("a body").to_bytes();
-                engine.asked.lock().push((path.clone(), serde_json::from_slice(&body).unwrap_or_default()));
+                let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+                let is_invalid = body["EndpointConfig"]["IPAMConfig"]["IPv4Address"] == "invalid";
+                engine.asked.lock().push((path.clone(), body));
                 let answers = engine.answers.lock();
                 let answer =
                     answers.iter().find(|(of, _)| path.contains(of)).map_or(json!({}), |(_, said)| said.clone());
-                Ok::<_, Infallible>(Response::new(Full::new(bytes::Bytes::from(answer.to_string()))))
+                let response = Response::builder().status(if is_invalid { 400 } else { 200 });
+                Ok::<_, Infallible>(
+                    response.body(Full::new(bytes::Bytes::from(answer.to_string()))).expect("it is valid"),
+                )
             }
         };
         #[allow(clippy::disallowed_methods)] // it ends with its connection
@@ -147,6 +152,58 @@ async fn a_container_joins_by_the_swarms_id() {
     for verb in ["connect", "disconnect"] {
         world.post(&format!("/networks/open/{verb}"), &json!({"Container": "web"})).await.ok(200);
         assert_eq!(sent(&engine, &format!("/networks/{part}/{verb}")), json!({"Container": "web"}));
+    }
+}
+
+// Promise: network-plain
+#[tokio::test]
+async fn recreate_drops_the_generated_mac_and_network_id() {
+    let (world, engine) = swarm().await;
+    let open = network("open", true);
+    let std::net::IpAddr::V4(address) = open.subnets[0].gateway else { panic!("the first subnet is IPv4") };
+    let [a, b, c, d] = address.octets();
+    let generated = format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}");
+    let chosen = json!({"MacAddress": "02:42:ac:11:00:02"});
+    for (settings, expected) in [
+        (
+            json!({"NetworkID": open.id.as_str(), "MacAddress": generated, "Aliases": ["db"]}),
+            json!({"Aliases": ["db"]}),
+        ),
+        // The network was recreated with another subnet in the meantime.
+        (json!({"EndpointID": "e", "MacAddress": "02:42:ac:11:00:02"}), json!({"EndpointID": "e"})),
+        (chosen.clone(), chosen),
+        (Value::Null, Value::Null),
+    ] {
+        let endpoints = |settings| json!({"EndpointsConfig": {"open": settings}});
+        let mode = json!({"NetworkMode": "open"});
+        let create = json!({"MacAddress": generated, "HostConfig": mode, "NetworkingConfig": endpoints(&settings)});
+        world.post("/containers/create", &create).await.ok(200);
+        assert_eq!(sent(&engine, "/create"), json!({"HostConfig": mode, "NetworkingConfig": endpoints(&expected)}));
+        world.post("/networks/open/connect", &json!({"Container": "web", "EndpointConfig": settings})).await.ok(200);
+        assert_eq!(sent(&engine, "/connect")["EndpointConfig"], expected);
+    }
+}
+
+// Promise: network-plain
+#[tokio::test]
+async fn connect_replaces_the_settings_of_a_stopped_container() {
+    let (old, new) = (json!({"Aliases": ["old"]}), json!({"Aliases": ["new"]}));
+    let invalid = json!({"IPAMConfig": {"IPv4Address": "invalid"}});
+    let (disconnect, connect) = (("disconnect", &Value::Null), |settings| ("connect", settings));
+    for (is_running, on, settings, status, expected) in [
+        (false, "open", &new, 200, vec![disconnect, connect(&new)]),
+        (false, "open", &invalid, 400, vec![disconnect, connect(&invalid), connect(&old)]),
+        (false, "bridge", &new, 200, vec![connect(&new)]),
+        (true, "open", &new, 200, vec![connect(&new)]),
+    ] {
+        let (world, engine) = swarm().await;
+        let container = json!({"State": {"Running": is_running}, "NetworkSettings": {"Networks": {on: old}}});
+        engine.answers.lock().push(("/containers/web/json", container));
+        world.post("/networks/open/connect", &json!({"Container": "web", "EndpointConfig": settings})).await.ok(status);
+        let asked = engine.asked.lock();
+        let changes = asked.iter().filter(|(path, _)| path.ends_with("connect"));
+        let changes = changes.map(|(path, body)| (path.rsplit('/').next().unwrap(), &body["EndpointConfig"]));
+        assert_eq!(changes.collect::<Vec<_>>(), expected);
     }
 }
 

@@ -199,6 +199,8 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         data_path: state.node(task.node_id.as_ref().expect("a node")).and_then(|n| n.data_path()).expect("an address"),
         is_ready: task.status.state == TaskState::Running,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     };
     let service = ServiceRecord {
         network: id.clone(),
@@ -211,6 +213,7 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         prefer_local: false,
         shutdown_delay: None,
         has_routes: false,
+        stack: None,
     };
     *world.swarm.networks.lock() = vec![ToldNetwork {
         network: state.network(&id).expect("the network").clone(),

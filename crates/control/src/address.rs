@@ -26,6 +26,30 @@ fn subnet_in(pool: &IpNet, prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     }
 }
 
+/// Like [`subnet`], but searches from the end of the last pool.
+pub(crate) fn last_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
+    pools.iter().rev().filter(|pool| prefix >= pool.prefix_len()).find_map(|pool| {
+        let (start, mut end) = span(pool);
+        loop {
+            let candidate = IpNet::new(address(end, pool), prefix).ok()?.trunc();
+            let Some(conflict) = taken.iter().find(|t| overlap(t, &candidate)) else { return Some(candidate) };
+            end = span(conflict).0.min(span(&candidate).0).checked_sub(1).filter(|end| *end >= start)?;
+        }
+    })
+}
+
+/// Like [`next`], but treats several subnets as one range, so that a freed address rests until all of them have had their turn.
+pub(crate) fn next_across(
+    mut subnets: Vec<&Subnet>,
+    last: Option<IpAddr>,
+    is_held: impl Fn(&IpAddr) -> bool,
+) -> Option<(&Subnet, IpAddr)> {
+    subnets.sort_by_key(|s| s.subnet);
+    let mut ahead = subnets.iter().filter(|s| Some(s.subnet.broadcast()) > last);
+    let found = ahead.find_map(|s| Some((*s, next(s, last, &is_held).filter(|found| Some(*found) > last)?)));
+    found.or_else(|| subnets.iter().find_map(|s| Some((*s, next(s, None, &is_held)?))))
+}
+
 /// The next address behind `last` that may be given and is not held, and from the beginning again at the end: one that was just
 /// freed rests, for somebody may still remember whose it was. `None` when there is none.
 pub(crate) fn next(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(&IpAddr) -> bool) -> Option<IpAddr> {
@@ -109,6 +133,27 @@ mod tests {
         assert_eq!(subnet(&small, 25, &nets(&["192.168.1.0/25"])), Some(net("192.168.9.0/25")));
         assert_eq!(subnet(&small, 24, &nets(&["192.168.0.0/16"])), None, "a subnet wider than its pool");
         assert_eq!(subnet(&small, 64, &nets(&["fd00::/64"])), Some(net("fd00:0:0:1::/64")));
+    }
+
+    #[test]
+    fn last_subnet_searches_from_the_end_of_the_pool() {
+        let pools = nets(&["10.0.0.0/8"]);
+        assert_eq!(last_subnet(&pools, 22, &[]), Some(net("10.255.252.0/22")));
+        assert_eq!(last_subnet(&pools, 22, &nets(&["10.255.253.0/24"])), Some(net("10.255.248.0/22")));
+        assert_eq!(last_subnet(&pools, 22, &nets(&["10.128.0.0/9"])), Some(net("10.127.252.0/22")));
+        assert_eq!(last_subnet(&pools, 22, &nets(&["0.0.0.0/0"])), None);
+        assert_eq!(last_subnet(&pools, 7, &[]), None);
+    }
+
+    #[test]
+    fn next_across_visits_every_subnet_before_it_wraps() {
+        let (high, low) = (given("10.0.9.0/30"), given("10.0.1.0/29"));
+        let after = |last: &str| next_across(vec![&high, &low], last.parse().ok(), |_| false).unwrap().1.to_string();
+        assert_eq!(
+            ["", "10.0.1.2", "10.0.1.6", "10.0.9.2"].map(after),
+            ["10.0.1.2", "10.0.1.3", "10.0.9.2", "10.0.1.2"]
+        );
+        assert_eq!(next_across(vec![&high, &low], None, |_| true), None);
     }
 
     #[test]

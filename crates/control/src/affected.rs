@@ -127,7 +127,16 @@ fn node_changed(before: &Node, after: &Node) -> BTreeSet<Key> {
 fn decisive(node: &Node) -> impl PartialEq + '_ {
     let facts = node.description.as_ref().map(|d| {
         let (engine, platform) = (&d.engine, &d.platform);
-        (&d.hostname, platform, d.resources, &d.generic, &engine.labels, &engine.plugins, &d.no_networks)
+        (
+            &d.hostname,
+            platform,
+            d.resources,
+            &d.generic,
+            &engine.labels,
+            &engine.plugins,
+            &d.no_networks,
+            d.reads_format,
+        )
     });
     let spec = &node.spec;
     (node.status.state, &node.status.addr, spec.availability, spec.role, &spec.labels, facts)

@@ -68,10 +68,11 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
 }
 
 /// True when the task is on the network that the service's published ports and routes are reached through, if the service has any.
-/// Which ones these are is no matter of its tasks.
+/// Which ones these are is no matter of its tasks. False for a task that is still on an ingress network that was removed.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
-    task.node_id.is_none() || !service.spec.is_open_to_nodes() || ingress(snapshot).is_none_or(is_on)
+    let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
+    !is_stranded && (task.node_id.is_none() || !service.spec.is_open_to_nodes() || ingress(snapshot).is_none_or(is_on))
 }
 
 /// Why a task of the service, made now, would get no addresses; `None` when it would.
@@ -194,10 +195,12 @@ impl Given {
             let last = last.filter(|_| !self.canary.reuse_addresses);
             let is_held =
                 |a: &IpAddr| on.addresses.contains(a) || on.nodes.contains(a) || snapshot.is_held(&network.id, *a);
-            let next = subnets.find_map(|s| {
-                let address = address::next(s, last, is_held)?;
-                IpNet::new(address, s.subnet.prefix_len()).ok()
-            });
+            // Tasks on the ingress network do not talk to each other, so it does not matter which subnet they are in.
+            let next = match network.spec.ingress {
+                true => address::next_across(subnets.collect(), last, is_held),
+                false => subnets.find_map(|s| Some((s, address::next(s, last, is_held)?))),
+            };
+            let next = next.and_then(|(s, address)| IpNet::new(address, s.subnet.prefix_len()).ok());
             let Some(next) = next else {
                 on.is_full = true;
                 return Err(full(network));

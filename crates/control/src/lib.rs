@@ -46,6 +46,7 @@ mod enforce;
 mod global;
 mod group;
 mod ids;
+mod ingress;
 mod inherit;
 mod job;
 mod place;
@@ -98,6 +99,10 @@ pub fn reconcile_with(
     budget: Budget,
     canary: Canary,
 ) -> Batch {
+    let services: Vec<ServiceId> = services.into_iter().collect();
+    if let Some(transaction) = ingress::grow(snapshot, &services, now) {
+        return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect() };
+    }
     let mut planner = plan::Planner::new(snapshot, now, budget, canary);
     for id in services {
         service::reconcile(&mut planner, &id);

@@ -8,6 +8,7 @@ mod enforce;
 mod filters;
 mod forecast;
 mod grants;
+mod ingress;
 mod modes;
 mod networks;
 mod nodes;

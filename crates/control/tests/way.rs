@@ -153,3 +153,42 @@ fn a_node_that_can_have_no_networks_gets_no_task_that_needs_one() {
     world.run();
     assert_eq!(places(world, &shop), vec![nodes[1].clone(); 4]);
 }
+
+// Promise: network-names
+#[test]
+fn why_prefers_the_own_stack_then_the_network_order() {
+    let mut swarm = Swarm::new();
+    let (front, back) = (swarm.front.clone(), swarm.back.clone());
+    let mut create = |name: &str, networks: &[(&NetworkId, &str)]| {
+        let stack = name.split('_').next().unwrap().to_owned();
+        swarm.world.create_service_with(name, 0, on(networks), |s| _ = s.labels.insert(STACK_LABEL.into(), stack))
+    };
+    let web = create("ours_web", &[(&front, ""), (&back, "")]);
+    create("theirs_db", &[(&front, "db api log")]);
+    create("third_log", &[(&back, "log")]);
+    create("ours_api", &[(&front, "api")]);
+    let db = create("ours_db", &[(&front, ""), (&back, "db")]);
+    swarm.world.settle();
+    let (state, client) = (swarm.world.snapshot(), swarm.world.service(&web));
+    let found = |name| why::named(&state, &client, name).unwrap().spec.name.to_string();
+    let expected = ["ours_db", "ours_db", "theirs_db", "ours_api", "theirs_db"];
+    assert_eq!(["db", "tasks.DB", "db.front", "api", "log"].map(found), expected);
+    let address = swarm.world.service(&db).endpoint.addresses[1].address.addr();
+    let line = format!("db (an alias of ours_db on back) resolves to {address}, its virtual address");
+    assert_eq!(swarm.way(&web, &db, "db").steps[1].line, line, "the alias is not on the first shared network");
+}
+
+// Promise: network-bootstrap
+#[test]
+fn why_reports_connections_between_starting_tasks() {
+    let mut swarm = Swarm::new();
+    let front = swarm.front.clone();
+    let [one, two] = ["one", "two"].map(|name| swarm.world.create_service(name, 1, on(&[(&front, "")])));
+    swarm.world.control();
+    for service in [&one, &two] {
+        let task = swarm.world.tasks(service)[0].id.clone();
+        swarm.world.set_status(&task, TaskState::Starting);
+    }
+    let way = swarm.way(&one, &two, "two");
+    assert!(way.is_open && way.steps[2].line.contains("takes connections while no task is healthy"), "{way:#?}");
+}

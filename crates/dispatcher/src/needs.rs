@@ -12,8 +12,8 @@
 
 use model::{
     Cluster, EndpointRecord, KeysRecord, Network, NetworkAttachment, NetworkId, NetworkTarget, Node, NodeId,
-    NodeRecord, NodeState, Payload, PayloadId, PublishMode, Secret, Service, ServiceRecord, SharedKey, Task, TaskId,
-    TaskState,
+    NodeRecord, NodeState, Payload, PayloadId, PublishMode, STACK_LABEL, Secret, Service, ServiceRecord, SharedKey,
+    Task, TaskId, TaskState,
 };
 use ring::hmac;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,6 +139,7 @@ pub(crate) fn service_record(service: &Service, network: &Network) -> Option<Ser
         prefer_local: network.spec.ingress && spec.prefer_local,
         shutdown_delay: spec.shutdown_delay,
         has_routes: network.spec.ingress && spec.has_routes(),
+        stack: service.spec.labels.get(STACK_LABEL).filter(|_| !network.spec.ingress).cloned(),
     };
     let is_there = !record.addresses.is_empty() || !record.ports.is_empty() || record.has_routes;
     (asked.is_some() || is_there).then_some(record)
@@ -167,6 +168,8 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
         data_path: way_to_containers(node)?,
         is_ready: task.status.state == TaskState::Running && task.is_wanted(),
         is_yet_to_start: task.status.state < TaskState::Starting,
+        is_starting: task.status.state == TaskState::Starting && task.is_wanted(),
+        network_order: task.spec.swarm_networks().position(|id| *id == network.id).unwrap_or_default(),
     })
 }
 
@@ -187,6 +190,8 @@ pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &N
         data_path: way_to_containers(node)?,
         is_ready: at.container.is_some(),
         is_yet_to_start: at.container.is_none(),
+        is_starting: false,
+        network_order: 0,
     })
     .filter(|_| place.network == network.id)
 }

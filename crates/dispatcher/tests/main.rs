@@ -10,5 +10,6 @@ mod judge;
 mod leader;
 mod logs;
 mod networks;
+mod routes;
 mod statuses;
 mod streams;

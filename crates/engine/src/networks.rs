@@ -93,4 +93,9 @@ pub trait Networks: Send + Sync + 'static {
     async fn network_left_out(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError>;
     /// The sockets of a container that has a network of its own; `None` when they cannot be seen.
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets>;
+    /// The engine's directory of containers, if it writes addresses from IPAM plugins into their hosts files as `::ffff:10.0.1.5`.
+    /// Known once the engine has described itself.
+    fn mapped_hosts_dir(&self) -> Option<std::path::PathBuf> {
+        None
+    }
 }

@@ -106,6 +106,8 @@ fn a_node_knows_its_networks_and_who_runs_there() {
         data_path: "192.0.2.1".parse().unwrap(),
         is_ready,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     };
     let wrong = |lab: &Lab, networks: &[&NetworkId], endpoints: &[&EndpointRecord]| {
         let told =

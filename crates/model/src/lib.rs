@@ -20,6 +20,7 @@ mod cluster;
 mod constraint;
 mod container;
 mod cron;
+mod dns;
 mod docker_socket;
 mod expand;
 mod facts;
@@ -56,6 +57,7 @@ pub use container::{
     RegistryAuth, SeLinux, Seccomp, Ulimit,
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
+pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
 pub use facts::NodeFacts;

@@ -13,6 +13,8 @@ pub const STATE_GROWTH_MIN: u64 = 64 << 10;
 pub const TRANSACTION_CHANGES_MAX: usize = 4000;
 /// One gRPC message: SwarmKit's `GRPCMaxMsgSize`.
 pub const RPC_MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// One message of an agent's session. It carries the route labels of all services.
+pub const SESSION_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// One HTTP request body that we parse ourselves.
 pub const API_BODY_BYTES_MAX: usize = 4 << 20;
 /// Values (elements of arrays, members of objects) in one HTTP request body that we parse ourselves. A million of nothing fits

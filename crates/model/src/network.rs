@@ -175,6 +175,9 @@ pub struct ServiceRecord {
     /// HTTP requests are for it, where the network is the ingress network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_routes: bool,
+    /// The stack that it belongs to. Containers prefer the names of their own stack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 /// What nodes are told of a container on a network that they have.
@@ -205,6 +208,12 @@ pub struct EndpointRecord {
     /// Nobody is at its addresses yet: the image is being pulled, or a pause between two attempts has to pass.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_yet_to_start: bool,
+    /// The container was started, is not healthy yet, and is not about to stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_starting: bool,
+    /// The position of the network in the task's spec, which is the order in which names are looked up.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub network_order: usize,
 }
 
 /// What nodes are told of each other on the ingress network: a client can speak to any of them.
@@ -225,6 +234,20 @@ pub struct KeysRecord {
     pub network: NetworkId,
     /// Its keys, which open nothing of other networks.
     pub keys: Vec<SharedKey>,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)] // serde passes a reference
+fn is_first(position: &usize) -> bool {
+    *position == 0
+}
+
+// === impl Network ===
+
+impl Network {
+    /// Whether the swarm adds subnets as the network fills up: true for an ingress network without a configured subnet.
+    pub fn is_growable(&self) -> bool {
+        self.spec.ingress && self.spec.subnets.iter().all(|s| s.subnet.is_none_or(|net| net.addr().is_ipv6()))
+    }
 }
 
 // === impl NetworkTarget ===

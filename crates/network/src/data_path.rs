@@ -1,6 +1,7 @@
 //! A node's data path: keeps the kernel as it should be, answers to names, and answers the engine.
 
 mod container_names;
+mod hosts_files;
 mod servers;
 mod services;
 mod uplink;
@@ -15,6 +16,7 @@ use crate::step::{Change, Segments, Step, after, step};
 use crate::{PlugName, Wanted};
 use container_names::ContainerNames;
 use futures::future::join_all;
+use hosts_files::HostsFiles;
 use ipnet::IpNet;
 use model::{AddressWish, NetworkId, Vni};
 use seams::{Disk, Seams, Tasks};
@@ -67,6 +69,7 @@ pub struct DataPath {
     local: parking_lot::Mutex<Option<IpAddr>>,
     services: Services,
     in_containers: ContainerNames,
+    hosts_files: HostsFiles,
     /// Who gives addresses that the engine does not say.
     addresses: OnceLock<Arc<dyn Addresses>>,
     tasks: Tasks,
@@ -143,6 +146,7 @@ impl DataPath {
             local: parking_lot::Mutex::default(),
             services: Services::default(),
             in_containers,
+            hosts_files: HostsFiles::default(),
             addresses: OnceLock::new(),
             tasks,
             unplugged: parking_lot::Mutex::default(),
@@ -218,6 +222,7 @@ impl DataPath {
         if let Request::RequestAddress(pool, wish) = request {
             return self.address(pool, wish).await;
         }
+        self.edit_hosts_file(&request).await;
         if !request.is_remembered() {
             return answer(State::default(), request).1;
         }
@@ -242,6 +247,19 @@ impl DataPath {
             self.introduce(&endpoint).await?;
         }
         Ok(said)
+    }
+
+    /// Keeps a container's own address in its hosts file correct, on engines that write it incorrectly.
+    async fn edit_hosts_file(&self, request: &Request) {
+        let containers = self.wanted.borrow().as_ref().and_then(|wanted| wanted.mapped_hosts_dir.clone());
+        match (request, containers) {
+            (Request::EndpointInfo(endpoint), Some(containers)) => {
+                let state = Arc::clone(&self.state.borrow());
+                self.hosts_files.repair(containers, &state, endpoint).await;
+            }
+            (Request::Leave(endpoint), _) => self.hosts_files.remove(endpoint).await,
+            _ => {}
+        }
     }
 
     /// An address for the gateway or for a container. The engine says those of tasks itself.
@@ -343,7 +361,7 @@ impl DataPath {
         let before = Arc::clone(&self.state.borrow());
         if let Request::CreateNetwork(_, network) = &request
             && self.is_shared()
-            && before.networks.values().any(|known| known.id == network.id)
+            && before.networks.values().any(|known| known.id == network.id && known.subnets == network.subnets)
         {
             return Err(Refusal::Twin(network.id.clone()));
         }

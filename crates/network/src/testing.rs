@@ -78,6 +78,7 @@ pub fn put_service(wanted: &mut Wanted, network: &NetworkId, number: usize, name
         prefer_local: false,
         shutdown_delay: None,
         has_routes: false,
+        stack: None,
     };
     wanted.services.insert((network.clone(), service), Arc::new(record));
 }
@@ -137,6 +138,8 @@ pub fn put_container_on(
         data_path: address(node),
         is_ready,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     };
     wanted.endpoints.insert((network.clone(), id(number)), Arc::new(record));
 }

@@ -3,6 +3,7 @@
 use model::{EndpointRecord, KeysRecord, Network, NetworkId, NodeId, NodeRecord, ServiceId, ServiceRecord, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The networks that this node's containers are on, and who else is.
@@ -24,6 +25,8 @@ pub struct Wanted {
     pub nodes: BTreeMap<(NetworkId, NodeId), Arc<NodeRecord>>,
     /// Where this node has containers on internal networks that its engine has on others, too, which lead out.
     pub outward: BTreeSet<(NetworkId, IpAddr)>,
+    /// The engine's directory of containers, if the engine writes IPv4-mapped addresses into their hosts files.
+    pub mapped_hosts_dir: Option<PathBuf>,
 }
 
 /// A record that is not the same in two maps.
@@ -71,6 +74,7 @@ impl Wanted {
             keys: BTreeMap::new(),
             nodes: BTreeMap::new(),
             outward: BTreeSet::new(),
+            mapped_hosts_dir: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
 mod balance;
+mod bootstrap;
 mod common;
 mod engines;
 mod kernel;

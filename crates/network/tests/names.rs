@@ -343,3 +343,73 @@ fn a_container_that_is_no_task_has_its_own_names() {
     names.tell(Arc::new(wanted));
     assert_eq!(ask(&names, &front, "10.1.0.12", Over::Udp, &question("helper.front", TYPE::A)), Answer::Forward);
 }
+
+/// The stacks `ours` and `theirs`, and three networks whose ids, names and order in the spec all differ. The client is a task
+/// of `ours` on `proxy`, `default` and `audit`, in that order.
+fn two_stacks() -> (Wanted, [(NetworkId, &'static str); 3]) {
+    let mut wanted = nothing();
+    let client = [(3, "proxy", "10.3.0.11"), (1, "default", "10.1.0.11"), (2, "audit", "10.2.0.11")];
+    for (order, (number, name, at)) in client.into_iter().enumerate() {
+        let network = put_network(&mut wanted, number, name, &format!("10.{number}.0.0/24"));
+        put_stack_service(&mut wanted, number, 1, "ours_web", "");
+        put_container(&mut wanted, &network, (1, 11), "ours_web.1.x", at, true);
+        Arc::make_mut(wanted.endpoints.get_mut(&(network, id(11))).unwrap()).network_order = order;
+    }
+    (wanted, client.map(|(number, _, at)| (id(number), at)))
+}
+
+/// Adds a service whose name starts with its stack.
+fn put_stack_service(wanted: &mut Wanted, network: usize, number: usize, names: &str, at: &str) {
+    put_service(wanted, &id(network), number, names, at);
+    let record = wanted.services.get_mut(&(id(network), id(number))).unwrap();
+    Arc::make_mut(record).stack = names.split_once('_').map(|(stack, _)| stack.to_owned());
+}
+
+// Promise: network-names
+#[test]
+fn names_prefer_the_own_stack_then_the_network_order() {
+    let (mut wanted, client) = two_stacks();
+    put_stack_service(&mut wanted, 3, 2, "theirs_db db", "10.3.0.2");
+    put_stack_service(&mut wanted, 2, 3, "ours_db db", "10.2.0.3");
+    put_container(&mut wanted, &id(3), (2, 21), "theirs_db.1.x", "10.3.0.21", true);
+    put_container(&mut wanted, &id(2), (3, 31), "ours_db.1.x", "10.2.0.31", true);
+    put_stack_service(&mut wanted, 3, 4, "theirs_api api mq", "10.3.0.4");
+    put_stack_service(&mut wanted, 3, 5, "ours_api api", "10.3.0.5");
+    put_stack_service(&mut wanted, 1, 6, "theirs_log log", "10.1.0.6");
+    put_stack_service(&mut wanted, 2, 7, "third_log log", "10.2.0.7");
+    put_stack_service(&mut wanted, 3, 8, "third_auth auth", "10.3.0.8");
+    put_stack_service(&mut wanted, 1, 8, "third_auth auth", "10.1.0.8");
+    Arc::make_mut(wanted.endpoints.get_mut(&(id(2), id(31))).unwrap()).aliases.push("mq".into());
+    let names = told(wanted);
+    for (name, expected, why) in [
+        ("db", "10.2.0.3", "own stack on a later network"),
+        ("tasks.db", "10.2.0.31", "own stack on a later network"),
+        ("db.proxy", "10.3.0.2", "the name selects the network"),
+        ("theirs_db", "10.3.0.2", "a full name is unique"),
+        ("api", "10.3.0.5", "own stack on the shared network"),
+        ("api.proxy", "10.3.0.5", "own stack on the shared network"),
+        ("mq", "10.2.0.31", "a host name in the own stack"),
+        ("log", "10.1.0.6", "the earlier network"),
+        ("auth", "10.3.0.8", "the earlier network"),
+    ] {
+        for (network, from) in &client {
+            let found = ask(&names, network, from, Over::Udp, &question(name, TYPE::A));
+            assert_eq!(records(&found), set(expected), "{name} from {from}: {why}");
+        }
+    }
+}
+
+// Promise: network-names
+#[test]
+fn the_ingress_network_resolves_no_names() {
+    let (mut wanted, client) = two_stacks();
+    let ingress = put_network(&mut wanted, 0, "ingress", "10.0.0.0/24");
+    put_container(&mut wanted, &ingress, (1, 11), "ours_web.1.x", "10.0.0.11", true);
+    put_service(&mut wanted, &ingress, 2, "published", "10.0.0.2");
+    put_service(&mut wanted, &id(2), 2, "published", "10.2.0.2");
+    put_service(&mut wanted, &ingress, 3, "unrelated", "10.0.0.3");
+    let (names, (network, from)) = (told(wanted), &client[0]);
+    let found = |name| ask(&names, network, from, Over::Udp, &question(name, TYPE::A));
+    assert_eq!(records(&found("published")), set("10.2.0.2"));
+    assert_eq!(found("unrelated"), Answer::Forward);
+}

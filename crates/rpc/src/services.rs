@@ -12,7 +12,7 @@ use crate::proto::logs::logs_client::LogsClient;
 use crate::proto::logs::logs_server::{Logs, LogsServer};
 use crate::proto::raft::raft_client::RaftClient;
 use crate::proto::raft::raft_server::{Raft, RaftServer};
-use model::limits::RPC_MESSAGE_BYTES_MAX;
+use model::limits::{RPC_MESSAGE_BYTES_MAX, SESSION_MESSAGE_BYTES_MAX};
 use tonic::transport::Channel;
 
 /// Anybody may send to this service: a token and a certificate request have about 1 KiB.
@@ -32,12 +32,13 @@ macro_rules! clients {
 }
 
 macro_rules! servers {
-    ($($name:ident, $handler:ident, $server:ident, $limit:expr, $service:literal;)*) => {$(
+    ($($name:ident, $handler:ident, $server:ident, $limit:expr, $service:literal $(, $sent:expr)?;)*) => {$(
         #[doc = concat!("The ", $service, " service on a handler, messages limited.")]
         pub fn $name<T: $handler>(handler: T) -> $server<T> {
             $server::new(handler)
                 .max_decoding_message_size($limit)
                 .max_encoding_message_size(RPC_MESSAGE_BYTES_MAX)
+                $(.max_encoding_message_size($sent))?
         }
     )*};
 }
@@ -55,7 +56,7 @@ servers! {
     raft_server, Raft, RaftServer, RPC_MESSAGE_BYTES_MAX, "Raft";
     node_ca_server, NodeCa, NodeCaServer, CA_REQUEST_BYTES_MAX, "NodeCa";
     cluster_server, Cluster, ClusterServer, RPC_MESSAGE_BYTES_MAX, "Cluster";
-    dispatcher_server, Dispatcher, DispatcherServer, RPC_MESSAGE_BYTES_MAX, "Dispatcher";
+    dispatcher_server, Dispatcher, DispatcherServer, RPC_MESSAGE_BYTES_MAX, "Dispatcher", SESSION_MESSAGE_BYTES_MAX;
     logs_server, Logs, LogsServer, RPC_MESSAGE_BYTES_MAX, "Logs";
     exec_server, Exec, ExecServer, EXEC_MESSAGE_BYTES_MAX, "Exec";
 }

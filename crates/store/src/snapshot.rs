@@ -196,6 +196,11 @@ impl Snapshot {
         self.users.get(id).into_iter().flat_map(|users| users.keys())
     }
 
+    /// The length of [`Snapshot::users_of`], in constant time.
+    pub fn user_count(&self, id: &ObjectId) -> usize {
+        self.users.get(id).map_or(0, Map::size)
+    }
+
     /// Any object.
     pub fn get(&self, id: &ObjectId) -> Option<Object> {
         self.objects.get(id)

@@ -25,6 +25,8 @@ fn endpoint(n: u64, network: &Network) -> EndpointRecord {
         data_path: "192.0.2.2".parse().unwrap(),
         is_ready: true,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     }
 }
 
@@ -40,6 +42,7 @@ fn service(network: &Network) -> ServiceRecord {
         prefer_local: false,
         shutdown_delay: None,
         has_routes: false,
+        stack: None,
     }
 }
 

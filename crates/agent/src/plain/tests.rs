@@ -28,6 +28,8 @@ fn tell(wanted: &mut Wanted, n: u8, at: &str, node: &str, is_plain: bool) {
         data_path: node.parse().unwrap(),
         is_ready: true,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     };
     wanted.endpoints.insert((network, task_id(n)), Arc::new(record));
 }

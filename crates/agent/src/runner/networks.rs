@@ -52,7 +52,7 @@ impl Runner {
         let mut wanted = self.context.networks.node.wanted.subscribe();
         loop {
             let known = wanted.borrow_and_update().clone();
-            let known = |at: &Attachment| known.as_ref()?.networks.get(&at.network).cloned();
+            let known = |at: &Attachment| Some(attach::narrow(known.as_ref()?.networks.get(&at.network)?, at));
             if let Some(all) = task.attachments.iter().map(known).collect() {
                 return Some(all);
             }

@@ -153,7 +153,16 @@ impl Api {
 
     /// The containers of this node that are on the network, by id; none when the engine does not say.
     async fn containers_on(&self, network: &Network) -> Containers {
-        let path = format!("/networks/{}", network.spec.name);
+        let mut containers = self.containers_on_part(network, network.spec.name.as_str()).await;
+        // Each subnet that was added to the ingress network has its own network in the engine.
+        for number in (2..=network.subnets.len()).filter(|_| network.is_growable()) {
+            containers.extend(self.containers_on_part(network, &format!("{}.{number}", network.spec.name)).await);
+        }
+        containers
+    }
+
+    async fn containers_on_part(&self, network: &Network, name: &str) -> Containers {
+        let path = format!("/networks/{name}");
         let asked = tokio::time::timeout(ENGINE_PATIENCE, self.engine_json(&path)).await;
         let Ok(Ok(mut part)) = asked else { return Containers::new() };
         // One of the engine's own may have the same name.

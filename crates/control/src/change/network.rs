@@ -128,7 +128,8 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
         ObjectId::Task(id) => state.task(id).is_some_and(|t| t.is_active() && state.service(&t.service_id).is_some()),
         _ => true,
     };
-    if let Some(by) = state.users_of(&id).find(holds) {
+    if let Some(by) = state.users_of(&id).filter(holds).find(|user| !crate::ingress::is_leftover(state, network, user))
+    {
         let plain = if let ObjectId::NetworkAttachment(id) = by { state.attachment(id) } else { None };
         let container = plain.and_then(|plain| {
             let node = state.node(&plain.node).and_then(|node| Some(node.description.as_ref()?.hostname.clone()));
@@ -137,7 +138,13 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
         return Err(Refusal::NetworkInUse { network: network.id.clone(), by: by.clone(), container });
     }
     let mut tx = Transaction::new(now);
-    tx.check(Check::Unreferenced { id: id.clone() });
+    // The control loops may not have released these yet.
+    for service in crate::ingress::without_virtual_ips(state, network) {
+        tx.update(service);
+    }
+    if tx.is_empty() {
+        tx.check(Check::Unreferenced { id: id.clone() });
+    }
     tx.remove(id, network.meta.version);
     Ok(tx)
 }

@@ -3,6 +3,7 @@
 //! It asks the scheduler's own filters, and the clocks that the loops themselves ask, so that what it says is what they do.
 
 pub mod reach;
+mod resolve;
 mod routes;
 mod task;
 mod update;

@@ -1,14 +1,14 @@
 //! The way from one service to another over the swarm's networks, step by step to where it ends.
 
+use super::resolve::{Resolved, Target, resolve};
 use super::words::{Names, listed};
 use crate::endpoint::lack;
 use model::{
-    EndpointMode, Network, NetworkAttachment, NetworkId, NetworkRequest, NetworkTarget, Node, NodeId, Service, Task,
-    TaskState, Timestamp,
+    EndpointMode, NameKind, Network, NetworkRequest, NetworkTarget, Node, NodeId, Service, Task, TaskState, Timestamp,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use store::{ObjectId, Snapshot};
+use store::Snapshot;
 
 /// The way from one service to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,18 +60,23 @@ struct Asking<'a> {
     to: &'a Service,
     /// What the containers of `from` call the service.
     name: &'a str,
+    /// The meaning of that name, if it includes `to`.
+    resolved: Option<Resolved<'a>>,
 }
 
 /// The service that containers of another one reach by this name: its own, or an alias on a network that they share.
 pub fn named<'a>(state: &'a Snapshot, from: &Service, name: &str) -> Option<&'a Arc<Service>> {
-    let name = name.strip_prefix("tasks.").unwrap_or(name);
-    let answers = |network: &NetworkId, s: &Service| s.spec.name.as_str() == name || answers_to(s, network, name);
-    from.spec.task.swarm_networks().find_map(|n| services_on(state, n).into_iter().find(|s| answers(n, s)))
+    match resolve(state, from, name)?.targets.first()? {
+        Target::Service(service) => Some(service),
+        Target::Task(_) | Target::Container(_) => None,
+    }
 }
 
 /// The way to a service, which the containers at its beginning know by `name`.
 pub fn way(state: &Snapshot, from: &Service, to: &Service, name: &str, now: Timestamp) -> Way {
-    let asking = Asking { state, now, names: Names(state), from, to, name };
+    let is_destination = |target: &Target<'_>| matches!(target, Target::Service(service) if service.id == to.id);
+    let resolved = resolve(state, from, name).filter(|resolved| resolved.targets.iter().any(is_destination));
+    let asking = Asking { state, now, names: Names(state), from, to, name, resolved };
     let mut steps = Vec::new();
     let end = asking.follow(&mut steps);
     let is_open = end.is_ok();
@@ -84,27 +89,34 @@ pub fn way(state: &Snapshot, from: &Service, to: &Service, name: &str, now: Time
     Way { from: from.spec.name.to_string(), to: to.spec.name.to_string(), steps, end, is_open }
 }
 
-/// The way to a container that is no task, by its own name or an alias; `None` when none is so called on the service's networks.
+/// The way to a single container, by its name, an alias or its host name; `None` when the name does not resolve to a container.
 pub fn way_to_container(state: &Snapshot, from: &Service, name: &str) -> Option<Way> {
     let names = Names(state);
-    let is_called = |a: &NetworkAttachment| {
-        a.container.as_ref().is_some_and(|container| container.name == name)
-            || a.place.aliases.iter().any(|a| a == name)
+    let Resolved { network, targets, .. } = resolve(state, from, name)?;
+    let is_ready = |target: &&Target<'_>| match target {
+        Target::Task(task) => task.status.state == TaskState::Running && task.is_wanted(),
+        Target::Service(_) | Target::Container(_) => true,
     };
-    let on = |id: &NetworkId| state.attachments().find(|a| a.place.network == *id && is_called(a));
-    let plain = from.spec.task.swarm_networks().find_map(on)?;
-    let network = state.network(&plain.place.network)?;
-    let address = plain.place.addresses.first()?.addr();
-    let container = plain.container.as_ref().map_or(name, |container| &container.name);
-    let node = names.node(&plain.node);
+    let (container, attachment, node, end) = match *targets.iter().find(is_ready).or(targets.first())? {
+        Target::Service(_) => return None,
+        Target::Task(task) => {
+            let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
+            (names.task(task), attachment, task.node_id.as_ref()?, "")
+        }
+        Target::Container(plain) => {
+            let container = plain.container.as_ref().map_or(name, |container| &container.name);
+            (container.to_owned(), &plain.place, &plain.node, ", which is no task of a service")
+        }
+    };
+    let (address, node) = (attachment.addresses.first()?.addr(), names.node(node));
     let step = |part, line| WayStep { part, is_there: true, line };
     let steps = vec![
         step(Part::Network, format!("both are on {}", network.spec.name)),
         step(Part::Name, format!("{name} resolves to {address}, the address of the container {container}")),
         step(Part::Nodes, format!("{container} is on node {node}; `swarmlite network check` tries the ways there")),
     ];
-    let end = format!("a connection ends at {container}, which is no task of a service");
-    Some(Way { from: from.spec.name.to_string(), to: container.to_owned(), steps, end, is_open: true })
+    let end = format!("a connection ends at {container}{end}");
+    Some(Way { from: from.spec.name.to_string(), to: container, steps, end, is_open: true })
 }
 
 // === impl Asking ===
@@ -120,21 +132,23 @@ impl<'a> Asking<'a> {
         };
         let shared = self.shared();
         step(Part::Network, self.network(&shared))?;
-        // Names are looked for on one network after the other.
         let network = shared[0];
         step(Part::Name, self.resolves(network))?;
         let ready = self.ready(network);
         step(Part::Tasks, self.tasks(network, &ready))?;
-        let askers: Vec<&Arc<Task>> = self.running(self.from).collect();
+        let askers = self.started(self.from);
         step(Part::Nodes, self.nodes(&askers, &ready, network))?;
         let ends: Vec<String> = ready.iter().map(|t| self.names.task(t)).collect();
         Ok(format!("a connection ends at {}", listed(&ends, "or", NAMED_MAX)))
     }
 
+    /// The networks that both services are on, starting with the one on which the name resolves.
     fn shared(&self) -> Vec<&'a Network> {
         let of_other: BTreeSet<_> = self.to.spec.task.swarm_networks().collect();
         let both = self.from.spec.task.swarm_networks().filter(|id| of_other.contains(id));
-        both.filter_map(|id| self.state.network(id)).map(AsRef::as_ref).collect()
+        let mut shared: Vec<&Network> = both.filter_map(|id| self.state.network(id)).map(AsRef::as_ref).collect();
+        shared.sort_by_key(|network| self.resolved.as_ref().is_none_or(|resolved| resolved.network.id != network.id));
+        shared
     }
 
     fn network(&self, shared: &[&Network]) -> Result<String, String> {
@@ -186,15 +200,19 @@ impl<'a> Asking<'a> {
     fn resolves(&self, network: &Network) -> Result<String, String> {
         let (to, name, network_name) = (&self.to.spec.name, self.name, &network.spec.name);
         let called = if name == to.as_str() { String::new() } else { format!(" (an alias of {to} on {network_name})") };
-        let others: Vec<String> = services_on(self.state, &network.id)
-            .into_iter()
-            .filter(|s| s.id != self.to.id && (s.spec.name.as_str() == name || answers_to(s, &network.id, name)))
-            .map(|s| s.spec.name.to_string())
-            .collect();
+        let other = |target: &Target<'_>| match target {
+            Target::Service(service) if service.id != self.to.id => Some(service.spec.name.to_string()),
+            _ => None,
+        };
+        let others: Vec<String> =
+            self.resolved.iter().flat_map(|resolved| &resolved.targets).filter_map(other).collect();
         let others = match &others[..] {
             [] => String::new(),
             others => format!("; {} answers to that name there, too", listed(others, "and", NAMED_MAX)),
         };
+        if self.resolved.as_ref().is_some_and(|resolved| resolved.kind == NameKind::Tasks) {
+            return Ok(format!("{name} resolves to the addresses of the tasks of {to}{others}"));
+        }
         let has_one = self.to.spec.endpoint.as_ref().is_none_or(|e| e.mode == EndpointMode::Vip);
         if !has_one {
             return Ok(format!("{name}{called} resolves to the addresses of its tasks (dnsrr){others}"));
@@ -212,10 +230,21 @@ impl<'a> Asking<'a> {
         self.state.tasks_of_service(&service.id).filter(runs)
     }
 
+    /// The running tasks of a service or, while it has none, those that are not healthy yet.
+    fn started(&self, service: &Service) -> Vec<&'a Arc<Task>> {
+        let running: Vec<_> = self.running(service).collect();
+        let is_starting = |t: &&Arc<Task>| t.status.state == TaskState::Starting && t.is_wanted();
+        if running.is_empty() {
+            self.state.tasks_of_service(&service.id).filter(is_starting).collect()
+        } else {
+            running
+        }
+    }
+
     /// The tasks behind the name.
     fn ready(&self, network: &Network) -> Vec<&'a Arc<Task>> {
         let is_there = |t: &&Arc<Task>| t.attachments.iter().any(|a| a.network == network.id);
-        self.running(self.to).filter(is_there).collect()
+        self.started(self.to).into_iter().filter(is_there).collect()
     }
 
     fn tasks(&self, network: &Network, ready: &[&Arc<Task>]) -> Result<String, String> {
@@ -235,7 +264,9 @@ impl<'a> Asking<'a> {
         let places: Vec<String> = ready.iter().map(place).collect();
         let verb = if ready.len() == 1 { "takes" } else { "take" };
         let amiss = amiss.map(|why| format!("; {why}")).unwrap_or_default();
-        Ok(format!("{} {verb} connections{amiss}", listed(&places, "and", NAMED_MAX)))
+        let is_starting = ready.iter().all(|task| task.status.state == TaskState::Starting);
+        let starting = if is_starting { " while no task is healthy" } else { "" };
+        Ok(format!("{} {verb} connections{starting}{amiss}", listed(&places, "and", NAMED_MAX)))
     }
 
     fn nodes(&self, askers: &[&Arc<Task>], ready: &[&Arc<Task>], network: &Network) -> Result<String, String> {
@@ -263,15 +294,4 @@ impl<'a> Asking<'a> {
             named(&to)
         ))
     }
-}
-
-fn services_on<'a>(state: &'a Snapshot, network: &NetworkId) -> Vec<&'a Arc<Service>> {
-    let service = |id: &ObjectId| if let ObjectId::Service(id) = id { state.service(id) } else { None };
-    state.users_of(&ObjectId::from(network)).filter_map(service).collect()
-}
-
-/// True when it is an alias of the service there.
-fn answers_to(service: &Service, network: &NetworkId, name: &str) -> bool {
-    let there = NetworkTarget::Swarm(network.clone());
-    service.spec.task.networks.iter().any(|r| r.network == there && r.aliases.iter().any(|a| a == name))
 }

@@ -138,6 +138,37 @@ fn a_container_takes_connections_while_it_runs_and_is_not_asked_to_stop() {
     }
 }
 
+// Promise: network-bootstrap
+#[test]
+fn only_a_started_task_that_is_wanted_counts_as_starting() {
+    use TaskState::{Ready, Running, Shutdown, Starting};
+    let mut bench = Bench::new();
+    bench.commit([put(network()), put(node(1))]);
+    for (state, desired, expected) in
+        [(Ready, Running, false), (Starting, Running, true), (Starting, Shutdown, false), (Running, Shutdown, false)]
+    {
+        bench.commit([put(Task { desired, ..task(5, 1, state) })]);
+        assert_eq!(endpoint(&bench.news(&network().id, None).unwrap(), 5).is_starting, expected, "{state}, {desired}");
+    }
+}
+
+// Promise: network-names
+#[test]
+fn records_carry_the_stack_and_the_network_order() {
+    let request = |id| model::NetworkRequest {
+        network: model::NetworkTarget::Swarm(id),
+        aliases: Vec::new(),
+        options: Default::default(),
+    };
+    let mut task = task(5, 1, TaskState::Running);
+    Arc::make_mut(&mut task.spec).networks = vec![request(id(9)), request(network().id)];
+    assert_eq!(endpoint_record(&task, &node(1), &network()).unwrap().network_order, 1);
+    let mut service = testing::service("shop_web");
+    service.spec.task = task.spec;
+    service.spec.labels.insert(model::STACK_LABEL.into(), "shop".into());
+    assert_eq!(service_record(&service, &network()).unwrap().stack.as_deref(), Some("shop"));
+}
+
 #[test]
 fn a_container_is_found_by_the_host_name_that_its_task_gives_it() {
     let (mut bench, front) = (Bench::new(), network().id);

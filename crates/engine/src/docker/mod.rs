@@ -74,6 +74,8 @@ pub struct DockerEngine {
     client: Arc<Mutex<Option<Docker>>>,
     /// By its last description.
     root: Arc<Mutex<Option<Root>>>,
+    /// See [`crate::Networks::mapped_hosts_dir`].
+    mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
     pulls: Arc<pull::Pulls>,
 }
 
@@ -139,6 +141,7 @@ impl DockerEngine {
             generic: options.generic.clone(),
             client: Arc::default(),
             root: Arc::default(),
+            mapped_hosts_dir: Arc::default(),
             pulls: Arc::default(),
         })
     }
@@ -294,6 +297,7 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         let info = self.bound("describe itself", READ_TIMEOUT, client.info()).await?;
         self.learn_root(&info);
+        *self.mapped_hosts_dir.lock() = networks::mapped_hosts_dir(&info);
         Ok(describe::node(info, self.enabled_plugins().await?, &self.generic))
     }
 

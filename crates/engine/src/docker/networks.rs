@@ -5,11 +5,12 @@ use crate::{ContainerState, EngineError, NetworkMember, NetworkPlace, NetworkSta
 use async_trait::async_trait;
 use bollard::models::{
     EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig, NetworkConnectRequest, NetworkCreateRequest,
-    NetworkDisconnectRequest, RestartPolicyNameEnum as Policy,
+    NetworkDisconnectRequest, RestartPolicyNameEnum as Policy, SystemInfo,
 };
 use bollard::query_parameters::{
     InspectContainerOptions, InspectNetworkOptions, ListContainersOptionsBuilder, ListNetworksOptions,
 };
+use std::path::{Path, PathBuf};
 
 #[async_trait]
 impl Networks for DockerEngine {
@@ -119,6 +120,16 @@ impl Networks for DockerEngine {
             Endpoint::Tcp(_) => None,
         }
     }
+
+    fn mapped_hosts_dir(&self) -> Option<PathBuf> {
+        self.mapped_hosts_dir.lock().clone().filter(|_| matches!(self.endpoint, Endpoint::Unix(_)))
+    }
+}
+
+/// Only Engine 28 writes IPv4-mapped addresses into hosts files.
+pub(super) fn mapped_hosts_dir(info: &SystemInfo) -> Option<PathBuf> {
+    let is_affected = info.server_version.as_deref()?.starts_with("28.");
+    info.docker_root_dir.as_deref().filter(|_| is_affected).map(|root| Path::new(root).join("containers"))
 }
 
 fn request(network: &NewNetwork) -> NetworkCreateRequest {
@@ -151,5 +162,20 @@ pub(super) fn settings(place: &NetworkPlace) -> EndpointSettings {
         ipam_config: given.then_some(EndpointIpamConfig { ipv4_address, ipv6_address, link_local_ips: None }),
         driver_opts: (!place.options.is_empty()).then(|| place.options.clone().into_iter().collect()),
         ..EndpointSettings::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_engine_28_needs_its_hosts_files_repaired() {
+        let dir = |version: &str| {
+            let (server_version, docker_root_dir) = (Some(version.into()), Some("/srv/docker".into()));
+            mapped_hosts_dir(&SystemInfo { server_version, docker_root_dir, ..SystemInfo::default() })
+        };
+        assert_eq!(dir("28.5.2+dfsg1"), Some("/srv/docker/containers".into()));
+        assert_eq!([dir("20.10.28"), dir("27.5.1"), dir("29.1.0")], [None, None, None]);
     }
 }

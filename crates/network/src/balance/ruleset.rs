@@ -236,9 +236,12 @@ fn chain_of(address: IpAddr) -> String {
 impl Backends {
     fn of(address: IpAddr, endpoints: &[&EndpointRecord]) -> Backends {
         let (mut ready, mut others) = (Vec::new(), Vec::new());
+        // Cluster members often become healthy only after they reach each other, so starting tasks stand in while none is healthy.
+        let has_ready = endpoints.iter().any(|endpoint| endpoint.is_ready);
         for endpoint in endpoints {
+            let is_target = if has_ready { endpoint.is_ready } else { endpoint.is_starting };
             let of_family = endpoint.addresses.iter().filter(|other| other.is_ipv4() == address.is_ipv4());
-            if endpoint.is_ready { &mut ready } else { &mut others }.extend(of_family.copied());
+            if is_target { &mut ready } else { &mut others }.extend(of_family.copied());
         }
         ready.sort_unstable();
         others.sort_unstable();

@@ -410,3 +410,28 @@ async fn an_address_is_of_the_network_that_the_pool_is_for() {
         assert_eq!(*asked.borrow(), Some(id(number)));
     }
 }
+
+// Promise: network-names
+#[tokio::test]
+#[allow(clippy::disallowed_methods)] // the engine's files
+async fn mapped_address_in_the_hosts_file_is_repaired() {
+    let (bench, containers) = (Bench::new(), tempfile::tempdir().unwrap());
+    let write = |container: &str, text: &str| {
+        let dir = containers.path().join(container);
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join("hosts"), text).unwrap();
+        move || std::fs::read_to_string(dir.join("hosts")).unwrap()
+    };
+    let own = write("own", "::1\tlocalhost\n10.0.1.5\textra\n::ffff:10.0.1.5\tmq.example mq\n172.17.0.2\tmq\n");
+    let other = write("other", "10.0.1.5\textra\n::ffff:10.0.1.50\tother\n");
+    bench.want(Wanted { mapped_hosts_dir: Some(containers.path().into()), ..front(SUBNET, []) });
+    let data_path = bench.open().await;
+    start_container(&data_path).await;
+    for _ in 0..2 {
+        data_path.ask(Request::EndpointInfo(ENDPOINT.into())).await.unwrap();
+        assert_eq!(own(), "::1\tlocalhost\n10.0.1.5\textra\n10.0.1.5\tmq.example mq\n172.17.0.2\tmq\n");
+    }
+    data_path.ask(Request::Leave(ENDPOINT.into())).await.unwrap();
+    assert_eq!(own(), "::1\tlocalhost\n10.0.1.5\textra\n172.17.0.2\tmq\n");
+    assert_eq!(other(), "10.0.1.5\textra\n::ffff:10.0.1.50\tother\n");
+}

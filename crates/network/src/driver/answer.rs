@@ -103,7 +103,7 @@ pub fn answer(mut state: State, request: Request) -> (State, Answer, Option<Join
             Ok(json!({}))
         }
         Request::CreateEndpoint(new) => create_endpoint(&mut state, new),
-        Request::EndpointInfo => Ok(json!({ "Value": {} })),
+        Request::EndpointInfo(_) => Ok(json!({ "Value": {} })),
         Request::Join(id, sandbox) => join(&mut state, &id, sandbox).map(|(said, who)| {
             joins = Some(who);
             said

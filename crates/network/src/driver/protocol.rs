@@ -39,7 +39,7 @@ pub enum Request {
     /// An end is removed.
     DeleteEndpoint(String),
     /// What there is to say of an end beside its addresses.
-    EndpointInfo,
+    EndpointInfo(String),
     /// A container is plugged in: the endpoint, and where the container's network namespace is.
     Join(String, String),
     /// A container is unplugged.
@@ -192,7 +192,7 @@ impl Request {
                 false
             }
             Request::RequestPool(_) | Request::RequestAddress(..) | Request::Release => false,
-            Request::EndpointInfo | Request::Discovered => false,
+            Request::EndpointInfo(_) | Request::Discovered => false,
         }
     }
 
@@ -233,7 +233,7 @@ impl Request {
             "NetworkDriver.DeleteNetwork" => Request::DeleteNetwork(endpoint()?.network),
             "NetworkDriver.CreateEndpoint" => Request::CreateEndpoint(endpoint()?.new_endpoint(method)?),
             "NetworkDriver.DeleteEndpoint" => Request::DeleteEndpoint(endpoint()?.endpoint),
-            "NetworkDriver.EndpointOperInfo" => Request::EndpointInfo,
+            "NetworkDriver.EndpointOperInfo" => Request::EndpointInfo(endpoint()?.endpoint),
             "NetworkDriver.Join" => endpoint().map(|asked| Request::Join(asked.endpoint, asked.sandbox))?,
             "NetworkDriver.Leave" => Request::Leave(endpoint()?.endpoint),
             "NetworkDriver.ProgramExternalConnectivity" => {

@@ -6,6 +6,7 @@ use model::{EndpointRecord, KeysRecord, Network, NetworkId, NodeId, NodeRecord, 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -20,6 +21,8 @@ pub(super) struct News {
     /// All of them: most nodes have none.
     #[serde(default)]
     outward: BTreeSet<(NetworkId, IpAddr)>,
+    #[serde(default)]
+    mapped_hosts_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,6 +44,7 @@ impl News {
             keys: Part::between(&before.keys, &now.keys),
             nodes: Part::between(&before.nodes, &now.nodes),
             outward: now.outward.clone(),
+            mapped_hosts_dir: now.mapped_hosts_dir.clone(),
         }
     }
 
@@ -52,6 +56,7 @@ impl News {
         self.keys.apply(&mut wanted.keys);
         self.nodes.apply(&mut wanted.nodes);
         wanted.outward = self.outward;
+        wanted.mapped_hosts_dir = self.mapped_hosts_dir;
     }
 }
 
@@ -97,6 +102,7 @@ mod tests {
         put_container(&mut now, &back, (1, 15), "c", "10.0.2.9", true);
         now.endpoints.retain(|(_, task), _| *task != crate::testing::id(11));
         now.port = 4000;
+        now.mapped_hosts_dir = Some("/var/lib/docker/containers".into());
         now.outward.insert((back, "10.0.2.9".parse().unwrap()));
 
         let size = |news: &News| (news.endpoints.put.len(), news.endpoints.gone.len(), news.networks.put.len());

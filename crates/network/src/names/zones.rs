@@ -2,7 +2,10 @@
 
 use crate::Wanted;
 use crate::wanted::{Difference, differences};
-use model::{EndpointMode, EndpointRecord, Network, NetworkId, ServiceId, ServiceRecord, TaskId};
+use model::{
+    EndpointMode, EndpointRecord, NameKind, NameTable, Network, NetworkId, ServiceId, ServiceRecord, TaskId,
+    resolve_name,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -62,9 +65,21 @@ struct Change<T> {
 /// only the first of several name servers.
 #[derive(Debug)]
 pub(super) struct Asker<'a> {
+    /// Its networks, in lookup order. The ingress network has no names and is not among them.
     zones: Vec<&'a Zone>,
+    /// The ingress network, if the container is on it.
+    ingress: Option<&'a Zone>,
+    /// The stack of its service.
+    stack: Option<&'a str>,
     /// It is on a network that leads out.
     is_outward: bool,
+}
+
+/// A service or container that has a name.
+#[derive(Debug)]
+enum Target<'a> {
+    Service(&'a Service),
+    Container(&'a Arc<EndpointRecord>),
 }
 
 /// What there is for a name or an address.
@@ -163,13 +178,18 @@ impl Zones {
     pub(super) fn asker(&self, network: &NetworkId, from: IpAddr) -> Option<Asker<'_>> {
         let asked = self.zones.get(network)?;
         let mut zones = vec![asked];
+        let mut stack = None;
         if let Some(Owner::Container(asker)) = asked.by_address.get(&from) {
             zones
                 .extend(self.zones.iter().filter(|(id, zone)| *id != network && zone.has(asker)).map(|(_, zone)| zone));
+            // Containers that are not tasks have no spec, so their networks are ordered by name.
+            zones.sort_by_key(|zone| (zone.order_for(asker), zone.network.spec.name.as_str()));
+            stack = zones.iter().find_map(|zone| zone.stack_of(&asker.service));
         }
         let leads_out = |zone: &&Zone| !zone.network.spec.internal;
         let is_outward = zones.iter().any(leads_out) || self.outward.contains(&(network.clone(), from));
-        Some(Asker { zones, is_outward })
+        let ingress = zones.iter().position(|zone| zone.network.spec.ingress).map(|at| zones.remove(at));
+        Some(Asker { zones, ingress, stack, is_outward })
     }
 }
 
@@ -263,23 +283,14 @@ impl Zone {
         self.services.get(&container.service).is_some_and(is_it)
     }
 
-    /// The addresses behind a name in lower case, with the network's name behind it or without.
-    fn addresses(&self, name: &str) -> Option<Vec<&[IpAddr]>> {
-        self.addresses_here(name).or_else(|| self.addresses_here(name.strip_suffix(&self.suffix)?))
+    /// The position of this network among those of a container.
+    fn order_for(&self, container: &EndpointRecord) -> usize {
+        let here = self.services.get(&container.service).and_then(|service| service.endpoints.get(&container.task));
+        here.map_or(0, |here| here.network_order)
     }
 
-    fn addresses_here(&self, name: &str) -> Option<Vec<&[IpAddr]>> {
-        let services = |name: &str| {
-            let ids = self.by_name.get(name)?;
-            Some(ids.iter().filter_map(|id| self.services.get(id)))
-        };
-        if let Some(found) = services(name) {
-            return Some(found.map(Service::addresses).collect());
-        }
-        if let Some(found) = name.strip_prefix("tasks.").and_then(services) {
-            return Some(found.map(|service| service.offered.as_slice()).collect());
-        }
-        Some(offered(self.containers.get(name)?.iter()).collect())
+    fn stack_of(&self, service: &ServiceId) -> Option<&str> {
+        self.services.get(service)?.stack()
     }
 
     /// The full name of whoever has an address.
@@ -292,9 +303,35 @@ impl Zone {
     }
 }
 
+impl<'a> NameTable for &'a Zone {
+    type Target = Target<'a>;
+
+    fn network_name(&self) -> &str {
+        self.network.spec.name.as_str()
+    }
+
+    fn lookup(&self, kind: NameKind, name: &str) -> Vec<(Option<&str>, Target<'a>)> {
+        let zone: &'a Zone = self;
+        match kind {
+            NameKind::Service | NameKind::Tasks => {
+                let services = zone.by_name.get(name).into_iter().flatten().filter_map(|id| zone.services.get(id));
+                services.map(|service| (service.stack(), Target::Service(service))).collect()
+            }
+            NameKind::Container => {
+                let containers = zone.containers.get(name).into_iter().flatten();
+                containers.map(|container| (zone.stack_of(&container.service), Target::Container(container))).collect()
+            }
+        }
+    }
+}
+
 // === impl Service ===
 
 impl Service {
+    fn stack(&self) -> Option<&str> {
+        self.record.as_ref()?.stack.as_deref()
+    }
+
     /// What its name resolves to.
     fn addresses(&self) -> &[IpAddr] {
         match &self.record {
@@ -307,19 +344,29 @@ impl Service {
 // === impl Asker ===
 
 impl<'a> Asker<'a> {
-    /// The addresses behind a name that is in lower case, from the first of the asker's networks that knows it. None at all
-    /// when there is such a name, and nobody behind it yet.
+    /// Resolves a lowercase name with [`resolve_name`]. The list is empty if the name exists but has no address yet.
     pub(super) fn addresses(&self, name: &str) -> Found<Vec<&'a [IpAddr]>> {
-        self.zones.iter().find_map(|zone| zone.addresses(name)).map_or_else(|| self.beyond(), Found::Known)
+        let Some(found) = resolve_name(name, self.stack, &self.zones) else { return self.beyond() };
+        let (mut addresses, mut containers) = (Vec::new(), Vec::new());
+        for target in found.targets {
+            match target {
+                Target::Service(service) if found.kind == NameKind::Tasks => addresses.push(service.offered.as_slice()),
+                Target::Service(service) => addresses.push(service.addresses()),
+                Target::Container(container) => containers.push(container),
+            }
+        }
+        addresses.extend(offered(containers.iter().copied()));
+        Found::Known(addresses)
     }
 
     /// The full name of whoever has an address.
     pub(super) fn name_of(&self, address: IpAddr) -> Found<String> {
-        if let Some(name) = self.zones.iter().find_map(|zone| zone.name_of(address)) {
+        let zones = || self.zones.iter().chain(&self.ingress);
+        if let Some(name) = zones().find_map(|zone| zone.name_of(address)) {
             return Found::Known(name);
         }
         let is_ours = |zone: &&Zone| zone.network.subnets.iter().any(|subnet| subnet.subnet.contains(&address));
-        if self.zones.iter().any(is_ours) { Found::Nothing } else { self.beyond() }
+        if zones().any(is_ours) { Found::Nothing } else { self.beyond() }
     }
 
     /// Whoever is on internal networks alone hears nothing from outside, and cannot speak to it by asking for names.

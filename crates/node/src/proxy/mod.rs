@@ -291,6 +291,8 @@ mod tests {
                 data_path: wanted.data_path,
                 is_ready,
                 is_yet_to_start,
+                is_starting: false,
+                network_order: 0,
             };
             wanted.endpoints.insert((ingress.clone(), endpoint.task.clone()), Arc::new(endpoint));
         }

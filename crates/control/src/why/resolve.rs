@@ -1,0 +1,74 @@
+//! Name resolution on the replicated state, by the same rule as the nodes' DNS servers.
+
+use model::{NameKind, NameTable, Network, NetworkAttachment, STACK_LABEL, Service, Task, resolve_name};
+use std::sync::Arc;
+use store::{ObjectId, Snapshot};
+
+/// A service or container that has a name.
+#[derive(Clone, Copy)]
+pub(super) enum Target<'a> {
+    Service(&'a Arc<Service>),
+    Task(&'a Task),
+    /// A container that is not a task.
+    Container(&'a NetworkAttachment),
+}
+
+/// The meaning of a name for the containers of a service.
+pub(super) struct Resolved<'a> {
+    pub(super) network: &'a Network,
+    pub(super) kind: NameKind,
+    pub(super) targets: Vec<Target<'a>>,
+}
+
+/// The names on one network.
+struct NetworkNames<'a> {
+    state: &'a Snapshot,
+    network: &'a Network,
+}
+
+/// Resolves a name as the containers of `client` would.
+pub(super) fn resolve<'a>(state: &'a Snapshot, client: &Service, name: &str) -> Option<Resolved<'a>> {
+    let networks = client.present_spec().task.swarm_networks().filter_map(|id| state.network(id));
+    let tables: Vec<_> = networks.map(|network| NetworkNames { state, network }).collect();
+    let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+    let found = resolve_name(&name, stack_of(client), &tables)?;
+    Some(Resolved { network: tables[found.network].network, kind: found.kind, targets: found.targets })
+}
+
+fn stack_of(service: &Service) -> Option<&str> {
+    service.spec.labels.get(STACK_LABEL).map(String::as_str)
+}
+
+impl<'a> NameTable for NetworkNames<'a> {
+    type Target = Target<'a>;
+
+    fn network_name(&self) -> &str {
+        self.network.spec.name.as_str()
+    }
+
+    fn lookup(&self, kind: NameKind, name: &str) -> Vec<(Option<&str>, Target<'a>)> {
+        let (state, network) = (self.state, model::NetworkTarget::Swarm(self.network.id.clone()));
+        let matches = |other: &str| other.eq_ignore_ascii_case(name);
+        let target = |user: &ObjectId| match (kind, user) {
+            (NameKind::Service | NameKind::Tasks, ObjectId::Service(id)) => {
+                let service = state.service(id)?;
+                let request = service.present_spec().task.networks.iter().find(|r| r.network == network)?;
+                let is_match = matches(service.spec.name.as_str()) || request.aliases.iter().any(|a| matches(a));
+                is_match.then(|| (stack_of(service), Target::Service(service)))
+            }
+            (NameKind::Container, ObjectId::Task(id)) => {
+                let task = state.task(id)?;
+                let hostname = task.hostname_on(state.node(task.node_id.as_ref()?)?);
+                let is_match = matches(&task.name()) || hostname.is_some_and(|hostname| matches(&hostname));
+                is_match.then(|| (state.service(&task.service_id).and_then(|s| stack_of(s)), Target::Task(task)))
+            }
+            (NameKind::Container, ObjectId::NetworkAttachment(id)) => {
+                let plain = state.attachment(id)?;
+                let mut names = plain.container.iter().map(|container| &container.name).chain(&plain.place.aliases);
+                names.any(|other| matches(other)).then(|| (None, Target::Container(plain)))
+            }
+            _ => None,
+        };
+        state.users_of(&ObjectId::from(&self.network.id)).filter_map(target).collect()
+    }
+}

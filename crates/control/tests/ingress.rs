@@ -1,0 +1,136 @@
+//! Growth and removal of the ingress network.
+
+use crate::common::{SECOND, World};
+use model::*;
+use store::Store;
+use swarmlite_control::change::{Refusal, network};
+use swarmlite_control::{Budget, reconcile_services};
+
+/// Two nodes of the current release, and an ingress network with these configured subnets.
+fn swarm(pool: &str, subnet_size: u32, configured: &[&str]) -> World {
+    let mut world = World::with_nodes(2);
+    world.change_cluster(|c| (c.default_addr_pool, c.subnet_size) = (vec![pool.into()], subnet_size));
+    for node in world.node_ids() {
+        set_format(&mut world, &node, persisted::FORMAT);
+    }
+    let subnets = configured.iter().map(|s| SubnetSpec { subnet: s.parse().ok(), ..SubnetSpec::default() }).collect();
+    let spec = NetworkSpec { ingress: true, subnets, ..NetworkSpec::named("ingress".parse().unwrap()) };
+    let id = world.id().parse().unwrap();
+    world.apply(&network::create(&world.snapshot(), id, spec, world.now).unwrap()).unwrap();
+    world
+}
+
+fn set_format(world: &mut World, node: &NodeId, format: u32) {
+    world.change_node(node, |n| n.description.as_mut().unwrap().reads_format = format);
+}
+
+fn routed(world: &mut World, name: &str, replicas: u64) -> ServiceId {
+    let routes = vec![format!("{name}.example").parse().unwrap()];
+    world.create_service_with(name, replicas, TaskSpec::default(), |s| s.routes = routes)
+}
+
+fn subnets(state: &store::Snapshot) -> Vec<String> {
+    state.networks().flat_map(|n| &n.subnets).map(|s| s.subnet.to_string()).collect()
+}
+
+fn remove_ingress(world: &mut World) -> Result<(), Refusal> {
+    let state = world.snapshot();
+    let removal = network::remove(&state, state.networks().next().unwrap(), world.now)?;
+    world.apply(&removal).unwrap();
+    Ok(())
+}
+
+// Promise: network-growth
+#[test]
+fn five_thousand_routed_services_get_addresses() {
+    // The test world checks all invariants at every commit, which is too slow here.
+    let mut world = swarm("10.0.0.0/8", 24, &[]);
+    let template = routed(&mut world, "site", 1);
+    let (template, now) = (world.service(&template), world.now);
+    let store: std::sync::Arc<Store> = world.snapshot().into();
+    let apply = |transaction: &store::Transaction| store.apply(store.snapshot().index() + 1, transaction).unwrap();
+    let mut create = store::Transaction::new(now);
+    for number in 1..5_000 {
+        let spec = ServiceSpec { name: format!("site{number}").parse().unwrap(), ..template.spec.clone() };
+        create.create(Service { id: world.id().parse().unwrap(), spec, ..template.clone() });
+    }
+    apply(&create);
+    let all: Vec<ServiceId> = store.snapshot().services().map(|s| s.id.clone()).collect();
+    for services in all.chunks(50) {
+        let plan = || reconcile_services(&store.snapshot(), services.to_vec(), now, Budget::default()).transaction;
+        for transaction in std::iter::repeat_with(plan).take(10).take_while(|t| !t.is_empty()) {
+            apply(&transaction);
+        }
+    }
+    let state = store.snapshot();
+    assert_eq!(state.tasks().filter(|t| t.node_id.is_some() && t.attachments.len() == 1).count(), 5_000);
+    assert_eq!(subnets(&state), ["10.0.0.0/24", "10.255.252.0/22", "10.255.208.0/20", "10.255.64.0/18"]);
+    assert_eq!(invariants::check_state(&state), []);
+}
+
+// Promise: network-growth
+#[test]
+fn growth_waits_for_upgrades_and_keeps_running_tasks() {
+    let mut world = swarm("10.0.0.0/8", 28, &[]);
+    let old = world.node_ids()[0].clone();
+    set_format(&mut world, &old, persisted::FORMAT_WITH_NETWORKS);
+    let web = routed(&mut world, "web", 20);
+    world.run();
+    let before = world.running(&web);
+    assert_eq!((before.len(), subnets(&world.snapshot()).len()), (12, 1));
+    set_format(&mut world, &old, persisted::FORMAT);
+    world.run();
+    let after = world.running(&web);
+    assert_eq!(after.len(), 20);
+    assert!(before.iter().all(|task| after.contains(task)));
+}
+
+#[test]
+fn configured_ingress_subnet_does_not_grow() {
+    let mut world = swarm("10.0.0.0/8", 24, &["192.168.7.0/28"]);
+    let web = routed(&mut world, "web", 20);
+    world.run();
+    assert_eq!((world.running(&web).len(), subnets(&world.snapshot())), (12, vec!["192.168.7.0/28".into()]));
+}
+
+#[test]
+fn growth_leaves_room_in_a_small_pool() {
+    let mut world = swarm("10.0.0.0/26", 28, &[]);
+    let web = routed(&mut world, "web", 40);
+    world.run();
+    assert_eq!(subnets(&world.snapshot()), ["10.0.0.0/28", "10.0.0.48/28"]);
+    assert_eq!(world.running(&web).len(), 25);
+}
+
+#[test]
+fn ingress_is_removable_after_the_last_route_is_removed() {
+    for has_reconciled in [false, true] {
+        let mut world = swarm("10.0.0.0/8", 24, &[]);
+        let web = routed(&mut world, "web", 2);
+        world.run();
+        assert_eq!(remove_ingress(&mut world), Err(Refusal::IngressInUse(web.clone())));
+        world.change_service(&web, |s| s.routes.clear());
+        if has_reconciled {
+            world.run();
+        }
+        assert_eq!(remove_ingress(&mut world), Ok(()));
+        world.run_for(SECOND * 60);
+        let attachments: Vec<usize> = world.running(&web).iter().map(|t| t.attachments.len()).collect();
+        assert_eq!(attachments, [0, 0], "the tasks on the removed network are replaced");
+    }
+}
+
+#[test]
+fn paused_update_keeps_ingress_in_use() {
+    let mut world = swarm("10.0.0.0/8", 24, &[]);
+    let web = routed(&mut world, "web", 1);
+    world.run();
+    world.change_service(&web, |s| s.routes.clear());
+    world.run();
+    let (state, started_at) = (UpdateState::Paused, world.now);
+    world.edit_service(&web, |s| {
+        let (message, spec_version) = (String::new(), s.spec_version);
+        s.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
+    });
+    assert!(matches!(remove_ingress(&mut world), Err(Refusal::NetworkInUse { .. })));
+}

@@ -1,0 +1,70 @@
+//! The rule that resolves a name for a container. The DNS server and `network why` both apply it.
+
+/// The kinds of names on a network, in order of precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NameKind {
+    /// The name or an alias of a service.
+    Service,
+    /// The same after `tasks.`.
+    Tasks,
+    /// The name, an alias or the host name of a container.
+    Container,
+}
+
+/// The names on one network.
+pub trait NameTable {
+    /// A service or container that has a name.
+    type Target;
+
+    /// The network's name, which a client may append to any other name.
+    fn network_name(&self) -> &str;
+
+    /// Returns the targets that have a lowercase name, each with its stack. The name has no `tasks.` prefix.
+    fn lookup(&self, kind: NameKind, name: &str) -> Vec<(Option<&str>, Self::Target)>;
+}
+
+/// The result of [`resolve_name`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Resolution<T> {
+    /// The position of the network that has the name.
+    pub network: usize,
+    /// The kind of name that matched.
+    pub kind: NameKind,
+    /// The targets that share the name. Never empty.
+    pub targets: Vec<T>,
+}
+
+/// Resolves a lowercase name for a client that belongs to `stack` and is on `networks`, in the order of its spec.
+///
+/// Targets in the client's own stack take precedence on every network. Otherwise the first network that has the name wins.
+pub fn resolve_name<N: NameTable>(name: &str, stack: Option<&str>, networks: &[N]) -> Option<Resolution<N::Target>> {
+    let is_own = |other: Option<&str>| stack.is_none() || other == stack;
+    let mut foreign = None;
+    for (network, table) in networks.iter().enumerate() {
+        for (kind, key) in lookup_keys(name, table.network_name()) {
+            let mut found = table.lookup(kind, key);
+            let has_own = found.iter().any(|(other, _)| is_own(*other));
+            if has_own {
+                found.retain(|(other, _)| is_own(*other));
+            } else if found.is_empty() || foreign.is_some() {
+                continue;
+            }
+            let resolution =
+                Resolution { network, kind, targets: found.into_iter().map(|(_, target)| target).collect() };
+            if has_own {
+                return Some(resolution);
+            }
+            foreign = Some(resolution);
+        }
+    }
+    foreign
+}
+
+/// The ways to read a name on a network, in order of precedence.
+fn lookup_keys<'a>(name: &'a str, network: &str) -> impl Iterator<Item = (NameKind, &'a str)> + use<'a> {
+    let unqualified = name.rsplit_once('.').filter(|(_, suffix)| suffix.eq_ignore_ascii_case(network));
+    std::iter::once(name).chain(unqualified.map(|(name, _)| name)).flat_map(|name| {
+        let tasks = name.strip_prefix("tasks.").map(|service| (NameKind::Tasks, service));
+        [Some((NameKind::Service, name)), tasks, Some((NameKind::Container, name))].into_iter().flatten()
+    })
+}

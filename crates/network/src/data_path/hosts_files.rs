@@ -1,0 +1,86 @@
+//! Repairs the line for a container's own address in its `/etc/hosts`.
+//!
+//! Docker Engine 28 writes an address from an IPAM plugin as `::ffff:10.0.1.5`, so `hostname -i` returns an IPv6 address. The engine
+//! writes the line after `Join`, and calls `EndpointOperInfo` before it starts the container's process. The repair happens in that call.
+
+use crate::driver::State;
+use crate::namespace::on_thread;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _};
+use std::net::Ipv4Addr;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Larger files are ignored: a container can write to its own hosts file.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The longest time that the engine waits for an edit.
+const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The repaired hosts files and the address in each, by endpoint id.
+#[derive(Default)]
+pub(super) struct HostsFiles(Mutex<BTreeMap<String, Option<(PathBuf, Ipv4Addr)>>>);
+
+impl HostsFiles {
+    /// Repairs the line of an endpoint that has joined, once. `containers` is the engine's directory of containers.
+    pub(super) async fn repair(&self, containers: PathBuf, state: &State, id: &str) {
+        let joined = state.endpoints.get(id).filter(|endpoint| endpoint.sandbox.is_some());
+        let Some(address) = joined.and_then(|endpoint| Some(endpoint.published()?.address)) else { return };
+        if self.0.lock().contains_key(id) {
+            return;
+        }
+        let path = run(move || unmap(&containers, address)).await.flatten();
+        let mut repaired = self.0.lock();
+        repaired.retain(|id, _| state.endpoints.contains_key(id));
+        repaired.insert(id.to_owned(), path.map(|path| (path, address)));
+    }
+
+    /// Removes the repaired line of an endpoint that leaves its network. The engine only removes lines as it wrote them.
+    pub(super) async fn remove(&self, id: &str) {
+        let Some((path, address)) = self.0.lock().remove(id).flatten() else { return };
+        run(move || edit(&path, &format!("{address}\t"), |_| String::new())).await;
+    }
+}
+
+/// Runs blocking file operations. A failure does not keep the container from starting or stopping.
+async fn run<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Option<T> {
+    let done = timeout(EDIT_TIMEOUT, on_thread(work)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    done.inspect_err(|error| tracing::warn!(%error, "failed to correct the address in a container's /etc/hosts")).ok()
+}
+
+/// Rewrites the mapped address in the newest hosts file that has it. The engine does not tell the driver which container joins.
+fn unmap(containers: &Path, address: Ipv4Addr) -> io::Result<Option<PathBuf>> {
+    let paths = containers.read_dir()?.filter_map(|entry| Some(entry.ok()?.path().join("hosts")));
+    let mut files: Vec<_> = paths.filter_map(|path| Some((path.metadata().ok()?.modified().ok()?, path))).collect();
+    files.sort_unstable();
+    let mapped = format!("::ffff:{address}\t");
+    for (_, path) in files.into_iter().rev() {
+        if edit(&path, &mapped, |names| format!("{address}\t{names}"))? {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}
+
+/// Replaces the last line that starts with `prefix` by a function of its remainder. Returns whether there was such a line.
+/// The file is bind-mounted into the container, so it is rewritten in place.
+fn edit(path: &Path, prefix: &str, replace: impl Fn(&str) -> String) -> io::Result<bool> {
+    let file: File = match OpenOptions::new().read(true).write(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        opened => opened?,
+    };
+    let mut bytes = Vec::new();
+    let size = (&file).take(FILE_BYTES_MAX).read_to_end(&mut bytes)? as u64;
+    let Some(text) = std::str::from_utf8(&bytes).ok().filter(|_| size < FILE_BYTES_MAX) else { return Ok(false) };
+    let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let Some(line) = lines.iter_mut().rfind(|line| line.starts_with(prefix)) else { return Ok(false) };
+    let replacement = replace(&line[prefix.len()..]);
+    *line = &replacement;
+    let text = lines.concat();
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.set_len(text.len() as u64)?;
+    Ok(true)
+}
