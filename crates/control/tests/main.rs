@@ -11,6 +11,7 @@ mod failing_nodes;
 mod filters;
 mod forecast;
 mod grants;
+mod ingress;
 mod modes;
 mod networks;
 mod nodes;

@@ -95,4 +95,9 @@ pub trait Networks: Send + Sync + 'static {
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets>;
     /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if they cannot be seen.
     async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners>;
+    /// The engine's directory of containers, if it writes addresses from IPAM plugins into their hosts files as `::ffff:10.0.1.5`.
+    /// Known once the engine has described itself.
+    fn mapped_hosts_dir(&self) -> Option<std::path::PathBuf> {
+        None
+    }
 }

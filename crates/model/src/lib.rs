@@ -21,6 +21,7 @@ mod cluster;
 mod constraint;
 mod container;
 mod cron;
+mod dns;
 mod docker_socket;
 mod expand;
 mod facts;
@@ -60,6 +61,7 @@ pub use container::{
     RegistryAuth, SeLinux, Seccomp, Ulimit,
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
+pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
 pub use facts::NodeFacts;

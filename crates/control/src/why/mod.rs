@@ -4,6 +4,7 @@
 
 pub mod reach;
 mod route_health;
+mod resolve;
 mod routes;
 mod task;
 mod update;
