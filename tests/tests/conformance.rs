@@ -86,7 +86,11 @@ async fn networks_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.remote()).collect();
     let [one, two, three] = cluster.nodes.as_slice() else { return Err("three nodes".into()) };
-    cli.fails(one, &["node", "ls"], 1, "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.").await?;
+    let program = cli.name();
+    let no_swarm = format!(
+        "This node is not a swarm manager. Use \"{program} swarm init\" or \"{program} swarm join\" to connect this node to swarm and try again."
+    );
+    cli.fails(one, &["node", "ls"], 1, &no_swarm).await?;
     let printed =
         cli.ok(one, &["swarm", "init", "--advertise-addr", &addresses[0], "--listen-addr", &addresses[0]]).await?;
     let id = cli.ok(one, &["info", "--format", "{{.Swarm.NodeID}}"]).await?.trim().to_string();

@@ -27,7 +27,11 @@ pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure>
     if let Some(hostname) = api.deps().swarm.hostname() {
         info.insert("Name".into(), value!(hostname));
     }
-    let swarm = swarm_block(api);
+    let mut swarm = swarm_block(api);
+    let engine_state = info.get("Swarm").and_then(|of_engine| of_engine["LocalNodeState"].as_str());
+    if !matches!(engine_state, None | Some("" | "inactive")) {
+        swarm.warnings.push(format!("WARNING: {}", docker_api::errors::ENGINE_IN_SWARM_MODE));
+    }
     // Docker says it in both places, and older clients look in this one only.
     if !swarm.warnings.is_empty() {
         let mut warnings = info.remove("Warnings").unwrap_or_default().as_array().cloned().unwrap_or_default();

@@ -456,7 +456,15 @@ fn error_message(body: &[u8]) -> Option<String> {
         None => String::from_utf8_lossy(body).into_owned(),
     };
     let text = text.trim();
-    (!text.is_empty()).then(|| text.to_owned())
+    (!text.is_empty()).then(|| with_own_commands(text))
+}
+
+/// Replaces the `docker` commands in Docker's error texts with `swarmlite`: by default `docker` talks to the engine, where
+/// `docker swarm init` would start a second swarm. Other messages may quote user input, and stay unchanged.
+fn with_own_commands(message: &str) -> String {
+    use docker_api::errors::{ALREADY_IN_SWARM, JOIN_TIMEOUT, LOCKED, NO_SWARM};
+    let replace = |message: String, text: &&str| message.replace(text, &text.replace("\"docker ", "\"swarmlite "));
+    [NO_SWARM, ALREADY_IN_SWARM, LOCKED, JOIN_TIMEOUT].iter().fold(message.to_owned(), replace)
 }
 
 /// Escapes a part of a URL: all but RFC 3986's unreserved characters.
@@ -513,6 +521,24 @@ mod tests {
         assert_eq!(query_string(&[("filters", r#"{"a b":1}"#.to_owned())]), "?filters=%7B%22a%20b%22%3A1%7D");
         assert_eq!(escape("../web"), "..%2Fweb");
         assert_eq!(query_string(&[]), "");
+    }
+
+    #[test]
+    fn errors_advise_swarmlite_commands() {
+        use docker_api::errors::{ALREADY_IN_SWARM, ENGINE_IN_SWARM_MODE, JOIN_TIMEOUT, LOCKED, NO_SWARM};
+        let shown = |text: &str| error_message(serde_json::json!({"message": text}).to_string().as_bytes()).unwrap();
+        for (text, command) in [
+            (NO_SWARM, "swarm init"),
+            (ALREADY_IN_SWARM, "swarm leave"),
+            (LOCKED, "swarm unlock"),
+            (JOIN_TIMEOUT, "info"),
+        ] {
+            let shown = shown(text);
+            assert!(shown.contains(&format!("\"swarmlite {command}\"")) && !shown.contains("docker"), "{shown}");
+        }
+        for unchanged in [ENGINE_IN_SWARM_MODE, "service \"docker swarm init\" not found"] {
+            assert_eq!(shown(unchanged), unchanged);
+        }
     }
 
     #[test]

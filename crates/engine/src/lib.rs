@@ -41,6 +41,8 @@ use std::time::Duration;
 pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     /// What the engine says of its machine and itself. Also the way to ask whether it is reachable.
     async fn describe(&self) -> Result<NodeDescription, EngineError>;
+    /// Returns whether the engine takes part in a swarm of Docker's own swarm mode.
+    async fn is_in_swarm_mode(&self) -> Result<bool, EngineError>;
     /// Makes sure that the image is there: pulls it, and is content with a local one when the registry cannot be reached.
     /// `registry_auth` is Docker's `X-Registry-Auth` value. Takes as long as the engine works at it, as `create` and `start` do:
     /// who does not want it any more drops the call.

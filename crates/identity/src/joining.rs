@@ -25,6 +25,8 @@ pub struct Joiner {
 
 /// What a manager has made of a joiner.
 pub struct Joined {
+    /// The manager that issued the certificate.
+    pub admitted_by: SocketAddr,
     /// Its certificate says who it is.
     pub identity: Identity,
     /// The managers, and where they are.
@@ -132,6 +134,31 @@ pub async fn join(seams: &Seams, managers: &[SocketAddr], joiner: &Joiner) -> Re
     Err(last)
 }
 
+/// Asks `manager` to remove the node that it created for `joiner`. The manager keeps a node that has had a session.
+///
+/// # Errors
+/// [`CertificateError::Unavailable`] if the manager does not respond in time or predates withdrawals.
+pub async fn withdraw(seams: &Seams, manager: SocketAddr, joiner: &Joiner) -> Result<(), CertificateError> {
+    let (_no_identity, identity) = watch::channel(None);
+    let channels = Channels::new(seams.clone(), identity, ChannelTimings::default());
+    let call = async {
+        let addr = manager.to_string();
+        let root_pem = channels.fetch_root(&addr, &joiner.token).await.map_err(|e| e.to_string())?;
+        let channel = channels.anonymous(&addr, &root_pem).map_err(|e| e.to_string())?;
+        let request = pb::IssueNodeCertificateRequest {
+            token: joiner.token.to_string(),
+            joiner: joiner.secret.clone(),
+            withdraw: true,
+            ..Default::default()
+        };
+        rpc::node_ca_client(channel).issue_node_certificate(request).await.map(drop).map_err(|e| rpc::describe(&e))
+    };
+    let result = tokio::time::timeout(ADMIT_TIMEOUT, call).await;
+    result
+        .unwrap_or_else(|_| Err(format!("no response within {ADMIT_TIMEOUT:?}")))
+        .map_err(CertificateError::Unavailable)
+}
+
 async fn ask(channels: &Channels, manager: SocketAddr, joiner: &Joiner) -> Result<Joined, NotAdmitted> {
     let addr = manager.to_string();
     // Nothing is sent to whoever does not hold the root that the token names.
@@ -146,6 +173,7 @@ async fn ask(channels: &Channels, manager: SocketAddr, joiner: &Joiner) -> Resul
         csr_pem: key.csr_pem().map_err(internal)?,
         availability: availability_word(joiner.availability).into(),
         joiner: joiner.secret.clone(),
+        withdraw: false,
     };
     let answer = rpc::node_ca_client(channel).issue_node_certificate(request).await;
     let answer = answer.map_err(|status| refused(manager, &status))?.into_inner();
@@ -156,6 +184,7 @@ async fn ask(channels: &Channels, manager: SocketAddr, joiner: &Joiner) -> Resul
         return Err(internal(format_args!("the manager at {manager} sent a certificate for somebody else")).into());
     }
     Ok(Joined {
+        admitted_by: manager,
         identity,
         managers: answer.managers.into_iter().filter_map(known_manager).collect(),
         gossip_keys: answer.gossip_keys.into_iter().filter_map(gossip_key).collect(),

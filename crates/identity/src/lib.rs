@@ -22,10 +22,11 @@ mod signers;
 #[cfg(test)]
 mod testing;
 mod tokens;
+mod withdrawal;
 
 pub use admission::StoreAdmission;
 pub use error::CertificateError;
-pub use joining::{Joined, Joiner, first_root, join, of_founder};
+pub use joining::{Joined, Joiner, first_root, join, of_founder, withdraw};
 pub use progress::Progress;
 pub use renewal::{Desired, LOOK, Managers, Renewal, Renewed, Why};
 pub use service::CaService;

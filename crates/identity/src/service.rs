@@ -3,6 +3,7 @@
 
 use crate::signers::{SignError, Signers};
 use crate::tokens::{self, Doorkeeper};
+use crate::withdrawal::{PendingJoins, TokenUse};
 use ca::{CertificateGrant, Csr, JoinGrant, Signer};
 use model::{Availability, Cluster, NodeId, Role, Timestamp};
 use rpc::proto::ca as pb;
@@ -29,6 +30,7 @@ pub struct CaService {
     seams: Seams,
     signers: Signers,
     door: Arc<Doorkeeper>,
+    pending: Arc<PendingJoins>,
     tasks: Tasks,
 }
 
@@ -70,7 +72,7 @@ impl From<Status> for NotIssued {
 impl CaService {
     /// What has begun when a caller hangs up goes on among `tasks`.
     pub fn new(store: Arc<dyn StoreClient>, seams: Seams, signers: Signers, tasks: Tasks) -> CaService {
-        CaService { store, seams, signers, door: Arc::new(Doorkeeper::new()), tasks }
+        CaService { store, seams, signers, door: Arc::new(Doorkeeper::new()), pending: Arc::default(), tasks }
     }
 
     async fn current(&self) -> Result<Snapshot, Status> {
@@ -102,6 +104,10 @@ impl CaService {
             Err(ProposeError::Unknown { .. }) if !request.joiner.is_empty() => return Err(NotIssued::Changed),
             outcome => outcome.map_err(not_committed),
         }?;
+        if came_before.is_none() {
+            let used = grant.token_id.clone().map(|token_id| TokenUse { token_id, at: now });
+            self.pending.record(&self.store.local(), id.clone(), used);
+        }
         let (store, seams) = (self.store.clone(), self.seams.clone());
         let undo = Undo { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
         let admitted = Admitted { undo: Some(undo), tasks: self.tasks.clone() };
@@ -189,7 +195,8 @@ impl Undo {
         for _ in 0..tokens::ATTEMPTS {
             let Ok(state) = self.store.current().await else { return };
             let now = Timestamp::from_unix(self.seams.clock.unix_now());
-            let Some(tx) = tokens::retraction(&state, &self.grant, &self.id, self.admitted_at, now) else { return };
+            let token_id = self.grant.token_id.as_ref();
+            let Some(tx) = tokens::retraction(&state, token_id, &self.id, self.admitted_at, now) else { return };
             match self.store.propose(tx).await {
                 Err(ProposeError::Conflict(_)) => {}
                 Err(e) => {
@@ -222,6 +229,10 @@ impl NodeCa for CaService {
         let remote = tokens::source(&request);
         self.door.check(remote)?;
         let request = request.into_inner();
+        if request.withdraw {
+            self.pending.withdraw(&*self.store, &request.joiner, self.now()).await?;
+            return Ok(Response::new(pb::IssueNodeCertificateResponse::default()));
+        }
         // Goes on to its end when the joiner hangs up: what was proposed may be committed still, and is undone then.
         let (answer, answered) = oneshot::channel();
         let service = self.clone();

@@ -145,7 +145,7 @@ pub(crate) fn admission(
 /// or it is somebody's.
 pub(crate) fn retraction(
     state: &Snapshot,
-    grant: &JoinGrant,
+    token_id: Option<&String>,
     id: &NodeId,
     admitted_at: u64,
     now: Timestamp,
@@ -153,7 +153,7 @@ pub(crate) fn retraction(
     let node = state.node(id).filter(|node| node.meta.version == admitted_at)?;
     let mut tx = Transaction::new(now);
     tx.remove(id, node.meta.version);
-    if let (Some(token), Some(cluster)) = (&grant.token_id, state.cluster()) {
+    if let (Some(token), Some(cluster)) = (token_id, state.cluster()) {
         let mut cluster = Cluster::clone(cluster);
         if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
             *left = left.saturating_add(1);
@@ -238,6 +238,12 @@ mod tests {
             let mut request = Request::new(message);
             request.extensions_mut().insert(rpc::RemoteAddr(SocketAddr::from(([10, 0, 0, from], 999))));
             self.service.issue_node_certificate(request).await.map(|answer| answer.into_inner().node_id)
+        }
+
+        async fn withdraw(&self, token: &str) {
+            let (token, joiner) = (token.into(), self.joiner.clone());
+            let message = IssueNodeCertificateRequest { token, joiner, withdraw: true, ..Default::default() };
+            self.service.issue_node_certificate(Request::new(message)).await.expect("the withdrawal is accepted");
         }
 
         fn node(&self, id: &str) -> Node {
@@ -383,11 +389,16 @@ mod tests {
         let grant = JoinGrant { role: Role::Worker, token_id: Some("single".into()), labels: Default::default() };
         // Whatever else happens to the cluster, the use can be given back.
         world.change(|cluster| cluster.security.forget_old_tokens(Timestamp(2))).await;
-        let undone = retraction(&world.store.local(), &grant, &id, first, Timestamp(2)).expect("a node to take back");
+        let undone = retraction(&world.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2))
+            .expect("a node to take back");
         assert_eq!(undone.changes.len(), 2, "the node, and the token's use: {undone:?}");
         world.join(1, &single).await.expect("it comes again");
-        assert!(retraction(&world.store.local(), &grant, &id, first, Timestamp(2)).is_none(), "it is in use");
-        let tx = retraction(&state, &grant, &id, first, Timestamp(2)).expect("by what was known before");
+        assert!(
+            retraction(&world.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2)).is_none(),
+            "it is in use"
+        );
+        let tx =
+            retraction(&state, grant.token_id.as_ref(), &id, first, Timestamp(2)).expect("by what was known before");
         assert!(world.store.propose(tx).await.is_err());
     }
 
@@ -429,6 +440,42 @@ mod tests {
         let version = world.cluster().meta.version;
         world.join(1, &any).await.expect("it joins");
         assert_eq!(world.cluster().meta.version, version);
+    }
+
+    // Promise: join-failed
+    #[tokio::test]
+    async fn withdrawal_refunds_only_the_token_that_was_used() {
+        let mut world = World::new().await;
+        let used = world.token("used", |t| t.uses_left = Some(1)).await;
+        let spent = world.token("spent", |t| t.uses_left = Some(0)).await;
+        world.joiner = "a".repeat(25);
+        world.join(1, &used).await.expect("it joins");
+        world.join(1, &spent).await.expect("it joins again as the same node");
+        for _ in 0..2 {
+            world.withdraw(&spent).await;
+        }
+        assert_eq!(world.store.local().nodes().len(), 0);
+        let tokens = world.cluster().security.tokens;
+        assert_eq!((tokens["used"].uses_left, tokens["spent"].uses_left), (Some(1), Some(0)));
+    }
+
+    // Promise: join-failed
+    #[tokio::test]
+    async fn withdrawal_spares_other_nodes_and_members() {
+        let mut world = World::new().await;
+        let token = world.cluster().join_tokens.worker;
+        world.joiner = "a".repeat(25);
+        let id = world.join(1, &token).await.expect("it joins");
+        for other in [String::new(), "b".repeat(25)] {
+            world.joiner = other;
+            world.withdraw(&token).await;
+        }
+        let mut tx = Transaction::new(Timestamp(1));
+        tx.update(Node { description: Some(Default::default()), ..world.node(&id) });
+        world.store.propose(tx).await.expect("its first session");
+        world.joiner = "a".repeat(25);
+        world.withdraw(&token).await;
+        assert_eq!(world.store.local().nodes().len(), 1);
     }
 
     // Promise: limit-removed

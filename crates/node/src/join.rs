@@ -5,6 +5,8 @@ use crate::state::{FORMAT, KnownManager, Membership};
 use crate::world::{NodeConfig, World};
 use api::{InitOptions, JoinOptions, SwarmError};
 use ca::Identity;
+use docker_api::errors::ENGINE_IN_SWARM_MODE;
+use gossip::GossipError;
 use identity::{CertificateError, Joined, Joiner};
 use model::{
     Cluster, ClusterId, ClusterSecurity, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeStatus, Role, SharedKey,
@@ -23,6 +25,8 @@ const SUBNET_SIZE_MAX: u32 = 29;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses of one host name that are tried.
 const ADDRS_OF_NAME_MAX: usize = 8;
+/// How long the engine may take to report whether it is in swarm mode.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cluster that is about to be.
 pub(crate) struct Founding {
@@ -46,10 +50,49 @@ pub(crate) struct JoinPlan {
 
 /// What a manager has made of a joiner.
 pub(crate) struct Admitted {
+    /// The manager that created the node.
+    pub(crate) admitted_by: SocketAddr,
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
     /// What its disk is locked under from the first moment on.
     pub(crate) unlock_key: Option<UnlockKey>,
+}
+
+/// A join for which a manager has created a node that has not had a session yet.
+pub(crate) struct UnfinishedJoin {
+    pub(crate) node_id: NodeId,
+    pub(crate) admitted_by: SocketAddr,
+    pub(crate) plan: JoinPlan,
+}
+
+// === impl UnfinishedJoin ===
+
+impl UnfinishedJoin {
+    /// Has the manager remove the node. If that fails, logs and returns the instructions for the operator.
+    pub(crate) async fn withdraw(&self, world: &World) -> Result<(), String> {
+        identity::withdraw(&world.seams, self.admitted_by, &self.plan.joiner).await.map_err(|error| {
+            let id = &self.node_id;
+            let advice = format!(
+                "failed to remove the unfinished node {id} from the swarm ({error}): if `swarmlite node ls` lists it, \
+                 run `swarmlite node rm --force {id}` on a manager"
+            );
+            tracing::warn!("{advice}");
+            advice
+        })
+    }
+}
+
+/// Returns whether the engine is in Docker's own swarm mode. An engine that does not respond counts as not being in it: the agent
+/// reports that failure itself.
+pub(crate) async fn engine_is_in_swarm_mode(world: &World) -> bool {
+    matches!(tokio::time::timeout(ENGINE_TIMEOUT, world.engine.is_in_swarm_mode()).await, Ok(Ok(true)))
+}
+
+async fn check_engine(world: &World) -> Result<(), SwarmError> {
+    match engine_is_in_swarm_mode(world).await {
+        true => Err(SwarmError::Unavailable(ENGINE_IN_SWARM_MODE.into())),
+        false => Ok(()),
+    }
 }
 
 /// Something on this node that should have worked.
@@ -133,6 +176,7 @@ pub(crate) fn new_raft_id(rand: &dyn Rand) -> u64 {
 
 /// Decides everything about a new cluster of this one node.
 pub(crate) async fn found(config: &NodeConfig, world: &World, options: InitOptions) -> Result<Founding, SwarmError> {
+    check_engine(world).await?;
     let data_path_addr = data_path_addr(world, &options.data_path_addr)?;
     if options.subnet_size > SUBNET_SIZE_MAX {
         return Err(SwarmError::Invalid(format!(
@@ -203,10 +247,15 @@ pub(crate) async fn plan(
     options: &JoinOptions,
     secret: String,
 ) -> Result<JoinPlan, SwarmError> {
+    check_engine(world).await?;
     let data_path_addr = data_path_addr(world, &options.data_path_addr)?;
     let joiner = Joiner::new(&options.join_token, secret, options.availability).map_err(no_certificate)?;
     let (listen_addr, advertise_addr) = addresses(config, world, &options.listen_addr, &options.advertise_addr)?;
     let remotes = remotes(world, &options.remote_addrs).await?;
+    // Every role needs this port, so a conflict is reported before a manager creates a node.
+    let addr = SocketAddr::new(listen_addr.ip(), config.gossip_port);
+    let bound = world.seams.net.bind_udp(addr).await;
+    drop(bound.map_err(|e| internal(GossipError::Bind { addr, why: e.to_string() }))?);
     Ok(JoinPlan {
         listen_addr,
         advertise_addr,
@@ -222,7 +271,7 @@ pub(crate) async fn plan(
 /// Asks the managers for a certificate, and makes this node the member that it says.
 pub(crate) async fn admitted(world: &World, plan: &JoinPlan) -> Result<Admitted, SwarmError> {
     let joined = identity::join(&world.seams, &plan.remotes, &plan.joiner).await.map_err(no_certificate)?;
-    let Joined { identity, managers, gossip_keys, raft_ticks, unlock_key } = joined;
+    let Joined { admitted_by, identity, managers, gossip_keys, raft_ticks, unlock_key } = joined;
     let membership = Membership {
         format: FORMAT,
         cluster_id: identity.cluster_id.clone(),
@@ -238,5 +287,5 @@ pub(crate) async fn admitted(world: &World, plan: &JoinPlan) -> Result<Admitted,
         gossip_keys,
         raft_ticks,
     };
-    Ok(Admitted { membership, identity, unlock_key })
+    Ok(Admitted { admitted_by, membership, identity, unlock_key })
 }

@@ -5,7 +5,7 @@ mod force_new;
 
 use crate::addr;
 use crate::force_new::{ForceNewError, Intent};
-use crate::join::{self, internal};
+use crate::join::{self, UnfinishedJoin, internal};
 use crate::keys::{DiskKeys, FoundKeys};
 use crate::locked;
 use crate::manager::ManagerError;
@@ -75,6 +75,8 @@ struct Inner {
     api_counts: Arc<api::Counts>,
     /// The token of a join that came to nothing, and this node's secret in it.
     joining: Mutex<Option<(String, String)>>,
+    /// A join that timed out and continues in the background. `leave` withdraws it.
+    unfinished_join: Mutex<Option<UnfinishedJoin>>,
 }
 
 #[derive(Clone)]
@@ -120,8 +122,13 @@ impl Node {
                 state: RwLock::new(State::Inactive),
                 api_counts: Arc::default(),
                 joining: Mutex::default(),
+                unfinished_join: Mutex::default(),
             }),
         };
+        // Only a warning: a member must keep running its tasks after an upgrade or a restart.
+        if join::engine_is_in_swarm_mode(node.world()).await {
+            tracing::warn!("{}", docker_api::errors::ENGINE_IN_SWARM_MODE);
+        }
         node.resume().await?;
         Ok(node)
     }
@@ -334,32 +341,58 @@ impl Node {
         let joiner = self.joiner(&options.join_token);
         let plan = join::plan(&self.inner.config, &self.inner.world, &options, joiner).await?;
         self.set(State::Pending(plan.advertise_addr.ip().to_string()));
-        let joined = async {
-            // Only this waits for others. What follows must not be dropped half-way: its tasks would hold the ports.
-            let admitted = tokio::time::timeout(JOIN_PATIENCE, join::admitted(&self.inner.world, &plan)).await;
-            let join::Admitted { membership, identity, unlock_key } = admitted.unwrap_or_else(|_| {
-                Err(SwarmError::Unavailable(format!("no manager answered within {JOIN_PATIENCE:?}")))
-            })?;
-            let layout = &self.inner.layout;
-            let keys = DiskKeys::create(layout, &self.inner.world, unlock_key.as_ref()).await.map_err(internal)?;
-            let disk = &*keys.world(&self.inner.world).seams.disk;
-            identity.save(disk, layout.root()).await.map_err(internal)?;
-            membership.save(layout, disk).await.map_err(internal)?;
-            let parts = self.member_parts(membership, identity, keys);
-            Member::start(parts, &self.inner.tasks).await.map_err(member_error)
-        };
-        let member = match joined.await {
-            Ok(member) => member,
+        // Only this waits for others. What follows must not be dropped half-way: its tasks would hold the ports.
+        let admitted = tokio::time::timeout(JOIN_PATIENCE, join::admitted(&self.inner.world, &plan)).await;
+        let no_answer = |_| Err(SwarmError::Unavailable(format!("no manager answered within {JOIN_PATIENCE:?}")));
+        let admitted = match admitted.unwrap_or_else(no_answer) {
+            Ok(admitted) => admitted,
             Err(e) => return Err(self.undo(e).await),
         };
+        let (node_id, admitted_by) = (admitted.identity.node_id.clone(), admitted.admitted_by);
+        let unfinished = UnfinishedJoin { node_id, admitted_by, plan };
+        let member = match self.start_admitted(admitted).await {
+            Ok(member) => member,
+            Err(error) => {
+                let error = self.undo(error).await;
+                return Err(match unfinished.withdraw(&self.inner.world).await {
+                    Ok(()) => error,
+                    Err(advice) => internal(format_args!("{error}; {advice}")),
+                });
+            }
+        };
+        *self.unfinished_join() = Some(unfinished);
         self.set(State::Active(member.clone()));
         *self.inner.joining.lock().unwrap_or_else(PoisonError::into_inner) = None;
         drop(changing);
         // The node is a member; from here on it goes on by itself.
         match tokio::time::timeout(JOIN_PATIENCE, member.settled()).await {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                *self.unfinished_join() = None;
+                Ok(())
+            }
             Err(_) => Err(SwarmError::JoinTimeout),
         }
+    }
+
+    /// Stores the membership that a manager has granted, and starts the member.
+    async fn start_admitted(&self, admitted: join::Admitted) -> Result<Arc<Member>, SwarmError> {
+        let join::Admitted { membership, identity, unlock_key, .. } = admitted;
+        // Checked before the agent opens a session, after which the join can no longer be withdrawn.
+        if identity.role == Role::Manager {
+            let addr = membership.listen_addr;
+            drop(self.inner.world.seams.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
+        }
+        let layout = &self.inner.layout;
+        let keys = DiskKeys::create(layout, &self.inner.world, unlock_key.as_ref()).await.map_err(internal)?;
+        let disk = &*keys.world(&self.inner.world).seams.disk;
+        identity.save(disk, layout.root()).await.map_err(internal)?;
+        membership.save(layout, disk).await.map_err(internal)?;
+        let parts = self.member_parts(membership, identity, keys);
+        Member::start(parts, &self.inner.tasks).await.map_err(member_error)
+    }
+
+    fn unfinished_join(&self) -> std::sync::MutexGuard<'_, Option<UnfinishedJoin>> {
+        self.inner.unfinished_join.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// This node's secret for joins with a token. A join that took too long may have made a node of it all the same, and used the token
@@ -388,6 +421,10 @@ impl Node {
         member.leave(force).await?;
         self.set(State::Leaving(member.clone()));
         member.stop().await;
+        let unfinished = self.unfinished_join().take();
+        if let Some(unfinished) = unfinished {
+            let _already_logged = unfinished.withdraw(&self.inner.world).await;
+        }
         if let Err(e) = member.remove_containers().await {
             tracing::warn!(error = %e, "some containers of the swarm could not be removed; `docker ps` shows them");
         }
@@ -461,6 +498,32 @@ mod tests {
     use crate::testing::{OddDisk, world};
     use api::Swarm as _;
     use seams::Seams;
+
+    // Promise: join-failed
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn join_that_cannot_write_its_disk_leaves_no_node() {
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let config = |n: usize| NodeConfig {
+            listen_addr: format!("127.65.29.{}:2377", n + 1),
+            ..NodeConfig::new(dirs[n].path())
+        };
+        let manager = Node::open(config(0), world()).await.unwrap();
+        manager.init(InitOptions::default()).await.unwrap();
+        let state = async || manager.store().unwrap().current().await.unwrap();
+        let plain = world();
+        let disk = OddDisk::new(plain.seams.disk.clone(), Duration::ZERO);
+        disk.refusals.store(1, std::sync::atomic::Ordering::SeqCst);
+        let full = World { seams: Seams { disk, ..plain.seams.clone() }, ..plain };
+        let worker = Node::open(config(1), full).await.unwrap();
+        let join_token = state().await.cluster().unwrap().join_tokens.worker.clone();
+        let options = JoinOptions { remote_addrs: vec![config(0).listen_addr], join_token, ..Default::default() };
+        worker.join(options.clone()).await.unwrap_err();
+        assert_eq!(state().await.nodes().len(), 1);
+        worker.join(options).await.unwrap();
+        assert_eq!(state().await.nodes().len(), 2);
+        worker.shutdown().await;
+        manager.shutdown().await;
+    }
 
     /// A membership that is being written when the node leaves must not come back after it.
     // Promise: rest-left

@@ -8,6 +8,7 @@ mod cluster;
 mod disaster;
 mod doors;
 mod external_ca;
+mod failed_join;
 mod health;
 mod settings;
 mod support;

@@ -143,9 +143,11 @@ async fn autolock_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let locked = 1;
     restart_until_locked(cluster, locked).await?;
     let two = &cluster.nodes[locked];
-    cli.fails(two, &["node", "ls"], 1, LOCKED).await?;
-    cli.fails(two, &["service", "ls"], 1, LOCKED).await?;
-    cli.fails(two, &["secret", "ls"], 1, LOCKED).await?;
+    // Each client advises its own command.
+    let locked = LOCKED.replace("docker", &cli.name());
+    cli.fails(two, &["node", "ls"], 1, &locked).await?;
+    cli.fails(two, &["service", "ls"], 1, &locked).await?;
+    cli.fails(two, &["secret", "ls"], 1, &locked).await?;
     let wrong = "SWMKEY-1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
     for (sent, says) in [(wrong, "invalid key provided"), ("nonsense", "")] {
         let refused = cli.run_with(two, &["swarm", "unlock"], &format!("{sent}\n")).await?;

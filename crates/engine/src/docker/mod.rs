@@ -290,6 +290,13 @@ fn label_filters(label: &str) -> BTreeMap<&'static str, Vec<String>> {
 
 #[async_trait]
 impl Engine for DockerEngine {
+    async fn is_in_swarm_mode(&self) -> Result<bool, EngineError> {
+        use bollard::models::LocalNodeState::{EMPTY, INACTIVE};
+        let client = self.client().await?;
+        let info = self.bound("describe itself", READ_TIMEOUT, client.info()).await?;
+        Ok(!matches!(info.swarm.and_then(|swarm| swarm.local_node_state), None | Some(EMPTY | INACTIVE)))
+    }
+
     async fn describe(&self) -> Result<NodeDescription, EngineError> {
         let client = self.client().await?;
         let info = self.bound("describe itself", READ_TIMEOUT, client.info()).await?;

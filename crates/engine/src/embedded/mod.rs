@@ -56,6 +56,8 @@ pub struct EmbeddedOptions {
     pub platform: Platform,
     /// What else it has.
     pub generic: Vec<GenericResource>,
+    /// Whether it reports that Docker's own swarm mode is on.
+    pub swarm_mode: bool,
     /// Labels of the engine.
     pub labels: BTreeMap<String, String>,
     /// Plugins as (type, name).
@@ -106,6 +108,7 @@ impl Default for EmbeddedOptions {
             resources: Resources { nano_cpus: 4_000_000_000, memory_bytes: 8 << 30 },
             platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
             generic: Vec::new(),
+            swarm_mode: false,
             labels: BTreeMap::new(),
             plugins: [("Network", "bridge"), ("Network", "overlay"), ("Volume", "local"), ("Log", "json-file")]
                 .map(|(kind, name)| (kind.to_owned(), name.to_owned()))
@@ -243,6 +246,10 @@ impl Inner {
 
 #[async_trait]
 impl Engine for EmbeddedEngine {
+    async fn is_in_swarm_mode(&self) -> Result<bool, EngineError> {
+        Ok(self.inner.options.swarm_mode)
+    }
+
     async fn describe(&self) -> Result<NodeDescription, EngineError> {
         let options = self.inner.options.clone();
         self.call(Call::Describe, Duration::from_millis(2), |s, _| {

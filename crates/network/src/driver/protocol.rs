@@ -108,7 +108,7 @@ pub enum InvalidRequest {
     Malformed(String, String),
     /// Somebody else made the network.
     #[error(
-        "networks with the driver `swarmlite` are made by the swarm: `docker network create -d overlay` on a manager makes one \
+        "networks with the driver `swarmlite` are made by the swarm: `swarmlite network create -d overlay` on a manager makes one \
          on every node that needs it"
     )]
     NotOurs,

@@ -1,0 +1,62 @@
+//! Removes the node of a join that failed after its certificate was issued, so that no nameless node stays in the swarm.
+
+use crate::tokens;
+use model::{NodeId, Timestamp};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use store::{ProposeError, Snapshot, StoreClient};
+use tonic::Status;
+
+/// The tokens that admitted nodes through this manager, until those nodes open a session.
+///
+/// A withdrawal returns the use to the token recorded here, never to one that the request names: a caller could otherwise revive a
+/// used-up manager token with a worker's. After a restart, or on another manager, the node is removed and the use stays taken.
+#[derive(Default)]
+pub(crate) struct PendingJoins(Mutex<BTreeMap<NodeId, TokenUse>>);
+
+/// The use of a token that one admission took.
+pub(crate) struct TokenUse {
+    pub(crate) token_id: String,
+    /// The node's creation time. It tells this admission from a later one of the same node through another manager.
+    pub(crate) at: Timestamp,
+}
+
+// === impl PendingJoins ===
+
+impl PendingJoins {
+    /// Records that `node` took a use of a token, and drops the records of nodes that `state` shows as joined or gone.
+    pub(crate) fn record(&self, state: &Snapshot, node: NodeId, used: Option<TokenUse>) {
+        let mut pending = self.0.lock();
+        pending.remove(&node);
+        pending.retain(|id, _| state.node(id).is_some_and(|node| node.description.is_none()));
+        pending.extend(used.map(|used| (node, used)));
+    }
+
+    /// Removes the node that joined with `secret`. Does nothing if the node is gone, has had a session, or is in the Raft group.
+    pub(crate) async fn withdraw(&self, store: &dyn StoreClient, secret: &str, now: Timestamp) -> Result<(), Status> {
+        for _ in 0..tokens::ATTEMPTS {
+            let state = store.current().await.map_err(|e| Status::unavailable(e.to_string()))?;
+            let node = tokens::joiner(secret, &state)?.and_then(|id| state.node(&id));
+            let Some(node) = node.filter(|node| node.manager.is_none()) else { return Ok(()) };
+            let token_id = self
+                .0
+                .lock()
+                .get(&node.id)
+                .filter(|used| used.at == node.meta.created_at)
+                .map(|used| used.token_id.clone());
+            let Some(tx) = tokens::retraction(&state, token_id.as_ref(), &node.id, node.meta.version, now) else {
+                return Ok(());
+            };
+            match store.propose(tx).await {
+                Err(ProposeError::Conflict(_)) => {}
+                Err(e) => return Err(Status::unavailable(e.to_string())),
+                Ok(_) => {
+                    self.0.lock().remove(&node.id);
+                    tracing::warn!(node = %node.id, "removed a node that received a certificate but failed to join");
+                    return Ok(());
+                }
+            }
+        }
+        Err(Status::aborted("the swarm changed while the join was being withdrawn, try again"))
+    }
+}
