@@ -54,6 +54,7 @@ mod swarm_ca;
 mod system;
 mod tasks;
 mod tokens;
+pub mod validate;
 mod watch;
 mod why;
 

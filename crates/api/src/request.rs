@@ -255,13 +255,7 @@ impl Request {
             let text = format!("unsupported Content-Type header ({given}): must be 'application/json'");
             return Err(Failure::bad_request(text));
         }
-        if values_in(&bytes) > limits::API_BODY_VALUES_MAX {
-            let max = limits::API_BODY_VALUES_MAX;
-            let text = format!(
-                "the request body holds too many values: at most {max} elements of arrays and members of objects are accepted"
-            );
-            return Err(Failure::bad_request(text));
-        }
+        check_body_size(&bytes)?;
         parse_json(&bytes)
     }
 
@@ -302,6 +296,21 @@ pub(crate) fn unix_ns(name: &str, text: &str) -> Result<Option<u64>, Failure> {
             Err(Failure::bad_request(format_args!("invalid {name} {shown:?}: it must be a Unix time in seconds")))
         }
     }
+}
+
+/// Rejects a JSON body that exceeds the limit on bytes or on values.
+pub(crate) fn check_body_size(json: &[u8]) -> Result<(), Failure> {
+    if json.len() > limits::API_BODY_BYTES_MAX {
+        return Err(too_large());
+    }
+    if values_in(json) > limits::API_BODY_VALUES_MAX {
+        let max = limits::API_BODY_VALUES_MAX;
+        let text = format!(
+            "the request body holds too many values: at most {max} elements of arrays and members of objects are accepted"
+        );
+        return Err(Failure::bad_request(text));
+    }
+    Ok(())
 }
 
 fn too_large() -> Failure {

@@ -141,6 +141,7 @@ pub static TABLE: &[Row] = &[
     write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(check::check(api, r))),
     // It changes nothing, and costs as much as a change.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
+    write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
     // --- the local engine ---
     both("GET", "/containers/json", Viewer, |api, r, _| Box::pin(containers::list(api, r))),

@@ -1,6 +1,7 @@
 //! `/secrets` and `/configs`: list, inspect, create, update, remove. A secret's data goes into the store and comes out at no
 //! endpoint; a config's does.
 
+use crate::refusal::Refused;
 use crate::reply::{Reply, empty, json, json_with};
 use crate::request::{ApiVersion, Request};
 use crate::{Api, convert, lookup};
@@ -10,7 +11,7 @@ use http::StatusCode;
 use model::{Data, Dependency, DependencyId, DependencyKind, DependencySpec, Template, Templating, Timestamp};
 use seams::RandExt as _;
 use std::collections::BTreeMap;
-use store::Snapshot;
+use store::{Snapshot, Transaction};
 
 /// The first version of the API that has templates.
 const TEMPLATING_SINCE: ApiVersion = ApiVersion(1, 37);
@@ -105,14 +106,19 @@ pub(crate) async fn create(api: &Api, mut request: Request, kind: DependencyKind
         )));
     }
     let id = api.deps().seams.rand.id25();
-    let (new, data) = parsed(kind, &id, sent)?;
-    checked_certificate(&new.id, &new.spec.labels, Some(&data), api.now())?;
+    let (new, data) = parsed(kind, &id, sent, api.now())?;
     let here = api.store()?.local();
     api.change_from(Some(here), |state, now| Ok(secret::create(state, new.clone(), data.clone(), now)?)).await?;
     Ok(json_with(StatusCode::CREATED, &IdResponse { id }))
 }
 
-fn parsed(kind: DependencyKind, id: &str, sent: SecretOrConfigSpec) -> Result<(Dependency, Data), Failure> {
+/// Validates a new secret or config.
+pub(crate) fn parsed(
+    kind: DependencyKind,
+    id: &str,
+    sent: SecretOrConfigSpec,
+    now: Timestamp,
+) -> Result<(Dependency, Data), Failure> {
     check_driver(kind, sent.driver.as_ref())?;
     let templating = convert::templating(sent.templating.as_ref())?;
     let labels = sent.labels;
@@ -122,6 +128,7 @@ fn parsed(kind: DependencyKind, id: &str, sent: SecretOrConfigSpec) -> Result<(D
     let new = Dependency::new(id, DependencySpec { name, labels, templating });
     let data = checked_data(kind, &sent.data.0)?;
     checked_template(templating, &data)?;
+    checked_certificate(&new.id, &new.spec.labels, Some(&data), now)?;
     Ok((new, data))
 }
 
@@ -172,15 +179,22 @@ pub(crate) async fn update(
     check_version(kind, &request)?;
     let sent: SecretOrConfigSpec = request.json().await?;
     let version = request.query.version(kind.as_str())?;
-    api.change(|state, now| {
-        let old = find(kind, state, what)?;
-        let (labels, data) = changes(&old, &sent)?;
-        let kept = state.payload(&old.payload_id()).map(|payload| &payload.data);
-        checked_certificate(&old.id, &labels, data.as_ref().or(kept), now)?;
-        Ok(secret::update(state, &old, Update { version, labels, data }, now)?)
-    })
-    .await?;
+    api.change(|state, now| updated(state, &find(kind, state, what)?, &sent, version, now)).await?;
     Ok(empty())
+}
+
+/// Validates the update of a secret or config, and returns its transaction.
+pub(crate) fn updated(
+    state: &Snapshot,
+    old: &Dependency,
+    sent: &SecretOrConfigSpec,
+    version: u64,
+    now: Timestamp,
+) -> Result<Transaction, Refused> {
+    let (labels, data) = changes(old, sent)?;
+    let kept = state.payload(&old.payload_id()).map(|payload| &payload.data);
+    checked_certificate(&old.id, &labels, data.as_ref().or(kept), now)?;
+    Ok(secret::update(state, old, Update { version, labels, data }, now)?)
 }
 
 /// The labels and the data of a whole spec, of which nothing else may differ.

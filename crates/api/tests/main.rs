@@ -29,5 +29,6 @@ mod services;
 mod streams;
 mod support;
 mod swarm_ca;
+mod validate;
 mod watch;
 mod why;

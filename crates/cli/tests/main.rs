@@ -8,6 +8,7 @@ mod disaster;
 mod farewell;
 mod networks;
 mod secrets;
+mod stack_validation;
 mod stacks;
 mod support;
 mod tls;

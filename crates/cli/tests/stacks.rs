@@ -70,6 +70,14 @@ async fn any_other_refusal_and_one_that_does_not_end_are_told() {
 }
 
 #[tokio::test]
+async fn name_that_no_config_can_have_skips_the_record() {
+    let daemon = daemon().on("POST /services/create", Reply::json(json!({"ID": "n".repeat(25)})));
+    let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop-"], FILE).await;
+    assert!(run.code == Some(0) && run.stderr.contains("must end with a letter or a digit"), "{}", run.stderr);
+    assert!(!daemon.requests().iter().any(|(line, _)| line.contains("/configs/create")));
+}
+
+#[tokio::test]
 async fn a_name_that_is_too_long_for_the_record_keeps_no_stack_from_being_deployed() {
     let made = Reply::raw(201, "application/json", json!({"ID": "n".repeat(25)}).to_string());
     let daemon = FakeDaemon::start()

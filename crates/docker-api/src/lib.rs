@@ -34,6 +34,7 @@ mod system;
 mod task;
 mod token;
 mod unsupported;
+mod validation;
 mod watch;
 
 pub use beyond::{
@@ -79,5 +80,6 @@ pub use task::{
 };
 pub use token::{TokenCreateRequest, TokenCreateResponse, TokenSummary};
 pub use unsupported::{Unsupported, unsupported_in_service_spec};
+pub use validation::{ValidateRequest, ValidateResponse, ValidationError};
 pub use watch::{NodeInShort, Picture, ServiceInShort, TaskInShort};
 pub use wire::{ObjectVersion, TlsInfo};

@@ -1,6 +1,7 @@
 //! How much a stack may be, in all its files, so that a mistake in one does not take the machine's memory.
 
 use crate::tree::{Node, Value};
+use std::collections::BTreeMap;
 
 /// What all values of a stack may weigh. A thousand services weigh about a tenth of that.
 const WEIGHT_MAX: usize = 64 << 20;
@@ -11,25 +12,45 @@ const NODE_WEIGHT: usize = 64;
 /// What may still be added.
 #[derive(Debug, Clone)]
 pub(crate) struct Budget {
-    left: usize,
+    /// `None` once a charge has exceeded the limit.
+    left: Option<usize>,
 }
 
 // === impl Budget ===
 
 impl Budget {
     pub(crate) fn new() -> Budget {
-        Budget { left: WEIGHT_MAX }
+        Budget::of(WEIGHT_MAX)
+    }
+
+    /// Creates a budget of `bytes`.
+    pub(crate) fn of(bytes: usize) -> Budget {
+        Budget { left: Some(bytes) }
     }
 
     /// Pays for a value, before it is made.
     pub(crate) fn take(&mut self, weight: usize) -> Result<(), String> {
-        let left = self.left.checked_sub(weight);
-        self.left = left.unwrap_or(0);
-        left.map(|_| ()).ok_or_else(|| {
-            "this is too much for one stack; check what its aliases, `extends` and variables repeat, or make several stacks"
+        self.left = self.left.and_then(|left| left.checked_sub(weight));
+        self.left.map(|_| ()).ok_or_else(|| {
+            "this is too much for one stack; check what its aliases, `extends`, variables and port ranges repeat, or make several stacks"
                 .to_string()
         })
     }
+
+    /// Returns whether a charge has failed.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.left.is_none()
+    }
+}
+
+/// Returns the weight of a copy of labels, options or variables.
+pub(crate) fn weight_of_pairs(pairs: &BTreeMap<String, String>) -> usize {
+    pairs.iter().map(|(name, value)| name.len() + weight_of_text(value)).sum()
+}
+
+/// Returns an upper bound on the growth of `node` when `directory` is prepended to its paths.
+pub(crate) fn weight_of_relocation(node: &Node, directory: &str) -> usize {
+    (weight(node) / NODE_WEIGHT).saturating_mul(directory.len())
 }
 
 /// What a value without others in it costs.

@@ -2,7 +2,7 @@
 
 use crate::forms::unify;
 use crate::reading::Reading;
-use crate::tree::{Fault, Node, Value};
+use crate::tree::{Node, Value};
 use crate::variables::fill;
 use crate::way::Way;
 use crate::yaml::{self, Document};
@@ -31,7 +31,7 @@ fn drop_version(tree: &mut Node, reading: &mut Reading<'_>) {
     let text = version.value.text().unwrap_or_default();
     if text.split('.').next() != Some("3") {
         let text = format!("version `{text}` is ignored, and the file read as one of version 3");
-        reading.notes.push(Fault { place: Some(version.place), key: "version".to_string(), text });
+        reading.note(Some(&version.place), "version", text);
     }
 }
 

@@ -46,16 +46,16 @@ pub(crate) fn parse(
         if name.is_empty() {
             return Err(fail("a value without a name; write `NAME=value`".to_string()));
         }
+        budget.take(weight_of_text(name)).map_err(fail)?;
         if !statement[end..].starts_with(['=', ':']) {
             reader.rest = &statement[end..];
             assignments.push(Assignment { name: name.to_string(), value: None, line, missing: Vec::new() });
             continue;
         }
         reader.rest = &statement[end + 1..];
-        let mut earlier = Earlier { known, outer, missing: Vec::new() };
+        let mut earlier = Earlier { known, outer, budget, missing: Vec::new() };
         let value = reader.value(&mut earlier).map_err(fail)?;
         let missing = earlier.missing;
-        budget.take(weight_of_text(&value)).map_err(fail)?;
         known.insert(name.to_string(), value.clone());
         assignments.push(Assignment { name: name.to_string(), value: Some(value), line, missing });
     }
@@ -84,6 +84,7 @@ struct Reader<'a> {
 struct Earlier<'a> {
     known: &'a BTreeMap<String, String>,
     outer: &'a dyn Fn(&str) -> Option<String>,
+    budget: &'a mut Budget,
     missing: Vec<String>,
 }
 
@@ -162,12 +163,15 @@ fn unescape(c: char, value: &mut String) {
 // === impl Earlier ===
 
 impl Lookup for Earlier<'_> {
-    fn value(&self, name: &str) -> Option<String> {
-        (self.outer)(name).or_else(|| self.known.get(name).cloned())
+    fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+        let value = (self.outer)(name).or_else(|| self.known.get(name).cloned());
+        self.budget.take(value.as_ref().map_or(0, String::len))?;
+        Ok(value)
     }
 
-    fn missing(&mut self, name: &str) {
+    fn missing(&mut self, name: &str) -> String {
         self.missing.push(name.to_string());
+        String::new()
     }
 }
 

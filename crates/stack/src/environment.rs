@@ -1,10 +1,11 @@
 //! A service's variables: from `env_file`, then from `environment`; what both leave empty, from the user's own environment.
 
+use crate::budget::weight_of_text;
 use crate::env_file::{self, Assignment};
 use crate::parts;
 use crate::reading::Reading;
-use crate::surroundings::Variables;
 use crate::tree::{Entry, Node, Place, Value};
+use crate::way::shortened;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -51,12 +52,13 @@ pub(crate) fn resolve(service: &mut Node, key: &str, reading: &mut Reading<'_>) 
     own.into_iter().for_each(|entry| variables.add(entry));
     for entry in &mut variables.entries {
         let value = match &entry.node.value {
+            _ if reading.is_stopped() => break,
             Value::Null => reading.variables.get(&entry.key),
             // As `docker` has it, which knows no `.env`: that one switches nothing on again.
             Value::Text(text) if text.is_empty() => reading.variables.surroundings.variable(&entry.key),
             _ => None,
         };
-        if let Some(value) = value {
+        if let Some(value) = value.filter(|value| reading.spend(value.len(), &entry.node.place, key)) {
             entry.node.value = Value::Text(value);
         }
     }
@@ -71,14 +73,15 @@ pub(crate) fn resolve(service: &mut Node, key: &str, reading: &mut Reading<'_>) 
 }
 
 /// Gives the variables that services, secrets and configs only name the values that they have here: elsewhere they may have others, or none.
-pub(crate) fn pass_on(tree: &mut Node, variables: &Variables<'_>) {
+pub(crate) fn pass_on(tree: &mut Node, reading: &mut Reading<'_>) {
     for kind in ["secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(kind).map(|node| &mut node.value) else { continue };
         for object in objects {
             let Value::Map(fields) = &mut object.node.value else { continue };
             for field in fields.iter_mut().filter(|field| field.key == "environment") {
-                let name = field.node.value.text().filter(|name| variables.surroundings.variable(name).is_none());
-                if let Some(value) = name.and_then(|name| variables.defaults.get(&name).cloned()) {
+                let name =
+                    field.node.value.text().filter(|name| reading.variables.surroundings.variable(name).is_none());
+                if let Some(value) = name.and_then(|name| copy_variable(&name, &field.node.place, reading)) {
                     field.key = "content".to_owned();
                     field.node.value = Value::Text(value);
                 }
@@ -89,9 +92,15 @@ pub(crate) fn pass_on(tree: &mut Node, variables: &Variables<'_>) {
     for service in services {
         let Some(Value::Map(own)) = service.node.get_mut("environment").map(|node| &mut node.value) else { continue };
         for entry in own.iter_mut().filter(|entry| entry.node.value == Value::Null) {
-            entry.node.value = variables.get(&entry.key).map_or(Value::Null, Value::Text);
+            entry.node.value = copy_variable(&entry.key, &entry.node.place, reading).map_or(Value::Null, Value::Text);
         }
     }
+}
+
+/// Returns the value of a variable, and charges the budget for the copy.
+fn copy_variable(name: &str, place: &Place, reading: &mut Reading<'_>) -> Option<String> {
+    let value = if reading.is_stopped() { None } else { reading.variables.get(name) };
+    value.filter(|value| reading.spend(value.len(), place, ""))
 }
 
 /// Variables in the order in which they were first named, each with its last value.
@@ -119,6 +128,7 @@ impl Merged {
 fn named<'a>(files: &'a Node, key: &str, reading: &mut Reading<'_>) -> Vec<Named<'a>> {
     let mut result = Vec::new();
     for item in files.items() {
+        reading.note_unknown_keys(item, key, &["path", "required", "format"]);
         let (path, required, format) = match &item.value {
             Value::Map(_) => (item.get("path"), item.get("required"), item.get("format")),
             _ => (Some(item), None, None),
@@ -148,8 +158,12 @@ fn named<'a>(files: &'a Node, key: &str, reading: &mut Reading<'_>) -> Vec<Named
 }
 
 fn read(file: &Named<'_>, key: &str, reading: &mut Reading<'_>, known: &mut Known, variables: &mut Merged) {
+    if reading.is_stopped() {
+        return;
+    }
     let path = reading.path(&file.path);
-    let bytes = match reading.variables.surroundings.read(&path) {
+    let Some(content) = reading.read(&path, &file.item.place, key) else { return };
+    let bytes = match content {
         Ok(bytes) => bytes,
         Err(_) if !file.required => return,
         Err(why) => {
@@ -165,7 +179,9 @@ fn read(file: &Named<'_>, key: &str, reading: &mut Reading<'_>, known: &mut Know
     for assignment in assignments(&name, &bytes, file.raw, known, reading) {
         let place = Place { file: name.clone(), line: assignment.line };
         // Without a value it is passed on where there is one, and else says nothing: the image's own stays.
-        let Some(value) = assignment.value.or_else(|| reading.variables.get(&assignment.name)) else { continue };
+        let Some(value) = assignment.value.or_else(|| copy_variable(&assignment.name, &place, reading)) else {
+            continue;
+        };
         let value = Value::Text(value);
         variables.add(Entry { key: assignment.name, node: Node { value, place } });
     }
@@ -195,14 +211,13 @@ fn assignments(
     let at = |line| Place { file: name.clone(), line };
     let variables = &reading.variables;
     let outer = |name: &str| variables.get(name).or_else(|| own.get(name).cloned());
-    let result = match reading.budget.take(text.len()) {
-        Err(text) => Err((1, text)),
-        Ok(()) if raw => {
+    let result = match raw {
+        true => reading.budget.take(text.lines().count() * weight_of_text("")).map_err(|text| (1, text)).map(|()| {
             let found = env_file::parse_raw(&text);
             earlier.extend(found.iter().filter_map(|one| Some((one.name.clone(), one.value.clone()?))));
-            Ok(found)
-        }
-        Ok(()) => env_file::parse(&text, &outer, earlier, &mut reading.budget),
+            found
+        }),
+        false => env_file::parse(&text, &outer, earlier, &mut reading.budget),
     };
     let assignments = result.unwrap_or_else(|(line, text)| {
         reading.fail(&at(line), String::new(), text);
@@ -211,7 +226,7 @@ fn assignments(
     for assignment in &assignments {
         for missing in &assignment.missing {
             let advice = "set it, or put the value into single quotes if the `$` is a part of it";
-            reading.tell_missing(missing, &at(assignment.line), assignment.name.clone(), advice);
+            reading.tell_missing(missing, &at(assignment.line), shortened(&assignment.name), advice);
         }
     }
     assignments

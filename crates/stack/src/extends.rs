@@ -1,14 +1,15 @@
 //! `extends`: a service that begins as another one, of the same file or of another.
 
-use crate::budget::weight;
+use crate::budget::{weight, weight_of_relocation, weight_of_text};
 use crate::document;
 use crate::merge::{merge, uncover};
 use crate::paths::{clean, directory, join, relocate};
 use crate::reading::Reading;
 use crate::tree::{Node, Place, Value};
-use crate::way::Way;
+use crate::way::{Way, shortened};
 use crate::yaml::Document;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// How many services may stand on each other.
@@ -17,24 +18,55 @@ const CHAIN_MAX: usize = 32;
 /// Completes all services of a file that extend others.
 pub(crate) fn resolve(document: &mut Document, reading: &mut Reading<'_>) {
     let Some(Value::Map(services)) = document.tree.get("services").map(|node| &node.value) else { return };
-    let extending = services.iter().filter(|service| service.node.get("extends").is_some());
-    let names: Vec<String> = extending.map(|service| service.key.clone()).collect();
-    if names.is_empty() {
+    let extends = |service: &Node| service.get("extends").is_some();
+    if !services.iter().any(|service| extends(&service.node)) {
         return;
     }
-    let mut files = Files { known: BTreeMap::from([(String::new(), Some(document.clone()))]), reading };
-    for name in names {
-        let Some(complete) = files.service("", &name, &mut Vec::new()) else { continue };
-        if let Some(service) = document.tree.get_mut("services").and_then(|services| services.get_mut(&name)) {
-            *service = complete;
+    let own = Rc::new(ServiceIndex::of(document.clone()));
+    let mut files = Files { known: BTreeMap::from([(String::new(), Some(own))]), reading };
+    let Some(Value::Map(services)) = document.tree.get_mut("services").map(|node| &mut node.value) else { return };
+    for service in services.iter_mut().filter(|service| extends(&service.node)) {
+        if files.reading.is_stopped() {
+            return;
+        }
+        if let Some(complete) = files.service("", &service.key, &mut Vec::new()) {
+            service.node = complete;
         }
     }
 }
 
 struct Files<'a, 'b> {
     /// By path from the file where it began, which itself has none. Those that cannot be read are `None`.
-    known: BTreeMap<String, Option<Document>>,
+    known: BTreeMap<String, Option<Rc<ServiceIndex>>>,
     reading: &'a mut Reading<'b>,
+}
+
+/// The services of one file, by name.
+struct ServiceIndex {
+    file: Arc<str>,
+    /// Each service with the keys that its `!reset` and `!override` tags remove.
+    services: BTreeMap<String, (Node, Vec<Vec<String>>)>,
+}
+
+// === impl ServiceIndex ===
+
+impl ServiceIndex {
+    fn of(mut document: Document) -> ServiceIndex {
+        let mut services = BTreeMap::new();
+        if let Some(Value::Map(entries)) = document.tree.take("services").map(|node| node.value) {
+            services.extend(entries.into_iter().map(|entry| (entry.key, (entry.node, Vec::new()))));
+        }
+        for keys in document.cuts {
+            if let [section, name, rest @ ..] = keys.as_slice()
+                && section == "services"
+                && !rest.is_empty()
+                && let Some((_, cuts)) = services.get_mut(name)
+            {
+                cuts.push(rest.to_vec());
+            }
+        }
+        ServiceIndex { file: document.tree.place.file, services }
+    }
 }
 
 // === impl Files ===
@@ -42,13 +74,16 @@ struct Files<'a, 'b> {
 impl Files<'_, '_> {
     /// A service with everything that it extends. `chain` is what extends it.
     fn service(&mut self, file: &str, name: &str, chain: &mut Vec<(String, String)>) -> Option<Node> {
-        let document = self.known.get(file)?.as_ref()?;
-        let mut service = document.tree.get("services")?.get(name)?.clone();
-        let cuts: Vec<Vec<String>> = document.cuts.iter().filter_map(|keys| below(keys, name)).collect();
+        let index = self.known.get(file)?.clone()?;
+        let (service, cuts) = index.services.get(name)?;
+        let mut service = service.clone();
         relocate(&mut service, directory(file));
         let Some(extends) = service.take("extends") else { return Some(service) };
 
-        let key = format!("services.{name}.extends");
+        let key = format!("services.{}.extends", shortened(name));
+        if chain.is_empty() {
+            self.reading.note_unknown_keys(&extends, &key, &["service", "file"]);
+        }
         let Some((base_file, base_name)) = target(&extends) else {
             let text = "this names no service; write `extends: {service: name}`, with `file: other.yml` if it is in another file";
             self.reading.fail(&extends.place, key, text.to_string());
@@ -71,18 +106,19 @@ impl Files<'_, '_> {
             return None;
         }
         let known = self.known.get(&base_file)?.as_ref()?;
-        let Some(found) = known.tree.get("services").and_then(|services| services.get(&base_name)) else {
-            let text = format!("there is no service `{base_name}` in {}; check the name", known.tree.place.file);
+        let Some((found, found_cuts)) = known.services.get(&base_name) else {
+            let text = format!("there is no service `{base_name}` in {}; check the name", known.file);
             self.reading.fail(&extends.place, key, text);
             return None;
         };
-        if let Err(text) = self.reading.budget.take(weight(found)) {
-            self.reading.fail(&extends.place, key, text);
+        let cuts_weight: usize = found_cuts.iter().flatten().map(|key| weight_of_text(key)).sum();
+        let cost = weight(found) + weight_of_relocation(found, directory(&base_file)) + cuts_weight;
+        if !self.reading.spend(cost, &extends.place, &key) {
             return None;
         }
         let base = self.service(&base_file, &base_name, chain)?;
         chain.pop();
-        Some(merge(uncover(base, &cuts), service, &Way::Key(&Way::Key(&Way::Top, "services"), name)))
+        Some(merge(uncover(base, cuts), service, &Way::Key(&Way::Key(&Way::Top, "services"), name)))
     }
 
     /// Sees to it that a file is known, and says whether it could be read.
@@ -91,7 +127,8 @@ impl Files<'_, '_> {
             return known.is_some();
         }
         let path = self.reading.path(file);
-        let document = match self.reading.variables.surroundings.read(&path) {
+        let Some(content) = self.reading.read(&path, place, key) else { return false };
+        let document = match content {
             Ok(bytes) => document::read(&Arc::from(path), &bytes, self.reading),
             Err(why) => {
                 let text = format!("cannot read `{path}`: {why}; paths start at the file that names them");
@@ -100,7 +137,7 @@ impl Files<'_, '_> {
             }
         };
         let is_known = document.is_some();
-        self.known.insert(file.to_string(), document);
+        self.known.insert(file.to_string(), document.map(ServiceIndex::of).map(Rc::new));
         is_known
     }
 }
@@ -116,16 +153,6 @@ fn target(extends: &Node) -> Option<(Option<String>, String)> {
                 Some(_) => return None,
             };
             Some((file, extends.get("service")?.value.text()?))
-        }
-        _ => None,
-    }
-}
-
-/// The rest of the keys, if they lead into that service.
-fn below(keys: &[String], service: &str) -> Option<Vec<String>> {
-    match keys {
-        [section, name, rest @ ..] if section == "services" && name == service && !rest.is_empty() => {
-            Some(rest.to_vec())
         }
         _ => None,
     }

@@ -77,10 +77,17 @@ fn map(items: &[Node], split: fn(&str) -> (&str, Value)) -> Option<Value> {
 }
 
 fn hosts(entries: &[Entry]) -> Option<Value> {
-    let items = entries.iter().map(|entry| {
-        let Value::Text(address) = &entry.node.value else { return None };
-        let value = Value::Text(format!("{}:{address}", entry.key));
-        Some(Node { value, place: entry.node.place.clone() })
-    });
-    items.collect::<Option<Vec<_>>>().map(Value::List)
+    /// The longest host name in DNS. The name is repeated for each of its addresses.
+    const HOST_BYTES_MAX: usize = 253;
+    let mut items = Vec::new();
+    for entry in entries {
+        if entry.key.len() > HOST_BYTES_MAX || entry.node.value == Value::Null {
+            return None;
+        }
+        for item in entry.node.items() {
+            let Value::Text(address) = &item.value else { return None };
+            items.push(Node { value: Value::Text(format!("{}:{address}", entry.key)), place: item.place.clone() });
+        }
+    }
+    Some(Value::List(items))
 }

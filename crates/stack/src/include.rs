@@ -1,7 +1,8 @@
 //! `include`: Compose files that are a part of this one, each with paths, and defaults of variables, of its own. What a file says itself
 //! is worth more than what it includes.
 
-use crate::merge::{merge, uncover};
+use crate::budget::weight_of_relocation;
+use crate::merge::{merge, merge_cost, uncover};
 use crate::paths::{clean, directory, join, relocate_all};
 use crate::reading::Reading;
 use crate::tree::{Node, Place, Value};
@@ -45,12 +46,23 @@ impl<'a, 'b> Includer<'a, 'b> {
     pub(crate) fn resolve(&mut self, document: &mut Document, project: &str) {
         let Some(include) = document.tree.take("include") else { return };
         for item in include.items() {
+            if self.reading.is_stopped() {
+                return;
+            }
+            self.reading.note_unknown_keys(item, "include", &["path", "project_directory", "env_file"]);
             let Some(wanted) = Wanted::of(item) else {
                 let text = "this names no file; write `- other/compose.yml`, or `- {path: other/compose.yml, env_file: other.env}`";
                 self.fail(&item.place, text.into());
                 continue;
             };
             if let Some(included) = self.read(&wanted, project, &item.place) {
+                if !self.reading.spend(
+                    merge_cost(&included, &document.tree) + document.cuts.len(),
+                    &item.place,
+                    "include",
+                ) {
+                    return;
+                }
                 let empty = Node { value: Value::Null, place: document.tree.place.clone() };
                 let own = std::mem::replace(&mut document.tree, empty);
                 document.tree = merge(uncover(included, &document.cuts), own, &Way::Top);
@@ -63,36 +75,41 @@ impl<'a, 'b> Includer<'a, 'b> {
     }
 
     fn read(&mut self, wanted: &Wanted, project: &str, place: &Place) -> Option<Node> {
-        let paths: Vec<String> = wanted.paths.iter().map(|path| clean(&join(project, path))).collect();
+        let relative = |path: &String| clean(&join(project, path));
         let inner = match &wanted.directory {
-            Some(other) => clean(&join(project, other)),
-            None => directory(paths.first()?).to_owned(),
+            Some(other) => relative(other),
+            None => directory(&relative(wanted.paths.first()?)).to_owned(),
         };
         // The application's own variables are worth more than those of its parts.
-        let outer = self.reading.variables.defaults.clone();
-        for (name, value) in self.defaults(wanted, project, &inner, place) {
-            self.reading.variables.defaults.entry(name).or_insert(value);
-        }
+        let mut own = self.defaults(wanted, project, &inner, place);
+        own.retain(|name, _| !self.reading.variables.defaults.contains_key(name));
+        self.reading.variables.defaults.extend(own.clone());
         let mut tree = Node { value: Value::Null, place: place.clone() };
-        for path in &paths {
-            let Some(document) = self.document(path, &inner, place) else { continue };
-            tree = merge(uncover(tree, &document.cuts), document.tree, &Way::Top);
+        for path in &wanted.paths {
+            if self.reading.is_stopped() {
+                break;
+            }
+            let Some(document) = self.document(&relative(path), &inner, place) else { continue };
+            if self.reading.spend(merge_cost(&tree, &document.tree), place, "include") {
+                tree = merge(uncover(tree, &document.cuts), document.tree, &Way::Top);
+            }
         }
-        self.reading.variables.defaults = outer;
+        for name in own.keys() {
+            self.reading.variables.defaults.remove(name);
+        }
         Some(tree)
     }
 
     /// What the files of variables say that are for this part.
     fn defaults(&mut self, wanted: &Wanted, project: &str, inner: &str, place: &Place) -> BTreeMap<String, String> {
         let is_named = !wanted.env_files.is_empty();
-        let files = match is_named {
-            true => wanted.env_files.iter().map(|path| join(project, path)).collect(),
-            false => vec![join(inner, ".env")],
-        };
+        let named = wanted.env_files.iter().map(|path| join(project, path));
+        let files = named.chain((!is_named).then(|| join(inner, ".env")));
         let mut found = BTreeMap::new();
         for file in files {
             let path = self.reading.path(&file);
-            match self.reading.variables.surroundings.read(&path) {
+            let Some(content) = self.reading.read(&path, place, "include") else { break };
+            match content {
                 Ok(bytes) => environment::add_defaults(path, &bytes, &mut found, self.reading),
                 Err(why) if is_named => {
                     self.fail(place, format!("cannot read `{path}`: {why}; create it, or take `env_file` out"));
@@ -114,7 +131,7 @@ impl<'a, 'b> Includer<'a, 'b> {
             self.fail(place, format!("this includes more than {FILES_MAX} files; make several stacks"));
             return None;
         }
-        let bytes = match self.reading.variables.surroundings.read(&path) {
+        let bytes = match self.reading.read(&path, place, "include")? {
             Ok(bytes) => bytes,
             Err(why) => {
                 let advice = "paths start at the file that names them, and none is on the web";
@@ -124,12 +141,15 @@ impl<'a, 'b> Includer<'a, 'b> {
         };
         let mut document = document::read(&Arc::from(path.as_str()), &bytes, self.reading)?;
         let _ = document.tree.take("name");
+        if !self.reading.spend(weight_of_relocation(&document.tree, inner), place, "include") {
+            return None;
+        }
         relocate_all(&mut document.tree, inner);
         self.within.push(path);
         self.resolve(&mut document, inner);
         self.within.pop();
         extends::resolve(&mut document, self.reading);
-        environment::pass_on(&mut document.tree, &self.reading.variables);
+        environment::pass_on(&mut document.tree, self.reading);
         parts::mark(&mut document.tree, self.reading);
         Some(document)
     }

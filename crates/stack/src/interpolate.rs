@@ -17,11 +17,11 @@ pub(crate) fn interpolate(text: &str, lookup: &mut dyn Lookup) -> Result<String,
 
 /// Where values come from.
 pub(crate) trait Lookup {
-    /// The value of a variable, if it has one.
-    fn value(&self, name: &str) -> Option<String>;
+    /// The value of a variable, if it has one. Fails when the values fetched so far exceed the stack's size limit.
+    fn value(&mut self, name: &str) -> Result<Option<String>, String>;
 
-    /// The variable has no value, nor has the text a default for it.
-    fn missing(&mut self, name: &str);
+    /// The variable has no value, nor has the text a default for it. Returns the text to use instead.
+    fn missing(&mut self, name: &str) -> String;
 }
 
 struct Reader<'a> {
@@ -109,30 +109,30 @@ impl<'a> Reader<'a> {
             return self.braced(name, begin, depth, counts);
         }
         let (name, rest) = split_name(after);
-        if name.is_empty() {
-            return Err(format!("`{}` names no variable; {ADVICE}", excerpt(self.rest)));
-        }
         self.rest = rest;
-        match self.lookup.value(name) {
-            Some(value) => self.add(&value, counts),
-            None if counts => {
-                self.lookup.missing(name);
-                Ok(())
-            }
-            None => Ok(()),
+        // As in Compose, a `$` that starts no variable is literal: `$(date)`, `$1`, `^name$`.
+        if name.is_empty() {
+            return self.add("$", counts);
         }
+        self.substitute(name, counts)
+    }
+
+    /// Adds the value of a variable that has no default.
+    fn substitute(&mut self, name: &str, counts: bool) -> Result<(), String> {
+        if !counts {
+            return Ok(());
+        }
+        let value = self.lookup.value(name)?.unwrap_or_else(|| self.lookup.missing(name));
+        self.add(&value, counts)
     }
 
     /// Reads what follows the name in `${NAME…}`.
     fn braced(&mut self, name: &str, begin: &str, depth: usize, counts: bool) -> Result<(), String> {
-        let value = self.lookup.value(name);
         if let Some(rest) = self.rest.strip_prefix('}') {
             self.rest = rest;
-            if value.is_none() && counts {
-                self.lookup.missing(name);
-            }
-            return self.add(&value.unwrap_or_default(), counts);
+            return self.substitute(name, counts);
         }
+        let value = self.lookup.value(name)?;
         let Some((operator, rest)) = split_operator(self.rest) else {
             let text = excerpt(begin);
             return Err(format!("`{text}` cannot be read after `{name}`; {ADVICE}"));
@@ -196,16 +196,17 @@ mod tests {
     }
 
     impl Lookup for Fixed {
-        fn value(&self, name: &str) -> Option<String> {
-            match name {
+        fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+            Ok(match name {
                 "SET" => Some("$value".to_string()),
                 "EMPTY" => Some(String::new()),
                 _ => None,
-            }
+            })
         }
 
-        fn missing(&mut self, name: &str) {
+        fn missing(&mut self, name: &str) -> String {
             self.missing.push(name.to_string());
+            String::new()
         }
     }
 
@@ -234,10 +235,17 @@ mod tests {
     }
 
     #[test]
+    fn dollar_sign_without_a_name_is_literal() {
+        for text in ["$", "^report$", "costs $5", "echo $(date); exit $?", "$ $- $é $@ $}"] {
+            assert_eq!(ask(text).as_deref(), Ok(text));
+        }
+        assert_eq!(ask("${NONE:-a$} ${NONE:-$(b)} $$$").as_deref(), Ok("a$ $(b) $$"));
+    }
+
+    #[test]
     fn what_is_no_variable_is_explained() {
         for (text, expected) in [
-            ("a$", "`$` names no variable"),
-            ("costs $5", "write `$$` for a dollar sign"),
+            ("costs ${5}", "write `$$` for a dollar sign"),
             ("${}", "names no variable"),
             ("${SET b}", "cannot be read after `SET`"),
             ("${SET", "cannot be read after `SET`"),

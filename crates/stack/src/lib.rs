@@ -24,6 +24,7 @@ mod parts;
 mod paths;
 mod reading;
 mod scalar;
+mod settings;
 mod surroundings;
 mod tree;
 mod variables;
@@ -31,8 +32,10 @@ mod way;
 mod write;
 mod yaml;
 
-pub use load::{Loaded, Source, load};
-pub use meaning::{Condition, DEPENDS_ON_LABEL, Directory, IMAGE_LABEL, STACK_LABEL, Stack, StackService, stack};
+pub use load::{LoadOptions, Loaded, Source, load, load_with};
+pub use meaning::{
+    Condition, DEPENDS_ON_LABEL, Directory, IMAGE_LABEL, Origin, STACK_LABEL, Stack, StackService, stack,
+};
 pub use paths::with_whole_paths;
 pub use surroundings::Surroundings;
 pub use tree::{Entry, Fault, Node, Place, Value};

@@ -10,14 +10,14 @@
 //! - a date stays as it was written.
 
 use crate::include::Includer;
-use crate::merge::{merge, uncover};
+use crate::merge::{merge, merge_cost, uncover};
 use crate::paths::directory;
 use crate::reading::Reading;
 use crate::surroundings::{Surroundings, Variables};
 use crate::tree::{Fault, Node, Place, Value};
-use crate::way::Way;
-use crate::{document, environment, extends};
-use std::collections::BTreeMap;
+use crate::way::{Way, shortened};
+use crate::{document, environment, extends, settings};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A Compose file.
@@ -29,6 +29,15 @@ pub struct Source {
     pub text: Vec<u8>,
 }
 
+/// The command-line options that affect loading.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LoadOptions<'a> {
+    /// The profiles to enable. If empty, `COMPOSE_PROFILES` applies.
+    pub profiles: &'a [String],
+    /// The name under which the files are deployed, if known.
+    pub stack_name: Option<&'a str>,
+}
+
 /// What the files say together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Loaded {
@@ -36,6 +45,8 @@ pub struct Loaded {
     pub tree: Node,
     /// What the user should know, though it does not keep the stack from being deployed.
     pub notes: Vec<Fault>,
+    /// The name of the first file. Relative paths start in its directory.
+    pub first_file: String,
     /// What `.env` says.
     pub(crate) defaults: BTreeMap<String, String>,
 }
@@ -47,50 +58,64 @@ pub struct Loaded {
 /// (`environment`, `labels`, `sysctls`), as are `networks` and `depends_on`; `extra_hosts` is a list. Paths are as they were
 /// written: relative to the first file. What makes no sense is still there, for whoever knows what would.
 pub fn load(sources: &[Source], profiles: &[String], surroundings: &dyn Surroundings) -> Result<Loaded, Vec<Fault>> {
-    let first = sources.first().map_or("", |source| source.name.as_str());
+    load_with(sources, LoadOptions { profiles, stack_name: None }, surroundings)
+}
+
+/// Like [`load`], with all options. If `sources` is empty, loads the files in `COMPOSE_FILE` or the default file.
+pub fn load_with(
+    sources: &[Source],
+    options: LoadOptions<'_>,
+    surroundings: &dyn Surroundings,
+) -> Result<Loaded, Vec<Fault>> {
+    let first_of = |sources: &[Source]| sources.first().map(|source| source.name.clone()).unwrap_or_default();
     let variables = Variables { surroundings, defaults: BTreeMap::new() };
-    let mut reading = Reading::new(variables, directory(first));
-    read_defaults(&mut reading);
-    let mut tree = Node { value: Value::Null, place: Place { file: Arc::from(first), line: 1 } };
+    let mut reading = Reading::new(variables, directory(&first_of(sources)));
+    reading.stack_name = options.stack_name;
+    settings::read_defaults(&mut reading);
+    let found = if sources.is_empty() { settings::find_sources(&mut reading) } else { Vec::new() };
+    let sources = if sources.is_empty() { &found } else { sources };
+    let first_file = first_of(sources);
+    if directory(&first_file) != reading.directory {
+        reading.directory = directory(&first_file).to_owned();
+        settings::read_dot_env(&mut reading);
+    }
+    let mut tree = Node { value: Value::Null, place: Place { file: Arc::from(first_file.as_str()), line: 1 } };
     for source in sources {
+        if reading.is_stopped() {
+            break;
+        }
         let name: Arc<str> = Arc::from(source.name.as_str());
         let Some(mut document) = document::read(&name, &source.text, &mut reading) else { continue };
         Includer::new(&source.name, &mut reading).resolve(&mut document, "");
         extends::resolve(&mut document, &mut reading);
-        tree = merge(uncover(tree, &document.cuts), document.tree, &Way::Top);
+        if reading.spend(merge_cost(&tree, &document.tree), &document.tree.place, "") {
+            tree = merge(uncover(tree, &document.cuts), document.tree, &Way::Top);
+        }
     }
     if reading.faults.is_empty() {
-        choose(&mut tree, profiles);
+        settings::note_ignored(&tree, &mut reading);
+        choose(&mut tree, &settings::profiles(options.profiles, &reading));
         if let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) {
             for service in services {
-                environment::resolve(&mut service.node, &format!("services.{}", service.key), &mut reading);
+                environment::resolve(&mut service.node, &format!("services.{}", shortened(&service.key)), &mut reading);
             }
         }
     }
     if !reading.faults.is_empty() {
         return Err(reading.faults);
     }
-    Ok(Loaded { tree, notes: reading.notes, defaults: reading.variables.defaults })
-}
-
-/// Reads `.env` beside the first file. `docker compose` does, `docker stack` does not.
-fn read_defaults(reading: &mut Reading<'_>) {
-    let path = reading.path(".env");
-    let Ok(bytes) = reading.variables.surroundings.read(&path) else { return };
-    let mut defaults = BTreeMap::new();
-    environment::add_defaults(path, &bytes, &mut defaults, reading);
-    reading.variables.defaults = defaults;
+    Ok(Loaded { tree, notes: reading.notes, first_file, defaults: reading.variables.defaults })
 }
 
 /// Leaves out the services whose profiles nobody asked for.
-fn choose(tree: &mut Node, profiles: &[String]) {
+fn choose(tree: &mut Node, profiles: &BTreeSet<String>) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
     services.retain_mut(|service| {
         let own = match service.node.take("profiles").map(|node| node.value) {
             Some(Value::List(items)) => items.iter().filter_map(|item| item.value.text()).collect(),
             other => other.and_then(|single| single.text()).into_iter().collect::<Vec<_>>(),
         };
-        own.is_empty() || profiles.iter().any(|profile| profile == "*" || own.contains(profile))
+        own.is_empty() || profiles.contains("*") || own.iter().any(|profile| profiles.contains(profile))
     });
 }
 

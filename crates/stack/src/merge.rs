@@ -1,5 +1,6 @@
 //! One tree over another, as Compose has it: maps grow together, lists grow longer, and everything else is replaced.
 
+use crate::budget::weight;
 use crate::paths::join;
 use crate::tree::{Entry, Node, Value};
 use crate::way::Way;
@@ -48,17 +49,42 @@ pub(crate) fn merge(base: Node, over: Node, way: &Way<'_>) -> Node {
 
 /// Takes away what a file wants gone before it is put over this.
 pub(crate) fn uncover(mut base: Node, cuts: &[Vec<String>]) -> Node {
-    cuts.iter().for_each(|keys| cut(&mut base, keys));
+    cut(&mut base, cuts.iter().map(Vec::as_slice).collect());
     base
 }
 
-/// Takes away what the keys lead to.
-fn cut(tree: &mut Node, keys: &[String]) {
-    let (Value::Map(entries), Some((first, rest))) = (&mut tree.value, keys.split_first()) else { return };
-    if rest.is_empty() {
-        entries.retain(|entry| entry.key != *first);
-    } else if let Some(entry) = entries.iter_mut().find(|entry| entry.key == *first) {
-        cut(&mut entry.node, rest);
+/// Removes the values at all `paths`, in one pass over each map.
+fn cut(tree: &mut Node, paths: Vec<&[String]>) {
+    let Value::Map(entries) = &mut tree.value else { return };
+    let mut by_key: BTreeMap<&str, Vec<&[String]>> = BTreeMap::new();
+    for (first, rest) in paths.into_iter().filter_map(<[String]>::split_first) {
+        by_key.entry(first).or_default().push(rest);
+    }
+    entries.retain_mut(|entry| match by_key.remove(entry.key.as_str()) {
+        Some(below) if below.iter().any(|rest| rest.is_empty()) => false,
+        Some(below) => {
+            cut(&mut entry.node, below);
+            true
+        }
+        None => true,
+    });
+}
+
+/// Estimates the work of merging two trees, in units of the budget. Values that only one of them has are moved, not visited.
+pub(crate) fn merge_cost(base: &Node, over: &Node) -> usize {
+    /// The cost of looking up one key.
+    const LOOKUP: usize = 8;
+    match (&base.value, &over.value) {
+        (Value::Map(base), Value::Map(over)) => {
+            let base: BTreeMap<&str, &Node> = base.iter().map(|entry| (entry.key.as_str(), &entry.node)).collect();
+            let shared = over.iter().filter_map(|entry| Some(merge_cost(base.get(entry.key.as_str())?, &entry.node)));
+            let keys = base.keys().copied().chain(over.iter().map(|entry| entry.key.as_str()));
+            keys.map(|key| LOOKUP + key.len() / LOOKUP).chain(shared).sum()
+        }
+        (Value::List(_), Value::List(_) | Value::Text(_)) | (Value::Text(_), Value::List(_)) => {
+            weight(base) + weight(over)
+        }
+        _ => 0,
     }
 }
 
@@ -118,14 +144,32 @@ fn changes_driver(way: &Way<'_>, base: &[Entry], over: &[Entry]) -> bool {
 
 /// A text that two values share if they say the same, wherever they stand and however they are quoted.
 fn fingerprint(node: &Node) -> String {
+    let mut text = String::new();
+    write_fingerprint(node, &mut text);
+    text
+}
+
+/// Delimits texts by their length. Quoting them would double the escapes at each level of nesting.
+fn write_fingerprint(node: &Node, out: &mut String) {
+    let write_text = |text: &str, out: &mut String| out.extend([&text.len().to_string(), ":", text]);
     match &node.value {
-        Value::List(items) => format!("{:?}", items.iter().map(fingerprint).collect::<Vec<_>>()),
-        Value::Map(entries) => {
-            let parts: BTreeMap<&String, String> =
-                entries.iter().map(|entry| (&entry.key, fingerprint(&entry.node))).collect();
-            format!("{parts:?}")
+        Value::List(items) => {
+            out.push('[');
+            items.iter().for_each(|item| write_fingerprint(item, out));
+            out.push(']');
         }
-        single => format!("{:?}", single.text()),
+        Value::Map(entries) => {
+            out.push('{');
+            for (key, node) in entries.iter().map(|entry| (&entry.key, &entry.node)).collect::<BTreeMap<_, _>>() {
+                write_text(key, out);
+                write_fingerprint(node, out);
+            }
+            out.push('}');
+        }
+        single => match single.text() {
+            Some(text) => write_text(&text, out),
+            None => out.push('~'),
+        },
     }
 }
 
@@ -268,9 +312,8 @@ mod tests {
 
     #[test]
     fn what_is_cut_is_gone() {
-        let mut node = tree("a: {b: {c: 1, d: 2}}");
-        cut(&mut node, &["a".to_string(), "b".to_string(), "c".to_string()]);
-        cut(&mut node, &["a".to_string(), "x".to_string(), "c".to_string()]);
+        let cuts = [["a", "b", "c"], ["a", "x", "c"]].map(|keys| keys.map(String::from).to_vec());
+        let node = uncover(tree("a: {b: {c: 1, d: 2}}"), &cuts);
         assert_eq!(fingerprint(&node), fingerprint(&tree("a: {b: {d: 2}}")));
     }
 

@@ -1,6 +1,6 @@
 //! The variables of included files. What `env_file` names is read when all files are together, with the defaults of the file that names it.
 
-use crate::budget::weight_of_text;
+use crate::budget::weight_of_pairs;
 use crate::reading::Reading;
 use crate::tree::{Entry, Node, Value};
 
@@ -10,11 +10,13 @@ const PART: &str = "x-part";
 /// Has a file's `env_file`s remember the defaults that the file is read with. What it includes has done so already.
 pub(crate) fn mark(tree: &mut Node, reading: &mut Reading<'_>) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
-    for files in services.iter_mut().filter_map(|service| service.node.get_mut("env_file")) {
-        let part = match number_of_defaults(reading) {
-            Ok(part) => Value::Int(part),
-            Err(text) => return reading.fail(&files.place, "include".to_string(), text),
-        };
+    let mut all = services.iter_mut().filter_map(|service| service.node.get_mut("env_file")).peekable();
+    let Some(first) = all.peek() else { return };
+    let part = match number_of_defaults(reading) {
+        Ok(part) => Value::Int(part),
+        Err(text) => return reading.fail(&first.place, "include".to_string(), text),
+    };
+    for files in all {
         let items = files.items().iter().map(|item| {
             let mut entries = match &item.value {
                 Value::Map(entries) => entries.clone(),
@@ -47,7 +49,7 @@ fn number_of_defaults(reading: &mut Reading<'_>) -> Result<i64, String> {
     let defaults = &reading.variables.defaults;
     let known = reading.parts.iter().position(|known| known == defaults);
     if known.is_none() {
-        reading.budget.take(defaults.iter().map(|(name, value)| name.len() + weight_of_text(value)).sum())?;
+        reading.budget.take(weight_of_pairs(defaults))?;
         reading.parts.push(defaults.clone());
     }
     i64::try_from(known.unwrap_or(reading.parts.len() - 1)).map_err(|error| error.to_string())

@@ -1,10 +1,12 @@
 //! One reading of a stack's files: what its parts share.
 
-use crate::budget::Budget;
+use crate::budget::{Budget, weight_of_text};
 use crate::paths::join;
 use crate::surroundings::Variables;
-use crate::tree::{Fault, Place};
+use crate::tree::{Fault, Node, Place, Value, add_note};
+use crate::way::shortened;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::Arc;
 
 /// What a file may hold. People's are a hundredth of that.
@@ -19,7 +21,9 @@ pub(crate) struct Reading<'a> {
     /// The defaults of variables in included files, each set once.
     pub(crate) parts: Vec<BTreeMap<String, String>>,
     /// Where the first file is; all paths start there.
-    directory: String,
+    pub(crate) directory: String,
+    /// The name under which the files are deployed, if known.
+    pub(crate) stack_name: Option<&'a str>,
     pub(crate) budget: Budget,
     pub(crate) faults: Vec<Fault>,
     pub(crate) notes: Vec<Fault>,
@@ -33,7 +37,7 @@ impl<'a> Reading<'a> {
     pub(crate) fn new(variables: Variables<'a>, directory: &str) -> Reading<'a> {
         let (parts, budget, directory) = (Vec::new(), Budget::new(), directory.to_string());
         let (faults, notes, told) = (Vec::new(), Vec::new(), BTreeSet::new());
-        Reading { variables, parts, directory, budget, faults, notes, told }
+        Reading { variables, parts, directory, stack_name: None, budget, faults, notes, told }
     }
 
     pub(crate) fn fail(&mut self, place: &Place, key: String, text: String) {
@@ -42,11 +46,47 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Tells once of a variable that has no value.
-    pub(crate) fn tell_missing(&mut self, name: &str, place: &Place, key: String, advice: &str) {
+    /// Returns whether loading has failed so often, or grown so large, that no more work should be done.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.faults.len() >= FAULTS_MAX || self.budget.is_exhausted()
+    }
+
+    /// Charges the budget, and returns whether loading may continue. Exceeding the budget is recorded as an error at `place`.
+    pub(crate) fn spend(&mut self, weight: usize, place: &Place, key: &str) -> bool {
+        if self.is_stopped() {
+            return false;
+        }
+        self.budget.take(weight).map_err(|text| self.fail(place, key.to_string(), text)).is_ok()
+    }
+
+    /// Reads a file and charges the budget for it, comments included. Returns `None` if loading has stopped.
+    pub(crate) fn read(&mut self, path: &str, place: &Place, key: &str) -> Option<Result<Vec<u8>, String>> {
+        let result = self.spend(weight_of_text(path), place, key).then(|| self.variables.surroundings.read(path))?;
+        self.spend(result.as_ref().map_or(0, Vec::len), place, key).then_some(result)
+    }
+
+    pub(crate) fn note(&mut self, place: Option<&Place>, key: impl Display, text: impl Display) {
+        add_note(&mut self.notes, || Fault { place: place.cloned(), key: key.to_string(), text: text.to_string() });
+    }
+
+    /// Adds a note unless there already is one about the variable `name`.
+    pub(crate) fn note_variable(&mut self, name: &str, place: &Place, key: impl Display, text: impl Display) {
         if self.told.insert(name.to_string()) {
-            let text = format!("`{name}` is not set, so it is empty here; {advice}");
-            self.notes.push(Fault { place: Some(place.clone()), key, text });
+            self.note(Some(place), key, text);
+        }
+    }
+
+    /// Tells once of a variable that has no value.
+    pub(crate) fn tell_missing(&mut self, name: &str, place: &Place, key: impl Display, advice: &str) {
+        self.note_variable(name, place, key, format_args!("`{name}` is not set, so it is empty here; {advice}"));
+    }
+
+    /// Adds a note for each key of a map that is neither in `known` nor an extension.
+    pub(crate) fn note_unknown_keys(&mut self, map: &Node, key: &str, known: &[&str]) {
+        let Value::Map(entries) = &map.value else { return };
+        for entry in entries.iter().filter(|entry| !entry.key.starts_with("x-") && !known.contains(&&*entry.key)) {
+            let text = format_args!("unknown key, ignored; valid keys are {}", known.join(", "));
+            self.note(Some(&entry.node.place), format_args!("{key}.{}", shortened(&entry.key)), text);
         }
     }
 

@@ -60,6 +60,19 @@ pub struct Fault {
     pub text: String,
 }
 
+/// The most notes that one pass over the files reports.
+const NOTES_MAX: usize = 1000;
+
+/// Adds a note unless the list is full. The last note of a full list says that others were omitted.
+pub(crate) fn add_note(notes: &mut Vec<Fault>, note: impl FnOnce() -> Fault) {
+    if notes.len() < NOTES_MAX {
+        notes.push(note());
+    } else if notes.len() == NOTES_MAX {
+        let text = format!("only the first {NOTES_MAX} notes are shown");
+        notes.push(Fault { place: None, key: String::new(), text });
+    }
+}
+
 // === impl Node ===
 
 impl Node {

@@ -1,10 +1,9 @@
 //! Variables in the values of a tree, and what the others become that Docker wants as numbers or as `true`.
 
-use crate::budget::weight_of_text;
 use crate::interpolate::interpolate;
 use crate::reading::Reading;
 use crate::scalar;
-use crate::surroundings::Asked;
+use crate::surroundings::{Asked, PROJECT_NAME};
 use crate::tree::{Node, Value};
 use crate::way::Way;
 
@@ -48,14 +47,22 @@ const SWITCHES: &[&str] = &[
 /// Replaces the variables in all values of a tree.
 pub(crate) fn fill(node: &mut Node, way: &Way<'_>, reading: &mut Reading<'_>) {
     match &mut node.value {
-        Value::Text(text) if text.contains('$') => {
-            let mut asked = Asked { variables: &reading.variables, missing: Vec::new() };
+        Value::Text(text) if text.contains('$') && !reading.is_stopped() => {
+            let (variables, budget, stack_name) = (&reading.variables, &mut reading.budget, reading.stack_name);
+            let mut asked = Asked { variables, budget, stack_name, lacks_project_name: false, missing: Vec::new() };
             let filled = interpolate(text, &mut asked);
-            for name in asked.missing {
+            let Asked { lacks_project_name, missing, .. } = asked;
+            for name in missing {
                 let advice = format!("set it, or write `${{{name}:-default}}`, or `$$` for a dollar sign");
-                reading.tell_missing(&name, &node.place, way.to_string(), &advice);
+                reading.tell_missing(&name, &node.place, way, &advice);
             }
-            match filled.and_then(|filled| reading.budget.take(weight_of_text(&filled)).map(|()| filled)) {
+            // A default in the file still wins: it may be part of the name of a volume that already holds data.
+            if let Some(name) = stack_name.filter(|_| lacks_project_name) {
+                let text =
+                    format_args!("`{PROJECT_NAME}` is not set; using `{name}` wherever the file gives no default");
+                reading.note_variable(PROJECT_NAME, &node.place, way, text);
+            }
+            match filled {
                 Ok(filled) if filled == *text => {}
                 Ok(filled) => node.value = cast(filled, way),
                 Err(text) => reading.fail(&node.place, way.to_string(), text),

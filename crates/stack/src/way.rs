@@ -1,6 +1,18 @@
 //! The way to a value: for messages, and for rules that hold in some places only.
 
+use std::borrow::Cow;
 use std::fmt;
+
+/// The most characters of a key that messages show.
+const KEY_CHARS_MAX: usize = 80;
+
+/// Shortens a key for messages. The path to every value below the key repeats it, so its length must be bounded.
+pub(crate) fn shortened(key: &str) -> Cow<'_, str> {
+    match key.char_indices().nth(KEY_CHARS_MAX) {
+        Some((end, _)) => Cow::Owned(format!("{}…", &key[..end])),
+        None => Cow::Borrowed(key),
+    }
+}
 
 /// The keys and positions that lead to a value, from the top.
 #[derive(Debug, Clone, Copy)]
@@ -36,8 +48,8 @@ impl fmt::Display for Way<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Way::Top => Ok(()),
-            Way::Key(Way::Top, key) => f.write_str(key),
-            Way::Key(parent, key) => write!(f, "{parent}.{key}"),
+            Way::Key(Way::Top, key) => f.write_str(&shortened(key)),
+            Way::Key(parent, key) => write!(f, "{parent}.{}", shortened(key)),
             Way::Item(parent, at) => write!(f, "{parent}[{at}]"),
         }
     }

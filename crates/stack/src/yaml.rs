@@ -245,7 +245,14 @@ impl Builder<'_> {
         if self.open.len() + built.depth > DEPTH_MAX {
             return Err(self.fault(built.node.place, &too_deep()));
         }
-        self.count(built.cuts.len() * weight_of_text(""), &built.node.place)?;
+        // Each cut has its own copy of the keys that lead to it.
+        let key_bytes = match self.open.last().map(|open| &open.content) {
+            Some(Content::Map { key: Some((Key::Named(key), _)), .. }) => key.len(),
+            _ => 0,
+        };
+        let weight_of_cut =
+            |keys: &InnermostFirst| keys.iter().map(String::len).sum::<usize>() + key_bytes + weight_of_text("");
+        self.count(built.cuts.iter().map(weight_of_cut).sum(), &built.node.place)?;
         if anchor != 0 {
             self.count(built.weight, &built.node.place)?;
             self.anchors.insert(anchor, built.clone());
@@ -254,7 +261,7 @@ impl Builder<'_> {
             return self.root(built);
         };
         open.depth = open.depth.max(built.depth);
-        open.weight = open.weight.saturating_add(built.weight);
+        open.weight = open.weight.saturating_add(built.weight + key_bytes);
         match &mut open.content {
             Content::List(items) => items.push(built.node),
             Content::Map { entries, key, merged, .. } => match key.take() {

@@ -8,6 +8,7 @@ use docker_api::{
     SeccompOptions, Ulimit,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
 
 /// Every capability.
 const ALL: &str = "ALL";
@@ -17,8 +18,11 @@ pub(super) fn container(scope: Scope<'_>, service: &mut Section<'_>, shared: &Sh
     ContainerSpec {
         image: service.text("image"),
         labels: scope.label(service.labels("labels")),
-        command: service.take("entrypoint").map(|field| command(&field)).unwrap_or_default(),
-        args: service.take("command").map(|field| command(&field)).unwrap_or_default(),
+        command: command(
+            service.take("entrypoint"),
+            "the image's entrypoint runs; use `entrypoint: [\"\"]` to clear it",
+        ),
+        args: command(service.take("command"), "the image's command runs unless `entrypoint` is set"),
         hostname: service.text("hostname"),
         env: environment(service.take("environment")),
         dir: service.text("working_dir"),
@@ -46,12 +50,17 @@ pub(super) fn container(scope: Scope<'_>, service: &mut Section<'_>, shared: &Sh
     }
 }
 
-/// Words as they are, or a text that is split as by a shell.
-fn command(field: &Field<'_>) -> Vec<String> {
-    match field.scalar() {
+/// Words as they are, or a text that is split as by a shell. The API cannot tell an empty list from none; `if_empty` explains the effect.
+fn command(field: Option<Field<'_>>, if_empty: &str) -> Vec<String> {
+    let Some(field) = field else { return Vec::new() };
+    let found = match field.scalar() {
         Some(_) => field.parse(|text| words(text).ok_or("a quote is open at the end")).unwrap_or_default(),
         None => field.texts(),
+    };
+    if found.is_empty() {
+        field.note(format_args!("an empty value is ignored: {if_empty}"));
     }
+    found
 }
 
 fn environment(field: Option<Field<'_>>) -> Vec<String> {
@@ -82,11 +91,24 @@ fn hosts(field: Option<Field<'_>>) -> Vec<String> {
 
 fn dns(service: &mut Section<'_>) -> Option<DnsConfig> {
     let config = DnsConfig {
-        nameservers: service.texts("dns"),
+        nameservers: service.take("dns").iter().flat_map(Field::each).filter_map(|field| nameserver(&field)).collect(),
         search: service.texts("dns_search"),
         options: service.texts("dns_opt"),
     };
     (config != DnsConfig::default()).then_some(config)
+}
+
+/// Reads the IP address of a DNS server. An empty value, as from an unset variable, is omitted, as in Compose.
+fn nameserver(field: &Field<'_>) -> Option<String> {
+    let address = field.parse(|text| {
+        let is_valid = match text.split_once('%') {
+            Some((address, zone)) => address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty(),
+            None => text.is_empty() || text.parse::<IpAddr>().is_ok(),
+        };
+        let invalid = || format!("invalid DNS server `{text}`: use one IP address without a port, such as `1.1.1.1`");
+        is_valid.then(|| text.to_owned()).ok_or_else(invalid)
+    });
+    address.filter(|address| !address.is_empty())
 }
 
 fn health(field: &Field<'_>) -> HealthConfig {

@@ -11,6 +11,9 @@ use docker_api::{
 pub(super) fn mode(deploy: &mut Section<'_>, field: &Field<'_>, scale: Option<u64>) -> ServiceMode {
     let mode = deploy.text("mode");
     let replicas = deploy.take("replicas").and_then(|replicas| replicas.number()).or(scale);
+    if scale.is_some() && scale != replicas {
+        field.note("`scale` is ignored: `deploy.replicas` takes precedence");
+    }
     match mode.as_str() {
         "" | "replicated" => ServiceMode { replicated: Some(ReplicatedService { replicas }), ..ServiceMode::default() },
         "replicated-job" => {
@@ -130,7 +133,7 @@ pub(super) fn resources(resources: Option<Section<'_>>, beside: Beside) -> (Reso
                 section.take("memory").and_then(|memory| memory.bytes()).unwrap_or(reservations.memory_bytes);
             let generic = section.take("generic_resources").map(|field| field.items()).unwrap_or_default();
             reservations.generic_resources = generic.iter().map(generic_resource).collect();
-            gpus = section.take("devices").and_then(|field| field.items().iter().find_map(gpu));
+            gpus = section.take("devices").and_then(|field| first_gpu(&field, false));
             section.end();
         }
         resources.end();
@@ -171,18 +174,28 @@ fn generic_resource(field: &Field<'_>) -> GenericResource {
     GenericResource { discrete, ..GenericResource::default() }
 }
 
+/// Reads a list of device requests, of which a service supports one. Under `gpus`, the `gpu` capability is implied.
+pub(super) fn first_gpu(list: &Field<'_>, is_implied: bool) -> Option<String> {
+    let requests = list.items();
+    let (first, others) = requests.split_first()?;
+    others.iter().for_each(|other| {
+        other.note("is ignored: a service supports one GPU request; list all `device_ids` in the first")
+    });
+    gpu(first, is_implied)
+}
+
 /// A reserved device, where it is a GPU.
-fn gpu(field: &Field<'_>) -> Option<String> {
+fn gpu(field: &Field<'_>, is_implied: bool) -> Option<String> {
     let mut device = field.section();
     let capabilities = device.texts("capabilities");
     let (ids, count) = (device.texts("device_ids"), device.text("count"));
     device.pass_over(&[("driver", "it is the engine's"), ("options", "they are the driver's")]);
     device.end();
-    if !capabilities.iter().any(|capability| capability == "gpu") {
+    if !is_implied && !capabilities.iter().any(|capability| capability == "gpu") {
         field.fault("only GPUs can be reserved: write `capabilities: [gpu]`, or name a device under `devices`");
         return None;
     }
-    match (ids.is_empty(), count.is_empty()) {
+    match (ids.is_empty(), count.is_empty() || count == "-1") {
         (false, _) => Some(format!("device={}", ids.join(","))),
         (true, false) => Some(count),
         (true, true) => Some("all".to_owned()),

@@ -1,7 +1,7 @@
 //! Secrets and configs: what they hold, and as which files services have them.
 
 use super::networks::named;
-use super::reader::{Field, Section};
+use super::reader::{Field, Section, last_per_target};
 use super::{Scope, Shared};
 use crate::surroundings::Variables;
 use docker_api::{ConfigReference, Data, Driver, FileTarget, SecretOrConfigSpec, SecretReference};
@@ -22,19 +22,25 @@ pub(super) fn objects(
     for (key, field) in field.map(|field| field.entries()).unwrap_or_default() {
         let mut object = field.section();
         let (name, is_there) = named(scope, &mut object, key);
-        if !is_there {
+        if is_there {
+            object.end_external();
+        } else {
+            field.defines(kind, &name);
             let driver = object.take("driver").and_then(|driver| driver.text());
             let driver = driver.map(|name| Driver { name, options: object.labels("driver_opts") });
+            object.pass_over(&[("driver_opts", "there is no `driver`")]);
             made.push(SecretOrConfigSpec {
                 name: name.clone(),
                 labels: scope.label(object.labels("labels")),
-                data: Data(data(kind, &field, &mut object, driver.is_some(), (scope, variables))),
+                data: Data(field.load_data(|| data(kind, &field, &mut object, driver.is_some(), (scope, variables)))),
                 driver,
                 templating: object
                     .take("template_driver")
                     .and_then(|driver| driver.text())
                     .map(|name| Driver { name, options: BTreeMap::new() }),
             });
+            // They remain only if the data was not loaded because of the size limit.
+            let _ = ["file", "content", "environment"].map(|key| object.take(key));
             object.end();
         }
         names.insert(key.to_owned(), name);
@@ -73,7 +79,7 @@ type Granted = (String, FileTarget);
 
 /// What a service is granted: each by its key, or with more words.
 fn granted(kind: &str, known: &BTreeMap<String, String>, field: Option<Field<'_>>) -> Vec<Granted> {
-    let one = |field: Field<'_>| {
+    let one = |field: &Field<'_>| {
         let (source, file) = match field.scalar() {
             Some(key) => (key.clone(), FileTarget { name: key, uid: "0".into(), gid: "0".into(), mode: MODE }),
             None => {
@@ -89,14 +95,15 @@ fn granted(kind: &str, known: &BTreeMap<String, String>, field: Option<Field<'_>
                 (source, file)
             }
         };
-        let name = known.get(&source).cloned();
+        let name = known.get(&source);
         if name.is_none() {
             field.fault(format_args!("there is no {kind} `{source}` under the key `{kind}s` at the top: add it there"));
         }
-        Some((name?, file))
+        Some((name.filter(|name| field.spend(|| name.len()))?.clone(), file))
     };
-    let mut granted: Vec<Granted> =
-        field.map(|field| field.items()).unwrap_or_default().into_iter().filter_map(one).collect();
+    let items = field.map(|field| field.items()).unwrap_or_default();
+    let granted = items.into_iter().filter_map(|field| one(&field).map(|granted| (field, granted))).collect();
+    let mut granted: Vec<Granted> = last_per_target(granted, |(_, file): &Granted| &file.name);
     // Another order in the file is no reason to replace tasks.
     granted.sort_by(|(one, _), (other, _)| one.cmp(other));
     granted

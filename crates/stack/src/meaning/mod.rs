@@ -13,8 +13,8 @@ mod tests;
 mod words;
 
 use crate::surroundings::Variables;
-use crate::{Fault, Loaded, Surroundings};
-use docker_api::{NetworkCreate, PortConfig, SecretOrConfigSpec, ServiceSpec};
+use crate::{Fault, Loaded, Place, Surroundings};
+use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use reader::{Field, Report};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +39,17 @@ pub struct Stack {
     pub configs: Vec<SecretOrConfigSpec>,
     /// Services, each after those that it waits for. What they refer to, they have by name.
     pub services: Vec<StackService>,
+    /// Where the files define each object, by kind (`service`, `network`, `secret` or `config`) and name in the swarm.
+    pub origins: BTreeMap<(String, String), Origin>,
+}
+
+/// The location of an object's definition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// The file and line.
+    pub place: Place,
+    /// The path to the key, such as `services.web`.
+    pub key: String,
 }
 
 /// A service of a stack.
@@ -92,7 +103,7 @@ pub fn stack(
     directory: &Directory,
     surroundings: &dyn Surroundings,
 ) -> Result<(Stack, Vec<Fault>), Vec<Fault>> {
-    let (report, scope) = (Report::default(), Scope { name, directory });
+    let (report, scope) = (Report::new(), Scope { name, directory });
     let variables = Variables { surroundings, defaults: loaded.defaults.clone() };
     let tree = &loaded.tree;
     let mut top = report.root(tree).section();
@@ -117,7 +128,9 @@ pub fn stack(
         _ => report.root(tree).fault("there are no services in it: they belong under the key `services`"),
     }
     networks::used(shared.networks, &mut stack);
+    top.pass_over(&[("models", service::NO_MODELS)]);
     top.end();
+    stack.origins = report.origins.take();
     report.end(stack)
 }
 
@@ -144,34 +157,57 @@ fn check_waits(all: &mut [StackService], field: &Field<'_>) {
 
 /// Whether services want the same port, and one of them on all nodes: the swarm would refuse the second one, when the first is there.
 fn check_ports(all: &[StackService], field: &Field<'_>) {
-    let mut taken: Vec<(&str, &PortConfig)> = Vec::new();
+    // The first service that publishes a port in any mode, and the first that publishes it on all nodes.
+    let (mut any, mut on_all_nodes) = (BTreeMap::new(), BTreeMap::new());
     for spec in all.iter().map(|service| &service.spec) {
         let ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
+        let mut conflict = None;
         for port in ports.filter(|port| port.published_port != 0) {
-            let clash = |(name, other): &&(&str, &PortConfig)| {
-                let is_same = (other.published_port, &other.protocol) == (port.published_port, &port.protocol);
-                *name != spec.name && is_same && (other.publish_mode != "host" || port.publish_mode != "host")
+            let (key, own) = ((port.published_port, &port.protocol), &spec.name);
+            let first = *any.entry(key).or_insert(own);
+            let holder = if port.publish_mode == "host" {
+                on_all_nodes.get(&key).copied()
+            } else {
+                on_all_nodes.entry(key).or_insert(own);
+                Some(first)
             };
-            if let Some((name, _)) = taken.iter().find(clash) {
-                let (own, port) = (&spec.name, port.published_port);
-                field.fault(format_args!("{name} and {own} both publish port {port}: give one of them another"));
-            }
-            taken.push((&spec.name, port));
+            // Compares identity: the names may be long.
+            conflict = conflict.or(holder.filter(|holder| !std::ptr::eq(*holder, own)).map(|name| (name, key.0)));
+        }
+        if let Some((name, port)) = conflict {
+            field.fault(format_args!("{name} and {} both publish port {port}: give one of them another", spec.name));
         }
     }
 }
 
 /// Each after those that it waits for, and otherwise as they were.
-fn in_order(mut left: Vec<StackService>, fault: impl FnOnce(String)) -> Vec<StackService> {
-    let mut ordered: Vec<StackService> = Vec::new();
-    while !left.is_empty() {
-        let waits = |service: &StackService| service.after.keys().any(|name| left.iter().any(|s| s.spec.name == *name));
-        let Some(next) = left.iter().position(|service| !waits(service)) else {
-            let names: Vec<&str> = left.iter().map(|service| service.spec.name.as_str()).collect();
-            fault(format!("these wait for each other, by `depends_on`: {}", names.join(", ")));
-            return ordered;
-        };
-        ordered.push(left.remove(next));
+fn in_order(all: Vec<StackService>, fault: impl FnOnce(String)) -> Vec<StackService> {
+    /// The most services that the error for a cycle names.
+    const NAMED_MAX: usize = 20;
+    let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect();
+    let (mut blockers, mut dependents) = (vec![0_usize; all.len()], vec![Vec::new(); all.len()]);
+    for (at, service) in all.iter().enumerate() {
+        for before in service.after.keys().filter_map(|name| positions.get(name)) {
+            blockers[at] += 1;
+            dependents[*before].push(at);
+        }
+    }
+    let mut ready: BTreeSet<usize> = (0..all.len()).filter(|at| blockers[*at] == 0).collect();
+    let mut left: Vec<Option<StackService>> = all.into_iter().map(Some).collect();
+    let mut ordered = Vec::new();
+    while let Some(next) = ready.pop_first() {
+        ordered.extend(left[next].take());
+        for &dependent in &dependents[next] {
+            blockers[dependent] -= 1;
+            if blockers[dependent] == 0 {
+                ready.insert(dependent);
+            }
+        }
+    }
+    let names: Vec<&str> = left.iter().flatten().take(NAMED_MAX).map(|service| service.spec.name.as_str()).collect();
+    if !names.is_empty() {
+        let more = if left.len() - ordered.len() > NAMED_MAX { ", …" } else { "" };
+        fault(format!("these wait for each other, by `depends_on`: {}{more}", names.join(", ")));
     }
     ordered
 }

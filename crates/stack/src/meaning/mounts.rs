@@ -1,8 +1,9 @@
 //! Volumes, and what services mount.
 
 use super::networks::named;
-use super::reader::{Field, Section};
+use super::reader::{Field, Section, last_per_target};
 use super::{Scope, Shared};
+use crate::budget::weight_of_pairs;
 use docker_api::{BindOptions, ImageOptions, Mount, MountDriver, TmpfsOptions, VolumeOptions};
 use std::collections::BTreeMap;
 
@@ -13,6 +14,17 @@ pub(super) struct Volume {
     made: Option<VolumeOptions>,
 }
 
+// === impl Volume ===
+
+impl Volume {
+    /// Returns the weight of the copy of this definition that each mount gets.
+    fn weight(&self) -> usize {
+        let driver = self.made.iter().flat_map(|made| &made.driver_config);
+        let driver: usize = driver.map(|driver| driver.name.len() + weight_of_pairs(&driver.options)).sum();
+        self.name.len() + driver + self.made.as_ref().map_or(0, |made| weight_of_pairs(&made.labels))
+    }
+}
+
 pub(super) fn volumes(scope: Scope<'_>, field: Option<Field<'_>>) -> BTreeMap<String, Volume> {
     let one = |(key, field): (&str, Field<'_>)| {
         let mut volume = field.section();
@@ -20,6 +32,9 @@ pub(super) fn volumes(scope: Scope<'_>, field: Option<Field<'_>>) -> BTreeMap<St
         let driver = volume.text("driver");
         let (options, labels) = (volume.labels("driver_opts"), volume.labels("labels"));
         let has_driver = !driver.is_empty() || !options.is_empty();
+        if is_there && (!options.is_empty() || !labels.is_empty() || !["", "local"].contains(&driver.as_str())) {
+            field.note("`driver`, `driver_opts` and `labels` are ignored: the volume is external");
+        }
         let made = VolumeOptions {
             labels: scope.label(labels),
             driver_config: has_driver.then_some(MountDriver { name: driver, options }),
@@ -39,7 +54,8 @@ pub(super) fn mounts(
     tmpfs: Option<Field<'_>>,
 ) -> Vec<Mount> {
     let volumes = volumes.map(|field| field.items()).unwrap_or_default();
-    let mut mounts: Vec<Mount> = volumes.iter().filter_map(|field| mount(scope, shared, field)).collect();
+    let mounts = volumes.into_iter().filter_map(|field| mount(scope, shared, &field).map(|mount| (field, mount)));
+    let mut mounts = last_per_target(mounts.collect(), |mount: &Mount| &mount.target);
     if let Some(field) = tmpfs {
         mounts.extend(field.each().iter().filter_map(memory));
     }
@@ -62,6 +78,9 @@ fn mount(scope: Scope<'_>, shared: &Shared, field: &Field<'_>) -> Option<Mount> 
                 ));
                 return None;
             };
+            if !field.spend(|| volume.weight()) {
+                return None;
+            }
             mount.source.clone_from(&volume.name);
             let options = mount.volume_options.get_or_insert_default();
             if let Some(made) = &volume.made {
@@ -104,7 +123,8 @@ fn short(text: &str, field: &Field<'_>) -> Option<Mount> {
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option {
             "ro" => mount.read_only = true,
-            "rw" | "z" | "Z" => {}
+            "rw" => {}
+            "z" | "Z" => field.note(format_args!("`{option}` is ignored: a swarm does not relabel files for SELinux")),
             "nocopy" => mount.volume_options.get_or_insert_default().no_copy = true,
             "cached" | "delegated" | "consistent" => option.clone_into(&mut mount.consistency),
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
@@ -145,7 +165,7 @@ fn long(field: &Field<'_>) -> Option<Mount> {
 }
 
 fn bind(mut bind: Section<'_>) -> BindOptions {
-    let recursive = bind.text("recursive");
+    let recursive = bind.word("recursive", &["enabled", "disabled", "writable", "readonly"]);
     bind.pass_over(&[("selinux", "nodes may have others")]);
     let options = BindOptions {
         propagation: bind.text("propagation"),

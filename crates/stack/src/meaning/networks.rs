@@ -2,8 +2,9 @@
 
 use super::reader::{Field, Section};
 use super::{Scope, Stack};
+use crate::budget::weight_of_text;
 use docker_api::{Ipam, IpamConfig, NetworkAttachmentConfig, NetworkCreate};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What all services are on that name no network.
 const DEFAULT: &str = "default";
@@ -38,9 +39,12 @@ fn one(scope: Scope<'_>, key: &str, field: &Field<'_>) -> Known {
     let mut network = field.section();
     let (name, is_there) = named(scope, &mut network, key);
     if is_there {
-        // `driver` and the like are said of many that are there.
+        // Many files repeat the driver of an external network, which needs no note.
+        let _ = network.take("driver");
+        network.end_external();
         return Known { name, made: None };
     }
+    field.defines("network", &name);
     let mut made = new(scope, &name);
     if let Some(driver) = network.take("driver") {
         match driver.text().as_deref() {
@@ -103,7 +107,7 @@ fn ipam(mut ipam: Section<'_>) -> Ipam {
 /// The networks of a service: those that it names, or the default one. On each, others find it by its name in the file.
 pub(super) fn attachments(
     known: &BTreeMap<String, Known>,
-    service: &str,
+    (service, definition): (&str, &Field<'_>),
     field: Option<Field<'_>>,
     more_names: &[String],
 ) -> Vec<NetworkAttachmentConfig> {
@@ -129,6 +133,10 @@ pub(super) fn attachments(
                 let why = "the swarm gives each task its addresses";
                 options.pass_over(&[("ipv4_address", why), ("ipv6_address", why), ("link_local_ips", why)]);
                 options.pass_over(&[("priority", "the first network by name is the first"), ("mac_address", why)]);
+                options.pass_over(&[
+                    ("gw_priority", "the swarm chooses a task's default gateway"),
+                    ("interface_name", "the engine names a task's interfaces"),
+                ]);
                 options.end();
                 if check(&field, name) {
                     named.push((name.to_owned(), aliases, driver_opts));
@@ -140,6 +148,10 @@ pub(super) fn attachments(
     if named.is_empty() {
         named.push((DEFAULT.to_owned(), Vec::new(), BTreeMap::new()));
     }
+    let aliases_weight = weight_of_text(service) + more_names.iter().map(|name| weight_of_text(name)).sum::<usize>();
+    named.retain(|(name, ..)| {
+        definition.spend(|| aliases_weight + known.get(name).map_or(0, |network| network.name.len()))
+    });
     let attachment = |(name, mut aliases, driver_opts): (String, Vec<String>, _)| {
         let target = known.get(&name).map_or(name, |network| network.name.clone());
         if !OF_ENGINE.contains(&target.as_str()) {
@@ -155,11 +167,14 @@ pub(super) fn attachments(
 
 /// Puts the networks into the stack that its services are on: nobody is helped by others.
 pub(super) fn used(known: BTreeMap<String, Known>, stack: &mut Stack) {
+    let attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
+    let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect();
+    // Two keys may have the same `name`. The first one creates the network.
+    let mut created = BTreeSet::new();
     for network in known.into_values() {
-        let mut attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
-        if attached.any(|at| at.target == network.name) {
+        if attached.contains(&network.name) {
             match network.made {
-                Some(made) => stack.networks.push(made),
+                Some(made) => stack.networks.extend(created.insert(network.name).then_some(made)),
                 None => stack.external_networks.push(network.name),
             }
         }

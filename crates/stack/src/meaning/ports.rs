@@ -2,15 +2,23 @@
 
 use super::reader::Field;
 use docker_api::PortConfig;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 /// More than a service can have.
 const PORTS_MAX: usize = 65_535;
 
+/// The approximate memory of one expanded port, in bytes.
+const PORT_WEIGHT: usize = 256;
+
 pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
     let mut ports = Vec::new();
     for field in field.map(|field| field.items()).unwrap_or_default() {
+        let before = ports.len();
+        if !field.spend(|| 0) {
+            return Vec::new();
+        }
         match field.scalar() {
             Some(text) => match short(&text) {
                 Ok((found, address)) => {
@@ -25,16 +33,37 @@ pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
             },
             None => ports.extend(long(&field)),
         }
+        field.spend(|| (ports.len() - before) * PORT_WEIGHT);
+        if ports.len() > PORTS_MAX {
+            field.fault(format_args!(
+                "the service publishes more than {PORTS_MAX} ports: use smaller ranges, or `network_mode: host`"
+            ));
+            return Vec::new();
+        }
     }
     // As Docker's client does, so that another order in the file changes nothing.
     ports.sort_by_key(|port| port.published_port);
-    ports.truncate(PORTS_MAX);
-    ports
+    without_repeats(ports)
+}
+
+/// Removes repeats of a published port, such as `0.0.0.0:80:80` beside `[::]:80:80`. Entries that differ stay, for the API to reject.
+fn without_repeats(ports: Vec<PortConfig>) -> Vec<PortConfig> {
+    let mut first = BTreeMap::new();
+    let mut kept: Vec<PortConfig> = Vec::new();
+    for port in ports {
+        let at = *first.entry((port.published_port, port.protocol.clone())).or_insert(kept.len());
+        if port.published_port == 0 || kept.get(at) != Some(&port) {
+            kept.push(port);
+        }
+    }
+    kept
 }
 
 fn long(field: &Field<'_>) -> Vec<PortConfig> {
     let mut port = field.section();
-    let published = port.take("published").and_then(|published| published.parse(range)).unwrap_or(0..=0);
+    // Empty when it comes from an unset variable: the swarm then chooses the port.
+    let published = port.take("published").filter(|published| published.scalar().as_deref() != Some(""));
+    let published = published.and_then(|published| published.parse(range)).unwrap_or(0..=0);
     let one = PortConfig {
         name: port.text("name"),
         protocol: port.text_or("protocol", "tcp"),
@@ -49,6 +78,9 @@ fn long(field: &Field<'_>) -> Vec<PortConfig> {
     port.end();
     if one.target_port == 0 {
         field.fault("a port needs a `target`: the port in the container");
+    }
+    if !field.spend(|| published.clone().count() * (one.name.len() + one.protocol.len() + one.publish_mode.len())) {
+        return Vec::new();
     }
     published.map(|published_port| PortConfig { published_port, ..one.clone() }).collect()
 }

@@ -1,16 +1,30 @@
 //! Reads a tree key by key. Nothing is dropped in silence: a key that nobody asked for is a fault, and so is a value of another kind.
 
+use super::Origin;
+use crate::budget::Budget;
+use crate::tree::add_note;
+use crate::way::shortened;
 use crate::{Fault, Node, Value};
 use docker_api::GoDuration;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+/// The most faults that are reported at once.
+const FAULTS_MAX: usize = 100;
+
+/// The most bytes of secrets and configs in one stack. A swarm stores no more than this in total.
+const DATA_BYTES_MAX: usize = 128 << 20;
+
 /// What was found to be wrong, and what the user should know, while reading goes on.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Report {
     faults: RefCell<Vec<Fault>>,
     notes: RefCell<Vec<Fault>>,
+    /// Limits expansion: port ranges, and definitions that are copied into each service that refers to them.
+    budget: RefCell<Budget>,
+    data_budget: RefCell<Budget>,
+    pub(super) origins: RefCell<BTreeMap<(String, String), Origin>>,
 }
 
 /// A value, and the way to it.
@@ -33,6 +47,11 @@ pub(super) struct Section<'a> {
 // === impl Report ===
 
 impl Report {
+    pub(super) fn new() -> Report {
+        let (faults, notes, origins) = Default::default();
+        Report { faults, notes, budget: Budget::new().into(), data_budget: Budget::of(DATA_BYTES_MAX).into(), origins }
+    }
+
     pub(super) fn root<'a>(&'a self, node: &'a Node) -> Field<'a> {
         Field { report: self, path: String::new(), node }
     }
@@ -53,12 +72,42 @@ impl<'a> Field<'a> {
 
     /// Something that cannot be deployed.
     pub(super) fn fault(&self, text: impl Display) {
-        self.report.faults.borrow_mut().push(self.said(text));
+        let mut faults = self.report.faults.borrow_mut();
+        if faults.len() < FAULTS_MAX {
+            faults.push(self.said(text));
+        }
     }
 
     /// Something that the user should know.
     pub(super) fn note(&self, text: impl Display) {
-        self.report.notes.borrow_mut().push(self.said(text));
+        add_note(&mut self.report.notes.borrow_mut(), || self.said(text));
+    }
+
+    /// Records that this value defines the object `name`.
+    pub(super) fn defines(&self, kind: &str, name: &str) {
+        let origin = Origin { place: self.node.place.clone(), key: self.path.clone() };
+        self.report.origins.borrow_mut().insert((kind.to_owned(), name.to_owned()), origin);
+    }
+
+    /// Charges for an expansion, and returns whether it fits. The first one that does not fit is a fault.
+    pub(super) fn spend(&self, weight: impl FnOnce() -> usize) -> bool {
+        let mut budget = self.report.budget.borrow_mut();
+        !budget.is_exhausted() && budget.take(weight()).map_err(|text| self.fault(text)).is_ok()
+    }
+
+    /// Loads the data of a secret or config, unless the stack has too much of it already.
+    pub(super) fn load_data(&self, load: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
+        if self.report.data_budget.borrow().is_exhausted() {
+            return Vec::new();
+        }
+        let data = load();
+        if self.report.data_budget.borrow_mut().take(data.len()).is_err() {
+            let max = DATA_BYTES_MAX >> 20;
+            self.fault(format_args!(
+                "the stack's secrets and configs exceed {max} MiB: move large files into an image or a volume"
+            ));
+        }
+        data
     }
 
     fn expected<T>(&self, what: &str) -> Option<T> {
@@ -194,7 +243,8 @@ impl<'a> Field<'a> {
     }
 
     fn way_to(&self, key: &str) -> String {
-        if self.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.path) }
+        let key = shortened(key);
+        if self.path.is_empty() { key.into_owned() } else { format!("{}.{key}", self.path) }
     }
 }
 
@@ -259,6 +309,14 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// Ends the section of an external object with a note for each remaining key.
+    pub(super) fn end_external(self) {
+        for (key, node) in self.left.into_iter().filter(|(key, _)| !key.starts_with("x-")) {
+            let field = Field { report: self.own.report, path: self.own.way_to(key), node };
+            field.note("is ignored: the object is external, so the stack does not create it");
+        }
+    }
+
     /// Every key that nobody has taken is a fault.
     pub(super) fn end(self) {
         for (key, node) in self.left.into_iter().filter(|(key, _)| !key.starts_with("x-")) {
@@ -271,9 +329,26 @@ impl<'a> Section<'a> {
     }
 }
 
+/// Keeps the last of the items that share a target, as Compose does, with a note for each one that it replaces.
+pub(super) fn last_per_target<T>(items: Vec<(Field<'_>, T)>, target: impl Fn(&T) -> &String) -> Vec<T> {
+    let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+    let mut kept: Vec<T> = Vec::new();
+    for (field, item) in items {
+        let at = *positions.entry(target(&item).clone()).or_insert(kept.len());
+        if at == kept.len() {
+            kept.push(item);
+        } else {
+            field.note(format_args!("replaces an earlier entry with the same target `{}`", target(&item)));
+            kept[at] = item;
+        }
+    }
+    kept
+}
+
 /// A key that differs in a letter or two.
 fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
-    let near = known.iter().map(|other| (distance(key, other), *other)).min()?;
+    let similar = known.iter().filter(|other| key.len() <= 4 * (other.len() + 2));
+    let near = similar.map(|other| (distance(key, other), *other)).min()?;
     (near.0 <= 2 && near.0 < key.len()).then_some(near.1)
 }
 

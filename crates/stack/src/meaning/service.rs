@@ -6,6 +6,9 @@ use super::{Condition, IMAGE_LABEL, Scope, Shared, StackService, container, netw
 use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec, is_reference};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The note for the `models` keys.
+pub(super) const NO_MODELS: &str = "a swarm has no model runner; run the model as a service";
+
 /// What a swarm does not do, and what it does instead.
 const PASSED_OVER: &[(&str, &str)] = &[
     ("annotations", "write them under `labels`"),
@@ -32,18 +35,23 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("label_file", "write them under `labels`"),
     ("links", "services of one network find each other by name"),
     ("mac_address", "the swarm gives each task its addresses"),
+    ("models", NO_MODELS),
     ("oom_kill_disable", "write `oom_score_adj`"),
     ("pid", "a container has its own"),
     ("post_start", "have the image do it"),
+    ("pre_start", "run the step as a job, and wait for it with `depends_on`"),
     ("pre_stop", "have the program do it after its stop signal"),
     ("pull_policy", "a node pulls an image that it does not have"),
+    ("pull_refresh_after", "each deployment resolves the image's tag; see `--resolve-image`"),
     ("runtime", "it is set on each engine"),
     ("storage_opt", "it is set on each engine"),
+    ("use_api_socket", "mount `/var/run/docker.sock` under `volumes`"),
     ("userns_mode", "it is set on each engine"),
     ("uts", "a container has its own"),
 ];
 
 pub(super) fn service(scope: Scope<'_>, name: &str, field: &Field<'_>, shared: &Shared) -> StackService {
+    field.defines("service", &scope.name(name));
     let mut service = field.section();
     // The loader has seen to these.
     let _ = ["env_file", "extends", "profiles"].map(|key| service.take(key));
@@ -52,7 +60,7 @@ pub(super) fn service(scope: Scope<'_>, name: &str, field: &Field<'_>, shared: &
     let (access, all_gpus) = (access(&mut service), all_gpus(&mut service));
     let (beside, scale) = (beside(&mut service), service.take("scale").and_then(|scale| scale.number()));
     let restart = service.take("restart");
-    let networks = attachments(name, &mut service, shared);
+    let networks = attachments((name, field), &mut service, shared);
     let platform = service.text("platform");
     let log_driver = service.section("logging").map(|mut logging| {
         let driver = Driver { name: logging.text("driver"), options: logging.labels("options") };
@@ -66,8 +74,11 @@ pub(super) fn service(scope: Scope<'_>, name: &str, field: &Field<'_>, shared: &
     if let Some(others) = service.take("volumes_from").filter(|others| !others.each().is_empty()) {
         others.fault("to share a volume, name it under `volumes`, here and at the top");
     }
+    let provider = service.take("provider");
     service.end();
-    if container.image.is_empty() {
+    if let Some(provider) = provider {
+        provider.fault("a swarm cannot run Compose provider plugins: use an `image`, or put the service into a profile that you do not deploy");
+    } else if container.image.is_empty() {
         field.fault("a service needs an `image`: a swarm builds none");
     } else if !is_reference(&container.image) {
         field.fault(format_args!(
@@ -81,6 +92,8 @@ pub(super) fn service(scope: Scope<'_>, name: &str, field: &Field<'_>, shared: &
     if let Some((os, architecture)) = platform.split_once('/') {
         let architecture = architecture.split('/').next().unwrap_or_default().to_owned();
         placement.platforms = vec![Platform { architecture, os: os.to_owned() }];
+    } else if !platform.is_empty() {
+        field.note(format_args!("`platform: {platform}` is ignored: use OS/ARCHITECTURE, such as `linux/amd64`"));
     }
     let mut labels = scope.label(deploy.labels("labels"));
     let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
@@ -178,13 +191,7 @@ fn device(field: &Field<'_>) -> Option<String> {
 /// `gpus: all`, or a list as under `deploy.resources.reservations.devices`.
 fn all_gpus(service: &mut Section<'_>) -> Option<String> {
     let gpus = service.take("gpus")?;
-    match gpus.scalar() {
-        Some(text) => Some(text),
-        None => {
-            gpus.fault("write `gpus: all`, or reserve some under `deploy.resources.reservations.devices`");
-            None
-        }
-    }
+    gpus.scalar().or_else(|| deploy::first_gpu(&gpus, true))
 }
 
 fn beside(service: &mut Section<'_>) -> Beside {
@@ -207,12 +214,17 @@ fn beside(service: &mut Section<'_>) -> Beside {
 }
 
 /// The networks of a service. Others find it by its container's name, too, where it has one: a swarm gives containers names of its own.
-fn attachments(name: &str, service: &mut Section<'_>, shared: &Shared) -> Vec<NetworkAttachmentConfig> {
+fn attachments(
+    definition: (&str, &Field<'_>),
+    service: &mut Section<'_>,
+    shared: &Shared,
+) -> Vec<NetworkAttachmentConfig> {
     let container_name: Vec<String> =
         service.take("container_name").and_then(|field| field.text()).into_iter().collect();
     let networks = service.take("networks");
     match service.take("network_mode").and_then(|mode| Some((mode.text()?, mode))) {
         Some((mode, _)) if ["host", "bridge", "none"].contains(&mode.as_str()) => {
+            networks.iter().for_each(|networks| networks.note("is ignored: `network_mode` takes precedence"));
             vec![NetworkAttachmentConfig { target: mode, ..NetworkAttachmentConfig::default() }]
         }
         Some((mode, field)) if mode != "default" => {
@@ -221,6 +233,6 @@ fn attachments(name: &str, service: &mut Section<'_>, shared: &Shared) -> Vec<Ne
             ));
             Vec::new()
         }
-        _ => networks::attachments(&shared.networks, name, networks, &container_name),
+        _ => networks::attachments(&shared.networks, definition, networks, &container_name),
     }
 }

@@ -1,9 +1,12 @@
 //! `stack deploy`: makes a swarm's objects those of Compose files.
 
+mod forecast;
+mod undo;
+
 use super::files::{self, FileFlags};
 use super::record::{Deployed, Record};
 use super::same::is_same;
-use super::{find_file, find_network, of_stack, ports, stack_name};
+use super::{find_file, find_network, of_stack, ports, stack_name, validate};
 use crate::client::decode;
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::service::{self, auth, logs, progress, references, resolve};
@@ -13,10 +16,10 @@ use crate::error::CliError;
 use crate::opts;
 use clap::{Args, ValueEnum};
 use docker_api::{
-    Forecast, GoDuration, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
-    ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus,
+    GoDuration, Ipam, Mount, MountDriver, NetworkCreate, SecretOrConfig, SecretOrConfigSpec, Service,
+    ServiceCreateResponse, ServiceSpec, TaskSpec, UpdateStatus, ValidateRequest,
 };
-use stack::{DEPENDS_ON_LABEL, IMAGE_LABEL, STACK_LABEL, Stack, StackService};
+use stack::{IMAGE_LABEL, STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The engine's own networks, which are on every node.
@@ -113,7 +116,28 @@ struct Resolved {
     auth: Vec<(&'static str, String)>,
     /// What the user should know of its image.
     warning: Option<String>,
+    /// Whether it refers to an object that is yet to be created. Until then `spec` has names instead of ids.
+    needs_new_objects: bool,
 }
+
+/// The validated steps of a deployment.
+struct Steps<'s> {
+    new_networks: Vec<&'s NetworkCreate>,
+    /// The secrets and configs: the kind, the definition, and the existing object if there is one.
+    files: Vec<(&'static str, &'s SecretOrConfigSpec, Option<SecretOrConfig>)>,
+    /// The services, in the order of the stack.
+    resolved: Vec<Resolved>,
+    /// The order in which they are changed, as indexes into `resolved`.
+    order: Vec<usize>,
+    /// Updates that free ports before any other service is changed.
+    in_the_way: Vec<ServiceSpec>,
+    deployed: Deployed,
+    /// Whether the stack has neither services nor an earlier deployment.
+    is_first: bool,
+}
+
+/// The objects that a deployment creates before its services, by kind and name.
+type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 
 pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError> {
     let stack = files::read(ctx, &args.stack, &args.files).await?;
@@ -186,6 +210,28 @@ fn familiar(image: &str) -> String {
     if is_whole { name.to_owned() } else { format!("{name}:latest") }
 }
 
+/// Removes a task's references to objects that do not exist yet, and returns whether it had any.
+fn remove_references(task: &mut TaskSpec, new: &NewObjects<'_>) -> bool {
+    let count = |task: &TaskSpec| {
+        task.networks.len() + task.container_spec.as_ref().map_or(0, |c| c.secrets.len() + c.configs.len())
+    };
+    let before = count(task);
+    task.networks.retain(|network| !new.contains(&("network", &network.target)));
+    if let Some(container) = &mut task.container_spec {
+        container.secrets.retain(|secret| !new.contains(&("secret", &secret.secret_name)));
+        container.configs.retain(|config| !new.contains(&("config", &config.config_name)));
+    }
+    count(task) < before
+}
+
+fn new_objects<'s>(
+    networks: &[&'s NetworkCreate],
+    files: &[(&'static str, &'s SecretOrConfigSpec, Option<SecretOrConfig>)],
+) -> NewObjects<'s> {
+    let files = files.iter().filter(|(.., there)| there.is_none()).map(|(kind, file, _)| (*kind, file.name.as_str()));
+    networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect()
+}
+
 // === impl Resolved ===
 
 impl Resolved {
@@ -222,8 +268,17 @@ impl<'a> Deployment<'a> {
         })
     }
 
-    async fn run(self, stack: Stack) -> Result<(), CliError> {
-        if self.how.plan.plan { self.plan(stack).await } else { self.deploy(stack).await }
+    async fn run(mut self, stack: Stack) -> Result<(), CliError> {
+        let steps = self.prepare(&stack).await?;
+        self.validate(&stack, &steps).await?;
+        if self.how.plan.plan {
+            return self.plan(&stack, steps).await;
+        }
+        let (is_first, mut created) = (steps.is_first, Vec::new());
+        if let Err(error) = self.apply(&stack, steps, &mut created).await {
+            return Err(self.after_failure(error, is_first, created).await);
+        }
+        self.wait(&stack).await
     }
 
     /// Whether an object with these labels is of this stack.
@@ -231,39 +286,87 @@ impl<'a> Deployment<'a> {
         labels.get(STACK_LABEL).is_some_and(|stack| stack == self.stack)
     }
 
-    async fn deploy(mut self, stack: Stack) -> Result<(), CliError> {
+    /// Works out the steps of the deployment without changing anything.
+    async fn prepare<'s>(&self, stack: &'s Stack) -> Result<Steps<'s>, CliError> {
+        let mut new_networks = Vec::new();
         for network in &stack.networks {
             if !self.has_network(network).await? {
-                self.make_network(network).await?;
+                new_networks.push(network);
             }
         }
-        self.note_volumes(&stack);
-        let mut newer = Vec::new();
+        self.note_volumes(stack);
+        let mut files = Vec::new();
         for (kind, objects) in [("secret", &stack.secrets), ("config", &stack.configs)] {
             for object in objects {
-                match find_file(self.ctx, kind, &object.name).await? {
-                    Some(there) => {
-                        if !self.has(&there.spec.labels) {
-                            // Whether the swarm would refuse it is found out before anything is changed that needs it.
-                            self.try_file(kind, object, &there).await?;
-                        }
-                        newer.push((kind, object, there));
-                    }
-                    None => self.make_file(kind, object).await?,
+                let there = find_file(self.ctx, kind, &object.name).await?;
+                if let Some(there) = there.as_ref().filter(|there| !self.has(&there.spec.labels)) {
+                    // Whether the swarm would refuse it is found out before anything is changed that needs it.
+                    self.try_file(kind, object, there).await?;
                 }
+                files.push((kind, object, there));
             }
         }
+        let new = new_objects(&new_networks, &files);
         let mut resolved = Vec::new();
         for service in &stack.services {
-            resolved.push(self.resolved(&service.spec).await?);
+            resolved.push(self.resolved(&service.spec, &new).await?);
         }
-        // From now on the stack is another one, whatever comes of it.
         let services = stack.services.iter().zip(&resolved).map(|(service, resolved)| resolved.pinned(&service.spec));
         let deployed = Deployed { networks: stack.networks.clone(), services: services.collect() };
         let order = ports::order(&deployed.services, &self.there);
         let ordered: Vec<&ServiceSpec> = order.iter().map(|at| &deployed.services[*at]).collect();
-        let in_the_way = ports::in_the_way(&ordered, &self.there);
+        let in_the_way = ports::in_the_way(&ports::moving(&ordered, &self.there), &self.there);
+        let is_first = Record::read(self.ctx, self.stack).await?.is_none() && self.there.is_empty();
+        Ok(Steps { new_networks, files, resolved, order, in_the_way, deployed, is_first })
+    }
+
+    /// Fails if the swarm would reject one of the steps.
+    async fn validate(&self, stack: &Stack, steps: &Steps<'_>) -> Result<(), CliError> {
+        let is_unchanged = |spec: &ServiceSpec| self.there.get(&spec.name).is_some_and(|s| is_same(&s.spec, spec));
+        let changed = steps.order.iter().map(|at| &steps.resolved[*at].spec).filter(|spec| !is_unchanged(spec));
+        let changes = ValidateRequest {
+            networks: steps.new_networks.iter().map(|network| (*network).clone()).collect(),
+            secrets: stack.secrets.clone(),
+            configs: stack.configs.clone(),
+            removed_services: self.gone.iter().cloned().collect(),
+            services: steps.in_the_way.iter().chain(changed).cloned().collect(),
+        };
+        let new = new_objects(&steps.new_networks, &steps.files);
+        let exists = |kind: &str, name: &str| match kind {
+            "service" => self.there.contains_key(name),
+            _ => !new.contains(&(kind, name)),
+        };
+        validate::against_swarm(self.ctx, stack, changes, exists).await
+    }
+
+    /// Makes the changes. Adds the kind and name of each network, secret and config that it creates to `created`.
+    async fn apply(
+        &mut self,
+        stack: &Stack,
+        steps: Steps<'_>,
+        created: &mut Vec<(&'static str, String)>,
+    ) -> Result<(), CliError> {
+        let Steps { new_networks, files, mut resolved, order, in_the_way, deployed, .. } = steps;
+        for network in new_networks {
+            self.make_network(network).await?;
+            created.push(("network", network.name.clone()));
+        }
+        let mut newer = Vec::new();
+        for (kind, object, there) in files {
+            match there {
+                Some(there) => newer.push((kind, object, there)),
+                None => {
+                    self.make_file(kind, object).await?;
+                    created.push((kind, object.name.clone()));
+                }
+            }
+        }
+        for service in resolved.iter_mut().filter(|service| service.needs_new_objects) {
+            references::identify(self.ctx, &mut service.spec).await?;
+        }
+        // From now on the stack is another one, whatever comes of it.
         Record::add(self.ctx, self.stack, deployed).await?;
+        created.push(("config", Record::name(self.stack)));
         self.prune().await?;
         for spec in in_the_way {
             self.update_service(&self.there[&spec.name].id, &spec, &[]).await?;
@@ -280,7 +383,11 @@ impl<'a> Deployment<'a> {
                 self.put_service(resolved).await?;
             }
         }
-        self.update_files(newer).await?;
+        self.update_files(newer).await
+    }
+
+    /// Waits for the services, if the flags ask for that.
+    async fn wait(&self, stack: &Stack) -> Result<(), CliError> {
         if self.how.detach && !self.how.wait {
             return Ok(());
         }
@@ -390,10 +497,17 @@ impl<'a> Deployment<'a> {
 
     /// Says which volumes are to be made otherwise than they were: a node that has one never makes it again.
     fn note_volumes(&self, stack: &Stack) {
-        let there: Vec<&Mount> = self.there.values().flat_map(|service| volumes(&service.spec)).collect();
+        let mut there: BTreeMap<&String, Vec<MountDriver>> = BTreeMap::new();
+        for mount in self.there.values().flat_map(|service| volumes(&service.spec)) {
+            let drivers = there.entry(&mount.source).or_default();
+            drivers.push(driver(mount));
+            drivers.dedup();
+            // Of two that differ, one differs from any other.
+            drivers.truncate(2);
+        }
         let is_own = |mount: &Mount| mount.volume_options.as_ref().is_some_and(|options| self.has(&options.labels));
         let was_other =
-            |mount: &Mount| there.iter().any(|was| was.source == mount.source && driver(was) != driver(mount));
+            |mount: &Mount| there.get(&mount.source).is_some_and(|was| was.iter().any(|was| *was != driver(mount)));
         let wanted = stack.services.iter().flat_map(|service| volumes(&service.spec));
         let changed = wanted.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
         for name in changed.collect::<BTreeSet<_>>() {
@@ -438,7 +552,7 @@ impl<'a> Deployment<'a> {
     }
 
     async fn put_service(&mut self, resolved: &Resolved) -> Result<(), CliError> {
-        let Resolved { spec, auth, warning } = resolved;
+        let Resolved { spec, auth, warning, .. } = resolved;
         let (id, is_changed) = match self.there.get(&spec.name) {
             Some(there) => (there.id.clone(), self.update_service(&there.id, spec, auth).await?),
             None => (self.make_service(spec, auth).await?, true),
@@ -493,9 +607,12 @@ impl<'a> Deployment<'a> {
     }
 
     /// What Docker has no key for in a file stays as it is.
-    async fn resolved(&self, spec: &ServiceSpec) -> Result<Resolved, CliError> {
+    async fn resolved(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<Resolved, CliError> {
         let (mut spec, there) = (spec.clone(), self.there.get(&spec.name));
-        references::identify(self.ctx, &mut spec).await?;
+        let needs_new_objects = remove_references(&mut spec.task_template.clone(), new);
+        if !needs_new_objects {
+            references::identify(self.ctx, &mut spec).await?;
+        }
         let image = spec.task_template.container_spec.as_ref().map(|c| c.image.clone()).unwrap_or_default();
         let auth = match self.with_registry_auth {
             true => vec![("X-Registry-Auth", auth::header(self.ctx, &image).await?)],
@@ -506,7 +623,7 @@ impl<'a> Deployment<'a> {
         }
         let warning = self.pin(&mut spec, &image, &auth).await;
         spec.task_template.force_update = there.map_or(0, |there| there.spec.task_template.force_update);
-        Ok(Resolved { spec, auth, warning })
+        Ok(Resolved { spec, auth, warning, needs_new_objects })
     }
 
     /// Gives a service the version of its image that it is to run. Returns what the user should know of that.
@@ -540,81 +657,6 @@ impl<'a> Deployment<'a> {
             ),
             false => unpinned.to_string(),
         })
-    }
-
-    /// Shows what a deployment would do.
-    async fn plan(&self, stack: Stack) -> Result<(), CliError> {
-        let mut whole = Forecast::default();
-        let mut missing = BTreeSet::new();
-        for network in &stack.networks {
-            if !self.has_network(network).await? {
-                whole.objects.push(format!("network {}: new", network.name));
-                missing.insert(&network.name);
-            }
-        }
-        self.note_volumes(&stack);
-        for (kind, objects) in [("secret", &stack.secrets), ("config", &stack.configs)] {
-            for object in objects {
-                let path = match find_file(self.ctx, kind, &object.name).await? {
-                    None => {
-                        whole.objects.push(format!("{kind} {}: new", object.name));
-                        missing.insert(&object.name);
-                        continue;
-                    }
-                    Some(there) => (format!("/{kind}s/{}/update", there.id), there.version.index.to_string()),
-                };
-                let forecast = plan::ask(self.ctx, &path.0, &[("version", path.1)], object, &[]).await?;
-                plan::add(&mut whole, forecast);
-            }
-        }
-        let mut changed = BTreeSet::new();
-        // The others are left alone.
-        let concerned = &names(stack.services.iter().map(|service| &service.spec)) | &self.gone;
-        for service in &stack.services {
-            // What is still to be made cannot be referred to yet, and changes nothing in where tasks go.
-            let mut spec = service.spec.clone();
-            let task = &mut spec.task_template;
-            let names = |task: &TaskSpec| {
-                let files = task.container_spec.as_ref().map_or(0, |c| c.secrets.len() + c.configs.len());
-                task.networks.len() + files
-            };
-            let before = names(task);
-            task.networks.retain(|network| !missing.contains(&network.target));
-            if let Some(container) = &mut task.container_spec {
-                container.secrets.retain(|secret| !missing.contains(&secret.secret_name));
-                container.configs.retain(|config| !missing.contains(&config.config_name));
-            }
-            if names(task) < before && self.there.contains_key(&service.spec.name) {
-                whole
-                    .objects
-                    .push(format!("service {}: gets what is new, so all its tasks are replaced", service.spec.name));
-            }
-            // Each is asked about alone, and would wait for what is to come before it.
-            if service.after.keys().any(|name| !self.there.contains_key(name)) {
-                spec.labels.remove(DEPENDS_ON_LABEL);
-            }
-            if let Some(first) = service.after.keys().find(|name| changed.contains(*name)) {
-                whole.notes.push(format!("{} begins only when {first} has come far enough", service.spec.name));
-            }
-            let Resolved { mut spec, auth, .. } = self.resolved(&spec).await?;
-            ports::take_as_free(&mut spec, self.there.values().filter(|s| concerned.contains(&s.spec.name)));
-            let forecast = match self.there.get(&spec.name) {
-                Some(there) if is_same(&there.spec, &spec) => continue,
-                None => plan::ask(self.ctx, "/services/create", &[], &spec, &auth).await?,
-                Some(there) => {
-                    let query = self.query(&auth);
-                    let update = service::Update { service: there, spec: &spec, more: &query, auth: &auth };
-                    plan::ask(self.ctx, &update.path(), &update.query(), &spec, &auth).await?
-                }
-            };
-            changed.insert(service.spec.name.clone());
-            plan::add(&mut whole, forecast);
-        }
-        for service in self.gone() {
-            plan::add(&mut whole, plan::ask_delete(self.ctx, &format!("/services/{}", service.id), &[]).await?);
-        }
-        whole.changes |= !whole.objects.is_empty();
-        plan::show(self.ctx, &whole)
     }
 }
 

@@ -1,16 +1,15 @@
 //! Compose files from the disk: the crate `stack` says which files it needs, and they are read for it.
 
+use super::validate;
 use crate::context::{Context, FILE_BYTES_MAX, cannot_read};
 use crate::error::CliError;
 use clap::Args;
-use stack::{Directory, Fault, Source, Stack, Surroundings};
+use stack::{Directory, Fault, LoadOptions, Loaded, Source, Stack, Surroundings};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt as _;
-
-/// Where Compose files are looked for when none is named.
-const USUAL: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// The flags of every command that reads Compose files.
 #[derive(Args, Debug)]
@@ -18,7 +17,7 @@ pub(super) struct FileFlags {
     /// Path to a Compose file, or "-" to read from stdin
     #[arg(short, long, value_name = "strings", value_delimiter = ',')]
     compose_file: Vec<String>,
-    /// Deploy services with this profile, too
+    /// Deploy services with this profile, too (default: those in COMPOSE_PROFILES)
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     profile: Vec<String>,
 }
@@ -30,40 +29,58 @@ pub(crate) struct ConfigArgs {
     files: FileFlags,
 }
 
-/// Files that were read, and those that somebody asked for since.
+/// The disk and the environment. Each path is read once, because it may be a pipe.
 #[derive(Default)]
-struct Files {
-    known: BTreeMap<String, Result<Vec<u8>, String>>,
-    asked: RefCell<BTreeSet<String>>,
-}
+struct Files(RefCell<BTreeMap<String, io::Result<Vec<u8>>>>);
 
 /// Prints what the files say together.
 pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliError> {
-    let sources = sources(ctx, &args.files).await?;
-    let loaded = with_files(ctx, |files| stack::load(&sources, &args.files.profile, files)).await?;
-    tell(ctx, &loaded.notes);
-    let directory = directory(&sources)?;
+    let files = Files::default();
+    let loaded = load(ctx, &args.files, None, &files).await?;
+    let directory = directory(&loaded)?;
     // Wherever it is read next, the files are where they are.
     ctx.out(&stack::to_yaml(&stack::with_whole_paths(&loaded.tree, &directory)))?;
-    if let Err(faults) = with_files(ctx, |files| stack::stack("stack", &loaded, &directory, files)).await {
-        ctx.note(format_args!("Note: it cannot be deployed like this:\n{faults}"));
-        return Err(CliError::Silent(1));
+    let faults = match stack::stack("stack", &loaded, &directory, &files) {
+        Ok((stack, notes)) => {
+            tell(ctx, &notes);
+            validate::without_swarm(ctx, &stack)
+        }
+        Err(faults) => faults,
+    };
+    if faults.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    ctx.note(format_args!("Note: it cannot be deployed like this:\n{}", error_of(faults)));
+    Err(CliError::Silent(1))
 }
 
 /// What the files ask of the swarm.
 pub(super) async fn read(ctx: &Context, name: &str, flags: &FileFlags) -> Result<Stack, CliError> {
-    let sources = sources(ctx, flags).await?;
-    let directory = directory(&sources)?;
-    let (stack, notes) = with_files(ctx, |files| {
-        let loaded = stack::load(&sources, &flags.profile, files)?;
-        let (stack, more) = stack::stack(name, &loaded, &directory, files)?;
-        Ok((stack, [loaded.notes, more].concat()))
-    })
-    .await?;
+    let files = Files::default();
+    let loaded = load(ctx, flags, Some(name), &files).await?;
+    let (stack, notes) = stack::stack(name, &loaded, &directory(&loaded)?, &files).map_err(error_of)?;
     tell(ctx, &notes);
     Ok(stack)
+}
+
+/// Loads and merges the files, and prints the notes about them.
+async fn load(ctx: &Context, flags: &FileFlags, stack_name: Option<&str>, files: &Files) -> Result<Loaded, CliError> {
+    let sources = sources(ctx, flags).await?;
+    let options = LoadOptions { profiles: &flags.profile, stack_name };
+    let loaded = stack::load_with(&sources, options, files).map_err(error_of)?;
+    tell(ctx, &loaded.notes);
+    // The loader skips optional files such as `.env`, whatever the reason. A directory named `.env` is usually Python's.
+    let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory);
+    for (path, result) in files.0.borrow().iter() {
+        if let Some(error) = result.as_ref().err().filter(|error| !is_absent(error.kind())) {
+            ctx.note(format_args!("Note: {path} is ignored because it cannot be read: {error}"));
+        }
+    }
+    Ok(loaded)
+}
+
+fn error_of(faults: Vec<Fault>) -> CliError {
+    CliError::text(faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 
 fn tell(ctx: &Context, notes: &[Fault]) {
@@ -84,21 +101,12 @@ async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliErr
         };
         sources.push(Source { name: name.clone(), text });
     }
-    if !flags.compose_file.is_empty() {
-        return Ok(sources);
-    }
-    for name in USUAL {
-        if let Ok(text) = ctx.read_file(Path::new(name)).await {
-            return Ok(vec![Source { name: name.to_owned(), text: text.to_vec() }]);
-        }
-    }
-    Err(CliError::text("there is no compose.yaml here: name a Compose file with --compose-file"))
+    Ok(sources)
 }
 
 /// The first file's directory, with its whole path: nodes have no other one to begin at.
-fn directory(sources: &[Source]) -> Result<Directory, CliError> {
-    let first = sources.first().map(|source| Path::new(&source.name)).filter(|name| *name != Path::new("-"));
-    let parent = first.and_then(Path::parent).map(Path::to_path_buf).unwrap_or_default();
+fn directory(loaded: &Loaded) -> Result<Directory, CliError> {
+    let parent = Path::new(&loaded.first_file).parent().map(Path::to_path_buf).unwrap_or_default();
     let here =
         working_directory().map_err(|error| CliError::text(format!("cannot tell the working directory: {error}")))?;
     let path = here.join(parent);
@@ -113,32 +121,24 @@ fn working_directory() -> std::io::Result<PathBuf> {
     Ok(called.filter(is_it).unwrap_or(real))
 }
 
-/// Has `work` done with the files that it asks for: again after each look, until it has all.
-async fn with_files<T>(
-    ctx: &Context,
-    work: impl Fn(&dyn Surroundings) -> Result<T, Vec<Fault>>,
-) -> Result<T, CliError> {
-    let mut files = Files::default();
-    loop {
-        let done = work(&files);
-        let asked = files.asked.take();
-        if asked.is_empty() {
-            let text = |faults: Vec<Fault>| faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
-            return done.map_err(|faults| CliError::text(text(faults)));
-        }
-        for path in asked {
-            let read = ctx.read_file(Path::new(&path)).await;
-            files.known.insert(path, read.map(|bytes| bytes.to_vec()));
-        }
+/// Reads at most [`FILE_BYTES_MAX`] bytes, so that a path such as `/dev/zero` cannot exhaust the memory.
+#[allow(clippy::disallowed_methods)] // `Surroundings` is the loader's I/O trait, and this is its implementation.
+fn read_bounded(path: &str) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20)));
     }
+    Ok(bytes)
 }
 
 impl Surroundings for Files {
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
-        self.known.get(path).cloned().unwrap_or_else(|| {
-            self.asked.borrow_mut().insert(path.to_owned());
-            Err(format!("{path} is still to be read"))
-        })
+        match self.0.borrow_mut().entry(path.to_owned()).or_insert_with(|| read_bounded(path)) {
+            Ok(bytes) => Ok(bytes.clone()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Err("no such file or directory".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     fn variable(&self, name: &str) -> Option<String> {

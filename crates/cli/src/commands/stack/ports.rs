@@ -2,21 +2,68 @@
 
 use docker_api::{PortConfig, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The order in which services are to be changed, as their places among `wanted`: who gives up a port comes before who gets it, as far
 /// as `depends_on` lets it. Otherwise they stay as they were.
 pub(super) fn order(wanted: &[ServiceSpec], there: &BTreeMap<String, Service>) -> Vec<usize> {
-    let mut left: Vec<usize> = (0..wanted.len()).collect();
+    let positions: BTreeMap<&str, usize> = wanted.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
+    let holders = PortHolders::of(wanted.iter().filter_map(|spec| there.get(&spec.name)));
+    // For each service, how many dependencies and port holders are still to come; and the reverse edges.
+    let (mut waits, mut unblocks) = (vec![[0_usize; 2]; wanted.len()], vec![Vec::new(); wanted.len()]);
+    for (at, spec) in wanted.iter().enumerate() {
+        let givers = holders.in_conflict_with(spec).into_iter().map(|giver| (1, giver.spec.name.as_str()));
+        for (kind, name) in dependencies(spec).map(|name| (0, name)).chain(givers) {
+            if let Some(&first) = positions.get(name).filter(|first| **first != at) {
+                waits[at][kind] += 1;
+                unblocks[first].push((at, kind));
+            }
+        }
+    }
+    // Unblocked services come first, then those that only wait for a port, then those in a cycle.
+    let rank = |waits: [usize; 2], at: usize| (waits[0] > 0, waits != [0, 0], at);
+    let mut left: BTreeSet<_> = waits.iter().enumerate().map(|(at, waits)| rank(*waits, at)).collect();
     let mut ordered = Vec::new();
-    while !left.is_empty() {
-        let others = |at: usize| left.iter().filter(move |other| **other != at).map(|other| &wanted[*other].name);
-        let may = |at: &usize| !others(*at).any(|name| comes_after(&wanted[*at], name));
-        let can = |at: &usize| !others(*at).any(|name| there.get(name).is_some_and(|s| clash(&wanted[*at], &s.spec)));
-        let next = left.iter().position(|at| may(at) && can(at)).or_else(|| left.iter().position(may));
-        ordered.push(left.remove(next.unwrap_or(0)));
+    while let Some((.., next)) = left.pop_first() {
+        ordered.push(next);
+        for &(at, kind) in &unblocks[next] {
+            if left.remove(&rank(waits[at], at)) {
+                waits[at][kind] -= 1;
+                left.insert(rank(waits[at], at));
+            }
+        }
     }
     ordered
+}
+
+/// An index of existing services by the ports that they publish.
+pub(super) struct PortHolders<'a>(BTreeMap<u32, Vec<&'a Service>>);
+
+impl<'a> PortHolders<'a> {
+    pub(super) fn of(services: impl Iterator<Item = &'a Service>) -> PortHolders<'a> {
+        let mut by_port: BTreeMap<u32, Vec<&Service>> = BTreeMap::new();
+        for service in services {
+            ports(&service.spec).for_each(|port| by_port.entry(port.published_port).or_default().push(service));
+        }
+        PortHolders(by_port)
+    }
+
+    /// Returns the other services that hold a port which `spec` needs.
+    pub(super) fn in_conflict_with(&self, spec: &ServiceSpec) -> Vec<&'a Service> {
+        let sharing = ports(spec).filter_map(|port| self.0.get(&port.published_port)).flatten();
+        let by_name: BTreeMap<&String, &Service> = sharing.map(|service| (&service.spec.name, *service)).collect();
+        by_name.into_values().filter(|other| other.spec.name != spec.name && clash(spec, &other.spec)).collect()
+    }
+}
+
+/// Returns those of `ordered` that take a port from another one or give one up, which are the only ones that [`in_the_way`] needs.
+pub(super) fn moving<'a>(ordered: &[&'a ServiceSpec], there: &BTreeMap<String, Service>) -> Vec<&'a ServiceSpec> {
+    let holders = PortHolders::of(ordered.iter().filter_map(|spec| there.get(&spec.name)));
+    let mut involved = BTreeSet::new();
+    for spec in ordered {
+        involved.extend(holders.in_conflict_with(spec).into_iter().flat_map(|giver| [&giver.spec.name, &spec.name]));
+    }
+    ordered.iter().copied().filter(|spec| involved.contains(&spec.name)).collect()
 }
 
 /// Services that have to give up ports before their turn, as they are without these: of two that swap ports, one; and those whose own
@@ -48,9 +95,9 @@ pub(super) fn take_as_free<'a>(spec: &mut ServiceSpec, givers: impl Iterator<Ite
     }
 }
 
-fn comes_after(spec: &ServiceSpec, name: &str) -> bool {
+fn dependencies(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     let before = spec.labels.get(DEPENDS_ON_LABEL).into_iter().flat_map(|label| label.split(','));
-    before.filter_map(|one| one.trim().split(':').next()).any(|one| one == name)
+    before.filter_map(|one| one.trim().split(':').next())
 }
 
 fn clash(a: &ServiceSpec, b: &ServiceSpec) -> bool {
@@ -101,7 +148,7 @@ mod tests {
         let ordered: Vec<&ServiceSpec> = order(wanted, &there).into_iter().map(|at| &wanted[at]).collect();
         let names: Vec<&str> = ordered.iter().map(|spec| spec.name.as_str()).collect();
         let left = |spec: ServiceSpec| (spec.name.clone(), ports(&spec).map(|p| p.published_port).collect());
-        (names.join(" "), in_the_way(&ordered, &there).into_iter().map(left).collect())
+        (names.join(" "), in_the_way(&moving(&ordered, &there), &there).into_iter().map(left).collect())
     }
 
     #[test]
@@ -114,6 +161,16 @@ mod tests {
         assert_eq!(changed(&kept, &before), ("proxy web db".into(), none.clone()));
         let chain = [spec("c", &[2], ""), spec("b", &[1], ""), spec("a", &[], "")];
         assert_eq!(changed(&chain, &[spec("a", &[1], ""), spec("b", &[2], "")]), ("a b c".into(), none));
+    }
+
+    // Sized so that a quadratic algorithm would run for minutes.
+    #[test]
+    fn long_chain_with_port_ranges_is_ordered() {
+        let link = |n: u32| spec(&format!("s{n}"), &[10 * n + 1, 10 * n + 2], &format!("s{}", n + 1));
+        let mut wanted: Vec<ServiceSpec> = (0..5000).map(link).collect();
+        wanted.push(spec("s5000", &(50_001..65_000).collect::<Vec<_>>(), ""));
+        let (names, in_the_way) = changed(&wanted, &wanted);
+        assert!(names.split(' ').eq((0..=5000).rev().map(|n| format!("s{n}"))) && in_the_way.is_empty());
     }
 
     #[test]

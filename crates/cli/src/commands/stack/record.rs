@@ -30,7 +30,7 @@ pub(super) struct Record {
 // === impl Record ===
 
 impl Record {
-    fn name(stack: &str) -> String {
+    pub(super) fn name(stack: &str) -> String {
         format!("swarmlite.stack.{stack}")
     }
 
@@ -58,6 +58,7 @@ impl Record {
         let why_not = match (data.len() > BYTES_MAX, name.len() > NAME_MAX) {
             (true, _) => Some("it is too large to be kept"),
             (_, true) => Some("the stack's name is too long for that"),
+            _ if name.ends_with(['-', '_', '.']) => Some("the stack's name must end with a letter or a digit for that"),
             _ => None,
         };
         if let Some(why) = why_not {

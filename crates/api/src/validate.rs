@@ -1,0 +1,220 @@
+//! `POST /swarmlite/validate`: checks all changes of a stack deployment on a copy of the state, so that the client can reject the
+//! deployment before it changes anything. [`offline`] runs the checks that need no swarm, for `stack config`.
+
+use crate::refusal::Refused;
+use crate::reply::{Reply, json};
+use crate::request::{Request, check_body_size};
+use crate::{Api, convert, lookup, read, secrets};
+use control::change::service::{AuthFrom, Update};
+use control::change::{network, secret, service};
+use docker_api::{
+    Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidateResponse, ValidationError,
+};
+use ipnet::IpNet;
+use model::{DependencyKind, Meta, Network, Timestamp, Vni, limits};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Kind, Snapshot, Store, Transaction};
+
+/// The most errors that one validation reports.
+const ERRORS_MAX: usize = 20;
+
+/// A private copy of the state, to which the changes are applied one by one.
+struct DryRun {
+    store: Arc<Store>,
+    /// Whether the copy is that of a swarm. Without one, the checks that depend on its policy and its other objects are skipped.
+    has_swarm: bool,
+    now: Timestamp,
+    /// The number of ids generated so far.
+    ids: u64,
+    /// The ids of the new networks, by name.
+    networks: BTreeMap<String, String>,
+    /// The subnets of the new networks, with the network's name. Used only without a swarm.
+    subnets: BTreeMap<IpNet, String>,
+    errors: Vec<ValidationError>,
+}
+
+/// `POST /swarmlite/validate`
+pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+    let changes: ValidateRequest = request.json().await?;
+    let (_, state) = api.read_to_write().await?;
+    let now = api.now();
+    let errors = api.computed(move || DryRun::new(state, true, now).run(changes)).await?;
+    Ok(json(&ValidateResponse { errors }))
+}
+
+/// Returns the changes that every swarm would reject. Networks, secrets and configs that `changes` only refers to are assumed to exist.
+pub fn offline(changes: ValidateRequest, unix_now: Duration) -> Vec<ValidationError> {
+    DryRun::new(Snapshot::default(), false, Timestamp::from_unix(unix_now)).run(changes)
+}
+
+/// Returns whether the API accepts a request body of this size.
+pub fn fits_in_request(body: &impl Serialize) -> bool {
+    check_size(body).is_ok()
+}
+
+fn check_size(body: &impl Serialize) -> Result<(), Failure> {
+    check_body_size(&serde_json::to_vec(body).map_err(Failure::bad_request)?)
+}
+
+// === impl DryRun ===
+
+impl DryRun {
+    fn new(state: Snapshot, has_swarm: bool, now: Timestamp) -> DryRun {
+        let (networks, subnets, errors) = Default::default();
+        DryRun { store: state.into(), has_swarm, now, ids: 0, networks, subnets, errors }
+    }
+
+    fn run(mut self, changes: ValidateRequest) -> Vec<ValidationError> {
+        let ValidateRequest { networks, secrets, configs, removed_services, services } = changes;
+        for network in networks {
+            self.check("network", network.name.clone(), |run| run.create_network(network));
+        }
+        for (kind, objects) in [(DependencyKind::Secret, secrets), (DependencyKind::Config, configs)] {
+            for object in objects {
+                self.check(kind.as_str(), object.name.clone(), |run| run.put_dependency(kind, object));
+            }
+        }
+        // Services would only repeat these errors as "not found".
+        if self.has_swarm && !self.errors.is_empty() {
+            return self.errors;
+        }
+        for name in removed_services {
+            if let Some(id) = lookup::service_exactly(&self.store.snapshot(), &name).map(|found| found.id.clone()) {
+                self.check("service", name, |run| run.apply(&service::remove(&id, run.now)));
+            }
+        }
+        for spec in services {
+            self.check("service", spec.name.clone(), |run| run.put_service(spec));
+        }
+        self.errors
+    }
+
+    fn check(&mut self, kind: &str, name: String, change: impl FnOnce(&mut DryRun) -> Result<(), Refused>) {
+        if self.errors.len() < ERRORS_MAX
+            && let Err(refused) = change(self)
+        {
+            self.errors.push(ValidationError { kind: kind.to_owned(), name, message: Failure::from(refused).message });
+        }
+    }
+
+    fn apply(&self, change: &Transaction) -> Result<(), Refused> {
+        change.encode().map_err(|too_large| read::propose_failure(too_large.into()))?;
+        let applied = self.store.apply(self.store.snapshot().index() + 1, change);
+        Ok(applied.map_err(|conflict| read::propose_failure(conflict.into()))?)
+    }
+
+    /// Generates an id that exists only in this copy.
+    fn next_id(&mut self) -> String {
+        self.ids += 1;
+        format!("new{:022}", self.ids)
+    }
+
+    fn create_network(&mut self, sent: NetworkCreate) -> Result<(), Refused> {
+        check_size(&sent)?;
+        let (name, spec) = (sent.name.clone(), convert::network_spec(sent)?);
+        if !self.has_swarm {
+            let mut subnets = spec.subnets.iter().filter_map(|subnet| subnet.subnet);
+            return Ok(subnets.try_for_each(|subnet| self.reserve_subnet(subnet, &name))?);
+        }
+        let id = self.next_id();
+        let state = self.store.snapshot();
+        self.apply(&network::create(&state, id.parse().expect("next_id makes ids"), spec, self.now)?)?;
+        self.networks.insert(name, id);
+        Ok(())
+    }
+
+    /// Rejects a subnet that overlaps an earlier one. The reserved subnets are disjoint, so only its two neighbors can overlap it.
+    fn reserve_subnet(&mut self, subnet: IpNet, network: &str) -> Result<(), Failure> {
+        // An unspecified address requests only a size.
+        if subnet.addr().is_unspecified() {
+            return Ok(());
+        }
+        let neighbors = self.subnets.range(..subnet).next_back().into_iter().chain(self.subnets.range(subnet..).next());
+        for (other, owner) in neighbors {
+            if other.contains(&subnet) || subnet.contains(other) {
+                return Err(Failure::bad_request(format_args!(
+                    "subnet {subnet} overlaps subnet {other} of network {owner}: choose another subnet"
+                )));
+            }
+        }
+        self.subnets.insert(subnet, network.to_owned());
+        Ok(())
+    }
+
+    fn put_dependency(&mut self, kind: DependencyKind, sent: SecretOrConfigSpec) -> Result<(), Refused> {
+        let state = self.store.snapshot();
+        if let Some(old) = state.named(kind.into(), &sent.name).and_then(|object| object.dependency()) {
+            return self.apply(&secrets::updated(&state, &old, &sent, old.meta.version, self.now)?);
+        }
+        let (new, data) = secrets::parsed(kind, &self.next_id(), sent, self.now)?;
+        if self.has_swarm { self.apply(&secret::create(&state, new, data, self.now)?) } else { Ok(()) }
+    }
+
+    fn put_service(&mut self, mut sent: ServiceSpec) -> Result<(), Refused> {
+        self.resolve_references(&mut sent)?;
+        check_size(&sent)?;
+        let state = self.store.snapshot();
+        if let Some(old) = sent.name.parse().ok().and_then(|name| state.service_named(&name)) {
+            let spec = convert::service_spec(&state, sent, service::kept_auth(old, AuthFrom::Spec)?)?;
+            let update = Update { version: old.meta.version, spec, rollback: false };
+            return self.apply(&service::update(&state, old, update, self.now)?);
+        }
+        let spec = convert::service_spec(&state, sent, None)?;
+        if self.has_swarm {
+            let id = self.next_id().parse().expect("next_id makes ids");
+            return self.apply(&service::create(&state, id, spec, self.now)?);
+        }
+        let labels: usize = spec.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+        match store::bytes_of_task(&spec.task) + labels as u64 {
+            bytes if bytes > limits::TRANSACTION_BYTES_MAX as u64 => Err(Failure::bad_request(format_args!(
+                "the service takes {bytes} bytes, and at most {} are accepted: move large values into configs",
+                limits::TRANSACTION_BYTES_MAX
+            ))
+            .into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the ids of the networks, secrets and configs that a service refers to by name.
+    fn resolve_references(&mut self, sent: &mut ServiceSpec) -> Result<(), Refused> {
+        for attachment in &mut sent.task_template.networks {
+            let name = &mut attachment.target;
+            if !self.has_swarm && convert::predefined(name).is_none() && !self.networks.contains_key(name) {
+                self.assume_network(name)?;
+            }
+            if let Some(id) = self.networks.get(name) {
+                name.clone_from(id);
+            }
+        }
+        let Some(container) = &mut sent.task_template.container_spec else { return Ok(()) };
+        let secrets = container.secrets.iter_mut().map(|r| (Kind::Secret, &r.secret_name, &mut r.secret_id));
+        let configs = container.configs.iter_mut().map(|r| (Kind::Config, &r.config_name, &mut r.config_id));
+        let state = self.store.snapshot();
+        for (kind, name, id) in secrets.chain(configs).filter(|(.., id)| id.is_empty()) {
+            *id = match state.named(kind, name).and_then(|object| object.dependency()) {
+                Some(found) => found.id.as_str().to_owned(),
+                None if !self.has_swarm => self.next_id(),
+                None => return Err(Failure::references_not_found(&kind.to_string(), std::slice::from_ref(name)).into()),
+            };
+        }
+        Ok(())
+    }
+
+    /// Stores a placeholder for a network. It is named after its id, because an invalid name is reported only once, for the network.
+    fn assume_network(&mut self, name: &str) -> Result<(), Refused> {
+        let id = self.next_id();
+        let mut change = Transaction::new(self.now);
+        change.create(Network {
+            id: id.parse().expect("next_id makes ids"),
+            meta: Meta::default(),
+            spec: model::NetworkSpec::named(id.parse().expect("an id is a valid name")),
+            vni: Vni::FIRST,
+            subnets: Vec::new(),
+        });
+        self.networks.insert(name.to_owned(), id);
+        self.apply(&change)
+    }
+}

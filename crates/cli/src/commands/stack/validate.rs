@@ -1,0 +1,86 @@
+//! Checks a whole deployment with the API's own rules before anything is changed.
+
+use crate::client::{ClientError, decode};
+use crate::context::Context;
+use crate::error::CliError;
+use api::validate::{fits_in_request, offline};
+use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
+use stack::{Fault, Stack};
+
+const PATH: &str = "/swarmlite/validate";
+
+/// Returns the faults for which every swarm would reject the stack.
+pub(super) fn without_swarm(ctx: &Context, stack: &Stack) -> Vec<Fault> {
+    let changes = ValidateRequest {
+        networks: stack.networks.clone(),
+        secrets: stack.secrets.clone(),
+        configs: stack.configs.clone(),
+        removed_services: Vec::new(),
+        services: stack.services.iter().map(|service| service.spec.clone()).collect(),
+    };
+    offline(changes, ctx.now()).into_iter().map(|error| fault(stack, "invalid", error)).collect()
+}
+
+/// Fails if the swarm would reject one of `changes`. `exists` tells, by kind and name, whether an object is updated or created.
+///
+/// If the daemon predates the route, or the stack does not fit into one request, only the checks that need no swarm apply.
+pub(super) async fn against_swarm(
+    ctx: &Context,
+    stack: &Stack,
+    changes: ValidateRequest,
+    exists: impl Fn(&str, &str) -> bool,
+) -> Result<(), CliError> {
+    // Docker accepts some things that Swarmlite does not, such as other network drivers.
+    if !ctx.client.server_name().await?.starts_with("Swarmlite/") {
+        return Ok(());
+    }
+    let mut errors = offline(changes.clone(), ctx.now());
+    if errors.is_empty() {
+        errors = ask_daemon(ctx, changes, &exists).await?;
+    }
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let line = |error: ValidationError| {
+        let action = if exists(&error.kind, &error.name) { "failed to update" } else { "failed to create" };
+        format!("{}\n", fault(stack, action, error))
+    };
+    Err(CliError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
+}
+
+async fn ask_daemon(
+    ctx: &Context,
+    mut changes: ValidateRequest,
+    exists: impl Fn(&str, &str) -> bool,
+) -> Result<Vec<ValidationError>, CliError> {
+    if !fits_in_request(&changes) {
+        // Their data has passed the offline checks. Services only need the names to exist.
+        for (kind, objects) in [("secret", &mut changes.secrets), ("config", &mut changes.configs)] {
+            let new = std::mem::take(objects).into_iter().filter(|object| !exists(kind, &object.name));
+            objects.extend(new.map(|object| SecretOrConfigSpec {
+                name: object.name,
+                data: Data(vec![0]),
+                ..Default::default()
+            }));
+        }
+        if !fits_in_request(&changes) {
+            ctx.note("Note: the stack is too large to be checked against the swarm's state in advance");
+            return Ok(Vec::new());
+        }
+    }
+    match ctx.client.post(PATH, &[], &changes).await {
+        Ok(body) => Ok(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors),
+        Err(ClientError::Daemon { status: 404, .. }) => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Adds the file, line and key of the object to an error.
+fn fault(stack: &Stack, prefix: &str, ValidationError { kind, name, message }: ValidationError) -> Fault {
+    let reason = message.strip_prefix("rpc error: ").and_then(|rest| rest.split_once(" desc = "));
+    let text = format!("{prefix} {kind} {name}: {}", reason.map_or(&*message, |(_, reason)| reason));
+    match stack.origins.get(&(kind, name)) {
+        Some(origin) => Fault { place: Some(origin.place.clone()), key: origin.key.clone(), text },
+        None => Fault { place: None, key: String::new(), text },
+    }
+}

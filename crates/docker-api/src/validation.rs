@@ -1,0 +1,36 @@
+//! The bodies of `POST /swarmlite/validate`, which checks a whole stack deployment without changing anything.
+
+use crate::go::omit;
+use crate::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
+
+bodies! {
+    /// The changes of a deployment. They are checked in the order of the fields, each against the result of the earlier ones.
+    pub struct ValidateRequest {
+        /// Networks to create.
+        "Networks" networks: Vec<NetworkCreate>, "omit";
+        /// Secrets to create, or to update if the name exists.
+        "Secrets" secrets: Vec<SecretOrConfigSpec>, "omit";
+        /// Configs to create, or to update if the name exists.
+        "Configs" configs: Vec<SecretOrConfigSpec>, "omit";
+        /// Names of the services to remove.
+        "RemovedServices" removed_services: Vec<String>, "omit";
+        /// Services to create, or to update if the name exists. They may refer to secrets and configs by name alone.
+        "Services" services: Vec<ServiceSpec>, "omit";
+    }
+
+    /// The result of a [`ValidateRequest`].
+    pub struct ValidateResponse {
+        /// The first changes that would be rejected; empty if all are valid.
+        "Errors" errors: Vec<ValidationError>;
+    }
+
+    /// A change that would be rejected.
+    pub struct ValidationError {
+        /// `network`, `secret`, `config` or `service`.
+        "Kind" kind: String;
+        /// The object's name.
+        "Name" name: String;
+        /// The error that the change would return.
+        "Message" message: String;
+    }
+}

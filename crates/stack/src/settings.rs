@@ -1,0 +1,161 @@
+//! Compose's conventions outside the files: default file names, `.env`, and the `COMPOSE_*` variables.
+
+use crate::environment;
+use crate::load::Source;
+use crate::reading::Reading;
+use crate::surroundings::PROJECT_NAME;
+use crate::tree::{Fault, Node, Place};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The files that are looked for when none is named, in order of preference.
+const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+
+/// The files that `docker compose` merges into the default file. They usually hold development settings, so they are only reported.
+const OVERRIDE_FILES: [&str; 4] =
+    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+
+const FILE: &str = "COMPOSE_FILE";
+const ENV_FILES: &str = "COMPOSE_ENV_FILES";
+const DISABLE_ENV_FILE: &str = "COMPOSE_DISABLE_ENV_FILE";
+
+const ONLY_FOR_COMPOSE: &str = "it only configures the `docker compose` program";
+
+/// The variables that have no effect here, each with the reason or the alternative.
+const IGNORED: &[(&str, &str)] = &[
+    ("COMPOSE_ANSI", ONLY_FOR_COMPOSE),
+    ("COMPOSE_BAKE", ONLY_FOR_COMPOSE),
+    ("COMPOSE_COMPATIBILITY", ONLY_FOR_COMPOSE),
+    ("COMPOSE_CONVERT_WINDOWS_PATHS", "use the paths of the nodes in bind mounts"),
+    ("COMPOSE_EXPERIMENTAL", ONLY_FOR_COMPOSE),
+    ("COMPOSE_IGNORE_ORPHANS", "services that are no longer in the file are always listed"),
+    ("COMPOSE_MENU", ONLY_FOR_COMPOSE),
+    ("COMPOSE_PARALLEL_LIMIT", ONLY_FOR_COMPOSE),
+    ("COMPOSE_PROGRESS", ONLY_FOR_COMPOSE),
+    ("COMPOSE_REMOVE_ORPHANS", "use --prune to remove services that are no longer in the file"),
+    ("COMPOSE_STATUS_STDOUT", ONLY_FOR_COMPOSE),
+];
+
+/// Reads the defaults of variables from the files in `COMPOSE_ENV_FILES`, or else from `.env`.
+pub(crate) fn read_defaults(reading: &mut Reading<'_>) {
+    let Some(list) = from_environment(reading, ENV_FILES) else { return read_dot_env(reading) };
+    let mut defaults = BTreeMap::new();
+    for path in split(&list, ",") {
+        match reading.read(path, &start_of(path), ENV_FILES) {
+            Some(Ok(bytes)) => environment::add_defaults(path.to_owned(), &bytes, &mut defaults, reading),
+            Some(Err(why)) => {
+                fail(reading, ENV_FILES, format!("cannot read `{path}`: {why}; create it, or unset the variable"))
+            }
+            None => break,
+        }
+    }
+    reading.variables.defaults = defaults;
+}
+
+/// Reads `.env` beside the first file, unless a variable turns that off. Defaults that are already set win.
+pub(crate) fn read_dot_env(reading: &mut Reading<'_>) {
+    let is_true = |value: String| ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str());
+    if from_environment(reading, ENV_FILES).is_some()
+        || from_environment(reading, DISABLE_ENV_FILE).is_some_and(is_true)
+    {
+        return;
+    }
+    let path = reading.path(".env");
+    let Some(Ok(bytes)) = reading.read(&path, &start_of(&path), "") else { return };
+    let mut defaults = BTreeMap::new();
+    environment::add_defaults(path, &bytes, &mut defaults, reading);
+    defaults.append(&mut reading.variables.defaults);
+    reading.variables.defaults = defaults;
+}
+
+/// Returns the files to load when the command line names none: those in `COMPOSE_FILE`, or else the first default file.
+pub(crate) fn find_sources(reading: &mut Reading<'_>) -> Vec<Source> {
+    let Some(list) = setting(reading, FILE) else { return find_default_file(reading).into_iter().collect() };
+    let separator = setting(reading, "COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
+    let mut sources = Vec::new();
+    for name in split(&list, &separator) {
+        match reading.read(name, &start_of(name), FILE) {
+            Some(Ok(text)) => sources.push(Source { name: name.to_owned(), text }),
+            Some(Err(why)) => {
+                fail(reading, FILE, format!("cannot read `{name}`: {why}; correct the variable, or use --compose-file"))
+            }
+            None => break,
+        }
+    }
+    let names: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
+    reading.note(None, FILE, format_args!("using {}", names.join(", ")));
+    sources
+}
+
+fn find_default_file(reading: &mut Reading<'_>) -> Option<Source> {
+    let surroundings = reading.variables.surroundings;
+    let read = |name: &str| Some(Source { name: name.to_owned(), text: surroundings.read(name).ok()? });
+    let mut found = DEFAULT_FILES.into_iter().filter_map(read);
+    let Some(used) = found.next() else {
+        fail(reading, "", "there is no compose.yaml here: name a Compose file with --compose-file".to_owned());
+        return None;
+    };
+    let name = &used.name;
+    for Source { name: other, .. } in found {
+        reading.note(
+            None,
+            &other,
+            format_args!("is ignored because {name} exists; use `-c {other}` to read it instead"),
+        );
+    }
+    for Source { name: other, .. } in OVERRIDE_FILES.into_iter().filter_map(read) {
+        let text = format_args!("is not merged automatically; use `-c {name} -c {other}` to apply it");
+        reading.note(None, &other, text);
+    }
+    Some(used)
+}
+
+/// Returns the active profiles. As in Compose, `--profile` replaces `COMPOSE_PROFILES`.
+pub(crate) fn profiles(flags: &[String], reading: &Reading<'_>) -> BTreeSet<String> {
+    match setting(reading, "COMPOSE_PROFILES") {
+        Some(list) if flags.is_empty() => split(&list, ",").map(str::to_owned).collect(),
+        _ => flags.iter().cloned().collect(),
+    }
+}
+
+/// Adds a note for each setting that has no effect.
+pub(crate) fn note_ignored(tree: &Node, reading: &mut Reading<'_>) {
+    for (name, why) in IGNORED {
+        if setting(reading, name).is_some() {
+            reading.note(None, name, format_args!("is ignored: {why}"));
+        }
+    }
+    for name in [ENV_FILES, DISABLE_ENV_FILE] {
+        if from_environment(reading, name).is_none() && setting(reading, name).is_some() {
+            reading.note(None, name, "is ignored in `.env`: set it in the environment");
+        }
+    }
+    let Some(stack) = reading.stack_name else { return };
+    let is_other = |name: &String| name != stack;
+    if setting(reading, PROJECT_NAME).as_ref().is_some_and(is_other) {
+        reading.note(None, PROJECT_NAME, format_args!("does not name the stack: the command line names it `{stack}`"));
+    }
+    if let Some(name) = tree.get("name").filter(|name| name.value.text().as_ref().is_some_and(is_other)) {
+        reading.note(Some(&name.place), "name", format_args!("is ignored: the command line names the stack `{stack}`"));
+    }
+}
+
+/// Returns a variable from the environment or `.env`, unless it is empty.
+fn setting(reading: &Reading<'_>, name: &str) -> Option<String> {
+    reading.variables.get(name).filter(|value| !value.is_empty())
+}
+
+fn from_environment(reading: &Reading<'_>, name: &str) -> Option<String> {
+    reading.variables.surroundings.variable(name).filter(|value| !value.is_empty())
+}
+
+fn split<'a>(list: &'a str, separator: &'a str) -> impl Iterator<Item = &'a str> {
+    list.split(separator).map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn start_of(file: &str) -> Place {
+    Place { file: file.into(), line: 1 }
+}
+
+fn fail(reading: &mut Reading<'_>, key: &str, text: String) {
+    reading.faults.push(Fault { place: None, key: key.to_owned(), text });
+}

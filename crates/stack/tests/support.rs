@@ -1,0 +1,40 @@
+//! An in-memory project directory.
+
+use std::collections::BTreeMap;
+use swarmlite_stack::{Directory, Fault, LoadOptions, Stack, Surroundings, load_with, stack};
+
+/// Files by path, and environment variables under `$NAME`.
+pub(crate) struct Project(BTreeMap<String, String>);
+
+impl Surroundings for Project {
+    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+        let found = self.0.get(path.trim_start_matches("/project/"));
+        found.map(|text| text.clone().into_bytes()).ok_or_else(|| "no such file".to_owned())
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        self.0.get(&format!("${name}")).cloned()
+    }
+}
+
+impl Project {
+    pub(crate) fn of(entries: &[(&str, &str)]) -> Project {
+        Project(entries.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect())
+    }
+
+    /// Reads the project as the stack `shop`, without naming a file. Returns the stack and the notes, or the faults.
+    pub(crate) fn read_stack(&self, profiles: &[&str]) -> Result<(Stack, String), String> {
+        let lines = |faults: Vec<Fault>| faults.iter().map(|fault| format!("{fault}\n")).collect::<String>();
+        let profiles: Vec<String> = profiles.iter().map(|name| (*name).to_owned()).collect();
+        let loaded =
+            load_with(&[], LoadOptions { profiles: &profiles, stack_name: Some("shop") }, self).map_err(lines)?;
+        let directory = Directory { path: "/project".into(), home: "/root".into() };
+        let (stack, notes) = stack("shop", &loaded, &directory, self).map_err(lines)?;
+        Ok((stack, lines([loaded.notes, notes].concat())))
+    }
+}
+
+/// Reads a project that consists of one `compose.yml`.
+pub(crate) fn read_file(text: &str) -> Result<(Stack, String), String> {
+    Project::of(&[("compose.yml", text)]).read_stack(&[])
+}
