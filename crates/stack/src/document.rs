@@ -8,6 +8,15 @@ use crate::way::Way;
 use crate::yaml::{self, Document};
 use std::sync::Arc;
 
+/// A Compose file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Source {
+    /// Its name as the user gave it, `-` for standard input.
+    pub name: String,
+    /// Its content.
+    pub text: Vec<u8>,
+}
+
 /// What a Compose file says, or faults.
 pub(crate) fn read(name: &Arc<str>, bytes: &[u8], reading: &mut Reading<'_>) -> Option<Document> {
     let text = reading.decode(name, bytes)?;

@@ -32,7 +32,8 @@ mod way;
 mod write;
 mod yaml;
 
-pub use load::{LoadOptions, Loaded, Source, load, load_with};
+pub use document::Source;
+pub use load::{LoadOptions, Loaded, load, load_with};
 pub use meaning::{
     Condition, DEPENDS_ON_LABEL, Directory, IMAGE_LABEL, Origin, STACK_LABEL, Stack, StackService, stack,
 };

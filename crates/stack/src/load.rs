@@ -9,6 +9,7 @@
 //! - `env_file` knows quotes, comments and variables;
 //! - a date stays as it was written.
 
+use crate::document::Source;
 use crate::include::Includer;
 use crate::merge::{merge, merge_cost, uncover};
 use crate::paths::directory;
@@ -19,15 +20,6 @@ use crate::way::{Way, shortened};
 use crate::{document, environment, extends, settings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// A Compose file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
-    /// Its name as the user gave it, `-` for standard input.
-    pub name: String,
-    /// Its content.
-    pub text: Vec<u8>,
-}
 
 /// The command-line options that affect loading.
 #[derive(Debug, Clone, Copy, Default)]

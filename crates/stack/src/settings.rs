@@ -1,7 +1,7 @@
 //! Compose's conventions outside the files: default file names, `.env`, and the `COMPOSE_*` variables.
 
+use crate::document::Source;
 use crate::environment;
-use crate::load::Source;
 use crate::reading::Reading;
 use crate::surroundings::PROJECT_NAME;
 use crate::tree::{Fault, Node, Place};
