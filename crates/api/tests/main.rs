@@ -33,5 +33,6 @@ mod streams;
 mod strict_fields;
 mod support;
 mod swarm_ca;
+mod validate;
 mod watch;
 mod why;

@@ -37,6 +37,7 @@ mod system;
 mod task;
 mod token;
 mod unsupported;
+mod validation;
 mod watch;
 
 pub use address::is_ip_address;
@@ -89,5 +90,6 @@ pub use unsupported::{
     Unsupported, unsupported_in_attachment, unsupported_in_endpoint, unsupported_in_network,
     unsupported_in_service_spec,
 };
+pub use validation::{ValidateRequest, ValidateResponse, ValidationError};
 pub use watch::{NodeInShort, Picture, ServiceInShort, TaskInShort};
 pub use wire::{ObjectVersion, TlsInfo};

@@ -2,11 +2,20 @@
 
 use crate::forms::unify;
 use crate::reading::Reading;
-use crate::tree::{Fault, Node, Value};
+use crate::tree::{Node, Value};
 use crate::variables::fill;
 use crate::way::Way;
 use crate::yaml::{self, Document};
 use std::sync::Arc;
+
+/// A Compose file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Source {
+    /// Its name as the user gave it, `-` for standard input.
+    pub name: String,
+    /// Its content.
+    pub text: Vec<u8>,
+}
 
 /// What a Compose file says, or faults.
 pub(crate) fn read(name: &Arc<str>, bytes: &[u8], reading: &mut Reading<'_>) -> Option<Document> {
@@ -31,7 +40,7 @@ fn drop_version(tree: &mut Node, reading: &mut Reading<'_>) {
     let text = version.value.text().unwrap_or_default();
     if text.split('.').next() != Some("3") {
         let text = format!("version `{text}` is ignored, and the file read as one of version 3");
-        reading.notes.push(Fault { place: Some(version.place), key: "version".to_string(), text });
+        reading.note(Some(&version.place), "version", text);
     }
 }
 

@@ -8,6 +8,7 @@ mod record;
 mod remove;
 mod route_check;
 mod same;
+mod validate;
 
 use crate::client::{ClientError, escape};
 use crate::commands::LsArgs;
