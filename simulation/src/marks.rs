@@ -10,7 +10,7 @@ use store::{Commit, Delta, Object, Snapshot};
 pub struct Marks(BTreeMap<&'static str, u64>);
 
 /// Everything that is counted.
-const ALL: [&str; 27] = [
+const ALL: [&str; 29] = [
     "update begins",
     "update completed",
     "update paused",
@@ -28,6 +28,8 @@ const ALL: [&str; 27] = [
     "restart with a longer pause",
     "task leaves a node by its constraints",
     "task finds no node",
+    "task waits for a volume",
+    "volume gets another copy",
     "task orphaned",
     "rebalance asked for",
     "rebalance by a join",
@@ -70,6 +72,9 @@ impl Marks {
                 update(before, after, &mut hit);
                 progress(before, after, &mut hit);
                 reach(before, after, &mut hit);
+            }
+            (Some(Object::Volume(before)), Some(Object::Volume(after))) => {
+                hit("volume gets another copy", after.copies.len() > before.copies.len());
             }
             (Some(Object::Network(_)), None) => hit("network removed", true),
             (before, Some(Object::Task(after))) => {
@@ -151,6 +156,7 @@ fn task(before: Option<&Task>, after: &Task, hit: &mut impl FnMut(&'static str, 
     hit("task leaves a node by its constraints", err("no longer meets constraints"));
     hit("task finds no node", err("no suitable node"));
     hit("task finds no address", err("no address left"));
+    hit("task waits for a volume", err(" is on node "));
     hit("task orphaned", came_to(TaskState::Orphaned));
 }
 

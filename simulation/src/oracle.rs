@@ -1,6 +1,6 @@
 //! Whether what happened was right: what can be judged from the managers' views and commits, in both layers.
 
-use invariants::{StateHash, Turns, Violation, Witness, check_commit, check_state, state_hash};
+use invariants::{StateHash, Turns, Violation, VolumeWitness, Witness, check_commit, check_state, state_hash};
 use raft::{RaftView, Role};
 use std::collections::BTreeMap;
 use store::{Change, Commit, Delta, Object, Snapshot, Store, Transaction};
@@ -16,6 +16,7 @@ pub struct TrueLog {
     commits: BTreeMap<u64, u64>,
     witness: Witness,
     turns: Turns,
+    volumes: VolumeWitness,
     /// Content at an index, without the index itself.
     hashes: BTreeMap<u64, StateHash>,
 }
@@ -62,6 +63,7 @@ impl TrueLog {
         let mut violations = self.witness.observe(commit);
         violations.extend(check_commit(&before, commit, &after));
         violations.extend(self.turns.observe(commit, &after));
+        violations.extend(self.volumes.observe(&before, commit, &after));
         violations.extend(check_state(&after));
         (true, violations)
     }
@@ -71,6 +73,7 @@ impl TrueLog {
         if snapshot.index() > self.state.snapshot().index() {
             self.state.restore(&Store::encode(snapshot)).expect("what was just encoded can be decoded");
             self.turns = Turns::default();
+            self.volumes = VolumeWitness::default();
         }
     }
 

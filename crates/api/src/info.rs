@@ -79,6 +79,7 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     if block.managers == 2 {
         block.warnings.push(TWO_MANAGERS.into());
     }
+    block.warnings.extend(control::volumes::swarm_warnings(&snapshot));
     (block.state_bytes, block.state_bytes_max) = (snapshot.bytes(), STATE_BYTES_MAX);
     if block.state_bytes > STATE_BYTES_MAX / 5 * 4 {
         block.warnings.push(NEARLY_FULL.into());

@@ -94,6 +94,12 @@ fn in_dockers_words(why: Refusal) -> Failure {
             Code::FailedPrecondition,
             format_args!("manager {node} runs an older release that knows no networks; upgrade it first"),
         ),
+        Refusal::TooOldToManage(node) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "cannot promote node {node}: its release cannot read the swarm's volume records; upgrade it first"
+            ),
+        ),
         Refusal::TooManyTokens => Failure::rpc(
             Code::FailedPrecondition,
             format_args!(

@@ -102,6 +102,7 @@ pub(crate) fn warn(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>
     let state = api.store()?.local();
     let mut found = control::routing::warnings(&state, id);
     found.extend(state.service(id).and_then(|s| change::service::warning(&s.spec, s.previous_spec.as_ref())));
+    found.extend(state.service(id).into_iter().flat_map(|s| control::volumes::service_warnings(&state, s)));
     if !found.is_empty() {
         warnings.get_or_insert_default().extend(found);
     }

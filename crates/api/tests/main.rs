@@ -29,5 +29,6 @@ mod services;
 mod streams;
 mod support;
 mod swarm_ca;
+mod volumes;
 mod watch;
 mod why;

@@ -1,6 +1,6 @@
 //! Which loops a change concerns.
 
-use model::{Node, RebalancePolicy, ServiceId, Task, TaskState, VirtualAddress};
+use model::{Node, OnNodeLoss, RebalancePolicy, Role, ServiceId, Task, TaskState, VirtualAddress};
 use std::collections::BTreeSet;
 use store::{Delta, Object, ObjectId, Snapshot};
 
@@ -25,6 +25,28 @@ pub enum Key {
 
 /// The keys whose outcome the change may affect.
 pub fn affected(delta: &Delta) -> BTreeSet<Key> {
+    let mut keys = affected_by_kind(delta);
+    keys.extend(affected_by_volumes(delta));
+    keys
+}
+
+/// The key for a change that adds evidence of a volume's location, or that may end the wait for a volume's node.
+fn affected_by_volumes(delta: &Delta) -> Option<Key> {
+    let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.knows_volumes();
+    let policy = |cluster| OnNodeLoss::chosen(None, Some(cluster));
+    match (delta.before.as_ref()?, &delta.after) {
+        (Object::Task(b), Some(Object::Task(a))) => (!b.has_started() && a.has_started() && a.spec.has_local_volumes())
+            .then(|| Key::Service(a.service_id.clone())),
+        (Object::Service(b), Some(Object::Service(a))) if b.spec_version == a.spec_version => None,
+        (Object::Service(b), _) => b.spec.task.has_local_volumes().then_some(Key::Unplaced),
+        (Object::Cluster(b), Some(Object::Cluster(a))) => (policy(b) != policy(a)).then_some(Key::Unplaced),
+        (Object::Node(b), Some(Object::Node(a))) => (blocks_records(b) && !blocks_records(a)).then_some(Key::All),
+        (Object::Node(b), None) => blocks_records(b).then_some(Key::All),
+        _ => None,
+    }
+}
+
+fn affected_by_kind(delta: &Delta) -> BTreeSet<Key> {
     match (&delta.before, &delta.after) {
         (Some(Object::Task(b)), Some(Object::Task(a))) => task_changed(b, a),
         (Some(Object::Task(t)), _) | (_, Some(Object::Task(t))) => {
@@ -49,6 +71,7 @@ pub fn affected(delta: &Delta) -> BTreeSet<Key> {
         // Its address may be what a task waits for.
         (Some(Object::NetworkAttachment(_)), None) => [Key::Unplaced].into(),
         (_, Some(Object::NetworkAttachment(_))) => BTreeSet::new(),
+        (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => [Key::Unplaced].into(),
         // Data comes with its secret or config, and goes when it concerns nobody.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
@@ -127,7 +150,7 @@ fn node_changed(before: &Node, after: &Node) -> BTreeSet<Key> {
 fn decisive(node: &Node) -> impl PartialEq + '_ {
     let facts = node.description.as_ref().map(|d| {
         let (engine, platform) = (&d.engine, &d.platform);
-        (&d.hostname, platform, d.resources, &d.generic, &engine.labels, &engine.plugins, &d.no_networks)
+        (&d.hostname, platform, d.resources, &d.generic, &engine.labels, &engine.plugins, &engine.id, &d.no_networks)
     });
     let spec = &node.spec;
     (node.status.state, &node.status.addr, spec.availability, spec.role, &spec.labels, facts)

@@ -148,6 +148,7 @@ fn lost(snapshot: &Snapshot, policy: Autopilot, now: Timestamp, advice: &mut Adv
 fn spares(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Node>> {
     snapshot.nodes().filter(|n| {
         let labelled = n.spec.labels.get(SPARE_MANAGER_LABEL).is_some_and(|v| v == "true");
+        let labelled = labelled && crate::change::node::can_read_state(snapshot, n);
         labelled && n.spec.role == Role::Worker && n.status.state == NodeState::Ready && n.manager.is_none()
     })
 }

@@ -9,4 +9,6 @@ pub struct Canary {
     pub keep_drained: bool,
     /// An address is given again as soon as it is free.
     pub reuse_addresses: bool,
+    /// A task that should wait for the node of its volume starts on another node.
+    pub abandon_volumes: bool,
 }

@@ -31,6 +31,7 @@ pub mod renewal;
 pub mod routing;
 pub mod scheduler;
 pub mod tunnel_keys;
+pub mod volumes;
 pub mod why;
 
 mod address;
@@ -103,5 +104,6 @@ pub fn reconcile_with(
         service::reconcile(&mut planner, &id);
     }
     grants::prune(&mut planner);
+    volumes::prune(&mut planner);
     planner.finish()
 }

@@ -5,7 +5,8 @@ use crate::plan::Planner;
 use crate::restart::{self, Ending};
 use crate::scheduler::{ClusterView, Held, Placed, Request, Seat, Spread};
 use crate::slot::{Item, Next, Slot, Slots, Stop};
-use model::{Attachment, NodeId, TaskState, Timestamp, UpdateState, limits};
+use crate::volumes::{Affinity, previous_node};
+use model::{Attachment, NodeId, Task, TaskState, Timestamp, UpdateState, limits};
 use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
@@ -47,19 +48,15 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
         let view = planner.view();
         let old: Vec<Held> = old.into_iter().filter(|h| view.takes_tasks(&h.node)).collect();
         let mut kept = kept_by(slot);
+        let previous = slot.present().any(Item::is_unplaced).then(|| previous_node(slot)).flatten();
         for item in slot.present_mut().filter(|i| i.is_unplaced()) {
-            if old.is_empty() && item.task.for_node.is_none() {
+            let affinity = Affinity::of(context, planner, &item.task, previous.as_ref());
+            if old.is_empty() && item.task.for_node.is_none() && matches!(affinity, Affinity::None) {
                 fresh.push(item);
                 continue;
             }
-            let (spec, ports) = (item.task.spec.clone(), item.task.host_ports.clone());
-            let request = Request::new(&spec, &ports);
-            let for_node = item.task.for_node.clone();
             kept.iter().for_each(|node| spread.subtract(node));
-            place_one(item, context, planner, |view| match &for_node {
-                Some(node) => view.place_on(node, &request, &mut spread, &old),
-                None => view.place_successor(&request, &mut spread, &old),
-            });
+            place_one(item, context, planner, |view, task| affinity.place(view, task, &mut spread, &old));
             if let Some(taken) = kept.iter().position(|node| item.task.node_id.as_ref() == Some(node)) {
                 kept.swap_remove(taken);
             }
@@ -90,6 +87,7 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
         let mut seats = placed.seats.into_iter().zip(addresses);
         for item in equal {
             assign(item, seats.next(), why_not.as_deref(), context.now);
+            planner.volumes.note_placed(&item.task, &context.service.spec.mode);
         }
     }
     make_room(context, slots, planner, &mut spread);
@@ -106,15 +104,18 @@ fn place_one(
     item: &mut Item,
     context: &Context<'_>,
     planner: &mut Planner<'_>,
-    find: impl FnOnce(&mut ClusterView) -> Placed,
+    find: impl FnOnce(&mut ClusterView, &Task) -> Placed,
 ) {
     let attachments = match planner.attach(context.service) {
         Ok(attachments) => attachments,
         Err(lack) => return assign(item, None, Some(&lack.to_string()), context.now),
     };
-    let placed = find(planner.view());
+    let placed = find(planner.view(), &item.task);
     match placed.seats.into_iter().next() {
-        Some(seat) => assign(item, Some((seat, attachments)), None, context.now),
+        Some(seat) => {
+            assign(item, Some((seat, attachments)), None, context.now);
+            planner.volumes.note_placed(&item.task, &context.service.spec.mode);
+        }
         None => {
             planner.given.take_back(&attachments);
             assign(item, None, placed.unplaced_because.as_deref(), context.now);
@@ -164,10 +165,8 @@ fn make_room(context: &mut Context<'_>, slots: &mut Slots, planner: &mut Planner
         };
         let held = Held::by([old.as_ref()]);
         spread.subtract(&from);
-        let placed = match &new.for_node {
-            Some(node) => planner.view().place_on(node, &request, spread, &held),
-            None => planner.view().place_successor(&request, spread, &held),
-        };
+        let affinity = Affinity::of(context, planner, &new, Some(&from));
+        let placed = affinity.place(planner.view(), &new, spread, &held);
         let Some(seat) = placed.seats.into_iter().next() else {
             planner.given.take_back(&attachments);
             spread.add(&from);
@@ -182,6 +181,7 @@ fn make_room(context: &mut Context<'_>, slots: &mut Slots, planner: &mut Planner
         slot.add(context, Next { failures: new.failures, ..Next::default() });
         if let Some(new) = slot.items.last_mut() {
             assign(new, Some((seat, attachments)), None, context.now);
+            planner.volumes.note_placed(&new.task, &context.service.spec.mode);
         }
     }
 }

@@ -4,9 +4,10 @@ use crate::Canary;
 use crate::eligible::is_away;
 use crate::endpoint::{Given, Lack};
 use crate::scheduler::ClusterView;
+use crate::volumes::Locator;
 use model::{
     Attachment, Availability, Move, NodeId, RebalancePolicy, Service, ServiceId, StopReason, Task, TaskSpec, TaskState,
-    Timestamp, limits,
+    Timestamp, Volume, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,6 +62,8 @@ pub(crate) struct Planner<'a> {
     joined: Option<Option<(NodeId, Timestamp)>>,
     /// The addresses and ports that this plan gives.
     pub(crate) given: Given,
+    /// The locations of volumes, including this plan's placements.
+    pub(crate) volumes: Locator<'a>,
     /// The last task spec that was measured, and the size of a task that has it.
     measured: Option<(Arc<TaskSpec>, usize)>,
 }
@@ -134,6 +137,7 @@ impl<'a> Planner<'a> {
             moves_counted: false,
             joined: None,
             given: Given::new(canary),
+            volumes: Locator::new(snapshot),
             measured: None,
         }
     }
@@ -221,6 +225,24 @@ impl<'a> Planner<'a> {
         self.check_addresses(&service);
         self.take_bytes(bytes_of(&service) as usize + CHANGE_OVERHEAD_BYTES);
         self.transaction.changes.push(Change::Put(service));
+    }
+
+    /// Creates or replaces the record of a volume. Groups that follow have to fit the remaining budget.
+    pub(crate) fn put_volume(&mut self, volume: Volume) {
+        let id = ObjectId::from(&volume.id);
+        self.check(match self.snapshot.volume(&volume.id) {
+            Some(stored) => Check::Unchanged { id, version: stored.meta.version },
+            None => Check::Absent { id },
+        });
+        let volume = Object::from(volume);
+        self.has_groups = true;
+        self.take_bytes(bytes_of(&volume) as usize + CHANGE_OVERHEAD_BYTES);
+        self.transaction.changes.push(Change::Put(volume));
+    }
+
+    /// Returns true if the plan creates or replaces the record of a volume.
+    pub(crate) fn writes_volumes(&self) -> bool {
+        self.transaction.changes.iter().any(|change| matches!(change, Change::Put(Object::Volume(_))))
     }
 
     /// Adds the group if it fits; false when it does not. The first group always fits, also beside a change of its service:

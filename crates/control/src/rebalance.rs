@@ -10,12 +10,15 @@
 //! the placement preferences, the tasks of the service, all tasks), the old one has more even without the task. So moves come
 //! to an end: with each, the sum of the squares of the tasks in each place gets smaller at one level, and no larger at those
 //! above it.
+//!
+//! Tasks that are tied to the node of a volume are never moved.
 
 use crate::context::Context;
 use crate::place::assign;
 use crate::plan::Planner;
 use crate::scheduler::{ClusterView, Request, Seat, Spread};
 use crate::slot::{self, Item, Next, Slot, Slots};
+use crate::volumes;
 use model::{Mode, Move, NodeId, Preference, Progress, Rebalance, Service, SlotKey, Task, TaskState, limits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -131,8 +134,11 @@ struct Step {
 
 /// The first move that helps, those from the fullest nodes first.
 fn best(context: &Context<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<Step> {
-    let view = planner.relieved_view();
     let tasks = active(slots);
+    if tasks.iter().any(|task| volumes::pinned(task, &context.service.spec.mode).next().is_some()) {
+        return None;
+    }
+    let view = planner.relieved_view();
     let levels = Levels::of(context.snapshot, context.service, &tasks);
     // In each branch only the fullest: if no move from there helps, none does.
     let mut fullest: BTreeMap<Vec<&str>, (usize, usize, &NodeId)> = BTreeMap::new();

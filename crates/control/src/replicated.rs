@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::slot::{self, Next, Slot, Slots, Stop};
+use crate::volumes::Locator;
 use model::{Place, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,9 @@ pub(crate) fn scale(context: &Context<'_>, slots: &mut Slots) -> bool {
         open(context, slots, opening);
         opening < wanted - occupied
     } else {
-        close(slots, wanted);
+        if occupied > wanted {
+            close(context, slots, wanted);
+        }
         false
     }
 }
@@ -30,7 +33,12 @@ fn open(context: &Context<'_>, slots: &mut Slots, count: usize) {
 
 /// Keeps slots that run before those that do not, and among those that run, the first on each node before the second on
 /// any; so the nodes with most copies lose one first.
-fn close(slots: &mut Slots, keep: usize) {
+///
+/// Data comes first: with a volume for each slot the lowest slots stay, and a last replica stays on the node of its volume.
+fn close(context: &Context<'_>, slots: &mut Slots, keep: usize) {
+    let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
+    let home = (keep == 1).then(|| Locator::new(context.snapshot).home(context.service)).flatten();
+    let is_home = |slot: &Slot| home.is_some() && slot.present().any(|i| i.is_wanted() && i.task.node_id == home);
     let mut copies: BTreeMap<_, usize> = BTreeMap::new();
     let mut order: Vec<(bool, usize, SlotKey)> = Vec::new();
     for (key, slot) in slots.iter().filter(|(_, s)| s.is_occupied()) {
@@ -40,7 +48,8 @@ fn close(slots: &mut Slots, keep: usize) {
             *copies += 1;
             *copies
         });
-        order.push((on.is_none(), copy, key.clone()));
+        let has_data = by_number || is_home(slot);
+        order.push(if has_data { (false, 0, key.clone()) } else { (on.is_none(), copy + 1, key.clone()) });
     }
     order.sort_unstable();
     for (_, _, key) in order.into_iter().skip(keep) {

@@ -6,7 +6,7 @@ use crate::dirty::Meanings;
 use crate::endpoint::missing_ports;
 use crate::plan::{Group, Planner};
 use crate::slot::{self, Slots, Stop};
-use crate::{cron, global, grants, job, place, reaper, rebalance, replicated, restart, update};
+use crate::{cron, global, grants, job, place, reaper, rebalance, replicated, restart, update, volumes};
 use model::{Mode, Service, ServiceId};
 use std::cell::OnceCell;
 use std::time::Duration;
@@ -22,6 +22,9 @@ pub(crate) fn reconcile(planner: &mut Planner<'_>, id: &ServiceId) {
     }
     let snapshot = planner.snapshot;
     let mut slots = slot::load(snapshot, id);
+    if !volumes::learn(planner, id, &slots) {
+        return planner.wake(id, planner.now);
+    }
     let more = match snapshot.service(id) {
         Some(service) => reconcile_present(planner, service, &mut slots),
         None => {

@@ -22,6 +22,7 @@ mod room;
 mod scenarios;
 mod script;
 mod update;
+mod volumes;
 mod way;
 mod why;
 mod world;

@@ -144,6 +144,7 @@ function told(forecast) {
   return [
     ...forecast.Objects.map((/** @type {string} */ text) => element("p", {}, text)),
     ...forecast.Services.map(outage),
+    ...(forecast.Warnings ?? []).map((/** @type {string} */ text) => element("div.notice", {}, text)),
     placeless.length > 0 && element("div.notice", {}, element("p", {}, `${count(placeless.length, "task finds", "tasks find")} no place:`),
       element("ul", {}, placeless.slice(0, 8).map((/** @type {any} */ task) => element("li", {}, `${task.name}: ${task.Reason}`)))),
     places,

@@ -145,6 +145,8 @@ bodies! {
         "Ends" ends: String;
         /// What limits the forecast, a sentence each.
         "Notes" notes: Vec<String>;
+        /// Risks to data, one sentence each.
+        "Warnings" warnings: Vec<String>, "omit";
     }
 
     /// One thing that would happen to a task.

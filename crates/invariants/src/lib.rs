@@ -1,7 +1,7 @@
 //! What must always hold, as pure checks on snapshots and commits.
 //!
 //! **Owns** the invariants that can be seen in the replicated state, each under the number that the documentation uses:
-//! S4, S10, S12–S23, S25–S27, S30 and S32–S34 (safety), L4, L5, L9 ([`settled`]) and L12 ([`check_told`]: liveness). The simulation runs them at every step, the
+//! S4, S10, S12–S23, S25–S27, S30, S32–S34 and S37 (safety), L4, L5, L9 ([`settled`]) and L12 ([`check_told`]: liveness). The simulation runs them at every step, the
 //! chaos tests at the end.
 //!
 //! **Must never** know how the control loops do it: it depends on `model` and `store` only, so that a loop's mistake is
@@ -19,6 +19,7 @@ mod state;
 mod tasks;
 mod told;
 mod updates;
+mod volumes;
 mod witness;
 
 pub use addresses::Turns;
@@ -28,6 +29,7 @@ pub use placement::{check_drained, check_suited};
 pub use settled::{Unsettled, check_history, settled};
 pub use state::{StateHash, check_same_state, state_hash};
 pub use told::{Told, check_told, is_everywhere};
+pub use volumes::VolumeWitness;
 pub use witness::{Witness, check_acknowledged, check_cas};
 
 use std::fmt;

@@ -313,6 +313,9 @@ pub struct ClusterSpec {
     pub raft: crate::RaftSettings,
     /// Authorities elsewhere that sign nodes' certificates in the managers' place, in the order in which they are asked.
     pub external_cas: Vec<ExternalCa>,
+    /// The behavior of tasks that lose the node of their volume, unless a label selects one. Set when the swarm is created.
+    #[serde(default = "crate::OnNodeLoss::legacy", skip_serializing_if = "crate::OnNodeLoss::is_legacy")]
+    pub initial_on_node_loss: crate::OnNodeLoss,
 }
 
 /// An authority elsewhere, which speaks the signing protocol of cfssl over HTTPS.
@@ -342,6 +345,7 @@ impl Default for ClusterSpec {
             policy: crate::ClusterPolicy::default(),
             raft: crate::RaftSettings::default(),
             external_cas: Vec::new(),
+            initial_on_node_loss: crate::OnNodeLoss::Wait,
         }
     }
 }

@@ -219,6 +219,7 @@ mod tests {
                 hostname: "Alpha".into(),
                 platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
                 engine: EngineDescription {
+                    id: String::new(),
                     labels: [("storage".into(), "zfs".into())].into(),
                     ..EngineDescription::default()
                 },

@@ -42,6 +42,7 @@ mod task;
 mod template;
 mod text;
 mod usage;
+mod volume;
 
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, OpenOrder};
 pub use after::{Earlier, Until, Waits};
@@ -96,3 +97,4 @@ pub use service::{
 pub use task::{ContainerStatus, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use usage::{Holding, HostPort, NodeUsage};
+pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, Volume, VolumeCopy, VolumeName};

@@ -143,6 +143,10 @@ pub const DATA_VERSIONS_MAX: usize = 16;
 pub const TARGET_PATH_BYTES_MAX: usize = 1024;
 /// Bytes of one component of a path (Linux `NAME_MAX`).
 pub const FILE_NAME_BYTES_MAX: usize = 255;
+/// Records of volumes that no service or task uses. The leader deletes the oldest ones beyond this number.
+pub const UNUSED_VOLUMES_MAX: usize = 10_000;
+/// Copies in a volume's record, and services of one copy, beyond which the leader deletes entries without an existing service.
+pub const VOLUME_HISTORY_MAX: usize = 16;
 
 const _: () = assert!(CONFIG_BYTES_END + (64 << 10) < TRANSACTION_BYTES_MAX && SECRET_BYTES_END < CONFIG_BYTES_END);
 const _: () = assert!(TRANSACTION_BYTES_MAX < RPC_MESSAGE_BYTES_MAX);

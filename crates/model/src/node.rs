@@ -130,6 +130,9 @@ pub struct EngineDescription {
     pub labels: BTreeMap<String, String>,
     /// Plugins as (type, name): `("Network", "bridge")`.
     pub plugins: Vec<(String, String)>,
+    /// The id that the engine generated when it was installed. Empty if the node reports none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub id: String,
 }
 
 /// What the leader thinks of a node.
@@ -223,6 +226,11 @@ impl Node {
     /// True when its release can read what is stored of networks.
     pub fn knows_networks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
+    }
+
+    /// Returns true if the node's release can read volume records.
+    pub fn knows_volumes(&self) -> bool {
+        self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
     }
 
     /// Where it takes packets from other nodes. A manager of the release before does not keep what the node says of it: then it is the

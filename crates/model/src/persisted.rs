@@ -4,11 +4,14 @@
 use serde::Deserialize;
 
 /// The newest format of what managers store that this release reads. 1 is that of the first release.
-pub const FORMAT: u32 = FORMAT_WITH_NETWORKS;
+pub const FORMAT: u32 = 3;
 
 /// The first format with networks. What holds none is written in the one before, which managers of the release before can read:
 /// while a swarm has one of those, no network is made ([`crate::Node::knows_networks`]).
 pub const FORMAT_WITH_NETWORKS: u32 = 2;
+
+/// The first format with volume records. The leader writes none while a manager cannot read them ([`crate::Node::knows_volumes`]).
+pub const FORMAT_WITH_VOLUMES: u32 = 3;
 
 /// Arrays and maps inside each other. Our deepest object has about fifteen; a reader recurses, and its stack has an end: with
 /// the library's own bound (1024) two kilobytes from a worker could end a manager's process.

@@ -197,7 +197,7 @@ impl BackupKey {
 impl Backup {
     /// How many objects of each kind it has, by the kind's name. The cluster is one; data belongs to secrets and configs.
     pub fn contents(&self) -> impl Iterator<Item = (usize, &'static str)> {
-        let counted = Kind::ALL.iter().filter(|kind| !matches!(kind, Kind::Cluster | Kind::Payload));
+        let counted = Kind::ALL.iter().filter(|kind| !matches!(kind, Kind::Cluster | Kind::Payload | Kind::Volume));
         let word = |kind: &Kind| if *kind == Kind::NetworkAttachment { "attachment" } else { kind.as_str() };
         counted.map(move |kind| (self.state.objects_of(*kind).count(), word(kind)))
     }

@@ -5,7 +5,7 @@ use crate::table::kinds;
 use model::{
     Attachment, AttachmentId, Cluster, ClusterId, Config, ConfigId, Dependency, DependencyId, DependencyKind, Meta,
     Network, NetworkAttachment, NetworkId, Node, NodeId, Payload, PayloadId, Secret, SecretId, Service, ServiceId,
-    Task, TaskId, UpdateState,
+    Task, TaskId, UpdateState, Volume, VolumeName,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,7 @@ kinds! {
     Payload,  PayloadId,  "data",    payloads,    payload;
     Network,  NetworkId,  "network", networks,    network,     spec.name;
     NetworkAttachment, AttachmentId, "task", attachments, attachment; // Docker's word
+    Volume,   VolumeName, "volume",  volumes,     volume;
 }
 
 // === impl Kind ===
@@ -104,7 +105,8 @@ impl Object {
     }
 
     /// What the object uses, by name or by id: a service what its spec names, a task what it has while it runs or may come to, and
-    /// the place of a container that is no task its network and its node.
+    /// the place of a container that is no task its network and its node. Services and placed tasks, stopped ones included, also use their
+    /// local volumes, whether or not these have a record.
     pub(crate) fn uses(&self) -> Vec<ObjectId> {
         match self {
             Object::Service(o) => {
@@ -113,13 +115,15 @@ impl Object {
                     let data = spec.task.dependencies().map(|d| ObjectId::from(&d));
                     data.chain(spec.task.swarm_networks().map(ObjectId::from))
                 });
+                let named = named.chain(o.local_mounts(1).map(|mount| mount.name.into()));
                 // Of the ingress network it says nothing; and it may have been on others before.
                 named.chain(o.endpoint.addresses.iter().map(|a| ObjectId::from(&a.network))).collect()
             }
             Object::Task(o) => {
                 let data = o.spec.payloads().filter(|_| o.is_active()).map(ObjectId::from);
                 let networks = o.attachments.iter().filter(|_| !o.status.state.is_terminal());
-                data.chain(networks.map(|a| (&a.network).into())).collect()
+                let volumes = o.node_id.iter().flat_map(|_| o.local_mounts()).map(|mount| mount.name.into());
+                data.chain(networks.map(|a| (&a.network).into())).chain(volumes).collect()
             }
             Object::NetworkAttachment(o) => vec![(&o.place.network).into(), (&o.node).into()],
             _ => Vec::new(),

@@ -4,7 +4,7 @@ use crate::object::Objects;
 use crate::{Delta, Kind, Object, ObjectId, size};
 use model::{
     Cluster, Dependency, DependencyId, Holding, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId,
-    Service, ServiceId, ServiceName, SlotKey, Task, TaskId, Timestamp,
+    Service, ServiceId, ServiceName, SlotKey, Task, TaskId, Timestamp, VolumeName,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use std::net::IpAddr;
@@ -168,6 +168,12 @@ impl Snapshot {
     /// The services whose spec names the object, by id.
     pub fn services_naming(&self, id: &ObjectId) -> impl Iterator<Item = &Arc<Service>> {
         self.users_of(id).filter_map(|id| if let ObjectId::Service(id) = id { self.service(id) } else { None })
+    }
+
+    /// The tasks that have a node and mount the local volume, including stopped ones, by id.
+    pub fn tasks_mounting<'a>(&'a self, volume: &VolumeName) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        let users = self.users.get(&ObjectId::from(volume)).into_iter().flat_map(|users| users.keys());
+        users.filter_map(|id| if let ObjectId::Task(id) = id { self.task(id) } else { None })
     }
 
     /// Whoever has the address.

@@ -2,7 +2,7 @@
 
 use crate::changes::{Changes, Commit, Delta, Feed};
 use crate::{Change, Check, Conflict, DecodeError, Object, Snapshot, Transaction};
-use model::persisted::{FORMAT, FORMAT_WITH_NETWORKS};
+use model::persisted::{FORMAT, FORMAT_WITH_NETWORKS, FORMAT_WITH_VOLUMES};
 use model::{Meta, NetworkId};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -100,6 +100,7 @@ impl Store {
     /// The whole state as bytes. Equal states give equal bytes.
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         let format = if snapshot.networks().len() == 0 { FORMAT_WITH_NETWORKS - 1 } else { FORMAT_WITH_NETWORKS };
+        let format = if snapshot.volumes().len() == 0 { format } else { FORMAT_WITH_VOLUMES };
         let persisted = Persisted {
             format,
             index: snapshot.index(),

@@ -32,10 +32,11 @@ struct Sample {
     objects: Vec<Object>,
 }
 
-fn samples() -> [Sample; 2] {
+fn samples() -> [Sample; 3] {
     [
         Sample { number: 1, transaction: sample::transaction(), objects: sample::objects() },
         Sample { number: 2, transaction: sample::stated::transaction(), objects: sample::stated::objects() },
+        Sample { number: 3, transaction: sample::volumes::transaction(), objects: sample::volumes::objects() },
     ]
 }
 
@@ -115,6 +116,13 @@ fn secrets_and_configs_are_written_as_they_ever_were() {
     }
 }
 
+// Promise: store-old
+#[test]
+fn snapshot_has_format_3_only_with_volume_records() {
+    assert_eq!(snapshot()[8], 1);
+    assert_eq!(snapshot_of(sample::volumes::objects())[8], 3);
+}
+
 fn same_but_meta(a: Object, b: Object) -> bool {
     a.with_meta(Default::default()) == b.with_meta(Default::default())
 }
@@ -127,9 +135,9 @@ fn a_snapshot_that_cannot_be_used_changes_nothing_and_says_why() {
     let mut of_another_release = snapshot();
     // {"format": 1, ...}: a map of three, a string of six, a one.
     assert_eq!(&of_another_release[..9], b"\x83\xa6format\x01");
-    of_another_release[8] = 3;
+    of_another_release[8] = 4;
     let error = store.restore(&of_another_release).expect_err("another format");
-    assert!(matches!(error, RestoreError::Format { found: 3 }), "{error}");
+    assert!(matches!(error, RestoreError::Format { found: 4 }), "{error}");
     assert!(error.to_string().contains("upgrade this manager"));
     for cut in [0, 1, 20, before.len() / 2, before.len() - 1] {
         assert!(matches!(store.restore(&before[..cut]), Err(RestoreError::Decode(_))), "cut at {cut}");

@@ -8,9 +8,9 @@ use crate::rng::SeededRand;
 use control::change::service::{self, Update};
 use control::change::{Refusal, network};
 use model::{
-    Availability, Concurrency, ContainerSpec, CronSpec, EndpointSpec, FailureAction, Mode, Network, NetworkId,
-    NetworkRequest, NetworkSpec, NetworkTarget, Node, Placement, Preference, ResourceRequirements, Resources,
-    RestartPolicy, Service, ServiceName, ServiceSpec, SubnetSpec, TaskSpec, Timestamp, Until, UpdateConfig,
+    Availability, Concurrency, ContainerSpec, CronSpec, EndpointSpec, FailureAction, Mode, Mount, Network, NetworkId,
+    NetworkRequest, NetworkSpec, NetworkTarget, Node, OnNodeLoss, Placement, Preference, ResourceRequirements,
+    Resources, RestartPolicy, Service, ServiceName, ServiceSpec, SubnetSpec, TaskSpec, Timestamp, Until, UpdateConfig,
     UpdateOrder, UpdateState, UpdateStatus, testing,
 };
 use seams::RandExt as _;
@@ -44,6 +44,8 @@ const AFTER: [(&str, &str, Until); 4] = [
 ];
 /// The ports that services publish; the swarm chooses one for 0.
 const PORTS: [u16; 3] = [0, 8080, 8081];
+/// The local volumes that services mount. Services with different names share them.
+const VOLUMES: [&[&str]; 5] = [&["data"], &["data"], &["logs"], &["data", "logs"], &["data-{{.Task.Slot}}"]];
 
 /// One user.
 pub(super) struct User {
@@ -153,6 +155,10 @@ impl User {
         spec.labels.insert("mark".into(), new.to_string());
         if self.rand.chance(600) {
             spec.mode = self.mode(name);
+        }
+        if self.rand.chance(150) {
+            let (value, _) = self.rand.pick(&OnNodeLoss::VALUES).expect("there are some");
+            spec.labels.insert(OnNodeLoss::LABEL.into(), (*value).into());
         }
         // A user who wants back what was before says nothing else.
         let can_go_back = !spec.mode.is_job() && old.progress.waits.is_none();
@@ -308,6 +314,12 @@ impl User {
         }
     }
 
+    fn mounts(&self) -> Vec<Mount> {
+        let names = self.rand.pick(&VOLUMES).filter(|_| self.rand.chance(500)).copied().unwrap_or_default();
+        let mount = |name: &&str| Mount { source: (*name).into(), target: format!("/{name}"), ..Mount::default() };
+        names.iter().map(mount).collect()
+    }
+
     fn placement(&self) -> Option<Placement> {
         let constraint = |value: &&str| format!("node.labels.{LABEL}=={value}").parse().expect("it is a constraint");
         let asks = self.rand.pick(&LABEL_VALUES).filter(|_| self.rand.chance(300));
@@ -341,7 +353,7 @@ impl User {
         };
         let reserved = Resources { nano_cpus: 500_000_000, memory_bytes: 64 << 20 };
         let task = TaskSpec {
-            runtime: ContainerSpec { image: "app:0".into(), ..ContainerSpec::default() }.into(),
+            runtime: ContainerSpec { image: "app:0".into(), mounts: self.mounts(), ..ContainerSpec::default() }.into(),
             resources: self.rand.chance(300).then_some(ResourceRequirements {
                 limits: None,
                 reservations: Some(reserved),

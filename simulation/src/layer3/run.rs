@@ -77,6 +77,8 @@ pub enum Bug {
     ReuseAddresses,
     /// Nodes send new connections to tasks that do not run yet.
     OfferEarly,
+    /// A task that should wait for the node of its volume starts on another node.
+    AbandonVolumes,
 }
 
 /// How to run.
@@ -146,7 +148,7 @@ struct Shape {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 13] = [
+    pub const ALL: [Bug; 14] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -160,6 +162,7 @@ impl Bug {
         Bug::PlansTravel,
         Bug::ReuseAddresses,
         Bug::OfferEarly,
+        Bug::AbandonVolumes,
     ];
 
     /// Its name on the command line.
@@ -178,6 +181,7 @@ impl Bug {
             Bug::PlansTravel => "plans-travel",
             Bug::ReuseAddresses => "reuse-addresses",
             Bug::OfferEarly => "offer-early",
+            Bug::AbandonVolumes => "abandon-volumes",
         }
     }
 
@@ -185,6 +189,7 @@ impl Bug {
     pub fn layer(self) -> u8 {
         match self {
             Bug::IgnoreParallelism | Bug::KeepDrained | Bug::PlansTravel | Bug::ReuseAddresses => 2,
+            Bug::AbandonVolumes => 2,
             _ => 3,
         }
     }
@@ -204,6 +209,7 @@ impl Bug {
             | Bug::KeepDrained
             | Bug::PlansTravel
             | Bug::ReuseAddresses
+            | Bug::AbandonVolumes
             | Bug::OfferEarly => &[],
         }
     }
@@ -227,6 +233,7 @@ impl Bug {
             Bug::IgnoreParallelism => canaries.control.ignore_parallelism = true,
             Bug::KeepDrained => canaries.control.keep_drained = true,
             Bug::ReuseAddresses => canaries.control.reuse_addresses = true,
+            Bug::AbandonVolumes => canaries.control.abandon_volumes = true,
             Bug::OfferEarly => canaries.dispatcher.offer_early = true,
         }
         canaries

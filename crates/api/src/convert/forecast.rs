@@ -15,6 +15,7 @@ pub(crate) fn forecast(f: Forecast) -> docker_api::Forecast {
         landing: f.landing.into_iter().map(landing).collect(),
         ends: f.ends.to_string(),
         notes: f.notes,
+        warnings: f.warnings,
     }
 }
 

@@ -3,8 +3,8 @@
 
 use docker_api::{Failure, GoDuration, ram_in_bytes};
 use model::{
-    Backoff, ClusterPolicy, Concurrency, CronSpec, Device, DockerSocket, Gpus, HostAccess, Mode, ServiceName, Until,
-    UpdateBy, limits,
+    Backoff, ClusterPolicy, Concurrency, CronSpec, Device, DockerSocket, Gpus, HostAccess, Mode, OnNodeLoss,
+    ServiceName, Until, UpdateBy, limits,
 };
 use routes::{BODY_LABEL, Limits, OwnRoute, ROUTE_LABEL, TIMEOUT_LABEL};
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub(super) const WHOSE_SOCKET: [(&str, DockerSocket); 2] =
 
 /// Those that only a service with a schedule may have.
 const OF_A_SCHEDULE: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
-const OTHERS: [&str; 15] = [
+const OTHERS: [&str; 16] = [
     SCHEDULE,
     BACKOFF,
     BACKOFF_MAX,
@@ -51,6 +51,7 @@ const OTHERS: [&str; 15] = [
     GPUS,
     DOCKER_SOCKET,
     UpdateBy::LABEL,
+    OnNodeLoss::LABEL,
 ];
 
 /// How late a run may still start, unless the service says otherwise.
@@ -89,6 +90,7 @@ pub(super) fn extensions(
     let has_traefik_routes = takes_traefiks && !mode.is_job() && asks();
     let labels = Labels::of("service", labels);
     labels.check_known(&[&OF_A_SCHEDULE[..], &OTHERS].concat())?;
+    labels.word(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
     Ok(Extensions {
         cron: cron(&labels, mode)?,
         backoff: backoff(&labels)?,

@@ -4,8 +4,8 @@ use super::labels::{Labels, WHOSE_SOCKET, is_plain_path, list, size};
 use docker_api::Failure;
 use ipnet::IpNet;
 use model::{
-    AcmePolicy, AllowedDevices, Autopilot, ClusterPolicy, Constraint, HostPolicy, RebalancePolicy, ReservedHost,
-    RoutePolicy, limits,
+    AcmePolicy, AllowedDevices, Autopilot, ClusterPolicy, Constraint, HostPolicy, OnNodeLoss, RebalancePolicy,
+    ReservedHost, RoutePolicy, limits,
 };
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,12 +27,13 @@ const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
 const ACME_SERVER: &str = "swarmlite.acme.server";
 const ACME_EMAIL: &str = "swarmlite.acme.email";
 const ACME_CA: &str = "swarmlite.acme.ca";
-const ALL: [&str; 17] = [
+const ALL: [&str; 18] = [
     PRIVILEGED,
     DEVICES,
     SHM_SIZE,
     GPUS,
     DOCKER_SOCKET,
+    OnNodeLoss::POLICY_LABEL,
     REBALANCE,
     AUTOPILOT,
     AUTOPILOT_AFTER,
@@ -56,6 +57,7 @@ const AUTHORITIES: [(&str, &str); 2] = [
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
     let labels = Labels::of("swarm", labels);
     labels.check_known(&ALL)?;
+    labels.word(OnNodeLoss::POLICY_LABEL, &OnNodeLoss::VALUES)?;
     let allowed = |label| labels.word(label, &[("allow", true), ("deny", false)]);
     let on = [("on", true), ("off", false)];
     let default = Autopilot::default();
@@ -224,6 +226,7 @@ mod tests {
             (DEVICES, "/dev/../etc", "give * or a list of paths"),
             (SHM_SIZE, "0", "give the largest size"),
             (DOCKER_SOCKET, "deny", "give swarm or engine"),
+            (OnNodeLoss::POLICY_LABEL, "move", "give wait or start-empty"),
             (REBALANCE, "on", "give off or on-join"),
             (AUTOPILOT_AFTER, "10", "give a duration"),
             (ROUTE_NODES, "edge", "give managers, all, off, or constraints"),

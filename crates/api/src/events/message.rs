@@ -7,7 +7,7 @@ use store::{Delta, Kind, Object};
 
 /// Whether users are told of changes of such objects.
 pub(super) fn is_told(kind: Kind) -> bool {
-    !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment)
+    !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume)
 }
 
 /// What a change is to a user, with the time that it is to have; nothing when it is not the user's business.

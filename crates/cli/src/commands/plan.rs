@@ -67,6 +67,7 @@ pub(crate) fn add(whole: &mut Forecast, more: Forecast) {
     } else {
         whole.notes.retain(|note| more.notes.contains(note));
     }
+    whole.warnings.extend(more.warnings);
     whole.changes |= more.changes;
     whole.objects.extend(more.objects);
     for step in more.steps {
@@ -128,6 +129,9 @@ pub(crate) fn text(forecast: &Forecast) -> String {
     }
     if !forecast.notes.is_empty() {
         parts.push(forecast.notes.iter().map(|n| format!("Note: {n}\n")).collect());
+    }
+    if !forecast.warnings.is_empty() {
+        parts.push(forecast.warnings.iter().map(|w| format!("Warning: {w}\n")).collect());
     }
     parts.join("\n")
 }

@@ -33,8 +33,9 @@ pub(crate) struct PolicyFlags {
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
     /// What services may ask for beyond Docker Swarm: privileged=allow|deny, devices=PATH,PATH or *, shm-size=BYTES,
-    /// gpus=allow|deny; docker-socket=swarm|engine, what containers that mount Docker's socket reach; an empty value takes the
-    /// policy away
+    /// gpus=allow|deny; docker-socket=swarm|engine, what containers that mount Docker's socket reach;
+    /// volume-on-node-loss=wait|start-empty, what a task does when the node of its volume is down or drained; an empty value takes
+    /// the policy away
     #[arg(long, value_parser = policy, value_name = "key=value")]
     policy: Vec<(String, String)>,
     /// Promote spare managers when a manager is lost ("on", "off")
@@ -87,12 +88,15 @@ fn policy(text: &str) -> Result<(String, String), String> {
         _ if value.is_empty() => Ok(()),
         "privileged" | "gpus" if !matches!(value, "allow" | "deny") => bad("allow or deny"),
         "docker-socket" if !matches!(value, "swarm" | "engine") => bad("swarm or engine"),
+        "volume-on-node-loss" if !matches!(value, "wait" | "start-empty") => bad("wait or start-empty"),
         "devices" if value != "*" && !value.split(',').all(|path| path.trim().starts_with('/')) => {
             bad("paths with a comma between them, or *")
         }
         "shm-size" => opts::bytes(value).map(drop),
-        "privileged" | "gpus" | "devices" | "docker-socket" => Ok(()),
-        _ => Err(format!("unknown policy {name:?}: there are privileged, devices, shm-size, gpus and docker-socket")),
+        "privileged" | "gpus" | "devices" | "docker-socket" | "volume-on-node-loss" => Ok(()),
+        _ => Err(format!(
+            "unknown policy {name:?}: there are privileged, devices, shm-size, gpus, docker-socket and volume-on-node-loss"
+        )),
     };
     good.map(|()| (name.to_owned(), value.to_owned()))
 }
@@ -214,6 +218,7 @@ mod tests {
             (["--policy", "privileged=yes"], "it must be allow or deny"),
             (["--policy", "devices=x"], "paths with a comma between them, or *"),
             (["--policy", "docker-socket=docker"], "it must be swarm or engine"),
+            (["--policy", "volume-on-node-loss=move"], "it must be wait or start-empty"),
             (["--policy", "shm-size=x"], "invalid size: 'x'"),
             (["--policy", "foo=x"], "unknown policy \"foo\""),
             (["--policy", "foo"], "a policy and its value"),

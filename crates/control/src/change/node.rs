@@ -38,6 +38,9 @@ pub fn update(
     let mut tx = Transaction::new(now);
     match (node.spec.role, spec.role) {
         (Role::Manager, Role::Worker) => check_demotion(state, node, group, &mut tx)?,
+        (Role::Worker, Role::Manager) if !can_read_state(state, node) => {
+            return Err(Refusal::TooOldToManage(node.id.clone()));
+        }
         (Role::Worker, Role::Manager) => forget_former_manager(state, node, &mut tx),
         _ => {}
     }
@@ -48,6 +51,11 @@ pub fn update(
     }
     tx.update(node);
     Ok(tx)
+}
+
+/// Returns false if the node runs a release that could not decode the volume records in the state.
+pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
+    state.volumes().len() == 0 || node.description.is_none() || node.knows_volumes()
 }
 
 /// Refuses what would leave the swarm without a manager or a majority, and makes the transaction depend on what it saw: of two

@@ -94,6 +94,8 @@ pub enum Refusal {
     },
     /// A manager of an older release could not read what would be written.
     OldManager(NodeId),
+    /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
+    TooOldToManage(NodeId),
     /// There are as many join tokens with an end as there can be.
     TooManyTokens,
     /// Somebody has a login of this name.

@@ -40,6 +40,8 @@ pub struct Forecast {
     pub ends: Ends,
     /// What limits the forecast and what else is worth knowing, a sentence each.
     pub notes: Vec<String>,
+    /// Risks to data, one sentence each.
+    pub warnings: Vec<String>,
 }
 
 /// One thing that would happen.

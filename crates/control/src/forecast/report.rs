@@ -4,6 +4,7 @@ use super::run::Course;
 use super::{Action, Ends, Forecast, Landing, Options, ServiceForecast, Step, Unplaced, agents, describe};
 use crate::change::service::warning;
 use crate::group::majority;
+use crate::volumes;
 use crate::words::several;
 use model::{Mode, NodeId, NodeState, Role, Service, ServiceId, TaskState, UpdateState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,8 @@ pub(super) fn compare(
     notes.services(&course.end, &concerned, &services);
     notes.managers(base, &course.changed);
     notes.ports(base, transactions);
+    let (kept, warnings) = volumes::forecast([base, &course.changed, &course.end], transactions, concerned.keys());
+    notes.0.extend(kept);
     Forecast {
         changes: !objects.is_empty() || !steps.is_empty(),
         objects,
@@ -46,6 +49,7 @@ pub(super) fn compare(
         steps,
         services,
         notes: notes.0,
+        warnings,
     }
 }
 

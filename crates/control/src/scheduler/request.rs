@@ -140,7 +140,7 @@ impl Spread {
     }
 
     /// Recent failures on the node, once they are many.
-    pub(super) fn many_failures_on(&self, node: &NodeId) -> usize {
+    pub(crate) fn many_failures_on(&self, node: &NodeId) -> usize {
         self.failures.get(node).copied().filter(|f| are_many(*f)).unwrap_or(0)
     }
 

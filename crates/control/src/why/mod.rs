@@ -20,6 +20,7 @@ use crate::job;
 use crate::rebalance;
 use crate::scheduler::{ClusterView, Spread};
 use crate::slot::{self, Slot, Slots};
+use crate::volumes::{self, Locator, Target};
 use crate::words::several;
 use model::{Mode, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use std::collections::BTreeSet;
@@ -73,6 +74,7 @@ struct Asking<'a> {
     names: Names<'a>,
     view: ClusterView,
     spread: Spread,
+    volumes: Locator<'a>,
 }
 
 /// Nodes that have no task of a global service and are named, at most: after them, their number.
@@ -114,7 +116,17 @@ impl<'a> Asking<'a> {
         let spread = Spread::of(tasks, service.spec_version, now);
         let held = service.progress.waits.as_ref().and_then(|_| after::lacks(snapshot, service));
         let (runs, view) = (job::runs(snapshot, service, slots), ClusterView::new(snapshot));
-        Asking { snapshot, service, now, held, runs, names: Names(snapshot), view, spread }
+        Asking {
+            snapshot,
+            service,
+            now,
+            held,
+            runs,
+            names: Names(snapshot),
+            view,
+            spread,
+            volumes: Locator::new(snapshot),
+        }
     }
 
     fn is_of_old_run(&self, slot: &Slot) -> bool {
@@ -144,7 +156,9 @@ impl<'a> Asking<'a> {
     }
 
     fn of_task(&mut self, slot: &Slot, task: &Task) -> TaskWhy {
-        let rejected = task::rejections(self, slot, task);
+        let needs_node = task.node_id.is_none() && task.is_wanted();
+        let target = if needs_node { self.volumes.decide_task(self.service, task).target } else { Target::Any };
+        let rejected = task::rejections(self, slot, task, &target);
         TaskWhy {
             id: task.id.clone(),
             name: self.names.task(task),
@@ -152,7 +166,8 @@ impl<'a> Asking<'a> {
             node: task.node_id.clone(),
             desired: task.desired,
             state: task.status.state,
-            line: task::line(self, slot, task, &rejected),
+            line: task::volume_line(self, &target, &rejected)
+                .unwrap_or_else(|| task::line(self, slot, task, &rejected)),
             rejected,
         }
     }
@@ -177,6 +192,7 @@ impl<'a> Asking<'a> {
         if let Some(left_out) = self.nodes_left_out() {
             lines.push(left_out);
         }
+        lines.extend(volumes::describe(self.snapshot, self.service, slots));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
         lines
     }

@@ -7,6 +7,7 @@ use crate::endpoint::lack;
 use crate::restart::{Ending, ending, goes_before, may_follow, pause};
 use crate::scheduler::{Held, Request};
 use crate::slot::{Item, Slot};
+use crate::volumes::Target;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };
@@ -16,15 +17,26 @@ use std::sync::Arc;
 const NODES_NAMED_MAX: usize = 3;
 
 /// Of a task that looks for a node: those that cannot have it.
-pub(super) fn rejections(asking: &mut Asking<'_>, slot: &Slot, task: &Task) -> Vec<Rejection> {
-    if task.node_id.is_some() || !task.is_wanted() {
+pub(super) fn rejections(asking: &mut Asking<'_>, slot: &Slot, task: &Task, target: &Target) -> Vec<Rejection> {
+    if task.node_id.is_some() || !task.is_wanted() || matches!(target, Target::Blocked(_)) {
         return Vec::new();
     }
     // As the loops place it: it may have what those before it hold, unless it runs beside one.
     let alone = !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
     let old = Held::by(slot.present().filter(|i| alone && !i.is_wanted()).map(|i| i.task.as_ref()));
     let request = Request::new(&task.spec, &task.host_ports);
-    asking.view.rejections(&request, &asking.spread, task.for_node.as_ref(), &old)
+    let only = if let Target::Node(location) = target { Some(&location.copy.node) } else { task.for_node.as_ref() };
+    asking.view.rejections(&request, &asking.spread, only, &old)
+}
+
+/// The explanation for a task that its volume keeps from getting a node.
+pub(super) fn volume_line(asking: &Asking<'_>, target: &Target, rejected: &[Rejection]) -> Option<String> {
+    match target {
+        _ if asking.held.is_some() && asking.service.earlier().is_none() => None,
+        Target::Any => None,
+        Target::Node(location) => rejected.first().map(|rejection| location.rejected(&rejection.reason)),
+        Target::Blocked(reason) => Some(reason.clone()),
+    }
 }
 
 /// Why, in one sentence.

@@ -20,6 +20,7 @@ pub struct World {
     pub now: Timestamp,
     witness: invariants::Witness,
     turns: invariants::Turns,
+    volumes: invariants::VolumeWitness,
     /// Nodes whose machine is off or cut off: they do nothing, whatever the store says of them.
     pub off: BTreeSet<NodeId>,
     /// What the loops still have to look at.
@@ -47,6 +48,7 @@ impl World {
             now: Timestamp::from_unix(Duration::from_secs(1_000_000)),
             witness: invariants::Witness::new(),
             turns: invariants::Turns::default(),
+            volumes: invariants::VolumeWitness::default(),
             off: BTreeSet::new(),
             touched: BTreeSet::new(),
             timers: BTreeMap::new(),
@@ -86,12 +88,21 @@ impl World {
             violations.extend(self.witness.observe(&commit));
             violations.extend(invariants::check_commit(&before, &commit, &after));
             violations.extend(self.turns.observe(&commit, &after));
+            violations.extend(self.volumes.observe(&before, &commit, &after));
             self.touched.extend(commit.deltas.iter().flat_map(affected));
         }
         violations.extend(invariants::check_state(&after));
         let lists = || format!("before:{}\nchanges:{}", list(before.tasks().cloned()), list(puts(&transaction)));
         assert!(violations.is_empty(), "{violations:#?}\n{}", lists());
         outcome
+    }
+
+    /// Applies a transaction without checking invariants or limits, to set up a state. A new leader takes over afterwards.
+    pub fn apply_unchecked(&mut self, transaction: &Transaction) {
+        self.index += 1;
+        self.store.apply(self.index, transaction).expect("nobody else writes");
+        while self.changes.try_next().is_some() {}
+        self.change_leader();
     }
 
     /// Commits what a user or a machine does; while it is only planned, writes it down instead.

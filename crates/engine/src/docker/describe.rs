@@ -39,6 +39,7 @@ pub(super) fn node(info: SystemInfo, managed: Vec<(String, String)>, besides: &[
         },
         generic: generic.collect(),
         engine: EngineDescription {
+            id: info.id.unwrap_or_default(),
             version: info.server_version.unwrap_or_default(),
             labels: labels.into_iter().map(label).collect(),
             plugins: plugins.into_iter().collect(),
@@ -82,7 +83,7 @@ mod tests {
 
     #[test]
     fn what_docker_says_of_its_machine_is_understood() {
-        let json = r#"{"Name":"n1","NCPU":2,"MemTotal":1024,"OSType":"linux","Architecture":"x86_64","ServerVersion":"20.10",
+        let json = r#"{"ID":"E1","Name":"n1","NCPU":2,"MemTotal":1024,"OSType":"linux","Architecture":"x86_64","ServerVersion":"20.10",
             "Labels":["zone=a=b","bare"],"Plugins":{"Volume":["local"],"Network":["bridge"],"Authorization":null,"Log":["syslog","json-file"]},
             "GenericResources":[{"NamedResourceSpec":{"Kind":"GPU","Value":"u1"}},
                 {"DiscreteResourceSpec":{"Kind":"SSD","Value":3}},{"NamedResourceSpec":{"Kind":"GPU"}}]}"#;
@@ -98,6 +99,7 @@ mod tests {
                     GenericResource::Discrete { kind: "SSD".into(), amount: 3 },
                 ],
                 engine: EngineDescription {
+                    id: "E1".into(),
                     version: "20.10".into(),
                     labels: [pair("zone", "a=b"), pair("bare", "")].into(),
                     plugins: vec![

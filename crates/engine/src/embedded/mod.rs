@@ -252,6 +252,7 @@ impl Engine for EmbeddedEngine {
                 resources: options.resources,
                 generic: options.generic,
                 engine: EngineDescription {
+                    id: String::new(),
                     version: "embedded".into(),
                     labels: options.labels,
                     plugins: options.plugins.into_iter().chain(s.plugins.volume_drivers()).collect(),

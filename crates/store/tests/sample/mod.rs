@@ -1,6 +1,7 @@
 //! Objects of each kind. Among them every field is set that there was when number 1 was recorded.
 
 pub(crate) mod stated;
+pub(crate) mod volumes;
 
 use model::*;
 use std::collections::BTreeMap;
@@ -55,6 +56,7 @@ pub(crate) fn cluster() -> Cluster {
                 options: map("option"),
                 ca_cert_pem: "root".into(),
             }],
+            initial_on_node_loss: OnNodeLoss::StartEmpty,
         },
         root_ca: RootCa { cert_pem: "CERT".into(), key_pem: "KEY".into() },
         join_tokens: JoinTokens { worker: "SWMTKN-1-w".into(), manager: "SWMTKN-1-m".into() },
@@ -112,6 +114,7 @@ pub(crate) fn node() -> Node {
             platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
             resources: Resources { nano_cpus: 4_000_000_000, memory_bytes: 1 << 33 },
             engine: EngineDescription {
+                id: String::new(),
                 version: "28.0.0".into(),
                 labels: map("engine"),
                 plugins: vec![("Network".into(), "bridge".into())],

@@ -166,7 +166,7 @@ fn uses(spec: &ServiceSpec, kind: &str, name: &str) -> bool {
 }
 
 /// What a service mounts of volumes with a name.
-fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+pub(super) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
     mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty())
 }
@@ -261,6 +261,7 @@ impl<'a> Deployment<'a> {
         let services = stack.services.iter().zip(&resolved).map(|(service, resolved)| resolved.pinned(&service.spec));
         let deployed = Deployed { networks: stack.networks.clone(), services: services.collect() };
         let order = ports::order(&deployed.services, &self.there);
+        let order = super::volume_order::order(order, &deployed.services, &self.there);
         let ordered: Vec<&ServiceSpec> = order.iter().map(|at| &deployed.services[*at]).collect();
         let in_the_way = ports::in_the_way(&ordered, &self.there);
         Record::add(self.ctx, self.stack, deployed).await?;

@@ -7,6 +7,7 @@ mod ports;
 mod record;
 mod remove;
 mod same;
+mod volume_order;
 
 use crate::client::{ClientError, escape};
 use crate::commands::LsArgs;

@@ -1,0 +1,78 @@
+//! The creation order of new services that share volumes.
+//!
+//! The leader places a service as soon as it exists, and its volumes then stay on that node. If `backup` mounts the volumes of `app`
+//! and `db`, creating these two first would spread the volumes over two nodes, and `backup` could never run.
+
+use super::deploy::volumes;
+use docker_api::{Service, ServiceSpec};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Rearranges `order`, a list of indexes into `wanted`. Each group of new services that are linked by volumes starts with its most
+/// constrained service, and every later one shares a volume with an earlier one.
+///
+/// A rearranged group takes the position of its last member, so no service moves ahead of an update that it depends on.
+pub(super) fn order(order: Vec<usize>, wanted: &[ServiceSpec], there: &BTreeMap<String, Service>) -> Vec<usize> {
+    // Below, a service is identified by its position in `order`.
+    let spec = |at: usize| &wanted[order[at]];
+    let mut new: Vec<usize> = (0..order.len()).filter(|at| !there.contains_key(&spec(*at).name)).collect();
+    let mut users: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    for at in &new {
+        volumes(spec(*at)).for_each(|mount| users.entry(&mount.source).or_default().push(*at));
+    }
+    new.sort_by_key(|at| {
+        std::cmp::Reverse(spec(*at).task_template.placement.as_ref().map_or(0, |placement| placement.constraints.len()))
+    });
+    let mut ranks: Vec<(usize, usize)> = (0..order.len()).map(|at| (at, 0)).collect();
+    let mut seen = BTreeSet::new();
+    for first in new {
+        let (mut group, mut next) = (Vec::new(), BTreeSet::from([first]));
+        while let Some(at) = next.pop_first() {
+            if seen.insert(at) {
+                group.push(at);
+                next.extend(volumes(spec(at)).filter_map(|mount| users.remove(mount.source.as_str())).flatten());
+            }
+        }
+        if let Some(last) = group.iter().max().filter(|_| !group.is_sorted()) {
+            group.iter().enumerate().for_each(|(rank, at)| ranks[*at] = (*last, rank));
+        }
+    }
+    let mut ranked: Vec<_> = ranks.into_iter().zip(order.iter().copied()).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(_, index)| index).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// The creation order of services given as (name, volumes, constraints).
+    fn ordered(services: &[(&str, &[&str], &[&str])]) -> String {
+        let spec = |(name, volumes, constraints): &(&str, &[&str], &[&str])| {
+            let mounts: Vec<_> =
+                volumes.iter().map(|v| json!({"Type": "volume", "Source": v, "Target": "/v"})).collect();
+            let task = json!({"ContainerSpec": {"Mounts": mounts}, "Placement": {"Constraints": constraints}});
+            serde_json::from_value(json!({"Name": name, "TaskTemplate": task})).unwrap()
+        };
+        let wanted: Vec<ServiceSpec> = services.iter().map(spec).collect();
+        let order = order((0..wanted.len()).collect(), &wanted, &BTreeMap::new());
+        order.into_iter().map(|at| wanted[at].name.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn linking_service_is_created_before_the_second_volume() {
+        let stack: [(_, &[_], &[_]); 4] =
+            [("app", &["x"], &[]), ("db", &["y"], &[]), ("web", &[], &[]), ("backup", &["x", "y"], &[])];
+        assert_eq!(ordered(&stack), "web app backup db");
+    }
+
+    #[test]
+    fn constrained_service_is_created_first() {
+        assert_eq!(ordered(&[("app", &["x"], &[]), ("db", &["x"], &["node.role==manager"])]), "db app");
+    }
+
+    #[test]
+    fn suitable_order_is_kept() {
+        assert_eq!(ordered(&[("app", &["x"], &[]), ("db", &["y"], &[]), ("web", &["x"], &[])]), "app db web");
+    }
+}

@@ -1,0 +1,144 @@
+//! Turns the location of a task's volumes into a request to the scheduler.
+
+use super::locator::{Decision, Location, Locator, Target};
+use super::pinned;
+use crate::context::Context;
+use crate::plan::Planner;
+use crate::scheduler::{ClusterView, Held, Placed, Request, Spread};
+use crate::slot::Slot;
+use model::{NodeId, Service, Task, TaskSpec};
+use std::collections::BTreeSet;
+use store::{Check, ObjectId, Snapshot};
+
+/// Services that are searched for volumes and constraints when a group of services gets its first node.
+const GROUP_MAX: usize = 64;
+
+/// The effect of a task's volumes on its placement.
+pub(crate) enum Affinity {
+    /// No effect. The task can be placed in a batch with others.
+    None,
+    /// The task tries these nodes, then nodes that suit `spec`, then any node.
+    Preferred { nodes: Vec<NodeId>, spec: Option<Box<TaskSpec>> },
+    /// The task runs only on this node.
+    Required(Location),
+    /// The task stays pending for this reason.
+    Blocked(String),
+}
+
+/// The node on which the slot last started a task with local volumes.
+pub(crate) fn previous_node(slot: &Slot) -> Option<NodeId> {
+    let task = slot.present().rev().map(|item| &item.task).find(|task| task.has_started())?;
+    task.node_id.clone().filter(|_| task.spec.has_local_volumes())
+}
+
+impl Affinity {
+    /// The affinity of a task that needs a node. `previous` is the slot's [`previous_node`].
+    pub(crate) fn of(
+        context: &Context<'_>,
+        planner: &mut Planner<'_>,
+        task: &Task,
+        previous: Option<&NodeId>,
+    ) -> Affinity {
+        if task.for_node.is_some() || !task.spec.has_local_volumes() {
+            return Affinity::None;
+        }
+        // The label takes effect immediately, even while the rest of an update waits for other services.
+        let snapshot = context.snapshot;
+        let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
+        let mode = &service.spec.mode;
+        if pinned(task, mode).next().is_none() {
+            // A service that was scaled up may have lost its task history, but not its record.
+            let recorded = || {
+                let mut records = task.local_mounts().filter_map(|mount| snapshot.volume(&mount.name));
+                records.find_map(|volume| volume.copy_of(&service.spec.name)).map(|copy| &copy.node)
+            };
+            let node = previous.or_else(|| recorded().filter(|_| task.slot == 1));
+            return match node.filter(|node| planner.view().takes_tasks(node)) {
+                Some(node) => Affinity::Preferred { nodes: vec![node.clone()], spec: None },
+                None => Affinity::None,
+            };
+        }
+        let Decision { target, abandoned } = planner.volumes.decide_task(service, task);
+        abandoned.iter().for_each(|location| check_failover(planner, location));
+        match target {
+            Target::Blocked(_) if context.canary.abandon_volumes => Affinity::None,
+            Target::Blocked(reason) => Affinity::Blocked(reason),
+            Target::Node(location) => Affinity::Required(location),
+            Target::Any if mode.has_single_slot() => group_affinity(snapshot, &mut planner.volumes, service, task),
+            // Overlapping runs of a job have the same volumes, so each must see the placement of the one before.
+            Target::Any if mode.is_job() => Affinity::Preferred { nodes: Vec::new(), spec: None },
+            Target::Any => Affinity::None,
+        }
+    }
+
+    /// Places the task. `old` is what its predecessors in the slot still hold.
+    pub(crate) fn place(&self, view: &mut ClusterView, task: &Task, spread: &mut Spread, old: &[Held]) -> Placed {
+        let request = Request::new(&task.spec, &task.host_ports);
+        match (self, &task.for_node) {
+            (_, Some(node)) => view.place_on(node, &request, spread, old),
+            (Affinity::None, None) => view.place_successor(&request, spread, old),
+            (Affinity::Blocked(reason), None) => Placed { seats: Vec::new(), unplaced_because: Some(reason.clone()) },
+            (Affinity::Required(location), None) => {
+                let placed = view.place_on(&location.copy.node, &request, spread, old);
+                Placed { unplaced_because: placed.unplaced_because.map(|why| location.rejected(&why)), ..placed }
+            }
+            (Affinity::Preferred { nodes, spec }, None) => {
+                for node in nodes {
+                    if spread.many_failures_on(node) == 0 {
+                        let placed = view.place_on(node, &request, spread, old);
+                        if !placed.seats.is_empty() {
+                            return placed;
+                        }
+                    }
+                }
+                let strict = spec.as_ref().map(|spec| Request::new(spec, &task.host_ports));
+                let placed = strict.map(|strict| view.place_successor(&strict, spread, old));
+                placed.filter(|p| !p.seats.is_empty()).unwrap_or_else(|| view.place_successor(&request, spread, old))
+            }
+        }
+    }
+}
+
+/// Makes the plan fail if the node returns or a label changes before a task is placed away from its data.
+fn check_failover(planner: &mut Planner<'_>, location: &Location) {
+    let snapshot = planner.snapshot;
+    let services = location.copy.services.iter().filter_map(|name| snapshot.service_named(name));
+    let mut ids: Vec<ObjectId> = services.map(|service| (&service.id).into()).collect();
+    ids.extend(snapshot.cluster().map(|cluster| (&cluster.id).into()));
+    ids.push((&location.copy.node).into());
+    for id in ids {
+        planner.check(match snapshot.get(&id) {
+            Some(object) => Check::Unchanged { id, version: object.meta().version },
+            None => Check::Absent { id },
+        });
+    }
+}
+
+/// The affinity of a task whose volumes have no node yet, given the services that are linked to it through shared volumes.
+///
+/// If `backup` mounts the volumes of both `db` and `app`, all three need one node, and it has to meet all their constraints.
+fn group_affinity(snapshot: &Snapshot, locator: &mut Locator<'_>, service: &Service, task: &Task) -> Affinity {
+    let mut volumes: Vec<_> = pinned(task, &service.spec.mode).collect();
+    let (mut seen_volumes, mut seen_services) = (BTreeSet::new(), BTreeSet::from([service.id.clone()]));
+    let (mut nodes, mut constraints) = (Vec::new(), Vec::new());
+    while let Some(name) = volumes.pop() {
+        if !seen_volumes.insert(name.clone()) {
+            continue;
+        }
+        let current = locator.volume(&name).copies.iter().filter(|copy| !copy.services.is_empty());
+        nodes.extend(current.map(|copy| copy.node.clone()));
+        let id = ObjectId::from(name);
+        for other in snapshot.services_naming(&id).filter(|other| other.spec.mode.has_single_slot()) {
+            if seen_services.len() < GROUP_MAX && seen_services.insert(other.id.clone()) {
+                volumes.extend(other.local_mounts(1).map(|mount| mount.name));
+                constraints.extend(other.spec.task.placement.iter().flat_map(|p| &p.constraints).cloned());
+            }
+        }
+    }
+    let spec = (!constraints.is_empty()).then(|| {
+        let mut spec = Box::new(TaskSpec::clone(&task.spec));
+        spec.placement.get_or_insert_default().constraints.extend(constraints);
+        spec
+    });
+    Affinity::Preferred { nodes, spec }
+}

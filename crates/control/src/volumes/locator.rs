@@ -1,0 +1,249 @@
+//! Decides which node a task with pinned volumes may run on, and explains why a task has to wait.
+
+use super::pinned;
+use super::record::{Evidence, observe, on_node_loss, relocate};
+use model::{
+    Availability, Mode, NodeId, NodeState, OnNodeLoss, Service, ServiceName, Task, TaskSpec, Volume, VolumeCopy,
+    VolumeName,
+};
+use std::collections::BTreeMap;
+use std::fmt;
+use store::Snapshot;
+
+/// The locations of volumes in a snapshot, plus the placements of the plan that is being made.
+pub(crate) struct Locator<'a> {
+    snapshot: &'a Snapshot,
+    volumes: BTreeMap<VolumeName, Volume>,
+}
+
+/// The nodes that a task's volumes allow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Target {
+    /// Any node.
+    Any,
+    /// Only the node of this volume.
+    Node(Location),
+    /// No node, with the reason and the remedies.
+    Blocked(String),
+}
+
+/// The outcome of [`Locator::decide`].
+pub(crate) struct Decision {
+    pub(crate) target: Target,
+    /// The data that the task leaves behind if it runs on the target.
+    pub(crate) abandoned: Vec<Location>,
+}
+
+/// The copy of a volume that a service uses or would use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Location {
+    pub(crate) volume: VolumeName,
+    pub(crate) copy: VolumeCopy,
+}
+
+/// A reason why a task cannot run on the node of its volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    Removed,
+    Excluded,
+    Drained,
+    Down,
+    Paused,
+    NotReady,
+}
+
+// === impl Locator ===
+
+impl<'a> Locator<'a> {
+    pub(crate) fn new(snapshot: &'a Snapshot) -> Self {
+        Locator { snapshot, volumes: BTreeMap::new() }
+    }
+
+    pub(super) fn volume(&mut self, name: &VolumeName) -> &mut Volume {
+        self.volumes.entry(name.clone()).or_insert_with(|| observe(self.snapshot, name, Evidence::Assigned))
+    }
+
+    /// Records a placement of this plan, so that other services with the same volumes follow it.
+    pub(crate) fn note_placed(&mut self, task: &Task, mode: &Mode) {
+        let snapshot = self.snapshot;
+        pinned(task, mode).for_each(|name| relocate(snapshot, self.volume(&name), task));
+    }
+
+    /// The node with the current data of the service's first slot, if that is known.
+    pub(crate) fn home(&mut self, service: &Service) -> Option<NodeId> {
+        let name = &service.spec.name;
+        service.local_mounts(1).find_map(|mount| Some(self.volume(&mount.name).copy_of(name)?.node.clone()))
+    }
+
+    /// Decides where a task of the service may run.
+    pub(crate) fn decide_task(&mut self, service: &Service, task: &Task) -> Decision {
+        self.decide(service, &task.spec, pinned(task, &service.spec.mode))
+    }
+
+    /// Decides where a task with this spec and these pinned volumes may run.
+    pub(super) fn decide(
+        &mut self,
+        service: &Service,
+        spec: &TaskSpec,
+        volumes: impl Iterator<Item = VolumeName>,
+    ) -> Decision {
+        let (snapshot, name) = (self.snapshot, &service.spec.name);
+        let mut locations: Vec<Location> = volumes.filter_map(|volume| self.locate(name, spec, volume)).collect();
+        // The data that the service has used before comes first.
+        locations.sort_by_key(|location| !location.copy.services.contains(name));
+        let target = match on_node_loss(snapshot, service) {
+            OnNodeLoss::Wait => waiting_target(snapshot, name, spec, &locations),
+            OnNodeLoss::StartEmpty => self.failover_target(name, spec, &locations),
+        };
+        match &target {
+            Target::Any => {}
+            Target::Node(chosen) => locations.retain(|location| location.copy.node != chosen.copy.node),
+            Target::Blocked(_) => locations.clear(),
+        }
+        Decision { target, abandoned: locations }
+    }
+
+    /// The service's own copy of the volume, or else the copy of another service, preferably one that it can reach.
+    pub(super) fn locate(&mut self, service: &ServiceName, spec: &TaskSpec, name: VolumeName) -> Option<Location> {
+        let snapshot = self.snapshot;
+        let volume = &*self.volume(&name);
+        let any_current = || volume.copies.iter().rfind(|copy| !copy.services.is_empty());
+        let copy = volume.copy_of(service).or_else(|| reachable(snapshot, spec, volume)).or_else(any_current)?;
+        Some(Location { copy: copy.clone(), volume: name })
+    }
+
+    /// The target of a service with `start-empty`.
+    fn failover_target(&mut self, service: &ServiceName, spec: &TaskSpec, locations: &[Location]) -> Target {
+        let snapshot = self.snapshot;
+        let obstacle_at = |location: &Location| obstacle(snapshot, spec, &location.copy);
+        // Services that share a copy stay together, so one that waits for the node makes all of them wait.
+        for location in locations {
+            let Some(obstacle) = obstacle_at(location).filter(|o| o.is_node_loss()) else { continue };
+            let waiting = waiting_services(snapshot, service, location);
+            if !waiting.is_empty() {
+                return Target::Blocked(obstacle.explain(location, &waiting));
+            }
+        }
+        let kept = locations.iter().find(|location| !obstacle_at(location).is_some_and(Obstacle::allows_failover));
+        let joined = || {
+            locations.iter().find_map(|Location { volume, .. }| {
+                Some(Location { copy: reachable(snapshot, spec, self.volume(volume))?.clone(), volume: volume.clone() })
+            })
+        };
+        match kept.cloned().or_else(joined) {
+            None => Target::Any,
+            Some(location) => match obstacle_at(&location) {
+                None => Target::Node(location),
+                Some(obstacle) => Target::Blocked(obstacle.explain(&location, &[])),
+            },
+        }
+    }
+}
+
+/// The target of a service with `wait`.
+fn waiting_target(snapshot: &Snapshot, service: &ServiceName, spec: &TaskSpec, locations: &[Location]) -> Target {
+    let Some(first) = locations.first() else { return Target::Any };
+    let mut waiting = vec![service.clone()];
+    if let Some(other) = locations.iter().find(|location| location.copy.node != first.copy.node) {
+        return Target::Blocked(format!(
+            "{first}, but {other}; remove one of the mounts{}",
+            start_empty_remedy(&waiting)
+        ));
+    }
+    let Some(obstacle) = obstacle(snapshot, spec, &first.copy) else { return Target::Node(first.clone()) };
+    if obstacle.is_node_loss() {
+        waiting.extend(waiting_services(snapshot, service, first));
+    }
+    Target::Blocked(obstacle.explain(first, &waiting))
+}
+
+/// The other services that use the copy and wait for its node.
+fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &Location) -> Vec<ServiceName> {
+    let waits = |service: &Service| {
+        let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
+        on_node_loss(snapshot, service) == OnNodeLoss::Wait && mounts.any(|m| m.per_slot || m.name == location.volume)
+    };
+    let others = location.copy.services.iter().filter(|name| *name != except);
+    others.filter(|name| snapshot.service_named(name).is_some_and(|service| waits(service))).cloned().collect()
+}
+
+/// The newest current copy whose node is not lost to a task with this spec.
+fn reachable<'v>(snapshot: &Snapshot, spec: &TaskSpec, volume: &'v Volume) -> Option<&'v VolumeCopy> {
+    let mut current = volume.copies.iter().filter(|copy| !copy.services.is_empty());
+    current.rfind(|copy| !obstacle(snapshot, spec, copy).is_some_and(Obstacle::allows_failover))
+}
+
+fn obstacle(snapshot: &Snapshot, spec: &TaskSpec, copy: &VolumeCopy) -> Option<Obstacle> {
+    let Some(node) = snapshot.node(&copy.node) else { return Some(Obstacle::Removed) };
+    if spec.placement.as_ref().is_some_and(|p| !p.is_met_by(node) || !p.allows_platform_of(node)) {
+        return Some(Obstacle::Excluded);
+    }
+    match (node.status.state, node.spec.availability) {
+        (_, Availability::Drain) => Some(Obstacle::Drained),
+        (NodeState::Down, _) => Some(Obstacle::Down),
+        (_, Availability::Pause) => Some(Obstacle::Paused),
+        (NodeState::Disconnected | NodeState::Unknown, _) => Some(Obstacle::NotReady),
+        (NodeState::Ready, Availability::Active) => None,
+    }
+}
+
+fn start_empty_remedy(services: &[ServiceName]) -> String {
+    let command = format!("swarmlite service update --label-add {}=start-empty", OnNodeLoss::LABEL);
+    let names: Vec<&str> = services.iter().take(5).map(ServiceName::as_str).collect();
+    match names[..] {
+        [] => String::new(),
+        [name] => format!(", or start without the data: `{command} {name}`"),
+        _ => format!(", or start without the data: `{command} SERVICE` for each of {}", names.join(", ")),
+    }
+}
+
+// === impl Location ===
+
+/// The host name of the copy's node, or its id.
+pub(super) fn host(copy: &VolumeCopy) -> &str {
+    if copy.hostname.is_empty() { copy.node.as_str() } else { &copy.hostname }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "volume {} is on node {}", self.volume, host(&self.copy))
+    }
+}
+
+impl Location {
+    /// The message for a task that the scheduler's filters keep off the volume's node.
+    pub(crate) fn rejected(&self, reason: &str) -> String {
+        format!(
+            "{self}, which cannot run the task ({reason}); make room on that node, or change the service's requirements"
+        )
+    }
+}
+
+// === impl Obstacle ===
+
+impl Obstacle {
+    /// Returns true if the node is lost to every service.
+    fn is_node_loss(self) -> bool {
+        matches!(self, Obstacle::Removed | Obstacle::Drained | Obstacle::Down)
+    }
+
+    /// Returns true if `start-empty` moves the task.
+    fn allows_failover(self) -> bool {
+        self.is_node_loss() || self == Obstacle::Excluded
+    }
+
+    /// The status of the pending task. `waiting` are the services that would have to choose `start-empty`.
+    fn explain(self, location: &Location, waiting: &[ServiceName]) -> String {
+        let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
+        let (state, remedy) = match self {
+            Obstacle::Removed => ("was removed from the swarm", "join that host again"),
+            Obstacle::Excluded => ("does not match the service's constraints or platform", "allow that node"),
+            Obstacle::Drained => ("is drained", activate.as_str()),
+            Obstacle::Down => ("is down", "bring the node back"),
+            Obstacle::Paused => ("is paused", activate.as_str()),
+            Obstacle::NotReady => ("is not ready", "the task starts when the node reconnects"),
+        };
+        let start_empty = if self.allows_failover() { start_empty_remedy(waiting) } else { String::new() };
+        format!("{location}, which {state}; {remedy}{start_empty}")
+    }
+}

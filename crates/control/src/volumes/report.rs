@@ -1,0 +1,206 @@
+//! Warnings and explanations about volumes for `info`, deployments, plans and `service why`.
+
+use super::locator::{Locator, Target, host};
+use super::pinned;
+use super::record::{Evidence, blocking_manager, observe, on_node_loss};
+use crate::slot::Slots;
+use model::{
+    Concurrency, LocalMount, Mode, OnNodeLoss, Place, Service, ServiceId, ServiceSpec, UpdateConfig, UpdateOrder,
+    VolumeName,
+};
+use std::collections::BTreeSet;
+use store::{Change, Object, ObjectId, Snapshot, Transaction};
+
+/// Lines of one kind in a response.
+const LINES_MAX: usize = 10;
+/// Slots of a service whose volumes are checked for a warning when the service changes.
+const SLOTS_CHECKED_MAX: u64 = 1000;
+
+/// Warnings about the swarm as a whole, for `info`.
+pub fn swarm_warnings(snapshot: &Snapshot) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if fails_over_by_default(snapshot, None) {
+        warnings.push(format!(
+            "WARNING: This swarm was created by an earlier release: when a node is down or drained, its tasks start on another \
+             node without the data in their local volumes. {POLICY_REMEDY}, or set the policy to start-empty to keep this behavior."
+        ));
+    }
+    if let Some(description) = blocking_manager(snapshot).and_then(|node| node.description.as_ref()) {
+        warnings.push(format!(
+            "WARNING: The locations of volumes are not recorded while manager {} runs an earlier release. Upgrade or demote it.",
+            description.hostname
+        ));
+    }
+    warnings
+}
+
+const POLICY_REMEDY: &str =
+    "To wait for the node instead, run `swarmlite swarm update --policy volume-on-node-loss=wait`";
+
+/// Returns true if tasks fail over only because the swarm is older than the setting.
+fn fails_over_by_default(snapshot: &Snapshot, service: Option<&ServiceSpec>) -> bool {
+    snapshot.cluster().is_some_and(|cluster| {
+        cluster.spec.initial_on_node_loss == OnNodeLoss::StartEmpty
+            && OnNodeLoss::chosen(service, Some(cluster)).is_none()
+    })
+}
+
+/// Warnings for a service that was just created or updated.
+pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
+    let mut warnings = settings_warnings(snapshot, service);
+    let (name, mut locator) = (&service.spec.name, Locator::new(snapshot));
+    let slots = service.spec.replicas().unwrap_or_else(|| service.spec.mode.completions()).min(SLOTS_CHECKED_MAX);
+    let placement = (1..=slots).filter_map(|slot| {
+        let volumes = pinned_in_slot(service, slot);
+        let decision = locator.decide(service, &service.spec.task, volumes);
+        match decision.target {
+            Target::Blocked(reason) => Some(format!("new tasks of service {name} will stay pending: {reason}")),
+            _ => decision.abandoned.first().map(|old| format!("service {name} will start without its data: {old}")),
+        }
+    });
+    warnings.extend(placement.take(LINES_MAX));
+    warnings
+}
+
+/// The pinned volumes of a new task in the slot, counted from 1. The slots of a job start at 0.
+fn pinned_in_slot(service: &Service, slot: u64) -> impl Iterator<Item = VolumeName> {
+    let mounts = service.local_mounts(slot - u64::from(service.spec.mode.is_job()));
+    mounts.filter(|mount| mount.is_pinned_in(&service.spec.mode)).map(|mount| mount.name)
+}
+
+/// Warnings about settings that cause concurrent writers, diverging copies, or an unintended failover.
+fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
+    let (spec, name) = (&service.spec, &service.spec.name);
+    let mounts: Vec<LocalMount> = service.local_mounts(1).collect();
+    let writable = || mounts.iter().filter(|mount| !mount.read_only);
+    let mut warnings = Vec::new();
+    if let Some(LocalMount { name: volume, .. }) = writable().next() {
+        let starts_first =
+            |config: &Option<UpdateConfig>| config.as_ref().is_some_and(|c| c.order == UpdateOrder::StartFirst);
+        for (what, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
+            if starts_first(config) && !spec.mode.is_job() {
+                warnings.push(format!(
+                    "service {name} has the {what} order start-first, so its old and new tasks write to volume {volume} \
+                     concurrently, which can corrupt a database; use stop-first unless the application supports this"
+                ));
+            }
+        }
+        if spec.cron.as_ref().is_some_and(|cron| cron.concurrency == Concurrency::Allow) {
+            warnings.push(format!(
+                "runs of job {name} can overlap and write to volume {volume} concurrently; set swarmlite.cron.concurrency to \
+                 forbid unless the application supports this"
+            ));
+        }
+    }
+    // The next two describe ordinary setups as well, so they are reported only by the change that introduces them.
+    let had_mount = |volume: &VolumeName| {
+        let before = service.previous_spec.clone().map(|spec| Service { spec, ..service.clone() });
+        before.is_some_and(|before| {
+            before.spec.mode.has_single_slot() == spec.mode.has_single_slot()
+                && before.local_mounts(1).any(|mount| mount.name == *volume && !mount.read_only)
+        })
+    };
+    let introduced = writable().take(LINES_MAX).filter(|mount| !had_mount(&mount.name));
+    warnings.extend(introduced.filter_map(|mount| sharing_warning(snapshot, service, mount)));
+    if let Some(mount) = mounts.iter().find(|mount| mount.is_pinned_in(&spec.mode))
+        && fails_over_by_default(snapshot, Some(spec))
+    {
+        warnings.push(format!(
+            "if the node of volume {} is down or drained, service {name} starts on another node without its data, because this \
+             swarm was created by an earlier release. {POLICY_REMEDY}, or give the service the label {}=wait",
+            mount.name,
+            OnNodeLoss::LABEL
+        ));
+    }
+    warnings
+}
+
+/// A warning if other tasks write to a volume of the same name.
+fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -> Option<String> {
+    let (name, volume, mode) = (&service.spec.name, &mount.name, &service.spec.mode);
+    if !mount.is_pinned_in(mode) {
+        return matches!(mode, Mode::Replicated { .. }).then(|| {
+            format!(
+                "the replicas of service {name} use one volume name, {volume}: each node has a separate copy, replicas on the same \
+                 node write to it concurrently, and a replica that moves leaves its data behind; add {{{{.Task.Slot}}}} to the \
+                 name to give each replica a volume that it stays with"
+            )
+        });
+    }
+    let writes = |other: &Service| other.local_mounts(1).any(|m| m.name == *volume && !m.read_only);
+    let id = ObjectId::from(volume);
+    let mut others = snapshot.services_naming(&id).filter(|other| other.id != service.id);
+    let other = others.find(|other| other.spec.replicas() != Some(0) && writes(other))?;
+    Some(format!(
+        "services {name} and {} both mount volume {volume} read-write and can write to it concurrently; mount it read-only in one \
+         of them unless the applications support this",
+        other.spec.name
+    ))
+}
+
+/// Lines for `service why`: the location of the service's volumes, and other copies of them.
+pub(crate) fn describe(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Vec<String> {
+    let name = &service.spec.name;
+    let on_loss = match on_node_loss(snapshot, service) {
+        OnNodeLoss::Wait => "waits for it",
+        OnNodeLoss::StartEmpty => "starts on another node without the data",
+    };
+    let numbers = slots.keys().filter_map(|key| if let Place::Number(n) = key.place { Some(n) } else { None });
+    let mounts = [1].into_iter().chain(numbers.take(LINES_MAX)).flat_map(|slot| service.local_mounts(slot));
+    let volumes: BTreeSet<VolumeName> = mounts.filter(|m| m.is_pinned_in(&service.spec.mode)).map(|m| m.name).collect();
+    let mut lines = Vec::new();
+    for volume in volumes.iter().take(LINES_MAX).map(|volume| observe(snapshot, volume, Evidence::Started)) {
+        let Some(own) = volume.copy_of(name) else { continue };
+        let id = &volume.id;
+        lines
+            .push(format!("volume {id} is on node {}; if that node is down or drained, the task {on_loss}", host(own)));
+        for copy in volume.copies.iter().filter(|copy| copy.node != own.node).take(LINES_MAX) {
+            lines.push(match copy.services.first() {
+                None => format!("node {} has an older copy of volume {id}, which is no longer used", host(copy)),
+                Some(other) => format!("node {} has a separate copy of volume {id}, of service {other}", host(copy)),
+            });
+        }
+    }
+    lines
+}
+
+/// The notes and the warnings of a plan that leads from `base` through `changed` to `end`.
+pub(crate) fn forecast<'a>(
+    [base, changed, end]: [&Snapshot; 3],
+    transactions: &[Transaction],
+    concerned: impl Iterator<Item = &'a ServiceId>,
+) -> (Vec<String>, Vec<String>) {
+    let (mut kept, mut abandoned) = (BTreeSet::new(), BTreeSet::new());
+    let mut locator = Locator::new(base);
+    for service in concerned.filter_map(|id| end.service(id)) {
+        let name = &service.spec.name;
+        let is_new = |task: &model::Task| base.task(&task.id).is_none_or(|before| before.node_id.is_none());
+        for task in end.tasks_of_service(&service.id).filter(|task| task.is_active() || is_new(task)) {
+            let Some(node) = &task.node_id else { continue };
+            for volume in pinned(task, &service.spec.mode) {
+                let Some(old) = locator.locate(name, &task.spec, volume) else { continue };
+                if old.copy.node == *node {
+                    kept.insert(format!("{name}.{} stays with its data: {old}", task.slot));
+                } else {
+                    abandoned.insert(format!("{name}.{} would start without its data: {old}", task.slot));
+                }
+            }
+        }
+    }
+    let mut warnings = bounded(abandoned, "more tasks would start without their data");
+    for change in transactions.iter().flat_map(|transaction| &transaction.changes) {
+        // A rebalance changes the service too, but not its settings.
+        if let Change::Put(Object::Service(service)) = change
+            && base.service(&service.id).is_none_or(|before| before.spec != service.spec)
+        {
+            warnings.extend(settings_warnings(changed, service));
+        }
+    }
+    (bounded(kept, "more volumes keep their tasks in place"), warnings)
+}
+
+/// The first lines, followed by the number of omitted ones.
+fn bounded(lines: BTreeSet<String>, rest: &str) -> Vec<String> {
+    let omitted = lines.len().checked_sub(LINES_MAX).filter(|count| *count > 0);
+    lines.into_iter().take(LINES_MAX).chain(omitted.map(|count| format!("{count} {rest}"))).collect()
+}

@@ -1,0 +1,127 @@
+//! S37: a task that waits for its volume never gets another node.
+//!
+//! The witness ignores the stored volume records and remembers where tasks ran, so it also notices a record that is missing or wrong.
+
+use crate::Violation;
+use model::{NodeId, NodeState, OnNodeLoss, Role, Service, ServiceName, Task, Timestamp, VolumeName};
+use std::collections::{BTreeMap, BTreeSet};
+use store::{Commit, Object, Snapshot};
+
+/// Observes every commit of a log in order, and remembers which node has the data of each volume.
+#[derive(Debug, Clone, Default)]
+pub struct VolumeWitness {
+    volumes: BTreeMap<VolumeName, History>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct History {
+    /// The nodes that ever had a task with the volume.
+    visited: BTreeSet<NodeId>,
+    /// The node with each service's data, while that is beyond doubt.
+    homes: BTreeMap<ServiceName, Home>,
+}
+
+#[derive(Debug, Clone)]
+struct Home {
+    node: NodeId,
+    hostname: String,
+    since: Timestamp,
+}
+
+impl VolumeWitness {
+    /// S37: a task whose volume belongs to one slot is placed on the node where its service last ran with that volume, even if the
+    /// service was removed and created again in between. Only `start-empty` allows another node, and only when the node is lost.
+    /// A service that is new to a volume gets a node that already has it.
+    // Promise: S37
+    pub fn observe(&mut self, before: &Snapshot, commit: &Commit, after: &Snapshot) -> Vec<Violation> {
+        let mut violations = Vec::new();
+        for delta in &commit.deltas {
+            let old = if let Some(Object::Task(old)) = &delta.before { Some(old) } else { None };
+            match &delta.after {
+                Some(Object::Service(service)) => self.forget_shared(service),
+                Some(Object::Task(task)) if task.spec.has_local_volumes() => {
+                    if old.is_none_or(|old| old.node_id.is_none()) {
+                        violations.extend(self.placed(before, task));
+                    }
+                    if task.status.running_at.is_some() && old.is_none_or(|old| old.status.running_at.is_none()) {
+                        self.ran(after, task);
+                    }
+                }
+                _ => {}
+            }
+        }
+        violations
+    }
+
+    /// Several replicas with one volume name have no single home.
+    fn forget_shared(&mut self, service: &Service) {
+        let has_slots = service.local_mounts(1).all(|mount| mount.per_slot) && service.spec.task.has_local_volumes();
+        if !service.spec.mode.has_single_slot() && !has_slots {
+            self.volumes.values_mut().for_each(|history| drop(history.homes.remove(&service.spec.name)));
+        }
+    }
+
+    fn placed(&mut self, before: &Snapshot, task: &Task) -> Vec<Violation> {
+        let (Some(node), Some(service)) = (&task.node_id, before.service(&task.service_id)) else { return Vec::new() };
+        let waits = OnNodeLoss::of(&service.spec, before.cluster().map(AsRef::as_ref)) == OnNodeLoss::Wait;
+        // With `start-empty`, a task whose volumes are on different nodes has to leave one of them.
+        let has_one_volume = task.local_mounts().count() == 1;
+        let mut violations = Vec::new();
+        for mount in task.local_mounts() {
+            let history = self.volumes.entry(mount.name.clone()).or_default();
+            let is_first_visit = history.visited.insert(node.clone());
+            if !mount.is_pinned_in(&service.spec.mode) {
+                continue;
+            }
+            let shared = || history.homes.values().next().filter(|_| waits && is_first_visit);
+            let home = history.homes.get(&task.service_name).or_else(shared);
+            let home = home.filter(|home| home.node != *node && !home.has_rejoined_as(before, node));
+            if let Some(home) = home.filter(|home| waits || has_one_volume && !home.is_lost_to(before, task)) {
+                let (id, volume, home) = (&task.id, &mount.name, &home.node);
+                let what = format!("task {id} was placed on node {node}, but its volume {volume} is on node {home}");
+                violations.push(Violation::new("S37", what));
+            }
+            // A failover can take the other services of the volume along.
+            history.homes.retain(|_, home| home.node == *node);
+        }
+        violations
+    }
+
+    fn ran(&mut self, after: &Snapshot, task: &Task) {
+        let node = task.node_id.as_ref().and_then(|id| after.node(id));
+        let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
+        // Nothing is recorded while a manager of an earlier release is in the swarm.
+        let is_recorded =
+            after.nodes().all(|n| n.knows_volumes() || n.manager.is_none() && n.spec.role == Role::Worker);
+        for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {
+            let homes = &mut self.volumes.entry(mount.name.clone()).or_default().homes;
+            homes.retain(|_, home| home.node == node.id);
+            let is_contested = after.tasks_mounting(&mount.name).any(|t| t.is_active() && t.node_id != task.node_id);
+            if task.is_wanted() && is_recorded && !is_contested {
+                let hostname = node.description.as_ref().map(|d| d.hostname.clone()).unwrap_or_default();
+                homes.insert(
+                    task.service_name.clone(),
+                    Home { node: node.id.clone(), hostname, since: task.meta.created_at },
+                );
+            }
+        }
+    }
+}
+
+impl Home {
+    fn is_lost_to(&self, snapshot: &Snapshot, task: &Task) -> bool {
+        snapshot.node(&self.node).is_none_or(|node| {
+            let is_excluded =
+                task.spec.placement.as_ref().is_some_and(|p| !p.is_met_by(node) || !p.allows_platform_of(node));
+            is_excluded || node.status.state == NodeState::Down || node.spec.availability == model::Availability::Drain
+        })
+    }
+
+    fn has_rejoined_as(&self, snapshot: &Snapshot, id: &NodeId) -> bool {
+        let is_away = snapshot.node(&self.node).is_none_or(|old| old.status.state == NodeState::Down);
+        let newer = snapshot.node(id).filter(|node| is_away && node.meta.created_at > self.since);
+        newer
+            .and_then(|node| node.description.as_ref())
+            .is_some_and(|d| !d.hostname.is_empty() && d.hostname == self.hostname)
+    }
+}

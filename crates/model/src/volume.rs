@@ -1,0 +1,314 @@
+//! Named local volumes: which mounts tie a task to a node, and the record of the nodes that hold their data.
+
+use crate::text::checked_text;
+use crate::{
+    Cluster, Meta, Mode, Mount, MountKind, Node, NodeId, Service, ServiceId, ServiceName, ServiceSpec, Task, TaskSpec,
+    TaskState, Template, TemplateValue, Timestamp, limits,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// File system types of the `local` driver that keep no data on the node's disk.
+const NON_LOCAL_TYPES: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "smbfs", "ceph", "glusterfs", "tmpfs"];
+
+/// The name of a volume after template expansion.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VolumeName(Arc<str>);
+checked_text!(VolumeName, 0);
+
+/// A string that no engine accepts as the name of a local volume.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid volume name: it must have 1 to {} bytes", limits::FILE_NAME_BYTES_MAX)]
+pub struct InvalidVolumeName;
+
+/// The record of where a named local volume has data. It outlives the services that use the volume.
+///
+/// Every engine has a separate namespace for volumes, so one name can have a different copy on each node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Volume {
+    /// The volume's name.
+    pub id: VolumeName,
+    /// Version and times.
+    pub meta: Meta,
+    /// The known copies, oldest first, at most one for each node.
+    pub copies: Vec<VolumeCopy>,
+}
+
+/// The data of a volume on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeCopy {
+    /// The node, which may have been removed since.
+    pub node: NodeId,
+    /// The node's host name, kept for messages and to recognize the host if it joins again.
+    pub hostname: String,
+    /// The id of the node's engine, kept to recognize the host if it joins again. Empty if the node reported none.
+    pub engine_id: String,
+    /// The creation time of the first task that used this copy.
+    pub since: Timestamp,
+    /// The services whose current data this is, including removed ones. Empty for an outdated copy that a failover left behind.
+    pub services: BTreeSet<ServiceName>,
+}
+
+/// A mount of a named volume that keeps its data on the node's disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalMount {
+    /// The volume.
+    pub name: VolumeName,
+    /// True when the name is a template that gives each slot a separate volume.
+    pub per_slot: bool,
+    /// True when the task cannot write to the volume.
+    pub read_only: bool,
+}
+
+/// The behavior of a task when the node that holds its volume is down, drained, removed, or excluded by constraints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OnNodeLoss {
+    /// The task stays pending until the node returns.
+    Wait,
+    /// The task starts on another node without its data.
+    StartEmpty,
+}
+
+/// The values that a templated volume name can use before the task has a node.
+#[derive(Clone, Copy)]
+struct NameContext<'a> {
+    service_id: &'a ServiceId,
+    service_name: &'a ServiceName,
+    labels: Option<&'a BTreeMap<String, String>>,
+    slot: u64,
+}
+
+// === impl VolumeName ===
+
+impl VolumeName {
+    /// The name as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl std::str::FromStr for VolumeName {
+    type Err = InvalidVolumeName;
+    fn from_str(text: &str) -> Result<Self, InvalidVolumeName> {
+        let fits = (1..=limits::FILE_NAME_BYTES_MAX).contains(&text.len());
+        fits.then(|| VolumeName(text.into())).ok_or(InvalidVolumeName)
+    }
+}
+
+// === impl Volume ===
+
+impl Volume {
+    /// The copy that has the service's current data.
+    pub fn copy_of(&self, service: &ServiceName) -> Option<&VolumeCopy> {
+        self.copies.iter().find(|copy| copy.services.contains(service))
+    }
+}
+
+// === impl VolumeCopy ===
+
+impl VolumeCopy {
+    /// Returns true if the node reports the host name and the engine that this copy has on record.
+    pub fn matches_host(&self, node: &Node) -> bool {
+        node.description.as_ref().is_some_and(|d| d.hostname == self.hostname && d.engine.id == self.engine_id)
+    }
+}
+
+// === impl LocalMount ===
+
+impl LocalMount {
+    /// Returns true if the volume belongs to one slot of a service in this mode, which ties the slot to the volume's node.
+    pub fn is_pinned_in(&self, mode: &Mode) -> bool {
+        mode.has_single_slot() || self.per_slot && !mode.is_global()
+    }
+}
+
+impl Mode {
+    /// Returns true for at most one replica, and for a replicated job with at most one completion.
+    pub fn has_single_slot(&self) -> bool {
+        matches!(self, Mode::Replicated { replicas: 0 | 1 } | Mode::ReplicatedJob { total_completions: 0 | 1, .. })
+    }
+}
+
+// === impl OnNodeLoss ===
+
+impl OnNodeLoss {
+    /// The service label that selects the behavior.
+    pub const LABEL: &str = "swarmlite.volume.on-node-loss";
+    /// The swarm label that sets the default.
+    pub const POLICY_LABEL: &str = "swarmlite.policy.volume-on-node-loss";
+    /// The values of both labels.
+    pub const VALUES: [(&str, OnNodeLoss); 2] = [("wait", OnNodeLoss::Wait), ("start-empty", OnNodeLoss::StartEmpty)];
+
+    /// The behavior that applies to a service.
+    pub fn of(service: &ServiceSpec, cluster: Option<&Cluster>) -> OnNodeLoss {
+        let initial = cluster.map_or(OnNodeLoss::Wait, |c| c.spec.initial_on_node_loss);
+        OnNodeLoss::chosen(Some(service), cluster).unwrap_or(initial)
+    }
+
+    /// The behavior that a label of the service or of the swarm selects.
+    ///
+    /// The labels are the stored form: an older manager that rewrites an object keeps its labels but drops fields it does not know.
+    pub fn chosen(service: Option<&ServiceSpec>, cluster: Option<&Cluster>) -> Option<OnNodeLoss> {
+        let of_service = service.and_then(|s| s.labels.get(Self::LABEL));
+        let text = of_service.or_else(|| cluster?.spec.labels.get(Self::POLICY_LABEL))?;
+        Self::VALUES.iter().find(|(word, _)| *word == text.trim()).map(|(_, value)| *value)
+    }
+
+    /// The behavior of swarms that were created before this setting existed.
+    pub(crate) fn legacy() -> OnNodeLoss {
+        OnNodeLoss::StartEmpty
+    }
+
+    pub(crate) fn is_legacy(&self) -> bool {
+        *self == OnNodeLoss::legacy()
+    }
+}
+
+// === the mounts of tasks and services ===
+
+impl Mount {
+    /// Returns true for a named volume of the `local` driver that is neither a network file system nor a tmpfs.
+    pub fn is_local_volume(&self) -> bool {
+        let option = |key: &str| self.volume_driver_opts.get(key).map_or("", String::as_str);
+        self.kind == MountKind::Volume
+            && !self.source.is_empty()
+            && matches!(self.volume_driver.as_str(), "" | "local")
+            && !NON_LOCAL_TYPES.iter().any(|kind| option("type").eq_ignore_ascii_case(kind))
+            && !option("o").split(',').any(|flag| flag.starts_with("addr="))
+    }
+}
+
+impl TaskSpec {
+    /// Returns true if the container mounts a named local volume.
+    pub fn has_local_volumes(&self) -> bool {
+        self.container().is_some_and(|c| c.mounts.iter().any(Mount::is_local_volume))
+    }
+
+    fn local_mounts<'a>(&'a self, context: NameContext<'a>) -> impl Iterator<Item = LocalMount> {
+        let mounts = self.container().into_iter().flat_map(|c| &c.mounts);
+        mounts.filter(|m| m.is_local_volume()).filter_map(move |m| context.resolve(m))
+    }
+}
+
+impl Task {
+    /// The task's named local volumes, except those whose name depends on the node or on the task's id.
+    pub fn local_mounts(&self) -> impl Iterator<Item = LocalMount> {
+        let labels = self.inherited.as_ref().map(|i| &i.service_labels);
+        let (service_id, service_name) = (&self.service_id, &self.service_name);
+        self.spec.local_mounts(NameContext { service_id, service_name, labels, slot: self.slot })
+    }
+
+    /// Returns true if the node reported that the container was started, so it may have written to its volumes.
+    pub fn has_started(&self) -> bool {
+        let status = &self.status;
+        matches!(status.state, TaskState::Starting | TaskState::Running | TaskState::Complete)
+            || status.running_at.is_some()
+            || status.state == TaskState::Failed && status.container.as_ref().is_some_and(|c| c.exit_code.is_some())
+    }
+}
+
+impl Service {
+    /// The named local volumes that a new task in the slot would mount.
+    pub fn local_mounts(&self, slot: u64) -> impl Iterator<Item = LocalMount> {
+        let (service_id, service_name) = (&self.id, &self.spec.name);
+        self.spec.task.local_mounts(NameContext { service_id, service_name, labels: Some(&self.spec.labels), slot })
+    }
+}
+
+// === impl NameContext ===
+
+impl NameContext<'_> {
+    fn resolve(self, mount: &Mount) -> Option<LocalMount> {
+        let read_only = mount.read_only;
+        if !mount.source.contains("{{") {
+            return Some(LocalMount { name: mount.source.parse().ok()?, per_slot: false, read_only });
+        }
+        let template = Template::parse(mount.source.as_bytes()).ok()?;
+        let name = self.expand(&template)?;
+        // A condition can give many slots the same name, so compare results instead of looking for `.Task.Slot`.
+        let per_slot = NameContext { slot: u64::MAX, ..self }.expand(&template).is_none_or(|other| other != name);
+        Some(LocalMount { name: name.parse().ok()?, per_slot, read_only })
+    }
+
+    /// Expands the template as [`crate::NodeFacts::value`] does. Returns `None` if that needs the node or the task's id.
+    fn expand(self, template: &Template) -> Option<String> {
+        let label = |key: &String| self.labels.and_then(|labels| labels.get(key)).cloned();
+        let value = |value: &TemplateValue| match value {
+            TemplateValue::ServiceId => Some(self.service_id.to_string()),
+            TemplateValue::ServiceName => Some(self.service_name.to_string()),
+            TemplateValue::ServiceLabel(key) => Some(label(key).unwrap_or_default()),
+            TemplateValue::RequiredServiceLabel(key) => label(key),
+            // Slot 0 expands to the node's id.
+            TemplateValue::TaskSlot if self.slot != 0 => Some(self.slot.to_string()),
+            _ => None,
+        };
+        let fits = |text: &String| text.len() <= limits::FILE_NAME_BYTES_MAX;
+        let bytes = template.render(|v| value(v).filter(fits).map(String::into_bytes).ok_or(())).ok()?;
+        String::from_utf8(bytes).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ContainerSpec, NodeFacts, testing};
+
+    fn task(slot: u64, mount: Mount) -> Task {
+        let runtime = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() }.into();
+        Task { slot, spec: Arc::new(TaskSpec { runtime, ..TaskSpec::default() }), ..testing::task() }
+    }
+
+    fn named(source: &str) -> Mount {
+        Mount { source: source.into(), target: "/data".into(), ..Mount::default() }
+    }
+
+    #[test]
+    fn only_volumes_on_the_nodes_disk_are_local() {
+        let with = |options: &[(&str, &str)]| Mount {
+            volume_driver_opts: options.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
+            ..named("data")
+        };
+        for (mount, is_local) in [
+            (named("data"), true),
+            (Mount { volume_driver: "local".into(), ..named("data") }, true),
+            (with(&[("type", "none"), ("o", "bind"), ("device", "/srv/data")]), true),
+            (with(&[("type", "ext4"), ("device", "/dev/sdb1")]), true),
+            (named(""), false),
+            (Mount { kind: MountKind::Bind, ..named("/srv") }, false),
+            (Mount { volume_driver: "rexray".into(), ..named("data") }, false),
+            (with(&[("type", "nfs4")]), false),
+            (with(&[("type", "CIFS")]), false),
+            (with(&[("type", "tmpfs")]), false),
+            (with(&[("type", "other"), ("o", "rw,addr=10.0.0.1")]), false),
+        ] {
+            assert_eq!(mount.is_local_volume(), is_local, "{mount:?}");
+        }
+    }
+
+    #[test]
+    fn templated_names_match_the_agents_expansion() {
+        let first_only = r#"{{if eq .Task.Slot "1"}}primary{{else}}replica{{end}}"#;
+        for (source, slot, expected) in [
+            ("data", 2, Some(("data", false))),
+            ("{{.Service.Name}}-data", 2, Some(("web-data", false))),
+            ("data-{{.Task.Slot}}", 2, Some(("data-2", true))),
+            (first_only, 1, Some(("primary", true))),
+            (first_only, 2, Some(("replica", false))),
+            ("data-{{.Task.Slot}}", 0, None),
+            ("data-{{.Node.Hostname}}", 1, None),
+            ("data-{{.Task.ID}}", 1, None),
+            ("{{.Service.Labels.missing}}", 1, None),
+            ("{{", 1, None),
+            (&"x".repeat(256), 1, None),
+        ] {
+            let task = task(slot, named(source));
+            let found = task.local_mounts().next();
+            assert_eq!(found.as_ref().map(|m| (m.name.as_str(), m.per_slot)), expected, "{source}");
+            if let Some(found) = found {
+                let filled = NodeFacts::from(&testing::node("h1")).filled(&task, task.spec.container().unwrap());
+                assert_eq!(filled.unwrap().mounts[0].source, found.name.as_str());
+            }
+        }
+    }
+}
