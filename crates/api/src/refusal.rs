@@ -100,6 +100,12 @@ fn in_dockers_words(why: Refusal) -> Failure {
                 "cannot bind a published port to a host IP: node {node} runs an older release; upgrade or remove that node first"
             ),
         ),
+        Refusal::TooOldToManage(node) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "cannot promote node {node}: its release cannot read the swarm's volume records; upgrade it first"
+            ),
+        ),
         Refusal::TooManyTokens => Failure::rpc(
             Code::FailedPrecondition,
             format_args!(

@@ -34,5 +34,6 @@ mod strict_fields;
 mod support;
 mod swarm_ca;
 mod validate;
+mod volumes;
 mod watch;
 mod why;

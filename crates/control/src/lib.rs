@@ -35,6 +35,7 @@ pub mod renewal;
 pub mod routing;
 pub mod scheduler;
 pub mod tunnel_keys;
+pub mod volumes;
 pub mod why;
 
 mod address;
@@ -114,5 +115,6 @@ pub fn reconcile_with(
         service::reconcile(&mut planner, &id);
     }
     grants::prune(&mut planner);
+    volumes::prune(&mut planner);
     planner.finish()
 }

@@ -27,6 +27,7 @@ mod scenarios;
 mod script;
 mod standby;
 mod update;
+mod volumes;
 mod way;
 mod why;
 mod world;

@@ -46,6 +46,7 @@ mod task;
 mod template;
 mod text;
 mod usage;
+mod volume;
 
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, OpenOrder};
 pub use after::{Earlier, Until, Waits};
@@ -103,3 +104,4 @@ pub use service::{
 pub use task::{ContainerStatus, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use usage::{Holding, HostPort, NodeUsage};
+pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, Volume, VolumeCopy, VolumeName};

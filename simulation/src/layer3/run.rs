@@ -78,6 +78,8 @@ pub enum Bug {
     ReuseAddresses,
     /// Nodes send new connections to tasks that do not run yet.
     OfferEarly,
+    /// A task that should wait for the node of its volume starts on another node.
+    AbandonVolumes,
 }
 
 /// How to run.
@@ -147,7 +149,7 @@ struct Shape {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 13] = [
+    pub const ALL: [Bug; 14] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -161,6 +163,7 @@ impl Bug {
         Bug::PlansTravel,
         Bug::ReuseAddresses,
         Bug::OfferEarly,
+        Bug::AbandonVolumes,
     ];
 
     /// Its name on the command line.
@@ -179,6 +182,7 @@ impl Bug {
             Bug::PlansTravel => "plans-travel",
             Bug::ReuseAddresses => "reuse-addresses",
             Bug::OfferEarly => "offer-early",
+            Bug::AbandonVolumes => "abandon-volumes",
         }
     }
 
@@ -186,6 +190,7 @@ impl Bug {
     pub fn layer(self) -> u8 {
         match self {
             Bug::IgnoreParallelism | Bug::KeepDrained | Bug::PlansTravel | Bug::ReuseAddresses => 2,
+            Bug::AbandonVolumes => 2,
             _ => 3,
         }
     }
@@ -205,6 +210,7 @@ impl Bug {
             | Bug::KeepDrained
             | Bug::PlansTravel
             | Bug::ReuseAddresses
+            | Bug::AbandonVolumes
             | Bug::OfferEarly => &[],
         }
     }
@@ -228,6 +234,7 @@ impl Bug {
             Bug::IgnoreParallelism => canaries.control.ignore_parallelism = BugSwitch::ON,
             Bug::KeepDrained => canaries.control.keep_drained = BugSwitch::ON,
             Bug::ReuseAddresses => canaries.control.reuse_addresses = BugSwitch::ON,
+            Bug::AbandonVolumes => canaries.control.abandon_volumes = BugSwitch::ON,
             Bug::OfferEarly => canaries.dispatcher.offer_early = BugSwitch::ON,
         }
         canaries

@@ -3,8 +3,8 @@
 
 use docker_api::{Failure, GoDuration, ram_in_bytes};
 use model::{
-    Backoff, ClusterPolicy, Concurrency, CronSpec, Device, DockerSocket, Gpus, HostAccess, Mode, ServiceName, Until,
-    UpdateBy, limits,
+    Backoff, ClusterPolicy, Concurrency, CronSpec, Device, DockerSocket, Gpus, HostAccess, Mode, OnNodeLoss,
+    ServiceName, Until, UpdateBy, limits,
 };
 use routes::{BODY_LABEL, Limits, OwnRoute, ROUTE_LABEL, TIMEOUT_LABEL};
 use std::collections::BTreeMap;
@@ -52,6 +52,7 @@ const OTHERS: [&str; 16] = [
     GPUS,
     DOCKER_SOCKET,
     UpdateBy::LABEL,
+    OnNodeLoss::LABEL,
 ];
 
 /// How late a run may still start, unless the service says otherwise.
@@ -90,6 +91,7 @@ pub(super) fn extensions(
     let has_traefik_routes = takes_traefiks && !mode.is_job() && asks();
     let labels = Labels::of("service", labels);
     labels.check_known(&[&OF_A_SCHEDULE[..], &OTHERS].concat())?;
+    labels.word(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
     Ok(Extensions {
         cron: cron(&labels, mode)?,
         backoff: backoff(&labels)?,

@@ -71,6 +71,7 @@ pub(crate) fn add(whole: &mut Forecast, more: Forecast) {
             more.notes.into_iter().filter(|n| is_of_service(n) && !whole.notes.contains(n)).collect();
         whole.notes.extend(warnings);
     }
+    whole.warnings.extend(more.warnings);
     whole.changes |= more.changes;
     whole.objects.extend(more.objects);
     for step in more.steps {
@@ -132,6 +133,9 @@ pub(crate) fn text(forecast: &Forecast) -> String {
     }
     if !forecast.notes.is_empty() {
         parts.push(forecast.notes.iter().map(|n| format!("Note: {n}\n")).collect());
+    }
+    if !forecast.warnings.is_empty() {
+        parts.push(forecast.warnings.iter().map(|w| format!("Warning: {w}\n")).collect());
     }
     parts.join("\n")
 }

@@ -9,6 +9,7 @@ mod remove;
 mod route_check;
 mod same;
 mod validate;
+mod volume_order;
 
 use crate::client::{ClientError, escape};
 use crate::commands::LsArgs;
