@@ -1,7 +1,7 @@
 //! The warning for updates that discard data in anonymous volumes.
 
 use crate::dirty::Meanings;
-use model::{Service, limits};
+use model::{Service, TaskState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
@@ -13,7 +13,9 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
         return None;
     }
     let meanings = Meanings::default();
-    let started = snapshot.tasks_of_service(&service.id).filter(|t| t.holds_its_node() && !t.is_held_back());
+    let started = snapshot
+        .tasks_of_service(&service.id)
+        .filter(|t| matches!(t.status.state, TaskState::Starting | TaskState::Running));
     let replaced = started.filter(|t| !meanings.is_up_to_date(snapshot, service, t));
     let containers = replaced.filter_map(|t| t.status.container.as_ref());
     let paths: BTreeSet<&str> = containers.flat_map(|c| &c.anonymous_volumes).map(String::as_str).collect();

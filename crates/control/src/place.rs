@@ -40,8 +40,7 @@ pub(crate) fn place(context: &mut Context<'_>, slots: &mut Slots, planner: &mut 
     let mut fresh: Vec<&mut Item> = Vec::new();
     for slot in slots.values_mut() {
         // Beside a task that goes on (start-first) a new one starts at once, and cannot have what is still held.
-        let alone =
-            standby::handover(slot).is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
+        let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
         // It would run as soon as it has a node; but the node of what was there before is back, and that still runs.
         let would_run = |i: &Item| i.is_unplaced() && i.task.desired >= TaskState::Running;
         if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {

@@ -143,7 +143,7 @@ pub(crate) fn pause(service: &Service, failures: u32) -> Duration {
 /// Lets replacements run that have waited for their delay and for the end of what they replace.
 pub(crate) fn promote(context: &mut Context<'_>, slots: &mut Slots) {
     let of_runs = stopping_runs(context, slots);
-    for slot in slots.values_mut().filter(|s| crate::standby::handover(s).is_none()) {
+    for slot in slots.values_mut().filter(|s| s.handover().is_none()) {
         let Some(i) = slot.items.iter().rposition(|i| i.is_wanted() && i.task.desired == TaskState::Ready) else {
             continue;
         };

@@ -73,6 +73,12 @@ pub(crate) struct Next {
     pub(crate) failures: u32,
 }
 
+/// A running task and the standby that is to replace it.
+pub(crate) struct Handover<'a> {
+    pub(crate) old: &'a Task,
+    pub(crate) standby: &'a Task,
+}
+
 // === impl Item ===
 
 impl Item {
@@ -170,6 +176,14 @@ impl Slot {
     /// The newest task, whatever it does; it speaks for the slot.
     pub(crate) fn newest(&self) -> Option<&Item> {
         self.present().next_back()
+    }
+
+    /// Returns the slot's standby and the task that it replaces, if the slot has a standby.
+    pub(crate) fn handover(&self) -> Option<Handover<'_>> {
+        let wanted = || self.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref());
+        let standby = wanted().rfind(|t| t.is_held_back())?;
+        let old = wanted().find(|t| !t.is_held_back() && t.node_id.is_some())?;
+        Some(Handover { old, standby })
     }
 
     /// Adds the task that follows, not placed yet, with desired state `Ready`.

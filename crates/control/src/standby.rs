@@ -9,36 +9,22 @@ use crate::context::Context;
 use crate::plan::Planner;
 use crate::restart;
 use crate::scheduler::{Held, Request, Spread};
-use crate::slot::{Item, Slot, Slots, Stop};
+use crate::slot::{Handover, Item, Slot, Slots, Stop};
 use model::{NodeId, NodeState, Service, Task, TaskId, TaskState, UpdateState, limits};
-
-/// A running task and the standby that is to replace it.
-pub(crate) struct Handover<'a> {
-    pub(crate) old: &'a Task,
-    pub(crate) standby: &'a Task,
-}
-
-/// Returns the slot's standby and the task that it replaces, if the slot has a standby.
-pub(crate) fn handover(slot: &Slot) -> Option<Handover<'_>> {
-    let wanted = || slot.present().filter(|i| i.is_wanted()).map(|i| i.task.as_ref());
-    let standby = wanted().rfind(|t| t.is_held_back())?;
-    let old = wanted().find(|t| !t.is_held_back() && t.node_id.is_some())?;
-    Some(Handover { old, standby })
-}
 
 /// Returns the node that the slot's old task is about to leave, unless the standby was placed on the same node.
 pub(crate) fn vacated_node(slot: &Slot) -> Option<&NodeId> {
-    handover(slot).filter(|h| h.old.node_id != h.standby.node_id)?.old.node_id.as_ref()
+    slot.handover().filter(|h| h.old.node_id != h.standby.node_id)?.old.node_id.as_ref()
 }
 
 /// Returns the node that has both the slot's old task and its standby, which count as one task there.
 pub(crate) fn doubled_node(slot: &Slot) -> Option<&NodeId> {
-    handover(slot).filter(|h| h.old.node_id == h.standby.node_id)?.old.node_id.as_ref()
+    slot.handover().filter(|h| h.old.node_id == h.standby.node_id)?.old.node_id.as_ref()
 }
 
 /// Removes the tasks that standbys replace from the count, so that new tasks are spread as they will be after the update.
 pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut Spread) {
-    slots.values().filter_map(|slot| handover(slot)?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
+    slots.values().filter_map(|slot| slot.handover()?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
 }
 
 /// True when the service's updates can use standby tasks. Preparing a plugin already replaces the installed one.
@@ -57,7 +43,7 @@ pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots, service: &Se
     let state = service.current_update().map(|u| u.state);
     let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
     for slot in slots.values_mut() {
-        let Some(Handover { old, standby }) = handover(slot) else { continue };
+        let Some(Handover { old, standby }) = slot.handover() else { continue };
         if is_paused {
             stop(slot, &standby.id.clone());
         } else if can_start(context, standby) && restart::is_free(context, slot) {
@@ -82,7 +68,7 @@ pub(crate) fn resolve_deadlocks(
         return;
     }
     for slot in slots.values_mut() {
-        let Some(handover) = handover(slot).filter(|h| h.standby.node_id.is_none()) else { continue };
+        let Some(handover) = slot.handover().filter(|h| h.standby.node_id.is_none()) else { continue };
         let must_stop = match planner.attach(context.service) {
             // The subnet is full: the standby can only get the old task's address.
             Err(lack) => lack.is_held_by(handover.old),
@@ -119,7 +105,7 @@ fn may_block_another_service(
 
 /// True when the slot's newest task is a standby, or was one and has not started yet. `failed` selects the update's failed tasks.
 pub(crate) fn is_taking_over(context: &Context<'_>, slot: &Slot, failed: impl Fn(&Item) -> bool) -> bool {
-    if handover(slot).is_some() {
+    if slot.handover().is_some() {
         return true;
     }
     let is_starting = slot.newest().is_some_and(|i| i.is_wanted() && i.task.status.state < TaskState::Running);

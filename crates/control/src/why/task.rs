@@ -7,7 +7,6 @@ use crate::endpoint::lack;
 use crate::restart::{Ending, ending, goes_before, may_follow, pause};
 use crate::scheduler::{Held, Request};
 use crate::slot::{Item, Slot};
-use crate::standby;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };
@@ -22,7 +21,7 @@ pub(super) fn rejections(asking: &mut Asking<'_>, slot: &Slot, task: &Task) -> V
         return Vec::new();
     }
     // As the loops place it: it may have what those before it hold, unless it runs beside one.
-    let alone = standby::handover(slot).is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
+    let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
     let old = Held::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
     let request = Request::new(&task.spec, &task.host_ports);
     asking.view.rejections(&request, &asking.spread, task.for_node.as_ref(), &old)
@@ -64,7 +63,7 @@ fn wanted(asking: &Asking<'_>, slot: &Slot, task: &Task, rejected: &[Rejection])
     if is_away(asking.snapshot.node(node)) {
         return format!("node {name} is gone or down; another task is about to take its place");
     }
-    if let Some(handover) = standby::handover(slot) {
+    if let Some(handover) = slot.handover() {
         return match handover.standby.id == task.id {
             true => format!("{}{}", on_its_way(asking, task, &name), said(task)),
             false => format!("runs on node {name} until its replacement has its image and is ready to start"),
