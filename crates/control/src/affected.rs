@@ -157,7 +157,8 @@ fn decisive(node: &Node) -> impl PartialEq + '_ {
             d.resources,
             &d.generic,
             &engine.labels,
-            &engine.plugins, &engine.id,
+            &engine.plugins,
+            &engine.id,
             &d.no_networks,
             d.reads_format,
         )

@@ -21,8 +21,8 @@
 pub mod anonymous_volumes;
 pub mod authenticators;
 pub mod autopilot;
-pub mod certificate_use;
 pub mod certificate_health;
+pub mod certificate_use;
 pub mod certificates;
 pub mod change;
 pub mod driver;

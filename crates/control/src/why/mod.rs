@@ -3,8 +3,8 @@
 //! It asks the scheduler's own filters, and the clocks that the loops themselves ask, so that what it says is what they do.
 
 pub mod reach;
-mod route_health;
 mod resolve;
+mod route_health;
 mod routes;
 mod task;
 mod update;
