@@ -35,7 +35,7 @@ pub(super) const WHOSE_SOCKET: [(&str, DockerSocket); 2] =
 
 /// Those that only a service with a schedule may have.
 const OF_A_SCHEDULE: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
-const OTHERS: [&str; 16] = [
+const OTHERS: [&str; 17] = [
     SCHEDULE,
     BACKOFF,
     BACKOFF_MAX,
