@@ -59,6 +59,7 @@ mod room;
 mod service;
 mod slot;
 mod update;
+mod volume_location;
 mod words;
 
 pub use affected::{Key, affected, expand};

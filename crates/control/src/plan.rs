@@ -4,7 +4,7 @@ use crate::Canary;
 use crate::eligible::is_away;
 use crate::endpoint::{Given, Lack};
 use crate::scheduler::ClusterView;
-use crate::volumes::Locator;
+use crate::volume_location::Locator;
 use model::{
     Attachment, Availability, Move, NodeId, RebalancePolicy, Service, ServiceId, StopReason, Task, TaskSpec, TaskState,
     Timestamp, Volume, limits,

@@ -18,7 +18,7 @@ use crate::place::assign;
 use crate::plan::Planner;
 use crate::scheduler::{ClusterView, Request, Seat, Spread};
 use crate::slot::{self, Item, Next, Slot, Slots};
-use crate::volumes;
+use crate::volume_location::pinned;
 use model::{Mode, Move, NodeId, Preference, Progress, Rebalance, Service, SlotKey, Task, TaskState, limits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -135,7 +135,7 @@ struct Step {
 /// The first move that helps, those from the fullest nodes first.
 fn best(context: &Context<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<Step> {
     let tasks = active(slots);
-    if tasks.iter().any(|task| volumes::pinned(task, &context.service.spec.mode).next().is_some()) {
+    if tasks.iter().any(|task| pinned(task, &context.service.spec.mode).next().is_some()) {
         return None;
     }
     let view = planner.relieved_view();

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::slot::{self, Next, Slot, Slots, Stop};
-use crate::volumes::Locator;
+use crate::volume_location::Locator;
 use model::{Place, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 

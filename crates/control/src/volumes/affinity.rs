@@ -1,11 +1,10 @@
 //! Turns the location of a task's volumes into a request to the scheduler.
 
-use super::locator::{Decision, Location, Locator, Target};
-use super::pinned;
 use crate::context::Context;
 use crate::plan::Planner;
 use crate::scheduler::{ClusterView, Held, Placed, Request, Spread};
 use crate::slot::Slot;
+use crate::volume_location::{Decision, Location, Locator, Target, pinned};
 use model::{NodeId, Service, Task, TaskSpec};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};

@@ -1,9 +1,8 @@
 //! Warnings and explanations about volumes for `info`, deployments, plans and `service why`.
 
-use super::locator::{Locator, Target, host};
-use super::pinned;
-use super::record::{Evidence, blocking_manager, observe, on_node_loss};
+use super::record::blocking_manager;
 use crate::slot::Slots;
+use crate::volume_location::{Evidence, Locator, Target, host, observe, on_node_loss, pinned};
 use model::{
     Concurrency, LocalMount, Mode, OnNodeLoss, Place, Service, ServiceId, ServiceSpec, UpdateConfig, UpdateOrder,
     VolumeName,

@@ -7,7 +7,7 @@ use crate::endpoint::lack;
 use crate::restart::{Ending, ending, goes_before, may_follow, pause};
 use crate::scheduler::{Held, Request};
 use crate::slot::{Item, Slot};
-use crate::volumes::Target;
+use crate::volume_location::Target;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };

@@ -1,7 +1,7 @@
 //! Decides which node a task with pinned volumes may run on, and explains why a task has to wait.
 
+use super::observe::{Evidence, observe, on_node_loss, relocate};
 use super::pinned;
-use super::record::{Evidence, observe, on_node_loss, relocate};
 use model::{
     Availability, Mode, NodeId, NodeState, OnNodeLoss, Service, ServiceName, Task, TaskSpec, Volume, VolumeCopy,
     VolumeName,
@@ -59,7 +59,7 @@ impl<'a> Locator<'a> {
         Locator { snapshot, volumes: BTreeMap::new() }
     }
 
-    pub(super) fn volume(&mut self, name: &VolumeName) -> &mut Volume {
+    pub(crate) fn volume(&mut self, name: &VolumeName) -> &mut Volume {
         self.volumes.entry(name.clone()).or_insert_with(|| observe(self.snapshot, name, Evidence::Assigned))
     }
 
@@ -81,7 +81,7 @@ impl<'a> Locator<'a> {
     }
 
     /// Decides where a task with this spec and these pinned volumes may run.
-    pub(super) fn decide(
+    pub(crate) fn decide(
         &mut self,
         service: &Service,
         spec: &TaskSpec,
@@ -104,7 +104,7 @@ impl<'a> Locator<'a> {
     }
 
     /// The service's own copy of the volume, or else the copy of another service, preferably one that it can reach.
-    pub(super) fn locate(&mut self, service: &ServiceName, spec: &TaskSpec, name: VolumeName) -> Option<Location> {
+    pub(crate) fn locate(&mut self, service: &ServiceName, spec: &TaskSpec, name: VolumeName) -> Option<Location> {
         let snapshot = self.snapshot;
         let volume = &*self.volume(&name);
         let any_current = || volume.copies.iter().rfind(|copy| !copy.services.is_empty());
@@ -200,7 +200,7 @@ fn start_empty_remedy(services: &[ServiceName]) -> String {
 // === impl Location ===
 
 /// The host name of the copy's node, or its id.
-pub(super) fn host(copy: &VolumeCopy) -> &str {
+pub(crate) fn host(copy: &VolumeCopy) -> &str {
     if copy.hostname.is_empty() { copy.node.as_str() } else { &copy.hostname }
 }
 
