@@ -66,6 +66,7 @@ mod service;
 mod slot;
 mod standby;
 mod update;
+mod volume_location;
 mod words;
 
 pub use affected::{Key, affected, expand};
