@@ -1,5 +1,5 @@
 //! The program in the test image: one static binary, made on the spot and offline. A web server, unless told otherwise:
-//! `web [serve [PORT]]`, `web ask NAME [PORT [TIMES]]`, `web find NAME`, `web sleep`, `web say TEXT…`, `web fail CODE`,
+//! `web [serve [PORT]]`, `web ask NAME [PORT [TIMES]]`, `web poll NAME`, `web find NAME`, `web sleep`, `web say TEXT…`, `web fail CODE`,
 //! `web cat`, `web lines N`, `web look PATH…`, `web look-and-sleep PATH…`. With flags it is a web server, too. As `/bin/sh -c 'web …'` it is all the shell that
 //! health checks need.
 
@@ -37,6 +37,11 @@ fn main() {
         // In the place of some other server.
         Some(flag) if flag.starts_with('-') => serve("80"),
         Some("ask") => ask(rest),
+        // Until the first failure.
+        Some("poll") => loop {
+            ask(rest);
+            std::thread::sleep(Duration::from_millis(50));
+        },
         Some("find") => find(rest.first().map_or("localhost", String::as_str)),
         Some("sleep") => sleep(),
         Some("say") => println!("{}", rest.join(" ")),

@@ -4,20 +4,26 @@ use crate::{docker, everything, run, tools};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// The first release, whose data and whose scripts every later one takes.
+/// The first release. It has no networks, published ports on all nodes or routes.
 const FIRST: &str = "a7a6904";
+/// All releases. Every later commit must open their data and run their scripts.
+const RELEASES: [&str; 2] = [FIRST, "377fb0c"];
 
 pub(crate) fn command(args: &[String]) -> Result<(), String> {
-    let revision = match args {
-        [] => FIRST,
-        [revision] if !revision.starts_with('-') => revision,
-        _ => return Err("cargo xtask upgrade [REVISION]".into()),
-    };
+    match args {
+        [] => RELEASES.into_iter().try_for_each(upgrade_from),
+        [revision] if !revision.starts_with('-') => upgrade_from(revision),
+        _ => Err("cargo xtask upgrade [REVISION]".into()),
+    }
+}
+
+fn upgrade_from(revision: &str) -> Result<(), String> {
     let earlier = build(revision)?;
     run::show(&mut everything::build())?;
     docker::ensure_programs()?;
     let mut upgrade = Command::new(run::target().join("debug/swarmlite-upgrade"));
-    run::show(tools::equip(upgrade.arg(earlier), None, false))
+    upgrade.arg(earlier).args((!revision.starts_with(FIRST)).then_some("--networks"));
+    run::show(tools::equip(&mut upgrade, None, false))
 }
 
 /// The program of a revision. Its sources and what is built of them stay, for the next time.

@@ -4,6 +4,8 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // the real machine
 
+mod traffic;
+
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,6 +15,7 @@ use swarmlite_tests::checks::{Running, running_tasks};
 use swarmlite_tests::cluster::say;
 use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cli, Cluster, Node, Options, Outcome, history, http, image, wait};
+use traffic::Traffic;
 
 /// Where the web service is published, on the nodes themselves: the first release had no mesh.
 const PORT: u16 = 8080;
@@ -30,7 +33,8 @@ async fn main() -> ExitCode {
         eprintln!("the earlier release's program is missing: use `cargo xtask upgrade`");
         return ExitCode::FAILURE;
     };
-    match upgrade(earlier).await {
+    let has_networks = std::env::args().any(|arg| arg == "--networks");
+    match upgrade(earlier, has_networks).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -39,13 +43,17 @@ async fn main() -> ExitCode {
     }
 }
 
-// Promise: upgrade-first
-async fn upgrade(earlier: PathBuf) -> Outcome<()> {
+// Promise: upgrade-first, upgrade-traffic
+async fn upgrade(earlier: PathBuf, has_networks: bool) -> Outcome<()> {
     let options = Options { machines: true, binary: Some(earlier.clone()), ..Options::default() };
     let (earlier, scratch) = (Cli::at(earlier), tempfile::tempdir().map_err(|error| error.to_string())?);
     let story = async |cluster: &mut Cluster| {
         let backup = fill(cluster, &earlier, scratch.path()).await?;
+        let traffic = if has_networks { Some(Traffic::start(cluster, &earlier).await?) } else { None };
         replace(cluster, &earlier).await?;
+        if let Some(traffic) = traffic {
+            traffic.finish(cluster).await?;
+        }
         use_what_is_new(cluster).await?;
         restore(cluster, &backup).await
     };
