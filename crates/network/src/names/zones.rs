@@ -182,8 +182,13 @@ impl Zones {
         if let Some(Owner::Container(asker)) = asked.by_address.get(&from) {
             zones
                 .extend(self.zones.iter().filter(|(id, zone)| *id != network && zone.has(asker)).map(|(_, zone)| zone));
-            // Containers that are not tasks have no spec, so their networks are ordered by name.
-            zones.sort_by_key(|zone| (zone.order_for(asker), zone.network.spec.name.as_str()));
+            if asker.is_plain {
+                // It has no spec that orders its networks.
+                zones.sort_by_key(|zone| zone.network.spec.name.as_str());
+            } else {
+                // Managers of earlier releases send no order. The stable sort then keeps the queried network first.
+                zones.sort_by_key(|zone| zone.order_for(asker));
+            }
             stack = zones.iter().find_map(|zone| zone.stack_of(&asker.service));
         }
         let leads_out = |zone: &&Zone| !zone.network.spec.internal;
