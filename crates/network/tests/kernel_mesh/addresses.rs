@@ -150,10 +150,10 @@ fn kernel_ten_thousand_ports_open_and_close() {
     let mut original = Vec::new();
     bench.edit_ports(|ports| {
         original.clone_from(ports);
-        // Over TCP the targets are shifted; over UDP they equal the published ports.
+        // Over TCP the targets are shifted; over UDP they equal the published ports, and stay below the tunnel's.
         let tcp =
-            (0..5000).map(|n| PortConfig { published_port: 10_000 + n, target_port: 1 + n, ..original[0].clone() });
-        let udp = (1..=5000).map(|n| PortConfig { published_port: n, target_port: n, ..original[1].clone() });
+            (0..6000).map(|n| PortConfig { published_port: 10_000 + n, target_port: 1 + n, ..original[0].clone() });
+        let udp = (1..=4000).map(|n| PortConfig { published_port: n, target_port: n, ..original[1].clone() });
         *ports = tcp.chain(udp).collect();
     });
     assert_eq!(bench.seen(CLIENT, "10.1.0.23:10079"), all_as(CLIENT));
