@@ -63,18 +63,22 @@ pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: 
                 Ok(started)
             })
         };
+        // Replies come first, so that a flood from clients cannot starve them.
         tokio::select! {
-            forwarded = listener.async_io(Interest::READABLE, forward_one) => match forwarded {
-                Ok(Some((key, socket, activity, slot))) => replies.push(relay_replies(&listener, key, socket, activity, slot)),
-                Ok(None) => {}
-                Err(error) => tracing::debug!(%error, "failed to relay a datagram"),
-            },
+            biased;
             Some(key) = replies.next() => {
                 // A newer flow may have replaced the one that ended.
                 if flows.get(&key).is_some_and(|flow| flow.activity.is_closed()) {
                     flows.remove(&key);
                 }
             }
+            forwarded = listener.async_io(Interest::READABLE, forward_one) => match forwarded {
+                Ok(Some((key, socket, activity, slot))) => {
+                    replies.push(relay_replies(&listener, key, socket, activity, slot));
+                }
+                Ok(None) => {}
+                Err(error) => tracing::debug!(%error, "failed to relay a datagram"),
+            },
         }
     }
 }
@@ -97,9 +101,10 @@ async fn relay_replies(
             })
         };
         tokio::select! {
-            relayed = socket.async_io(Interest::READABLE, reply_one) => if relayed.is_err() { return key },
-            changed = activity.changed() => if changed.is_err() { return key },
+            biased;
             () = &mut evicted => return key,
+            changed = activity.changed() => if changed.is_err() { return key },
+            relayed = socket.async_io(Interest::READABLE, reply_one) => if relayed.is_err() { return key },
             () = sleep(IDLE_TIMEOUT) => return key,
         }
     }
