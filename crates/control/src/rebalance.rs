@@ -184,6 +184,10 @@ fn make(context: &Context<'_>, slots: &mut Slots, planner: &mut Planner<'_>, ste
 fn seat(context: &Context<'_>, slots: &Slots, view: &mut ClusterView, task: &Task) -> Option<Seat> {
     task.node_id.iter().for_each(|from| view.relieve(from));
     let others = slots.values().flat_map(Slot::present).map(|i| i.task.as_ref()).filter(|t| t.id != task.id);
+    // A new request gives nodes another chance that failed to start a task before it.
+    let asked_at = context.service.progress.rebalance.as_ref().map(|r| r.asked_at);
+    let never_ran = |t: &Task| t.status.state.is_terminal() && t.status.running_at.is_none();
+    let others = others.filter(|t| !(never_ran(t) && Some(t.status.at) <= asked_at));
     let mut spread = Spread::of(others, context.service.spec_version, context.now);
     let (spec, ports) = (&context.service.spec.task, context.service.host_ports());
     view.place(&Request::new(spec, &ports), &mut spread, 1).seats.into_iter().next()

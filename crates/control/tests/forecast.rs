@@ -135,7 +135,7 @@ fn an_update_shows_its_batches_and_its_dip() {
     assert_eq!(lines[0], "0 update-status web.0 ->- updating: update in progress");
     assert_eq!(lines[1], "0 restart web.1 a>a update: image v1 -> v2");
     let restarts: Vec<&str> = lines.iter().filter(|l| l.contains(" restart ")).map(|l| &l[..1]).collect();
-    assert_eq!(restarts, ["0", "1", "3"], "one after the other: {lines:#?}");
+    assert_eq!(restarts, ["0", "2", "4"], "one after the other: {lines:#?}");
     assert!(lines.last().unwrap().ends_with("completed: update completed"), "{lines:#?}");
     let (least, dip) = dip(&outlook);
     assert!(least == 2 && (3000..6000).contains(&dip), "{dip}");

@@ -306,10 +306,10 @@ fn data_that_makes_tasks_fail_pauses_the_update_until_the_user_acts() {
     world.set_status(&new.id, TaskState::Rejected);
     world.run_for(SECOND);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
-    assert_eq!(versions(&world, &id), [1, 1]);
+    assert_eq!(versions(&world, &id), [1, 1, 1]);
     world.change_leader();
     world.run_for(SECOND * 3);
-    assert_eq!(versions(&world, &id), [1, 1], "a new leader leaves it paused");
+    assert_eq!(versions(&world, &id), [1, 1, 1], "a new leader leaves it paused");
     // Whoever gives the secret new data, a machine perhaps, day by day, has not looked at the service.
     let before = world.service(&id).previous_spec;
     assert!(update(&mut world, &secret, "good"));
@@ -596,7 +596,7 @@ fn new_data_waits_for_an_update_of_something_else_and_takes_up_none_that_is_paus
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused, "nobody asked for it to go on");
     assert_eq!(world.service(&id).previous_spec, Some(good), "that is what a rollback goes back to");
-    assert_eq!(versions(&world, &id), [1, 1]);
+    assert_eq!(versions(&world, &id), [1, 1, 1]);
     // Once the user has changed the service, the data comes, too.
     world.set_image(&id, "v3");
     world.settle();

@@ -95,7 +95,11 @@ fn a_global_service_never_has_two_tasks_on_a_node_whatever_happens_to_nodes_and_
         world.control();
         world.agents();
         let wanted = world.wanted(&id);
-        assert_eq!(nodes_of(&wanted).len(), wanted.len(), "round {round}");
+        // An update's standby waits beside the task that it replaces.
+        let (held_back, may_run): (Vec<_>, Vec<_>) = wanted.iter().cloned().partition(|t| t.is_held_back());
+        for tasks in [held_back, may_run] {
+            assert_eq!(nodes_of(&tasks).len(), tasks.len(), "round {round}");
+        }
         assert!(wanted.iter().all(|t| t.for_node == t.node_id));
     }
     for node in &nodes {

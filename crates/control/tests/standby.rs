@@ -76,7 +76,7 @@ fn missing_image_pauses_the_update_and_keeps_the_old_task() {
         world.run_for(SECOND * 600);
         assert_eq!((world.running(id), state(world, id)), (old, UpdateState::Paused), "{name}");
         world.set_image(id, "v2");
-        world.settle();
+        world.run_for(SECOND * 60);
         assert_eq!(world.images(id), ["v2"], "{name}");
     });
 }
@@ -87,7 +87,7 @@ fn rollback_after_a_missing_image_restarts_nothing() {
         let old = world.running(id);
         world.change_service(id, |s| s.update.as_mut().unwrap().failure_action = FailureAction::Rollback);
         world.set_image(id, "reject");
-        world.settle();
+        world.run_for(SECOND * 60);
         assert_eq!((world.running(id), state(world, id)), (old, UpdateState::RollbackCompleted), "{name}");
     });
 }

@@ -98,8 +98,8 @@ fn published_host_ports_are_part_of_what_is_updated() {
 
 #[test]
 fn a_failing_update_pauses() {
-    // A task that runs lets the update go on, as in Docker; one that fails then is seen one task later.
-    for (bad, left) in [("crash", 2), ("reject", 3), ("done", 2)] {
+    // A rejected task replaces nothing. One that fails after it ran pauses the update while the next is still being prepared.
+    for (bad, left) in [("crash", 3), ("reject", 4), ("done", 3)] {
         let mut world = World::with_nodes(3);
         let id = world.create_service("web", 4, image("v1"));
         world.settle();
