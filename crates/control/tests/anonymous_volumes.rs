@@ -5,7 +5,7 @@ use model::*;
 use std::sync::Arc;
 use swarmlite_control::forecast::{Options, forecast};
 
-/// Plans a change of a service whose task reports these anonymous volumes, and returns the notes about discarded data.
+/// Plans a change of a service whose task reports these anonymous volumes, and returns the plan's warnings.
 fn warnings(paths: &[&str], change: impl FnOnce(&mut ServiceSpec)) -> Vec<String> {
     let mut world = World::with_nodes(1);
     let id = world.create_service("db", 1, image("postgres"));
@@ -17,7 +17,7 @@ fn warnings(paths: &[&str], change: impl FnOnce(&mut ServiceSpec)) -> Vec<String
     world.planned = Some(Vec::new());
     world.change_service(&id, change);
     let plan = forecast(&world.snapshot(), &world.planned.take().unwrap(), world.now, &Options::default()).unwrap();
-    plan.notes.into_iter().filter(|note| note.contains("anonymous volume")).collect()
+    plan.warnings
 }
 
 fn add_variable(spec: &mut ServiceSpec) {

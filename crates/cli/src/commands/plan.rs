@@ -59,17 +59,13 @@ pub(crate) async fn ask_delete(ctx: &Context, path: &str, query: Query<'_>) -> R
 }
 
 /// Adds the forecast of one more change. What runs where in the end is left out, as is what only some of them note: each knows of its
-/// own change alone. Warnings about one service (`service NAME: …`) hold regardless, and are kept.
+/// own change alone.
 pub(crate) fn add(whole: &mut Forecast, more: Forecast) {
     // At first it has only objects in it.
     if whole.ends.is_empty() {
         whole.notes = more.notes;
     } else {
-        let is_of_service = |note: &String| note.starts_with("service ");
-        whole.notes.retain(|note| is_of_service(note) || more.notes.contains(note));
-        let warnings: Vec<_> =
-            more.notes.into_iter().filter(|n| is_of_service(n) && !whole.notes.contains(n)).collect();
-        whole.notes.extend(warnings);
+        whole.notes.retain(|note| more.notes.contains(note));
     }
     whole.warnings.extend(more.warnings);
     whole.changes |= more.changes;
@@ -287,15 +283,6 @@ Note: health checks are taken to pass
         let services: Vec<(&str, u64)> = whole.services.iter().map(|s| (s.service.as_str(), s.dip_ms)).collect();
         assert_eq!((services, whole.steps.len(), whole.changes), (vec![("web", 5), ("db", 0)], 2, true));
         assert_eq!((whole.notes, whole.ends.as_str()), (vec!["all".to_owned()], "settled"));
-    }
-
-    #[test]
-    fn merged_plans_keep_each_services_warnings() {
-        let mut whole = Forecast::default();
-        for notes in [json!(["service db: a"]), json!([]), json!(["service web: b", "service db: a", "other"])] {
-            add(&mut whole, serde_json::from_value(json!({"Ends": "settled", "Notes": notes})).unwrap());
-        }
-        assert_eq!(whole.notes, ["service db: a", "service web: b"]);
     }
 
     #[test]

@@ -38,10 +38,10 @@ pub(super) fn compare(
     notes.services(&course.end, &concerned, &services);
     notes.managers(base, &course.changed);
     notes.ports(base, transactions);
-    let updated = concerned.keys().filter_map(|id| course.end.service(id));
-    notes.0.extend(updated.filter_map(|service| crate::anonymous_volumes::warning(base, service)));
-    let (kept, warnings) = volumes::forecast([base, &course.changed, &course.end], transactions, concerned.keys());
+    let (kept, mut warnings) = volumes::forecast([base, &course.changed, &course.end], transactions, concerned.keys());
     notes.0.extend(kept);
+    let updated = concerned.keys().filter_map(|id| course.end.service(id));
+    warnings.extend(updated.filter_map(|service| crate::anonymous_volumes::warning(base, service)));
     Forecast {
         changes: !objects.is_empty() || !steps.is_empty(),
         objects,
