@@ -3,13 +3,15 @@
 //! NTLM and Negotiate (RFC 4559) authenticate a connection, not a request. A backend connection that has carried such credentials never
 //! returns to the shared pool: it stays pinned to the client's connection and closes with it.
 
+use crate::backend_connection::Sender;
 use crate::headers::Client;
-use crate::task::{Sender, Task};
+use crate::http2_pool::ClientId;
 use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, Request, Version};
 use parking_lot::Mutex;
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
 /// Prefixes of the schemes that authenticate a connection. `nego` covers `Negotiate` and `Nego2`.
@@ -18,11 +20,13 @@ const CONNECTION_SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
 const PINNED_MAX: usize = 6;
 
 /// The idle backend connections that are pinned to one client connection, oldest first.
-#[derive(Default)]
-pub(crate) struct PinnedConnections(Mutex<Vec<PinnedConnection>>);
+pub(crate) struct PinnedConnections {
+    client_connection: u64,
+    idle: Mutex<Vec<PinnedConnection>>,
+}
 
 struct PinnedConnection {
-    task: Weak<Task>,
+    task_id: usize,
     client: IpAddr,
     is_http2: bool,
     /// Yields the connection once it has sent the rest of its last request.
@@ -48,18 +52,19 @@ pub(crate) fn authenticates_connection(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the index of the task to which the request's client has a pinned connection.
-pub(crate) fn pinned_task<B>(request: &Request<B>, tasks: &[&Arc<Task>]) -> Option<usize> {
+pub(crate) fn pinned_task<B>(request: &Request<B>, task_ids: impl Iterator<Item = usize> + Clone) -> Option<usize> {
     let context = request.extensions().get::<ClientContext>()?;
-    let pinned = context.pinned.0.lock();
+    let pinned = context.pinned.idle.lock();
     let mut usable = pinned.iter().rev().filter(|pinned| context.may_use(pinned, request));
-    usable.find_map(|pinned| tasks.iter().position(|task| pinned.leads_to(task)))
+    usable.find_map(|pinned| task_ids.clone().position(|id| id == pinned.task_id))
 }
 
-// === impl PinnedConnection ===
+// === impl PinnedConnections ===
 
-impl PinnedConnection {
-    fn leads_to(&self, task: &Arc<Task>) -> bool {
-        std::ptr::eq(self.task.as_ptr(), Arc::as_ptr(task))
+impl Default for PinnedConnections {
+    fn default() -> PinnedConnections {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        PinnedConnections { client_connection: NEXT_ID.fetch_add(1, Ordering::Relaxed), idle: Mutex::default() }
     }
 }
 
@@ -70,26 +75,25 @@ impl ClientContext {
         ClientContext { pinned: Arc::clone(pinned), client }
     }
 
-    /// Returns whether both requests came from the same address over the same connection.
-    pub(crate) fn is_same_client(&self, other: &ClientContext) -> bool {
-        Arc::ptr_eq(&self.pinned, &other.pinned) && self.client.address == other.client.address
+    pub(crate) fn id(&self) -> ClientId {
+        ClientId { connection: self.pinned.client_connection, address: self.client.address }
     }
 
     /// Removes the client's newest pinned connection to the task. The receiver fails if the connection has become unusable.
-    pub(crate) fn take<B>(&self, task: &Arc<Task>, request: &Request<B>) -> Option<oneshot::Receiver<Sender>> {
-        let mut all = self.pinned.0.lock();
-        let index = all.iter().rposition(|pinned| pinned.leads_to(task) && self.may_use(pinned, request))?;
+    pub(crate) fn take<B>(&self, task_id: usize, request: &Request<B>) -> Option<oneshot::Receiver<Sender>> {
+        let mut all = self.pinned.idle.lock();
+        let index = all.iter().rposition(|pinned| pinned.task_id == task_id && self.may_use(pinned, request))?;
         Some(all.remove(index).sender)
     }
 
     /// Reserves a connection to the task for the client's next request. The caller sends the connection once it is ready.
-    pub(crate) fn pin(&self, task: &Arc<Task>, is_http2: bool) -> oneshot::Sender<Sender> {
+    pub(crate) fn pin(&self, task_id: usize, is_http2: bool) -> oneshot::Sender<Sender> {
         let (ready, sender) = oneshot::channel();
-        let mut all = self.pinned.0.lock();
+        let mut all = self.pinned.idle.lock();
         if all.len() == PINNED_MAX {
             all.remove(0);
         }
-        all.push(PinnedConnection { task: Arc::downgrade(task), client: self.client.address, is_http2, sender });
+        all.push(PinnedConnection { task_id, client: self.client.address, is_http2, sender });
         ready
     }
 

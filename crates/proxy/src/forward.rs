@@ -286,7 +286,7 @@ impl Forwarder {
             let (service, tasks) = there(&now).ok_or(Unanswered::Changed)?;
             let mut left: Vec<&Arc<Task>> = tasks.iter().collect();
             let marked = || known.and_then(|mark| left.iter().position(|task| task.mark() == mark));
-            let mut again = pinned_task(&request, &left).or_else(marked);
+            let mut again = pinned_task(&request, left.iter().map(|task| task.id)).or_else(marked);
             while let Some(at) = again.take().or_else(|| least_busy(&left)) {
                 let task = left.swap_remove(at);
                 request = match task.ask(request, way, &self.connections).await {

@@ -4,11 +4,12 @@
 //! the task chooses them, and one body that it does not read can fill its connection window. A connection therefore carries the request
 //! bodies of only one client at a time.
 
-use crate::affinity::ClientContext;
 use crate::upload::Upload;
 use hyper::client::conn::http2::SendRequest;
 use parking_lot::Mutex;
 use seams::Tasks;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::{self, Handle};
@@ -26,6 +27,13 @@ pub(crate) const fn connection_window(streams: u32) -> u32 {
     (streams + 1) * STREAM_WINDOW
 }
 
+/// One client: a connection to the proxy, and the address behind it, which varies if the connection comes from a trusted proxy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ClientId {
+    pub(crate) connection: u64,
+    pub(crate) address: IpAddr,
+}
+
 /// The shared HTTP/2 connections to one task.
 #[derive(Default)]
 pub(crate) struct Http2Pool(Arc<Mutex<PoolState>>);
@@ -39,10 +47,11 @@ struct PoolState {
 
 struct PooledConnection {
     sender: SendRequest<Upload>,
+    stream_limit: Arc<AtomicUsize>,
     /// Each request in flight holds a clone.
     streams: Arc<()>,
     /// The client whose requests with a body are in flight.
-    uploader: Weak<ClientContext>,
+    uploader: Weak<ClientId>,
     /// The runtime that drives the connection.
     runtime: runtime::Id,
     was_idle: bool,
@@ -51,15 +60,17 @@ struct PooledConnection {
 /// The right to send one request on a connection. Holding it until the response ends keeps the stream counted.
 pub(crate) struct Http2Lease {
     pub(crate) sender: SendRequest<Upload>,
+    /// The task's limit of concurrent streams.
+    pub(crate) stream_limit: Arc<AtomicUsize>,
     _stream: Option<Arc<()>>,
-    _uploader: Option<Arc<ClientContext>>,
+    _uploader: Option<Arc<ClientId>>,
 }
 
 // === impl Http2Pool ===
 
 impl Http2Pool {
     /// Leases a connection of the current runtime. `uploader` is the client of a request that has a body.
-    pub(crate) fn lease(&self, uploader: Option<&ClientContext>) -> Option<Http2Lease> {
+    pub(crate) fn lease(&self, uploader: Option<ClientId>) -> Option<Http2Lease> {
         let runtime = Handle::current().id();
         let mut state = self.0.lock();
         let found = state.connections.iter_mut().rev().find(|one| one.runtime == runtime && one.accepts(uploader))?;
@@ -69,12 +80,13 @@ impl Http2Pool {
     /// Adds a new connection and leases it.
     pub(crate) fn add(
         &self,
-        sender: SendRequest<Upload>,
-        uploader: Option<&ClientContext>,
+        Http2Lease { sender, stream_limit, .. }: Http2Lease,
+        uploader: Option<ClientId>,
         tasks: &Tasks,
     ) -> Http2Lease {
         let (streams, runtime) = (Arc::default(), Handle::current().id());
-        let mut connection = PooledConnection { sender, streams, uploader: Weak::new(), runtime, was_idle: false };
+        let mut connection =
+            PooledConnection { sender, stream_limit, streams, uploader: Weak::new(), runtime, was_idle: false };
         let lease = connection.lease(uploader);
         let mut state = self.0.lock();
         state.connections.push(connection);
@@ -115,19 +127,24 @@ async fn close_idle(state: Weak<Mutex<PoolState>>) {
 // === impl PooledConnection ===
 
 impl PooledConnection {
-    fn accepts(&self, uploader: Option<&ClientContext>) -> bool {
-        Arc::strong_count(&self.streams) <= STREAMS_MAX as usize
-            && uploader.is_none_or(|new| self.uploader.upgrade().is_none_or(|current| current.is_same_client(new)))
+    fn accepts(&self, uploader: Option<ClientId>) -> bool {
+        Arc::strong_count(&self.streams) <= self.stream_limit.load(Ordering::Relaxed).min(STREAMS_MAX as usize)
+            && uploader.is_none_or(|new| self.uploader.upgrade().is_none_or(|current| *current == new))
             && !self.sender.is_closed()
     }
 
-    fn lease(&mut self, uploader: Option<&ClientContext>) -> Http2Lease {
+    fn lease(&mut self, uploader: Option<ClientId>) -> Http2Lease {
         self.was_idle = false;
-        let uploader = uploader.map(|new| self.uploader.upgrade().unwrap_or_else(|| Arc::new(new.clone())));
+        let uploader = uploader.map(|new| self.uploader.upgrade().unwrap_or_else(|| Arc::new(new)));
         if let Some(uploader) = &uploader {
             self.uploader = Arc::downgrade(uploader);
         }
-        Http2Lease { sender: self.sender.clone(), _stream: Some(Arc::clone(&self.streams)), _uploader: uploader }
+        Http2Lease {
+            sender: self.sender.clone(),
+            stream_limit: Arc::clone(&self.stream_limit),
+            _stream: Some(Arc::clone(&self.streams)),
+            _uploader: uploader,
+        }
     }
 }
 
@@ -136,6 +153,11 @@ impl PooledConnection {
 impl Http2Lease {
     /// Wraps a connection that is in no pool.
     pub(crate) fn exclusive(sender: SendRequest<Upload>) -> Http2Lease {
-        Http2Lease { sender, _stream: None, _uploader: None }
+        Http2Lease {
+            sender,
+            stream_limit: Arc::new(AtomicUsize::new(STREAMS_MAX as usize)),
+            _stream: None,
+            _uploader: None,
+        }
     }
 }

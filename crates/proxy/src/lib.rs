@@ -9,6 +9,7 @@
 
 mod affinity;
 mod answer;
+mod backend_connection;
 mod balancer;
 mod certificates;
 mod client_stream;

@@ -1,6 +1,7 @@
 //! A port of a task, and the connections to it.
 
 use crate::affinity::{ClientContext, authenticates_connection};
+use crate::backend_connection::{Connection, Sender};
 use crate::http2_pool::{Http2Lease, Http2Pool, STREAM_WINDOW, STREAMS_MAX, connection_window};
 use crate::spawn::Spawn;
 use crate::upload::Upload;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use ring::digest;
@@ -17,14 +18,13 @@ use seams::Net;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::runtime::{self, Handle};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 /// For a task to take a connection; then another one is asked.
@@ -46,6 +46,8 @@ pub(crate) const HEADERS_MAX: usize = 1024;
 
 /// A port of a task.
 pub(crate) struct Task {
+    /// Unique in this process, even if a later task gets the same address.
+    pub(crate) id: usize,
     pub(crate) address: SocketAddr,
     /// It runs on this node.
     pub(crate) is_here: bool,
@@ -63,19 +65,6 @@ pub(crate) struct Task {
 /// Counts requests.
 static REQUESTS: AtomicUsize = AtomicUsize::new(0);
 
-/// A connection for one request after the other. It moves on only while somebody who waits for something of it polls it: a request, its
-/// answer and the client's connection are one task, and no other thread is woken on the way.
-pub(crate) struct Connection {
-    sender: http1::SendRequest<Upload>,
-    /// What moves it on; `None` where it has a task of its own, or has ended.
-    work: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-    /// Its own task, where it has one.
-    alone: Option<Alone>,
-}
-
-/// Moves a connection on until dropped.
-struct Alone(JoinHandle<()>);
-
 /// Connections that wait for the next request, the oldest first.
 #[derive(Default)]
 struct Idle {
@@ -89,12 +78,6 @@ struct Waiting {
     /// The runtime that its events arrive in.
     runtime: runtime::Id,
     connection: Connection,
-}
-
-/// A connection for one request.
-pub(crate) enum Sender {
-    Http1(Connection),
-    Http2(Http2Lease),
 }
 
 /// The requests that may use a connection after the current one.
@@ -136,7 +119,9 @@ pub(crate) enum Failure {
 
 impl Task {
     pub(crate) fn new(address: SocketAddr, is_here: bool) -> Task {
+        static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
         Task {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             address,
             is_here,
             under_way: AtomicUsize::new(0),
@@ -191,9 +176,9 @@ impl Task {
         let client = request.extensions().get::<ClientContext>().cloned();
         let (is_http2, has_credentials) =
             (request.version() == Version::HTTP_2, authenticates_connection(request.headers()));
-        let uploader = client.as_ref().filter(|_| !request.body().is_end_stream());
+        let uploader = client.as_ref().filter(|_| !request.body().is_end_stream()).map(ClientContext::id);
         loop {
-            let pinned = match client.as_ref().and_then(|client| client.take(self, &request)) {
+            let pinned = match client.as_ref().and_then(|client| client.take(self.id, &request)) {
                 Some(pinned) => pinned.await.ok().and_then(|mut sender| sender.is_ready().then_some(sender)),
                 None => None,
             };
@@ -207,7 +192,7 @@ impl Task {
                 Some(sender) => (sender, false),
                 None => match self.connect(is_http2, net, connections).await {
                     Ok(Sender::Http2(new)) if !is_private => {
-                        (Sender::Http2(self.shared.add(new.sender, uploader, connections)), true)
+                        (Sender::Http2(self.shared.add(new, uploader, connections)), true)
                     }
                     Ok(sender) => (sender, true),
                     Err(error) => return Err(Failure::Untouched(Box::new(request), error)),
@@ -220,9 +205,8 @@ impl Task {
                     if let Sender::Http1(connection) = &mut sender {
                         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                             connection.go_alone(connections);
-                        } else if upload.strong_count() > 0 && connection.work.is_some() {
-                            // Both go on beside each other.
-                            connection.alone = connection.go_alone(connections).map(Alone);
+                        } else if upload.strong_count() > 0 {
+                            connection.run_concurrently(connections);
                         }
                     }
                     under_way.sender = Some(sender);
@@ -273,13 +257,20 @@ impl Task {
             builder.timer(TokioTimer::new()).max_header_list_size(HEAD_BYTES_MAX as u32);
             builder.initial_stream_window_size(STREAM_WINDOW);
             builder.initial_connection_window_size(connection_window(STREAMS_MAX));
-            let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+            let (sender, mut connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+            let lease = Http2Lease::exclusive(sender);
+            let stream_limit = Arc::clone(&lease.stream_limit);
             connections.spawn("connection of HTTP/2 to a task", async move {
-                if let Err(error) = connection.await {
+                // Each request polls the connection, so the limit follows the task's settings.
+                let serving = poll_fn(|cx| {
+                    stream_limit.store(connection.current_max_send_streams(), Ordering::Relaxed);
+                    Pin::new(&mut connection).poll(cx)
+                });
+                if let Err(error) = serving.await {
                     tracing::debug!(%error, "a connection to a task ended");
                 }
             });
-            return Ok(Sender::Http2(Http2Lease::exclusive(sender)));
+            return Ok(Sender::Http2(lease));
         }
         let mut builder = http1::Builder::new();
         builder.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
@@ -294,7 +285,7 @@ impl Task {
                 tracing::debug!(%error, "a connection to a task ended");
             }
         };
-        Ok(Sender::Http1(Connection { sender, work: Some(Box::pin(work)), alone: None }))
+        Ok(Sender::Http1(Connection::new(sender, work)))
     }
 
     /// For the next request.
@@ -335,76 +326,6 @@ fn repeatable(request: &Request<Upload>) -> Option<Request<Upload>> {
     Some(again)
 }
 
-// === impl Connection ===
-
-impl Connection {
-    /// Moves it on as far as it goes now.
-    fn poll(&mut self, cx: &mut Context<'_>) {
-        if self.work.as_mut().is_some_and(|work| work.as_mut().poll(cx).is_ready()) {
-            self.work = None;
-        }
-    }
-
-    /// Whether it takes a request now.
-    fn is_ready(&mut self) -> bool {
-        self.poll(&mut Context::from_waker(Waker::noop()));
-        self.sender.is_ready()
-    }
-
-    /// Resolves once it takes a request; false if it never will.
-    async fn ready(&mut self) -> bool {
-        poll_fn(|cx| {
-            self.poll(cx);
-            // What it has just written to the end it notices the next time.
-            self.poll(cx);
-            self.sender.poll_ready(cx)
-        })
-        .await
-        .is_ok()
-    }
-
-    async fn send(&mut self, request: Request<Upload>) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
-        let mut answer = pin!(self.sender.try_send_request(request));
-        poll_fn(|cx| {
-            self.poll(cx);
-            answer.as_mut().poll(cx)
-        })
-        .await
-    }
-
-    /// Gives it a task of its own.
-    fn go_alone(&mut self, connections: &seams::Tasks) -> Option<JoinHandle<()>> {
-        self.work.take().map(|work| connections.spawn("connection to a task", work))
-    }
-}
-
-// === impl Alone ===
-
-impl Drop for Alone {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-// === impl Sender ===
-
-impl Sender {
-    /// Returns whether the connection accepts a request now.
-    fn is_ready(&mut self) -> bool {
-        match self {
-            Sender::Http1(connection) => connection.is_ready(),
-            Sender::Http2(lease) => !lease.sender.is_closed(),
-        }
-    }
-
-    async fn send(&mut self, request: Request<Upload>) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
-        match self {
-            Sender::Http1(connection) => connection.send(request).await,
-            Sender::Http2(lease) => lease.sender.try_send_request(request).await,
-        }
-    }
-}
-
 // === impl Busy ===
 
 impl Drop for Busy {
@@ -426,7 +347,7 @@ impl UnderWay {
         let (Busy(task), connections) = (&self.task, &self.connections);
         let Some(mut sender) = self.sender else { return };
         let pin = match (&self.reuse, &sender) {
-            (ConnectionReuse::OnlyClient(client), _) => Some(client.pin(task, matches!(sender, Sender::Http2(_)))),
+            (ConnectionReuse::OnlyClient(client), _) => Some(client.pin(task.id, matches!(sender, Sender::Http2(_)))),
             (ConnectionReuse::AnyClient, Sender::Http1(_)) => None,
             (ConnectionReuse::AnyClient, Sender::Http2(_)) | (ConnectionReuse::Never, _) => return,
         };

@@ -15,6 +15,8 @@ use tokio::time::timeout;
 
 /// Only a deadlock takes this long.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Concurrent streams that a backend allows on one connection.
+const BACKEND_STREAMS: u32 = 16;
 /// Larger than the buffers of one stream.
 const LARGE: usize = 4 << 20;
 
@@ -33,7 +35,8 @@ pub(crate) async fn http2_backend<F: Future<Output = Bytes> + Send + 'static>(
                 let body = respond(request, connection);
                 async move { Ok::<_, std::io::Error>(Response::new(Full::new(body.await))) }
             });
-            let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let mut serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            serving.max_concurrent_streams(BACKEND_STREAMS);
             tasks.spawn("connection", async move { drop(serving.serve_connection(stream, service).await) });
         }
     });
@@ -45,7 +48,7 @@ pub(crate) async fn http2_client(world: &World) -> SendRequest<Full<Bytes>> {
     let stream = TcpStream::connect(world.at).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30);
+    builder.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30).max_header_list_size(1 << 20);
     let (client, connection) = builder.handshake(TokioIo::new(stream)).await.unwrap();
     world.tasks.spawn("client", async move { drop(connection.await) });
     client
@@ -64,7 +67,7 @@ async fn slow_readers_do_not_block_other_responses() {
     world.route(1, &[http2_backend(&world, 1, move |_, _| std::future::ready(body.clone())).await]);
     let (mut client, mut unread) = (http2_client(&world).await, Vec::new());
     let reading = async {
-        for _ in 0..12 {
+        for _ in 0..BACKEND_STREAMS {
             unread.push(client.send_request(call("/", 0)).await.unwrap());
         }
         client.send_request(call("/", 0)).await.unwrap().collect().await.unwrap().to_bytes().len()
