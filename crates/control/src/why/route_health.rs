@@ -148,9 +148,8 @@ fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
 
 /// Returns false for a route that may never reach a task. Traefik requires a port even then, so stack files name an arbitrary one.
 fn forwards(route: &Route) -> bool {
-    let only_redirects = route.on_the_way.to_https.is_some() && !route.doors.https;
     let may_redirect = route.on_the_way.steps.iter().any(|step| matches!(step, routes::Step::Redirect(..)));
-    !route.is_blocked() && !only_redirects && !may_redirect
+    !route.is_blocked() && !route.is_noop && !route.is_https_redirect() && !may_redirect
 }
 
 #[cfg(test)]
