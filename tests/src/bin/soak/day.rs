@@ -30,7 +30,6 @@ services:
     ports: ['8090:80']
     deploy:
       replicas: 4
-      labels: {swarmlite.route: shop.example.org}
       update_config: {monitor: 500ms}
   worker:
     image: IMAGE
