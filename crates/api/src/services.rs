@@ -103,6 +103,8 @@ pub(crate) fn warn(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>
     let mut found = control::routing::warnings(&state, id);
     found.extend(state.service(id).and_then(|s| change::service::warning(&s.spec, s.previous_spec.as_ref())));
     found.extend(state.service(id).into_iter().flat_map(|s| control::volumes::service_warnings(&state, s)));
+    found
+        .extend(state.service(id).into_iter().flat_map(|s| convert::ignored_attachment_options(&s.spec.task.networks)));
     if !found.is_empty() {
         warnings.get_or_insert_default().extend(found);
     }

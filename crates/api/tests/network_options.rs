@@ -90,15 +90,17 @@ async fn network_options_without_effect_are_reported() {
 
 // Promise: api-refused
 #[tokio::test]
-async fn service_attachment_options_without_effect_are_rejected() {
+async fn service_attachment_options_without_effect_are_reported() {
     let world = with_networks().await;
-    for (attachment, named) in [
-        (json!({"Target": "private", "DriverOpts": {IFNAME: "lan0"}}), IFNAME),
-        (json!({"Target": "host", "Aliases": ["db"]}), "Aliases"),
-        (json!({"Target": "bridge", "DriverOpts": {"a": "b"}}), "DriverOpts"),
-    ] {
-        let message = world.post("/services/create", &on("web", json!([attachment]))).await.ok(400).message();
-        assert!(message.contains(named), "{message}");
+    let named = on("web", json!([{"Target": "private", "DriverOpts": {IFNAME: "lan0"}}]));
+    let message = world.post("/services/create", &named).await.ok(400).message();
+    assert!(message.contains(IFNAME), "{message}");
+    for attachment in
+        [json!({"Target": "host", "Aliases": ["db"]}), json!({"Target": "bridge", "DriverOpts": {"a": "b"}})]
+    {
+        let created = world.post("/services/create", &on("web", json!([attachment]))).await.ok(201).json();
+        assert!(created["Warnings"].to_string().contains("ignoring an option: Networks.Aliases"), "{created}");
+        world.delete("/services/web").await.ok(200);
     }
     let sysctls = json!({"com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.log_martians=1"});
     world.post("/services/create", &on("web", json!([{"Target": "private", "DriverOpts": sysctls}]))).await.ok(201);
@@ -156,13 +158,14 @@ async fn prune_with_an_invalid_filter_removes_nothing() {
 // Promise: api-filters
 #[tokio::test]
 async fn prune_until_removes_only_older_networks() {
+    /// The day of the tests' fixed clock, since the Unix epoch.
+    const TODAY: u64 = 1_700_000_000 / 86_400;
     let world = crate::support::manager().await;
-    for (n, name, days) in [(1, "first", 1), (2, "second", 3), (3, "third", 5)] {
+    for (n, name, days) in [(1, "first", 1), (2, "second", 3), (3, "third", 5), (4, "new", TODAY)] {
         let mut tx = Transaction::new(Timestamp(days * 86_400 * 1_000_000_000));
         tx.create(Network { id: testing::id(n), ..testing::network(name) });
         world.store.propose(tx).await.expect("no other client writes");
     }
-    create(&world, "new", json!([])).await;
     for (until, removed) in [("1970-01-03", "first"), ("345600", "second"), ("24h", "third")] {
         let report = world.post(&prune_path(&json!({"until": [until]})), &Value::Null).await.ok(200).json();
         assert_eq!(report["NetworksDeleted"], json!([removed]), "{until}");

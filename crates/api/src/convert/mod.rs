@@ -23,7 +23,7 @@ mod why;
 pub(crate) use cluster::{apply_swarm_spec, cluster_info, swarm};
 pub(crate) use forecast::forecast;
 pub(crate) use labels::checked_labels;
-pub(crate) use network::{ignored_options, network, network_spec, predefined};
+pub(crate) use network::{ignored_attachment_options, ignored_options, network, network_spec, predefined};
 pub(crate) use node::{availability, node, node_spec};
 pub(crate) use plugin::is_of_runtime;
 pub(crate) use secret::{dependency, templating};

@@ -185,12 +185,19 @@ pub(super) fn requests_in(
     Ok(requests)
 }
 
-/// Rejects attachment options that would have no effect. An attachment that the service already has stays valid, so that a service
-/// from an earlier release can still be updated.
+/// Rejects attachment options that would have no effect on a swarm network. An attachment that the service already has stays valid, so
+/// that a service from an earlier release can still be updated.
 pub(super) fn check_requests(state: &Snapshot, service: &str, requests: &[NetworkRequest]) -> Result<(), Failure> {
     let stored = lookup::service_exactly(state, service).map_or(&[][..], |s| &s.spec.task.networks);
-    let new: Vec<NetworkRequest> = requests.iter().filter(|r| !stored.contains(r)).cloned().collect();
+    let is_new = |r: &&NetworkRequest| matches!(r.network, NetworkTarget::Swarm(_)) && !stored.contains(r);
+    let new: Vec<NetworkRequest> = requests.iter().filter(is_new).cloned().collect();
     requests_out(&new).iter().find_map(unsupported_in_attachment).map_or(Ok(()), |e| Err(Failure::bad_request(e)))
+}
+
+/// Returns a warning for each attachment whose options [`check_requests`] has accepted although they have no effect.
+pub(crate) fn ignored_attachment_options(requests: &[NetworkRequest]) -> impl Iterator<Item = String> {
+    let warning = |a| Some(format!("ignoring an option: {}", unsupported_in_attachment(&a)?));
+    requests_out(requests).into_iter().filter_map(warning)
 }
 
 fn network_target(state: &Snapshot, target: &str) -> Result<NetworkTarget, Refused> {
