@@ -10,6 +10,7 @@ use crate::plan::Planner;
 use crate::restart;
 use crate::scheduler::{Held, Request, Spread};
 use crate::slot::{Handover, Item, Slot, Slots, Stop};
+use crate::volume_location::Target;
 use model::{NodeId, NodeState, Service, Task, TaskId, TaskState, UpdateState, limits};
 
 /// Returns the node that the slot's old task is about to leave, unless the standby was placed on the same node.
@@ -69,12 +70,18 @@ pub(crate) fn resolve_deadlocks(
     }
     for slot in slots.values_mut() {
         let Some(handover) = slot.handover().filter(|h| h.standby.node_id.is_none()) else { continue };
+        let only_node = match planner.volumes.decide_task(context.service, handover.standby).target {
+            // Stopping the old task would not help a standby that its volume keeps off every node.
+            Target::Blocked(_) => continue,
+            Target::Node(location) => Some(location.copy.node),
+            Target::Any => handover.standby.for_node.clone(),
+        };
         let must_stop = match planner.attach(context.service) {
             // The subnet is full: the standby can only get the old task's address.
             Err(lack) => lack.is_held_by(handover.old),
             Ok(attachments) => {
                 planner.given.take_back(&attachments);
-                may_block_another_service(context, planner, spread, &handover)
+                may_block_another_service(context, planner, spread, &handover, only_node.as_ref())
             }
         };
         if must_stop {
@@ -90,6 +97,7 @@ fn may_block_another_service(
     planner: &mut Planner<'_>,
     spread: &Spread,
     &Handover { old, standby }: &Handover<'_>,
+    only_node: Option<&NodeId>,
 ) -> bool {
     let reserves = |task: &Task| Request::new(&task.spec, &task.host_ports).reserves();
     if !reserves(old) || !context.passed(standby.meta.created_at, limits::ROOM_PATIENCE) {
@@ -97,7 +105,7 @@ fn may_block_another_service(
     }
     let request = Request::new(&standby.spec, &standby.host_ports);
     let mut lacks_capacity = || {
-        let rejections = planner.view().rejections(&request, spread, standby.for_node.as_ref(), &Held::by([old]));
+        let rejections = planner.view().rejections(&request, spread, only_node, &Held::by([old]));
         rejections.iter().any(|r| r.filter.is_for_room())
     };
     context.snapshot.unplaced_tasks().any(|t| t.service_id != old.service_id && reserves(t)) && lacks_capacity()

@@ -64,11 +64,12 @@ fn hosts(world: &World, service: &ServiceId) -> String {
     world.running(service).iter().map(host).collect::<Vec<_>>().join(" ")
 }
 
-/// Asserts that the service's only task is pending, with this text in its status and in `service why`.
+/// Asserts that one task of the service is pending, with this text in its status and in `service why`.
 #[track_caller]
 fn assert_pending(world: &World, service: &ServiceId, text: &str) {
-    let [task] = &world.wanted(service)[..] else { panic!("not one task") };
-    assert!(task.node_id.is_none() && task.status.err.contains(text), "{:?}: {}", task.node_id, task.status.err);
+    let pending: Vec<_> = world.wanted(service).into_iter().filter(|t| t.node_id.is_none()).collect();
+    let [task] = &pending[..] else { panic!("{} tasks are pending", pending.len()) };
+    assert!(task.status.err.contains(text), "{}", task.status.err);
     let lines = explain(world, service);
     assert!(lines[0].contains(text), "{lines:?}");
 }
@@ -159,11 +160,23 @@ fn conflicting_requirements_leave_the_task_pending() {
     assert_pending(&world, &db, "volume rows is on node a, which cannot run the task");
     set_task(&mut world, &db, only_on("b", mounting(&["rows"])));
     assert_pending(&world, &db, "which does not match the service's constraints");
+    assert_eq!(hosts(&world, &db), "a", "the old task keeps running");
     assert!(warnings(&world, &db).contains("will stay pending: volume rows is on node a"));
     set_label(&mut world, &db, "start-empty");
     assert!(warnings(&world, &db).contains("will start without its data: volume rows is on node a"));
     world.settle();
     assert_eq!(hosts(&world, &db), "b");
+}
+
+#[test]
+fn blocked_update_does_not_stop_the_old_task_to_free_capacity() {
+    let (mut world, db, _) = database();
+    let reserving = |bytes| with_reservation(mounting(&["rows"]), 0, bytes);
+    set_task(&mut world, &db, reserving(1 << 30));
+    world.create_service("large", 1, with_reservation(image("large"), 0, 9 << 30));
+    set_task(&mut world, &db, only_on("b", reserving(9 << 30)));
+    world.run_for(2 * limits::ROOM_PATIENCE);
+    assert_eq!(hosts(&world, &db), "a");
 }
 
 // Promise: volume-failover
