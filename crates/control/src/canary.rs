@@ -11,6 +11,6 @@ pub struct Canary {
     pub keep_drained: BugSwitch,
     /// An address is given again as soon as it is free.
     pub reuse_addresses: BugSwitch,
-    /// A task that should wait for the node of its volume starts on another node.
+    /// The scheduler ignores which node holds the volume of a task.
     pub abandon_volumes: BugSwitch,
 }

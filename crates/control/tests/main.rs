@@ -27,6 +27,7 @@ mod scenarios;
 mod script;
 mod standby;
 mod update;
+mod volume_faults;
 mod volumes;
 mod way;
 mod why;

@@ -310,12 +310,14 @@ impl User {
                 total_completions: self.rand.between(0, REPLICAS_MAX),
             },
             "cron" => Mode::GlobalJob,
+            // A single replica is pinned to the node of its volume.
+            "db" if self.rand.chance(700) => Mode::Replicated { replicas: 1 },
             _ => Mode::Replicated { replicas: self.rand.between(0, REPLICAS_MAX) },
         }
     }
 
     fn mounts(&self) -> Vec<Mount> {
-        let names = self.rand.pick(&VOLUMES).filter(|_| self.rand.chance(500)).copied().unwrap_or_default();
+        let names = self.rand.pick(&VOLUMES).filter(|_| self.rand.chance(700)).copied().unwrap_or_default();
         let mount = |name: &&str| Mount { source: (*name).into(), target: format!("/{name}"), ..Mount::default() };
         names.iter().map(mount).collect()
     }

@@ -78,7 +78,7 @@ pub enum Bug {
     ReuseAddresses,
     /// Nodes send new connections to tasks that do not run yet.
     OfferEarly,
-    /// A task that should wait for the node of its volume starts on another node.
+    /// The scheduler ignores which node holds the volume of a task.
     AbandonVolumes,
 }
 

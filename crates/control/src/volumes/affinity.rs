@@ -60,7 +60,7 @@ impl Affinity {
         let Decision { target, abandoned } = planner.volumes.decide_task(service, task);
         abandoned.iter().for_each(|location| check_failover(planner, location));
         match target {
-            Target::Blocked(_) if context.canary.abandon_volumes.is_on() => Affinity::None,
+            _ if context.canary.abandon_volumes.is_on() => Affinity::None,
             Target::Blocked(reason) => Affinity::Blocked(reason),
             Target::Node(location) => Affinity::Required(location),
             Target::Any if mode.has_single_slot() => group_affinity(snapshot, &mut planner.volumes, service, task),
