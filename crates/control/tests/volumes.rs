@@ -414,6 +414,18 @@ fn rejoined_host_is_recognized_but_a_rebuilt_one_is_not() {
     }
 }
 
+#[test]
+fn host_that_rejoins_before_it_is_down_is_recognized_but_a_clone_is_not() {
+    for (both_ready_for, is_recognized) in [(6 * SECOND, true), (3600 * SECOND, false)] {
+        let (mut world, db, a) = database();
+        let again = join(&mut world, "a", "a");
+        world.run_for(both_ready_for);
+        world.node_down(&a);
+        world.settle();
+        assert_eq!(world.wanted(&db)[0].node_id, is_recognized.then_some(again));
+    }
+}
+
 fn set_release(world: &mut World, id: &NodeId, format: u32) {
     world.change_node(id, |n| (n.spec.role, n.description.as_mut().unwrap().reads_format) = (Role::Manager, format));
 }

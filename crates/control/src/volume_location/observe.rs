@@ -9,7 +9,11 @@ use model::{
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use store::Snapshot;
+
+/// The longest time between a node leaving and the leader marking it as down. Its host can join again in between.
+const DOWN_DETECTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The tasks that count as evidence of a volume's location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,15 +124,17 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
 /// The node as which the copy's host joined again after it left.
 ///
 /// A rebuilt host has another engine id. Cloned hosts can share both name and id, so the new node must also have joined after the old
-/// one went down, or the operator must have removed the old one.
+/// one left, or the operator must have removed the old one.
 fn rejoined<'a>(snapshot: &'a Snapshot, copy: &VolumeCopy) -> Option<&'a Arc<Node>> {
-    let joined_after = match snapshot.node(&copy.node) {
-        _ if copy.hostname.is_empty() => return None,
-        None => copy.since,
-        old @ Some(node) if is_away(old) && !copy.engine_id.is_empty() => away_since(node),
-        Some(_) => return None,
+    let old = snapshot.node(&copy.node);
+    if copy.hostname.is_empty() || old.is_some() && (!is_away(old) || copy.engine_id.is_empty()) {
+        return None;
+    }
+    let is_successor = |joined: Timestamp| {
+        joined > copy.since
+            && old.is_none_or(|old| joined > old.meta.created_at && joined.plus(DOWN_DETECTED_WITHIN) > away_since(old))
     };
-    let same_host = snapshot.nodes().filter(|n| n.meta.created_at > joined_after && copy.matches_host(n));
+    let same_host = snapshot.nodes().filter(|n| is_successor(n.meta.created_at) && copy.matches_host(n));
     same_host.max_by_key(|node| node.meta.created_at)
 }
 
