@@ -16,7 +16,9 @@ async fn site(label: (&str, &str), host: &str) -> (World, Value) {
     let world = manager().await;
     let mut cluster = model::Cluster::clone(world.store.local().cluster().unwrap());
     cluster.spec.policy.route_nodes = Some(Vec::new());
-    world.put(cluster).await;
+    let mut change = store::Transaction::new(model::Timestamp(1));
+    change.update(cluster);
+    world.store.propose(change).await.unwrap();
     if !world.store.local().networks().any(|network| network.spec.ingress) {
         let mut ingress = model::testing::network("ingress");
         ingress.spec.ingress = true;

@@ -16,7 +16,7 @@ const SUBNETS_MAX: usize = 16;
 /// Adds a subnet to the ingress network if more than half of its addresses are in use and one of `services` is on it.
 /// The free half lets every service start a rolling update without waiting for an address.
 pub(crate) fn grow(snapshot: &Snapshot, services: &[ServiceId], now: Timestamp) -> Option<Transaction> {
-    services.iter().filter_map(|id| snapshot.service(id)).find(|service| service.spec.is_open_to_nodes())?;
+    services.iter().filter_map(|id| snapshot.service(id)).find(|service| service.needs_ingress())?;
     let network = ingress(snapshot).filter(|n| n.is_growable() && n.subnets.len() < SUBNETS_MAX)?;
     let prefixes = || network.subnets.iter().filter(|s| s.subnet.addr().is_ipv4()).map(|s| s.subnet.prefix_len());
     // The network, gateway and broadcast addresses are not assignable.
@@ -74,7 +74,7 @@ pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectI
         let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
         !is_paused && !service.spec.mode.is_job() && service.earlier().is_none()
     };
-    network.spec.ingress && service.is_some_and(|s| !s.spec.is_open_to_nodes() && is_updated(s))
+    network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && is_updated(s))
 }
 
 /// The services that still have a virtual IP on a network that is being removed, without that address.

@@ -55,6 +55,9 @@ pub(crate) fn readings(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Reading)> {
 pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (services, labels): (Vec<_>, Vec<_>) = labelled(snapshot).into_iter().unzip();
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
+    if !labels.iter().flat_map(Labels::keys).any(|label| label.to_ascii_lowercase().contains("traefik.")) {
+        return Vec::new();
+    }
     let (table, _) = Table::new(routes::read(&labels));
     let describe = |Override { route, by, is_redirect }: Override<'_>| {
         let (own, other) = (&services.get(route.0)?.spec.name, &services.get(by.0)?.spec.name);

@@ -28,7 +28,7 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
         // One that is told to end keeps no network from being removed, nor does one whose service is gone.
         let is_wanted = t.is_active() && snapshot.service(&t.service_id).is_some();
         // A task that no longer needs the ingress network outlives it until the updater replaces the task.
-        let is_open = || snapshot.service(&t.service_id).is_some_and(|s| s.spec.is_open_to_nodes());
+        let is_open = || snapshot.service(&t.service_id).is_some_and(|s| s.needs_ingress());
         let is_needed = |network: &NetworkId| t.spec.swarm_networks().any(|named| named == network) || is_open();
         let is_there = |place: &Place<'_>| snapshot.network(place.0).is_some() || is_wanted && is_needed(place.0);
         of_task(t).into_iter().filter(is_there).map(|place| (place, Holder::Task(&t.id))).collect::<Vec<_>>()

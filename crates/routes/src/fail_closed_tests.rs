@@ -105,6 +105,15 @@ fn inactive_router_blocks_but_never_serves() {
 }
 
 #[test]
+fn override_of_a_wildcard_route_is_reported() {
+    let site = http(&["routers.site.rule=Host(`*.a.org`)"]);
+    let guard = http(&["routers.guard.rule=Host(`x.a.org`) && ClientIP(`10.0.0.0/8`)"]);
+    let table = table(&[site, guard]);
+    let found: Vec<_> = table.overrides(0).iter().map(|one| (one.route.0, one.by.0, one.is_redirect)).collect();
+    assert_eq!(found, [(0, 1, false)]);
+}
+
+#[test]
 fn guard_without_tls_label_covers_port_443() {
     let guard = ["routers.guard.rule=Host(`a.org`) && Path(`/x`)", "routers.guard.middlewares=login", LOGIN];
     let table = table(&[http(&[&guard[..], &[SITE, "routers.site.tls=true"]].concat())]);
@@ -136,6 +145,10 @@ fn rules_match_no_more_than_in_traefik() {
     assert_eq!([winner(&digits, "x.a.org", "/"), winner(&digits, "x1.a.org", "/")], ["a", ""]);
     let dot = table(&[http(&["routers.a.rule=Host(`a.org`) && PathPrefix(`/.`)"])]);
     assert_eq!([winner(&dot, "a.org", "/.git"), winner(&dot, "a.org", "/x")], ["a", ""]);
+    for rule in ["Path(`/.`)", "PathPrefix(`/x/../`)", "PathPrefix(`//`)"] {
+        let reading = read(&[http(&[&format!("routers.a.rule=Host(`a.org`) && {rule}")])]).remove(0);
+        assert!(!reading.routes[0].is_open, "{rule}");
+    }
 }
 
 #[test]

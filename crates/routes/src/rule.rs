@@ -82,7 +82,7 @@ pub enum RuleError {
     #[error("`{0}` takes one value, such as {0}(`{1}`)")]
     Values(&'static str, &'static str),
     /// A path from somewhere else.
-    #[error("`{0}` is no path: it begins with `/`, and two digits follow each `%`")]
+    #[error("`{0}` is no path: it begins with `/`, has no `//`, `.` or `..` segment, and two digits follow each `%`")]
     Path(String),
     /// A host that is none.
     #[error(transparent)]
@@ -211,13 +211,16 @@ impl Rule {
         if known.starts_with("Path") && values.iter().any(|value| value.contains('{')) {
             return Ok(unsupported(name, values, Pattern::path_template));
         }
-        let path = |text: &String| normal_path(text).ok_or_else(|| RuleError::Path(text.clone()));
+        // Traefik compares the value literally, so `/a/..` must not become `/`.
+        let is_literal = |text: &str| !text.contains("//") && !text.split('/').any(|part| matches!(part, "." | ".."));
+        let path =
+            |text: &String| normal_path(text).filter(|_| is_literal(text)).ok_or_else(|| RuleError::Path(text.clone()));
         let rule = |value: &String| match known {
             "Host" => value.parse::<Host>().map(Rule::Host).map_err(RuleError::from),
             "Path" => path(value).map(Rule::Path),
             // `/.` is the start of `/.git`, and not a dot segment.
             "PathPrefix" if value.ends_with('.') => {
-                let longer = path(value).and_then(|_| path(&format!("{value}x")))?;
+                let longer = path(&format!("{value}x")).map_err(|_| RuleError::Path(value.clone()))?;
                 Ok(Rule::PathPrefix(longer.strip_suffix('x').unwrap_or(&longer).to_owned()))
             }
             "PathPrefix" => path(value).map(Rule::PathPrefix),

@@ -140,10 +140,10 @@ impl Table {
         let mut found = Vec::new();
         for (owner, route) in self.routes.iter().filter(|(_, route)| !route.is_blocked()) {
             let first = found.len();
-            for host in route.rule.hosts().into_iter().take(SAMPLES_MAX) {
-                let others = self.candidates(&host.to_string()).iter().filter_map(|at| self.routes.get(*at));
+            for host in route.rule.hosts().into_iter().take(SAMPLES_MAX).flat_map(|host| self.sample_hosts(host)) {
+                let others = self.candidates(&host).iter().filter_map(|at| self.routes.get(*at));
                 for (by_service, by) in others.filter(|(other, _)| [*owner, *other].contains(&service)) {
-                    let one = self.sample((*owner, route), (*by_service, by), host);
+                    let one = self.sample((*owner, route), (*by_service, by), &host);
                     found.extend(one.filter(|one| !found[first..].contains(one)));
                 }
             }
@@ -151,24 +151,34 @@ impl Table {
         found
     }
 
-    fn sample<'a>(&self, route: (usize, &'a Route), by: (usize, &'a Route), host: &Host) -> Option<Override<'a>> {
+    /// Returns the host itself. For a wildcard, returns an arbitrary host and those that other routes name.
+    fn sample_hosts(&self, host: &Host) -> Vec<String> {
+        let mut hosts = vec![host.to_string().replace('*', "any")];
+        if host.is_wildcard() {
+            hosts.extend(self.by_host.keys().filter(|name| !name.starts_with('*') && host.is(name)).cloned());
+        }
+        hosts
+    }
+
+    fn sample<'a>(&self, route: (usize, &'a Route), by: (usize, &'a Route), host: &str) -> Option<Override<'a>> {
         let may_block = by.1.is_blocked() && by.0 != route.0 && by.1.priority >= route.1.priority;
         let way = &route.1.on_the_way;
         let may_redirect = route.1.doors.http && way.to_https.is_none() && !way.requires_https();
         if !(may_block || may_redirect && by.1.is_stricter_than(route.1)) {
             return None;
         }
-        let (host, mut paths, mut methods) = (host.to_string().replace('*', "any"), vec!["/"], vec!["GET"]);
+        let (mut paths, mut methods) = (vec!["/"], vec!["GET"]);
         by.1.rule.samples(&mut paths, &mut methods);
         route.1.rule.samples(&mut paths, &mut methods);
         let is = |found: Option<(usize, &Route)>, wanted: &Route| {
             found.is_some_and(|(_, found)| std::ptr::eq(found, wanted))
         };
-        let pairs = paths
+        // A third route may take a path itself, and not the paths below it.
+        let below = |path: &&str| [(*path).to_owned(), format!("{}/any", path.trim_end_matches('/'))];
+        let paths: Vec<String> = paths.iter().take(SAMPLES_MAX).flat_map(below).collect();
+        let requests = paths
             .iter()
-            .take(SAMPLES_MAX)
-            .flat_map(|path| methods.iter().take(SAMPLES_MAX).map(move |method| (path, method)));
-        let requests = pairs.map(|(path, method)| Asked { host: &host, path, method });
+            .flat_map(|path| methods.iter().take(SAMPLES_MAX).map(move |method| Asked { host, path, method }));
         requests.filter(|asked| route.1.rule.matches(asked)).find_map(|asked| {
             let (plain, secure) = (self.find(false, &asked), self.find(true, &asked));
             let is_rejected = route.1.doors.http && is(plain, by.1) || route.1.doors.https && is(secure, by.1);

@@ -175,8 +175,11 @@ impl Service<'_> {
         route.is_open = faults.is_empty();
         if router.doors.is_none() {
             // Traefik's own settings may enable TLS for all routers, so a guard without `tls` applies on port 443 too.
-            let is_twin =
-                |other: &Router<'_>| other.tls == Some(true) && other.rule.is_some_and(|(_, text)| text == rule_text);
+            let is_twin = |other: &Router<'_>| {
+                other.tls == Some(true)
+                    && other.priority == router.priority
+                    && other.rule.is_some_and(|(_, text)| text == rule_text)
+            };
             route.doors.https |= route.strictness() > 0 && !self.routers.values().any(is_twin);
             // Most people say it for all routers at once, in Traefik's own settings.
             route.on_the_way.to_https = (route.doors == Doors::ALL).then_some(Redirect::Temporary);

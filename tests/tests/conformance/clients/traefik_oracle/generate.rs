@@ -118,14 +118,15 @@ impl Generator {
     /// The labels of a service whose tasks listen on `port`.
     pub(super) fn service(&mut self, name: &str, port: u16) -> Labels {
         let mut labels = Labels::from([port_label(name, port)]);
+        let has_tls = self.below(2) == 0;
         for number in 0..=self.below(3) {
             let label = |(option, value)| (format!("traefik.http.routers.{name}-{number}.{option}"), value);
-            labels.extend(self.router().into_iter().map(label));
+            labels.extend(self.router(has_tls).into_iter().map(label));
         }
         labels
     }
 
-    fn router(&mut self) -> Vec<(&'static str, String)> {
+    fn router(&mut self, has_tls: bool) -> Vec<(&'static str, String)> {
         let (mut options, mut rule) = (Vec::new(), self.rule());
         if rule.contains("`, `x") || rule.contains('{') {
             options.push(("rulesyntax", "v2".to_owned()));
@@ -139,16 +140,12 @@ impl Generator {
             }
         }
         options.push(("rule", rule));
-        let (mut entry_points, tls) = self.pick(&[
-            ("", ""),
-            ("", ""),
-            ("", "true"),
-            ("web", ""),
-            ("websecure", "true"),
-            ("websecure", ""),
-            ("web,websecure", ""),
-            ("web,office", ""),
-        ]);
+        let mut entry_points = self.pick(&["", "", "", "web", "websecure", "websecure", "web,websecure", "web,office"]);
+        let tls = if has_tls && !entry_points.contains(',') && entry_points != "web" && self.below(4) > 0 {
+            "true"
+        } else {
+            ""
+        };
         if self.errs(8) {
             entry_points = "office";
         }
@@ -156,6 +153,11 @@ impl Generator {
         names.dedup();
         if self.errs(10) {
             names.push(self.pick(&["digest", "zip@file", "missing"]));
+        }
+        // Beside a router with `tls`, one without entry points is meant for port 80, unless it restricts access. Traefik would need
+        // other settings for that.
+        if has_tls && tls.is_empty() && entry_points.is_empty() {
+            names.push("login");
         }
         let service = match self.errs(10) {
             true => self.pick(&["api@internal", "ping@internal", "gate", "missing"]),
@@ -207,7 +209,7 @@ impl Generator {
 
     pub(super) fn probe(&mut self) -> Probe {
         let method = self.pick(&["GET", "GET", "GET", "POST", "OPTIONS"]);
-        let host = self.pick(&["a.test", "a.test", "A.Test:8000", "x.a.test", "x.a.test", "x1.a.test"]);
+        let host = self.pick(&["a.test", "a.test", "A.Test", "x.a.test", "x.a.test", "x1.a.test"]);
         let target = self.pick(&[
             "/",
             "/?debug=1",

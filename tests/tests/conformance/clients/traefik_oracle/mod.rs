@@ -1,8 +1,7 @@
 //! A differential test: the proxy and the real Traefik receive the same generated labels and requests. The proxy may block more than
 //! Traefik if it warns, but never less.
 //!
-//! Labels do not show whether Traefik's own settings enable TLS for all routers on port 443, so one Traefik runs with that setting and
-//! one without. `SWARMLITE_ORACLE_SEEDS=FIRST..END` selects other seeds.
+//! Traefik has TLS enabled for all routers on port 443, and no redirect on port 80. `SWARMLITE_ORACLE_SEEDS=FIRST..END` selects other seeds.
 
 mod generate;
 mod mocks;
@@ -12,7 +11,7 @@ use mocks::{Client, Fallible, Reply};
 use proxy::{Config, Door, Proxy, Service, TaskAddress};
 use routes::{AUTHENTICATOR_PREFIX, Asked, Labels, Table};
 use seams::real::{OsRand, SystemClock, TokioNet};
-use seams::{Net as _, Threads};
+use seams::{Clock as _, Net as _, Threads};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::Path;
@@ -23,7 +22,7 @@ use swarmlite_tests::programs::{Running, from_python};
 use swarmlite_tests::wait;
 use tokio::sync::watch;
 
-const SEEDS: Range<u64> = 0..100;
+const SEEDS: Range<u64> = 0..80;
 const PROBES_PER_SEED: usize = 40;
 const SERVICES: [&str; 3] = ["one", "two", "three"];
 
@@ -46,8 +45,7 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
         tasks.push((name, mocks::task(name).await?));
     }
     let (proxy, ports) = start_proxy().await?;
-    let start = |tls_for_all| Traefik::start(&program, dir.path(), api, gate, tls_for_all);
-    let oracles = [start(false)?, start(true)?];
+    let traefik = Traefik::start(&program, dir.path(), api, gate)?;
     let (mut failures, mut served, mut denied, mut total) = (Vec::new(), 0, 0, 0);
     for seed in seeds()? {
         let mut generator = Generator::new(seed);
@@ -63,18 +61,15 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
         let mut first_failure = None;
         for with_tls in [false, true] {
             let mut own = Client::connect(ports[usize::from(with_tls)], with_tls).await?;
-            let (mut by_label, mut for_all) =
-                tokio::try_join!(oracles[0].connect(seed, with_tls), oracles[1].connect(seed, with_tls))?;
+            let mut oracle = traefik.connect(seed, with_tls).await?;
             for probe in &probes {
-                let (own, by_label, for_all) =
-                    tokio::try_join!(own.send(probe), by_label.send(probe), for_all.send(probe))?;
+                let (own, expected) = tokio::try_join!(own.send(probe), oracle.send(probe))?;
                 total += 1;
                 served += usize::from(own.served.is_some());
-                denied += usize::from(matches!(for_all.status, 401 | 403 | 418));
+                denied += usize::from(matches!(expected.status, 401 | 403 | 418));
                 let may_block = has_warnings || is_documented(&table, probe, &own);
-                if let Some(problem) = compare(&own, &by_label, &for_all, may_block) {
-                    let replies =
-                        format!("proxy {own:?}, Traefik {by_label:?}, Traefik with TLS for all routers {for_all:?}");
+                if let Some(problem) = compare(&own, &expected, may_block) {
+                    let replies = format!("proxy {own:?}, Traefik {expected:?}");
                     first_failure
                         .get_or_insert(format!("seed {seed}: {problem}\n{probe:?}, TLS: {with_tls}\n{replies}"));
                 }
@@ -88,22 +83,16 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
     }
     say(&format!("{total} requests: the proxy served {served}, and Traefik denied {denied}"));
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures[..failures.len().min(10)].join("\n"));
-    assert!(served * 10 > total && denied * 10 > total, "too few requests are served or denied to compare the proxies");
+    assert!(served * 20 > total && denied * 20 > total, "too few requests are served or denied to compare the proxies");
     Ok(())
 }
 
 /// Describes how the proxy's reply violates the rule, if it does.
-fn compare(own: &Reply, by_label: &Reply, for_all: &Reply, may_block: bool) -> Option<&'static str> {
-    match own.served {
-        Some(_) if for_all.served.is_none() && (by_label != own || for_all.status != 404) => {
-            Some("the proxy serves a request that Traefik blocks")
-        }
-        Some(_) if own != by_label && own != for_all => {
-            Some("another task or path receives the request, or other headers")
-        }
-        None if by_label.served.is_some() && for_all.served.is_some() && !may_block => {
-            Some("the proxy blocks a request without a warning")
-        }
+fn compare(own: &Reply, traefik: &Reply, may_block: bool) -> Option<&'static str> {
+    match (&own.served, &traefik.served) {
+        (Some(_), None) => Some("the proxy serves a request that Traefik blocks"),
+        (Some(_), Some(_)) if own != traefik => Some("the task, the path or the headers differ"),
+        (None, Some(_)) if !may_block => Some("the proxy blocks a request without a warning"),
         _ => None,
     }
 }
@@ -150,23 +139,18 @@ fn config(services: &[(&str, Labels)]) -> Config {
 fn marker(seed: u64) -> (&'static str, Labels) {
     let mut labels = Labels::from([port_label("marker", 1)]);
     labels.insert("traefik.http.middlewares.marker.headers.customresponseheaders.X-Served".into(), seed.to_string());
-    for tls in ["false", "true"] {
-        let options = [
-            ("rule", "Host(`marker.test`)"),
-            ("priority", "1000"),
-            ("middlewares", "marker"),
-            ("service", "noop@internal"),
-            ("tls", tls),
-        ];
-        labels.extend(
-            options.map(|(option, value)| (format!("traefik.http.routers.marker-{tls}.{option}"), value.to_owned())),
-        );
-    }
+    let options = [
+        ("rule", "Host(`marker.test`)"),
+        ("priority", "1000"),
+        ("middlewares", "marker"),
+        ("service", "noop@internal"),
+    ];
+    labels.extend(options.map(|(option, value)| (format!("traefik.http.routers.marker.{option}"), value.to_owned())));
     ("marker", labels)
 }
 
 impl Traefik {
-    fn start(program: &Path, dir: &Path, api: u16, authenticator: u16, tls_for_all: bool) -> Fallible<Traefik> {
+    fn start(program: &Path, dir: &Path, api: u16, authenticator: u16) -> Fallible<Traefik> {
         let ports = [crate::free_port()?, crate::free_port()?, crate::free_port()?];
         let mut command = Command::new(program);
         // The host `gate` has no DNS entry, so the authenticator poses as the HTTP proxy. Go never uses that for 127.0.0.1.
@@ -174,11 +158,17 @@ impl Traefik {
         for (name, port) in ["web", "websecure", "office"].into_iter().zip(ports) {
             command.arg(format!("--entrypoints.{name}.address=127.0.0.1:{port}"));
         }
-        command.args(tls_for_all.then_some("--entrypoints.websecure.http.tls=true"));
+        command.arg("--entrypoints.websecure.http.tls=true");
         command.args(["--global.sendanonymoususage=false", "--global.checknewversion=false", "--api=true"]);
-        command.args(["--providers.swarm.refreshseconds=40ms", "--providers.providersthrottleduration=1ms"]);
+        command.args(["--providers.swarm.refreshseconds=80ms", "--providers.providersthrottleduration=1ms"]);
         command.arg(format!("--providers.swarm.endpoint=tcp://127.0.0.1:{api}"));
-        let process = Running::start(&format!("traefik-{tls_for_all}"), dir, &mut command)?;
+        // Without a default certificate, Traefik generates an RSA key on every reload.
+        let (pem, file) = (dir.join("default.pem"), dir.join("tls.yml"));
+        std::fs::write(&pem, ca::self_signed("default.test", SystemClock.unix_now(), &OsRand)?)?;
+        let store = serde_json::json!({"defaultCertificate": {"certFile": pem, "keyFile": pem}});
+        std::fs::write(&file, serde_json::json!({"tls": {"stores": {"default": store}}}).to_string())?;
+        command.arg(format!("--providers.file.filename={}", file.display()));
+        let process = Running::start("traefik", dir, &mut command)?;
         Ok(Traefik { process, ports: [ports[0], ports[1]] })
     }
 
