@@ -72,6 +72,8 @@ async fn answer(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incomi
         "/version" => json(
             json!({"ApiVersion": "1.44", "MinAPIVersion": "1.41", "Version": "27.0", "Components": [{"Name": "Engine", "Version": "27.0"}]}),
         ),
+        // A test selects an engine in swarm mode through this version.
+        "/v1.42/info" => json(json!({"Swarm": {"LocalNodeState": "active"}})),
         p if p.ends_with("/info") => {
             json(json!({"Name": "real", "NCPU": 2, "Asked": p, "Swarm": {"LocalNodeState": "inactive"}}))
         }
@@ -198,6 +200,18 @@ async fn the_engines_version_and_builder_are_told() {
     *world.swarm.hostname.lock() = Some("db-1".into());
     assert_eq!(world.get("/info").await.ok(200).json()["Name"], "db-1", "as `node ls` shows it");
     assert!(info["Swarm"].get("RemoteManagers").is_some(), "our block, not the engine's: {info}");
+    engine.tasks.stop();
+}
+
+// Promise: join-engine
+#[tokio::test]
+async fn info_warns_about_an_engine_in_swarm_mode() {
+    let engine = FakeEngine::start();
+    let world = engine.world();
+    for (path, expected) in [("/v1.42/info", true), ("/v1.44/info", false)] {
+        let warnings = world.get(path).await.ok(200).json()["Warnings"].to_string();
+        assert_eq!(warnings.contains("Docker's own swarm mode"), expected, "{warnings}");
+    }
     engine.tasks.stop();
 }
 

@@ -1,6 +1,6 @@
 //! `init` and `join` on a host that cannot become a member.
 
-use crate::support::{Host, all_ready, cluster, ip, new_net, state};
+use crate::support::{Host, all_ready, cluster, ip, new_net, state, until};
 use api::{InitOptions, LocalState, Swarm as _};
 use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
@@ -29,8 +29,7 @@ async fn engine_in_swarm_mode_blocks_new_members_only() {
     manager.halt().await;
     manager.engine = engine_in_swarm_mode(&manager);
     manager.boot().await;
-    crate::support::until("the manager to lead again", async || manager.node().store().ok()?.current().await.ok())
-        .await;
+    until("the manager to lead again", async || manager.node().store().ok()?.current().await.ok()).await;
     all_ready(&manager, 1).await;
     host.halt().await;
     manager.halt().await;
@@ -58,6 +57,25 @@ async fn join_with_a_port_in_use_leaves_no_node() {
 
     host.join(&manager, &tokens.manager).await.unwrap();
     all_ready(&manager, 2).await;
+    host.halt().await;
+    manager.halt().await;
+}
+
+// Promise: join-failed
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaving_an_unfinished_join_removes_the_node() {
+    let mut manager = cluster(1, 0).await.remove(0);
+    let token = state(&manager).await.cluster().unwrap().join_tokens.worker.clone();
+    let mut host = Host::start(new_net(), 1).await;
+    // Without an engine the node cannot describe itself, so its join continues in the background.
+    host.engine.faults().stop_engine(true);
+    tokio::select! {
+        result = host.join(&manager, &token) => panic!("the join ended: {result:?}"),
+        _ = until("the node to be admitted", async || host.node().member()) => {}
+    }
+    assert_eq!(state(&manager).await.nodes().len(), 2);
+    host.node().leave(false).await.unwrap();
+    assert_eq!(state(&manager).await.nodes().len(), 1);
     host.halt().await;
     manager.halt().await;
 }
