@@ -64,11 +64,12 @@ async fn join_with_a_port_in_use_leaves_no_node() {
 // Promise: join-failed
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaving_an_unfinished_join_removes_the_node() {
-    let mut manager = cluster(1, 0).await.remove(0);
+    let net = new_net();
+    let (mut manager, mut host) = (Host::start(net, 1).await, Host::start(net, 2).await);
+    // Sessions go to the advertised address, where nothing listens, so the join continues in the background.
+    let options = InitOptions { advertise_addr: format!("{}:2377", ip(net, 9)), ..InitOptions::default() };
+    manager.node().init(options).await.unwrap();
     let token = state(&manager).await.cluster().unwrap().join_tokens.worker.clone();
-    let mut host = Host::start(new_net(), 1).await;
-    // Without an engine the node cannot describe itself, so its join continues in the background.
-    host.engine.faults().stop_engine(true);
     tokio::select! {
         result = host.join(&manager, &token) => panic!("the join ended: {result:?}"),
         _ = until("the node to be admitted", async || host.node().member()) => {}
