@@ -2,9 +2,12 @@
 
 mod files;
 mod interrupted;
+mod listeners;
 mod networks;
 mod reach;
 mod socket;
+mod start;
+mod volumes;
 
 use crate::Context;
 use crate::facts;
@@ -14,10 +17,11 @@ use crate::step::{self, Action, Failures, Seen, Step, Verdict, View, Wanted};
 use engine::{ContainerPhase, ContainerState, ContainerSummary, EngineError};
 use files::Files;
 use interrupted::Life;
-use model::{NodeFacts, Task, TaskId, TaskState, TaskStatus, Timestamp};
+use model::{ContainerStatus, NodeFacts, Task, TaskId, TaskState, TaskStatus, Timestamp};
 use reach::Reach;
 use seams::RandExt as _;
-use std::collections::BTreeMap;
+use start::StartAttempts;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -63,6 +67,7 @@ pub(crate) struct Runner {
     pub(crate) files: Files,
     /// Its container may have the socket of a daemon that is gone.
     pub(crate) has_old_socket: bool,
+    pub(crate) attempts: StartAttempts,
 }
 
 // === impl Runner ===
@@ -78,7 +83,7 @@ impl Runner {
         changes: Arc<Semaphore>,
         status: TaskStatus,
     ) -> Runner {
-        let look = status.state > TaskState::Assigned && !context.config.canaries.adopt_nothing;
+        let look = status.state > TaskState::Assigned && !context.config.canaries.adopt_nothing.is_on();
         let container = status.container.as_ref().filter(|_| look).map(|c| c.id.clone());
         let seen = if look { Seen::Unknown } else { Seen::Absent };
         let files = Files::default();
@@ -99,6 +104,7 @@ impl Runner {
             failures,
             files,
             has_old_socket: look,
+            attempts: StartAttempts::default(),
         }
     }
 
@@ -112,9 +118,9 @@ impl Runner {
             }
             let pause = self.pause(&order).await;
             match step::step(View { pause, ..self.view(&order) }, self.now()) {
-                Step::Move(status) => self.moved(&order, status).await,
+                Step::Move(status) => self.moved(&order, self.with_listeners(&order, status).await).await,
                 Step::Do(Action::Wait) => match self.keep_mounted(&order).await {
-                    Ok(()) => self.wait().await,
+                    Ok(()) => self.wait_and_report_listeners(&order).await,
                     Err(error) => {
                         // Perhaps it runs no more, and that is why it cannot be told.
                         self.seen = Seen::Unknown;
@@ -145,6 +151,7 @@ impl Runner {
             seen: &self.seen,
             was_unhealthy: self.was_unhealthy,
             was_interrupted: self.life.was_interrupted,
+            is_unstarted: self.attempts.is_unstarted,
             pause: Duration::ZERO,
         }
     }
@@ -190,22 +197,7 @@ impl Runner {
                 self.seen = seen;
             }
             Action::Prepare => self.prepare(order).await?,
-            Action::Start => {
-                let Some(id) = self.container.clone() else { return Ok(()) };
-                // After a reboot they are gone, and the engine would refuse.
-                if self.place_files(order).await?.is_none() {
-                    self.wait().await;
-                    return Ok(());
-                }
-                if !self.connect(order, &id).await? {
-                    return Ok(());
-                }
-                // Whatever the answer, the engine knows better what became of it.
-                self.seen = Seen::Unknown;
-                self.life.ran_after = Some(self.engine_losses());
-                let (slot, context) = (self.slot().await, Arc::clone(&self.context));
-                self.patiently(order, "starting the container", slot, context.engine.start(&id)).await?;
-            }
+            Action::Start => self.start(order).await?,
             Action::Stop { grace, unhealthy } => {
                 self.was_unhealthy |= unhealthy;
                 let Some(id) = self.container.clone() else { return Ok(()) };
@@ -354,9 +346,16 @@ impl Runner {
             }
             // Made by an attempt whose answer was lost, or before this agent lost its disk.
             Err(conflict @ EngineError::Conflict(_)) => self.find(&order.task).await?.ok_or(conflict)?,
+            // The image or a network was pruned since this attempt provided it: the next attempt provides it again.
+            Err(EngineError::NotFound(why)) if self.attempts.may_recreate(&order.task, &why) => return Ok(()),
             Err(e) => return Err(e),
         };
         self.container = Some(made.id.clone());
+        // The engine's events are matched by the id in the status.
+        if container_of(&self.status).is_some_and(|id| id != made.id) {
+            let container = Some(ContainerStatus { id: made.id.clone(), ..ContainerStatus::default() });
+            self.moved(order, TaskStatus { container, ..self.status.clone() }).await;
+        }
         self.seen = Seen::Present(made);
         Ok(())
     }
@@ -400,8 +399,7 @@ pub(crate) fn disagrees(id: &TaskId, status: &TaskStatus, listed: &BTreeMap<Task
         TaskState::Running => {
             // An engine that lists none may have left them to the network.
             let other_ports = |c: &ContainerSummary| {
-                !c.ports.is_empty() && c.ports.len() != status.ports.len()
-                    || c.ports.iter().any(|p| !status.ports.contains(p))
+                !c.ports.is_empty() && BTreeSet::from_iter(&c.ports) != BTreeSet::from_iter(&status.ports)
             };
             let is_other = |c: &ContainerSummary| container_of(status) != Some(c.id.as_str());
             !running || container.is_some_and(|c| is_other(c) || c.maybe_unhealthy || other_ports(c))

@@ -220,8 +220,10 @@ impl Session {
             _ => self.described.lock().clone(),
         };
         let tls = self.context.link.tls().and_then(|tls| tls.borrow().clone());
+        self.context.networks.node.set_mapped_hosts_dir(self.context.engine.mapped_hosts_dir());
         let routes = self.context.networks.node.routes().await;
-        NodeDescription { routes, ..self.context.config.describe(engine, tls) }
+        let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
+        NodeDescription { routes, proxy_error, ..self.context.config.describe(engine, tls) }
     }
 
     fn learn(&self, message: proto::SessionMessage) {
@@ -290,6 +292,7 @@ impl Session {
     /// Sends the description again when it changed.
     async fn keep_described(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> Ended {
         let mut tls = self.context.link.tls();
+        let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
         loop {
             let sent = self.described.lock().clone();
             // What changed before this loop listened is sent at once.
@@ -299,6 +302,7 @@ impl Session {
                 tokio::select! {
                     biased;
                     () = changed(&mut tls) => {}
+                    _ = proxy_error.wait_for(|error| *error != sent.proxy_error) => {}
                     () = wait => {}
                 }
             }
@@ -419,7 +423,7 @@ fn ends_session(code: Code) -> bool {
 }
 
 fn client(channel: &Channel) -> DispatcherClient<Channel> {
-    DispatcherClient::new(channel.clone()).max_decoding_message_size(model::limits::RPC_MESSAGE_BYTES_MAX)
+    DispatcherClient::new(channel.clone()).max_decoding_message_size(model::limits::SESSION_MESSAGE_BYTES_MAX)
 }
 
 fn request(body: Body) -> proto::SessionRequest {

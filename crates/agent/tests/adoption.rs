@@ -2,7 +2,7 @@
 
 use crate::common::{World, label_of, node_id, task, task_id, wanted};
 use engine::{Engine as _, NewContainer};
-use model::{ContainerSpec, ContainerStatus, Task, TaskState};
+use model::{BugSwitch, ContainerSpec, ContainerStatus, Task, TaskState};
 use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_agent::{AgentCanaries, AgentConfig, Position};
@@ -60,7 +60,7 @@ async fn the_canary_that_adopts_nothing_breaks_a_healthy_task() {
     world.manager().assign(1, vec![task(1, "web")]);
     world.until_state(1, TaskState::Running).await;
     world.stop().await;
-    world.config.canaries = AgentCanaries { adopt_nothing: true, ..AgentCanaries::default() };
+    world.config.canaries = AgentCanaries { adopt_nothing: BugSwitch::ON, ..AgentCanaries::default() };
     world.start().await;
     world.until_state(1, TaskState::Failed).await;
     assert_eq!(world.running().len(), 1, "its container still runs");
@@ -153,7 +153,7 @@ async fn a_container_that_somebody_made_anew_is_stopped_though_the_old_one_is_ke
     assert!(world.engine.faults().kill(&id, 137));
     world.disk.files.lock().clear();
     web.status.state = TaskState::Running;
-    web.status.container = Some(ContainerStatus { id, pid: 0, exit_code: None });
+    web.status.container = Some(ContainerStatus { id, pid: 0, ..Default::default() });
     world.manager().assign(1, vec![web.clone()]);
     assert_eq!(world.running(), [web.name()]);
     world.start().await;

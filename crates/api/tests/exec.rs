@@ -41,7 +41,7 @@ async fn container(world: &World, n: usize, node: usize) -> (String, String) {
     engine.start(&container).await.expect("it starts");
     task.status = TaskStatus {
         state: TaskState::Running,
-        container: Some(ContainerStatus { id: container.clone(), pid: 7, exit_code: None }),
+        container: Some(ContainerStatus { id: container.clone(), pid: 7, ..Default::default() }),
         ..TaskStatus::default()
     };
     world.put(task).await;
@@ -103,6 +103,8 @@ async fn a_command_runs_on_another_node_with_its_input_and_its_exit_code() {
         let found = world.get(&format!("/v1.47/containers/{what}/json")).await.ok(200);
         assert_eq!(found.json()["Id"], json!(container), "{what}");
     }
+    let message = world.get(&format!("/containers/{name}/json?size=1")).await.ok(400).message();
+    assert!(message.contains("remove --size"), "{message}");
     let exec = create(&world, &container[..12], &attached(&["cat"])).await;
     let large: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
     let (head, output) = hijack(&world, &exec, false, &large).await;
@@ -249,7 +251,7 @@ async fn attack_07_a_node_cannot_hide_a_container_of_another_behind_a_longer_id(
     forged.slot = 9;
     forged.node_id = Some(node_id(3));
     forged.meta = model::Meta::default();
-    let claimed = ContainerStatus { id: format!("{container}00"), pid: 7, exit_code: None };
+    let claimed = ContainerStatus { id: format!("{container}00"), pid: 7, ..Default::default() };
     forged.status.container = Some(claimed);
     world.put(forged).await;
     let found = world.get(&format!("/v1.47/containers/{container}/json")).await.ok(200);

@@ -170,8 +170,10 @@ async fn inspect_shows_containers_nodes_and_services_as_docker_does() {
     let (world, _dir) = with_engine().await;
     put_agent(&world).await;
     let whole = world.get("/networks/private?verbose=true").await.ok(200).json();
-    assert_eq!(without(whole, &["Created"]), golden());
-    let short = world.get(&format!("/networks/{}", &PRIVATE[..9])).await.ok(200).json();
+    let usage = json!({"10.0.5.0/24": {"IPsInUse": 7, "DynamicIPsAvailable": 249}});
+    assert_eq!(whole["Status"], json!({"IPAM": {"Subnets": usage}}));
+    assert_eq!(without(whole, &["Created", "Status"]), golden());
+    let short = world.get(&format!("/v1.51/networks/{}", &PRIVATE[..9])).await.ok(200).json();
     assert_eq!(without(short, &["Created"]), without(golden(), &["Services"]));
     // Before a service is made, clients look for its networks: the engine has no part in that.
     let asked = world.get("/networks/private?scope=swarm").await.ok(200).json();
@@ -192,6 +194,7 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         task: task.id.clone(),
         service: task.service_id.clone(),
         is_plain: false,
+        default_route_port: None,
         name: task.name(),
         aliases: Vec::new(),
         addresses: task.attachments[0].addresses.iter().map(|a| a.addr()).collect(),
@@ -199,6 +202,8 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         data_path: state.node(task.node_id.as_ref().expect("a node")).and_then(|n| n.data_path()).expect("an address"),
         is_ready: task.status.state == TaskState::Running,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     };
     let service = ServiceRecord {
         network: id.clone(),
@@ -211,6 +216,7 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         prefer_local: false,
         shutdown_delay: None,
         has_routes: false,
+        stack: None,
     };
     *world.swarm.networks.lock() = vec![ToldNetwork {
         network: state.network(&id).expect("the network").clone(),

@@ -68,10 +68,11 @@ pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
 }
 
 /// True when the task is on the network that the service's published ports and routes are reached through, if the service has any.
-/// Which ones these are is no matter of its tasks.
+/// Which ones these are is no matter of its tasks. False for a task that is still on an ingress network that was removed.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
-    task.node_id.is_none() || !service.spec.is_open_to_nodes() || ingress(snapshot).is_none_or(is_on)
+    let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
+    !is_stranded && (task.node_id.is_none() || !service.needs_ingress() || ingress(snapshot).is_none_or(is_on))
 }
 
 /// Why a task of the service, made now, would get no addresses; `None` when it would.
@@ -83,13 +84,13 @@ pub(crate) fn lack(snapshot: &Snapshot, service: &Service) -> Option<Lack> {
 
 /// The ports that the service is to publish on every node and does not, as another service has them.
 pub(crate) fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConfig> {
-    let given = &service.endpoint.ports;
-    service.spec.mesh_ports().filter(move |wanted| !given.iter().any(|g| g.is_given_for(wanted)))
+    let ports = service.spec.match_mesh_ports(&service.endpoint.ports);
+    ports.filter_map(|(wanted, allocated)| allocated.is_none().then_some(wanted))
 }
 
 /// The networks of the swarm that the service and its tasks are on: that of published ports first, as in Docker.
 fn networks<'a>(snapshot: &'a Snapshot, service: &'a Service) -> impl Iterator<Item = Result<&'a Arc<Network>, Lack>> {
-    let ingress = service.spec.is_open_to_nodes().then(|| ingress(snapshot).ok_or(Lack::Ingress));
+    let ingress = service.needs_ingress().then(|| ingress(snapshot).ok_or(Lack::Ingress));
     let named = service.spec.task.swarm_networks();
     ingress.into_iter().chain(named.map(|id| snapshot.network(id).ok_or_else(|| Lack::Network(id.clone()))))
 }
@@ -191,13 +192,15 @@ impl Given {
                 continue;
             }
             let last = on.newest[usize::from(is_ipv6)].or_else(|| snapshot.newest_address(&network.id, is_ipv6));
-            let last = last.filter(|_| !self.canary.reuse_addresses);
+            let last = last.filter(|_| !self.canary.reuse_addresses.is_on());
             let is_held =
                 |a: &IpAddr| on.addresses.contains(a) || on.nodes.contains(a) || snapshot.is_held(&network.id, *a);
-            let next = subnets.find_map(|s| {
-                let address = address::next(s, last, is_held)?;
-                IpNet::new(address, s.subnet.prefix_len()).ok()
-            });
+            // Tasks on the ingress network do not talk to each other, so it does not matter which subnet they are in.
+            let next = match network.spec.ingress {
+                true => address::next_across(subnets.collect(), last, is_held),
+                false => subnets.find_map(|s| Some((s, address::next(s, last, is_held)?))),
+            };
+            let next = next.and_then(|(s, address)| IpNet::new(address, s.subnet.prefix_len()).ok());
             let Some(next) = next else {
                 on.is_full = true;
                 return Err(full(network));
@@ -213,23 +216,20 @@ impl Given {
 
     /// The ports that the service publishes on every node, each with its number; without those that another service has.
     fn ports(&mut self, snapshot: &Snapshot, service: &Service) -> Vec<PortConfig> {
-        let names = |protocol: Protocol, port: u16| {
-            service.spec.mesh_ports().any(|p| p.protocol == protocol && p.published_port == port)
-        };
-        let is_chosen = |p: &PortConfig| !names(p.protocol, p.published_port);
-        let mut had: Vec<&PortConfig> = service.endpoint.ports.iter().collect();
+        let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect();
+        // Each search resumes where the previous one for its protocol ended.
+        let mut candidates = BTreeMap::new();
         let mut ports = Vec::new();
-        for wanted in service.spec.mesh_ports() {
-            let fits = |p: &&PortConfig| p.is_given_for(wanted) && (wanted.published_port != 0 || is_chosen(p));
-            if let Some(at) = had.iter().position(fits) {
-                ports.push(had.remove(at).clone());
+        for (wanted, allocated) in service.spec.match_mesh_ports(&service.endpoint.ports) {
+            if let Some(allocated) = allocated {
+                ports.push(PortConfig { published_port: allocated.published_port, ..wanted.clone() });
                 continue;
             }
             let taken = self.ports.get_or_insert_with(|| published(snapshot));
             let port = match wanted.published_port {
-                0 => CHOSEN_PORTS
-                    .clone()
-                    .find(|port| !taken.contains_key(&(wanted.protocol, *port)) && !names(wanted.protocol, *port)),
+                0 => candidates.entry(wanted.protocol).or_insert(CHOSEN_PORTS).find(|port| {
+                    !taken.contains_key(&(wanted.protocol, *port)) && !named.contains(&(wanted.protocol, *port))
+                }),
                 named => Some(named).filter(|n| taken.get(&(wanted.protocol, *n)).is_none_or(|by| *by == service.id)),
             };
             if let Some(published_port) = port {

@@ -18,7 +18,11 @@
 
 #![forbid(unsafe_code)]
 
+pub mod anonymous_volumes;
+pub mod authenticators;
 pub mod autopilot;
+pub mod certificate_health;
+pub mod certificate_use;
 pub mod certificates;
 pub mod change;
 pub mod driver;
@@ -31,6 +35,7 @@ pub mod renewal;
 pub mod routing;
 pub mod scheduler;
 pub mod tunnel_keys;
+pub mod volumes;
 pub mod why;
 
 mod address;
@@ -43,9 +48,11 @@ mod dirty;
 mod eligible;
 mod endpoint;
 mod enforce;
+mod forward_auth;
 mod global;
 mod group;
 mod ids;
+mod ingress;
 mod inherit;
 mod job;
 mod place;
@@ -57,7 +64,9 @@ mod restart;
 mod room;
 mod service;
 mod slot;
+mod standby;
 mod update;
+mod volume_location;
 mod words;
 
 pub use affected::{Key, affected, expand};
@@ -98,10 +107,15 @@ pub fn reconcile_with(
     budget: Budget,
     canary: Canary,
 ) -> Batch {
+    let services: Vec<ServiceId> = services.into_iter().collect();
+    if let Some(transaction) = ingress::grow(snapshot, &services, now) {
+        return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect() };
+    }
     let mut planner = plan::Planner::new(snapshot, now, budget, canary);
     for id in services {
         service::reconcile(&mut planner, &id);
     }
     grants::prune(&mut planner);
+    volumes::prune(&mut planner);
     planner.finish()
 }

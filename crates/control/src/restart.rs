@@ -60,7 +60,7 @@ fn lost_its_node(context: &Context<'_>, item: &Item) -> bool {
     item.task.node_id.as_ref().is_some_and(|id| {
         let node = context.snapshot.node(id);
         is_away(node)
-            || !context.canary.keep_drained && node.is_some_and(|n| n.spec.availability == Availability::Drain)
+            || !context.canary.keep_drained.is_on() && node.is_some_and(|n| n.spec.availability == Availability::Drain)
     })
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn pause(service: &Service, failures: u32) -> Duration {
 /// Lets replacements run that have waited for their delay and for the end of what they replace.
 pub(crate) fn promote(context: &mut Context<'_>, slots: &mut Slots) {
     let of_runs = stopping_runs(context, slots);
-    for slot in slots.values_mut() {
+    for slot in slots.values_mut().filter(|s| s.handover().is_none()) {
         let Some(i) = slot.items.iter().rposition(|i| i.is_wanted() && i.task.desired == TaskState::Ready) else {
             continue;
         };

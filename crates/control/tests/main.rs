@@ -1,13 +1,17 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
+mod anonymous_volumes;
+mod authenticators;
 mod autopilot;
 mod common;
 mod cron;
 mod driver;
 mod enforce;
+mod failing_nodes;
 mod filters;
 mod forecast;
 mod grants;
+mod ingress;
 mod modes;
 mod networks;
 mod nodes;
@@ -21,7 +25,9 @@ mod replicated;
 mod room;
 mod scenarios;
 mod script;
+mod standby;
 mod update;
+mod volumes;
 mod way;
 mod why;
 mod world;

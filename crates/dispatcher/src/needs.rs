@@ -12,8 +12,8 @@
 
 use model::{
     Cluster, EndpointRecord, KeysRecord, Network, NetworkAttachment, NetworkId, NetworkTarget, Node, NodeId,
-    NodeRecord, NodeState, Payload, PayloadId, PublishMode, Secret, Service, ServiceRecord, SharedKey, Task, TaskId,
-    TaskState,
+    NodeRecord, NodeState, Payload, PayloadId, PublishMode, STACK_LABEL, Secret, Service, ServiceRecord, SharedKey,
+    Task, TaskId, TaskState,
 };
 use ring::hmac;
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,6 +139,7 @@ pub(crate) fn service_record(service: &Service, network: &Network) -> Option<Ser
         prefer_local: network.spec.ingress && spec.prefer_local,
         shutdown_delay: spec.shutdown_delay,
         has_routes: network.spec.ingress && spec.has_routes(),
+        stack: service.spec.labels.get(STACK_LABEL).filter(|_| !network.spec.ingress).cloned(),
     };
     let is_there = !record.addresses.is_empty() || !record.ports.is_empty() || record.has_routes;
     (asked.is_some() || is_there).then_some(record)
@@ -155,11 +156,13 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
     let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID));
     // What the container takes for its own name, and tells others: members of a cluster find each other by it.
     let own = short_id.map(str::to_owned).into_iter().chain(task.hostname_on(node));
+    let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
     (!task.status.state.is_terminal()).then_some(EndpointRecord {
         network: network.id.clone(),
         task: task.id.clone(),
         service: task.service_id.clone(),
         is_plain: false,
+        default_route_port: listeners.and_then(|listeners| listeners.default_route_port()),
         name: task.name(),
         aliases: place.aliases.iter().cloned().chain(own).collect(),
         addresses: place.addresses.iter().map(|a| a.addr()).collect(),
@@ -167,6 +170,8 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
         data_path: way_to_containers(node)?,
         is_ready: task.status.state == TaskState::Running && task.is_wanted(),
         is_yet_to_start: task.status.state < TaskState::Starting,
+        is_starting: task.status.state == TaskState::Starting && task.is_wanted(),
+        network_order: task.spec.swarm_networks().position(|id| *id == network.id).unwrap_or_default(),
     })
 }
 
@@ -180,6 +185,7 @@ pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &N
         task: id.parse().ok()?,
         service: of_container.or_else(|| id.parse().ok())?,
         is_plain: true,
+        default_route_port: None,
         name: at.container.as_ref().map_or(id, |container| &container.name).to_owned(),
         aliases: place.aliases.clone(),
         addresses: place.addresses.iter().map(|a| a.addr()).collect(),
@@ -187,6 +193,8 @@ pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &N
         data_path: way_to_containers(node)?,
         is_ready: at.container.is_some(),
         is_yet_to_start: at.container.is_none(),
+        is_starting: false,
+        network_order: 0,
     })
     .filter(|_| place.network == network.id)
 }

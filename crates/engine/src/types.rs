@@ -54,10 +54,14 @@ pub struct ContainerState {
     pub oom_killed: bool,
     /// How long it has to stop, where that was said when it was made.
     pub stop_grace: Option<Duration>,
+    /// Its exposed TCP port, if it has exactly one.
+    pub exposed_port: Option<u16>,
     /// Its health.
     pub health: Health,
     /// Published ports.
     pub ports: Vec<PortStatus>,
+    /// Paths at which it has writable anonymous volumes, sorted.
+    pub anonymous_volumes: Vec<String>,
 }
 
 /// A container in a list: as much as an engine tells without waiting for the container itself, which may hang.

@@ -16,16 +16,19 @@ pub mod testing;
 mod acme;
 mod after;
 mod attachment;
+mod bug_switch;
 mod cluster;
 mod constraint;
 mod container;
 mod cron;
+mod dns;
 mod docker_socket;
 mod expand;
 mod facts;
 mod generic;
 mod grant;
 mod id;
+mod listeners;
 mod meta;
 mod mode;
 mod network;
@@ -33,6 +36,7 @@ mod node;
 mod normal;
 mod placement;
 mod policy;
+mod ports;
 mod probe;
 mod raft_settings;
 mod runtime;
@@ -42,10 +46,12 @@ mod task;
 mod template;
 mod text;
 mod usage;
+mod volume;
 
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, OpenOrder};
 pub use after::{Earlier, Until, Waits};
 pub use attachment::{AddressWish, NetworkAttachment, PlainContainer, ReportedPlace};
+pub use bug_switch::BugSwitch;
 pub use cluster::{
     CertificateRecord, Cluster, ClusterSecurity, ClusterSpec, ExternalCa, ExtraToken, GrantKey, JoinTokens, Login,
     RootCa, RootRotation, SharedKey, TunnelKeys, UnlockKey,
@@ -56,6 +62,7 @@ pub use container::{
     RegistryAuth, SeLinux, Seccomp, Ulimit,
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
+pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
 pub use facts::NodeFacts;
@@ -65,6 +72,7 @@ pub use grant::{
     SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
 };
 pub use id::{AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
+pub use listeners::{Listeners, most_common_route_port};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
 pub use mode::{JobRun, Mode, Move, Place, Progress, Rebalance, SlotKey};
 pub use network::{
@@ -96,3 +104,4 @@ pub use service::{
 pub use task::{ContainerStatus, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use template::{InvalidTemplate, Template, TemplateValue};
 pub use usage::{Holding, HostPort, NodeUsage};
+pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, Volume, VolumeCopy, VolumeName};

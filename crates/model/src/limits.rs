@@ -13,6 +13,8 @@ pub const STATE_GROWTH_MIN: u64 = 64 << 10;
 pub const TRANSACTION_CHANGES_MAX: usize = 4000;
 /// One gRPC message: SwarmKit's `GRPCMaxMsgSize`.
 pub const RPC_MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// One message of an agent's session. It carries the route labels of all services.
+pub const SESSION_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// One HTTP request body that we parse ourselves.
 pub const API_BODY_BYTES_MAX: usize = 4 << 20;
 /// Values (elements of arrays, members of objects) in one HTTP request body that we parse ourselves. A million of nothing fits
@@ -66,6 +68,8 @@ pub const NANO_CPUS_MIN: i64 = 1_000_000;
 pub const MEMORY_BYTES_MIN: i64 = 4 << 20;
 /// A task's error or message is cut at this many bytes, so that an engine's novel does not travel the log.
 pub const STATUS_TEXT_BYTES_MAX: usize = 1024;
+/// Anonymous volumes that a task's status lists; further ones are left out.
+pub const STATUS_ANONYMOUS_VOLUMES_MAX: usize = 8;
 /// A container's id; Docker's have 64.
 pub const CONTAINER_ID_BYTES_MAX: usize = 128;
 /// Restart delay when the service has no policy (SwarmKit api/defaults).
@@ -143,6 +147,10 @@ pub const DATA_VERSIONS_MAX: usize = 16;
 pub const TARGET_PATH_BYTES_MAX: usize = 1024;
 /// Bytes of one component of a path (Linux `NAME_MAX`).
 pub const FILE_NAME_BYTES_MAX: usize = 255;
+/// Records of volumes that no service or task uses. The leader deletes the oldest ones beyond this number.
+pub const UNUSED_VOLUMES_MAX: usize = 10_000;
+/// Copies in a volume's record, and services of one copy, beyond which the leader deletes entries without an existing service.
+pub const VOLUME_HISTORY_MAX: usize = 16;
 
 const _: () = assert!(CONFIG_BYTES_END + (64 << 10) < TRANSACTION_BYTES_MAX && SECRET_BYTES_END < CONFIG_BYTES_END);
 const _: () = assert!(TRANSACTION_BYTES_MAX < RPC_MESSAGE_BYTES_MAX);

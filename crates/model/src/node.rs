@@ -82,6 +82,9 @@ pub struct NodeDescription {
     /// Why its containers cannot be on networks of the swarm; `None` where they can, as far as it knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_networks: Option<String>,
+    /// The reason why the node's HTTP proxy does not start, if it is a route node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_error: Option<String>,
     /// The subnets that its machine reaches in other ways, which networks of the swarm had better not have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<IpNet>,
@@ -130,6 +133,9 @@ pub struct EngineDescription {
     pub labels: BTreeMap<String, String>,
     /// Plugins as (type, name): `("Network", "bridge")`.
     pub plugins: Vec<(String, String)>,
+    /// The id that the engine generated when it was installed. Empty if the node reports none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub id: String,
 }
 
 /// What the leader thinks of a node.
@@ -223,6 +229,16 @@ impl Node {
     /// True when its release can read what is stored of networks.
     pub fn knows_networks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
+    }
+
+    /// True when its release, as the leader, keeps a standby task from starting while the task that it replaces runs.
+    pub fn knows_standby_tasks(&self) -> bool {
+        self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_STANDBY_TASKS)
+    }
+
+    /// Returns true if the node's release can read volume records.
+    pub fn knows_volumes(&self) -> bool {
+        self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
     }
 
     /// Where it takes packets from other nodes. A manager of the release before does not keep what the node says of it: then it is the

@@ -93,6 +93,9 @@ pub struct TaskStatus {
     pub container: Option<ContainerStatus>,
     /// Ports the engine published (host mode).
     pub ports: Vec<PortStatus>,
+    /// The ports on which the container listens. Known only while a task with routes runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listeners: Option<Box<crate::Listeners>>,
 }
 
 /// A task's container.
@@ -104,10 +107,13 @@ pub struct ContainerStatus {
     pub pid: i64,
     /// Exit code, once it ended.
     pub exit_code: Option<i64>,
+    /// Paths in the container at which anonymous volumes are mounted, sorted. The next task does not get their data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub anonymous_volumes: Vec<String>,
 }
 
 /// A port that the engine published.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortStatus {
     /// Protocol.
     pub protocol: crate::Protocol,
@@ -262,6 +268,11 @@ impl Task {
     /// True when the task should run (now, or after its restart delay), or run to its end.
     pub fn is_wanted(&self) -> bool {
         self.desired <= TaskState::Complete
+    }
+
+    /// True when the task is to be prepared on its node (image and container) but may not start yet.
+    pub fn is_held_back(&self) -> bool {
+        self.desired == TaskState::Ready
     }
 
     /// True when its container runs or may come to run: it counts for the scheduler's spreading.

@@ -78,6 +78,7 @@ pub fn put_service(wanted: &mut Wanted, network: &NetworkId, number: usize, name
         prefer_local: false,
         shutdown_delay: None,
         has_routes: false,
+        stack: None,
     };
     wanted.services.insert((network.clone(), service), Arc::new(record));
 }
@@ -90,6 +91,7 @@ pub fn publish(wanted: &mut Wanted, ingress: &NetworkId, service: usize, publish
         target_port: 80,
         published_port,
         mode: PublishMode::Ingress,
+        host_ips: Vec::new(),
     };
     let record = wanted.services.get_mut(&(ingress.clone(), id(service))).expect("a service");
     Arc::make_mut(record).ports = vec![port(Protocol::Tcp), port(Protocol::Udp)];
@@ -130,6 +132,7 @@ pub fn put_container_on(
         task: id(number),
         service: id(service),
         is_plain: false,
+        default_route_port: None,
         name: name.into(),
         aliases: Vec::new(),
         addresses: addresses(at),
@@ -137,6 +140,8 @@ pub fn put_container_on(
         data_path: address(node),
         is_ready,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     };
     wanted.endpoints.insert((network.clone(), id(number)), Arc::new(record));
 }

@@ -1,13 +1,14 @@
 //! The way of a request to a task, and of the answer back.
 
+use crate::affinity::pinned_task;
 use crate::answer::{Body, sentence, too_long};
 use crate::headers::{Client, cookie as cookie_of, end_connection, go_on_with, introduce};
 use crate::logins::Logins;
-use crate::on_the_way::{allow, change_headers};
+use crate::on_the_way::{allow, change_response};
 use crate::question::{Question, Unclear};
 use crate::rates::Rates;
 use crate::resolver::is_authority;
-use crate::site::Site;
+use crate::site::{Found, Site};
 use crate::task::{Answer, Failure, Task};
 use crate::upload::{Progress, Upload, discard};
 use crate::ways::Ways;
@@ -18,7 +19,7 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::TokioIo;
-use routes::{Asked, Cors, Protocol, Redirect, Route};
+use routes::{Asked, Cors, Protocol, Redirect};
 use rustls::server::ClientHello;
 use seams::{Clock, Tasks};
 use sources::Slot;
@@ -149,14 +150,14 @@ impl Forwarder {
         if !question.is_same_in_all_readings(route_of) {
             return sentence(StatusCode::BAD_REQUEST, Unclear::Path.as_str());
         }
-        let cors = found.route.on_the_way.cors.as_ref();
+        let cors = found.route.on_the_way.cors();
         let origin = cors.and_then(|_| request.headers().get(ORIGIN).cloned());
-        let mut answer = match self.at_the_door(&site, &found, &question, client, &request).await {
+        let mut answer = match self.at_the_door(&site, found.route, &question, client, &asked) {
             Some(answer) => {
                 discard(request, &self.connections);
                 answer
             }
-            None => self.forward(request, question, client, found.route, slot).await,
+            None => self.forward(request, question, client, &found, slot).await,
         };
         if let Some(cors) = cors {
             // A page of another site reads the proxy's own words, too.
@@ -204,7 +205,7 @@ impl Forwarder {
         mut request: Request<Incoming>,
         mut question: Question,
         client: Client,
-        route: &Route,
+        found @ &Found { route, .. }: &Found<'_>,
         slot: &Arc<Slot>,
     ) -> Response<Body> {
         let wants_http2 = route.protocol == Protocol::H2c || is_grpc(&request);
@@ -216,16 +217,10 @@ impl Forwarder {
             upgrade::on(&mut request)
         });
         introduce(request.headers_mut(), client, question.host_header());
-        if let Some(auth) = &route.on_the_way.auth
-            && let Some(answer) = self.judge(auth, &question, &mut request, slot).await
-        {
+        if let Some(answer) = self.run_middlewares(found, &mut question, &mut request, client, slot).await {
             discard(request, &self.connections);
             return answer;
         }
-        if let Err(unclear) = question.change(&route.on_the_way.path, request.headers_mut()) {
-            return sentence(StatusCode::BAD_REQUEST, unclear.as_str());
-        }
-        change_headers(request.headers_mut(), &route.on_the_way.request_headers);
         let target = if speaks_http2 { question.whole_target(route.protocol) } else { question.target() };
         let Some(target) = target else {
             return sentence(StatusCode::BAD_REQUEST, Unclear::Path.as_str());
@@ -262,7 +257,7 @@ impl Forwarder {
             Ok((answer, task)) => {
                 let mark = cookie.map(|_| task.mark());
                 let mut answer = self.pass_on(answer, of_client, &task, slot);
-                change_headers(answer.headers_mut(), &route.on_the_way.response_headers);
+                change_response(answer.headers_mut(), &route.on_the_way.steps);
                 if let Some(cookie) = cookie.filter(|_| own != mark)
                     && let Ok(cookie) = cookie.with(&mark.unwrap_or_default()).parse()
                 {
@@ -290,7 +285,8 @@ impl Forwarder {
             let now = Arc::clone(&site.borrow_and_update());
             let (service, tasks) = there(&now).ok_or(Unanswered::Changed)?;
             let mut left: Vec<&Arc<Task>> = tasks.iter().collect();
-            let mut again = known.and_then(|mark| left.iter().position(|task| task.mark() == mark));
+            let marked = || known.and_then(|mark| left.iter().position(|task| task.mark() == mark));
+            let mut again = pinned_task(&request, &left).or_else(marked);
             while let Some(at) = again.take().or_else(|| least_busy(&left)) {
                 let task = left.swap_remove(at);
                 request = match task.ask(request, way, &self.connections).await {
@@ -329,6 +325,10 @@ impl Forwarder {
     ) -> Response<Body> {
         let of_task = (answer.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| upgrade::on(&mut answer));
         let protocol: Option<HeaderValue> = end_connection(answer.headers_mut());
+        if answer.status() == StatusCode::NO_CONTENT {
+            // HTTP/2 clients reset a stream that has this header (RFC 9110, 8.6).
+            answer.headers_mut().remove(http::header::CONTENT_LENGTH);
+        }
         match (of_client, of_task) {
             (Some(of_client), Some(of_task)) => {
                 protocol.into_iter().for_each(|protocol| go_on_with(answer.headers_mut(), protocol));

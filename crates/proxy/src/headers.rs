@@ -1,8 +1,8 @@
 //! What a task is told beside the request, and what neither it nor the client is told, as it was about one connection alone.
 
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, TE, TRANSFER_ENCODING,
-    UPGRADE,
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE, TE,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
@@ -53,6 +53,8 @@ pub(crate) struct Client {
     pub(crate) with_tls: bool,
     /// A proxy in front has passed its request on.
     pub(crate) is_behind_proxy: bool,
+    /// That proxy terminated TLS, and connected to the port without TLS.
+    pub(crate) is_offloaded: bool,
 }
 
 // === impl Client ===
@@ -76,7 +78,7 @@ impl Client {
         // Some say it of WebSockets in their words.
         let is_secure = |scheme: &str| ["https", "wss"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
         if !self.with_tls && last_first(headers, &FORWARDED_PROTO).next().flatten().is_some_and(is_secure) {
-            (client.with_tls, client.port) = (true, HTTPS_PORT);
+            (client.with_tls, client.port, client.is_offloaded) = (true, HTTPS_PORT, true);
         }
         client
     }
@@ -109,10 +111,28 @@ pub(crate) fn end_connection(headers: &mut HeaderMap) -> Option<HeaderValue> {
     named.into_iter().for_each(|name| drop(headers.remove(name)));
     OF_CONNECTION.iter().for_each(|name| drop(headers.remove(name)));
     headers.remove(TE);
+    merge_content_lengths(headers);
     if says_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     upgrade
+}
+
+/// Replaces a repeated `Content-Length` with its single value (RFC 9110, 8.6). Conflicting values are removed, so that hyper frames the
+/// body itself.
+fn merge_content_lengths(headers: &mut HeaderMap) {
+    let merged = {
+        let mut values = last_first(headers, &CONTENT_LENGTH).peekable();
+        let Some(first) = values.next() else { return };
+        if values.peek().is_none() {
+            return;
+        }
+        first.filter(|_| values.all(|value| value == first)).and_then(|length| length.parse::<u64>().ok())
+    };
+    match merged {
+        Some(length) => drop(headers.insert(CONTENT_LENGTH, length.into())),
+        None => drop(headers.remove(CONTENT_LENGTH)),
+    }
 }
 
 /// Goes on with another protocol on the next connection, too.
@@ -220,8 +240,13 @@ mod tests {
             ("cookie", "b=2"),
             ("host", "b.org"),
         ]);
-        let client =
-            Client { address: "::ffff:192.0.2.7".parse().unwrap(), port: 80, with_tls: false, is_behind_proxy: false };
+        let client = Client {
+            address: "::ffff:192.0.2.7".parse().unwrap(),
+            port: 80,
+            with_tls: false,
+            is_behind_proxy: false,
+            is_offloaded: false,
+        };
         introduce(&mut all, client, Some(HeaderValue::from_static("a.org")));
         let expected = headers(&[
             ("x-forwarded-for", "192.0.2.7"),
@@ -240,7 +265,13 @@ mod tests {
     fn proxies_that_are_trusted_say_who_their_client_is() {
         let trusted: Vec<IpNet> = vec!["10.0.0.0/8".parse().unwrap(), "2001:db8::/32".parse().unwrap()];
         let behind = |from: &str, all: &[(&str, &str)]| {
-            let client = Client { address: from.parse().unwrap(), port: 80, with_tls: false, is_behind_proxy: false };
+            let client = Client {
+                address: from.parse().unwrap(),
+                port: 80,
+                with_tls: false,
+                is_behind_proxy: false,
+                is_offloaded: false,
+            };
             let client = client.behind(&trusted, &headers(all));
             (client.address.to_string(), client.with_tls, client.port)
         };

@@ -4,10 +4,11 @@ use crate::object::Objects;
 use crate::{Delta, Kind, Object, ObjectId, size};
 use model::{
     Cluster, Dependency, DependencyId, Holding, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId,
-    Service, ServiceId, ServiceName, SlotKey, Task, TaskId, Timestamp,
+    Service, ServiceId, ServiceName, SlotKey, Task, TaskId, Timestamp, VolumeName,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 
 /// The whole state at one log index.
@@ -170,6 +171,12 @@ impl Snapshot {
         self.users_of(id).filter_map(|id| if let ObjectId::Service(id) = id { self.service(id) } else { None })
     }
 
+    /// The tasks that have a node and mount the local volume, including stopped ones, by id.
+    pub fn tasks_mounting<'a>(&'a self, volume: &VolumeName) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        let users = self.users.get(&ObjectId::from(volume)).into_iter().flat_map(|users| users.keys());
+        users.filter_map(|id| if let ObjectId::Task(id) = id { self.task(id) } else { None })
+    }
+
     /// Whoever has the address.
     pub fn holders(&self, network: &NetworkId, address: IpAddr) -> impl Iterator<Item = &ObjectId> {
         self.addresses.get(&(network.clone(), address)).into_iter().flat_map(|holders| holders.keys())
@@ -178,6 +185,12 @@ impl Snapshot {
     /// True when a service, a task that is not over or another container has the address.
     pub fn is_held(&self, network: &NetworkId, address: IpAddr) -> bool {
         self.addresses.contains_key(&(network.clone(), address))
+    }
+
+    /// The addresses within a range that are [held](Snapshot::is_held) on a network, in ascending order.
+    pub fn held_addresses(&self, network: &NetworkId, range: RangeInclusive<IpAddr>) -> impl Iterator<Item = IpAddr> {
+        let keys = (network.clone(), *range.start())..=(network.clone(), *range.end());
+        self.addresses.range(keys).map(|((_, address), _)| *address)
     }
 
     /// The address of the network, of IPv6 or of IPv4, that was given last.
@@ -194,6 +207,11 @@ impl Snapshot {
     /// also the places of containers that are no tasks.
     pub fn users_of(&self, id: &ObjectId) -> impl Iterator<Item = &ObjectId> {
         self.users.get(id).into_iter().flat_map(|users| users.keys())
+    }
+
+    /// The length of [`Snapshot::users_of`], in constant time.
+    pub fn user_count(&self, id: &ObjectId) -> usize {
+        self.users.get(id).map_or(0, Map::size)
     }
 
     /// Any object.

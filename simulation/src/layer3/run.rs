@@ -14,6 +14,7 @@ use crate::event;
 use crate::rng::SeededRand;
 use crate::trace::{self, Fingerprint};
 use invariants::Violation;
+use model::BugSwitch;
 use node::Canaries;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -77,6 +78,8 @@ pub enum Bug {
     ReuseAddresses,
     /// Nodes send new connections to tasks that do not run yet.
     OfferEarly,
+    /// A task that should wait for the node of its volume starts on another node.
+    AbandonVolumes,
 }
 
 /// How to run.
@@ -146,7 +149,7 @@ struct Shape {
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 13] = [
+    pub const ALL: [Bug; 14] = [
         Bug::AckBeforeSync,
         Bug::DropChecks,
         Bug::StaleAssignments,
@@ -160,6 +163,7 @@ impl Bug {
         Bug::PlansTravel,
         Bug::ReuseAddresses,
         Bug::OfferEarly,
+        Bug::AbandonVolumes,
     ];
 
     /// Its name on the command line.
@@ -178,6 +182,7 @@ impl Bug {
             Bug::PlansTravel => "plans-travel",
             Bug::ReuseAddresses => "reuse-addresses",
             Bug::OfferEarly => "offer-early",
+            Bug::AbandonVolumes => "abandon-volumes",
         }
     }
 
@@ -185,6 +190,7 @@ impl Bug {
     pub fn layer(self) -> u8 {
         match self {
             Bug::IgnoreParallelism | Bug::KeepDrained | Bug::PlansTravel | Bug::ReuseAddresses => 2,
+            Bug::AbandonVolumes => 2,
             _ => 3,
         }
     }
@@ -204,6 +210,7 @@ impl Bug {
             | Bug::KeepDrained
             | Bug::PlansTravel
             | Bug::ReuseAddresses
+            | Bug::AbandonVolumes
             | Bug::OfferEarly => &[],
         }
     }
@@ -214,20 +221,21 @@ impl Bug {
         match self {
             // In the model disk, and in layer 2's own way to the log.
             Bug::AckBeforeSync | Bug::PlansTravel => {}
-            Bug::DropChecks => canaries.store.drop_checks = true,
+            Bug::DropChecks => canaries.store.drop_checks = BugSwitch::ON,
             Bug::StaleAssignments => {
-                canaries.agent.accept_stale_assignments = true;
-                canaries.dispatcher.serve_from_behind = true;
+                canaries.agent.accept_stale_assignments = BugSwitch::ON;
+                canaries.dispatcher.serve_from_behind = BugSwitch::ON;
             }
-            Bug::AdoptNothing => canaries.agent.adopt_nothing = true,
-            Bug::CountDownAsReady => canaries.dispatcher.count_down_as_ready = true,
-            Bug::ForgetBrake => canaries.dispatcher.forget_brake = true,
-            Bug::AcceptRemoved => canaries.accept_removed = true,
-            Bug::GrantEverything => canaries.dispatcher.grant_everything = true,
-            Bug::IgnoreParallelism => canaries.control.ignore_parallelism = true,
-            Bug::KeepDrained => canaries.control.keep_drained = true,
-            Bug::ReuseAddresses => canaries.control.reuse_addresses = true,
-            Bug::OfferEarly => canaries.dispatcher.offer_early = true,
+            Bug::AdoptNothing => canaries.agent.adopt_nothing = BugSwitch::ON,
+            Bug::CountDownAsReady => canaries.dispatcher.count_down_as_ready = BugSwitch::ON,
+            Bug::ForgetBrake => canaries.dispatcher.forget_brake = BugSwitch::ON,
+            Bug::AcceptRemoved => canaries.accept_removed = BugSwitch::ON,
+            Bug::GrantEverything => canaries.dispatcher.grant_everything = BugSwitch::ON,
+            Bug::IgnoreParallelism => canaries.control.ignore_parallelism = BugSwitch::ON,
+            Bug::KeepDrained => canaries.control.keep_drained = BugSwitch::ON,
+            Bug::ReuseAddresses => canaries.control.reuse_addresses = BugSwitch::ON,
+            Bug::AbandonVolumes => canaries.control.abandon_volumes = BugSwitch::ON,
+            Bug::OfferEarly => canaries.dispatcher.offer_early = BugSwitch::ON,
         }
         canaries
     }

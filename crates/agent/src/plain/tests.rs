@@ -21,6 +21,7 @@ fn tell(wanted: &mut Wanted, n: u8, at: &str, node: &str, is_plain: bool) {
         task: task_id(n),
         service: id(100),
         is_plain,
+        default_route_port: None,
         name: format!("c{n}"),
         aliases: Vec::new(),
         addresses: vec![at.parse().unwrap()],
@@ -28,6 +29,8 @@ fn tell(wanted: &mut Wanted, n: u8, at: &str, node: &str, is_plain: bool) {
         data_path: node.parse().unwrap(),
         is_ready: true,
         is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
     };
     wanted.endpoints.insert((network, task_id(n)), Arc::new(record));
 }

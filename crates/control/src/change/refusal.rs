@@ -94,6 +94,10 @@ pub enum Refusal {
     },
     /// A manager of an older release could not read what would be written.
     OldManager(NodeId),
+    /// A node of an older release cannot bind a published port to a host address.
+    HostIpUnsupported(NodeId),
+    /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
+    TooOldToManage(NodeId),
     /// There are as many join tokens with an end as there can be.
     TooManyTokens,
     /// Somebody has a login of this name.

@@ -3,6 +3,8 @@
 //! It asks the scheduler's own filters, and the clocks that the loops themselves ask, so that what it says is what they do.
 
 pub mod reach;
+mod resolve;
+mod route_health;
 mod routes;
 mod task;
 mod update;
@@ -10,6 +12,7 @@ mod way;
 mod words;
 
 pub use crate::scheduler::Rejection;
+pub use route_health::{RouteFault, RouteHealth};
 pub use way::{Part, Way, WayStep, named, way, way_to_container};
 
 use crate::after;
@@ -20,6 +23,8 @@ use crate::job;
 use crate::rebalance;
 use crate::scheduler::{ClusterView, Spread};
 use crate::slot::{self, Slot, Slots};
+use crate::volume_location::{Locator, Target};
+use crate::volumes;
 use crate::words::several;
 use model::{Mode, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use std::collections::BTreeSet;
@@ -39,6 +44,8 @@ pub struct Why {
     pub update: String,
     /// The tasks that are not where they should be, by their place in the service.
     pub tasks: Vec<TaskWhy>,
+    /// The faults of the service's routes. Their messages are also in `lines`.
+    pub route_faults: Vec<RouteFault>,
 }
 
 /// Why a task is not where it should be.
@@ -73,6 +80,7 @@ struct Asking<'a> {
     names: Names<'a>,
     view: ClusterView,
     spread: Spread,
+    volumes: Locator<'a>,
 }
 
 /// Nodes that have no task of a global service and are named, at most: after them, their number.
@@ -89,8 +97,9 @@ pub fn service(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Why {
     let of_runs: Vec<&Slot> = slots.values().filter(|slot| counts(&asking, slot)).collect();
     let tasks: Vec<TaskWhy> = of_runs.into_iter().flat_map(|slot| asking.of_slot(slot)).collect();
     let update = update::waits_for(&asking, &slots);
-    let lines = asking.lines(&slots, &tasks, &update);
-    Why { service: service.id.clone(), name: service.spec.name.to_string(), lines, update, tasks }
+    let route_faults = RouteHealth::new(snapshot, now).faults(service);
+    let lines = asking.lines(&slots, &tasks, &update, &route_faults);
+    Why { service: service.id.clone(), name: service.spec.name.to_string(), lines, update, tasks, route_faults }
 }
 
 /// Why the task is not where it should be, at this time; says where it is when it is there. `None` when its service is gone: then
@@ -103,7 +112,8 @@ pub fn task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<Why> {
     let why = asking.of_task(slot, task);
     let update = update::waits_for(&asking, &slots);
     let lines = vec![format!("{}: {}", why.name, why.line)];
-    Some(Why { service: service.id.clone(), name: service.spec.name.to_string(), lines, update, tasks: vec![why] })
+    let (name, route_faults) = (service.spec.name.to_string(), Vec::new());
+    Some(Why { service: service.id.clone(), name, lines, update, tasks: vec![why], route_faults })
 }
 
 // === impl Asking ===
@@ -111,10 +121,21 @@ pub fn task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<Why> {
 impl<'a> Asking<'a> {
     fn new(snapshot: &'a Snapshot, service: &'a Service, slots: &Slots, now: Timestamp) -> Asking<'a> {
         let tasks = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref);
-        let spread = Spread::of(tasks, service.spec_version, now);
+        let mut spread = Spread::of(tasks, service.spec_version, now);
+        slots.values().filter_map(crate::standby::doubled_node).for_each(|node| spread.subtract(node));
         let held = service.progress.waits.as_ref().and_then(|_| after::lacks(snapshot, service));
         let (runs, view) = (job::runs(snapshot, service, slots), ClusterView::new(snapshot));
-        Asking { snapshot, service, now, held, runs, names: Names(snapshot), view, spread }
+        Asking {
+            snapshot,
+            service,
+            now,
+            held,
+            runs,
+            names: Names(snapshot),
+            view,
+            spread,
+            volumes: Locator::new(snapshot),
+        }
     }
 
     fn is_of_old_run(&self, slot: &Slot) -> bool {
@@ -144,7 +165,9 @@ impl<'a> Asking<'a> {
     }
 
     fn of_task(&mut self, slot: &Slot, task: &Task) -> TaskWhy {
-        let rejected = task::rejections(self, slot, task);
+        let needs_node = task.node_id.is_none() && task.is_wanted();
+        let target = if needs_node { self.volumes.decide_task(self.service, task).target } else { Target::Any };
+        let rejected = task::rejections(self, slot, task, &target);
         TaskWhy {
             id: task.id.clone(),
             name: self.names.task(task),
@@ -152,20 +175,23 @@ impl<'a> Asking<'a> {
             node: task.node_id.clone(),
             desired: task.desired,
             state: task.status.state,
-            line: task::line(self, slot, task, &rejected),
+            line: task::volume_line(self, &target, &rejected)
+                .unwrap_or_else(|| task::line(self, slot, task, &rejected)),
             rejected,
         }
     }
 
-    fn lines(&self, slots: &Slots, tasks: &[TaskWhy], update: &str) -> Vec<String> {
+    fn lines(&self, slots: &Slots, tasks: &[TaskWhy], update: &str, route_faults: &[RouteFault]) -> Vec<String> {
         let counted = self.counted(slots);
         let worst = tasks.iter().find(|t| t.node.is_none()).or(tasks.first());
         let first = match (worst, update) {
             (Some(t), _) => format!("{counted}; {}: {}", t.name, t.line),
+            (None, "") if !route_faults.is_empty() => format!("{counted}, but its routes fail"),
             (None, "") => counted,
             (None, update) => format!("{counted}; {update}"),
         };
         let mut lines = vec![first];
+        lines.extend(route_faults.iter().map(|fault| fault.message.clone()));
         lines.extend(self.next_run());
         lines.extend((!update.is_empty()).then(|| update.to_owned()));
         lines.extend(rebalance::line(self.service));
@@ -177,6 +203,7 @@ impl<'a> Asking<'a> {
         if let Some(left_out) = self.nodes_left_out() {
             lines.push(left_out);
         }
+        lines.extend(volumes::describe(self.snapshot, self.service, slots));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
         lines
     }

@@ -1,9 +1,10 @@
 //! What keeps requests from a service that has routes.
 
 use crate::certificates::lack;
+use crate::forward_auth::AuthenticatorResolver;
 use crate::routing;
 use model::{Service, ServiceSpec, Timestamp};
-use routes::Table;
+use routes::{Resolution, Table};
 use std::collections::BTreeSet;
 use store::{Kind, Snapshot};
 
@@ -11,15 +12,12 @@ use store::{Kind, Snapshot};
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(cluster) = snapshot.cluster() else { return Vec::new() };
     let policy = &cluster.spec.policy;
-    let nodes = "choose some with `swarm update --route-nodes managers`";
     if policy.route_nodes.is_none() {
-        // Labels for Traefik are Traefik's matter then.
-        let has_some = !service.spec.routes.is_empty();
-        return has_some.then(|| format!("no node takes requests for its routes: {nodes}")).into_iter().collect();
+        return Vec::new();
     }
     // Its labels ask for requests, whether or not its tasks get them.
     let asks = Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
-    let own = routing::labels(&asks, &policy.routes);
+    let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &asks, &policy.routes);
     let Some(known) = snapshot.service(&service.id).filter(|_| !own.is_empty()) else { return Vec::new() };
     let mut all = routing::labelled(snapshot);
     all.retain(|(other, _)| other.id != service.id);
@@ -32,12 +30,10 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         return lines;
     }
     if reading.routes.iter().any(|route| route.port.is_none()) {
-        lines.push(
-            "requests go to port 80 of its tasks: another one stands after `=` in --route, or is published".into(),
-        );
-    }
-    if !snapshot.nodes().any(|node| policy.has_routes_on(node)) {
-        lines.push(format!("no node is as --route-nodes wants those that take requests: {nodes}"));
+        let port = super::route_health::default_port(snapshot, service);
+        lines.push(format!(
+            "requests go to port {port} of its tasks: another one stands after `=` in --route, or is published"
+        ));
     }
     if !service.spec.has_routes() {
         lines.push(match service.spec.task.networks.iter().any(|r| !r.network.is_own()) {
@@ -57,19 +53,20 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         );
     }
     for route in &reading.routes {
-        let Some(auth) = &route.on_the_way.auth else { continue };
-        let candidates = all.iter().filter(|(other, _)| other.spec.has_routes());
-        if auth.judge.find(candidates.map(|(other, _)| ((), other.spec.name.as_str()))).is_none() {
-            let (route, judge) = (&route.name, &auth.judge.host);
+        for judge in route.on_the_way.authenticators().filter(|judge| judge.resolution == Resolution::Failed) {
+            let (route, judge) = (&route.name, &judge.host);
             lines.push(format!(
-                "nobody gets through route {route}: {judge} decides on it, and no service with a route has this name"
+                "nobody gets through route {route}: {judge} decides on it, and the name resolves to no service, or to several: \
+                 write its full name, and put it on a network of the service that defines the middleware"
             ));
         }
     }
+    lines.extend(routing::override_warnings(snapshot, &service.id));
     let (_, taken) = Table::new(readings);
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {
         let (owner, _) = all.get(taken.by_service)?;
-        Some(format!("requests for {} go to service {}, which is older", taken.route, owner.spec.name))
+        let reason = if taken.is_stricter { "whose route is stricter" } else { "which is older" };
+        Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));
     let hosts: BTreeSet<_> = reading.routes.iter().flat_map(|route| route.rule.hosts()).collect();
     lines.extend(hosts.into_iter().filter_map(|host| lack(cluster, host, now)));
@@ -131,7 +128,9 @@ mod tests {
             let state = store.snapshot();
             let lines = |name: &str| {
                 let service = state.services().find(|s| s.spec.name.as_str() == name).unwrap().clone();
-                lines(&state, &service, Timestamp(0))
+                let faults = crate::why::RouteHealth::new(&state, Timestamp(0)).faults(&service);
+                let faults = faults.into_iter().map(|fault| fault.message);
+                faults.chain(lines(&state, &service, Timestamp(0))).collect::<Vec<_>>()
             };
             (lines("new"), lines("labelled"))
         };

@@ -7,6 +7,7 @@ use crate::endpoint::lack;
 use crate::restart::{Ending, ending, goes_before, may_follow, pause};
 use crate::scheduler::{Held, Request};
 use crate::slot::{Item, Slot};
+use crate::volume_location::Target;
 use model::{
     NodeId, NodeState, RestartCondition, Runtime, StopReason, Task, TaskState, Timestamp, UpdateState, limits,
 };
@@ -16,15 +17,26 @@ use std::sync::Arc;
 const NODES_NAMED_MAX: usize = 3;
 
 /// Of a task that looks for a node: those that cannot have it.
-pub(super) fn rejections(asking: &mut Asking<'_>, slot: &Slot, task: &Task) -> Vec<Rejection> {
-    if task.node_id.is_some() || !task.is_wanted() {
+pub(super) fn rejections(asking: &mut Asking<'_>, slot: &Slot, task: &Task, target: &Target) -> Vec<Rejection> {
+    if task.node_id.is_some() || !task.is_wanted() || matches!(target, Target::Blocked(_)) {
         return Vec::new();
     }
     // As the loops place it: it may have what those before it hold, unless it runs beside one.
-    let alone = !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
-    let old = Held::by(slot.present().filter(|i| alone && !i.is_wanted()).map(|i| i.task.as_ref()));
+    let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
+    let old = Held::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
     let request = Request::new(&task.spec, &task.host_ports);
-    asking.view.rejections(&request, &asking.spread, task.for_node.as_ref(), &old)
+    let only = if let Target::Node(location) = target { Some(&location.copy.node) } else { task.for_node.as_ref() };
+    asking.view.rejections(&request, &asking.spread, only, &old)
+}
+
+/// The explanation for a task that its volume keeps from getting a node.
+pub(super) fn volume_line(asking: &Asking<'_>, target: &Target, rejected: &[Rejection]) -> Option<String> {
+    match target {
+        _ if asking.held.is_some() && asking.service.earlier().is_none() => None,
+        Target::Any => None,
+        Target::Node(location) => rejected.first().map(|rejection| location.rejected(&rejection.reason)),
+        Target::Blocked(reason) => Some(reason.clone()),
+    }
 }
 
 /// Why, in one sentence.
@@ -63,12 +75,18 @@ fn wanted(asking: &Asking<'_>, slot: &Slot, task: &Task, rejected: &[Rejection])
     if is_away(asking.snapshot.node(node)) {
         return format!("node {name} is gone or down; another task is about to take its place");
     }
+    if let Some(handover) = slot.handover() {
+        return match handover.standby.id == task.id {
+            true => format!("{}{}", on_its_way(asking, task, &name), said(task)),
+            false => format!("runs on node {name} until its replacement has its image and is ready to start"),
+        };
+    }
     if task.desired < TaskState::Running {
         let prepared = if state < TaskState::Ready { format!(" (meanwhile {state} on {name})") } else { String::new() };
         return format!("{}{prepared}", waits_to_start(asking, slot, task));
     }
     if state == TaskState::Running {
-        return outdated(asking, task, &name);
+        return format!("{}{}", outdated(asking, task, &name), replacement_error(asking, slot));
     }
     format!("{}{}{}", on_its_way(asking, task, &name), takes_over(asking, slot, task), said(task))
 }
@@ -195,6 +213,13 @@ fn outdated(asking: &Asking<'_>, task: &Task, node: &str) -> String {
         _ => "waits for its turn in the update",
     };
     format!("runs on node {node} as the service was before; {waits}")
+}
+
+/// The error of the last task that failed to replace the slot's running one.
+fn replacement_error(asking: &Asking<'_>, slot: &Slot) -> String {
+    let of_update = |i: &&Item| i.ended_by_itself() && i.task.spec_version == asking.service.spec_version;
+    let error = slot.present().rfind(of_update).map(|i| &i.task.status.err).filter(|error| !error.is_empty());
+    error.map_or_else(String::new, |error| format!(" (last error: {error})"))
 }
 
 fn stopping(asking: &Asking<'_>, task: &Task) -> String {

@@ -4,12 +4,13 @@ use crate::{ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, He
 use bollard::Docker;
 use bollard::models::{
     ContainerInspectResponse, ContainerStateStatusEnum as Status, ContainerSummary as Listed,
-    ContainerSummaryStateEnum as ListedStatus, Health as Probes, HealthStatusEnum, PortMap, PortSummaryTypeEnum,
+    ContainerSummaryStateEnum as ListedStatus, Health as Probes, HealthStatusEnum, MountPoint, PortMap,
+    PortSummaryTypeEnum,
 };
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use model::{PortStatus, Protocol};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Events that may change what [`state`] says. Health checks make `exec_*` events by the dozen; they are left out.
@@ -35,13 +36,29 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         labels: config.labels.unwrap_or_default().into_iter().collect(),
         phase,
         pid: state.pid.unwrap_or_default(),
+        exposed_port: super::sockets::only_tcp_port(config.exposed_ports.iter().flatten()),
         exit_code: (phase == ContainerPhase::Exited).then(|| state.exit_code.unwrap_or_default()),
         error: state.error.unwrap_or_default(),
         oom_killed: state.oom_killed.unwrap_or_default(),
         stop_grace: config.stop_timeout.and_then(|s| u64::try_from(s).ok()).map(Duration::from_secs),
         health: state.health.map_or(Health::None, |probes| health(&probes, retries, is_paused)),
         ports: response.network_settings.and_then(|n| n.ports).map(ports).unwrap_or_default(),
+        anonymous_volumes: anonymous_volumes(response.mounts.unwrap_or_default()),
     }
+}
+
+/// The engine names an anonymous volume with 64 random hexadecimal digits.
+fn anonymous_volumes(mounts: Vec<MountPoint>) -> Vec<String> {
+    let is_random = |name: &str| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
+    let anonymous = mounts.into_iter().filter(|m| m.rw != Some(false) && m.name.as_deref().is_some_and(is_random));
+    let mut paths: Vec<String> = anonymous.filter_map(|m| m.destination).collect();
+    paths.sort();
+    paths
+}
+
+/// True when a listed container mounts the volume writable.
+pub(super) fn writes_to(listed: &Listed, volume: &str) -> bool {
+    listed.mounts.iter().flatten().any(|m| m.name.as_deref() == Some(volume) && m.rw != Some(false))
 }
 
 /// What the health check found. An engine says `unhealthy` of every container that it has stopped checking, because it is paused or
@@ -67,7 +84,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
         Some(ListedStatus::EXITED | ListedStatus::DEAD | ListedStatus::REMOVING) => ContainerPhase::Exited,
         Some(ListedStatus::CREATED | ListedStatus::EMPTY) | None => ContainerPhase::Created,
     };
-    let mut ports = Vec::new();
+    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for port in listed.ports.unwrap_or_default() {
         let protocol = match port.typ {
             Some(PortSummaryTypeEnum::UDP) => Protocol::Udp,
@@ -76,7 +93,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
         };
         let Some(published_port) = port.public_port.filter(|p| *p != 0) else { continue };
         let port = PortStatus { protocol, target_port: port.private_port, published_port };
-        if !ports.contains(&port) {
+        if seen.insert((protocol, port.target_port, published_port)) {
             ports.push(port);
         }
     }
@@ -96,7 +113,7 @@ pub(super) fn summary(listed: Listed) -> ContainerSummary {
 /// Docker lists a binding for IPv4 and one for IPv6; a container port counts once here for each port of the node.
 fn ports(map: PortMap) -> Vec<PortStatus> {
     let map: BTreeMap<_, _> = map.into_iter().collect();
-    let mut ports = Vec::new();
+    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
     for (key, bindings) in map {
         let (target, protocol) = key.split_once('/').unwrap_or((&key, "tcp"));
         let protocol = match protocol {
@@ -108,7 +125,7 @@ fn ports(map: PortMap) -> Vec<PortStatus> {
         for binding in bindings.unwrap_or_default() {
             let Some(published_port) = binding.host_port.and_then(|p| p.parse().ok()) else { continue };
             let port = PortStatus { protocol, target_port, published_port };
-            if !ports.contains(&port) {
+            if seen.insert((protocol, target_port, published_port)) {
                 ports.push(port);
             }
         }
@@ -159,6 +176,8 @@ mod tests {
         let json = r#"{"Id":"abc","Name":"/web.1.x","State":{"Status":"exited","Running":false,"OOMKilled":true,"Pid":0,
             "ExitCode":137,"Error":"boom","Health":{"Status":"unhealthy","FailingStreak":3,"Log":[]}},
             "Config":{"Labels":{"a":"b"},"StopTimeout":80},
+            "Mounts":[{"Type":"volume","Name":"data","Destination":"/named","RW":true},{"Type":"bind","Destination":"/bound"},
+            {"Type":"volume","Name":"0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef","Destination":"/db","RW":true}],
             "NetworkSettings":{"Ports":{"80/tcp":[{"HostIp":"0.0.0.0","HostPort":"8080"},{"HostIp":"::","HostPort":"8080"}],
             "53/udp":[{"HostIp":"","HostPort":"5353"}],"99/tcp":null}}}"#;
         let state = state(serde_json::from_str(json).unwrap());
@@ -171,12 +190,14 @@ mod tests {
                 labels: [("a".to_owned(), "b".to_owned())].into(),
                 phase: ContainerPhase::Exited,
                 pid: 0,
+                exposed_port: None,
                 exit_code: Some(137),
                 error: "boom".into(),
                 oom_killed: true,
                 stop_grace: Some(Duration::from_secs(80)),
                 health: Health::Unhealthy,
                 ports: vec![port(Protocol::Udp, 53, 5353), port(Protocol::Tcp, 80, 8080)],
+                anonymous_volumes: vec!["/db".into()],
             }
         );
     }

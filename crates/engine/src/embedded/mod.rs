@@ -90,6 +90,7 @@ pub(crate) struct State {
     networks: networks::Made,
     /// Of any container.
     sockets: Option<crate::Sockets>,
+    listeners: Option<model::Listeners>,
     plugins: plugins::Installed,
 }
 
@@ -259,6 +260,7 @@ impl Engine for EmbeddedEngine {
                 resources: options.resources,
                 generic: options.generic,
                 engine: EngineDescription {
+                    id: String::new(),
                     version: "embedded".into(),
                     labels: options.labels,
                     plugins: options.plugins.into_iter().chain(s.plugins.volume_drivers()).collect(),
@@ -338,6 +340,17 @@ impl Engine for EmbeddedEngine {
         self.call(Call::List, Duration::from_millis(3), |s, now| {
             let mut all = s.containers.all(now);
             all.retain(|c| has_label(c, label));
+            Ok(all.into_iter().map(summary).collect())
+        })
+        .await
+    }
+
+    async fn volume_writers(&self, label: &str, volume: &str) -> Result<Vec<ContainerSummary>, EngineError> {
+        let writes = |m: &model::Mount| m.kind == model::MountKind::Volume && m.source == volume && !m.read_only;
+        self.call(Call::List, Duration::from_millis(3), |s, now| {
+            let is_writer = |id: &str| s.containers.created(id).is_some_and(|new| new.spec.mounts.iter().any(writes));
+            let mut all = s.containers.all(now);
+            all.retain(|c| has_label(c, label) && is_writer(&c.id));
             Ok(all.into_iter().map(summary).collect())
         })
         .await

@@ -1,6 +1,7 @@
 //! Objects of each kind. Among them every field is set that there was when number 1 was recorded.
 
 pub(crate) mod stated;
+pub(crate) mod volumes;
 
 use model::*;
 use std::collections::BTreeMap;
@@ -55,6 +56,7 @@ pub(crate) fn cluster() -> Cluster {
                 options: map("option"),
                 ca_cert_pem: "root".into(),
             }],
+            initial_on_node_loss: OnNodeLoss::StartEmpty,
         },
         root_ca: RootCa { cert_pem: "CERT".into(), key_pem: "KEY".into() },
         join_tokens: JoinTokens { worker: "SWMTKN-1-w".into(), manager: "SWMTKN-1-m".into() },
@@ -112,6 +114,7 @@ pub(crate) fn node() -> Node {
             platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
             resources: Resources { nano_cpus: 4_000_000_000, memory_bytes: 1 << 33 },
             engine: EngineDescription {
+                id: String::new(),
                 version: "28.0.0".into(),
                 labels: map("engine"),
                 plugins: vec![("Network".into(), "bridge".into())],
@@ -127,6 +130,7 @@ pub(crate) fn node() -> Node {
             reads_format: 0,
             data_path: None,
             no_networks: None,
+            proxy_error: None,
             routes: Vec::new(),
         }),
         status: NodeStatus {
@@ -229,7 +233,14 @@ fn mount() -> Mount {
 }
 
 fn port(mode: PublishMode) -> PortConfig {
-    PortConfig { name: "http".into(), protocol: Protocol::Udp, target_port: 80, published_port: 8080, mode }
+    PortConfig {
+        name: "http".into(),
+        protocol: Protocol::Udp,
+        target_port: 80,
+        published_port: 8080,
+        mode,
+        host_ips: Vec::new(),
+    }
 }
 
 pub(crate) fn service() -> Service {
@@ -284,10 +295,11 @@ pub(crate) fn task() -> Task {
         status: TaskStatus {
             state: TaskState::Failed,
             at: Timestamp(12),
+            listeners: None,
             message: "started".into(),
             err: "task: non-zero exit (1)".into(),
             running_at: Some(Timestamp(11)),
-            container: Some(ContainerStatus { id: "abc".into(), pid: 5, exit_code: Some(1) }),
+            container: Some(ContainerStatus { id: "abc".into(), pid: 5, exit_code: Some(1), ..Default::default() }),
             ports: vec![PortStatus { protocol: Protocol::Sctp, target_port: 80, published_port: 32768 }],
         },
         ..testing::task()

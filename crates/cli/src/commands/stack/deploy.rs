@@ -190,7 +190,7 @@ fn uses(spec: &ServiceSpec, kind: &str, name: &str) -> bool {
 }
 
 /// What a service mounts of volumes with a name.
-fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+pub(super) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
     mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty())
 }
@@ -314,6 +314,7 @@ impl<'a> Deployment<'a> {
         let services = stack.services.iter().zip(&resolved).map(|(service, resolved)| resolved.pinned(&service.spec));
         let deployed = Deployed { networks: stack.networks.clone(), services: services.collect() };
         let order = ports::order(&deployed.services, &self.there);
+        let order = super::volume_order::order(order, &deployed.services, &self.there);
         let ordered: Vec<&ServiceSpec> = order.iter().map(|at| &deployed.services[*at]).collect();
         let in_the_way = ports::in_the_way(&ports::moving(&ordered, &self.there), &self.there);
         let is_first = Record::read(self.ctx, self.stack).await?.is_none() && self.there.is_empty();
@@ -416,7 +417,8 @@ impl<'a> Deployment<'a> {
         }
         let wait = async {
             progress::wait_for_all(ctx, id, self.how.quiet).await?;
-            self.check_not_rolled_back(name, id).await
+            self.check_not_rolled_back(name, id).await?;
+            super::route_check::wait(ctx, name, id).await
         };
         let error = match tokio::time::timeout(limit, wait).await {
             Ok(Ok(())) => return Ok(()),

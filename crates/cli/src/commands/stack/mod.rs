@@ -6,8 +6,10 @@ mod list;
 mod ports;
 mod record;
 mod remove;
+mod route_check;
 mod same;
 mod validate;
+mod volume_order;
 
 use crate::client::{ClientError, escape};
 use crate::commands::LsArgs;

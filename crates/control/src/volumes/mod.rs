@@ -1,0 +1,14 @@
+//! Keeps tasks on the node that holds their named local volumes.
+//!
+//! `record` stores a location once a task has started there, so a task that never starts ties nothing to its node. `affinity`
+//! passes the location to the scheduler, and `report` explains it to users.
+
+mod affinity;
+mod record;
+mod report;
+
+pub use report::{service_warnings, swarm_warnings};
+
+pub(crate) use affinity::{Affinity, previous_node};
+pub(crate) use record::{learn, prune};
+pub(crate) use report::{describe, forecast};

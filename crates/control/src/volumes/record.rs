@@ -1,0 +1,99 @@
+//! Keeps the stored records of volumes up to date, and bounds their size.
+
+use crate::plan::Planner;
+use crate::slot::Slots;
+use crate::volume_location::{Evidence, observe};
+use model::{Node, Role, ServiceId, ServiceName, Task, Volume, VolumeName, limits};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use store::{Check, Snapshot};
+
+/// A manager, present or future, that could not decode a volume record. Once records exist, no such manager can work anyway.
+pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
+    if snapshot.volumes().len() > 0 {
+        return None;
+    }
+    snapshot.nodes().find(|n| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.knows_volumes())
+}
+
+/// Stores the locations that the service's tasks show. Returns false if the transaction is full. The caller must then leave the
+/// tasks alone, because they are the only evidence.
+pub(crate) fn learn(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) -> bool {
+    let snapshot = planner.snapshot;
+    let mode = snapshot.service(id).map(|service| &service.spec.mode);
+    let mut outdated = BTreeSet::new();
+    for task in slots.values().flat_map(|slot| &slot.items).map(|item| &item.task).filter(|t| t.has_started()) {
+        let mounts = task.local_mounts().filter(|mount| mode.is_none_or(|mode| mount.is_pinned_in(mode)));
+        outdated.extend(mounts.map(|mount| mount.name).filter(|name| !is_recorded(snapshot, task, name)));
+    }
+    if outdated.is_empty() || blocking_manager(snapshot).is_some() {
+        return true;
+    }
+    for name in outdated {
+        // Another service of this plan has already stored it, with the evidence of all services.
+        if planner.relies_on(&(&name).into()) {
+            continue;
+        }
+        let mut volume = observe(snapshot, &name, Evidence::Started);
+        trim(snapshot, &mut volume);
+        if volume.copies.is_empty() || snapshot.volume(&name).is_some_and(|stored| **stored == volume) {
+            continue;
+        }
+        planner.put_volume(volume);
+        if planner.is_full() {
+            return false;
+        }
+    }
+    true
+}
+
+/// Returns true if the task adds nothing to the stored record. This is the common case, and much cheaper than [`observe`].
+fn is_recorded(snapshot: &Snapshot, task: &Task, name: &VolumeName) -> bool {
+    let Some(copy) = snapshot.volume(name).and_then(|volume| volume.copy_of(&task.service_name)) else { return false };
+    !task.is_wanted()
+        || task.node_id.as_ref() == Some(&copy.node) && snapshot.node(&copy.node).is_none_or(|n| copy.matches_host(n))
+}
+
+/// Bounds the history in a record. Entries of existing services always stay.
+fn trim(snapshot: &Snapshot, volume: &mut Volume) {
+    let exists = |name: &ServiceName| snapshot.service_named(name).is_some();
+    for copy in &mut volume.copies {
+        // At least one name stays: a copy without services is treated as outdated.
+        let mut excess = copy.services.len().saturating_sub(limits::VOLUME_HISTORY_MAX);
+        copy.services.retain(|name| exists(name) || !take_one(&mut excess));
+    }
+    let mut excess = volume.copies.len().saturating_sub(limits::VOLUME_HISTORY_MAX);
+    volume.copies.retain(|copy| !copy.services.is_empty() || !take_one(&mut excess));
+    volume.copies.retain(|copy| copy.services.iter().any(exists) || !take_one(&mut excess));
+}
+
+/// Decrements the counter. Returns false if it was already zero.
+fn take_one(count: &mut usize) -> bool {
+    count.checked_sub(1).map(|rest| *count = rest).is_some()
+}
+
+/// Deletes the oldest unused records beyond [`limits::UNUSED_VOLUMES_MAX`]. Only a plan that writes a record looks for them.
+pub(crate) fn prune(planner: &mut Planner<'_>) {
+    let snapshot = planner.snapshot;
+    if !planner.writes_volumes() || snapshot.volumes().len() <= limits::UNUSED_VOLUMES_MAX {
+        return;
+    }
+    // The index of users has only the first slot of a service. Its other slots may be scaled away for now.
+    let has_slots = |name: &ServiceName| {
+        snapshot.service_named(name).is_some_and(|service| service.local_mounts(1).any(|mount| mount.per_slot))
+    };
+    let is_unused = |volume: &&Arc<Volume>| {
+        snapshot.users_of(&(&volume.id).into()).next().is_none()
+            && !volume.copies.iter().flat_map(|copy| &copy.services).any(has_slots)
+    };
+    let mut unused: Vec<&Arc<Volume>> = snapshot.volumes().filter(is_unused).collect();
+    unused.sort_by_key(|volume| Reverse(volume.meta.version));
+    for volume in unused.into_iter().skip(limits::UNUSED_VOLUMES_MAX).rev() {
+        if planner.is_full() {
+            break;
+        }
+        planner.check(Check::Unreferenced { id: (&volume.id).into() });
+        planner.remove(&volume.id, volume.meta.version);
+    }
+}
