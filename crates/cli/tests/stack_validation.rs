@@ -104,3 +104,10 @@ async fn config_follows_compose_file_and_prints_notes() {
     assert!(run.code == Some(0) && run.stderr.contains("services.b.build: "), "{}", run.stderr);
     assert!(run.stdout.contains(directory.path().join("site").to_str().unwrap()), "{}", run.stdout);
 }
+
+#[tokio::test]
+async fn newer_daemon_may_accept_what_the_client_would_not() {
+    let daemon = empty_swarm().on("POST /swarmlite/validate", Reply::json(json!({"Errors": []})));
+    let run = deploy(&daemon, &[], &format!("{FILE}    deploy: {{labels: {{swarmlite.future: x}}}}\n")).await;
+    assert_eq!((run.stderr.as_str(), run.code), ("", Some(0)));
+}

@@ -163,10 +163,12 @@ pub(super) fn requests_in(
     sent: Vec<NetworkAttachmentConfig>,
 ) -> Result<Vec<NetworkRequest>, Refused> {
     let mut requests: Vec<NetworkRequest> = Vec::new();
+    let mut positions: BTreeMap<NetworkTarget, usize> = BTreeMap::new();
     for NetworkAttachmentConfig { target, aliases, driver_opts } in sent {
         let network = network_target(state, &target)?;
         // Docker gives the tasks one place on a network that is named twice.
-        if let Some(same) = requests.iter_mut().find(|r| r.network == network) {
+        let position = *positions.entry(network.clone()).or_insert(requests.len());
+        if let Some(same) = requests.get_mut(position) {
             let new: Vec<String> = aliases.into_iter().filter(|a| !same.aliases.contains(a)).collect();
             same.aliases.extend(new);
             same.options.extend(driver_opts);

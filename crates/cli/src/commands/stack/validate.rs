@@ -6,6 +6,7 @@ use crate::error::CliError;
 use api::validate::{fits_in_request, offline};
 use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
 use stack::{Fault, Stack};
+use std::collections::BTreeSet;
 
 const PATH: &str = "/swarmlite/validate";
 
@@ -34,9 +35,17 @@ pub(super) async fn against_swarm(
     if !ctx.client.server_name().await?.starts_with("Swarmlite/") {
         return Ok(());
     }
-    let mut errors = offline(changes.clone(), ctx.now());
-    if errors.is_empty() {
-        errors = ask_daemon(ctx, changes, &exists).await?;
+    // The daemon decides where it can: it may be newer than this client, and accept more.
+    let fits = fits_in_request(&changes);
+    let verdict = if fits { ask_daemon(ctx, &changes).await? } else { None };
+    let mut errors = verdict.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.now()));
+    if !fits && errors.is_empty() {
+        let changes = without_data(changes, &exists);
+        if fits_in_request(&changes) {
+            errors = ask_daemon(ctx, &changes).await?.unwrap_or_default();
+        } else {
+            ctx.note("Note: the stack is too large to be checked against the swarm's state in advance");
+        }
     }
     if errors.is_empty() {
         return Ok(());
@@ -48,31 +57,30 @@ pub(super) async fn against_swarm(
     Err(CliError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
 }
 
-async fn ask_daemon(
-    ctx: &Context,
-    mut changes: ValidateRequest,
-    exists: impl Fn(&str, &str) -> bool,
-) -> Result<Vec<ValidationError>, CliError> {
-    if !fits_in_request(&changes) {
-        // Their data has passed the offline checks. Services only need the names to exist.
-        for (kind, objects) in [("secret", &mut changes.secrets), ("config", &mut changes.configs)] {
-            let new = std::mem::take(objects).into_iter().filter(|object| !exists(kind, &object.name));
-            objects.extend(new.map(|object| SecretOrConfigSpec {
-                name: object.name,
-                data: Data(vec![0]),
-                ..Default::default()
-            }));
-        }
-        if !fits_in_request(&changes) {
-            ctx.note("Note: the stack is too large to be checked against the swarm's state in advance");
-            return Ok(Vec::new());
-        }
-    }
-    match ctx.client.post(PATH, &[], &changes).await {
-        Ok(body) => Ok(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors),
-        Err(ClientError::Daemon { status: 404, .. }) => Ok(Vec::new()),
+/// Returns the daemon's errors, or `None` if it predates the route.
+async fn ask_daemon(ctx: &Context, changes: &ValidateRequest) -> Result<Option<Vec<ValidationError>>, CliError> {
+    match ctx.client.post(PATH, &[], changes).await {
+        Ok(body) => Ok(Some(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors)),
+        Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns `changes` with each service as the files define it, without the ids and digests that came from the daemon.
+fn as_written(stack: &Stack, changes: &ValidateRequest) -> ValidateRequest {
+    let changed: BTreeSet<&String> = changes.services.iter().map(|spec| &spec.name).collect();
+    let services = stack.services.iter().map(|service| &service.spec).filter(|spec| changed.contains(&spec.name));
+    ValidateRequest { services: services.cloned().collect(), ..changes.clone() }
+}
+
+/// Replaces new secrets and configs with placeholders, and drops the others. Services only need the names to exist.
+fn without_data(mut changes: ValidateRequest, exists: impl Fn(&str, &str) -> bool) -> ValidateRequest {
+    let placeholder = |name| SecretOrConfigSpec { name, data: Data(vec![0]), ..Default::default() };
+    for (kind, objects) in [("secret", &mut changes.secrets), ("config", &mut changes.configs)] {
+        let names = std::mem::take(objects).into_iter().map(|object| object.name);
+        objects.extend(names.filter(|name| !exists(kind, name)).map(placeholder));
+    }
+    changes
 }
 
 /// Adds the file, line and key of the object to an error.
