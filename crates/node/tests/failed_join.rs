@@ -71,6 +71,7 @@ async fn leaving_an_unfinished_join_removes_the_node() {
     manager.node().init(options).await.unwrap();
     let token = state(&manager).await.cluster().unwrap().join_tokens.worker.clone();
     tokio::select! {
+        biased;
         result = host.join(&manager, &token) => panic!("the join ended: {result:?}"),
         _ = until("the node to be admitted", async || host.node().member()) => {}
     }

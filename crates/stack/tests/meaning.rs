@@ -50,7 +50,11 @@ fn a_file_means_what_docker_takes_it_to_mean() {
         let source = |name: String| Some(Source { text: Recorded.read(&name).ok()?, name });
         let ours: Vec<Source> =
             [format!("{name}.yml"), format!("{name}.with.yml")].into_iter().filter_map(source).collect();
-        let ours = read(&ours);
+        let mut ours = read(&ours);
+        // Docker drops the host address of a published port. One file has such a port.
+        let labels = ours.services.iter_mut().map(|service| &mut service.spec.labels);
+        let bound: Vec<String> = labels.filter_map(|labels| labels.remove(docker_api::HOST_IP_LABEL)).collect();
+        assert_eq!(bound.concat(), if name == "no-version" { "127.0.0.1:2368/tcp" } else { "" }, "{name}");
         let mut printed = source(entry.clone()).unwrap();
         printed.text = without_variables(&String::from_utf8(printed.text).unwrap()).into_bytes();
         let docker = read(&[printed]);

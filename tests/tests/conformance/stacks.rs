@@ -48,8 +48,8 @@ async fn is_same(node: &Node, file: &Path) -> Outcome<bool> {
         return Ok(false);
     }
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
-    if text.contains("depends_on") {
-        // Which `docker` leaves out.
+    if text.contains("depends_on") || text.contains("\"127.0.0.1:") {
+        // `docker` drops dependencies, and the host address of a published port.
         swarmlite.ok(node, &["stack", "deploy", "-c", &path, "same"]).await?;
     }
     let plan = swarmlite.run(node, &["stack", "deploy", "--plan", "-c", &path, "same"]).await?;
