@@ -46,6 +46,8 @@ fn header<'a>(request: &'a Request<Incoming>, name: &str) -> &'a str {
 pub(super) async fn task(name: &'static str) -> Fallible<u16> {
     serve(move |request| {
         let path = routes::normal_path(request.uri().path()).unwrap_or_default();
+        // `stripprefix` turns `/app` into `/`, and in Traefik 3 into an empty path, so a later `addprefix` differs by a slash.
+        let path = path.trim_end_matches('/');
         let (user, login) = (header(request, "x-user"), header(request, "authorization"));
         Response::builder().header("x-served", format!("{name} {path} user={user} login={login};")).body(String::new())
     })
