@@ -11,7 +11,10 @@ use crate::restart;
 use crate::scheduler::{Held, Request, Spread};
 use crate::slot::{Handover, Item, Slot, Slots, Stop};
 use crate::volume_location::Target;
-use model::{NodeId, NodeState, Service, Task, TaskId, TaskState, UpdateState, limits};
+use model::{
+    NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
+};
+use std::collections::BTreeMap;
 
 /// Returns the node that the slot's old task is about to leave, unless the standby was placed on the same node.
 pub(crate) fn vacated_node(slot: &Slot) -> Option<&NodeId> {
@@ -68,47 +71,65 @@ pub(crate) fn resolve_deadlocks(
     if !context.service.current_update().is_none_or(|u| u.state.is_in_progress()) {
         return;
     }
+    let mut others = None;
     for slot in slots.values_mut() {
-        let Some(handover) = slot.handover().filter(|h| h.standby.node_id.is_none()) else { continue };
-        let only_node = match planner.volumes.decide_task(context.service, handover.standby).target {
-            // Stopping the old task would not help a standby that its volume keeps off every node.
-            Target::Blocked(_) => continue,
-            Target::Node(location) => Some(location.copy.node),
-            Target::Any => handover.standby.for_node.clone(),
-        };
+        let Some(Handover { old, standby }) = slot.handover().filter(|h| h.standby.node_id.is_none()) else { continue };
+        // Stopping the old task would not help a standby that its volume keeps off every node.
+        let Some(node) = allowed_node(planner, context.service, standby) else { continue };
         let must_stop = match planner.attach(context.service) {
             // The subnet is full: the standby can only get the old task's address.
-            Err(lack) => lack.is_held_by(handover.old),
+            Err(lack) => lack.is_held_by(old),
             Ok(attachments) => {
                 planner.given.take_back(&attachments);
-                may_block_another_service(context, planner, spread, &handover, only_node.as_ref())
+                if !reserves(old) || !context.passed(standby.meta.created_at, limits::ROOM_PATIENCE) {
+                    continue;
+                }
+                let others = others.get_or_insert_with(|| old_tasks_of_waiting_updates(planner, context.service));
+                let request = Request::new(&standby.spec, &standby.host_ports);
+                let held = Held::by(others.iter().copied().chain([old]));
+                !others.is_empty() && planner.view().would_fit(&request, spread, node.as_ref(), &held)
             }
         };
         if must_stop {
-            stop(slot, &handover.old.id.clone());
+            stop(slot, &old.id.clone());
         }
     }
 }
 
-/// True when the standby has waited for capacity while a task of another service waits too. Each may need what the other's old task
-/// holds, as when two services swap their host ports.
-fn may_block_another_service(
-    context: &mut Context<'_>,
-    planner: &mut Planner<'_>,
-    spread: &Spread,
-    &Handover { old, standby }: &Handover<'_>,
-    only_node: Option<&NodeId>,
-) -> bool {
-    let reserves = |task: &Task| Request::new(&task.spec, &task.host_ports).reserves();
-    if !reserves(old) || !context.passed(standby.meta.created_at, limits::ROOM_PATIENCE) {
-        return false;
+/// The nodes that a task's volumes or its global service allow: one, or any for `Some(None)`. `None` if they allow no node.
+fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Option<Option<NodeId>> {
+    match planner.volumes.decide_task(service, task).target {
+        Target::Blocked(_) => None,
+        Target::Node(location) => Some(Some(location.copy.node)),
+        Target::Any => Some(task.for_node.clone()),
     }
-    let request = Request::new(&standby.spec, &standby.host_ports);
-    let mut lacks_capacity = || {
-        let rejections = planner.view().rejections(&request, spread, only_node, &Held::by([old]));
-        rejections.iter().any(|r| r.filter.is_for_room())
+}
+
+/// The old tasks of other services whose updates wait for capacity that only old tasks hold. Such updates and this service's may
+/// wait for each other, as when two services swap their host ports.
+fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) -> Vec<&'a Task> {
+    let snapshot = planner.snapshot;
+    let old_tasks = |service: &ServiceId, spec: &TaskSpec, ports: &[PortConfig]| -> Vec<&'a Task> {
+        let tasks = snapshot.tasks_of_service(service).map(AsRef::as_ref);
+        let is_old = |t: &Task| !t.spec.means_the_same_as(spec) || t.host_ports != ports;
+        tasks.filter(|t| t.is_active() && t.node_id.is_some() && is_old(t)).collect()
     };
-    context.snapshot.unplaced_tasks().any(|t| t.service_id != old.service_id && reserves(t)) && lacks_capacity()
+    let others = snapshot.unplaced_tasks().filter(|t| t.service_id != own.id && reserves(t));
+    let waiting: BTreeMap<&ServiceId, &Task> = others.map(|t| (&t.service_id, t.as_ref())).collect();
+    let mut updates: Vec<(&Task, Vec<&Task>)> =
+        waiting.into_values().map(|new| (new, old_tasks(&new.service_id, &new.spec, &new.host_ports))).collect();
+    let all_old = updates.iter().flat_map(|(_, old)| old.iter().copied());
+    let held = Held::by(all_old.chain(old_tasks(&own.id, &own.spec.task, &own.host_ports())));
+    updates.retain(|(new, old)| {
+        let service = snapshot.service(&new.service_id).filter(|_| !old.is_empty());
+        let Some(node) = service.and_then(|service| allowed_node(planner, service, new)) else { return false };
+        planner.view().would_fit(&Request::new(&new.spec, &new.host_ports), &Spread::default(), node.as_ref(), &held)
+    });
+    updates.into_iter().flat_map(|(_, old)| old).collect()
+}
+
+fn reserves(task: &Task) -> bool {
+    Request::new(&task.spec, &task.host_ports).reserves()
 }
 
 /// True when the slot's newest task is a standby, or was one and has not started yet. `failed` selects the update's failed tasks.

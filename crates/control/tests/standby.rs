@@ -150,6 +150,26 @@ fn old_task_stays_when_the_new_one_fits_nowhere() {
 }
 
 #[test]
+fn old_task_stays_when_stopping_it_would_not_end_the_wait() {
+    let reserving = |gib| Arc::new(with_reservation(image("v1"), 0, gib * GIB));
+    // The other service is scaled beyond the node, is updated beyond it, or could use the old task's memory.
+    for (wanted, other_replicas, other_wanted) in [(7, 9, 2), (7, 1, 100), (100, 1, 7)] {
+        let mut world = World::with_nodes(1);
+        let db = world.create_service_with("db", 1, image("v1"), |s| s.task = reserving(2));
+        let other = world.create_service_with("other", 1, image("v1"), |s| s.task = reserving(2));
+        world.settle();
+        let before = (world.running(&db), world.running(&other)[0].clone());
+        world.change_service(&db, |s| s.task = reserving(wanted));
+        world.change_service(&other, |s| {
+            (s.mode, s.task) = (Mode::Replicated { replicas: other_replicas }, reserving(other_wanted));
+        });
+        world.run_for(SECOND * 60);
+        assert_eq!(world.running(&db), before.0, "{wanted} {other_replicas} {other_wanted}");
+        assert!(world.running(&other).contains(&before.1), "{wanted} {other_replicas} {other_wanted}");
+    }
+}
+
+#[test]
 fn services_can_swap_their_host_ports() {
     let mut world = World::with_nodes(1);
     let a = world.create_service_with("a", 1, image("v1"), |s| s.endpoint = Some(host_port(80)));

@@ -245,6 +245,34 @@ fn task_that_never_started_ties_nothing_to_its_node() {
     assert_eq!(hosts(&world, &db), "b");
 }
 
+#[test]
+fn failed_start_leaves_the_node_only_if_the_volume_is_new() {
+    let fail_start = |world: &mut World, db: &ServiceId, error: &str| {
+        world.control_to_the_end();
+        let task = world.wanted(db)[0].id.clone();
+        world.set_status(&task, TaskState::Starting);
+        world.control_to_the_end();
+        world.set_status_with(&task, TaskState::Failed, |status| {
+            (status.err, status.container) = (error.into(), Some(ContainerStatus::default()));
+        });
+        world.settle();
+    };
+    let port_in_use = "starting container failed: port is already allocated";
+    // A container that was removed before it became healthy may have written to the volume.
+    for (error, host) in [(port_in_use, "b"), ("No such container: db.1", "a")] {
+        let mut world = world();
+        let db = world.create_service("db", 1, mounting(&["rows"]));
+        fail_start(&mut world, &db, error);
+        assert_eq!(hosts(&world, &db), host);
+        for replicas in [0, 1] {
+            world.settle();
+            world.scale(&db, replicas);
+        }
+        fail_start(&mut world, &db, port_in_use);
+        assert_eq!(hosts(&world, &db), host);
+    }
+}
+
 // Promise: volume-record
 #[test]
 fn record_outlives_scaling_and_the_service() {
@@ -535,6 +563,38 @@ fn plans_name_the_volume_and_its_node() {
     set_label(&mut world, &db, "start-empty");
     world.settle();
     assert_eq!(plan(&world, kill(&world)).warnings, ["db.1 would start without its data: volume rows is on node a"]);
+}
+
+#[test]
+fn plans_name_the_volume_that_a_task_already_waits_for() {
+    let (mut world, db, a) = database();
+    world.node_down(&a);
+    world.settle();
+    let rebalance = change::service::rebalance(world.snapshot().service(&db), world.now);
+    let simulate = Options { land_all: true, ..Options::default() };
+    for (transactions, options) in [(vec![rebalance], Options::default()), (Vec::new(), simulate)] {
+        let plan = forecast(&world.snapshot(), &transactions, world.now, &options).unwrap();
+        let [warning] = &plan.warnings[..] else { panic!("{plan:?}") };
+        assert!(warning.starts_with("db.1 stays pending: volume rows is on node a, which is down; bring"), "{warning}");
+    }
+}
+
+#[test]
+fn scaling_away_from_the_data_gets_a_warning() {
+    let (mut world, db, a) = database();
+    for replicas in [2, 1] {
+        world.scale(&db, replicas);
+        assert!(!warnings(&world, &db).contains("node a"), "{}", warnings(&world, &db));
+        world.settle();
+    }
+    world.node_down(&a);
+    world.scale(&db, 2);
+    assert!(warnings(&world, &db).contains("will start without its data: volume rows is on node a"));
+    world.settle();
+    world.scale(&db, 1);
+    assert!(warnings(&world, &db).contains("the data on node a is no longer used"));
+    world.settle();
+    assert!(warnings(&world, &db).contains("the data on node a is no longer used"));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::change::service::warning;
 use crate::group::majority;
 use crate::volumes;
 use crate::words::several;
-use model::{Mode, NodeId, NodeState, Role, Service, ServiceId, TaskState, UpdateState};
+use model::{Mode, NodeId, NodeState, Role, Service, ServiceId, Task, TaskState, UpdateState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +40,10 @@ pub(super) fn compare(
     notes.ports(base, transactions);
     let (kept, mut warnings) = volumes::forecast([base, &course.changed, &course.end], transactions, concerned.keys());
     notes.0.extend(kept);
+    // `unplaced` omits the tasks that wait without the change too.
+    warnings.extend(volumes::waiting(&course.end, |task| {
+        (options.land_all || concerned.contains_key(&task.service_id)) && known.contains(&as_unplaced(task))
+    }));
     let updated = concerned.keys().filter_map(|id| course.end.service(id));
     warnings.extend(updated.filter_map(|service| crate::anonymous_volumes::warning(base, service)));
     Forecast {
@@ -129,10 +133,11 @@ fn wanted(snapshot: &Snapshot, id: &ServiceId) -> u64 {
 }
 
 fn unplaced(snapshot: &Snapshot) -> BTreeSet<Unplaced> {
-    let unplaced = snapshot.unplaced_tasks();
-    unplaced
-        .map(|t| Unplaced { service: t.service_name.to_string(), slot: t.slot, reason: t.status.err.clone() })
-        .collect()
+    snapshot.unplaced_tasks().map(|task| as_unplaced(task)).collect()
+}
+
+fn as_unplaced(task: &Task) -> Unplaced {
+    Unplaced { service: task.service_name.to_string(), slot: task.slot, reason: task.status.err.clone() }
 }
 
 /// What runs (or is to run) where, of these services or of all.

@@ -45,6 +45,21 @@ impl ClusterView {
         old.iter().for_each(|h| self.hold(h));
         rejected
     }
+
+    /// True when a node, or the node `only`, could take the task if `old` were released.
+    pub(crate) fn would_fit(
+        &mut self,
+        request: &Request<'_>,
+        spread: &Spread,
+        only: Option<&NodeId>,
+        old: &[Held],
+    ) -> bool {
+        old.iter().for_each(|h| self.release(h));
+        let mut asked = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
+        let fits = asked.any(|i| self.obstacle_for_successor(i, request, spread, old).is_none());
+        old.iter().for_each(|h| self.hold(h));
+        fits
+    }
 }
 
 fn reason(filter: Filter, view: &NodeView, request: &Request<'_>, spread: &Spread, held: Option<&Held>) -> String {

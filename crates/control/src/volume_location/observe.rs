@@ -3,8 +3,8 @@
 use super::pinned;
 use crate::eligible::{away_since, is_away};
 use model::{
-    Availability, Meta, Node, NodeId, OnNodeLoss, Service, ServiceId, ServiceName, Task, Timestamp, Volume, VolumeCopy,
-    VolumeName,
+    Availability, Meta, Node, NodeId, OnNodeLoss, Service, ServiceId, ServiceName, Task, TaskState, Timestamp, Volume,
+    VolumeCopy, VolumeName,
 };
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +14,8 @@ use store::Snapshot;
 
 /// The longest time between a node leaving and the leader marking it as down. Its host can join again in between.
 const DOWN_DETECTED_WITHIN: Duration = Duration::from_secs(60);
+/// Docker's prefix for the error of a task whose container did not start. Agents of all releases use it.
+const START_FAILED: &str = "starting container failed";
 
 /// The tasks that count as evidence of a volume's location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +30,10 @@ pub(crate) enum Evidence {
 pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
     let empty = || Volume { id: name.clone(), meta: Meta::default(), copies: Vec::new() };
     let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
+    // A location is stored as soon as a task is starting. If that start fails, the copy has no data.
+    for task in snapshot.tasks_mounting(name).filter(|task| task.is_wanted() && failed_to_start(task)) {
+        volume.copies.retain(|copy| !is_first_user(task, copy));
+    }
     let may_start = |task: &Task| !task.status.state.is_terminal() && !is_away(node_of(snapshot, task));
     let counts = |task: &Task| task.has_started() || evidence == Evidence::Assigned && may_start(task);
     let mut services: BTreeMap<&ServiceName, Vec<&Task>> = BTreeMap::new();
@@ -65,6 +71,18 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
     }
     follow_hosts(snapshot, &mut volume);
     volume
+}
+
+/// Returns true if the engine could not start the task's container, for example because a host port is in use.
+fn failed_to_start(task: &Task) -> bool {
+    task.status.state == TaskState::Failed && !task.has_started() && task.status.err.starts_with(START_FAILED)
+}
+
+/// Returns true if the copy was recorded for this task and no other service has used it.
+fn is_first_user(task: &Task, copy: &VolumeCopy) -> bool {
+    task.node_id.as_ref() == Some(&copy.node)
+        && copy.since == task.meta.created_at
+        && copy.services.iter().eq([&task.service_name])
 }
 
 /// Records that the task's service now has its data on the task's node.

@@ -11,4 +11,4 @@ pub use report::{service_warnings, swarm_warnings};
 
 pub(crate) use affinity::{Affinity, previous_node};
 pub(crate) use record::{learn, prune};
-pub(crate) use report::{describe, forecast};
+pub(crate) use report::{describe, forecast, waiting};

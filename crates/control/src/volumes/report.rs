@@ -1,11 +1,12 @@
 //! Warnings and explanations about volumes for `info`, deployments, plans and `service why`.
 
 use super::record::blocking_manager;
+use crate::eligible::is_away;
 use crate::slot::Slots;
 use crate::volume_location::{Evidence, Locator, Target, host, observe, on_node_loss, pinned};
 use model::{
-    Concurrency, LocalMount, Mode, OnNodeLoss, Place, Service, ServiceId, ServiceSpec, UpdateConfig, UpdateOrder,
-    VolumeName,
+    Availability, Concurrency, LocalMount, Mode, OnNodeLoss, Place, Service, ServiceId, ServiceSpec, Task,
+    UpdateConfig, UpdateOrder, VolumeName,
 };
 use std::collections::BTreeSet;
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
@@ -58,7 +59,51 @@ pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
         }
     });
     warnings.extend(placement.take(LINES_MAX));
+    warnings.extend(scaling_warnings(snapshot, service));
     warnings
+}
+
+/// Warnings for a change between one replica and several, which pins or unpins the service's volumes.
+fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
+    let (name, is_single) = (&service.spec.name, service.spec.mode.has_single_slot());
+    let was_single = service.previous_spec.as_ref().map_or(is_single, |before| before.mode.has_single_slot());
+    if was_single == is_single || service.spec.replicas() == Some(0) {
+        return Vec::new();
+    }
+    let mut locator = Locator::new(snapshot);
+    let warning = |mount: LocalMount| {
+        let volume = locator.volume(&mount.name);
+        let (id, own) = (&volume.id, volume.copy_of(name)?);
+        if is_single {
+            let unused = volume.copies.iter().rfind(|copy| copy.services.is_empty())?;
+            return Some(format!(
+                "service {name} keeps the copy of volume {id} on node {}; the data on node {} is no longer used",
+                host(own),
+                host(unused)
+            ));
+        }
+        let node = snapshot.node(&own.node);
+        (is_away(node) || node.is_some_and(|n| n.spec.availability == Availability::Drain)).then(|| {
+            format!(
+                "service {name} will start without its data: volume {id} is on node {}, which is unavailable, and several \
+                 replicas do not wait for it",
+                host(own)
+            )
+        })
+    };
+    service.local_mounts(1).filter(|mount| !mount.per_slot).filter_map(warning).take(LINES_MAX).collect()
+}
+
+/// Warnings for the tasks that `is_selected` accepts and that wait for the node of a volume.
+pub(crate) fn waiting(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool) -> Vec<String> {
+    let mut locator = Locator::new(snapshot);
+    let lines = snapshot.unplaced_tasks().filter(|task| is_selected(task)).filter_map(|task| {
+        match locator.decide_task(snapshot.service(&task.service_id)?, task).target {
+            Target::Blocked(reason) => Some(format!("{}.{} stays pending: {reason}", task.service_name, task.slot)),
+            Target::Any | Target::Node(_) => None,
+        }
+    });
+    bounded(lines.collect(), "more tasks wait for the node of a volume")
 }
 
 /// The pinned volumes of a new task in the slot, counted from 1. The slots of a job start at 0.
@@ -173,7 +218,7 @@ pub(crate) fn forecast<'a>(
     let mut locator = Locator::new(base);
     for service in concerned.filter_map(|id| end.service(id)) {
         let name = &service.spec.name;
-        let is_new = |task: &model::Task| base.task(&task.id).is_none_or(|before| before.node_id.is_none());
+        let is_new = |task: &Task| base.task(&task.id).is_none_or(|before| before.node_id.is_none());
         for task in end.tasks_of_service(&service.id).filter(|task| task.is_active() || is_new(task)) {
             let Some(node) = &task.node_id else { continue };
             for volume in pinned(task, &service.spec.mode) {
