@@ -106,7 +106,7 @@ fn is_like(text: &str, asked: &str) -> bool {
 /// `GET /networks/{id}`
 pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
     let scope = request.query.get("scope").to_owned();
-    let verbose = request.query.parsed_bool("verbose")?.unwrap_or(false);
+    let verbose = request.query.is_on("verbose");
     let has_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
     if scope != "swarm" && api.is_engines(what).await {
         return api.proxy(&mut request).await;

@@ -18,7 +18,7 @@ pub(super) fn objects(
     variables: &Variables<'_>,
     made: &mut Vec<SecretOrConfigSpec>,
 ) -> BTreeMap<String, String> {
-    let mut names = BTreeMap::new();
+    let (mut names, mut positions) = (BTreeMap::new(), BTreeMap::new());
     for (key, field) in field.map(|field| field.entries()).unwrap_or_default() {
         let mut object = field.section();
         let (name, is_there) = named(scope, &mut object, key);
@@ -29,7 +29,7 @@ pub(super) fn objects(
             let driver = object.take("driver").and_then(|driver| driver.text());
             let driver = driver.map(|name| Driver { name, options: object.labels("driver_opts") });
             object.pass_over(&[("driver_opts", "there is no `driver`")]);
-            made.push(SecretOrConfigSpec {
+            let spec = SecretOrConfigSpec {
                 name: name.clone(),
                 labels: scope.label(object.labels("labels")),
                 data: Data(field.load_data(|| data(kind, &field, &mut object, driver.is_some(), (scope, variables)))),
@@ -38,7 +38,17 @@ pub(super) fn objects(
                     .take("template_driver")
                     .and_then(|driver| driver.text())
                     .map(|name| Driver { name, options: BTreeMap::new() }),
-            });
+            };
+            // Two keys may have the same `name`. They are one object, and the last definition applies.
+            let at = *positions.entry(name.clone()).or_insert(made.len());
+            match made.get_mut(at) {
+                None => made.push(spec),
+                Some(earlier) if *earlier == spec => {}
+                Some(earlier) => {
+                    field.note(format_args!("replaces an earlier definition of the {kind} `{name}`"));
+                    *earlier = spec;
+                }
+            }
             // They remain only if the data was not loaded because of the size limit.
             let _ = ["file", "content", "environment"].map(|key| object.take(key));
             object.end();
