@@ -261,6 +261,11 @@ impl Client {
         Ok(name.unwrap_or_default().to_owned())
     }
 
+    /// Returns whether the daemon is Swarmlite's rather than Docker's.
+    pub(crate) async fn is_swarmlite(&self) -> Result<bool, ClientError> {
+        Ok(self.server_name().await?.starts_with("Swarmlite/"))
+    }
+
     /// `GET` whose answer goes on: it is read piece by piece.
     pub(crate) async fn stream(&self, path: &str, query: Query<'_>) -> Result<Stream, ClientError> {
         self.streamed("GET", path, query, Bytes::new()).await

@@ -200,8 +200,21 @@ impl Update<'_> {
     }
 }
 
+/// Rejects a new host IP for Docker's daemon, which would store the label and open the port at all addresses.
+async fn check_host_ips(ctx: &Context, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), CliError> {
+    let bound = spec.labels.get(docker_api::HOST_IP_LABEL);
+    let is_new = bound.is_some() && bound != old.and_then(|old| old.labels.get(docker_api::HOST_IP_LABEL));
+    if is_new && !ctx.client.is_swarmlite().await? {
+        return Err(CliError::text(
+            "a host IP needs a Swarmlite daemon: Docker would open the port at all addresses; remove the address from the port",
+        ));
+    }
+    Ok(())
+}
+
 async fn create(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
     let mut spec = spec::create(flags, spec::env_files(ctx, flags).await?)?;
+    check_host_ips(ctx, &spec, None).await?;
     references::resolve(ctx, flags, &mut removal::Removals::default(), &mut spec).await?;
     let auth = registry_auth(ctx, flags, &spec).await?;
     let warning = resolve::pin(ctx, flags, &auth, &mut spec, None).await;
@@ -228,6 +241,7 @@ async fn change(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
     }
     let mut gone = removal::Removals::default();
     spec::update(flags, &mut gone, &mut spec)?;
+    check_host_ips(ctx, &spec, Some(&service.spec)).await?;
     references::resolve(ctx, flags, &mut gone, &mut spec).await?;
     gone.told(&name).for_each(|line| ctx.note(line));
     let auth = registry_auth(ctx, flags, &spec).await?;

@@ -268,7 +268,8 @@ impl<'a> Deployment<'a> {
         })
     }
 
-    async fn run(mut self, stack: Stack) -> Result<(), CliError> {
+    async fn run(mut self, mut stack: Stack) -> Result<(), CliError> {
+        super::host_ip::adapt(self.ctx, &mut stack, &self.there).await?;
         let steps = self.prepare(&stack).await?;
         self.validate(&stack, &steps).await?;
         if self.how.plan.plan {

@@ -2,6 +2,7 @@
 
 mod deploy;
 mod files;
+mod host_ip;
 mod list;
 mod ports;
 mod record;

@@ -32,7 +32,7 @@ pub(super) async fn against_swarm(
     exists: impl Fn(&str, &str) -> bool,
 ) -> Result<(), CliError> {
     // Docker accepts some things that Swarmlite does not, such as other network drivers.
-    if !ctx.client.server_name().await?.starts_with("Swarmlite/") {
+    if changes == ValidateRequest::default() || !ctx.client.is_swarmlite().await? {
         return Ok(());
     }
     // The daemon decides where it can: it may be newer than this client, and accept more.
@@ -58,7 +58,7 @@ pub(super) async fn against_swarm(
 }
 
 /// Returns the daemon's errors, or `None` if it predates the route.
-async fn ask_daemon(ctx: &Context, changes: &ValidateRequest) -> Result<Option<Vec<ValidationError>>, CliError> {
+pub(super) async fn ask_daemon(ctx: &Context, changes: &ValidateRequest) -> Result<Option<Vec<ValidationError>>, CliError> {
     match ctx.client.post(PATH, &[], changes).await {
         Ok(body) => Ok(Some(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors)),
         Err(ClientError::Daemon { status: 404, .. }) => Ok(None),

@@ -1,0 +1,71 @@
+//! Deploys ports with a host IP to a swarm that cannot bind them: Docker's, or one with nodes of an earlier release.
+
+use super::validate::ask_daemon;
+use crate::context::Context;
+use crate::error::CliError;
+use docker_api::{ContainerSpec, HOST_IP_LABEL, PortConfig, Service, ServiceSpec, ValidateRequest};
+use stack::Stack;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+const ALL_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
+/// Adapts the services that bind a port for the first time. `existing` has the stack's current services.
+///
+/// Earlier releases publish a port on all IPv4 addresses, so `0.0.0.0` is omitted for them. Any other address fails the deployment
+/// before it changes anything. Docker ignores the addresses, which gets a note.
+pub(super) async fn adapt(
+    ctx: &Context,
+    stack: &mut Stack,
+    existing: &BTreeMap<String, Service>,
+) -> Result<(), CliError> {
+    let is_bound = |spec: &ServiceSpec| spec.labels.contains_key(HOST_IP_LABEL);
+    let bound = stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| is_bound(spec));
+    let mut bound: Vec<&mut ServiceSpec> = bound.collect();
+    if bound.is_empty() {
+        return Ok(());
+    }
+    if !ctx.client.is_swarmlite().await? {
+        for ServiceSpec { name, .. } in bound {
+            ctx.note(format_args!("Note: service {name}: Docker ignores host IPs: the ports are open at all addresses"));
+        }
+        return Ok(());
+    }
+    bound.retain(|spec| !existing.get(&spec.name).is_some_and(|old| is_bound(&old.spec)));
+    if bound.is_empty() {
+        return Ok(());
+    }
+    let errors = ask_daemon(ctx, &probe()).await?;
+    if errors.as_ref().is_some_and(Vec::is_empty) {
+        return Ok(());
+    }
+    for spec in bound {
+        spec.edit_ports(|ports| {
+            ports.iter_mut().filter(|port| port.host_ips == [ALL_IPV4]).for_each(|port| port.host_ips.clear());
+        });
+        let name = &spec.name;
+        match spec.labels.get(HOST_IP_LABEL) {
+            None => ctx.note(format_args!(
+                "Note: service {name}: the host IP 0.0.0.0 is ignored, so upgraded nodes also open the port over IPv6; deploy again when all nodes are upgraded"
+            )),
+            Some(ports) if errors.is_none() => {
+                return Err(CliError::text(format!(
+                    "service {name}: cannot bind {ports}: the manager runs an older release; upgrade all nodes, or remove the host IP to open the port at all addresses\nNothing was changed."
+                )));
+            }
+            // The validation of the deployment names the node to upgrade.
+            Some(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns a change that is valid if the swarm can bind ports.
+fn probe() -> ValidateRequest {
+    let mut spec = ServiceSpec { name: "swarmlite-host-ip-probe".into(), ..Default::default() };
+    spec.task_template.container_spec = Some(ContainerSpec { image: "probe".into(), ..Default::default() });
+    let port = PortConfig { target_port: 1, publish_mode: "host".into(), host_ips: vec![ALL_IPV4], ..Default::default() };
+    spec.endpoint_spec.get_or_insert_default().ports.push(port);
+    spec.store_host_ips();
+    ValidateRequest { services: vec![spec], ..Default::default() }
+}
