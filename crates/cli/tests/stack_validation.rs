@@ -124,7 +124,8 @@ async fn secrets_with_one_name_are_created_once() {
 #[tokio::test]
 async fn wildcard_host_ip_is_omitted_until_the_swarm_can_bind_ports() {
     let outdated = json!([{"Kind": "service", "Name": "probe", "Message": "node h2 runs an older release"}]);
-    let validating = |daemon: FakeDaemon, errors| daemon.on("POST /swarmlite/validate", Reply::json(json!({"Errors": errors})));
+    let validating =
+        |daemon: FakeDaemon, errors| daemon.on("POST /swarmlite/validate", Reply::json(json!({"Errors": errors})));
     let file = "services: {a: {image: a, ports: ['0.0.0.0:8080:80']}}";
     for (daemon, label) in [
         (empty_swarm(), json!(null)),

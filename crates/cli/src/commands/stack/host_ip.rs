@@ -27,7 +27,9 @@ pub(super) async fn adapt(
     }
     if !ctx.client.is_swarmlite().await? {
         for ServiceSpec { name, .. } in bound {
-            ctx.note(format_args!("Note: service {name}: Docker ignores host IPs: the ports are open at all addresses"));
+            ctx.note(format_args!(
+                "Note: service {name}: Docker ignores host IPs: the ports are open at all addresses"
+            ));
         }
         return Ok(());
     }
@@ -64,7 +66,8 @@ pub(super) async fn adapt(
 fn probe() -> ValidateRequest {
     let mut spec = ServiceSpec { name: "swarmlite-host-ip-probe".into(), ..Default::default() };
     spec.task_template.container_spec = Some(ContainerSpec { image: "probe".into(), ..Default::default() });
-    let port = PortConfig { target_port: 1, publish_mode: "host".into(), host_ips: vec![ALL_IPV4], ..Default::default() };
+    let port =
+        PortConfig { target_port: 1, publish_mode: "host".into(), host_ips: vec![ALL_IPV4], ..Default::default() };
     spec.endpoint_spec.get_or_insert_default().ports.push(port);
     spec.store_host_ips();
     ValidateRequest { services: vec![spec], ..Default::default() }

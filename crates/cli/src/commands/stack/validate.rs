@@ -58,7 +58,10 @@ pub(super) async fn against_swarm(
 }
 
 /// Returns the daemon's errors, or `None` if it predates the route.
-pub(super) async fn ask_daemon(ctx: &Context, changes: &ValidateRequest) -> Result<Option<Vec<ValidationError>>, CliError> {
+pub(super) async fn ask_daemon(
+    ctx: &Context,
+    changes: &ValidateRequest,
+) -> Result<Option<Vec<ValidationError>>, CliError> {
     match ctx.client.post(PATH, &[], changes).await {
         Ok(body) => Ok(Some(decode::<ValidateResponse>(&format!("POST {PATH}"), &body)?.errors)),
         Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
