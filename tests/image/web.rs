@@ -180,9 +180,12 @@ fn resolve(name: &str) -> io::Result<Ipv4Addr> {
     question.extend([0, 0, 1, 0, 1]);
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(Duration::from_secs(5)))?;
-    socket.send_to(&question, (server.trim(), 53))?;
+    // Like glibc: a closed port fails an attempt at once, and there are two attempts.
+    socket.connect((server.trim(), 53))?;
     let mut answer = [0; 512];
-    let length = socket.recv(&mut answer)?;
+    let mut attempt = || socket.send(&question).and_then(|_| socket.recv(&mut answer));
+    let length = attempt().or_else(|_| attempt());
+    let length = length.map_err(|error| io::Error::new(error.kind(), format!("DNS lookup: {error}")))?;
     // The records follow the question, each after its name; an address has four bytes.
     let mut rest = after_name(answer[..length].get(question.len()..).unwrap_or_default());
     while let [_, kind, _, _, _, _, _, _, high, low, data @ ..] = rest {

@@ -4,6 +4,7 @@ mod container_names;
 mod hosts_files;
 mod servers;
 mod services;
+mod standby;
 mod uplink;
 
 use crate::balance::{Identities, mesh, senders};

@@ -26,6 +26,25 @@ fn a_container_that_nobody_told_of_the_name_server_is_led_to_one() {
 }
 
 #[test]
+fn udp_flows_to_a_previous_dns_server_are_ended() {
+    let redirected = |udp| {
+        let mut rules = Ruleset::default();
+        rules.redirect(Some(DnsRedirect { udp, tcp: 4002 }));
+        rules
+    };
+    let (old, new) = (redirected(3001), redirected(4001));
+    let at = |address: &str| address.parse::<SocketAddr>().unwrap();
+    let (from, to) = (at("127.0.0.1:5000"), at("127.0.0.11:53"));
+    let stale = Flow { protocol: 17, from, to, at: at("127.0.0.11:3001"), is_answered: true };
+    assert!(new.forbids_more_than(&old) && !new.forbids_more_than(&new));
+    assert!(old.allows(None, &stale) && !new.allows(None, &stale));
+    let to_engine = Flow { from: at("127.0.0.12:5000"), ..stale };
+    for kept in [to_engine, Flow { is_answered: false, ..stale }, Flow { protocol: 6, ..stale }] {
+        assert!(new.allows(None, &kept), "{kept:?}");
+    }
+}
+
+#[test]
 fn the_whole_and_each_change_are_one_script() {
     let mut wanted = nothing();
     let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");

@@ -7,7 +7,7 @@ use crate::data_dir::lock_file;
 use crate::state::Layout;
 use agent::NodeNetworks;
 use network::driver::{self, Addresses};
-use network::keeper::{self, Daemons, Follow, Keeper};
+use network::keeper::{self, Daemons, Follow, Keeper, StandIn};
 use network::linux::LinuxFabric;
 use network::{DataPath, Fabric, Wanted};
 use seams::{Seams, Tasks};
@@ -68,13 +68,28 @@ async fn connect(
         return Err(format!("its engine, {engine}, may be on another machine: run the daemon beside it"));
     }
     let DataPathConfig { dir, command } = config.cloned().ok_or("its daemon was started without a --network-socket")?;
-    let keeper = Keeper { socket: Layout::new(&dir).networks_socket(), start: Box::new(move || spawn(&command)) };
     let (wanted, heard) = (networks.for_data_path(tasks), networks.heard.subscribe());
+    let layout = Layout::new(&dir);
+    let stand_in = stand_in(layout.networks(), wanted.clone(), tasks.clone());
+    let keeper = Keeper { socket: layout.networks_socket(), start: Box::new(move || spawn(&command)), stand_in };
     let connection = keeper.connect(wanted, heard, networks.plain.clone(), tasks).await?;
     networks.plain.follow(networks.wanted.subscribe(), connection.state);
     networks.trouble = Some(connection.trouble);
     networks.underlay = Some(Arc::new(LinuxFabric::new(NAME, tasks.clone())));
     Ok(())
+}
+
+/// Lets the daemon answer containers' DNS queries while the data path is replaced. The driver's `state` file is only read.
+fn stand_in(state: PathBuf, wanted: watch::Receiver<Option<Arc<Wanted>>>, tasks: Tasks) -> StandIn {
+    Box::new(move |pid| {
+        let (state, wanted, tasks) = (state.clone(), wanted.clone(), tasks.child());
+        Box::pin(async move {
+            let fabric = Arc::new(LinuxFabric::new(NAME, tasks.clone()));
+            let standby =
+                DataPath::open(fabric, seams::real::seams(), state, RESOLV_CONF.into(), wanted, &tasks).await?;
+            standby.stand_in_for(pid).await
+        })
+    })
 }
 
 /// Starts a process that outlives this one, and that a terminal's Ctrl-C does not reach.

@@ -1,9 +1,9 @@
 //! What virtual addresses stand for, and the rules that say so.
 
 use super::script::{Script, nat_chains, one_of};
-use super::{Flow, Rules};
+use super::{Flow, Rules, number};
 use crate::Wanted;
-use model::{EndpointRecord, NetworkId};
+use model::{EndpointRecord, NetworkId, Protocol};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -88,6 +88,16 @@ impl DnsRedirect {
     pub const ENGINE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
     /// Questions from here are for the engine.
     pub const ASKING_ENGINE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
+
+    /// Returns true for a UDP flow that an earlier server answered. A resolver that reuses its socket would stay on that closed port.
+    /// An unanswered flow is kept, because its answer may still arrive.
+    fn supersedes(self, flow: &Flow) -> bool {
+        flow.protocol == number(Protocol::Udp)
+            && flow.is_answered
+            && flow.to == (Self::ENGINE, 53).into()
+            && flow.from.ip() != Self::ASKING_ENGINE
+            && flow.at.port() != self.udp
+    }
 
     fn write(self, text: &mut String) {
         let (engine, ours) = (Self::ENGINE, Self::ASKING_ENGINE);
@@ -184,6 +194,9 @@ delete chain {table} swarmlite {chain}
     }
 
     fn forbids_more_than(&self, made: &Ruleset) -> bool {
+        if self.names.is_some() && self.names != made.names {
+            return true;
+        }
         made.services.iter().any(|(address, before)| match self.services.get(address) {
             Some(now) if Arc::ptr_eq(now, before) => false,
             Some(now) => {
@@ -197,6 +210,9 @@ delete chain {table} swarmlite {chain}
     /// A connection may go on while its container is behind the virtual address. What needs none, such as questions over UDP, goes
     /// to whoever is ready. All that is not to a virtual address is no business of ours.
     fn allows(&self, before: Option<&Ruleset>, flow: &Flow) -> bool {
+        if self.names.is_some_and(|names| names.supersedes(flow)) {
+            return false;
+        }
         match self.services.get(&flow.to.ip()) {
             Some(backends) if flow.is_bound() => backends.has(&flow.at.ip()),
             Some(backends) => backends.ready.binary_search(&flow.at.ip()).is_ok(),

@@ -5,10 +5,10 @@
 use crate::Wanted;
 use crate::balance::DnsRedirect;
 use crate::driver::State;
-use crate::fabric::{Fabric, FabricError, NAMES_PORT};
+use crate::fabric::{Fabric, FabricError, NAMES_PORT, NameSockets};
 use crate::names::{NameServer, Names, Resolvers};
 use model::NetworkId;
-use seams::{Seams, Tasks};
+use seams::{Net, Seams, Tasks};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -35,6 +35,9 @@ struct Asker {
     /// The engine knows more than the node's resolvers.
     asks_engine: bool,
 }
+
+/// The server sockets in a container, and its network for queries to the engine.
+type Opened = (NameSockets, Arc<dyn Net>);
 
 struct Running {
     asker: Asker,
@@ -87,14 +90,25 @@ impl ContainerNames {
         let udp = sockets.0.local_addr().map_err(failed)?.port();
         let tcp = sockets.1.local_addr().map_err(failed)?.port();
         let tasks = self.tasks.child();
+        self.serve(&asker, (sockets, net), &tasks);
+        Ok(Some(Running { asker, redirect: DnsRedirect { udp, tcp }, tasks }))
+    }
+
+    /// Answers a container on another process's sockets, to which its queries are already redirected.
+    pub(super) fn serve_shared(&self, sandbox: &str, opened: Opened, wanted: &Wanted, state: &State) {
+        if let Some(asker) = self.asker(sandbox, wanted, state) {
+            self.serve(&asker, opened, &self.tasks);
+        }
+    }
+
+    fn serve(&self, asker: &Asker, (sockets, net): Opened, tasks: &Tasks) {
         let engine = (DnsRedirect::ENGINE, NAMES_PORT).into();
         let resolvers = match asker.asks_engine {
             true => Arc::new(Resolvers::only(Seams { net, ..self.seams.clone() }, engine)),
             false => Arc::clone(&self.resolvers),
         };
         let (names, rand) = (self.names.clone(), self.seams.rand.clone());
-        NameServer::start_in_container(asker.at.clone(), names, resolvers, rand, sockets, &tasks);
-        Ok(Some(Running { asker, redirect: DnsRedirect { udp, tcp }, tasks }))
+        NameServer::start_in_container(asker.at.clone(), names, resolvers, rand, sockets, tasks);
     }
 
     /// The container in a sandbox; `None` when it is on no network where it reaches others.

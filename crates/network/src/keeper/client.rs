@@ -5,6 +5,7 @@ use super::told::News;
 use super::wire::{FromDaemon, FromDataPath, Welcome};
 use crate::driver::{Addresses, State};
 use crate::{FabricError, Wanted, frames};
+use futures::future::BoxFuture;
 use ipnet::IpNet;
 use seams::Tasks;
 use std::io::{self, ErrorKind};
@@ -29,8 +30,13 @@ const START_AGAIN: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
 /// For a data path to end that nobody needs.
 const RETIRE_LIMIT: Duration = Duration::from_secs(10);
+/// For the daemon to duplicate the DNS sockets of a data path that it replaces.
+const STAND_IN_LIMIT: Duration = Duration::from_secs(10);
 /// Answers that wait to be written.
 const ANSWERS_MAX: usize = 64;
+
+/// Starts to answer DNS queries for the data path with this process id.
+pub type StandIn = Box<dyn Fn(i32) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 /// Where the data path is, and how it is started.
 pub struct Keeper {
@@ -38,6 +44,8 @@ pub struct Keeper {
     pub socket: PathBuf,
     /// Starts it. One that finds another there ends.
     pub start: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+    /// Runs before a data path of another build is asked to exit.
+    pub stand_in: StandIn,
 }
 
 /// What the data path says to a daemon, for as long as the daemon's tasks run.
@@ -84,6 +92,21 @@ impl Keeper {
         let client = Client { keeper: self, wanted, heard, addresses, state, trouble, tasks: tasks.clone() };
         tasks.spawn("data path followed", client.run(reached));
         Ok(connection)
+    }
+
+    /// Keeps DNS available while the data path is replaced. A failure does not prevent the upgrade.
+    async fn prepare_replacement(&self, data_path: &UnixStream) {
+        let stand_in = async {
+            let pid = data_path.peer_cred()?.pid().ok_or(ErrorKind::NotFound)?;
+            timeout(STAND_IN_LIMIT, (self.stand_in)(pid)).await?
+        };
+        if let Err(error) = stand_in.await {
+            tracing::warn!(
+                %error,
+                "cannot share the data path's DNS sockets, which requires Linux 5.6 and ptrace permission; lookups in \
+                 containers may fail briefly while it is replaced"
+            );
+        }
     }
 
     /// A connection. Where others may start it, they come first.
@@ -184,7 +207,7 @@ impl Client {
         tokio::select! {
             biased;
             ended = self.listen(reader, answer) => ended,
-            ended = say.to(writer) => ended,
+            ended = say.to(writer, &self.keeper) => ended,
         }
     }
 
@@ -226,7 +249,7 @@ struct Say {
 
 impl Say {
     /// Tells what is new of what is wanted, and answers.
-    async fn to(mut self, mut writer: OwnedWriteHalf) -> io::Result<()> {
+    async fn to(mut self, mut writer: OwnedWriteHalf, keeper: &Keeper) -> io::Result<()> {
         let (mut told, mut ends) = (Arc::new(nothing()), false);
         loop {
             let message = tokio::select! {
@@ -240,6 +263,7 @@ impl Say {
                     let Some(now) = self.wanted.borrow_and_update().clone() else { continue };
                     ends = self.replaces;
                     if ends {
+                        keeper.prepare_replacement(writer.as_ref()).await;
                         // It answers those who wait, and ends.
                         FromDaemon::End
                     } else {

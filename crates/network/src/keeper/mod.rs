@@ -9,7 +9,7 @@ mod daemons;
 mod told;
 mod wire;
 
-pub use client::{Connection, Keeper, retire};
+pub use client::{Connection, Keeper, StandIn, retire};
 pub use daemons::{Daemons, Follow};
 
 /// What this program runs from: its own file, and the loader of the C library, which is at the same place on all systems. An update of the

@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 
 /// A container's network, as far as its engine's resolver is asked there.
-struct InContainer(Arc<OwnedFd>);
+pub(super) struct InContainer(pub(super) Arc<OwnedFd>);
 
 /// Opens sockets where the engine answers, on ports that are free: the container may have a name server of its own.
 pub(super) async fn open_sockets(sandbox: &str) -> io::Result<Option<(NameSockets, Arc<dyn Net>)>> {

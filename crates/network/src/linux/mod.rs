@@ -13,8 +13,10 @@ mod namespace;
 mod netlink;
 mod probe;
 mod settings;
+mod shared_sockets;
 mod to_containers;
 
+pub(crate) use shared_sockets::ProcessSockets;
 pub use to_containers::ToContainers;
 
 use crate::balance::{

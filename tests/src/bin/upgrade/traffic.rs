@@ -55,7 +55,14 @@ impl Traffic {
             say(&format!("{name}: {} requests, {} failed", visits.answered() + visits.failed, visits.failed));
             visits.all_answered(name)?;
         }
-        let after = tasks(cluster).await?;
+        let after = match tasks(cluster).await {
+            Ok(after) => after,
+            Err(error) => {
+                let logs = ["service", "logs", "--timestamps", "--tail", "3", "client"];
+                let logs = Cli::swarmlite().run(&cluster.nodes[0], &logs).await?;
+                return Err(format!("{error}\nlast log lines of the clients:\n{}{}", logs.stdout, logs.stderr));
+            }
+        };
         if after != self.tasks {
             return Err(format!("tasks were restarted:\nbefore {:#?}\nafter {after:#?}", self.tasks));
         }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::driver::KnownNetwork;
-use crate::keeper::{Connection, Keeper};
+use crate::keeper::{Connection, Keeper, StandIn};
 use crate::testing::{id, network, nothing, put_container_on, put_network};
 use std::path::PathBuf;
 use tempfile::TempDir;
@@ -53,7 +53,8 @@ impl Machine {
 
     async fn connect(&self, gives: &'static str) -> Result<Daemon, String> {
         let (told, heard, tasks) = (watch::Sender::new(None), watch::Sender::new(false), Tasks::new());
-        let keeper = Keeper { socket: self.socket(), start: Box::new(|| Ok(())) };
+        let stand_in: StandIn = Box::new(|_| Box::pin(async { Ok(()) }));
+        let keeper = Keeper { socket: self.socket(), start: Box::new(|| Ok(())), stand_in };
         let follow = (told.subscribe(), heard.subscribe());
         let connection = keeper.connect(follow.0, follow.1, Arc::new(Giver(gives)), &tasks).await?;
         Ok(Daemon { told, heard, connection, tasks })

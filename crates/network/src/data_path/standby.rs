@@ -1,0 +1,51 @@
+//! DNS for containers while the data path process is replaced.
+//!
+//! Resolvers do not wait for a closed port: they fail at once. So the daemon duplicates the outgoing process's sockets and answers on
+//! them until the successor has redirected each container to its own. This changes no kernel state and needs no cooperation from
+//! either process.
+
+use super::DataPath;
+use crate::linux::ProcessSockets;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the daemon answers. The successor normally takes over within a second.
+const STANDBY_TIME: Duration = Duration::from_secs(60);
+
+impl DataPath {
+    /// Answers DNS queries on the sockets that process `pid` has in containers, for a minute, and then stops the task group that this
+    /// data path was opened with. Use it instead of [`DataPath::run`]. Returns once the sockets are served.
+    ///
+    /// # Errors
+    /// The first failure to duplicate a socket. The other containers are still served.
+    pub async fn stand_in_for(&self, pid: i32) -> io::Result<()> {
+        let (mut updates, names, tasks) = (self.wanted.clone(), Arc::clone(&self.names), self.tasks.clone());
+        let Some(wanted) = updates.borrow_and_update().clone() else { return Ok(()) };
+        names.tell(Arc::clone(&wanted));
+        self.tasks.spawn("standby DNS", async move {
+            let follow = async {
+                while updates.changed().await.is_ok() {
+                    let newest = updates.borrow_and_update().clone();
+                    newest.into_iter().for_each(|wanted| names.tell(wanted));
+                }
+            };
+            let _elapsed = tokio::time::timeout(STANDBY_TIME, follow).await;
+            tasks.stop();
+        });
+        let state = Arc::clone(&self.state.borrow());
+        let sandboxes = state.sandboxes();
+        if sandboxes.is_empty() {
+            return Ok(());
+        }
+        let (process, mut outcome) = (ProcessSockets::list(pid).await?, Ok(()));
+        for sandbox in sandboxes.into_keys() {
+            match process.share_dns(sandbox).await {
+                Ok(Some(opened)) => self.in_containers.serve_shared(sandbox, opened, &wanted, &state),
+                Ok(None) => {}
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
+        }
+        outcome
+    }
+}

@@ -1,0 +1,108 @@
+//! Duplicates of the DNS sockets that another data path process has opened in containers.
+
+use super::container_names::InContainer;
+use crate::balance::DnsRedirect;
+use crate::fabric::NameSockets;
+use crate::namespace::{inside, on_thread, open};
+use async_trait::async_trait;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use seams::{BoxStream, Datagrams, Listener, Net};
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, BufReader};
+use std::net::SocketAddr;
+use std::os::fd::{OwnedFd, RawFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::net::{TcpListener, UdpSocket};
+
+/// The state of a listening socket in `/proc/net/tcp`.
+const LISTENING: &str = "0A";
+
+/// The sockets of a process. Duplicating them requires Linux 5.6 and permission to trace the process.
+pub(crate) struct ProcessSockets {
+    process: OwnedFd,
+    /// File descriptors in that process, by inode.
+    descriptors: BTreeMap<u64, RawFd>,
+}
+
+struct SharedUdp(UdpSocket);
+struct SharedTcp(TcpListener);
+
+// === impl ProcessSockets ===
+
+impl ProcessSockets {
+    /// Lists the sockets that a process has open.
+    pub(crate) async fn list(pid: i32) -> io::Result<Arc<ProcessSockets>> {
+        on_thread(move || {
+            let process = pidfd_open(Pid::from_raw(pid).ok_or(io::ErrorKind::NotFound)?, PidfdFlags::empty())?;
+            let socket = |entry: std::fs::DirEntry| {
+                let target = std::fs::read_link(entry.path()).ok()?;
+                let inode = target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()?;
+                Some((inode, entry.file_name().to_str()?.parse().ok()?))
+            };
+            let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten().filter_map(socket).collect();
+            Ok(Arc::new(ProcessSockets { process, descriptors }))
+        })
+        .await
+    }
+
+    /// Duplicates the process's DNS sockets in a sandbox. Returns `None` if the sandbox is gone or the process has none there.
+    pub(crate) async fn share_dns(self: &Arc<Self>, sandbox: &str) -> io::Result<Option<(NameSockets, Arc<dyn Net>)>> {
+        let (path, this) = (PathBuf::from(sandbox), Arc::clone(self));
+        let Some(namespace) = on_thread(move || open(&path)).await? else { return Ok(None) };
+        let found = inside(&namespace, move || Ok(this.duplicate("udp")?.zip(this.duplicate("tcp")?))).await?;
+        let Some((udp, tcp)) = found else { return Ok(None) };
+        // The non-blocking flag is shared with the original.
+        let (udp, tcp) = (UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?);
+        Ok(Some(((Box::new(SharedUdp(udp)), Box::new(SharedTcp(tcp))), Arc::new(InContainer(namespace)))))
+    }
+
+    /// Duplicates the process's server socket on the resolver address in this thread's network namespace.
+    #[allow(clippy::disallowed_methods)] // a kernel file
+    fn duplicate(&self, protocol: &str) -> io::Result<Option<OwnedFd>> {
+        let address = format!("{:08X}:", u32::from_ne_bytes(DnsRedirect::ENGINE.octets()));
+        let table = std::fs::File::open(format!("/proc/thread-self/net/{protocol}"))?;
+        for line in BufReader::new(table).lines().skip(1) {
+            let line = line?;
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
+            // Listeners come first, and a container may have very many connections.
+            if protocol == "tcp" && state != LISTENING {
+                break;
+            }
+            let known = inode.parse().ok().and_then(|inode| self.descriptors.get_key_value(&inode));
+            let Some((inode, descriptor)) = known.filter(|_| local.starts_with(&address)) else { continue };
+            let socket = pidfd_getfd(&self.process, *descriptor, PidfdGetfdFlags::empty())?;
+            // The process may have reused the descriptor since it was listed.
+            return Ok((rustix::fs::fstat(&socket)?.st_ino == *inode).then_some(socket));
+        }
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl Datagrams for SharedUdp {
+    async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        self.0.send_to(bytes, to).await.map(drop)
+    }
+
+    async fn recv_from(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        self.0.recv_from(buf).await
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
+
+#[async_trait]
+impl Listener for SharedTcp {
+    async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)> {
+        let (stream, peer) = self.0.accept().await?;
+        Ok((Box::new(stream), peer))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
