@@ -112,7 +112,7 @@ impl Keeper {
     /// A connection. Where others may start it, they come first.
     async fn reach(&self, others_first: bool) -> Result<Reached, String> {
         let since = Instant::now();
-        let mut start_at = if others_first || self.socket.exists() { since + OTHERS_FIRST } else { since };
+        let (mut start_at, mut is_started) = (since + OTHERS_FIRST, false);
         loop {
             let why = match timeout(ANSWER_LIMIT, welcome(&self.socket)).await {
                 Ok(Ok((_, Welcome { unavailable: Some(why), .. }))) => return Err(why),
@@ -123,9 +123,11 @@ impl Keeper {
             if since.elapsed() >= START_LIMIT {
                 return Err(format!("its data path does not answer at {}: {why}", self.socket.display()));
             }
-            if Instant::now() >= start_at {
+            // An exiting data path closes its connections before it removes its socket. Tunnels are down from then on.
+            let is_gone = !others_first && !is_started && !self.socket.exists();
+            if is_gone || Instant::now() >= start_at {
                 (self.start)().map_err(|error| format!("its data path cannot be started: {error}"))?;
-                start_at += START_AGAIN;
+                (start_at, is_started) = (Instant::now() + START_AGAIN, true);
             }
             sleep(PAUSE).await;
         }
