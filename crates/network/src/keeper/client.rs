@@ -5,6 +5,7 @@ use super::told::News;
 use super::wire::{FromDaemon, FromDataPath, Welcome};
 use crate::driver::{Addresses, State};
 use crate::{FabricError, Wanted, frames};
+use futures::future::BoxFuture;
 use ipnet::IpNet;
 use seams::Tasks;
 use std::io::{self, ErrorKind};
@@ -29,8 +30,13 @@ const START_AGAIN: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(20);
 /// For a data path to end that nobody needs.
 const RETIRE_LIMIT: Duration = Duration::from_secs(10);
+/// For the daemon to duplicate the DNS sockets of a data path that it replaces.
+const STAND_IN_LIMIT: Duration = Duration::from_secs(10);
 /// Answers that wait to be written.
 const ANSWERS_MAX: usize = 64;
+
+/// Starts to answer DNS queries for the data path with this process id.
+pub type StandIn = Box<dyn Fn(i32) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 /// Where the data path is, and how it is started.
 pub struct Keeper {
@@ -38,6 +44,8 @@ pub struct Keeper {
     pub socket: PathBuf,
     /// Starts it. One that finds another there ends.
     pub start: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+    /// Runs before a data path of another build is asked to exit.
+    pub stand_in: StandIn,
 }
 
 /// What the data path says to a daemon, for as long as the daemon's tasks run.
@@ -86,10 +94,25 @@ impl Keeper {
         Ok(connection)
     }
 
+    /// Keeps DNS available while the data path is replaced. A failure does not prevent the upgrade.
+    async fn prepare_replacement(&self, data_path: &UnixStream) {
+        let stand_in = async {
+            let pid = data_path.peer_cred()?.pid().ok_or(ErrorKind::NotFound)?;
+            timeout(STAND_IN_LIMIT, (self.stand_in)(pid)).await?
+        };
+        if let Err(error) = stand_in.await {
+            tracing::warn!(
+                %error,
+                "cannot share the data path's DNS sockets, which requires Linux 5.6 and ptrace permission; lookups in \
+                 containers may fail briefly while it is replaced"
+            );
+        }
+    }
+
     /// A connection. Where others may start it, they come first.
     async fn reach(&self, others_first: bool) -> Result<Reached, String> {
         let since = Instant::now();
-        let mut start_at = if others_first || self.socket.exists() { since + OTHERS_FIRST } else { since };
+        let (mut start_at, mut is_started) = (since + OTHERS_FIRST, false);
         loop {
             let why = match timeout(ANSWER_LIMIT, welcome(&self.socket)).await {
                 Ok(Ok((_, Welcome { unavailable: Some(why), .. }))) => return Err(why),
@@ -100,9 +123,11 @@ impl Keeper {
             if since.elapsed() >= START_LIMIT {
                 return Err(format!("its data path does not answer at {}: {why}", self.socket.display()));
             }
-            if Instant::now() >= start_at {
+            // An exiting data path closes its connections before it removes its socket. Tunnels are down from then on.
+            let is_gone = !others_first && !is_started && !self.socket.exists();
+            if is_gone || Instant::now() >= start_at {
                 (self.start)().map_err(|error| format!("its data path cannot be started: {error}"))?;
-                start_at += START_AGAIN;
+                (start_at, is_started) = (Instant::now() + START_AGAIN, true);
             }
             sleep(PAUSE).await;
         }
@@ -184,7 +209,7 @@ impl Client {
         tokio::select! {
             biased;
             ended = self.listen(reader, answer) => ended,
-            ended = say.to(writer) => ended,
+            ended = say.to(writer, &self.keeper) => ended,
         }
     }
 
@@ -226,7 +251,7 @@ struct Say {
 
 impl Say {
     /// Tells what is new of what is wanted, and answers.
-    async fn to(mut self, mut writer: OwnedWriteHalf) -> io::Result<()> {
+    async fn to(mut self, mut writer: OwnedWriteHalf, keeper: &Keeper) -> io::Result<()> {
         let (mut told, mut ends) = (Arc::new(nothing()), false);
         loop {
             let message = tokio::select! {
@@ -240,6 +265,7 @@ impl Say {
                     let Some(now) = self.wanted.borrow_and_update().clone() else { continue };
                     ends = self.replaces;
                     if ends {
+                        keeper.prepare_replacement(writer.as_ref()).await;
                         // It answers those who wait, and ends.
                         FromDaemon::End
                     } else {
