@@ -56,6 +56,8 @@ pub struct ContainerState {
     pub stop_grace: Option<Duration>,
     /// Its exposed TCP port, if it has exactly one.
     pub exposed_port: Option<u16>,
+    /// Whether its runtime may have a kernel of its own, as gVisor and Kata do. The node cannot see its sockets then.
+    pub is_sandboxed: bool,
     /// Its health.
     pub health: Health,
     /// Published ports.

@@ -123,8 +123,8 @@ impl Networks for DockerEngine {
 
     async fn listeners(&self, container: &ContainerState) -> Option<model::Listeners> {
         match self.endpoint {
-            Endpoint::Unix(_) => sockets::listeners(container).await,
-            Endpoint::Tcp(_) => None,
+            Endpoint::Unix(_) if !container.is_sandboxed => sockets::listeners(container).await,
+            Endpoint::Unix(_) | Endpoint::Tcp(_) => None,
         }
     }
 

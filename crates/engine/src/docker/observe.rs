@@ -37,6 +37,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         phase,
         pid: state.pid.unwrap_or_default(),
         exposed_port: super::sockets::only_tcp_port(config.exposed_ports.iter().flatten()),
+        is_sandboxed: response.host_config.and_then(|host| host.runtime).is_some_and(|name| is_sandbox(&name)),
         exit_code: (phase == ContainerPhase::Exited).then(|| state.exit_code.unwrap_or_default()),
         error: state.error.unwrap_or_default(),
         oom_killed: state.oom_killed.unwrap_or_default(),
@@ -45,6 +46,12 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         ports: response.network_settings.and_then(|n| n.ports).map(ports).unwrap_or_default(),
         anonymous_volumes: anonymous_volumes(response.mounts.unwrap_or_default()),
     }
+}
+
+/// Administrators choose the names of runtimes, so every unknown one counts as a sandbox.
+fn is_sandbox(runtime: &str) -> bool {
+    let uses_host_kernel = |word| ["runc", "crun", "youki", "nvidia", "oci"].contains(&word);
+    !runtime.is_empty() && !runtime.split(['.', '-']).any(uses_host_kernel)
 }
 
 /// The engine names an anonymous volume with 64 random hexadecimal digits.
@@ -191,6 +198,7 @@ mod tests {
                 phase: ContainerPhase::Exited,
                 pid: 0,
                 exposed_port: None,
+                is_sandboxed: false,
                 exit_code: Some(137),
                 error: "boom".into(),
                 oom_killed: true,
@@ -200,6 +208,16 @@ mod tests {
                 anonymous_volumes: vec!["/db".into()],
             }
         );
+    }
+
+    // Promise: route-health
+    #[test]
+    fn unknown_runtimes_count_as_sandboxes() {
+        let is_sandboxed = |runtime: &str| {
+            state(serde_json::from_str(&format!(r#"{{"HostConfig":{{"Runtime":"{runtime}"}}}}"#)).unwrap()).is_sandboxed
+        };
+        assert_eq!(["", "runc", "io.containerd.runc.v2", "sysbox-runc"].map(is_sandboxed), [false; 4]);
+        assert_eq!(["runsc", "io.containerd.kata.v2", "secure"].map(is_sandboxed), [true; 3]);
     }
 
     // Promise: task-health
