@@ -30,6 +30,7 @@ pub struct RouteHealth<'a> {
     snapshot: &'a Snapshot,
     now: Timestamp,
     node_faults: OnceCell<Vec<String>>,
+    has_traefik: OnceCell<bool>,
     forwarded_ports: OnceCell<BTreeMap<ServiceId, RoutePorts>>,
 }
 
@@ -41,7 +42,13 @@ type RoutePorts = BTreeSet<Option<u16>>;
 impl<'a> RouteHealth<'a> {
     /// Prepares to check the services of a snapshot.
     pub fn new(snapshot: &'a Snapshot, now: Timestamp) -> RouteHealth<'a> {
-        RouteHealth { snapshot, now, node_faults: OnceCell::new(), forwarded_ports: OnceCell::new() }
+        RouteHealth {
+            snapshot,
+            now,
+            node_faults: OnceCell::new(),
+            has_traefik: OnceCell::new(),
+            forwarded_ports: OnceCell::new(),
+        }
     }
 
     /// Returns the faults of a service's routes.
@@ -60,6 +67,10 @@ impl<'a> RouteHealth<'a> {
             return Vec::new();
         }
         let of_nodes = self.node_faults.get_or_init(|| node_faults(self.snapshot)).iter().map(|fault| lasting(fault));
+        // A Traefik that holds the web ports serves its own labels, whether or not the proxy runs.
+        let needs_proxy =
+            || !service.spec.routes.is_empty() || !*self.has_traefik.get_or_init(|| has_traefik(self.snapshot));
+        let of_nodes = of_nodes.filter(|_| needs_proxy());
         let of_tasks = ports.into_iter().filter_map(|port| self.port_fault(service, port));
         of_nodes.chain(of_tasks).collect()
     }
@@ -79,7 +90,12 @@ impl<'a> RouteHealth<'a> {
         let names: Vec<String> = closed.iter().map(|(task, _)| Names(self.snapshot).task(task)).collect();
         let subject = format!("{} {}", listed(&names, "and", NAMED_MAX), if names.len() == 1 { "does" } else { "do" });
         let is_starting = |(task, listeners): &(&Task, &Listeners)| {
-            let limit = if listeners.ports.is_empty() && listeners.loopback_ports.is_empty() {
+            // Other loopback ports belong to helpers, such as a database, that start before the web server.
+            let mut candidates = port
+                .map_or([Some(Listeners::HTTP_PORT), listeners.exposed_port], |p| [Some(p), None])
+                .into_iter()
+                .flatten();
+            let limit = if listeners.ports.is_empty() && !candidates.any(|p| listeners.loopback_ports.contains(&p)) {
                 STARTUP_TIME_WITHOUT_PORTS
             } else {
                 STARTUP_TIME
@@ -141,6 +157,16 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
     by_error.into_iter().take(NAMED_MAX).map(message).collect()
 }
 
+/// Returns whether a service runs Traefik on port 80 or 443 of the nodes.
+fn has_traefik(snapshot: &Snapshot) -> bool {
+    snapshot.services().any(|service| {
+        let Some(container) = service.spec.task.container() else { return false };
+        let name = container.image.rsplit('/').next().unwrap_or_default().split([':', '@']).next();
+        let holds_port = routing::WEB_PORTS.into_iter().any(|port| routing::publishes(service, port));
+        name == Some("traefik") && (holds_port || service.spec.task.networks.iter().any(|r| !r.network.is_own()))
+    })
+}
+
 fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
     let ports = |routes: &[Route]| routes.iter().filter(|route| forwards(route)).map(|route| route.port).collect();
     routing::readings(snapshot).iter().map(|(service, reading)| (service.id.clone(), ports(&reading.routes))).collect()
@@ -162,6 +188,16 @@ mod tests {
 
     /// Returns the faults of `service`, whose only task has run for `age` seconds on the route node `node`.
     fn faults(service: &Service, node: Node, listeners: Option<Listeners>, age: u64) -> Vec<(String, bool)> {
+        faults_beside(&testing::service("other"), service, node, listeners, age)
+    }
+
+    fn faults_beside(
+        other: &Service,
+        service: &Service,
+        node: Node,
+        listeners: Option<Listeners>,
+        age: u64,
+    ) -> Vec<(String, bool)> {
         let (store, mut tx) = (Store::new(), Transaction::new(STARTED));
         let (mut cluster, mut task) = (testing::cluster(), testing::task());
         cluster.spec.policy.route_nodes = Some(Vec::new());
@@ -169,6 +205,7 @@ mod tests {
         tx.create(cluster);
         tx.create(node);
         tx.create(service.clone());
+        tx.create(other.clone());
         tx.create(task);
         store.apply(1, &tx).unwrap();
         let faults = RouteHealth::new(&store.snapshot(), STARTED.plus(Duration::from_secs(age))).faults(service);
@@ -197,6 +234,7 @@ mod tests {
             ("a.org", listening(&[3000], &[], None), 10, Some(("port 80: found 3000 instead", true))),
             ("a.org", listening(&[], &[3000], Some(3000)), 60, Some(("3000 is bound to localhost only", false))),
             ("a.org", listening(&[], &[], Some(3000)), 60, Some(("exposed port 3000: no TCP port is open", true))),
+            ("a.org", listening(&[], &[5432], None), 60, Some(("port 80: no TCP port is open", true))),
             ("a.org", listening(&[], &[], None), 600, Some(("web.1 does not listen on the route's port 80", false))),
         ] {
             let found = faults(&routed(route), testing::node("h1"), listeners, age);
@@ -222,6 +260,25 @@ mod tests {
             ];
             service.spec.labels = labels.map(|(name, value)| (format!("traefik.http.{name}"), value.to_owned())).into();
             assert_eq!(faults(&service, testing::node("h1"), listening(&[80], &[], None), 60).len(), expected);
+        }
+    }
+
+    // Promise: route-health
+    #[test]
+    fn labels_that_traefik_serves_need_no_proxy() {
+        let mut node = testing::node("h1");
+        node.description.as_mut().unwrap().proxy_error = Some("cannot listen on port 80".into());
+        let mut labelled = testing::service("web");
+        labelled.spec.has_traefik_routes = true;
+        labelled.spec.labels = [("traefik.http.routers.a.rule".to_owned(), "Host(`a.org`)".to_owned())].into();
+        for (image, port, expected) in
+            [("traefik:v3@sha256:0", 80, 0), ("traefik:v3", 8080, 1), ("traefik/whoami", 80, 1), ("nginx", 80, 1)]
+        {
+            let mut other = testing::service("other");
+            std::sync::Arc::make_mut(&mut other.spec.task).container_mut().unwrap().image = image.into();
+            other.endpoint.ports = vec![testing::port(port)];
+            let count = |service: &Service| faults_beside(&other, service, node.clone(), None, 0).len();
+            assert_eq!([count(&labelled), count(&routed("a.org"))], [expected, 1], "{image} on port {port}");
         }
     }
 
