@@ -59,6 +59,8 @@ const CUT_LIMIT: Duration = Duration::from_secs(1);
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 /// Requests at once on a connection of HTTP/2.
 const STREAMS_MAX: u32 = 250;
+/// Stalled uploads that one HTTP/2 client can have before its other uploads wait. This bounds the memory that a client can occupy.
+const STALLED_UPLOADS_MAX: u32 = 7;
 /// Whom the certificate is for that hosts without one show.
 const NO_HOST: &str = "no-certificate-yet.invalid";
 
@@ -257,7 +259,7 @@ impl Connections {
         builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX as u32);
         // An upload that a task does not read must not block the other uploads of the connection.
         builder.http2().initial_stream_window_size(STREAM_WINDOW);
-        builder.http2().initial_connection_window_size(connection_window(STREAMS_MAX));
+        builder.http2().initial_connection_window_size(connection_window(STALLED_UPLOADS_MAX));
         let (serving, stream) = (Arc::clone(&answers), ClientStream::new(stream, Arc::clone(&answers.stream)));
         let service = service_fn(move |mut request| {
             serving.stream.begin(&mut request);

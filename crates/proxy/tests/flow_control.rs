@@ -9,6 +9,7 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::net::IpAddr;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -123,4 +124,27 @@ async fn unread_upload_does_not_block_the_client_connection() {
     let _stalled = (client.send_request(call("/stall", LARGE)), bodies.recv().await.unwrap());
     world.route(1, &[reading]);
     assert_upload_completes(&mut client).await;
+}
+
+// Promise: proxy-flow-control
+#[tokio::test]
+async fn client_connection_window_is_bounded() {
+    const WINDOW_UPDATE: u8 = 8;
+    const INITIAL_WINDOW: u32 = 65_535;
+    let world = World::new().await;
+    let mut stream = TcpStream::connect(world.at).await.unwrap();
+    // The preface, and an empty SETTINGS frame.
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
+    let reading = async {
+        loop {
+            let mut head = [0; 9];
+            stream.read_exact(&mut head).await.unwrap();
+            let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+            stream.read_exact(&mut payload).await.unwrap();
+            if head[3] == WINDOW_UPDATE {
+                return INITIAL_WINDOW + u32::from_be_bytes(payload.try_into().unwrap());
+            }
+        }
+    };
+    assert_eq!(timeout(DEADLOCK_TIMEOUT, reading).await, Ok(8 << 20));
 }
