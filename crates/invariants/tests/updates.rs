@@ -72,10 +72,10 @@ fn task(slot: u64, version: u64, state: TaskState) -> Task {
     }
 }
 
-/// The slots' tasks are replaced: the old ones are told to stop, the new ones are there.
+/// Replaces the slots' tasks: the new tasks have their image, and the old ones are stopped.
 fn replace(slots: std::ops::RangeInclusive<u64>) -> Vec<Change> {
     let stopped = |slot| Task { desired: TaskState::Shutdown, ..task(slot, 1, TaskState::Running) };
-    slots.flat_map(|slot| [put(stopped(slot)), put(task(slot, 2, TaskState::Assigned))]).collect()
+    slots.flat_map(|slot| [put(stopped(slot)), put(task(slot, 2, TaskState::Ready))]).collect()
 }
 
 fn put(object: impl Into<Object>) -> Change {
@@ -110,6 +110,14 @@ fn no_more_are_on_their_way_than_the_update_allows() {
     assert!(third[0].starts_with("3 tasks of service") && third[0].ends_with("and 2 may be"), "{third:?}");
     let mut lab = Lab::new(service(2));
     assert_eq!(lab.commit(replace(1..=4)).len(), 1, "all at once");
+}
+
+// Promise: S21
+#[test]
+fn stopping_a_task_before_its_replacement_is_ready_is_a_violation() {
+    let stopped = Task { desired: TaskState::Shutdown, ..task(1, 1, TaskState::Running) };
+    let found = Lab::new(service(2)).commit(vec![put(stopped), put(task(1, 2, TaskState::Preparing))]);
+    assert!(matches!(&found[..], [only] if only.contains("was stopped before its replacement")), "{found:?}");
 }
 
 #[test]
