@@ -288,8 +288,13 @@ fn stop(view: View<'_>, unhealthy: bool) -> Step {
 fn moved(view: View<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
     let (container, ports) = match view.seen {
         Seen::Present(c) => {
-            let anonymous_volumes = c.anonymous_volumes.clone();
-            let status = ContainerStatus { id: c.id.clone(), pid: c.pid, exit_code: c.exit_code, anonymous_volumes };
+            let status = ContainerStatus {
+                id: c.id.clone(),
+                pid: c.pid,
+                exit_code: c.exit_code,
+                anonymous_volumes: c.anonymous_volumes.clone(),
+                non_local_volumes: c.non_local_volumes.clone(),
+            };
             let ports = if c.phase == ContainerPhase::Running { ports(view.task, c) } else { Vec::new() };
             (Some(status), ports)
         }

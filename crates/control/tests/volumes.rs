@@ -152,6 +152,22 @@ fn task_waits_for_a_down_or_drained_node() {
     assert_eq!(hosts(&world, &db), "a");
 }
 
+#[test]
+fn volume_that_the_node_reports_as_non_local_does_not_pin() {
+    let mut world = world();
+    let db = world.create_service("db", 1, mounting(&["share"]));
+    world.control();
+    let task = world.wanted(&db)[0].clone();
+    world.set_status_with(&task.id, TaskState::Running, |status| {
+        status.container = Some(ContainerStatus { non_local_volumes: vec!["share".into()], ..Default::default() });
+    });
+    world.settle();
+    assert_eq!(world.snapshot().volumes().len(), 0);
+    world.node_down(task.node_id.as_ref().unwrap());
+    world.settle();
+    assert_ne!(world.running(&db)[0].node_id, task.node_id);
+}
+
 // Promise: volume-waits
 #[test]
 fn conflicting_requirements_leave_the_task_pending() {

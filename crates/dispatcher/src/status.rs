@@ -49,6 +49,8 @@ impl Reported {
         if let Some(container) = &mut status.container {
             container.anonymous_volumes.truncate(limits::STATUS_ANONYMOUS_VOLUMES_MAX);
             container.anonymous_volumes.iter_mut().for_each(tidy);
+            container.non_local_volumes.truncate(limits::STATUS_NON_LOCAL_VOLUMES_MAX);
+            container.non_local_volumes.iter_mut().for_each(tidy);
         }
         Ok(Reported { node: node.clone(), task, status })
     }

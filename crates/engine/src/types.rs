@@ -62,6 +62,8 @@ pub struct ContainerState {
     pub ports: Vec<PortStatus>,
     /// Paths at which it has writable anonymous volumes, sorted.
     pub anonymous_volumes: Vec<String>,
+    /// Names of its volumes whose data is not on this node's disk, sorted.
+    pub non_local_volumes: Vec<String>,
 }
 
 /// A container in a list: as much as an engine tells without waiting for the container itself, which may hang.

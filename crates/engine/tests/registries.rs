@@ -110,3 +110,26 @@ async fn volume_writers_excludes_readers_and_null_mounts() {
     let writers = engine.engine.volume_writers("x", "data").await.unwrap();
     assert_eq!(writers.iter().map(|c| c.id.as_str()).collect::<Vec<_>>(), ["writes"]);
 }
+
+#[tokio::test]
+async fn inspect_lists_volumes_that_are_not_on_the_local_disk() {
+    let engine = stand_in(|asked| match asked {
+        a if a.starts_with("GET /v1.51/containers/db/json") => Answer::Json(
+            200,
+            r#"{"Id":"db","Mounts":[{"Type":"volume","Name":"disk","Driver":"local"},{"Type":"bind","Source":"/a"},
+                {"Type":"volume","Name":"share","Driver":"local"},{"Type":"volume","Name":"cloud","Driver":"rexray"}]}"#,
+        ),
+        a if a.starts_with("GET /v1.51/volumes/disk") => Answer::Json(
+            200,
+            r#"{"Name":"disk","Driver":"local","Mountpoint":"/v/disk","Labels":null,"Options":null,"Scope":"local"}"#,
+        ),
+        a if a.starts_with("GET /v1.51/volumes/share") => Answer::Json(
+            200,
+            r#"{"Name":"share","Driver":"local","Mountpoint":"/v/share","Labels":{},"Scope":"local",
+                "Options":{"type":"nfs","o":"addr=192.0.2.1","device":":/export"}}"#,
+        ),
+        _ => Answer::Never,
+    });
+    let container = engine.engine.inspect("db").await.unwrap().unwrap();
+    assert_eq!(container.non_local_volumes, ["cloud", "share"]);
+}

@@ -70,6 +70,8 @@ pub const MEMORY_BYTES_MIN: i64 = 4 << 20;
 pub const STATUS_TEXT_BYTES_MAX: usize = 1024;
 /// Anonymous volumes that a task's status lists; further ones are left out.
 pub const STATUS_ANONYMOUS_VOLUMES_MAX: usize = 8;
+/// Non-local volumes that a task's status lists; further ones are treated as local.
+pub const STATUS_NON_LOCAL_VOLUMES_MAX: usize = 32;
 /// A container's id; Docker's have 64.
 pub const CONTAINER_ID_BYTES_MAX: usize = 128;
 /// Restart delay when the service has no policy (SwarmKit api/defaults).

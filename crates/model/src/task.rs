@@ -110,6 +110,9 @@ pub struct ContainerStatus {
     /// Paths in the container at which anonymous volumes are mounted, sorted. The next task does not get their data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub anonymous_volumes: Vec<String>,
+    /// Named volumes that the node's engine does not keep on its disk, such as an NFS volume made with `docker volume create`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub non_local_volumes: Vec<String>,
 }
 
 /// A port that the engine published.

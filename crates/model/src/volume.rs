@@ -170,10 +170,15 @@ impl OnNodeLoss {
 impl Mount {
     /// Returns true for a named volume of the `local` driver that is neither a network file system nor a tmpfs.
     pub fn is_local_volume(&self) -> bool {
-        let option = |key: &str| self.volume_driver_opts.get(key).map_or("", String::as_str);
         self.kind == MountKind::Volume
             && !self.source.is_empty()
-            && matches!(self.volume_driver.as_str(), "" | "local")
+            && Mount::is_on_local_disk(&self.volume_driver, &self.volume_driver_opts)
+    }
+
+    /// Returns true if a volume with this driver and these options keeps its data on the node's disk.
+    pub fn is_on_local_disk(driver: &str, options: &BTreeMap<String, String>) -> bool {
+        let option = |key: &str| options.get(key).map_or("", String::as_str);
+        matches!(driver, "" | "local")
             && !NON_LOCAL_TYPES.iter().any(|kind| option("type").eq_ignore_ascii_case(kind))
             && !option("o").split(',').any(|flag| flag.starts_with("addr="))
     }
@@ -192,11 +197,14 @@ impl TaskSpec {
 }
 
 impl Task {
-    /// The task's named local volumes, except those whose name depends on the node or on the task's id.
+    /// The task's named local volumes, except those whose name depends on the node or on the task's id, and those that
+    /// the node reported as non-local.
     pub fn local_mounts(&self) -> impl Iterator<Item = LocalMount> {
         let labels = self.inherited.as_ref().map(|i| &i.service_labels);
         let (service_id, service_name) = (&self.service_id, &self.service_name);
-        self.spec.local_mounts(NameContext { service_id, service_name, labels, slot: self.slot })
+        let non_local = self.status.container.as_ref().map_or(&[][..], |c| &c.non_local_volumes);
+        let mounts = self.spec.local_mounts(NameContext { service_id, service_name, labels, slot: self.slot });
+        mounts.filter(move |mount| !non_local.iter().any(|name| name == mount.name.as_str()))
     }
 
     /// Returns true if the node reported that the container was started, so it may have written to its volumes.

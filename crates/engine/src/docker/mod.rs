@@ -189,6 +189,31 @@ impl DockerEngine {
         Ok(self.learn_root(&info))
     }
 
+    /// Returns the volumes, given with their drivers, whose data is not on this node's disk. A volume that existed before its
+    /// service has options that only the engine knows.
+    async fn non_local_volumes(
+        &self,
+        client: &Docker,
+        volumes: BTreeMap<String, String>,
+    ) -> Result<Vec<String>, EngineError> {
+        let mut non_local = Vec::new();
+        for (name, driver) in volumes {
+            let mut options = BTreeMap::new();
+            if driver == "local" {
+                match self.bound("inspect a volume", READ_TIMEOUT, client.inspect_volume(&name)).await {
+                    Ok(volume) => options.extend(volume.options),
+                    // The container has just been removed, and the volume after it.
+                    Err(EngineError::NotFound(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            if !model::Mount::is_on_local_disk(&driver, &options) {
+                non_local.push(name);
+            }
+        }
+        Ok(non_local)
+    }
+
     /// Whether a container runs that was there before this one ended: an engine stops all of them, or none.
     async fn is_outlived(&self, client: &Docker, id: &str) -> bool {
         let state = async |id: &str| {
@@ -370,7 +395,10 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
         match self.bound("inspect a container", READ_TIMEOUT, call).await {
-            Ok(response) => Ok(Some(observe::state(response))),
+            Ok(response) => {
+                let non_local_volumes = self.non_local_volumes(&client, observe::named_volumes(&response)).await?;
+                Ok(Some(ContainerState { non_local_volumes, ..observe::state(response) }))
+            }
             Err(EngineError::NotFound(_)) => Ok(None),
             Err(e) => Err(e),
         }

@@ -44,12 +44,22 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         health: state.health.map_or(Health::None, |probes| health(&probes, retries, is_paused)),
         ports: response.network_settings.and_then(|n| n.ports).map(ports).unwrap_or_default(),
         anonymous_volumes: anonymous_volumes(response.mounts.unwrap_or_default()),
+        non_local_volumes: Vec::new(),
     }
 }
 
 /// The engine names an anonymous volume with 64 random hexadecimal digits.
+fn is_random(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+/// Returns the driver of each named volume of a container.
+pub(super) fn named_volumes(response: &ContainerInspectResponse) -> BTreeMap<String, String> {
+    let volumes = response.mounts.iter().flatten().filter_map(|m| Some((m.name.clone()?, m.driver.clone()?)));
+    volumes.filter(|(name, _)| !name.is_empty() && !is_random(name)).collect()
+}
+
 fn anonymous_volumes(mounts: Vec<MountPoint>) -> Vec<String> {
-    let is_random = |name: &str| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
     let anonymous = mounts.into_iter().filter(|m| m.rw != Some(false) && m.name.as_deref().is_some_and(is_random));
     let mut paths: Vec<String> = anonymous.filter_map(|m| m.destination).collect();
     paths.sort();
@@ -198,6 +208,7 @@ mod tests {
                 health: Health::Unhealthy,
                 ports: vec![port(Protocol::Udp, 53, 5353), port(Protocol::Tcp, 80, 8080)],
                 anonymous_volumes: vec!["/db".into()],
+                non_local_volumes: Vec::new(),
             }
         );
     }
