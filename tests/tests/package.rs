@@ -271,7 +271,7 @@ fn it_is_installed_upgraded_removed_and_purged() -> Outcome<()> {
 
     say("a node that starts over, as the manual says, has networks and published ports again");
     machine.sh("ls /run/swarmlite | grep .")?;
-    let steps = manual("recovery.md", "## Starting over")?.join("\n");
+    let steps = manual("guides/recovery.md", "## Starting over")?.join("\n");
     machine.sh(&format!("{AS_CLIENT}\n{steps}"))?;
     assert_eq!(machine.sh("ls /run/swarmlite 2>/dev/null || true")?, "", "the old node's secrets");
     assert_eq!(machine.sh("docker ps --all --format '{{.Names}}'")?, "copy\n");

@@ -6,7 +6,7 @@
 //! **Why it exists.** On the first use of any histogram the published crate builds lookup tables for all of its sixteen
 //! bucket widths, and keeps them: 26.7 MB in each manager, more than everything else together. openraft uses one width, in
 //! one histogram. Here a bucket's number is computed from the value's bits and nothing is tabulated. See
-//! `docs/adr/0004-own-base2histogram.md`.
+//! `docs/internals/adr/0004-own-base2histogram.md`.
 //!
 //! **When it can go.** As soon as openraft depends on a version that builds only the table it uses, or makes the histogram
 //! optional: delete this crate and the patch.

@@ -1,4 +1,4 @@
-//! The mark that managers put into certificates which they grant (docs/adr/0009).
+//! The mark that managers put into certificates which they grant (docs/internals/adr/0009).
 //!
 //! Where an authority elsewhere signs, a chain to the root says only that *it* signed. A mark says that a manager asked for
 //! this certificate, for this key, node and role, and from which state: a name among the certificate's names, with a code that

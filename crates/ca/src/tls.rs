@@ -119,7 +119,7 @@ pub fn client_config(
     judging_client_config(identity, clock, expected, None)
 }
 
-/// As [`client_config`], of a manager, which knows the key of the marks that certificates carry (docs/adr/0009) when there is one.
+/// As [`client_config`], of a manager, which knows the key of the marks that certificates carry (docs/internals/adr/0009) when there is one.
 ///
 /// # Errors
 /// [`TlsError`] when the identity cannot be used.

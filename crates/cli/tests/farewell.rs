@@ -4,7 +4,7 @@ use tokio::process::Command;
 
 const PRERM: &str = include_str!("../contrib/debian/prerm");
 const POSTRM: &str = include_str!("../contrib/debian/postrm");
-const MANUAL: &str = include_str!("../../../docs/recovery.md");
+const MANUAL: &str = include_str!("../../../docs/guides/recovery.md");
 
 /// What a script does before anything else: it sets its own shell.
 fn beginning(script: &str) -> &str {

@@ -209,7 +209,7 @@ mod tests {
     // Promise: health-traffic
     #[test]
     fn the_page_explains_every_word() {
-        let page = include_str!("../../../docs/monitoring.md");
+        let page = include_str!("../../../docs/guides/monitoring.md");
         for why in Why::ALL {
             let word = format!("`{}`", why.as_str());
             assert!(page.lines().any(|row| row.starts_with("| `") && row.contains(&word)), "{word}");

@@ -1,4 +1,4 @@
-//! What the applied state says of a caller (docs/adr/0003, and 0009 for swarms whose certificates are signed elsewhere).
+//! What the applied state says of a caller (docs/internals/adr/0003, and 0009 for swarms whose certificates are signed elsewhere).
 //!
 //! A certificate carries the log index of the state that granted it. A copy of the state that is as new knows all that the
 //! certificate knows, so that what it says of the node is the truth or newer than the certificate. Only of a certificate that

@@ -1,4 +1,4 @@
-//! From when on a certificate needs the managers' mark (docs/adr/0009).
+//! From when on a certificate needs the managers' mark (docs/internals/adr/0009).
 //!
 //! Marks begin with the first authority elsewhere. Nodes whose certificates have none renew them; when every node has said that
 //! its certificate has one, those without are worth nothing any more, whoever signed them. A node that is away is waited for; one

@@ -70,7 +70,7 @@ pub struct ClusterSecurity {
 }
 
 /// The key of the marks that managers put into certificates, so that one which an authority elsewhere signed without being
-/// asked is told from one that the swarm granted (docs/adr/0009). Made once, with the first such authority, and kept.
+/// asked is told from one that the swarm granted (docs/internals/adr/0009). Made once, with the first such authority, and kept.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantKey {
     /// 32 bytes.

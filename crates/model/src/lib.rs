@@ -4,7 +4,7 @@
 //! ([`ServiceName`], [`TaskState`]); what needs the rest of the world to judge is judged elsewhere.
 //!
 //! **Must never** do I/O, read the clock, or know Docker's JSON or protobuf. The serde derives are for one purpose: the
-//! persisted form (MessagePack with field names, fields only ever added; see docs/ARCHITECTURE.md, "Serialisation").
+//! persisted form (MessagePack with field names, fields only ever added; see docs/internals/architecture.md, "Serialisation").
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The persisted form: MessagePack with field names (docs/ARCHITECTURE.md, "Serialisation"). It also travels between nodes,
+//! The persisted form: MessagePack with field names (docs/internals/architecture.md, "Serialisation"). It also travels between nodes,
 //! inside protobuf messages, so what is read may come from a node that lies.
 
 use serde::Deserialize;

@@ -145,7 +145,7 @@ impl Channels {
         Ok(self.open(to, self.member_settings(to, Some(node.clone()))))
     }
 
-    /// For a manager: from now on new connections are judged by this key of the marks in certificates, too (docs/adr/0009).
+    /// For a manager: from now on new connections are judged by this key of the marks in certificates, too (docs/internals/adr/0009).
     pub fn judge_by(&self, marks: Option<GrantKey>) {
         let changed = self.shared.marks.send_if_modified(|known| {
             let changed = *known != marks;

@@ -1,4 +1,4 @@
-//! A crate uses only those above it in the list of rooms in `docs/ARCHITECTURE.md`.
+//! A crate uses only those above it in the list of rooms in `docs/internals/architecture.md`.
 
 use crate::run;
 use std::fs;
@@ -68,7 +68,7 @@ fn of_room(room: &str, manifest: &str) -> Vec<String> {
     for used in dependencies(manifest) {
         let mut say = |why: String| found.push(format!("crates/{room}/Cargo.toml: uses `{used}`: {why}"));
         if ROOMS.contains(&used) && !below.contains(&used) {
-            say("it stands below it in the list in docs/ARCHITECTURE.md".into());
+            say("it stands below it in the list in docs/internals/architecture.md".into());
         }
         if CORE.contains(&room) && SHELLS_ONLY.contains(&used) {
             say("the core does no I/O".into());

@@ -1,5 +1,5 @@
 //! `cargo deny`: where dependencies come from, which are banned, under which licences they are, and what is known to be
-//! wrong with them. deny.toml says what is allowed; docs/adr/ says why it is done this way.
+//! wrong with them. deny.toml says what is allowed; docs/internals/adr/ says why it is done this way.
 
 use crate::run;
 use std::fs;

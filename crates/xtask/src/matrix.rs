@@ -1,4 +1,4 @@
-//! `docs/compat.md` has a row for every feature of Docker's swarm on the list, and each says whether it works and names a test
+//! `docs/reference/compatibility.md` has a row for every feature of Docker's swarm on the list, and each says whether it works and names a test
 //! that there is.
 
 use crate::named::{Named, quoted};
@@ -6,7 +6,7 @@ use crate::run;
 use std::collections::BTreeMap;
 use std::fs;
 
-const DOCUMENT: &str = "docs/compat.md";
+const DOCUMENT: &str = "docs/reference/compatibility.md";
 /// What comes before the number of a row, and how many rows there are of it: of the cluster, of nodes, of services.
 const ROWS: [(char, u32); 3] = [('C', 10), ('N', 6), ('S', 20)];
 /// What a row may say of itself in its third column.
@@ -60,11 +60,14 @@ mod tests {
             of_table(&format!("{}\n{instead}\n", rows.join("\n")))
         };
         assert_eq!(but(('x', 0), ""), Vec::<String>::new());
-        assert_eq!(but(('N', 6), ""), ["docs/compat.md: the feature N6 has no row"]);
+        assert_eq!(but(('N', 6), ""), ["docs/reference/compatibility.md: the feature N6 has no row"]);
         let bare = "| S20 | something | works | `of course` |";
-        assert_eq!(but(('S', 20), bare), ["docs/compat.md:36: S20 names no test"]);
+        assert_eq!(but(('S', 20), bare), ["docs/reference/compatibility.md:36: S20 names no test"]);
         let silent = "| C1 | something | perhaps | `ca:token::a_test` |";
-        assert_eq!(but(('C', 1), silent), ["docs/compat.md:36: C1 does not begin with one of: works, refused, kept"]);
+        assert_eq!(
+            but(('C', 1), silent),
+            ["docs/reference/compatibility.md:36: C1 does not begin with one of: works, refused, kept"]
+        );
         // Invariants of the simulation have names like these, and no row here.
         assert_eq!(but(('x', 0), "| S21 | something | 1, 2 | no test |"), Vec::<String>::new());
     }

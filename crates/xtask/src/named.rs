@@ -1,11 +1,11 @@
-//! Every test that `docs/SECURITY.md` or `docs/compat.md` names must exist: what was shown by a test that was renamed away is
+//! Every test that `docs/internals/security.md` or `docs/reference/compatibility.md` names must exist: what was shown by a test that was renamed away is
 //! shown no more.
 
 use crate::run;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const DOCUMENTS: [&str; 2] = ["docs/SECURITY.md", "docs/compat.md"];
+const DOCUMENTS: [&str; 2] = ["docs/internals/security.md", "docs/reference/compatibility.md"];
 /// Where the scenarios of the control loops are.
 const SCENARIOS: &str = "crates/control/tests/scenarios";
 /// Packages with tests of their own beside the crates.

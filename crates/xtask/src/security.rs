@@ -1,4 +1,4 @@
-//! `docs/SECURITY.md` has a row for every point of the attack list, and every row names a test that there is, or says what it
+//! `docs/internals/security.md` has a row for every point of the attack list, and every row names a test that there is, or says what it
 //! waits for.
 
 use crate::named::{Named, quoted};
@@ -6,7 +6,7 @@ use crate::run;
 use std::collections::BTreeMap;
 use std::fs;
 
-const DOCUMENT: &str = "docs/SECURITY.md";
+const DOCUMENT: &str = "docs/internals/security.md";
 /// How many points the list has.
 const POINTS: u32 = 37;
 /// The words of a row without a test.
@@ -49,10 +49,13 @@ mod tests {
             (1..=POINTS).filter(|n| *n != but).map(row).collect::<Vec<_>>().join("\n")
         };
         assert_eq!(of_table(&rows(0)), Vec::<String>::new());
-        assert_eq!(of_table(&rows(4)), ["docs/SECURITY.md: point 4 of the attack list has no row"]);
+        assert_eq!(of_table(&rows(4)), ["docs/internals/security.md: point 4 of the attack list has no row"]);
         let waiting = format!("{}\n| 4 | something | waits for the network | |", rows(4));
         assert_eq!(of_table(&waiting), Vec::<String>::new());
         let bare = format!("{}\n| 4 | something | `of course` | |", rows(4));
-        assert_eq!(of_table(&bare), ["docs/SECURITY.md:37: point 4 names no test and does not say what it waits for"]);
+        assert_eq!(
+            of_table(&bare),
+            ["docs/internals/security.md:37: point 4 names no test and does not say what it waits for"]
+        );
     }
 }

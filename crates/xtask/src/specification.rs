@@ -1,4 +1,4 @@
-//! Each promise of `docs/SPECIFICATION.md` has a test, or its row says what else holds it, or that nothing does.
+//! Each promise of `docs/internals/specification.md` has a test, or its row says what else holds it, or that nothing does.
 //!
 //! A row begins with the promise's id, and a test says in the line above which promises it holds: `// Promise: join-use, S17`.
 //! So do the checks of the simulation, and scenarios in plain text.
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-const DOCUMENT: &str = "docs/SPECIFICATION.md";
+const DOCUMENT: &str = "docs/internals/specification.md";
 /// Where tests are.
 const SOURCES: [&str; 4] = ["crates", "fuzz", "simulation", "tests"];
 /// Tests, and scenarios.
@@ -130,27 +130,31 @@ mod tests {
             (
                 "| join-use | Once | `step` |",
                 &[],
-                &["docs/SPECIFICATION.md:1: no test says `// Promise: join-use`, and the row does not say **no test**"],
+                &[
+                    "docs/internals/specification.md:1: no test says `// Promise: join-use`, and the row does not say **no test**",
+                ],
             ),
             (
                 "| S7, S8 | In order | 2, 3 |",
                 &["S7"],
-                &["docs/SPECIFICATION.md:1: no test says `// Promise: S8`, and the row does not say **no test**"],
+                &[
+                    "docs/internals/specification.md:1: no test says `// Promise: S8`, and the row does not say **no test**",
+                ],
             ),
             (
                 "| join-use | Once (`step jump`) | |",
                 &["join-use"],
-                &["docs/SPECIFICATION.md:1: `cargo xtask test` has no step `jump`"],
+                &["docs/internals/specification.md:1: `cargo xtask test` has no step `jump`"],
             ),
             (
                 "| join-use | Once | |\n| join-use | Twice | |",
                 &["join-use"],
-                &["docs/SPECIFICATION.md:2: there is another promise `join-use`"],
+                &["docs/internals/specification.md:2: there is another promise `join-use`"],
             ),
             (
                 "| join-use | Once | |",
                 &["join-use", "join-uze"],
-                &["a.rs:1: docs/SPECIFICATION.md has no promise `join-uze`"],
+                &["a.rs:1: docs/internals/specification.md has no promise `join-uze`"],
             ),
         ] {
             assert_eq!(judge(row, &marks(held)), expected, "{row}");

@@ -2,7 +2,7 @@
 //!
 //! A scenario begins with `== its title`. Lines that begin with `$ ` are commands, and what follows one, up to an empty line or
 //! the next command, is what is to be seen. Everything else is for readers; the line before a title may say which promises of
-//! `docs/SPECIFICATION.md` the scenario holds: `// Promise: update-room`.
+//! `docs/internals/specification.md` the scenario holds: `// Promise: update-room`.
 //!
 //! | command | |
 //! |---|---|

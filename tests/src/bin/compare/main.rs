@@ -2,7 +2,7 @@
 //!
 //! The commands are in `tests/compare/commands.txt`, the known differences, each with an explanation, in
 //! `tests/compare/differences.txt`. A difference without an explanation fails, and so does an explanation without a
-//! difference. `docs/compat.md` lists the explanations, and `record.md` beside this file has what both sides answered.
+//! difference. `docs/reference/compatibility.md` lists the explanations, and `record.md` beside this file has what both sides answered.
 //!
 //! `--only NAME` runs sections whose name matches (`*` for anything; several times: any of them), `--show` prints all
 //! answers, `--commands PATH` takes other commands, `--docker` prints those of Docker Swarm alone and compares nothing, `--write PATH` writes the record.
@@ -288,13 +288,16 @@ mod tests {
     fn users_find_every_difference_with_its_reason() {
         let rules = judge::rules(DIFFERENCES).expect("the differences are good");
         let list: String = rules.iter().map(|rule| format!("- {}\n", rule.because)).collect();
-        let (_, section) = include_str!("../../../../docs/compat.md")
+        let (_, section) = include_str!("../../../../docs/reference/compatibility.md")
             .split_once("\n## Differences to the letter\n")
-            .expect("docs/compat.md has a section for them");
+            .expect("docs/reference/compatibility.md has a section for them");
         let section = section.split("\n## ").next().unwrap_or_default();
         let listed: String =
             section.lines().filter(|line| line.starts_with("- ")).map(|line| format!("{line}\n")).collect();
-        assert!(listed == list, "the list in docs/compat.md, \"Differences to the letter\", must be:\n\n{list}");
+        assert!(
+            listed == list,
+            "the list in docs/reference/compatibility.md, \"Differences to the letter\", must be:\n\n{list}"
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@ use swarmlite_tests::cluster::say;
 use swarmlite_tests::programs::{from_debian, from_python};
 use swarmlite_tests::{Cli, Cluster, Node, Options, Outcome, image, wait};
 
-const GUIDE: &str = include_str!("../../../../docs/https.md");
+const GUIDE: &str = include_str!("../../../../docs/guides/traefik-and-portainer.md");
 /// What the guide's images are here: Traefik is the real one.
 const OTHERS: [&str; 3] = ["nginx:latest", "portainer/agent:lts", "portainer/portainer-ce:lts"];
 /// Traefik trusts the test's own authority.
