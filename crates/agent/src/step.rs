@@ -36,6 +36,7 @@ pub enum Wanted {
 
 /// What is known of a task's container.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant)] // one value per task, which usually holds the large variant
 pub enum Seen {
     /// Nothing: it has to be looked at.
     Unknown,

@@ -37,6 +37,7 @@ pub(crate) struct View<'a> {
 
 /// What comes next.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant)] // a step is returned and consumed immediately, never stored
 pub(crate) enum Step {
     Move(TaskStatus),
     Do(Action),
