@@ -1,5 +1,5 @@
 // @ts-check
-// The swarm's HTTP API, as docs/reference/compatibility.md and Docker's own documentation have it.
+// The client for the HTTP API (docs/reference/api.md).
 
 const KEY = "swarmlite";
 

@@ -7,7 +7,7 @@ import * as api from "./api.js";
 /** @typedef {{ID: string, Name: string, Mode: string, Replicas: number | null, Image: string, Completions?: number, Completed?: number, Failed?: number, Update?: string, Stack?: string, Ports?: string[], Routes?: string[], RouteFault?: string}} Service */
 /** @typedef {{ID: string, Service: string, Slot?: number, Node?: string, State: string, Desired: string, Since: number, Error?: string, Failures?: number, Image?: string}} Task */
 
-/** No longer than this is a manager silent (docs/reference/compatibility.md). */
+/** No longer than this is a manager silent (docs/reference/api.md). */
 const SILENCE_MAX = 10_000;
 
 /** @type {Map<string, SwarmNode>} */

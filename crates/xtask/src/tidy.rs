@@ -18,7 +18,7 @@ pub(crate) fn command() -> Result<(), String> {
 /// Returns how many files were looked at, or every offence, a line each.
 pub(crate) fn check() -> Result<usize, String> {
     let root = run::root();
-    let alone = ["README.md", "Cargo.toml", "clippy.toml"];
+    let alone = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Cargo.toml", "clippy.toml"];
     let mut files: Vec<PathBuf> = WATCHED.iter().chain(&alone).flat_map(|name| run::files(&root.join(name))).collect();
     files.sort();
     let mut offences = arrows::offences();
