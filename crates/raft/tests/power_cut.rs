@@ -326,7 +326,9 @@ impl Writer {
         self.signal("-STOP");
         wait("the writer to stand still", || self.is_stopped());
         let (image, copy) = (self.dir.join("disk.ext4"), self.dir.join("copy.ext4"));
-        run("cp", &["--sparse=always", text(&image), text(&copy)]);
+        // A new file for each cut. A mount namespace that another process created meanwhile keeps the previous copy mounted, and
+        // `mount` would reuse that loop device and show its cached, older content.
+        run("cp", &["--sparse=always", "--remove-destination", text(&image), text(&copy)]);
         Cut { acked: self.acked(), disk: Mounted::new(&copy, &self.dir.join("copy")) }
     }
 
