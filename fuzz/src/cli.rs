@@ -1,6 +1,6 @@
 //! The command line.
 
-use crate::run::{self, ROUND, Until};
+use crate::run::{self, INPUTS_PER_ROUND, RunLimit};
 use crate::targets::{self, Target};
 use clap::Parser;
 use std::fs::OpenOptions;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 /// How long each target is tried unless said otherwise.
-const SECONDS: u64 = 20;
+const DEFAULT_SECONDS: u64 = 20;
 
 /// Tries the parsers with bent inputs.
 #[derive(Debug, Parser)]
@@ -67,64 +67,64 @@ pub fn main() -> ExitCode {
     let chosen: Vec<&'static Target> =
         if args.targets.is_empty() { targets::all().iter().collect() } else { args.targets.clone() };
     match (args.child, args.replay, &args.file) {
-        (true, ..) => child(chosen[0], &args),
+        (true, ..) => run_child(chosen[0], &args),
         (_, Some(iteration), _) => replay(chosen[0], args.seed, iteration),
         (_, _, Some(file)) => {
             let (target, file) = (chosen[0], file.clone());
-            said(run::confined(move || run::take_file(target, &file)).and_then(|outcome| outcome))
+            report(run::with_resource_limits(move || run::run_file(target, &file)).and_then(|outcome| outcome))
         }
-        _ => many(&chosen, &args),
+        _ => run_targets(&chosen, &args),
     }
 }
 
-fn until(args: &Args) -> Until {
+fn run_limit(args: &Args) -> RunLimit {
     match (args.iterations, args.seconds) {
-        (Some(n), _) => Until::Iterations(n),
-        (None, n) => Until::Seconds(n.unwrap_or(SECONDS)),
+        (Some(n), _) => RunLimit::Iterations(n),
+        (None, n) => RunLimit::Seconds(n.unwrap_or(DEFAULT_SECONDS)),
     }
 }
 
-fn said(outcome: Result<(), String>) -> ExitCode {
+fn report(outcome: Result<(), String>) -> ExitCode {
     match outcome {
         Ok(()) => {
             println!("nothing breaks");
             ExitCode::SUCCESS
         }
-        Err(why) => {
-            println!("{why}");
+        Err(reason) => {
+            println!("{reason}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn child(target: &'static Target, args: &Args) -> ExitCode {
+fn run_child(target: &'static Target, args: &Args) -> ExitCode {
     let progress = args.progress.as_ref().and_then(|path| OpenOptions::new().write(true).open(path).ok());
-    let (seed, until) = (args.seed, until(args));
-    match run::confined(move || run::take_many(target, seed, 0, until, progress.as_ref())) {
+    let (seed, limit) = (args.seed, run_limit(args));
+    match run::with_resource_limits(move || run::run_inputs(target, seed, 0, limit, progress.as_ref())) {
         Ok(Ok(count)) => {
             println!("done {count}");
             ExitCode::SUCCESS
         }
-        Ok(Err((iteration, why))) => {
-            println!("iteration {iteration}: {why}");
+        Ok(Err((iteration, reason))) => {
+            println!("iteration {iteration}: {reason}");
             ExitCode::FAILURE
         }
-        Err(why) => {
-            println!("{why}");
+        Err(reason) => {
+            println!("{reason}");
             ExitCode::FAILURE
         }
     }
 }
 
 fn replay(target: &'static Target, seed: u64, iteration: u64) -> ExitCode {
-    let from = iteration - iteration % ROUND;
-    let count = Until::Iterations(iteration - from + 1);
-    let outcome = run::confined(move || run::take_many(target, seed, from, count, None));
-    said(outcome.and_then(|taken| taken.map(drop).map_err(|(i, why)| format!("iteration {i}: {why}"))))
+    let from = iteration - iteration % INPUTS_PER_ROUND;
+    let count = RunLimit::Iterations(iteration - from + 1);
+    let outcome = run::with_resource_limits(move || run::run_inputs(target, seed, from, count, None));
+    report(outcome.and_then(|result| result.map(drop).map_err(|(i, reason)| format!("iteration {i}: {reason}"))))
 }
 
 /// Each target in a process of its own, some at once.
-fn many(chosen: &[&'static Target], args: &Args) -> ExitCode {
+fn run_targets(chosen: &[&'static Target], args: &Args) -> ExitCode {
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let next = AtomicUsize::new(0);
     let failures: Mutex<usize> = Mutex::new(0);
@@ -132,7 +132,7 @@ fn many(chosen: &[&'static Target], args: &Args) -> ExitCode {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
                 while let Some(target) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    match run::watch(target, args.seed, until(args)) {
+                    match run::supervise(target, args.seed, run_limit(args)) {
                         Ok(count) => println!("{}: {count} inputs broke nothing ({})", target.name, target.about),
                         Err(failure) => {
                             *failures.lock().unwrap_or_else(PoisonError::into_inner) += 1;

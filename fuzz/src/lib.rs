@@ -16,7 +16,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod cli;
-pub mod dice;
 pub mod mutate;
+pub mod rng;
 pub mod run;
 pub mod targets;

@@ -1,9 +1,9 @@
 //! From an honest input to a bent one.
 
-use crate::dice::Dice;
+use crate::rng::FuzzRng;
 
 /// What numbers are replaced with: the edges of every width.
-const EDGES: [u64; 16] = [
+const BOUNDARY_VALUES: [u64; 16] = [
     0,
     1,
     0x7f,
@@ -22,7 +22,7 @@ const EDGES: [u64; 16] = [
     u64::MAX,
 ];
 /// What numbers in text are replaced with.
-const NUMBERS: [&str; 14] = [
+const TEXT_NUMBERS: [&str; 14] = [
     "0",
     "-1",
     "1e999",
@@ -39,67 +39,67 @@ const NUMBERS: [&str; 14] = [
     "18446744073709551616",
 ];
 /// How often a piece is repeated at most: deeper than any parser's patience.
-const REPEATS: [usize; 6] = [2, 16, 100, 129, 1000, 20_000];
+const REPEAT_COUNTS: [usize; 6] = [2, 16, 100, 129, 1000, 20_000];
 
 /// What a target gives the fuzzer to work with.
 #[derive(Debug, Clone, Copy)]
-pub struct Material<'a> {
+pub struct SeedData<'a> {
     /// Honest inputs.
     pub corpus: &'a [Vec<u8>],
     /// Words that matter.
-    pub words: &'a [&'a [u8]],
+    pub dictionary: &'a [&'a [u8]],
     /// Longer inputs are cut.
     pub bytes_max: usize,
 }
 
 /// The input of a roll of the dice. Now and then it is an honest one, so that what must work is seen to work.
-pub fn input(dice: &mut Dice, material: Material<'_>) -> Vec<u8> {
-    let mut bytes = dice.pick(material.corpus).cloned().unwrap_or_default();
-    if dice.once_in(50) {
+pub fn input(rng: &mut FuzzRng, seeds: SeedData<'_>) -> Vec<u8> {
+    let mut bytes = rng.pick(seeds.corpus).cloned().unwrap_or_default();
+    if rng.once_in(50) {
         return bytes;
     }
     let mut more = 1;
     while more > 0 {
-        bend(dice, material, &mut bytes);
+        mutate_once(rng, seeds, &mut bytes);
         // Usually one to three changes: much more is noise, which every parser refuses at its first byte.
-        more = usize::from(!dice.once_in(3));
+        more = usize::from(!rng.once_in(3));
     }
-    bytes.truncate(material.bytes_max);
+    bytes.truncate(seeds.bytes_max);
     bytes
 }
 
-fn bend(dice: &mut Dice, material: Material<'_>, bytes: &mut Vec<u8>) {
-    let at = dice.below(bytes.len());
-    match dice.below(13) {
-        0 if !bytes.is_empty() => bytes[at] ^= 1 << dice.below(8),
-        1 if !bytes.is_empty() => bytes[at] = dice.word() as u8,
+fn mutate_once(rng: &mut FuzzRng, seeds: SeedData<'_>, bytes: &mut Vec<u8>) {
+    let at = rng.below(bytes.len());
+    match rng.below(13) {
+        0 if !bytes.is_empty() => bytes[at] ^= 1 << rng.below(8),
+        1 if !bytes.is_empty() => bytes[at] = rng.next_u64() as u8,
         2 => bytes.truncate(at),
-        3 => drop(bytes.drain(range(dice, bytes.len()))),
-        4 => insert(bytes, at, &random(dice)),
-        5 => edge(dice, bytes, at),
-        6 => number(dice, bytes, at),
+        3 => drop(bytes.drain(random_range(rng, bytes.len()))),
+        4 => insert(bytes, at, &random_bytes(rng)),
+        5 => write_boundary_value(rng, bytes, at),
+        6 => replace_number(rng, bytes, at),
         7 | 8 => {
-            let word = dice.pick(material.words).map_or(&b""[..], |w| w);
-            if dice.once_in(2) { insert(bytes, at, word) } else { overwrite(bytes, at, word) }
+            let token = rng.pick(seeds.dictionary).map_or(&b""[..], |w| w);
+            if rng.once_in(2) { insert(bytes, at, token) } else { overwrite(bytes, at, token) }
         }
-        9 => splice(dice, material, bytes),
+        9 => splice(rng, seeds, bytes),
         10 => {
-            let piece = bytes[range(dice, bytes.len())].to_vec();
+            let piece = bytes[random_range(rng, bytes.len())].to_vec();
             insert(bytes, at, &piece);
         }
-        11 => repeat(dice, material, bytes, at),
-        _ => swap(dice, bytes),
+        11 => repeat(rng, seeds, bytes, at),
+        _ => swap(rng, bytes),
     }
 }
 
-fn range(dice: &mut Dice, length: usize) -> std::ops::Range<usize> {
-    let from = dice.below(length);
-    let most = if dice.once_in(4) { length - from } else { (length - from).min(16) };
-    from..from + dice.below(most + 1)
+fn random_range(rng: &mut FuzzRng, length: usize) -> std::ops::Range<usize> {
+    let from = rng.below(length);
+    let max_len = if rng.once_in(4) { length - from } else { (length - from).min(16) };
+    from..from + rng.below(max_len + 1)
 }
 
-fn random(dice: &mut Dice) -> Vec<u8> {
-    (0..=dice.below(12)).map(|_| dice.word() as u8).collect()
+fn random_bytes(rng: &mut FuzzRng) -> Vec<u8> {
+    (0..=rng.below(12)).map(|_| rng.next_u64() as u8).collect()
 }
 
 fn insert(bytes: &mut Vec<u8>, at: usize, piece: &[u8]) {
@@ -112,46 +112,46 @@ fn overwrite(bytes: &mut Vec<u8>, at: usize, piece: &[u8]) {
 }
 
 /// A number of some width and byte order is replaced by one from an edge: lengths that lie.
-fn edge(dice: &mut Dice, bytes: &mut Vec<u8>, at: usize) {
-    let value = dice.pick(&EDGES).copied().unwrap_or_default();
-    let width = [1, 2, 4, 8][dice.below(4)];
+fn write_boundary_value(rng: &mut FuzzRng, bytes: &mut Vec<u8>, at: usize) {
+    let value = rng.pick(&BOUNDARY_VALUES).copied().unwrap_or_default();
+    let width = [1, 2, 4, 8][rng.below(4)];
     let mut piece = value.to_be_bytes()[8 - width..].to_vec();
-    if dice.once_in(2) {
+    if rng.once_in(2) {
         piece.reverse();
     }
     overwrite(bytes, at, &piece);
 }
 
 /// A number in text is replaced.
-fn number(dice: &mut Dice, bytes: &mut Vec<u8>, from: usize) {
+fn replace_number(rng: &mut FuzzRng, bytes: &mut Vec<u8>, from: usize) {
     let Some(start) = bytes[from..].iter().position(u8::is_ascii_digit).map(|n| from + n) else { return };
     let end = bytes[start..].iter().position(|b| !b.is_ascii_digit()).map_or(bytes.len(), |n| start + n);
-    let with = dice.pick(&NUMBERS).map_or("", |n| n);
-    bytes.splice(start..end, with.bytes());
+    let replacement = rng.pick(&TEXT_NUMBERS).map_or("", |n| n);
+    bytes.splice(start..end, replacement.bytes());
 }
 
 /// The head of this and the tail of another.
-fn splice(dice: &mut Dice, material: Material<'_>, bytes: &mut Vec<u8>) {
-    let Some(other) = dice.pick(material.corpus) else { return };
-    let (cut, from) = (dice.below(bytes.len() + 1), dice.below(other.len() + 1));
+fn splice(rng: &mut FuzzRng, seeds: SeedData<'_>, bytes: &mut Vec<u8>) {
+    let Some(other) = rng.pick(seeds.corpus) else { return };
+    let (cut, from) = (rng.below(bytes.len() + 1), rng.below(other.len() + 1));
     bytes.truncate(cut);
     bytes.extend_from_slice(&other[from..]);
 }
 
 /// A word or a piece many times over: depth bombs, long lists, long names.
-fn repeat(dice: &mut Dice, material: Material<'_>, bytes: &mut Vec<u8>, at: usize) {
-    let word = dice.pick(material.words).map(|w| w.to_vec()).filter(|_| !dice.once_in(3));
-    let piece = word.unwrap_or_else(|| bytes[range(dice, bytes.len())].to_vec());
-    let times = dice.pick(&REPEATS).copied().unwrap_or(2);
+fn repeat(rng: &mut FuzzRng, seeds: SeedData<'_>, bytes: &mut Vec<u8>, at: usize) {
+    let token = rng.pick(seeds.dictionary).map(|w| w.to_vec()).filter(|_| !rng.once_in(3));
+    let piece = token.unwrap_or_else(|| bytes[random_range(rng, bytes.len())].to_vec());
+    let times = rng.pick(&REPEAT_COUNTS).copied().unwrap_or(2);
     if !piece.is_empty() {
-        let times = times.min(material.bytes_max / piece.len());
+        let times = times.min(seeds.bytes_max / piece.len());
         insert(bytes, at, &piece.repeat(times));
     }
 }
 
-fn swap(dice: &mut Dice, bytes: &mut [u8]) {
+fn swap(rng: &mut FuzzRng, bytes: &mut [u8]) {
     if !bytes.is_empty() {
-        let (a, b) = (dice.below(bytes.len()), dice.below(bytes.len()));
+        let (a, b) = (rng.below(bytes.len()), rng.below(bytes.len()));
         bytes.swap(a, b);
     }
 }
@@ -161,10 +161,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inputs_are_many_within_bounds_and_repeatable() {
+    fn inputs_are_diverse_bounded_and_reproducible() {
         let corpus = [b"hello 17 world".to_vec(), Vec::new(), b"{\"a\":[1,2]}".to_vec()];
-        let material = Material { corpus: &corpus, words: &[b"[", b"\x00"], bytes_max: 300 };
-        let make = |i| input(&mut Dice::new("t", 1, i), material);
+        let seeds = SeedData { corpus: &corpus, dictionary: &[b"[", b"\x00"], bytes_max: 300 };
+        let make = |i| input(&mut FuzzRng::new("t", 1, i), seeds);
         let mut seen: std::collections::BTreeSet<Vec<u8>> = Default::default();
         for i in 0..2000 {
             let bytes = make(i);

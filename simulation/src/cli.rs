@@ -1,7 +1,7 @@
 //! The command line of the simulator: one seed in this process, or many, each in a process of its own.
 
-use crate::fleet::{self, FleetArgs, MachineArgs, ManagerArgs};
-use crate::layer3::{self, Bug, Options};
+use crate::fleet::{self, FleetArgs, FleetNodeArgs, ManagerArgs};
+use crate::layer3::{self, Bug, RunOptions};
 use crate::trace;
 use clap::{Parser, ValueEnum};
 use std::ops::Range;
@@ -10,23 +10,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 /// Exit code of a run that found something wrong.
-const WRONG: u8 = 1;
+const EXIT_FAILED: u8 = 1;
 /// Exit code of a canary that was not caught.
-const NOT_CAUGHT: u8 = 3;
+const EXIT_NOT_CAUGHT: u8 = 3;
 /// A step of the simulation that takes so long will never end. One takes a few milliseconds.
-const STANDSTILL_S: u32 = 60;
+const STALL_TIMEOUT_S: u32 = 60;
 /// Seeds that a canary may take.
-const CANARY_SEEDS: u64 = 60;
+const BUG_SEEDS_LAYER3: u64 = 60;
 
 /// Seeds of layer 2 that a canary may take.
-const CANARY_SEEDS_2: u64 = 200;
+const BUG_SEEDS_LAYER2: u64 = 200;
 
 /// Runs the cluster in a simulated world.
 #[derive(Debug, Parser)]
 #[command(name = "swarmlite-sim", args_conflicts_with_subcommands = true)]
 pub struct Args {
     #[command(subcommand)]
-    command: Option<Other>,
+    command: Option<FleetCommand>,
     /// The layer: 2 (Raft, store and control loops) or 3 (whole nodes).
     /// Unless given it is 3, or the one that a canary is for.
     #[arg(long, value_parser = clap::value_parser!(u8).range(2..=3))]
@@ -53,12 +53,12 @@ pub struct Args {
 
 /// What the program does besides simulating.
 #[derive(Debug, clap::Subcommand)]
-enum Other {
+enum FleetCommand {
     Fleet(FleetArgs),
     #[command(hide = true)]
     FleetManager(ManagerArgs),
     #[command(hide = true)]
-    FleetMachine(MachineArgs),
+    FleetMachine(FleetNodeArgs),
 }
 
 impl ValueEnum for Bug {
@@ -72,9 +72,9 @@ impl ValueEnum for Bug {
 }
 
 fn parse_range(text: &str) -> Result<Range<u64>, String> {
-    let wrong = || format!("`{text}` is not a range of seeds: write A..B, as in 0..100");
-    let (from, to) = text.split_once("..").ok_or_else(wrong)?;
-    let range = from.parse().map_err(|_| wrong())?..to.parse().map_err(|_| wrong())?;
+    let invalid = || format!("`{text}` is not a range of seeds: write A..B, as in 0..100");
+    let (from, to) = text.split_once("..").ok_or_else(invalid)?;
+    let range = from.parse().map_err(|_| invalid())?..to.parse().map_err(|_| invalid())?;
     if range.is_empty() { Err(format!("`{text}` is an empty range: B must be above A")) } else { Ok(range) }
 }
 
@@ -90,19 +90,19 @@ impl Args {
 pub fn main() -> ExitCode {
     let args = Args::parse();
     match &args.command {
-        Some(Other::Fleet(args)) => return fleet::main(args),
-        Some(Other::FleetManager(args)) => return fleet::manager_main(args),
-        Some(Other::FleetMachine(args)) => return fleet::machine_main(args),
+        Some(FleetCommand::Fleet(args)) => return fleet::main(args),
+        Some(FleetCommand::FleetManager(args)) => return fleet::manager_main(args),
+        Some(FleetCommand::FleetMachine(args)) => return fleet::node_main(args),
         None => {}
     }
     match (args.seed, args.seeds.clone()) {
-        (Some(seed), _) => one(seed, &args),
-        (None, Some(seeds)) => many(seeds, &args),
-        (None, None) if args.expiry => one(1, &args),
+        (Some(seed), _) => run_seed(seed, &args),
+        (None, Some(seeds)) => run_seeds(seeds, &args),
+        (None, None) if args.expiry => run_seed(1, &args),
         (None, None) => match args.canary {
-            Some(_) if args.layer() == 2 => many(0..CANARY_SEEDS_2, &args),
-            Some(_) => many(0..CANARY_SEEDS, &args),
-            None => many(0..20, &args),
+            Some(_) if args.layer() == 2 => run_seeds(0..BUG_SEEDS_LAYER2, &args),
+            Some(_) => run_seeds(0..BUG_SEEDS_LAYER3, &args),
+            None => run_seeds(0..20, &args),
         },
     }
 }
@@ -122,36 +122,36 @@ fn log_to_stderr() {
 
 /// A node that never waits stops the time of the simulation. Then there is no other way out than to end the process.
 #[allow(clippy::disallowed_methods)] // outside the simulation, by the machine's own clock
-fn watch_for_standstill(seed: u64) {
+fn spawn_stall_watchdog(seed: u64) {
     std::thread::spawn(move || {
-        let (mut seen, mut same) = (0, 0);
-        while same < STANDSTILL_S {
+        let (mut last_steps, mut stalled_s) = (0, 0);
+        while stalled_s < STALL_TIMEOUT_S {
             std::thread::sleep(std::time::Duration::from_secs(1));
             let steps = layer3::steps();
-            same = if steps == seen { same + 1 } else { 0 };
-            seen = steps;
+            stalled_s = if steps == last_steps { stalled_s + 1 } else { 0 };
+            last_steps = steps;
         }
         eprintln!(
-            "seed {seed} FAILED: a node does something without end and never waits: step {seen} takes more than {STANDSTILL_S} s"
+            "seed {seed} FAILED: a node does something without end and never waits: step {last_steps} takes more than {STALL_TIMEOUT_S} s"
         );
-        std::process::exit(i32::from(WRONG));
+        std::process::exit(i32::from(EXIT_FAILED));
     });
 }
 
 /// A panic in one of a node's tasks would only end that task. It is always a bug: it ends the run.
-fn end_at_panic(seed: u64) {
+fn exit_on_panic(seed: u64) {
     std::panic::set_hook(Box::new(move |panic| {
         eprintln!("seed {seed} FAILED: {panic}\n{}", std::backtrace::Backtrace::capture());
-        std::process::exit(i32::from(WRONG));
+        std::process::exit(i32::from(EXIT_FAILED));
     }));
 }
 
-fn one(seed: u64, args: &Args) -> ExitCode {
+fn run_seed(seed: u64, args: &Args) -> ExitCode {
     log_to_stderr();
-    end_at_panic(seed);
-    watch_for_standstill(seed);
+    exit_on_panic(seed);
+    spawn_stall_watchdog(seed);
     if args.expiry {
-        return match layer3::expiry(seed, args.trace) {
+        return match layer3::run_expiry_scenario(seed, args.trace) {
             Ok(fingerprint) => {
                 eprintln!(
                     "seed {seed}: {fingerprint}: the others renewed in time, and who was cut off too long is down"
@@ -161,14 +161,14 @@ fn one(seed: u64, args: &Args) -> ExitCode {
             Err(failure) => {
                 eprint!("{}", trace::tail());
                 eprintln!("seed {seed} FAILED {failure}");
-                ExitCode::from(WRONG)
+                ExitCode::from(EXIT_FAILED)
             }
         };
     }
     if args.layer() == 2 {
-        return crate::layer2::one(seed, Options { print: args.trace, bug: args.canary });
+        return crate::layer2::run_seed(seed, RunOptions { print: args.trace, bug: args.canary });
     }
-    match layer3::run(seed, Options { print: args.trace, bug: args.canary }) {
+    match layer3::run(seed, RunOptions { print: args.trace, bug: args.canary }) {
         Ok(summary) => {
             eprintln!(
                 "seed {seed}: {} after {:.1} s, {} operations, {} leader changes, {:?}",
@@ -185,20 +185,20 @@ fn one(seed: u64, args: &Args) -> ExitCode {
                 eprint!("{}", trace::tail());
             }
             eprintln!("seed {seed} FAILED {failure}\nits trace: {}", trace::fingerprint());
-            ExitCode::from(WRONG)
+            ExitCode::from(EXIT_FAILED)
         }
     }
 }
 
 /// Runs each seed in a process of its own, some at once. With a canary it ends at the first seed that catches it.
-fn many(seeds: Range<u64>, args: &Args) -> ExitCode {
+fn run_seeds(seeds: Range<u64>, args: &Args) -> ExitCode {
     if args.layer() == 2 {
         let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-        return crate::layer2::many(seeds, jobs, args.canary);
+        return crate::layer2::run_seeds(seeds, jobs, args.canary);
     }
-    let Ok(program) = std::env::current_exe() else {
+    let Ok(executable) = std::env::current_exe() else {
         eprintln!("cannot find this program's own file to run it again");
-        return ExitCode::from(WRONG);
+        return ExitCode::from(EXIT_FAILED);
     };
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let next = AtomicU64::new(seeds.start);
@@ -212,19 +212,19 @@ fn many(seeds: Range<u64>, args: &Args) -> ExitCode {
                     if seed >= seeds.end || stop(&failed.lock().unwrap_or_else(PoisonError::into_inner)) {
                         return;
                     }
-                    let mut command = Command::new(&program);
+                    let mut command = Command::new(&executable);
                     command.args(["--layer", &args.layer().to_string(), "--seed", &seed.to_string()]);
                     if let Some(bug) = args.canary {
                         command.args(["--canary", bug.name()]);
                     }
                     let output = command.stdin(Stdio::null()).output();
-                    let (well, text) = match output {
+                    let (passed, text) = match output {
                         Ok(o) => (o.status.success(), String::from_utf8_lossy(&o.stderr).into_owned()),
                         Err(e) => (false, format!("seed {seed}: cannot be run: {e}\n")),
                     };
                     let mut failed = failed.lock().unwrap_or_else(PoisonError::into_inner);
                     eprint!("{text}");
-                    if !well {
+                    if !passed {
                         failed.push(seed);
                     }
                 }
@@ -232,14 +232,14 @@ fn many(seeds: Range<u64>, args: &Args) -> ExitCode {
         }
     });
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
-    verdict(&seeds, &failed, args)
+    report_result(&seeds, &failed, args)
 }
 
-fn verdict(seeds: &Range<u64>, failed: &[u64], args: &Args) -> ExitCode {
+fn report_result(seeds: &Range<u64>, failed: &[u64], args: &Args) -> ExitCode {
     match (args.canary, failed) {
         (Some(bug), []) => {
             eprintln!("canary {} was NOT CAUGHT by {} seeds", bug.name(), seeds.end - seeds.start);
-            ExitCode::from(NOT_CAUGHT)
+            ExitCode::from(EXIT_NOT_CAUGHT)
         }
         (Some(bug), _) => {
             eprintln!("canary {} was caught by seed {}", bug.name(), failed[0]);
@@ -256,7 +256,7 @@ fn verdict(seeds: &Range<u64>, failed: &[u64], args: &Args) -> ExitCode {
                 seeds.end - seeds.start,
                 args.layer()
             );
-            ExitCode::from(WRONG)
+            ExitCode::from(EXIT_FAILED)
         }
     }
 }

@@ -10,19 +10,19 @@ use std::fmt;
 use std::time::Duration;
 
 /// A writer's mark: never used twice.
-pub type Mark = u64;
+pub type WriteId = u64;
 
 /// What a user asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ask {
+pub enum Invocation {
     /// To create the object, marked.
-    Create(Mark),
+    Create(WriteId),
     /// To replace the mark that it saw by another.
     Update {
         /// The mark at the version that it gave.
-        seen: Mark,
+        seen: WriteId,
         /// The new one.
-        new: Mark,
+        new: WriteId,
     },
     /// To remove it.
     Remove,
@@ -32,7 +32,7 @@ pub enum Ask {
 
 /// What it was told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Told {
+pub enum Outcome {
     /// Done.
     Done,
     /// The object is there already (creation), or has changed (update): nothing done.
@@ -40,7 +40,7 @@ pub enum Told {
     /// There is no such object: nothing done.
     Absent,
     /// This mark (reading).
-    Saw(Mark),
+    Saw(WriteId),
     /// Nothing that can be relied on: it may have been done, or may be done yet.
     Unknown,
 }
@@ -51,13 +51,13 @@ pub struct Operation {
     /// Who.
     pub client: String,
     /// What it asked for.
-    pub ask: Ask,
+    pub invocation: Invocation,
     /// What it was told.
-    pub told: Told,
+    pub outcome: Outcome,
     /// When it called.
     pub called: Duration,
     /// When it was answered (or gave up).
-    pub answered: Duration,
+    pub returned: Duration,
 }
 
 /// The operations of a run, by object.
@@ -76,7 +76,7 @@ pub struct NotLinearizable {
 /// More operations on one object than the search can hold.
 const OPERATIONS_MAX: usize = 128;
 
-type State = Option<Mark>;
+type Register = Option<WriteId>;
 
 // === impl History ===
 
@@ -97,13 +97,13 @@ impl History {
     }
 
     /// How many operations an object has.
-    pub fn of(&self, object: &str) -> usize {
+    pub fn count(&self, object: &str) -> usize {
         self.0.get(object).map_or(0, Vec::len)
     }
 
     /// True when another operation on the object still can be judged.
-    pub fn has_room(&self, object: &str) -> bool {
-        self.of(object) + 8 < OPERATIONS_MAX
+    pub fn has_capacity(&self, object: &str) -> bool {
+        self.count(object) + 8 < OPERATIONS_MAX
     }
 
     /// Looks for an order of each object's operations that explains what was told.
@@ -113,10 +113,10 @@ impl History {
     // Promise: S9
     pub fn check(&self) -> Result<(), NotLinearizable> {
         for (object, operations) in &self.0 {
-            let mut operations: Vec<Operation> = operations.iter().filter(|o| tells(o)).cloned().collect();
-            operations.sort_by_key(|o| (o.called, o.answered));
+            let mut operations: Vec<Operation> = operations.iter().filter(|o| is_informative(o)).cloned().collect();
+            operations.sort_by_key(|o| (o.called, o.returned));
             assert!(operations.len() <= OPERATIONS_MAX, "the workload made too many operations on {object}");
-            if !explained(&operations) {
+            if !is_linearizable(&operations) {
                 return Err(NotLinearizable { object: object.clone(), operations });
             }
         }
@@ -128,53 +128,56 @@ impl fmt::Display for NotLinearizable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "no order of the operations on {} explains what was told:", self.object)?;
         for o in &self.operations {
-            let (called, answered) = (o.called.as_secs_f64(), o.answered.as_secs_f64());
-            writeln!(f, "  {called:>8.3}..{answered:<8.3} {:<6} {:?} -> {:?}", o.client, o.ask, o.told)?;
+            let (called, returned) = (o.called.as_secs_f64(), o.returned.as_secs_f64());
+            writeln!(f, "  {called:>8.3}..{returned:<8.3} {:<6} {:?} -> {:?}", o.client, o.invocation, o.outcome)?;
         }
         Ok(())
     }
 }
 
 /// False for what says nothing about the object, whatever happened.
-fn tells(operation: &Operation) -> bool {
-    !matches!((operation.ask, operation.told), (Ask::Read, Told::Unknown) | (Ask::Update { .. }, Told::Refused))
+fn is_informative(operation: &Operation) -> bool {
+    !matches!(
+        (operation.invocation, operation.outcome),
+        (Invocation::Read, Outcome::Unknown) | (Invocation::Update { .. }, Outcome::Refused)
+    )
 }
 
 /// The state after the operation, when it could have happened in `state` with what was told.
-fn step(state: State, operation: &Operation) -> Option<State> {
-    match (operation.ask, operation.told, state) {
-        (Ask::Create(mark), Told::Done, None) => Some(Some(mark)),
-        (Ask::Create(_), Told::Refused, Some(_)) => Some(state),
-        (Ask::Update { seen, new }, Told::Done, Some(mark)) if mark == seen => Some(Some(new)),
-        (Ask::Remove, Told::Done, Some(_)) => Some(None),
-        (Ask::Update { .. } | Ask::Remove | Ask::Read, Told::Absent, None) => Some(None),
-        (Ask::Read, Told::Saw(mark), Some(m)) if m == mark => Some(state),
+fn next_state(state: Register, operation: &Operation) -> Option<Register> {
+    match (operation.invocation, operation.outcome, state) {
+        (Invocation::Create(write_id), Outcome::Done, None) => Some(Some(write_id)),
+        (Invocation::Create(_), Outcome::Refused, Some(_)) => Some(state),
+        (Invocation::Update { seen, new }, Outcome::Done, Some(write_id)) if write_id == seen => Some(Some(new)),
+        (Invocation::Remove, Outcome::Done, Some(_)) => Some(None),
+        (Invocation::Update { .. } | Invocation::Remove | Invocation::Read, Outcome::Absent, None) => Some(None),
+        (Invocation::Read, Outcome::Saw(write_id), Some(m)) if m == write_id => Some(state),
         // Not known to be done: if it was done at all, then as it would have been.
-        (Ask::Create(mark), Told::Unknown, None) => Some(Some(mark)),
-        (Ask::Update { seen, new }, Told::Unknown, Some(mark)) if mark == seen => Some(Some(new)),
-        (Ask::Remove, Told::Unknown, Some(_)) => Some(None),
+        (Invocation::Create(write_id), Outcome::Unknown, None) => Some(Some(write_id)),
+        (Invocation::Update { seen, new }, Outcome::Unknown, Some(write_id)) if write_id == seen => Some(Some(new)),
+        (Invocation::Remove, Outcome::Unknown, Some(_)) => Some(None),
         _ => None,
     }
 }
 
-fn explained(operations: &[Operation]) -> bool {
+fn is_linearizable(operations: &[Operation]) -> bool {
     let required: u128 =
-        operations.iter().enumerate().filter(|(_, o)| o.told != Told::Unknown).map(|(i, _)| 1 << i).sum();
-    let mut tried: BTreeSet<(u128, State)> = BTreeSet::new();
-    let mut stack: Vec<(u128, State)> = vec![(0, None)];
+        operations.iter().enumerate().filter(|(_, o)| o.outcome != Outcome::Unknown).map(|(i, _)| 1 << i).sum();
+    let mut visited: BTreeSet<(u128, Register)> = BTreeSet::new();
+    let mut stack: Vec<(u128, Register)> = vec![(0, None)];
     while let Some((done, state)) = stack.pop() {
         if done & required == required {
             return true;
         }
-        if !tried.insert((done, state)) {
+        if !visited.insert((done, state)) {
             continue;
         }
         // What comes next was called before any other that is not done was answered.
-        let left = || operations.iter().enumerate().filter(|(i, _)| done & (1 << i) == 0);
-        let first_answer = left().filter(|(_, o)| o.told != Told::Unknown).map(|(_, o)| o.answered).min();
-        for (i, operation) in left() {
-            if first_answer.is_none_or(|at| operation.called <= at)
-                && let Some(next) = step(state, operation)
+        let pending = || operations.iter().enumerate().filter(|(i, _)| done & (1 << i) == 0);
+        let first_return = pending().filter(|(_, o)| o.outcome != Outcome::Unknown).map(|(_, o)| o.returned).min();
+        for (i, operation) in pending() {
+            if first_return.is_none_or(|at| operation.called <= at)
+                && let Some(next) = next_state(state, operation)
             {
                 stack.push((done | 1 << i, next));
             }
@@ -187,21 +190,24 @@ fn explained(operations: &[Operation]) -> bool {
 mod tests {
     use super::*;
 
-    fn history(operations: &[(Ask, Told, u64, u64)]) -> History {
+    fn history(operations: &[(Invocation, Outcome, u64, u64)]) -> History {
         let mut history = History::default();
-        for (ask, told, called, answered) in operations {
-            let [called, answered] = [called, answered].map(|ms| Duration::from_millis(*ms));
-            history.add("web", Operation { client: "c".into(), ask: *ask, told: *told, called, answered });
+        for (invocation, outcome, called, returned) in operations {
+            let [called, returned] = [called, returned].map(|ms| Duration::from_millis(*ms));
+            history.add(
+                "web",
+                Operation { client: "c".into(), invocation: *invocation, outcome: *outcome, called, returned },
+            );
         }
         history
     }
 
     // Promise: S9, sim-checks
     #[test]
-    fn what_one_order_explains_is_linearizable() {
-        use Ask::{Create, Read, Remove, Update};
-        use Told::{Absent, Done, Refused, Saw, Unknown};
-        let good: &[&[(Ask, Told, u64, u64)]] = &[
+    fn accepts_linearizable_histories() {
+        use Invocation::{Create, Read, Remove, Update};
+        use Outcome::{Absent, Done, Refused, Saw, Unknown};
+        let good: &[&[(Invocation, Outcome, u64, u64)]] = &[
             &[],
             &[
                 (Read, Absent, 0, 1),
@@ -232,10 +238,10 @@ mod tests {
 
     // Promise: S9, sim-checks
     #[test]
-    fn what_no_order_explains_is_not() {
-        use Ask::{Create, Read, Remove, Update};
-        use Told::{Absent, Done, Saw, Unknown};
-        let bad: &[&[(Ask, Told, u64, u64)]] = &[
+    fn rejects_non_linearizable_histories() {
+        use Invocation::{Create, Read, Remove, Update};
+        use Outcome::{Absent, Done, Saw, Unknown};
+        let bad: &[&[(Invocation, Outcome, u64, u64)]] = &[
             // An acknowledged write that is lost.
             &[(Create(1), Done, 0, 1), (Read, Absent, 2, 3)],
             // A read of the past.

@@ -17,12 +17,12 @@
 #![forbid(unsafe_code)]
 
 pub mod cli;
-mod content;
+mod coverage;
 pub mod fleet;
 pub mod history;
 pub mod layer2;
 pub mod layer3;
-mod marks;
+mod log_content;
 pub mod oracle;
 #[cfg(test)]
 mod raft_tests;

@@ -1,6 +1,8 @@
 //! Whether what happened was right: what can be judged from the managers' views and commits, in both layers.
 
-use invariants::{StateHash, Turns, Violation, VolumeWitness, Witness, check_commit, check_state, state_hash};
+use invariants::{
+    AddressReuseChecker, HistoryChecker, StateHash, Violation, VolumeChecker, check_commit, check_state, state_hash,
+};
 use raft::{RaftView, Role};
 use std::collections::BTreeMap;
 use store::{Change, Commit, Delta, Object, Snapshot, Store, Transaction};
@@ -10,20 +12,20 @@ use store::{Change, Commit, Delta, Object, Snapshot, Store, Transaction};
 /// Its own copy of the state follows from the commits alone, so every commit can be judged with the states around it,
 /// however late it is seen.
 #[derive(Default)]
-pub struct TrueLog {
+pub struct CommitOracle {
     state: Store,
     /// What each commit did, as a hash (S3, S6: a second manager must show the same).
     commits: BTreeMap<u64, u64>,
-    witness: Witness,
-    turns: Turns,
-    volumes: VolumeWitness,
+    witness: HistoryChecker,
+    turns: AddressReuseChecker,
+    volumes: VolumeChecker,
     /// Content at an index, without the index itself.
     hashes: BTreeMap<u64, StateHash>,
 }
 
 /// What the managers' Raft views said so far.
 #[derive(Debug, Default)]
-pub struct RaftLog {
+pub struct RaftViewOracle {
     /// The leader of each term (S1).
     leaders: BTreeMap<u64, u64>,
     /// Each member's last view in this life.
@@ -33,11 +35,11 @@ pub struct RaftLog {
 /// Commits whose hashes are kept.
 const COMMITS_KEPT: usize = 20_000;
 /// Every so many commits the managers' whole states are compared.
-const COMPARE_EVERY: u64 = 16;
+const COMPARE_INTERVAL: u64 = 16;
 
-// === impl TrueLog ===
+// === impl CommitOracle ===
 
-impl TrueLog {
+impl CommitOracle {
     /// The state after the newest commit that was seen.
     pub fn state(&self) -> Snapshot {
         self.state.snapshot()
@@ -45,13 +47,14 @@ impl TrueLog {
 
     /// Judges a commit that a manager shows. True when it is new.
     // Promise: S6
-    pub fn observe(&mut self, who: &str, commit: &Commit) -> (bool, Vec<Violation>) {
+    pub fn observe(&mut self, manager_name: &str, commit: &Commit) -> (bool, Vec<Violation>) {
         let hash = commit_hash(commit);
         let before = self.state.snapshot();
         if commit.index <= before.index() {
             let differs = self.commits.get(&commit.index).is_some_and(|seen| *seen != hash);
-            let what = || format!("{who} applied something else at {} than the manager before", commit.index);
-            return (false, differs.then(|| Violation::new("S6", what())).into_iter().collect());
+            let message =
+                || format!("{manager_name} applied something else at {} than the manager before", commit.index);
+            return (false, differs.then(|| Violation::new("S6", message())).into_iter().collect());
         }
         let transaction = transaction(commit);
         self.state.apply(commit.index, &transaction).expect("a transaction without checks always applies");
@@ -72,22 +75,23 @@ impl TrueLog {
     pub fn catch_up(&mut self, snapshot: &Snapshot) {
         if snapshot.index() > self.state.snapshot().index() {
             self.state.restore(&Store::encode(snapshot)).expect("what was just encoded can be decoded");
-            self.turns = Turns::default();
-            self.volumes = VolumeWitness::default();
+            self.turns = AddressReuseChecker::default();
+            self.volumes = VolumeChecker::default();
         }
     }
 
     /// S4: compares a manager's state with others' at the same index, now and then.
     // Promise: S4
-    pub fn compare(&mut self, who: &str, snapshot: &Snapshot) -> Option<Violation> {
+    pub fn compare(&mut self, manager_name: &str, snapshot: &Snapshot) -> Option<Violation> {
         let index = snapshot.index();
-        if !index.is_multiple_of(COMPARE_EVERY) {
+        if !index.is_multiple_of(COMPARE_INTERVAL) {
             return None;
         }
         let hash = state_hash(snapshot);
         let first = *self.hashes.entry(index).or_insert(hash);
-        (first != hash)
-            .then(|| Violation::new("S4", format!("{who} has another state at {index} than the manager before")))
+        (first != hash).then(|| {
+            Violation::new("S4", format!("{manager_name} has another state at {index} than the manager before"))
+        })
     }
 }
 
@@ -123,7 +127,7 @@ fn commit_hash(commit: &Commit) -> u64 {
 }
 
 /// A commit for the trace: what of it tells the story.
-pub fn story(delta: &Delta, name: impl Fn(&model::NodeId) -> String) -> Option<String> {
+pub fn describe_delta(delta: &Delta, name: impl Fn(&model::NodeId) -> String) -> Option<String> {
     match (&delta.before, &delta.after) {
         (before, Some(Object::Task(task))) => {
             let old = match before {
@@ -131,9 +135,9 @@ pub fn story(delta: &Delta, name: impl Fn(&model::NodeId) -> String) -> Option<S
                 _ => None,
             };
             let now = (task.status.state, task.desired);
-            let place = task.node_id.as_ref().map(&name).unwrap_or_else(|| "nowhere".into());
+            let node_name = task.node_id.as_ref().map(&name).unwrap_or_else(|| "nowhere".into());
             let err = if task.status.err.is_empty() { String::new() } else { format!(" ({})", task.status.err) };
-            (old != Some(now)).then(|| format!("task {} on {place}: {}, wanted {}{err}", task.name(), now.0, now.1))
+            (old != Some(now)).then(|| format!("task {} on {node_name}: {}, wanted {}{err}", task.name(), now.0, now.1))
         }
         (Some(Object::Task(task)), None) => Some(format!("task {} is gone", task.name())),
         (before, Some(Object::Node(node))) => {
@@ -149,7 +153,7 @@ pub fn story(delta: &Delta, name: impl Fn(&model::NodeId) -> String) -> Option<S
             "service {} has {} replicas of {}, marked {}",
             service.spec.name,
             service.spec.replicas().map_or(service.spec.mode.as_str().to_owned(), |n| n.to_string()),
-            service.spec.task.origin(),
+            service.spec.task.image_reference(),
             service.spec.labels.get("mark").map_or("", String::as_str)
         )),
         // No key, no token: only how many, and which.
@@ -164,12 +168,12 @@ pub fn story(delta: &Delta, name: impl Fn(&model::NodeId) -> String) -> Option<S
     }
 }
 
-// === impl RaftLog ===
+// === impl RaftViewOracle ===
 
-impl RaftLog {
+impl RaftViewOracle {
     /// Judges a member's view: S1 (one leader a term), S7 (marks in order), S8 (marks never go back in one life).
     // Promise: S1, S7, S8
-    pub fn observe(&mut self, who: &str, view: &RaftView) -> Vec<Violation> {
+    pub fn observe(&mut self, manager_name: &str, view: &RaftView) -> Vec<Violation> {
         let mut violations = Vec::new();
         if view.role == Role::Leader {
             let leader = *self.leaders.entry(view.term).or_insert(view.raft_id);
@@ -180,31 +184,33 @@ impl RaftLog {
                 ));
             }
         }
-        let marks = [("snapshot", view.snapshot), ("applied", view.last_applied), ("last", view.last_log)];
-        for ((a, low), (b, high)) in marks.iter().zip(&marks[1..]) {
+        let indexes = [("snapshot", view.snapshot), ("applied", view.last_applied), ("last", view.last_log)];
+        for ((a, low), (b, high)) in indexes.iter().zip(&indexes[1..]) {
             if low > high {
-                violations.push(Violation::new("S7", format!("{who}: {a} {low:?} is beyond {b} {high:?}")));
+                violations.push(Violation::new("S7", format!("{manager_name}: {a} {low:?} is beyond {b} {high:?}")));
             }
         }
         let went_back = |last: &&RaftView| {
             view.term < last.term || view.last_applied < last.last_applied || view.snapshot < last.snapshot
         };
-        if let Some(last) = self.last.get(who).filter(went_back) {
-            violations
-                .push(Violation::new("S8", format!("{who} went back from {} to {}", marks_of(last), marks_of(view))));
+        if let Some(last) = self.last.get(manager_name).filter(went_back) {
+            violations.push(Violation::new(
+                "S8",
+                format!("{manager_name} went back from {} to {}", describe_indexes(last), describe_indexes(view)),
+            ));
         }
-        self.last.insert(who.to_owned(), view.clone());
+        self.last.insert(manager_name.to_owned(), view.clone());
         violations
     }
 
     /// The member's life is over; the next one begins from its disk. (A term that it had only in memory is gone, too: what
     /// it promised in it, S1 shows.)
-    pub fn forget_life(&mut self, who: &str) {
-        self.last.remove(who);
+    pub fn forget_process(&mut self, manager_name: &str) {
+        self.last.remove(manager_name);
     }
 }
 
-fn marks_of(view: &RaftView) -> String {
+fn describe_indexes(view: &RaftView) -> String {
     format!("term {} applied {:?} snapshot {:?}", view.term, view.last_applied, view.snapshot)
 }
 
@@ -236,19 +242,19 @@ mod tests {
 
     // Promise: S1, S8, sim-checks
     #[test]
-    fn two_leaders_of_a_term_and_steps_back_are_seen() {
-        let mut log = RaftLog::default();
+    fn detects_two_leaders_and_index_regression() {
+        let mut log = RaftViewOracle::default();
         assert!(log.observe("n1", &view(1, 3, Role::Leader, 5)).is_empty());
         assert!(log.observe("n2", &view(2, 4, Role::Leader, 5)).is_empty());
         assert_eq!(log.observe("n3", &view(3, 4, Role::Leader, 5))[0].invariant, "S1");
         assert_eq!(log.observe("n1", &view(1, 3, Role::Follower, 4))[0].invariant, "S8");
-        log.forget_life("n1");
+        log.forget_process("n1");
         assert!(log.observe("n1", &view(1, 3, Role::Follower, 2)).is_empty());
     }
 
     // Promise: S6, sim-checks
     #[test]
-    fn the_true_log_is_the_managers_and_a_second_story_is_seen() {
+    fn detects_diverging_commits() {
         let node = |id: u64, name: &str| model::Node {
             id: model::testing::id(id),
             spec: model::NodeSpec { name: name.into(), ..Default::default() },
@@ -260,7 +266,7 @@ mod tests {
         tx.create(node(1, "a"));
         manager.apply(3, &tx).unwrap();
         let store::Event::Commit(commit) = changes.try_next().unwrap() else { panic!("a commit") };
-        let mut log = TrueLog::default();
+        let mut log = CommitOracle::default();
         assert_eq!(log.observe("n1", &commit), (true, vec![]));
         assert_eq!(state_hash(&log.state()), state_hash(&manager.snapshot()));
         assert_eq!(log.observe("n2", &commit), (false, vec![]));

@@ -7,8 +7,8 @@ use openraft_rt::Instant as _;
 use openraft_rt_sim::{SimInstant, SimRuntime};
 use parking_lot::Mutex;
 use raft::{
-    ApplyError, AsyncRuntime as _, Member, MemoryLog, Parts, PeerCall, PeerError, PeerTransport, ProposeError, Raft,
-    RaftConfig, Role, SnapshotFn, StateMachine,
+    ApplyError, AsyncRuntime as _, Member, MemoryLog, PeerCall, PeerError, PeerTransport, ProposeError, Raft,
+    RaftConfig, RaftParts, Role, SnapshotFn, StateMachine,
 };
 use rand::Rng as _;
 use seams::MemoryDisk;
@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Who can talk, and what happened.
 #[derive(Default)]
@@ -25,7 +25,7 @@ struct World {
     members: Mutex<BTreeMap<u64, Raft<SimRuntime>>>,
     cut_off: Mutex<BTreeSet<u64>>,
     /// From one to the other, beyond what it is in one place.
-    way: Mutex<Duration>,
+    extra_latency: Mutex<Duration>,
     /// Members have this one, when it is not the usual one.
     config: Option<RaftConfig>,
     begun: Mutex<Option<SimInstant>>,
@@ -33,56 +33,56 @@ struct World {
 }
 
 /// The network as one member sees it.
-struct Wire {
+struct MemoryTransport {
     from: u64,
     world: Arc<World>,
 }
 
-struct Numbers {
+struct NumberList {
     id: u64,
     world: Arc<World>,
     applied: Mutex<Vec<u64>>,
 }
 
 impl World {
-    fn note(&self, event: String) {
+    fn record(&self, event: String) {
         let now = SimInstant::now();
-        let begun = *self.begun.lock().get_or_insert(now);
-        self.trace.lock().push(format!("{:?} {event}", now - begun));
+        let started = *self.begun.lock().get_or_insert(now);
+        self.trace.lock().push(format!("{:?} {event}", now - started));
     }
 }
 
 #[async_trait]
-impl PeerTransport for Wire {
+impl PeerTransport for MemoryTransport {
     async fn call(&self, target: u64, _: &Member, call: PeerCall) -> Result<Bytes, PeerError> {
         let delay = 1 + SimRuntime::thread_rng().next_u64() % 10;
-        let way = *self.world.way.lock();
-        SimRuntime::sleep(Duration::from_millis(delay) + way).await;
+        let extra_latency = *self.world.extra_latency.lock();
+        SimRuntime::sleep(Duration::from_millis(delay) + extra_latency).await;
         let cut_off = |id| self.world.cut_off.lock().contains(&id);
         let peer = self.world.members.lock().get(&target).cloned();
         match peer {
             Some(peer) if !cut_off(target) && !cut_off(self.from) => {
-                let answer = peer.handle(call).await;
-                if !way.is_zero() {
-                    SimRuntime::sleep(way).await;
+                let response = peer.handle(call).await;
+                if !extra_latency.is_zero() {
+                    SimRuntime::sleep(extra_latency).await;
                 }
-                answer
+                response
             }
             _ => Err(PeerError::Unreachable("cut off".into())),
         }
     }
 }
 
-impl StateMachine for Numbers {
+impl StateMachine for NumberList {
     fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
         let number = command.try_into().map(u64::from_le_bytes);
         let number = number.map_err(|_| ApplyError { index, reason: "not a number".into() })?;
-        self.world.note(format!("{} applies {number} at {index}", self.id));
+        self.world.record(format!("{} applies {number} at {index}", self.id));
         self.applied.lock().push(number);
         Ok(Bytes::new())
     }
     fn advance(&self, index: u64) {
-        self.world.note(format!("{} advances to {index}", self.id));
+        self.world.record(format!("{} advances to {index}", self.id));
     }
     fn snapshot(&self) -> SnapshotFn {
         let numbers = self.applied.lock().clone();
@@ -95,18 +95,19 @@ impl StateMachine for Numbers {
     }
 }
 
-async fn start(id: u64, world: &Arc<World>) -> Arc<Numbers> {
-    let machine = Arc::new(Numbers { id, world: world.clone(), applied: Mutex::default() });
-    let usual = RaftConfig { snapshot_every: 40, keep_behind_snapshot: 5, ..RaftConfig::default() };
-    let parts = Parts {
+async fn start(id: u64, world: &Arc<World>) -> Arc<NumberList> {
+    let machine = Arc::new(NumberList { id, world: world.clone(), applied: Mutex::default() });
+    let default_config = RaftConfig { snapshot_every: 40, keep_behind_snapshot: 5, ..RaftConfig::default() };
+    let parts = RaftParts {
         raft_id: id,
-        config: world.config.clone().unwrap_or(usual),
+        config: world.config.clone().unwrap_or(default_config),
         log: Arc::new(MemoryLog::new()),
         machine: machine.clone(),
         disk: Arc::new(MemoryDisk::default()),
         snapshot_dir: PathBuf::from("/snapshots"),
     };
-    let raft = Raft::start_with_transport(parts, Arc::new(Wire { from: id, world: world.clone() })).await.unwrap();
+    let raft =
+        Raft::start_with_transport(parts, Arc::new(MemoryTransport { from: id, world: world.clone() })).await.unwrap();
     world.members.lock().insert(id, raft);
     machine
 }
@@ -149,20 +150,20 @@ async fn read_index(world: &World) -> u64 {
 }
 
 /// Three voters.
-async fn group(world: &Arc<World>) -> [Arc<Numbers>; 3] {
+async fn start_group(world: &Arc<World>) -> [Arc<NumberList>; 3] {
     let machines = [start(1, world).await, start(2, world).await, start(3, world).await];
     let first = member(world, 1);
     first.initialize(node(1)).await.unwrap();
-    first.wait_view("leadership", LIMIT, |v| v.role == Role::Leader).await.unwrap();
+    first.wait_view("leadership", TIMEOUT, |v| v.role == Role::Leader).await.unwrap();
     for id in [2, 3] {
-        first.add_learner(id, node(id), LIMIT).await.unwrap();
-        first.promote_to_voter(id, LIMIT).await.unwrap();
+        first.add_learner(id, node(id), TIMEOUT).await.unwrap();
+        first.promote_to_voter(id, TIMEOUT).await.unwrap();
     }
     machines
 }
 
-async fn story(world: Arc<World>) {
-    let machines = group(&world).await;
+async fn run_partition_scenario(world: Arc<World>) {
+    let machines = start_group(&world).await;
     let mut acknowledged = Vec::new();
     for round in 0..6 {
         // One that was cut off before may still think that it leads, in an older term.
@@ -180,63 +181,63 @@ async fn story(world: Arc<World>) {
     assert!(write(&world, 9999).await);
     let index = read_index(&world).await;
     for (id, machine) in (1..=3).zip(&machines) {
-        member(&world, id).wait_applied(index, LIMIT).await.unwrap();
+        member(&world, id).wait_applied(index, TIMEOUT).await.unwrap();
         let applied = machine.applied.lock().clone();
         assert!(acknowledged.iter().all(|n| applied.contains(n)), "{id} lacks an acknowledged number");
         assert_eq!(applied, *machines[0].applied.lock());
     }
     assert!(acknowledged.len() > 60, "{}", acknowledged.len());
     for id in 1..=3 {
-        member(&world, id).shutdown(LIMIT).await;
+        member(&world, id).shutdown(TIMEOUT).await;
     }
 }
 
 fn trace(seed: u64) -> Vec<String> {
     let world = Arc::new(World::default());
-    SimRuntime::with_seed(seed).block_on(story(world.clone()));
+    SimRuntime::with_seed(seed).block_on(run_partition_scenario(world.clone()));
     // The members refer to the world and the world to the members.
     world.members.lock().clear();
     std::mem::take(&mut *world.trace.lock())
 }
 
 /// How often, of a hundred looks in fifty seconds, the leader of before leads still and hears a majority in time.
-async fn steadiness(world: Arc<World>) -> usize {
-    group(&world).await;
+async fn count_stable_samples(world: Arc<World>) -> usize {
+    start_group(&world).await;
     let leader = member(&world, 1);
     let term = leader.leading_term().expect("it has just led");
-    *world.way.lock() = Duration::from_millis(140);
-    let mut steady = 0;
+    *world.extra_latency.lock() = Duration::from_millis(140);
+    let mut stable = 0;
     for _ in 0..100 {
         SimRuntime::sleep(Duration::from_millis(500)).await;
         let view = leader.view();
-        steady += usize::from(view.leads_in(term) && view.leads_with_quorum(leader.config().quorum_silence_max()));
+        stable += usize::from(view.leads_in(term) && view.leads_with_quorum(leader.config().quorum_timeout()));
     }
     for id in 1..=3 {
-        member(&world, id).shutdown(LIMIT).await;
+        member(&world, id).shutdown(TIMEOUT).await;
     }
-    steady
+    stable
 }
 
 // Promise: raft-ticks
 #[test]
-fn members_on_two_sides_of_the_earth_keep_their_leader_when_they_are_patient() {
-    let looks = |config: RaftConfig, seed| {
+fn leader_is_stable_with_intercontinental_latency() {
+    let stable_samples = |config: RaftConfig, seed| {
         let world = Arc::new(World { config: Some(config), ..World::default() });
-        let steady = SimRuntime::with_seed(seed).block_on(steadiness(world.clone()));
+        let stable = SimRuntime::with_seed(seed).block_on(count_stable_samples(world.clone()));
         world.members.lock().clear();
-        steady
+        stable
     };
     // An answer takes 0.28 s. The usual wait for it is 0.15 s: they find out, where they are not told.
     for seed in 0..3 {
-        let quick = looks(RaftConfig::default(), seed);
-        assert!(quick >= 95, "{quick}");
-        assert_eq!(looks(RaftConfig::default().slowed(3, 30), seed), 100);
+        let adaptive = stable_samples(RaftConfig::default(), seed);
+        assert!(adaptive >= 95, "{adaptive}");
+        assert_eq!(stable_samples(RaftConfig::default().with_ticks(3, 30), seed), 100);
     }
 }
 
 // Promise: S1, S3
 #[test]
-fn acknowledged_commands_survive_partitions_and_a_seed_repeats_itself() {
+fn acknowledged_writes_survive_partitions_reproducibly() {
     let traces: Vec<_> = (0..5).map(trace).collect();
     assert!(trace(0) == traces[0], "the same seed told another story");
     assert!(traces[0] != traces[1], "two seeds told the same story");

@@ -16,9 +16,9 @@ pub type PerMille = u64;
 
 impl SeededRand {
     /// The generator of a part of the world.
-    pub fn new(seed: u64, part: &str) -> SeededRand {
+    pub fn new(seed: u64, stream: &str) -> SeededRand {
         let mut state =
-            part.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
+            stream.bytes().fold(seed ^ 0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
         let mut next = || {
             state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mut z = state;
@@ -45,11 +45,11 @@ impl SeededRand {
     }
 
     /// One of them; `None` when there are none.
-    pub fn pick<'a, T>(&self, of: &'a [T]) -> Option<&'a T> {
-        of.get(usize::try_from(self.below(of.len() as u64)).unwrap_or(0))
+    pub fn pick<'a, T>(&self, items: &'a [T]) -> Option<&'a T> {
+        items.get(usize::try_from(self.below(items.len() as u64)).unwrap_or(0))
     }
 
-    fn word(&self) -> u64 {
+    fn next_u64(&self) -> u64 {
         let mut s = self.0.lock();
         let out = s[0].wrapping_add(s[3]).rotate_left(23).wrapping_add(s[0]);
         let t = s[1] << 17;
@@ -66,7 +66,7 @@ impl SeededRand {
 impl Rand for SeededRand {
     fn fill(&self, buf: &mut [u8]) {
         for chunk in buf.chunks_mut(8) {
-            chunk.copy_from_slice(&self.word().to_le_bytes()[..chunk.len()]);
+            chunk.copy_from_slice(&self.next_u64().to_le_bytes()[..chunk.len()]);
         }
     }
 }
@@ -76,15 +76,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_and_a_part_give_one_sequence() {
-        let draw = |seed, part| SeededRand::new(seed, part).id25();
+    fn sequence_depends_on_seed_and_stream() {
+        let draw = |seed, stream| SeededRand::new(seed, stream).id25();
         assert_eq!(draw(1, "a"), draw(1, "a"));
         assert_ne!(draw(1, "a"), draw(2, "a"));
         assert_ne!(draw(1, "a"), draw(1, "b"));
     }
 
     #[test]
-    fn chances_are_about_right() {
+    fn chance_and_between_match_their_parameters() {
         let rand = SeededRand::new(1, "chances");
         let hits = (0..10_000).filter(|_| rand.chance(250)).count();
         assert!((2300..2700).contains(&hits), "{hits}");

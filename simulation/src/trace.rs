@@ -50,9 +50,9 @@ pub fn now() -> Duration {
 
 /// Adds an event: who (a node, a client, `world`), and what. Never put in an address in memory, a key, a token, a
 /// certificate, or what hangs on the order of a hash map.
-pub fn event(who: &str, what: fmt::Arguments<'_>) {
+pub fn event(actor: &str, message: fmt::Arguments<'_>) {
     TRACE.with_borrow_mut(|t| {
-        let line = format!("{:>10.3} {who:<8} {what}\n", t.now.as_secs_f64());
+        let line = format!("{:>10.3} {actor:<8} {message}\n", t.now.as_secs_f64());
         for byte in line.bytes() {
             t.hash = (t.hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_events_give_the_same_fingerprint_and_others_another() {
+    fn fingerprint_depends_on_the_events() {
         let run = |last: &str| {
             begin(false);
             event!("n1", "started");

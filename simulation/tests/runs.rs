@@ -8,7 +8,7 @@ fn sim(args: &[&str]) -> Output {
 
 // Promise: M1
 #[test]
-fn a_seed_gives_the_same_trace_byte_for_byte() {
+fn same_seed_gives_identical_trace() {
     let runs = [1, 2].map(|_| sim(&["--seed", "2", "--trace"]));
     let errors = runs.each_ref().map(|r| String::from_utf8_lossy(&r.stderr).into_owned());
     assert!(runs.iter().all(|r| r.status.success()), "{errors:?}");
@@ -23,21 +23,21 @@ fn a_seed_gives_the_same_trace_byte_for_byte() {
 }
 
 #[test]
-fn another_seed_gives_another_trace() {
+fn different_seeds_give_different_traces() {
     let [a, b] = ["3", "4"].map(|seed| sim(&["--seed", seed, "--trace"]));
     assert!(a.status.success() && b.status.success());
     assert_ne!(a.stdout, b.stdout);
 }
 
 #[test]
-fn a_certificate_that_expires_during_a_partition_ends_its_node_alone() {
+fn expired_certificate_affects_only_its_node() {
     let run = sim(&["--expiry", "--seed", "1"]);
     let text = String::from_utf8_lossy(&run.stderr);
     assert!(run.status.success() && text.contains("who was cut off too long is down"), "{text}");
 }
 
 #[test]
-fn a_wrong_command_line_says_what_is_wrong() {
+fn invalid_arguments_are_reported() {
     for (args, text) in [
         (&["--seeds", "5"][..], "is not a range of seeds"),
         (&["--seeds", "5..5"], "is an empty range"),

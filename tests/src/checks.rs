@@ -1,32 +1,35 @@
 //! What must hold when the faults are over.
 
-use crate::cluster::{READY_LIMIT, say};
+use crate::cluster::{READY_TIMEOUT, log_step};
 use crate::engine::Container;
 use crate::history::History;
-use crate::{Api, Cluster, Outcome, wait};
+use crate::{ApiClient, Cluster, Outcome, wait};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long services have to be back at their replicas.
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the cluster is as it should be, and checks that nothing was lost or harmed on the way:
 /// all nodes ready, one leader, every manager with the same state, no acknowledged write lost, every service at its replicas,
 /// every container explained by a task and every task by a container, and all that is not ours untouched.
 // Promise: raft-writes
-pub async fn all_is_well(cluster: &Cluster, history: &History) -> Outcome<()> {
-    cluster.all_ready().await?;
+pub async fn verify_cluster(cluster: &Cluster, history: &History) -> Outcome<()> {
+    cluster.wait_all_ready().await?;
     let leader = cluster.leader().await?;
     for manager in cluster.managers() {
         history.check(&manager.api()).await.map_err(|error| format!("through {}: {error}", manager.name()))?;
     }
-    wait::until("all managers have the same state", READY_LIMIT, || same_state(cluster)).await?;
-    wait::until("services are at their replicas and containers match", SETTLE_LIMIT, || settled(cluster)).await?;
+    wait::until("all managers have the same state", READY_TIMEOUT, || check_same_state(cluster)).await?;
+    wait::until("services are at their replicas and containers match", CONVERGENCE_TIMEOUT, || {
+        check_converged(cluster)
+    })
+    .await?;
     if let Some(engine) = &cluster.engine {
         engine.check_untouched(&cluster.bystanders).await?;
     }
-    say(&format!(
+    log_step(&format!(
         "all is well: {} leads, {} acknowledged writes are all there ({} had an unknown outcome)",
         cluster.nodes[leader].name(),
         history.acknowledged(),
@@ -35,10 +38,10 @@ pub async fn all_is_well(cluster: &Cluster, history: &History) -> Outcome<()> {
     Ok(())
 }
 
-async fn same_state(cluster: &Cluster) -> Outcome<()> {
+async fn check_same_state(cluster: &Cluster) -> Outcome<()> {
     let mut first: Option<BTreeMap<String, Value>> = None;
     for manager in cluster.managers() {
-        let services = by_id(&manager.look().get("/services").await?);
+        let services = by_id(&manager.poll_api().get("/services").await?);
         match &first {
             None => first = Some(services),
             Some(other) if *other == services => {}
@@ -56,32 +59,32 @@ async fn same_state(cluster: &Cluster) -> Outcome<()> {
 }
 
 /// Every service has as many running tasks as replicas, and tasks and containers explain each other.
-async fn settled(cluster: &Cluster) -> Outcome<()> {
-    let api = cluster.nodes[0].look();
+async fn check_converged(cluster: &Cluster) -> Outcome<()> {
+    let api = cluster.nodes[0].poll_api();
     let services = by_id(&api.get("/services").await?);
     let tasks = by_id(&api.get("/tasks").await?);
-    let wanted: BTreeMap<&String, &Value> =
+    let desired: BTreeMap<&String, &Value> =
         tasks.iter().filter(|(_, task)| task["DesiredState"] == "running").collect();
     for (id, service) in &services {
         let replicas = service["Spec"]["Mode"]["Replicated"]["Replicas"].as_u64().unwrap_or_default();
-        let of_it: Vec<&&Value> = wanted.values().filter(|task| task["ServiceID"] == id.as_str()).collect();
-        let running = of_it.iter().filter(|task| task["Status"]["State"] == "running").count();
-        if running as u64 != replicas || of_it.len() as u64 != replicas {
+        let of_service: Vec<&&Value> = desired.values().filter(|task| task["ServiceID"] == id.as_str()).collect();
+        let running = of_service.iter().filter(|task| task["Status"]["State"] == "running").count();
+        if running as u64 != replicas || of_service.len() as u64 != replicas {
             return Err(format!(
                 "{}: {running} of {replicas} run, {} are wanted",
                 service["Spec"]["Name"],
-                of_it.len()
+                of_service.len()
             ));
         }
     }
     let Some(engine) = &cluster.engine else { return Ok(()) };
-    containers_match(&engine.containers_of(&cluster.ids()).await?, &tasks, &wanted)
+    containers_match(&engine.containers_of(&cluster.ids()).await?, &tasks, &desired)
 }
 
 fn containers_match(
     containers: &[Container],
     tasks: &BTreeMap<String, Value>,
-    wanted: &BTreeMap<&String, &Value>,
+    desired: &BTreeMap<&String, &Value>,
 ) -> Outcome<()> {
     let mut running = BTreeSet::new();
     for container in containers {
@@ -93,7 +96,7 @@ fn containers_match(
             ));
         }
         if container.state == "running" {
-            if !wanted.contains_key(&task) {
+            if !desired.contains_key(&task) {
                 return Err(format!("container {} runs, but its task {task} should not", container.name));
             }
             if !running.insert(task) {
@@ -101,7 +104,7 @@ fn containers_match(
             }
         }
     }
-    match wanted.keys().find(|task| !running.contains(**task)) {
+    match desired.keys().find(|task| !running.contains(**task)) {
         Some(task) => Err(format!("task {task} runs, it says, but has no running container")),
         None => Ok(()),
     }
@@ -125,24 +128,25 @@ pub async fn running_containers(cluster: &Cluster) -> Outcome<BTreeMap<String, S
 }
 
 /// Running tasks: each with its node, and since when.
-pub type Running = BTreeMap<String, (String, String)>;
+pub type RunningTasks = BTreeMap<String, (String, String)>;
 
 /// Waits until so many tasks of a service run on such nodes, and returns them.
-pub async fn running_tasks(
-    api: &Api,
+pub async fn wait_running_tasks(
+    api: &ApiClient,
     service: &str,
     count: usize,
     limit: Duration,
-    on: impl Fn(&str) -> bool,
-) -> Outcome<Running> {
-    let filters =
-        crate::http::encoded(&serde_json::json!({ "service": [service], "desired-state": ["running"] }).to_string());
+    node_filter: impl Fn(&str) -> bool,
+) -> Outcome<RunningTasks> {
+    let filters = crate::http::percent_encode(
+        &serde_json::json!({ "service": [service], "desired-state": ["running"] }).to_string(),
+    );
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     wait::until(&format!("{count} tasks of {service} run"), limit, || async {
         let tasks = api.get(&format!("/tasks?filters={filters}")).await?;
-        let runs = |task: &&Value| task["Status"]["State"] == "running" && on(&text(&task["NodeID"]));
+        let runs = |task: &&Value| task["Status"]["State"] == "running" && node_filter(&text(&task["NodeID"]));
         let running = tasks.as_array().into_iter().flatten().filter(runs);
-        let running: Running = running
+        let running: RunningTasks = running
             .map(|task| (text(&task["ID"]), (text(&task["NodeID"]), text(&task["Status"]["Timestamp"]))))
             .collect();
         if running.len() == count { Ok(running) } else { Err(format!("{} do", running.len())) }
@@ -151,16 +155,17 @@ pub async fn running_tasks(
 }
 
 /// Waits until a service has so many running tasks.
-pub async fn replicas_run(
+pub async fn wait_replicas(
     cluster: &Cluster,
-    through: usize,
+    via: usize,
     service: &str,
     replicas: usize,
     limit: Duration,
 ) -> Outcome<()> {
-    let filters =
-        crate::http::encoded(&serde_json::json!({ "service": [service], "desired-state": ["running"] }).to_string());
-    let api = cluster.nodes[through].look();
+    let filters = crate::http::percent_encode(
+        &serde_json::json!({ "service": [service], "desired-state": ["running"] }).to_string(),
+    );
+    let api = cluster.nodes[via].poll_api();
     wait::until(&format!("{replicas} replicas of {service} run"), limit, || async {
         let tasks = api.get(&format!("/tasks?filters={filters}")).await?;
         let tasks: Vec<&Value> = tasks.as_array().into_iter().flatten().collect();
@@ -188,9 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn containers_and_tasks_explain_each_other() {
+    fn containers_must_match_tasks() {
         let tasks = by_id(&json!([{"ID": "a"}, {"ID": "old"}]));
-        let wanted: BTreeMap<&String, &Value> = tasks.iter().filter(|(id, _)| *id == "a").collect();
+        let desired: BTreeMap<&String, &Value> = tasks.iter().filter(|(id, _)| *id == "a").collect();
         let running = container("a", "running");
         for (containers, expected) in [
             (vec![running.clone(), container("old", "exited")], None),
@@ -199,7 +204,7 @@ mod tests {
             (vec![running.clone(), container("old", "running")], Some("should not")),
             (vec![running.clone(), container("stranger", "exited")], Some("nobody knows")),
         ] {
-            let outcome = containers_match(&containers, &tasks, &wanted);
+            let outcome = containers_match(&containers, &tasks, &desired);
             match expected {
                 None => assert_eq!(outcome, Ok(())),
                 Some(part) => assert!(outcome.clone().is_err_and(|error| error.contains(part)), "{outcome:?}"),

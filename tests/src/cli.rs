@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 /// No command takes longer, progress displays included.
-const COMMAND_LIMIT: Duration = Duration::from_secs(90);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A command line.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub struct Cli {
 
 /// What a command did.
 #[derive(Debug, Clone)]
-pub struct Done {
+pub struct CommandOutput {
     /// The command, for messages.
     pub command: String,
     /// Its exit code; -1 when a signal ended it.
@@ -63,17 +63,17 @@ impl Cli {
     }
 
     /// Runs a command on a node; its outcome is the caller's to judge.
-    pub async fn run(&self, node: &Node, args: &[&str]) -> Outcome<Done> {
+    pub async fn run(&self, node: &Node, args: &[&str]) -> Outcome<CommandOutput> {
         self.run_with(node, args, "").await
     }
 
     /// The same with something on standard input.
-    pub async fn run_with(&self, node: &Node, args: &[&str], stdin: &str) -> Outcome<Done> {
+    pub async fn run_with(&self, node: &Node, args: &[&str], stdin: &str) -> Outcome<CommandOutput> {
         self.run_at(&node.host(), args, stdin).await
     }
 
     /// The same at any address.
-    pub async fn run_at(&self, host: &str, args: &[&str], stdin: &str) -> Outcome<Done> {
+    pub async fn run_at(&self, host: &str, args: &[&str], stdin: &str) -> Outcome<CommandOutput> {
         use tokio::io::AsyncWriteExt;
         let mut all: Vec<OsString> = vec!["-H".into(), host.into()];
         all.extend(args.iter().map(OsString::from));
@@ -81,18 +81,18 @@ impl Cli {
         command.args(&all).env_remove("DOCKER_HOST").env_remove("DOCKER_CONTEXT").env("DOCKER_CONFIG", &self.config);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        let words = format!("{} {}", self.name(), args.join(" "));
-        let mut child = command.spawn().map_err(|error| format!("cannot start {words}: {error}"))?;
+        let command_line = format!("{} {}", self.name(), args.join(" "));
+        let mut child = command.spawn().map_err(|error| format!("cannot start {command_line}: {error}"))?;
         if let Some(mut pipe) = child.stdin.take() {
             // A command that does not read its input closes it.
             let _ = pipe.write_all(stdin.as_bytes()).await;
         }
-        let output = tokio::time::timeout(COMMAND_LIMIT, child.wait_with_output()).await;
+        let output = tokio::time::timeout(COMMAND_TIMEOUT, child.wait_with_output()).await;
         let output = output
-            .map_err(|_| format!("`{words}` took longer than {COMMAND_LIMIT:?}"))?
+            .map_err(|_| format!("`{command_line}` took longer than {COMMAND_TIMEOUT:?}"))?
             .map_err(|error| error.to_string())?;
-        Ok(Done {
-            command: words,
+        Ok(CommandOutput {
+            command: command_line,
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -101,24 +101,34 @@ impl Cli {
 
     /// Runs a command that must succeed; returns its standard output.
     pub async fn ok(&self, node: &Node, args: &[&str]) -> Outcome<String> {
-        let done = self.run(node, args).await?;
-        if done.code == 0 { Ok(done.stdout) } else { Err(done.report("it should succeed")) }
+        let output = self.run(node, args).await?;
+        if output.code == 0 { Ok(output.stdout) } else { Err(output.report("it should succeed")) }
     }
 
     /// Runs a command that must fail with this code, saying this.
-    pub async fn fails(&self, node: &Node, args: &[&str], code: i32, says: &str) -> Outcome<()> {
-        let done = self.run(node, args).await?;
-        if done.code != code {
-            return Err(done.report(&format!("its exit code should be {code}")));
+    pub async fn fails(&self, node: &Node, args: &[&str], code: i32, expected_error: &str) -> Outcome<()> {
+        let output = self.run(node, args).await?;
+        if output.code != code {
+            return Err(output.report(&format!("its exit code should be {code}")));
         }
-        if done.stderr.contains(says) { Ok(()) } else { Err(done.report(&format!("it should say {says:?}"))) }
+        if output.stderr.contains(expected_error) {
+            Ok(())
+        } else {
+            Err(output.report(&format!("it should say {expected_error:?}")))
+        }
     }
 
     /// Runs a command until its output satisfies a condition.
-    pub async fn until(&self, node: &Node, args: &[&str], what: &str, good: impl Fn(&str) -> bool) -> Outcome<String> {
-        wait::until(what, Duration::from_secs(60), || async {
+    pub async fn until(
+        &self,
+        node: &Node,
+        args: &[&str],
+        expectation: &str,
+        condition: impl Fn(&str) -> bool,
+    ) -> Outcome<String> {
+        wait::until(expectation, Duration::from_secs(60), || async {
             let output = self.ok(node, args).await?;
-            if good(&output) {
+            if condition(&output) {
                 Ok(output)
             } else {
                 Err(format!("`{} {}` prints:\n{output}", self.name(), args.join(" ")))
@@ -128,11 +138,14 @@ impl Cli {
     }
 }
 
-// === impl Done ===
+// === impl CommandOutput ===
 
-impl Done {
+impl CommandOutput {
     /// A message about it.
-    pub fn report(&self, what: &str) -> String {
-        format!("`{}`: {what}; its code is {}, and it says:\n{}{}", self.command, self.code, self.stdout, self.stderr)
+    pub fn report(&self, expectation: &str) -> String {
+        format!(
+            "`{}`: {expectation}; its code is {}, and it says:\n{}{}",
+            self.command, self.code, self.stdout, self.stderr
+        )
     }
 }

@@ -1,11 +1,11 @@
 //! A cluster of real processes with one shared Docker Engine.
 
 use crate::engine::{Bystander, Engine};
-use crate::engines::PrivateEngine;
-use crate::network::{Kind, Network};
+use crate::external_client::{self, ExternalClient};
+use crate::network::{Network, NetworkKind};
 use crate::node::{self, Node};
-use crate::visitor::{self, Visitor};
-use crate::{Api, ApiError, Outcome, wait};
+use crate::private_engine::PrivateEngine;
+use crate::{ApiClient, ApiError, Outcome, wait};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -14,19 +14,19 @@ use std::process::Command;
 use std::time::Duration;
 
 /// How long a cluster has until all its nodes are ready, or to agree on a leader again.
-pub const READY_LIMIT: Duration = Duration::from_secs(60);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a cluster is made of.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct ClusterOptions {
     /// Number of managers.
     pub managers: usize,
     /// Number of workers.
     pub workers: usize,
     /// Each node has a machine of its own, with an engine: what containers say to each other goes from one to another.
-    pub machines: bool,
+    pub private_engines: bool,
     /// How they reach each other.
-    pub network: Kind,
+    pub network: NetworkKind,
     /// Put the data directory of this node on a file system of its own, of so many bytes.
     pub small_disk: Option<(usize, u64)>,
     /// Whether its nodes run containers on the engine, or pretend to.
@@ -44,21 +44,21 @@ pub struct Cluster {
     /// The shared engine; none in an embedded cluster.
     pub engine: Option<Engine>,
     /// The engines of the nodes that have one each.
-    pub machines: Vec<PrivateEngine>,
+    pub private_engines: Vec<PrivateEngine>,
     /// Containers that are none of ours.
     pub bystanders: Vec<Bystander>,
     network: Network,
-    options: Options,
+    options: ClusterOptions,
     dir: Option<tempfile::TempDir>,
 }
 
-impl Default for Options {
+impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
             managers: 3,
             workers: 2,
-            machines: false,
-            network: Kind::Namespaces,
+            private_engines: false,
+            network: NetworkKind::Namespaces,
             small_disk: None,
             embedded: false,
             docker_host: None,
@@ -71,70 +71,72 @@ impl Default for Options {
 
 impl Cluster {
     /// Starts processes that are no swarm yet.
-    pub async fn processes(options: Options) -> Outcome<Self> {
+    pub async fn start_daemons(options: ClusterOptions) -> Outcome<Self> {
         let engine = match &options.docker_host {
-            _ if options.embedded || options.machines => None,
+            _ if options.embedded || options.private_engines => None,
             Some(host) => Some(Engine::at(host).await?.with_images().await?),
             None => Some(Engine::find().await?.with_images().await?),
         };
         let dir = tempfile::Builder::new().prefix("sl-").tempdir().map_err(|error| error.to_string())?;
         let count = options.managers + options.workers;
         // One more, who is no node.
-        let network = Network::new(options.network, count + usize::from(options.machines))?;
-        let (nodes, machines, bystanders) = (Vec::new(), Vec::new(), Vec::new());
-        let mut cluster = Self { nodes, engine, machines, bystanders, network, options, dir: Some(dir) };
+        let network = Network::new(options.network, count + usize::from(options.private_engines))?;
+        let (nodes, engines, bystanders) = (Vec::new(), Vec::new(), Vec::new());
+        let mut cluster =
+            Self { nodes, engine, private_engines: engines, bystanders, network, options, dir: Some(dir) };
         for index in 0..count {
-            let place = cluster.dir().join(format!("n{}", index + 1));
-            let node = Node::new(index, index < cluster.options.managers, cluster.network.address(index), place)?;
+            let node_dir = cluster.dir().join(format!("n{}", index + 1));
+            let node = Node::new(index, index < cluster.options.managers, cluster.network.address(index), node_dir)?;
             cluster.nodes.push(node);
         }
         if let Some((index, bytes)) = cluster.options.small_disk {
             mount_small_disk(&cluster.nodes[index], bytes)?;
         }
-        if cluster.options.machines {
-            let mut machines: Vec<_> =
+        if cluster.options.private_engines {
+            let mut engines: Vec<_> =
                 (0..count).map(|host| PrivateEngine::new(host, cluster.dir().join(format!("e{}", host + 1)))).collect();
-            futures::future::try_join_all(machines.iter_mut().map(|machine| machine.up(&cluster.network))).await?;
-            cluster.machines = machines;
+            futures::future::try_join_all(engines.iter_mut().map(|private_engine| private_engine.up(&cluster.network)))
+                .await?;
+            cluster.private_engines = engines;
         }
         for index in 0..count {
             cluster.spawn(index)?;
         }
         for node in &mut cluster.nodes {
-            node.answers().await?;
+            node.wait_responsive().await?;
         }
         Ok(cluster)
     }
 
     /// Starts a cluster and waits until all its nodes are ready.
-    pub async fn start(options: Options) -> Outcome<Self> {
-        let began = tokio::time::Instant::now();
-        let mut cluster = Self::processes(options).await?;
-        cluster.form().await?;
+    pub async fn start(options: ClusterOptions) -> Outcome<Self> {
+        let started = tokio::time::Instant::now();
+        let mut cluster = Self::start_daemons(options).await?;
+        cluster.init_and_join().await?;
         let engine = cluster.engine.clone();
         if let Some(engine) = engine {
             let tag = cluster.nodes[0].id.clone();
-            cluster.bystanders = engine.bystanders(&tag).await?;
+            cluster.bystanders = engine.start_bystanders(&tag).await?;
         }
         // Not on standard output: the bench prints figures for programs there.
         eprintln!(
             "    a cluster of {} managers and {} workers is ready after {:.1} s",
             cluster.options.managers,
             cluster.options.workers,
-            began.elapsed().as_secs_f64()
+            started.elapsed().as_secs_f64()
         );
         Ok(cluster)
     }
 
-    async fn form(&mut self) -> Outcome<()> {
+    async fn init_and_join(&mut self) -> Outcome<()> {
         self.nodes[0].init().await?;
         let (manager, worker) = self.tokens().await?;
-        let remote = self.nodes[0].remote();
+        let remote = self.nodes[0].control_addr();
         for node in &mut self.nodes[1..] {
             let token = if node.manager { &manager } else { &worker };
             node.join(&remote, token).await?;
         }
-        self.all_ready().await
+        self.wait_all_ready().await
     }
 
     /// The join tokens, for managers and workers.
@@ -148,8 +150,10 @@ impl Cluster {
 
     /// Starts a node's process (again); it is not waited for.
     pub fn spawn(&mut self, index: usize) -> Outcome<()> {
-        let (command, args) = match self.machines.get(index) {
-            Some(machine) => (machine.command(&self.binary())?, vec!["--docker-host".into(), machine.address()]),
+        let (command, args) = match self.private_engines.get(index) {
+            Some(private_engine) => {
+                (private_engine.command(&self.binary())?, vec!["--docker-host".into(), private_engine.address()])
+            }
             None => (self.network.command(index, &self.binary()), self.engine_args()),
         };
         self.nodes[index].start(command, &args)
@@ -173,46 +177,46 @@ impl Cluster {
     }
 
     /// Starts a daemon that is in no swarm, on an address of its own; it ends when it is dropped.
-    pub async fn stranger(&self) -> Outcome<Node> {
-        if self.options.network != Kind::Loopback {
+    pub async fn start_standalone_node(&self) -> Outcome<Node> {
+        if self.options.network != NetworkKind::Loopback {
             return Err("a namespace for it would have to be made first: use Kind::Loopback".into());
         }
-        let mut node = self.place(self.nodes.len(), "stranger")?;
-        self.start_at(&mut node)?;
-        node.answers().await?;
+        let mut node = self.new_node(self.nodes.len(), "stranger")?;
+        self.spawn_node(&mut node)?;
+        node.wait_responsive().await?;
         Ok(node)
     }
 
     /// A node that is not started, with the address of a host and directories of its own.
-    pub fn place(&self, host: usize, name: &str) -> Outcome<Node> {
+    pub fn new_node(&self, host: usize, name: &str) -> Outcome<Node> {
         Node::new(host, host < self.options.managers, self.network.address(host), self.dir().join(name))
     }
 
     /// Starts the daemon of such a node; it is not waited for.
-    pub fn start_at(&self, node: &mut Node) -> Outcome<()> {
+    pub fn spawn_node(&self, node: &mut Node) -> Outcome<()> {
         node.start(self.network.command(node.index, &self.binary()), &self.engine_args())
     }
 
     /// Starts a node's process again, and waits until its API answers.
     pub async fn restart(&mut self, index: usize) -> Outcome<()> {
         self.spawn(index)?;
-        self.nodes[index].answers().await
+        self.nodes[index].wait_responsive().await
     }
 
     /// Cuts the power of a node's machine.
     pub fn cut_power(&mut self, index: usize) {
-        self.machines[index].kill();
+        self.private_engines[index].kill();
     }
 
     /// Starts the machine of a node whose power was cut, and its daemon.
     pub async fn power_up(&mut self, index: usize) -> Outcome<()> {
-        self.machines[index].up(&self.network).await?;
+        self.private_engines[index].up(&self.network).await?;
         self.restart(index).await
     }
 
     /// Somebody outside, who asks the addresses in turn without a pause.
-    pub fn visitor(&self, addresses: Vec<SocketAddr>) -> Outcome<Visitor> {
-        Visitor::send(self.network.path(self.nodes.len()), addresses)
+    pub fn start_client(&self, addresses: Vec<SocketAddr>) -> Outcome<ExternalClient> {
+        ExternalClient::start(self.network.namespace_path(self.nodes.len()), addresses)
     }
 
     /// What the nodes are on, and who is outside.
@@ -221,23 +225,23 @@ impl Cluster {
     }
 
     /// The address of who is outside.
-    pub fn outside(&self) -> String {
+    pub fn external_address(&self) -> String {
         self.network.address(self.nodes.len())
     }
 
     /// What an address answers to somebody outside.
     pub async fn fetch(&self, address: SocketAddr, path: &str) -> Outcome<String> {
-        visitor::fetch(self.network.path(self.nodes.len()), address, path).await
+        external_client::fetch(self.network.namespace_path(self.nodes.len()), address, path).await
     }
 
     /// Pulls a node's cable.
-    pub fn cut(&self, index: usize) -> Outcome<()> {
-        self.network.cut(index)
+    pub fn disconnect(&self, index: usize) -> Outcome<()> {
+        self.network.disconnect(index)
     }
 
     /// Lets a node send but not receive.
-    pub fn deafen(&self, index: usize) -> Outcome<()> {
-        self.network.deafen(index)
+    pub fn block_inbound(&self, index: usize) -> Outcome<()> {
+        self.network.block_inbound(index)
     }
 
     /// Mends its network.
@@ -251,7 +255,7 @@ impl Cluster {
     }
 
     /// The APIs of the managers: any of them serves.
-    pub fn apis(&self) -> Vec<Api> {
+    pub fn apis(&self) -> Vec<ApiClient> {
         self.managers().iter().map(Node::api).collect()
     }
 
@@ -261,17 +265,17 @@ impl Cluster {
     }
 
     /// Waits until every node is ready and every manager reachable, as the first manager sees them.
-    pub async fn all_ready(&self) -> Outcome<()> {
-        wait::until("all nodes are ready", READY_LIMIT, || async {
-            let seen = self.nodes[0].nodes().await?;
+    pub async fn wait_all_ready(&self) -> Outcome<()> {
+        wait::until("all nodes are ready", READY_TIMEOUT, || async {
+            let listed = self.nodes[0].nodes().await?;
             for node in &self.nodes {
-                let of_it = seen
+                let entry = listed
                     .iter()
                     .find(|other| other["ID"] == node.id.as_str())
                     .ok_or_else(|| format!("{} is not listed", node.name()))?;
-                let reachable = !node.manager || of_it["ManagerStatus"]["Reachability"] == "reachable";
-                if of_it["Status"]["State"] != "ready" || !reachable {
-                    return Err(format!("{} is {} {}", node.name(), of_it["Status"], of_it["ManagerStatus"]));
+                let reachable = !node.manager || entry["ManagerStatus"]["Reachability"] == "reachable";
+                if entry["Status"]["State"] != "ready" || !reachable {
+                    return Err(format!("{} is {} {}", node.name(), entry["Status"], entry["ManagerStatus"]));
                 }
             }
             Ok(())
@@ -281,7 +285,7 @@ impl Cluster {
 
     /// Waits until the given managers name one and the same leader, and returns its place.
     pub async fn leader_among(&self, managers: &[usize]) -> Outcome<usize> {
-        wait::until("one leader", READY_LIMIT, || async {
+        wait::until("one leader", READY_TIMEOUT, || async {
             let mut agreed: Option<String> = None;
             for index in managers {
                 let leaders: Vec<String> = self.nodes[*index].nodes().await?.iter().filter_map(leader_id).collect();
@@ -293,12 +297,13 @@ impl Cluster {
                 }
             }
             let leader = agreed.unwrap_or_default();
-            let place = self.nodes.iter().position(|node| node.id == leader).ok_or("the leader is no node of ours")?;
+            let leader_index =
+                self.nodes.iter().position(|node| node.id == leader).ok_or("the leader is no node of ours")?;
             // A leader that others still name, but that is out of reach, is none.
-            if managers.contains(&place) {
-                Ok(place)
+            if managers.contains(&leader_index) {
+                Ok(leader_index)
             } else {
-                Err(format!("they still name {}", self.nodes[place].name()))
+                Err(format!("they still name {}", self.nodes[leader_index].name()))
             }
         })
         .await
@@ -311,9 +316,9 @@ impl Cluster {
     }
 
     /// Creates a replicated service of the test image, through the given manager; returns its id.
-    pub async fn create_service(&self, through: usize, name: &str, image: &str, replicas: u64) -> Outcome<String> {
+    pub async fn create_service(&self, via: usize, name: &str, image: &str, replicas: u64) -> Outcome<String> {
         let spec = service_spec(name, image, replicas);
-        let created = self.nodes[through].api().post("/services/create", &spec).await?;
+        let created = self.nodes[via].api().post("/services/create", &spec).await?;
         created["ID"].as_str().map(String::from).ok_or_else(|| format!("no id in {created}"))
     }
 
@@ -323,7 +328,7 @@ impl Cluster {
     }
 
     /// What the daemons said last, for a report; the files stay when the environment asks for it.
-    pub fn autopsy(&mut self) -> String {
+    pub fn failure_report(&mut self) -> String {
         let mut text = String::new();
         for node in &self.nodes {
             text.push_str(&format!("  {} ({}):\n{}\n", node.name(), node.id, node.log_tail(12)));
@@ -342,9 +347,9 @@ impl Cluster {
 
     /// Tells a story on this cluster and takes it down, however the story ends. The error of one that went wrong says what the
     /// cluster looked like then.
-    pub async fn tell(mut self, story: impl AsyncFnOnce(&mut Cluster) -> Outcome<()>) -> Outcome<()> {
-        let outcome = story(&mut self).await;
-        let outcome = outcome.map_err(|error| format!("{error}\n{}", self.autopsy()));
+    pub async fn run_scenario(mut self, scenario: impl AsyncFnOnce(&mut Cluster) -> Outcome<()>) -> Outcome<()> {
+        let outcome = scenario(&mut self).await;
+        let outcome = outcome.map_err(|error| format!("{error}\n{}", self.failure_report()));
         let cleaned = self.tear_down().await;
         outcome.and(cleaned)
     }
@@ -404,13 +409,13 @@ pub fn service_spec(name: &str, image: &str, replicas: u64) -> Value {
 }
 
 /// Changes a service's specification through any of the managers; retries while others change it too.
-pub async fn update_service(api: &Api, name: &str, change: impl Fn(&mut Value)) -> Result<(), ApiError> {
+pub async fn update_service(api: &ApiClient, name: &str, change: impl Fn(&mut Value)) -> Result<(), ApiError> {
     for _ in 0..20 {
         let service = api.get(&format!("/services/{name}")).await?;
         let mut spec = service["Spec"].clone();
         change(&mut spec);
         match api.post(&format!("/services/{name}/update?version={}", service["Version"]["Index"]), &spec).await {
-            Err(ApiError::Refused { message, .. }) if message.contains("out of sequence") => {}
+            Err(ApiError::Rejected { message, .. }) if message.contains("out of sequence") => {}
             outcome => return outcome.map(drop),
         }
     }
@@ -418,7 +423,7 @@ pub async fn update_service(api: &Api, name: &str, change: impl Fn(&mut Value)) 
 }
 
 /// Gives a service another image, and waits until all its tasks have it.
-pub async fn update_image(api: &Api, name: &str, image: &str, limit: Duration) -> Outcome<()> {
+pub async fn update_image(api: &ApiClient, name: &str, image: &str, limit: Duration) -> Outcome<()> {
     update_service(api, name, |spec| spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.into()).await?;
     wait::until("the update is over", limit, || async {
         let service = api.get(&format!("/services/{name}")).await?;
@@ -429,6 +434,6 @@ pub async fn update_image(api: &Api, name: &str, image: &str, limit: Duration) -
 }
 
 /// A line of a test's story.
-pub fn say(line: &str) {
+pub fn log_step(line: &str) {
     println!("    {line}");
 }

@@ -1,6 +1,6 @@
 //! The Docker Engine that all nodes of a test cluster share, seen from outside.
 
-use crate::http::{Api, encoded};
+use crate::http::{ApiClient, percent_encode};
 use crate::{Outcome, image};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// Names the engine to use; `cargo xtask` sets it.
 pub const ENV_DOCKER_HOST: &str = "SWARMLITE_TEST_DOCKER_HOST";
 /// Where an engine is looked for otherwise: the machine's own, then the one of `cargo xtask docker up`.
-const USUAL_PLACES: [&str; 2] = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];
+const DEFAULT_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];
 /// The label by which a container is its node's.
 pub const NODE_LABEL: &str = "com.docker.swarm.node.id";
 /// The label by which a container is its task's.
@@ -18,7 +18,7 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 #[derive(Debug, Clone)]
 pub struct Engine {
     /// Its API.
-    pub api: Api,
+    pub api: ApiClient,
     /// Its address, as the daemon's flag takes it.
     pub host: String,
 }
@@ -48,24 +48,24 @@ pub struct Bystander {
 impl Engine {
     /// The engine for tests; an error when none answers.
     pub async fn find() -> Outcome<Self> {
-        let named = std::env::var(ENV_DOCKER_HOST).or_else(|_| std::env::var("DOCKER_HOST")).ok();
-        let places =
-            named.map_or_else(|| USUAL_PLACES.map(|path| format!("unix://{path}")).to_vec(), |host| vec![host]);
-        for host in &places {
+        let configured = std::env::var(ENV_DOCKER_HOST).or_else(|_| std::env::var("DOCKER_HOST")).ok();
+        let candidates =
+            configured.map_or_else(|| DEFAULT_SOCKETS.map(|path| format!("unix://{path}")).to_vec(), |host| vec![host]);
+        for host in &candidates {
             if let Ok(engine) = Self::at(host).await {
                 return Ok(engine);
             }
         }
         Err(format!(
             "no Docker Engine at {}: run this through `cargo xtask`, or `cargo xtask docker up` first",
-            places.join(", ")
+            candidates.join(", ")
         ))
     }
 
     /// The engine at this address, `unix://…`; an error when it does not answer.
     pub async fn at(host: &str) -> Outcome<Self> {
         let socket = host.strip_prefix("unix://").ok_or_else(|| format!("{host} is no unix:// address"))?;
-        let api = Api::new(socket);
+        let api = ApiClient::new(socket);
         api.get("/_ping").await.map_err(|error| format!("no Docker Engine at {host}: {error}"))?;
         Ok(Self { api, host: host.to_string() })
     }
@@ -78,9 +78,9 @@ impl Engine {
 
     /// All containers, running or not, that carry this label (`KEY` or `KEY=VALUE`).
     pub async fn containers(&self, label: &str) -> Outcome<Vec<Container>> {
-        let filters = encoded(&json!({ "label": [label] }).to_string());
+        let filters = percent_encode(&json!({ "label": [label] }).to_string());
         let list = self.api.get(&format!("/containers/json?all=true&filters={filters}")).await?;
-        Ok(list.as_array().into_iter().flatten().map(Container::read).collect())
+        Ok(list.as_array().into_iter().flatten().map(Container::from_json).collect())
     }
 
     /// All containers of these nodes.
@@ -113,7 +113,7 @@ impl Engine {
     }
 
     /// Starts containers that are none of ours: a plain one that is named like a task's, and one of another swarm's node.
-    pub async fn bystanders(&self, tag: &str) -> Outcome<Vec<Bystander>> {
+    pub async fn start_bystanders(&self, tag: &str) -> Outcome<Vec<Bystander>> {
         let other_swarm = json!({ NODE_LABEL: "another-swarms-node-00000", TASK_LABEL: "another-swarms-task-00000", "com.docker.swarm.service.name": "web" });
         let mut bystanders = Vec::new();
         for (name, labels) in [(format!("web.1.{tag}"), json!({})), (format!("web.2.{tag}"), other_swarm)] {
@@ -121,26 +121,29 @@ impl Engine {
             let created = self.api.post(&format!("/containers/create?name={name}"), &create).await?;
             let id = created["Id"].as_str().unwrap_or_default().to_string();
             self.api.post(&format!("/containers/{id}/start"), &Value::Null).await?;
-            bystanders.push(self.bystander(&id).await?);
+            bystanders.push(self.inspect_bystander(&id).await?);
         }
         Ok(bystanders)
     }
 
-    async fn bystander(&self, id: &str) -> Outcome<Bystander> {
-        let seen = self.api.get(&format!("/containers/{id}/json")).await?;
-        if seen["State"]["Running"] != true {
-            return Err(format!("container {id}, which is none of ours, does not run any more: {}", seen["State"]));
+    async fn inspect_bystander(&self, id: &str) -> Outcome<Bystander> {
+        let inspected = self.api.get(&format!("/containers/{id}/json")).await?;
+        if inspected["State"]["Running"] != true {
+            return Err(format!(
+                "container {id}, which is none of ours, does not run any more: {}",
+                inspected["State"]
+            ));
         }
         Ok(Bystander {
             id: id.to_string(),
-            started_at: seen["State"]["StartedAt"].as_str().unwrap_or_default().to_string(),
+            started_at: inspected["State"]["StartedAt"].as_str().unwrap_or_default().to_string(),
         })
     }
 
     /// That they run, and were not restarted.
     pub async fn check_untouched(&self, bystanders: &[Bystander]) -> Outcome<()> {
         for bystander in bystanders {
-            let now = self.bystander(&bystander.id).await?;
+            let now = self.inspect_bystander(&bystander.id).await?;
             if now != *bystander {
                 return Err(format!("a container that is none of ours was restarted: {bystander:?} is now {now:?}"));
             }
@@ -150,15 +153,15 @@ impl Engine {
 
     /// When a container was started.
     pub async fn started_at(&self, id: &str) -> Outcome<String> {
-        let seen = self.api.get(&format!("/containers/{id}/json")).await?;
-        Ok(seen["State"]["StartedAt"].as_str().unwrap_or_default().to_string())
+        let inspected = self.api.get(&format!("/containers/{id}/json")).await?;
+        Ok(inspected["State"]["StartedAt"].as_str().unwrap_or_default().to_string())
     }
 }
 
 // === impl Container ===
 
 impl Container {
-    fn read(value: &Value) -> Self {
+    fn from_json(value: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
         let labels = value["Labels"].as_object().into_iter().flatten().map(|(key, value)| (key.clone(), text(value)));
         Self {

@@ -1,7 +1,7 @@
 //! A stream of writes that remembers what was acknowledged, so that it can be checked that none of it is lost.
 
 use crate::cluster::service_spec;
-use crate::{Api, ApiError, Outcome, image};
+use crate::{ApiClient, ApiError, Outcome, image};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,23 +11,23 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Pause of a writer between two writes: a stream, not a flood.
-const BETWEEN: Duration = Duration::from_millis(15);
+const WRITE_INTERVAL: Duration = Duration::from_millis(15);
 /// A writer's patience: it goes on to another manager when one is frozen.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// The label that a register is kept in.
-const REGISTER: &str = "register";
+const REGISTER_LABEL: &str = "register";
 
 /// Writers at work.
 pub struct Writers {
     stop: Arc<AtomicBool>,
-    handles: Vec<JoinHandle<Log>>,
+    handles: Vec<JoinHandle<WriterLog>>,
 }
 
 /// What is known of the writes of one writer, and what must therefore hold.
 #[derive(Debug, Default)]
-struct Log {
+struct WriterLog {
     /// Services that this writer created, each with its fate.
-    services: BTreeMap<String, Fate>,
+    services: BTreeMap<String, ExpectedState>,
     /// The register's name, its last acknowledged value, and the highest that was tried.
     register: Option<(String, u64, u64)>,
     /// When a write was acknowledged.
@@ -40,28 +40,29 @@ struct Log {
 
 /// What must be true of a service that a writer created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum ExpectedState {
     /// It was acknowledged: it must be there.
-    There,
+    Present,
     /// Its removal was acknowledged: it must not be there.
-    Gone,
+    Absent,
     /// Either.
     Unknown,
 }
 
 /// What all writers together saw.
 pub struct History {
-    logs: Vec<Log>,
+    logs: Vec<WriterLog>,
 }
 
 /// Starts so many writers that go round the given managers.
-pub fn write(managers: Vec<Api>, writers: usize) -> Writers {
-    let managers: Vec<Api> = managers.into_iter().map(|api| api.within(PATIENCE)).collect();
+pub fn start_writers(managers: Vec<ApiClient>, writers: usize) -> Writers {
+    let managers: Vec<ApiClient> = managers.into_iter().map(|api| api.with_timeout(REQUEST_TIMEOUT)).collect();
     let stop = Arc::new(AtomicBool::new(false));
     let handles = (0..writers)
         .map(|number| {
             tokio::spawn(
-                Writer { number, managers: managers.clone(), turn: number, log: Log::default() }.run(stop.clone()),
+                Writer { number, managers: managers.clone(), turn: number, log: WriterLog::default() }
+                    .run(stop.clone()),
             )
         })
         .collect();
@@ -70,9 +71,9 @@ pub fn write(managers: Vec<Api>, writers: usize) -> Writers {
 
 struct Writer {
     number: usize,
-    managers: Vec<Api>,
+    managers: Vec<ApiClient>,
     turn: usize,
-    log: Log,
+    log: WriterLog,
 }
 
 // === impl Writers ===
@@ -92,7 +93,7 @@ impl Writers {
 // === impl Writer ===
 
 impl Writer {
-    async fn run(mut self, stop: Arc<AtomicBool>) -> Log {
+    async fn run(mut self, stop: Arc<AtomicBool>) -> WriterLog {
         let mut count = 0u64;
         while !stop.load(Ordering::Relaxed) {
             count += 1;
@@ -101,25 +102,30 @@ impl Writer {
             match count % 4 {
                 0 => self.remove(&api).await,
                 1 | 3 => self.create(&api, count).await,
-                _ => self.advance(&api).await,
+                _ => self.increment_register(&api).await,
             }
-            tokio::time::sleep(BETWEEN).await;
+            tokio::time::sleep(WRITE_INTERVAL).await;
         }
         self.log
     }
 
-    async fn create(&mut self, api: &Api, count: u64) {
+    async fn create(&mut self, api: &ApiClient, count: u64) {
         let name = format!("history-{}-{count}", self.number);
         let outcome = api.post("/services/create", &service_spec(&name, image::WEB_1, 0)).await;
-        match self.judge(outcome) {
-            Some(true) => drop(self.log.services.insert(name, Fate::There)),
+        match self.record_outcome(outcome) {
+            Some(true) => drop(self.log.services.insert(name, ExpectedState::Present)),
             Some(false) => {}
-            None => drop(self.log.services.insert(name, Fate::Unknown)),
+            None => drop(self.log.services.insert(name, ExpectedState::Unknown)),
         }
     }
 
-    async fn remove(&mut self, api: &Api) {
-        let Some(name) = self.log.services.iter().find(|(_, fate)| **fate == Fate::There).map(|(name, _)| name.clone())
+    async fn remove(&mut self, api: &ApiClient) {
+        let Some(name) = self
+            .log
+            .services
+            .iter()
+            .find(|(_, expected)| **expected == ExpectedState::Present)
+            .map(|(name, _)| name.clone())
         else {
             return;
         };
@@ -127,49 +133,49 @@ impl Writer {
         if outcome.as_ref().is_err_and(ApiError::is_not_found) {
             self.log.violations.push(format!("{name} was acknowledged, and then not found"));
         }
-        let fate = match self.judge(outcome) {
-            Some(true) => Fate::Gone,
+        let expected = match self.record_outcome(outcome) {
+            Some(true) => ExpectedState::Absent,
             Some(false) => return,
-            None => Fate::Unknown,
+            None => ExpectedState::Unknown,
         };
-        self.log.services.insert(name, fate);
+        self.log.services.insert(name, expected);
     }
 
     /// Adds one to the register, which nobody else writes: what is read is never older than what was acknowledged.
-    async fn advance(&mut self, api: &Api) {
-        let Some((name, acknowledged, tried)) = self.log.register.clone() else {
+    async fn increment_register(&mut self, api: &ApiClient) {
+        let Some((name, acknowledged, attempted)) = self.log.register.clone() else {
             return self.create_register(api).await;
         };
         let Ok(service) = api.get(&format!("/services/{name}")).await else { return };
         let value = register_value(&service);
-        if value < acknowledged || value > tried {
+        if value < acknowledged || value > attempted {
             self.log
                 .violations
-                .push(format!("{name} reads {value}, with {acknowledged} acknowledged and {tried} tried"));
+                .push(format!("{name} reads {value}, with {acknowledged} acknowledged and {attempted} tried"));
         }
         let mut spec = service["Spec"].clone();
-        spec["Labels"][REGISTER] = Value::from((value + 1).to_string());
-        self.log.register = Some((name.clone(), acknowledged, tried.max(value + 1)));
+        spec["Labels"][REGISTER_LABEL] = Value::from((value + 1).to_string());
+        self.log.register = Some((name.clone(), acknowledged, attempted.max(value + 1)));
         let outcome =
             api.post(&format!("/services/{name}/update?version={}", service["Version"]["Index"]), &spec).await;
-        if self.judge(outcome) == Some(true) {
-            self.log.register = Some((name, value + 1, tried.max(value + 1)));
+        if self.record_outcome(outcome) == Some(true) {
+            self.log.register = Some((name, value + 1, attempted.max(value + 1)));
         }
     }
 
-    async fn create_register(&mut self, api: &Api) {
+    async fn create_register(&mut self, api: &ApiClient) {
         let name = format!("register-{}", self.number);
         let mut spec = service_spec(&name, image::WEB_1, 0);
-        spec["Labels"][REGISTER] = Value::from("0");
+        spec["Labels"][REGISTER_LABEL] = Value::from("0");
         let outcome = api.post("/services/create", &spec).await;
-        let exists = matches!(&outcome, Err(ApiError::Refused { status: 409, .. }));
-        if self.judge(outcome) == Some(true) || exists {
+        let exists = matches!(&outcome, Err(ApiError::Rejected { status: 409, .. }));
+        if self.record_outcome(outcome) == Some(true) || exists {
             self.log.register = Some((name, 0, 0));
         }
     }
 
     /// Whether a write happened; none when that is not known.
-    fn judge<T>(&mut self, outcome: Result<T, ApiError>) -> Option<bool> {
+    fn record_outcome<T>(&mut self, outcome: Result<T, ApiError>) -> Option<bool> {
         match outcome {
             Ok(_) => {
                 self.log.acks.push(Instant::now());
@@ -212,7 +218,7 @@ impl History {
     }
 
     /// Checks that the cluster, asked through this manager, has everything that was acknowledged.
-    pub async fn check(&self, api: &Api) -> Outcome<()> {
+    pub async fn check(&self, api: &ApiClient) -> Outcome<()> {
         let services = api.get("/services").await?;
         let present: BTreeMap<&str, &Value> = services
             .as_array()
@@ -220,33 +226,34 @@ impl History {
             .flatten()
             .filter_map(|service| Some((service["Spec"]["Name"].as_str()?, service)))
             .collect();
-        let mut broken = Vec::new();
+        let mut violations = Vec::new();
         for log in &self.logs {
-            broken.extend(log.violations.iter().cloned());
-            for (name, fate) in &log.services {
-                match (fate, present.contains_key(name.as_str())) {
-                    (Fate::There, false) => broken.push(format!("{name} was acknowledged and is lost")),
-                    (Fate::Gone, true) => broken.push(format!("{name} was removed, acknowledged, and is back")),
+            violations.extend(log.violations.iter().cloned());
+            for (name, expected) in &log.services {
+                match (expected, present.contains_key(name.as_str())) {
+                    (ExpectedState::Present, false) => violations.push(format!("{name} was acknowledged and is lost")),
+                    (ExpectedState::Absent, true) => {
+                        violations.push(format!("{name} was removed, acknowledged, and is back"))
+                    }
                     _ => {}
                 }
             }
-            if let Some((name, acknowledged, tried)) = &log.register {
+            if let Some((name, acknowledged, attempted)) = &log.register {
                 match present.get(name.as_str()).map(|service| register_value(service)) {
-                    Some(value) if (*acknowledged..=*tried).contains(&value) => {}
-                    value => {
-                        broken.push(format!("{name} is {value:?}, with {acknowledged} acknowledged and {tried} tried"))
-                    }
+                    Some(value) if (*acknowledged..=*attempted).contains(&value) => {}
+                    value => violations
+                        .push(format!("{name} is {value:?}, with {acknowledged} acknowledged and {attempted} tried")),
                 }
             }
         }
-        if broken.is_empty() {
+        if violations.is_empty() {
             Ok(())
         } else {
-            Err(format!("{} broken promises:\n  {}", broken.len(), broken.join("\n  ")))
+            Err(format!("{} broken promises:\n  {}", violations.len(), violations.join("\n  ")))
         }
     }
 }
 
 fn register_value(service: &Value) -> u64 {
-    service["Spec"]["Labels"][REGISTER].as_str().and_then(|value| value.parse().ok()).unwrap_or_default()
+    service["Spec"]["Labels"][REGISTER_LABEL].as_str().and_then(|value| value.parse().ok()).unwrap_or_default()
 }

@@ -11,22 +11,22 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 
 /// Longer than the daemon's own longest wait, so that it is the one who says what happened.
-const REQUEST_LIMIT: Duration = Duration::from_secs(45);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// For a web server on this machine.
-const FETCH_LIMIT: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An API on a Unix socket.
 #[derive(Debug, Clone)]
-pub struct Api {
+pub struct ApiClient {
     socket: PathBuf,
-    limit: Duration,
+    timeout: Duration,
 }
 
 /// A connection that is used for several requests.
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 /// A request that was not answered with success.
@@ -37,7 +37,7 @@ pub enum ApiError {
     /// The connection broke, or nothing came in time, after something was sent.
     Broken(String),
     /// The answer is an error.
-    Refused {
+    Rejected {
         /// HTTP status.
         status: u16,
         /// The server's words.
@@ -45,12 +45,12 @@ pub enum ApiError {
     },
 }
 
-// === impl Api ===
+// === impl ApiClient ===
 
-impl Api {
+impl ApiClient {
     /// The API at this socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: socket.into(), limit: REQUEST_LIMIT }
+        Self { socket: socket.into(), timeout: REQUEST_TIMEOUT }
     }
 
     /// Its address, as `docker -H` takes it.
@@ -59,8 +59,8 @@ impl Api {
     }
 
     /// The same with another patience for each request.
-    pub fn within(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub fn with_timeout(mut self, limit: Duration) -> Self {
+        self.timeout = limit;
         self
     }
 
@@ -73,13 +73,13 @@ impl Api {
     pub async fn connect(&self) -> Result<Connection, ApiError> {
         let unreachable =
             |error: &dyn fmt::Display| ApiError::Unreachable(format!("{}: {error}", self.socket.display()));
-        let connecting = tokio::time::timeout(self.limit, UnixStream::connect(&self.socket)).await;
-        let stream = connecting.map_err(|late| unreachable(&late))?.map_err(|error| unreachable(&error))?;
+        let connecting = tokio::time::timeout(self.timeout, UnixStream::connect(&self.socket)).await;
+        let stream = connecting.map_err(|elapsed| unreachable(&elapsed))?.map_err(|error| unreachable(&error))?;
         let (sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
         // It ends with its sender; what breaks it is told to whoever waits for an answer.
         tokio::spawn(connection);
-        Ok(Connection { sender, limit: self.limit })
+        Ok(Connection { sender, timeout: self.timeout })
     }
 
     /// One request on a connection of its own; the answer as it came.
@@ -130,11 +130,11 @@ impl Connection {
             let message = json(&bytes)["message"]
                 .as_str()
                 .map_or_else(|| String::from_utf8_lossy(&bytes).into_owned(), String::from);
-            Err(ApiError::Refused { status: status.as_u16(), message })
+            Err(ApiError::Rejected { status: status.as_u16(), message })
         };
-        match tokio::time::timeout(self.limit, exchange).await {
-            Ok(answer) => answer,
-            Err(_) => Err(broken(&format!("no answer within {:?}", self.limit))),
+        match tokio::time::timeout(self.timeout, exchange).await {
+            Ok(result) => result,
+            Err(_) => Err(broken(&format!("no answer within {:?}", self.timeout))),
         }
     }
 }
@@ -147,21 +147,21 @@ impl ApiError {
         match self {
             Self::Unreachable(_) => false,
             Self::Broken(_) => true,
-            Self::Refused { status, .. } => *status >= 500,
+            Self::Rejected { status, .. } => *status >= 500,
         }
     }
 
     /// Whether the server says that the object is not there.
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Self::Refused { status: 404, .. })
+        matches!(self, Self::Rejected { status: 404, .. })
     }
 }
 
 impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable(what) | Self::Broken(what) => f.write_str(what),
-            Self::Refused { status, message } => write!(f, "{status}: {message}"),
+            Self::Unreachable(reason) | Self::Broken(reason) => f.write_str(reason),
+            Self::Rejected { status, message } => write!(f, "{status}: {message}"),
         }
     }
 }
@@ -188,9 +188,9 @@ pub async fn fetch(address: &str) -> Result<String, String> {
         let body = String::from_utf8_lossy(&body).trim().to_string();
         if status.is_success() { Ok(body) } else { Err(failed(&format!("{status}: {body}"))) }
     };
-    match tokio::time::timeout(FETCH_LIMIT, exchange).await {
-        Ok(answer) => answer,
-        Err(_) => Err(failed(&format!("no answer within {FETCH_LIMIT:?}"))),
+    match tokio::time::timeout(FETCH_TIMEOUT, exchange).await {
+        Ok(result) => result,
+        Err(_) => Err(failed(&format!("no answer within {FETCH_TIMEOUT:?}"))),
     }
 }
 
@@ -203,9 +203,11 @@ pub fn json(bytes: &[u8]) -> Value {
 }
 
 /// A query's value: everything but letters, digits and `-_.` is percent-encoded.
-pub fn encoded(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
+pub fn percent_encode(text: &str) -> String {
+    let unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    text.bytes()
+        .map(|byte| if unreserved(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }
 
 #[cfg(test)]
@@ -213,23 +215,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_unknown() {
-        let refused = |status| ApiError::Refused { status, message: String::new() };
+    fn broken_connections_and_5xx_are_unknown_outcomes() {
+        let rejected = |status| ApiError::Rejected { status, message: String::new() };
         assert!(!ApiError::Unreachable(String::new()).is_unknown());
         assert!(ApiError::Broken(String::new()).is_unknown());
-        assert!(refused(503).is_unknown());
-        assert!(!refused(409).is_unknown());
-        assert!(refused(404).is_not_found());
+        assert!(rejected(503).is_unknown());
+        assert!(!rejected(409).is_unknown());
+        assert!(rejected(404).is_not_found());
     }
 
     #[test]
-    fn encoding() {
-        assert_eq!(encoded(r#"{"a":["b.c"]}"#), "%7B%22a%22%3A%5B%22b.c%22%5D%7D");
+    fn percent_encodes_json() {
+        assert_eq!(percent_encode(r#"{"a":["b.c"]}"#), "%7B%22a%22%3A%5B%22b.c%22%5D%7D");
     }
 
     #[tokio::test]
-    async fn nobody_there() {
-        let error = Api::new("/nonexistent/socket").get("/_ping").await.expect_err("nobody is there");
+    async fn missing_socket_is_unreachable() {
+        let error = ApiClient::new("/nonexistent/socket").get("/_ping").await.expect_err("nobody is there");
         assert!(matches!(error, ApiError::Unreachable(_)), "{error}");
     }
 }

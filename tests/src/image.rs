@@ -1,7 +1,7 @@
 //! The test images, made on the spot and offline: one static binary, compiled from `tests/image/web.rs`.
 
 use crate::Outcome;
-use crate::http::{Api, encoded};
+use crate::http::{ApiClient, percent_encode};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,13 +14,13 @@ pub const WEB_2: &str = "localhost/swarmlite-web:2";
 pub const LOAD: &str = "localhost/swarmlite-load:1";
 
 /// The program, and with it what the images are made from.
-const PROGRAM: &str = include_str!("../image/web.rs");
+const WEB_SOURCE: &str = include_str!("../image/web.rs");
 /// The label that says which program an image has: one that was made before the program changed is made again.
-const LABEL: &str = "com.swarmlite.test.program";
+const SOURCE_HASH_LABEL: &str = "com.swarmlite.test.program";
 
 /// Makes the images unless they are there.
-pub async fn ensure(engine: &Api) -> Outcome<()> {
-    if present(engine, WEB_1).await && present(engine, WEB_2).await {
+pub async fn ensure(engine: &ApiClient) -> Outcome<()> {
+    if is_current(engine, WEB_1).await && is_current(engine, WEB_2).await {
         return Ok(());
     }
     let layer = layer()?;
@@ -29,24 +29,24 @@ pub async fn ensure(engine: &Api) -> Outcome<()> {
             "ENTRYPOINT [\"/web\"]".to_string(),
             format!("ENV VERSION={version}"),
             "EXPOSE 80".to_string(),
-            format!("LABEL {LABEL}={}", program()),
+            format!("LABEL {SOURCE_HASH_LABEL}={}", source_hash()),
         ];
         import(engine, image, &changes, layer.clone()).await?;
-        if !present(engine, image).await {
+        if !is_current(engine, image).await {
             return Err(format!("the engine did not import {image}"));
         }
     }
     Ok(())
 }
 
-/// Makes the image with which networks are measured. `program` is what [`load_program`] has made.
-pub async fn put_load(engine: &Api, program: &Path) -> Outcome<()> {
+/// Makes the image with which networks are measured. `program` is what [`compile_load_program`] has made.
+pub async fn import_load(engine: &ApiClient, program: &Path) -> Outcome<()> {
     let directory = program.parent().ok_or("a program has a directory")?;
     import(engine, LOAD, &["ENTRYPOINT [\"/load\"]".to_string()], tar(directory)?).await
 }
 
 /// Makes an image of somebody else's program, as `/program`, with the libraries of this machine that it needs.
-pub async fn put_program(engine: &Api, image: &str, program: &Path) -> Outcome<()> {
+pub async fn import_program(engine: &ApiClient, image: &str, program: &Path) -> Outcome<()> {
     let scratch = tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
     let listed = Command::new("ldd").arg(program).output().map_err(|error| format!("cannot run ldd: {error}"))?;
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
@@ -60,28 +60,28 @@ pub async fn put_program(engine: &Api, image: &str, program: &Path) -> Outcome<(
 }
 
 /// Compiles the program that measures networks, into a directory where nothing else is.
-pub fn load_program(directory: &Path) -> Outcome<PathBuf> {
+pub fn compile_load_program(directory: &Path) -> Outcome<PathBuf> {
     let program = directory.join("load");
     compile("load.rs", &program).map(|()| program)
 }
 
-async fn import(engine: &Api, image: &str, changes: &[String], layer: Vec<u8>) -> Outcome<()> {
+async fn import(engine: &ApiClient, image: &str, changes: &[String], layer: Vec<u8>) -> Outcome<()> {
     let (repository, tag) = image.rsplit_once(':').unwrap_or((image, "latest"));
-    let mut path = format!("/images/create?fromSrc=-&repo={}&tag={tag}", encoded(repository));
+    let mut path = format!("/images/create?fromSrc=-&repo={}&tag={tag}", percent_encode(repository));
     for change in changes {
-        path.push_str(&format!("&changes={}", encoded(change)));
+        path.push_str(&format!("&changes={}", percent_encode(change)));
     }
     engine.raw("POST", &path, layer).await.map(drop).map_err(|error| format!("cannot import {image}: {error}"))
 }
 
-async fn present(engine: &Api, image: &str) -> bool {
+async fn is_current(engine: &ApiClient, image: &str) -> bool {
     let found = engine.get(&format!("/images/{image}/json")).await;
-    found.is_ok_and(|image| image["Config"]["Labels"][LABEL] == program().as_str())
+    found.is_ok_and(|image| image["Config"]["Labels"][SOURCE_HASH_LABEL] == source_hash().as_str())
 }
 
 /// A short name of the program's text (FNV-1a).
-fn program() -> String {
-    let hash = PROGRAM
+fn source_hash() -> String {
+    let hash = WEB_SOURCE
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));
     format!("{hash:016x}")

@@ -13,20 +13,20 @@ pub mod checks;
 pub mod cli;
 pub mod cluster;
 pub mod engine;
-pub mod engines;
+pub mod external_client;
 pub mod history;
 pub mod http;
 pub mod image;
 pub mod network;
 pub mod node;
+pub mod private_engine;
 pub mod programs;
-pub mod visitor;
 pub mod wait;
 
 pub use cli::Cli;
-pub use cluster::{Cluster, Options};
+pub use cluster::{Cluster, ClusterOptions};
 pub use engine::Engine;
-pub use http::{Api, ApiError};
+pub use http::{ApiClient, ApiError};
 pub use node::Node;
 
 /// What went wrong, in words; a test shows it and ends.

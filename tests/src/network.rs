@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// Which kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum NetworkKind {
     /// 127.0.x.y: no privileges needed, no faults possible.
     Loopback,
     /// Namespaces joined by a switch: needs root, and links can be cut.
@@ -20,7 +20,7 @@ pub enum Kind {
 /// The network of one cluster.
 #[derive(Debug)]
 pub struct Network {
-    kind: Kind,
+    kind: NetworkKind,
     /// Tells clusters at the same time apart: in the names of namespaces, and in the addresses' third byte.
     number: u8,
     hosts: usize,
@@ -30,9 +30,9 @@ pub struct Network {
 
 impl Network {
     /// Makes a network for so many hosts.
-    pub fn new(kind: Kind, hosts: usize) -> Outcome<Self> {
-        let network = Self { kind, number: free_number()?, hosts };
-        if kind == Kind::Namespaces {
+    pub fn new(kind: NetworkKind, hosts: usize) -> Outcome<Self> {
+        let network = Self { kind, number: allocate_number()?, hosts };
+        if kind == NetworkKind::Namespaces {
             network
                 .build()
                 .map_err(|error| format!("{error} (network namespaces need root and the `ip` command of iproute2)"))?;
@@ -61,16 +61,16 @@ impl Network {
     /// The address of a host.
     pub fn address(&self, host: usize) -> String {
         match self.kind {
-            Kind::Loopback => format!("127.1.{}.{}", self.number, host + 1),
-            Kind::Namespaces => format!("10.213.{}.{}", self.number, host + 1),
+            NetworkKind::Loopback => format!("127.1.{}.{}", self.number, host + 1),
+            NetworkKind::Namespaces => format!("10.213.{}.{}", self.number, host + 1),
         }
     }
 
     /// A command that runs on a host.
     pub fn command(&self, host: usize, program: &std::path::Path) -> Command {
         match self.kind {
-            Kind::Loopback => Command::new(program),
-            Kind::Namespaces => {
+            NetworkKind::Loopback => Command::new(program),
+            NetworkKind::Namespaces => {
                 let mut command = Command::new("nsenter");
                 command.arg(format!("--net=/run/netns/{}", self.namespace(host))).arg("--").arg(program);
                 command
@@ -79,20 +79,20 @@ impl Network {
     }
 
     /// Pulls a host's cable.
-    pub fn cut(&self, host: usize) -> Outcome<()> {
-        self.only_namespaces()?;
+    pub fn disconnect(&self, host: usize) -> Outcome<()> {
+        self.require_namespaces()?;
         ip(&["-n", &self.switch(), "link", "set", &port(host), "down"])
     }
 
     /// Lets a host send but not receive.
-    pub fn deafen(&self, host: usize) -> Outcome<()> {
-        self.only_namespaces()?;
+    pub fn block_inbound(&self, host: usize) -> Outcome<()> {
+        self.require_namespaces()?;
         self.firewall(host, "-A")
     }
 
-    /// Undoes [`Network::cut`] and [`Network::deafen`].
+    /// Undoes [`Network::disconnect`] and [`Network::block_inbound`].
     pub fn heal(&self, host: usize) -> Outcome<()> {
-        self.only_namespaces()?;
+        self.require_namespaces()?;
         // Not there unless the host was deafened.
         let _ = self.firewall(host, "-D");
         ip(&["-n", &self.switch(), "link", "set", &port(host), "up"])
@@ -103,12 +103,16 @@ impl Network {
         run(iptables.args(["-w", verb, "INPUT", "-i", "eth0", "-j", "DROP"]))
     }
 
-    fn only_namespaces(&self) -> Outcome<()> {
-        if self.kind == Kind::Namespaces { Ok(()) } else { Err("loopback cannot be cut: use Kind::Namespaces".into()) }
+    fn require_namespaces(&self) -> Outcome<()> {
+        if self.kind == NetworkKind::Namespaces {
+            Ok(())
+        } else {
+            Err("loopback cannot be cut: use Kind::Namespaces".into())
+        }
     }
 
     /// Where a host's network namespace has its name.
-    pub fn path(&self, host: usize) -> PathBuf {
+    pub fn namespace_path(&self, host: usize) -> PathBuf {
         Path::new("/run/netns").join(self.namespace(host))
     }
 
@@ -123,22 +127,22 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        if self.kind == Kind::Namespaces {
+        if self.kind == NetworkKind::Namespaces {
             for host in 0..self.hosts {
                 let _ = ip(&["netns", "del", &self.namespace(host)]);
             }
             let _ = ip(&["netns", "del", &self.switch()]);
         }
-        NUMBERS.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.number);
+        NUMBERS_IN_USE.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.number);
     }
 }
 
 /// Numbers of this program's clusters: they may start at the same time.
-static NUMBERS: Mutex<BTreeSet<u8>> = Mutex::new(BTreeSet::new());
+static NUMBERS_IN_USE: Mutex<BTreeSet<u8>> = Mutex::new(BTreeSet::new());
 
 /// Takes the first number whose namespaces and loopback addresses nobody uses.
-fn free_number() -> Outcome<u8> {
-    let mut numbers = NUMBERS.lock().unwrap_or_else(PoisonError::into_inner);
+fn allocate_number() -> Outcome<u8> {
+    let mut numbers = NUMBERS_IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
     let taken = |number: &u8| {
         std::path::Path::new(&format!("/run/netns/slt{number}-sw")).exists()
             || std::net::TcpListener::bind(SocketAddr::from(([127, 1, *number, 1], crate::node::CONTROL_PORT))).is_err()

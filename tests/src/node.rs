@@ -1,6 +1,6 @@
 //! One node: a `swarmlite daemon` process, its socket, its directory.
 
-use crate::http::Api;
+use crate::http::ApiClient;
 use crate::{Outcome, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -18,13 +18,13 @@ pub const ENV_BINARY: &str = "SWARMLITE_TEST_BINARY";
 /// Where nodes keep the files of their tasks, each in a directory that is called by its id.
 pub const RUN_DIR: &str = "/run/swarmlite";
 /// How long a daemon has until its API answers.
-const START_LIMIT: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a daemon has to stop in good order.
-const STOP_LIMIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node has to become an active member.
-const JOIN_LIMIT: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// For questions whose answer is no use later.
-const LOOK_LIMIT: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node of a test cluster.
 #[derive(Debug)]
@@ -63,13 +63,13 @@ impl Node {
     }
 
     /// Its API.
-    pub fn api(&self) -> Api {
-        Api::new(self.socket())
+    pub fn api(&self) -> ApiClient {
+        ApiClient::new(self.socket())
     }
 
     /// Its API, for a quick look.
-    pub fn look(&self) -> Api {
-        self.api().within(LOOK_LIMIT)
+    pub fn poll_api(&self) -> ApiClient {
+        self.api().with_timeout(POLL_TIMEOUT)
     }
 
     /// Its API's socket.
@@ -97,12 +97,12 @@ impl Node {
     }
 
     /// One of its ports, as others reach it.
-    pub fn at(&self, port: u16) -> SocketAddr {
+    pub fn socket_addr(&self, port: u16) -> SocketAddr {
         SocketAddr::new(self.address.parse().expect("an address"), port)
     }
 
     /// Its control address.
-    pub fn remote(&self) -> String {
+    pub fn control_addr(&self) -> String {
         format!("{}:{CONTROL_PORT}", self.address)
     }
 
@@ -113,7 +113,14 @@ impl Node {
         let (log, errors) = (open()?, open()?);
         command
             .arg("daemon")
-            .args(["--listen-addr", &self.remote(), "--advertise-addr", &self.address, "--hostname", &self.name()])
+            .args([
+                "--listen-addr",
+                &self.control_addr(),
+                "--advertise-addr",
+                &self.address,
+                "--hostname",
+                &self.name(),
+            ])
             .arg("--data-dir")
             .arg(self.data_dir())
             .arg("--socket")
@@ -128,9 +135,9 @@ impl Node {
     }
 
     /// Waits until its API answers; fails at once when the process ended.
-    pub async fn answers(&mut self) -> Outcome<()> {
-        let (api, name) = (self.look(), self.name());
-        let deadline = tokio::time::Instant::now() + START_LIMIT;
+    pub async fn wait_responsive(&mut self) -> Outcome<()> {
+        let (api, name) = (self.poll_api(), self.name());
+        let deadline = tokio::time::Instant::now() + START_TIMEOUT;
         loop {
             let Err(error) = api.get("/_ping").await else { return Ok(()) };
             if let Some(status) = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten()) {
@@ -145,28 +152,28 @@ impl Node {
 
     /// Makes it the first manager of a swarm.
     pub async fn init(&mut self) -> Outcome<()> {
-        let request = json!({ "ListenAddr": self.remote(), "AdvertiseAddr": self.remote() });
+        let request = json!({ "ListenAddr": self.control_addr(), "AdvertiseAddr": self.control_addr() });
         self.api()
             .post("/swarm/init", &request)
             .await
             .map_err(|error| format!("{} cannot init: {error}", self.name()))?;
-        self.member().await
+        self.wait_active().await
     }
 
     /// Makes it join.
     pub async fn join(&mut self, remote: &str, token: &str) -> Outcome<()> {
-        let request = json!({ "ListenAddr": self.remote(), "AdvertiseAddr": self.remote(), "RemoteAddrs": [remote], "JoinToken": token });
+        let request = json!({ "ListenAddr": self.control_addr(), "AdvertiseAddr": self.control_addr(), "RemoteAddrs": [remote], "JoinToken": token });
         self.api()
             .post("/swarm/join", &request)
             .await
             .map_err(|error| format!("{} cannot join: {error}", self.name()))?;
-        self.member().await
+        self.wait_active().await
     }
 
     /// Waits until it is an active member, and learns its id.
-    pub async fn member(&mut self) -> Outcome<()> {
-        let (api, name) = (self.look(), self.name());
-        self.id = wait::until(&format!("{name} is a member"), JOIN_LIMIT, || async {
+    pub async fn wait_active(&mut self) -> Outcome<()> {
+        let (api, name) = (self.poll_api(), self.name());
+        self.id = wait::until(&format!("{name} is a member"), JOIN_TIMEOUT, || async {
             let info = api.get("/info").await?;
             match (info["Swarm"]["LocalNodeState"].as_str(), info["Swarm"]["NodeID"].as_str()) {
                 (Some("active"), Some(id)) if !id.is_empty() => Ok(id.to_string()),
@@ -179,7 +186,7 @@ impl Node {
 
     /// The nodes as it sees them.
     pub async fn nodes(&self) -> Outcome<Vec<Value>> {
-        match self.look().get("/nodes").await? {
+        match self.poll_api().get("/nodes").await? {
             Value::Array(nodes) => Ok(nodes),
             other => Err(format!("/nodes is {other}")),
         }
@@ -189,10 +196,15 @@ impl Node {
     pub fn pid(&self) -> Option<u32> {
         let started = self.child.as_ref().map(Child::id)?;
         // Who enters a machine stays outside, and waits for the process that is there.
-        let is_outside = std::fs::read_to_string(format!("/proc/{started}/comm")).is_ok_and(|n| n.trim() == "nsenter");
-        let inside = std::fs::read_to_string(format!("/proc/{started}/task/{started}/children")).unwrap_or_default();
+        let is_nsenter = std::fs::read_to_string(format!("/proc/{started}/comm")).is_ok_and(|n| n.trim() == "nsenter");
+        let children = std::fs::read_to_string(format!("/proc/{started}/task/{started}/children")).unwrap_or_default();
         Some(
-            inside.split_whitespace().next().filter(|_| is_outside).and_then(|pid| pid.parse().ok()).unwrap_or(started),
+            children
+                .split_whitespace()
+                .next()
+                .filter(|_| is_nsenter)
+                .and_then(|pid| pid.parse().ok())
+                .unwrap_or(started),
         )
     }
 
@@ -218,7 +230,7 @@ impl Node {
         self.signal(Signal::TERM)?;
         let name = self.name();
         let Some(mut child) = self.child.take() else { return Ok(()) };
-        let ended = wait::until_now(&format!("{name} stops"), STOP_LIMIT, || match child.try_wait() {
+        let ended = wait::until_sync(&format!("{name} stops"), STOP_TIMEOUT, || match child.try_wait() {
             Ok(Some(status)) => Ok(status),
             _ => Err("it is still there".into()),
         })

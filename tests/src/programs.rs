@@ -2,7 +2,7 @@
 //! installed on the machine.
 
 use crate::Outcome;
-use crate::cluster::say;
+use crate::cluster::log_step;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -33,22 +33,22 @@ pub fn from_debian(package: &str) -> Outcome<PathBuf> {
 }
 
 /// What is there whole is not fetched again.
-fn fetch(what: &str, get: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
+fn fetch(name: &str, download: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
     let test = std::env::current_exe().map_err(|error| error.to_string())?;
     // target/debug/deps/conformance-…, or target/debug/swarmlite-ansible
     let build = test.ancestors().find(|dir| dir.ends_with("debug") || dir.ends_with("release"));
     let target = build.and_then(Path::parent).ok_or("the test is in no build directory")?;
-    let dir = target.join("programs").join(what);
+    let dir = target.join("programs").join(name);
     if dir.is_dir() {
         return Ok(dir);
     }
-    say(&format!("fetching {what}"));
-    let failed = |error: String| format!("this test needs {what}, and the machine a way to it: {error}");
-    let above = dir.parent().ok_or("a directory has one above it")?;
-    std::fs::create_dir_all(above).map_err(|error| failed(error.to_string()))?;
-    let part = tempfile::tempdir_in(above).map_err(|error| failed(error.to_string()))?;
-    get(part.path()).map_err(failed)?;
-    match std::fs::rename(part.keep(), &dir) {
+    log_step(&format!("fetching {name}"));
+    let failed = |error: String| format!("this test needs {name}, and the machine a way to it: {error}");
+    let parent = dir.parent().ok_or("a directory has one above it")?;
+    std::fs::create_dir_all(parent).map_err(|error| failed(error.to_string()))?;
+    let partial = tempfile::tempdir_in(parent).map_err(|error| failed(error.to_string()))?;
+    download(partial.path()).map_err(failed)?;
+    match std::fs::rename(partial.keep(), &dir) {
         // Another test was quicker.
         Err(_) if dir.is_dir() => Ok(dir),
         moved => moved.map(|()| dir).map_err(|error| failed(error.to_string())),
@@ -65,22 +65,22 @@ fn run(command: &mut Command) -> Outcome<()> {
 }
 
 /// A program that runs until it is dropped.
-pub struct Running {
+pub struct BackgroundProcess {
     name: String,
     log: PathBuf,
     child: std::process::Child,
 }
 
-// === impl Running ===
+// === impl BackgroundProcess ===
 
-impl Running {
+impl BackgroundProcess {
     /// Starts it in a directory, where its output goes to a file with its name.
-    pub fn start(name: &str, dir: &Path, command: &mut Command) -> Outcome<Running> {
+    pub fn start(name: &str, dir: &Path, command: &mut Command) -> Outcome<BackgroundProcess> {
         let log = dir.join(format!("{name}.log"));
         let open = || std::fs::File::options().create(true).append(true).open(&log).map_err(|error| error.to_string());
         command.current_dir(dir).stdin(Stdio::null()).stdout(open()?).stderr(open()?);
         let child = command.spawn().map_err(|error| format!("cannot start {name}: {error}"))?;
-        Ok(Running { name: name.into(), log, child })
+        Ok(BackgroundProcess { name: name.into(), log, child })
     }
 
     /// Its process.
@@ -89,14 +89,14 @@ impl Running {
     }
 
     /// What it said last, for a report.
-    pub fn said(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         format!("{} said last:\n{}", self.name, lines[lines.len().saturating_sub(15)..].join("\n"))
     }
 }
 
-impl Drop for Running {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         let _ = self.child.kill().and_then(|()| self.child.wait());
     }

@@ -5,29 +5,29 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often a condition is looked at.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Asks until the answer is there; says what was missing when it does not come within `limit`.
-pub async fn until<T, F>(what: &str, limit: Duration, mut ask: impl FnMut() -> F) -> Outcome<T>
+pub async fn until<T, F>(condition: &str, limit: Duration, mut check: impl FnMut() -> F) -> Outcome<T>
 where
     F: Future<Output = Outcome<T>>,
 {
     let deadline = Instant::now() + limit;
     loop {
-        let missing = match ask().await {
-            Ok(answer) => return Ok(answer),
-            Err(missing) => missing,
+        let last_error = match check().await {
+            Ok(value) => return Ok(value),
+            Err(last_error) => last_error,
         };
         if Instant::now() >= deadline {
-            return Err(format!("{what}: not within {:.0} s: {missing}", limit.as_secs_f64()));
+            return Err(format!("{condition}: not within {:.0} s: {last_error}", limit.as_secs_f64()));
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The same for something that needs no waiting itself.
-pub async fn until_now<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Outcome<T>) -> Outcome<T> {
-    until(what, limit, || std::future::ready(ask())).await
+pub async fn until_sync<T>(condition: &str, limit: Duration, mut check: impl FnMut() -> Outcome<T>) -> Outcome<T> {
+    until(condition, limit, || std::future::ready(check())).await
 }
 
 #[cfg(test)]
@@ -35,14 +35,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_comes_or_it_says_what_is_missing() {
-        let mut asked = 0;
-        let third = until_now("third", Duration::from_secs(1), || {
-            asked += 1;
-            if asked == 3 { Ok(asked) } else { Err(format!("only {asked}")) }
+    async fn returns_value_or_last_error() {
+        let mut calls = 0;
+        let third = until_sync("third", Duration::from_secs(1), || {
+            calls += 1;
+            if calls == 3 { Ok(calls) } else { Err(format!("only {calls}")) }
         });
         assert_eq!(third.await, Ok(3));
-        let never: Outcome<()> = until_now("never", Duration::from_secs(1), || Err("nothing".into())).await;
+        let never: Outcome<()> = until_sync("never", Duration::from_secs(1), || Err("nothing".into())).await;
         assert_eq!(never, Err("never: not within 1 s: nothing".into()));
     }
 }

@@ -1,5 +1,5 @@
 //! Chaos: three managers and two workers as real processes, a real Docker Engine, and a fault under a stream of writes.
-//! Every test ends with the same question, [`checks::all_is_well`].
+//! Every test ends with the same question, [`checks::verify_cluster`].
 
 #![allow(clippy::disallowed_methods)] // the real machine
 
@@ -16,12 +16,12 @@ use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use swarmlite_tests::checks::{all_is_well, replicas_run, running_containers};
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::engines::PrivateEngine;
+use swarmlite_tests::checks::{running_containers, verify_cluster, wait_replicas};
+use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::history::{self, Writers};
-use swarmlite_tests::network::{Kind, Network};
-use swarmlite_tests::{Cluster, Options, Outcome, image, wait};
+use swarmlite_tests::network::{Network, NetworkKind};
+use swarmlite_tests::private_engine::PrivateEngine;
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 use tokio::time::Instant;
 
 /// Writers at a time.
@@ -29,48 +29,48 @@ const WRITERS: usize = 4;
 /// Replicas of the service that must come through.
 const REPLICAS: usize = 6;
 /// For replicas to run, on a machine that other tests use as well.
-const RUN_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// What nobody should have to wait longer for, whatever dies: a build without optimisation on a busy machine.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// For a condition that follows from another one at once.
-const SOON: Duration = Duration::from_secs(30);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster with a service that runs, and writers at work.
-struct Scene {
+struct ChaosRun {
     cluster: Cluster,
     writers: Option<Writers>,
     /// Since when things go wrong.
-    disturbed: Instant,
+    faults_started: Instant,
     /// The longest time in which no write is acknowledged.
     pause_max: Option<Duration>,
 }
 
 /// Sets the scene, lets the story happen, ends the writing, checks everything, and cleans up.
-async fn play(options: Options, story: impl AsyncFnOnce(&mut Scene) -> Outcome<()>) -> Outcome<()> {
-    let mut scene = Scene::set(options).await?;
-    let outcome = match story(&mut scene).await {
-        Ok(()) => scene.finish().await,
+async fn run_chaos(options: ClusterOptions, scenario: impl AsyncFnOnce(&mut ChaosRun) -> Outcome<()>) -> Outcome<()> {
+    let mut run = ChaosRun::start(options).await?;
+    let outcome = match scenario(&mut run).await {
+        Ok(()) => run.finish().await,
         Err(error) => Err(error),
     };
-    let outcome = outcome.map_err(|error| format!("{error}\n{}", scene.cluster.autopsy()));
-    let cleaned = scene.cluster.tear_down().await;
+    let outcome = outcome.map_err(|error| format!("{error}\n{}", run.cluster.failure_report()));
+    let cleaned = run.cluster.tear_down().await;
     outcome.and(cleaned)
 }
 
-impl Scene {
-    async fn set(options: Options) -> Outcome<Self> {
+impl ChaosRun {
+    async fn start(options: ClusterOptions) -> Outcome<Self> {
         let cluster = Cluster::start(options).await?;
         cluster.create_service(0, "web", image::WEB_1, REPLICAS as u64).await?;
-        replicas_run(&cluster, 0, "web", REPLICAS, RUN_LIMIT).await?;
-        let writers = Some(history::write(cluster.apis(), WRITERS));
-        let mut scene = Self { cluster, writers, disturbed: Instant::now(), pause_max: None };
-        scene.writes_for(Duration::from_secs(2)).await;
-        scene.disturbed = Instant::now();
-        Ok(scene)
+        wait_replicas(&cluster, 0, "web", REPLICAS, START_TIMEOUT).await?;
+        let writers = Some(history::start_writers(cluster.apis(), WRITERS));
+        let mut run = Self { cluster, writers, faults_started: Instant::now(), pause_max: None };
+        run.let_writers_run(Duration::from_secs(2)).await;
+        run.faults_started = Instant::now();
+        Ok(run)
     }
 
     /// Lets the writers write: it is they who need the time.
-    async fn writes_for(&self, time: Duration) {
+    async fn let_writers_run(&self, time: Duration) {
         tokio::time::sleep(time).await;
     }
 
@@ -79,20 +79,20 @@ impl Scene {
         if history.acknowledged() == 0 {
             return Err("no write was acknowledged: this proves nothing".into());
         }
-        if history.first_ack_after(self.disturbed).is_none() {
+        if history.first_ack_after(self.faults_started).is_none() {
             return Err("no write was acknowledged after the fault".into());
         }
-        let pause = history.longest_pause(self.disturbed);
-        say(&format!("writes paused for {:.2} s at the longest", pause.as_secs_f64()));
+        let pause = history.longest_pause(self.faults_started);
+        log_step(&format!("writes paused for {:.2} s at the longest", pause.as_secs_f64()));
         if let Some(max) = self.pause_max.filter(|max| pause > *max) {
             return Err(format!("writes paused for {pause:?}, more than {max:?}"));
         }
-        all_is_well(&self.cluster, &history).await
+        verify_cluster(&self.cluster, &history).await
     }
 }
 
 /// That the same containers run as before, not restarted.
-fn same_containers(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Outcome<()> {
+fn check_same_containers(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Outcome<()> {
     if before == after {
         Ok(())
     } else {
@@ -100,26 +100,26 @@ fn same_containers(before: &BTreeMap<String, String>, after: &BTreeMap<String, S
     }
 }
 
-fn others(leader: usize) -> Vec<usize> {
+fn other_managers(leader: usize) -> Vec<usize> {
     (0..3).filter(|index| *index != leader).collect()
 }
 
 // Promise: chaos-leader-killed, bench-1, bench-4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_the_leader_under_writes() -> Outcome<()> {
-    play(Options::default(), async |scene| {
-        let before = running_containers(&scene.cluster).await?;
+async fn leader_crash_loses_no_writes() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
+        let before = running_containers(&run.cluster).await?;
         for round in 1..=2 {
-            let leader = scene.cluster.leader().await?;
-            say(&format!("round {round}: kill -9 {}", scene.cluster.nodes[leader].name()));
-            scene.cluster.nodes[leader].kill()?;
-            scene.cluster.leader_among(&others(leader)).await?;
-            scene.writes_for(Duration::from_secs(2)).await;
-            scene.cluster.restart(leader).await?;
-            scene.cluster.all_ready().await?;
+            let leader = run.cluster.leader().await?;
+            log_step(&format!("round {round}: kill -9 {}", run.cluster.nodes[leader].name()));
+            run.cluster.nodes[leader].kill()?;
+            run.cluster.leader_among(&other_managers(leader)).await?;
+            run.let_writers_run(Duration::from_secs(2)).await;
+            run.cluster.restart(leader).await?;
+            run.cluster.wait_all_ready().await?;
         }
-        same_containers(&before, &running_containers(&scene.cluster).await?)?;
-        scene.pause_max = Some(PAUSE_MAX);
+        check_same_containers(&before, &running_containers(&run.cluster).await?)?;
+        run.pause_max = Some(PAUSE_MAX);
         Ok(())
     })
     .await
@@ -127,18 +127,18 @@ async fn kill_the_leader_under_writes() -> Outcome<()> {
 
 // Promise: chaos-leader-killed, bench-2, bench-4
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stop_the_leader_in_good_order() -> Outcome<()> {
-    play(Options::default(), async |scene| {
-        let before = running_containers(&scene.cluster).await?;
-        let leader = scene.cluster.leader().await?;
-        say(&format!("SIGTERM {}", scene.cluster.nodes[leader].name()));
-        scene.cluster.nodes[leader].terminate().await?;
-        scene.cluster.leader_among(&others(leader)).await?;
-        scene.writes_for(Duration::from_secs(1)).await;
-        scene.cluster.restart(leader).await?;
-        scene.cluster.all_ready().await?;
-        same_containers(&before, &running_containers(&scene.cluster).await?)?;
-        scene.pause_max = Some(PAUSE_MAX);
+async fn leader_shutdown_loses_no_writes() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
+        let before = running_containers(&run.cluster).await?;
+        let leader = run.cluster.leader().await?;
+        log_step(&format!("SIGTERM {}", run.cluster.nodes[leader].name()));
+        run.cluster.nodes[leader].terminate().await?;
+        run.cluster.leader_among(&other_managers(leader)).await?;
+        run.let_writers_run(Duration::from_secs(1)).await;
+        run.cluster.restart(leader).await?;
+        run.cluster.wait_all_ready().await?;
+        check_same_containers(&before, &running_containers(&run.cluster).await?)?;
+        run.pause_max = Some(PAUSE_MAX);
         Ok(())
     })
     .await
@@ -146,27 +146,27 @@ async fn stop_the_leader_in_good_order() -> Outcome<()> {
 
 // Promise: chaos-worker-killed, bench-3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_a_worker_with_its_containers() -> Outcome<()> {
-    play(Options::default(), async |scene| {
+async fn worker_failure_reschedules_its_tasks() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
         let worker = 3;
-        let id = scene.cluster.nodes[worker].id.clone();
-        scene.cluster.nodes[worker].kill()?;
-        let engine = scene.cluster.engine.clone().ok_or("no engine")?;
+        let id = run.cluster.nodes[worker].id.clone();
+        run.cluster.nodes[worker].kill()?;
+        let engine = run.cluster.engine.clone().ok_or("no engine")?;
         let killed = engine.kill_containers_of(&id).await?;
         if killed == 0 {
             return Err("the worker had no containers: this proves nothing".into());
         }
-        say(&format!("killed {} and its {killed} containers", scene.cluster.nodes[worker].name()));
-        wait::until("its replicas run elsewhere", RUN_LIMIT, || async {
-            let mut elsewhere = scene.cluster.ids();
+        log_step(&format!("killed {} and its {killed} containers", run.cluster.nodes[worker].name()));
+        wait::until("its replicas run elsewhere", START_TIMEOUT, || async {
+            let mut elsewhere = run.cluster.ids();
             elsewhere.retain(|other| *other != id);
             let running =
                 engine.containers_of(&elsewhere).await?.iter().filter(|container| container.state == "running").count();
             if running == REPLICAS { Ok(()) } else { Err(format!("{running} containers run")) }
         })
         .await?;
-        say(&format!("its replicas run elsewhere after {:.1} s", scene.disturbed.elapsed().as_secs_f64()));
-        scene.cluster.restart(worker).await?;
+        log_step(&format!("its replicas run elsewhere after {:.1} s", run.faults_started.elapsed().as_secs_f64()));
+        run.cluster.restart(worker).await?;
         Ok(())
     })
     .await
@@ -174,13 +174,13 @@ async fn kill_a_worker_with_its_containers() -> Outcome<()> {
 
 // Promise: chaos-worker-back
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_a_worker_that_comes_back_to_containers_it_should_not_run() -> Outcome<()> {
-    play(Options::default(), async |scene| {
+async fn returning_worker_stops_replaced_containers() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
         let worker = 4;
-        say("kill -9 worker5, whose containers go on running, until others have taken over");
-        scene.cluster.nodes[worker].kill()?;
-        replicas_run_elsewhere(&scene.cluster, worker).await?;
-        scene.cluster.restart(worker).await?;
+        log_step("kill -9 worker5, whose containers go on running, until others have taken over");
+        run.cluster.nodes[worker].kill()?;
+        replicas_run_elsewhere(&run.cluster, worker).await?;
+        run.cluster.restart(worker).await?;
         Ok(())
     })
     .await
@@ -190,7 +190,7 @@ async fn replicas_run_elsewhere(cluster: &Cluster, worker: usize) -> Outcome<()>
     let engine = cluster.engine.clone().ok_or("no engine")?;
     let mut elsewhere = cluster.ids();
     elsewhere.remove(worker);
-    wait::until("all replicas run on the other nodes", RUN_LIMIT, || async {
+    wait::until("all replicas run on the other nodes", START_TIMEOUT, || async {
         let running =
             engine.containers_of(&elsewhere).await?.iter().filter(|container| container.state == "running").count();
         if running == REPLICAS { Ok(()) } else { Err(format!("{running} containers run there")) }
@@ -200,15 +200,15 @@ async fn replicas_run_elsewhere(cluster: &Cluster, worker: usize) -> Outcome<()>
 
 // Promise: chaos-pause
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pause_the_leader_and_let_it_go_on() -> Outcome<()> {
-    play(Options::default(), async |scene| {
-        let leader = scene.cluster.leader().await?;
-        say(&format!("SIGSTOP {}", scene.cluster.nodes[leader].name()));
-        scene.cluster.signal(leader, Signal::STOP)?;
-        scene.cluster.leader_among(&others(leader)).await?;
-        scene.writes_for(Duration::from_secs(3)).await;
-        scene.cluster.signal(leader, Signal::CONT)?;
-        scene.cluster.all_ready().await?;
+async fn paused_leader_is_replaced_and_rejoins() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
+        let leader = run.cluster.leader().await?;
+        log_step(&format!("SIGSTOP {}", run.cluster.nodes[leader].name()));
+        run.cluster.signal(leader, Signal::STOP)?;
+        run.cluster.leader_among(&other_managers(leader)).await?;
+        run.let_writers_run(Duration::from_secs(3)).await;
+        run.cluster.signal(leader, Signal::CONT)?;
+        run.cluster.wait_all_ready().await?;
         Ok(())
     })
     .await
@@ -216,25 +216,25 @@ async fn pause_the_leader_and_let_it_go_on() -> Outcome<()> {
 
 // Promise: chaos-cut
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_managers_off_and_heal_them() -> Outcome<()> {
-    play(Options::default(), async |scene| {
-        let leader = scene.cluster.leader().await?;
-        let follower = others(leader)[0];
-        for (index, what) in [(follower, "a follower"), (leader, "the leader")] {
-            say(&format!("cut off {what}, {}", scene.cluster.nodes[index].name()));
-            scene.cluster.cut(index)?;
-            scene.cluster.leader_among(&others(index)).await?;
-            scene.writes_for(Duration::from_secs(2)).await;
-            scene.cluster.heal(index)?;
-            scene.cluster.all_ready().await?;
+async fn partitioned_managers_rejoin() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
+        let leader = run.cluster.leader().await?;
+        let follower = other_managers(leader)[0];
+        for (index, role) in [(follower, "a follower"), (leader, "the leader")] {
+            log_step(&format!("cut off {role}, {}", run.cluster.nodes[index].name()));
+            run.cluster.disconnect(index)?;
+            run.cluster.leader_among(&other_managers(index)).await?;
+            run.let_writers_run(Duration::from_secs(2)).await;
+            run.cluster.heal(index)?;
+            run.cluster.wait_all_ready().await?;
         }
-        let leader = scene.cluster.leader().await?;
-        say(&format!("{} can send, but not receive", scene.cluster.nodes[leader].name()));
-        scene.cluster.deafen(leader)?;
-        scene.cluster.leader_among(&others(leader)).await?;
-        scene.writes_for(Duration::from_secs(2)).await;
-        scene.cluster.heal(leader)?;
-        scene.cluster.all_ready().await?;
+        let leader = run.cluster.leader().await?;
+        log_step(&format!("{} can send, but not receive", run.cluster.nodes[leader].name()));
+        run.cluster.block_inbound(leader)?;
+        run.cluster.leader_among(&other_managers(leader)).await?;
+        run.let_writers_run(Duration::from_secs(2)).await;
+        run.cluster.heal(leader)?;
+        run.cluster.wait_all_ready().await?;
         Ok(())
     })
     .await
@@ -242,22 +242,22 @@ async fn cut_managers_off_and_heal_them() -> Outcome<()> {
 
 // Promise: node-resume, chaos-restart
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_all_managers_at_once() -> Outcome<()> {
-    play(Options::default(), async |scene| {
-        let before = running_containers(&scene.cluster).await?;
-        say("kill -9 all managers at once, and start them again");
+async fn restarting_all_managers_keeps_containers() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
+        let before = running_containers(&run.cluster).await?;
+        log_step("kill -9 all managers at once, and start them again");
         for index in 0..3 {
-            scene.cluster.nodes[index].kill()?;
+            run.cluster.nodes[index].kill()?;
         }
         for index in 0..3 {
-            scene.cluster.spawn(index)?;
+            run.cluster.spawn(index)?;
         }
         for index in 0..3 {
-            scene.cluster.nodes[index].answers().await?;
+            run.cluster.nodes[index].wait_responsive().await?;
         }
-        scene.cluster.all_ready().await?;
-        scene.writes_for(Duration::from_secs(1)).await;
-        same_containers(&before, &running_containers(&scene.cluster).await?)?;
+        run.cluster.wait_all_ready().await?;
+        run.let_writers_run(Duration::from_secs(1)).await;
+        check_same_containers(&before, &running_containers(&run.cluster).await?)?;
         Ok(())
     })
     .await
@@ -265,22 +265,22 @@ async fn restart_all_managers_at_once() -> Outcome<()> {
 
 // Promise: engine-restart, chaos-engine
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_the_engine_of_all_nodes() -> Outcome<()> {
+async fn engine_crash_replaces_its_containers() -> Outcome<()> {
     let scratch = tempfile::Builder::new().prefix("sle-").tempdir().map_err(|error| error.to_string())?;
-    let network = Network::new(Kind::Namespaces, 1)?;
+    let network = Network::new(NetworkKind::Namespaces, 1)?;
     let mut engine = PrivateEngine::new(0, scratch.path().to_path_buf());
     engine.up(&network).await?;
-    let options = Options { docker_host: Some(engine.address()), ..Options::default() };
-    play(options, async |scene| {
-        say("cut the power of the Docker Engine of all nodes, and of its containers");
+    let options = ClusterOptions { docker_host: Some(engine.address()), ..ClusterOptions::default() };
+    run_chaos(options, async |run| {
+        log_step("cut the power of the Docker Engine of all nodes, and of its containers");
         engine.kill();
         // They are gone with it, those too that are none of ours.
-        scene.cluster.bystanders.clear();
-        scene.writes_for(Duration::from_secs(2)).await;
+        run.cluster.bystanders.clear();
+        run.let_writers_run(Duration::from_secs(2)).await;
         engine.up(&network).await?;
-        say("it is back; what it took along is replaced");
-        replicas_run(&scene.cluster, 0, "web", REPLICAS, RUN_LIMIT).await?;
-        scene.pause_max = Some(PAUSE_MAX);
+        log_step("it is back; what it took along is replaced");
+        wait_replicas(&run.cluster, 0, "web", REPLICAS, START_TIMEOUT).await?;
+        run.pause_max = Some(PAUSE_MAX);
         Ok(())
     })
     .await
@@ -288,10 +288,10 @@ async fn kill_the_engine_of_all_nodes() -> Outcome<()> {
 
 // Promise: chaos-keys
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rotate_everything_under_writes() -> Outcome<()> {
-    play(Options::default(), async |scene| {
-        rotation::everything(scene).await?;
-        scene.pause_max = Some(PAUSE_MAX);
+async fn key_rotations_do_not_disrupt_the_cluster() -> Outcome<()> {
+    run_chaos(ClusterOptions::default(), async |run| {
+        rotation::rotate_all(run).await?;
+        run.pause_max = Some(PAUSE_MAX);
         Ok(())
     })
     .await
@@ -299,42 +299,42 @@ async fn rotate_everything_under_writes() -> Outcome<()> {
 
 // Promise: chaos-update
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_leaders_at_twenty_moments_of_updates_that_fail() -> Outcome<()> {
-    update::story().await
+async fn leader_crash_does_not_change_rollback_result() -> Outcome<()> {
+    update::scenario().await
 }
 
 // Promise: chaos-disk
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fill_the_disk_of_a_manager() -> Outcome<()> {
+async fn manager_stops_on_full_disk_and_recovers() -> Outcome<()> {
     const DISK_BYTES: u64 = 96 << 20;
-    let options = Options { small_disk: Some((1, DISK_BYTES)), ..Options::default() };
-    play(options, async |scene| {
-        let ballast = fill(scene.cluster.nodes[1].data_dir())?;
-        say("filled the disk of manager2");
-        scene.writes_for(Duration::from_secs(5)).await;
-        wait::until_now("manager2 stops, saying what is wrong and what to do", SOON, || {
-            let (running, log) = (scene.cluster.nodes[1].is_running(), scene.cluster.nodes[1].log());
-            let says = log.contains("No space left on device") && log.contains("Make room on its disk");
-            if says && !running { Ok(()) } else { Err(format!("running: {running}, says so: {says}")) }
+    let options = ClusterOptions { small_disk: Some((1, DISK_BYTES)), ..ClusterOptions::default() };
+    run_chaos(options, async |run| {
+        let ballast = fill_disk(run.cluster.nodes[1].data_dir())?;
+        log_step("filled the disk of manager2");
+        run.let_writers_run(Duration::from_secs(5)).await;
+        wait::until_sync("manager2 stops, saying what is wrong and what to do", SHORT_TIMEOUT, || {
+            let (running, log) = (run.cluster.nodes[1].is_running(), run.cluster.nodes[1].log());
+            let logged = log.contains("No space left on device") && log.contains("Make room on its disk");
+            if logged && !running { Ok(()) } else { Err(format!("running: {running}, says so: {logged}")) }
         })
         .await?;
-        scene.cluster.leader_among(&[0, 2]).await?;
-        say("it stopped, the others go on; a start on a disk that is still full says so too");
-        scene.cluster.spawn(1)?;
-        scene.writes_for(Duration::from_secs(2)).await;
+        run.cluster.leader_among(&[0, 2]).await?;
+        log_step("it stopped, the others go on; a start on a disk that is still full says so too");
+        run.cluster.spawn(1)?;
+        run.let_writers_run(Duration::from_secs(2)).await;
         std::fs::remove_file(&ballast).map_err(|error| error.to_string())?;
-        say("made room again");
-        if !scene.cluster.nodes[1].is_running() {
-            scene.cluster.spawn(1)?;
+        log_step("made room again");
+        if !run.cluster.nodes[1].is_running() {
+            run.cluster.spawn(1)?;
         }
-        scene.cluster.nodes[1].answers().await?;
-        scene.cluster.all_ready().await?;
+        run.cluster.nodes[1].wait_responsive().await?;
+        run.cluster.wait_all_ready().await?;
         Ok(())
     })
     .await
 }
 
-fn fill(dir: PathBuf) -> Outcome<PathBuf> {
+fn fill_disk(dir: PathBuf) -> Outcome<PathBuf> {
     use std::io::Write;
     let path = dir.join("ballast");
     let mut file = std::fs::File::create(&path).map_err(|error| error.to_string())?;

@@ -29,16 +29,16 @@ mod seed;
 #[path = "conformance/stacks.rs"]
 mod stacks;
 
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::network::Kind;
-use swarmlite_tests::{Cli, Cluster, Node, Options, Outcome, image};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::network::NetworkKind;
+use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image};
 
 /// Both command lines go on watching a service for its monitor time once it has converged. By default that is five seconds,
 /// in which nothing more is learnt here.
-const BRIEF: &str = "--update-monitor=500ms";
+const SHORT_MONITOR: &str = "--update-monitor=500ms";
 
-fn three_daemons() -> Options {
-    Options { managers: 3, workers: 0, network: Kind::Loopback, ..Options::default() }
+fn three_daemons() -> ClusterOptions {
+    ClusterOptions { managers: 3, workers: 0, network: NetworkKind::Loopback, ..ClusterOptions::default() }
 }
 
 /// Runs a story with both command lines, each on daemons of its own.
@@ -62,29 +62,33 @@ macro_rules! with_both {
 
 with_both! {
     // Promise: cli-cluster, cli-words
-    membership: membership_story on three_daemons();
+    membership: membership_scenario on three_daemons();
     // Promise: cli-services, cli-words, api-engine
-    services: services_story on Options { managers: 1, workers: 1, network: Kind::Loopback, ..Options::default() };
-    rollout: rollout_story on Options { managers: 1, workers: 1, network: Kind::Loopback, ..Options::default() };
+    services: services_scenario on ClusterOptions { managers: 1, workers: 1, network: NetworkKind::Loopback, ..ClusterOptions::default() };
+    rollout: rollout_scenario on ClusterOptions { managers: 1, workers: 1, network: NetworkKind::Loopback, ..ClusterOptions::default() };
     // Promise: cli-words, api-errors
-    errors: errors_story on Options { managers: 1, workers: 1, network: Kind::Loopback, ..Options::default() };
-    overlay: networks_story on networks::machines();
-    every_field: every_field_story on Options { managers: 1, workers: 0, network: Kind::Loopback, ..Options::default() };
+    errors: errors_scenario on ClusterOptions { managers: 1, workers: 1, network: NetworkKind::Loopback, ..ClusterOptions::default() };
+    overlay: networks_scenario on networks::cluster_options();
+    every_field: every_field_scenario on ClusterOptions { managers: 1, workers: 0, network: NetworkKind::Loopback, ..ClusterOptions::default() };
 }
 
-async fn tell(cli: Cli, options: Options, story: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>) -> Outcome<()> {
+async fn tell(
+    cli: Cli,
+    options: ClusterOptions,
+    scenario: impl AsyncFnOnce(&Cli, &mut Cluster) -> Outcome<()>,
+) -> Outcome<()> {
     // Membership starts from nothing; the others from a swarm.
-    let fresh = options.managers == 3 && !options.machines;
-    let cluster = if fresh { Cluster::processes(options).await? } else { Cluster::start(options).await? };
-    cluster.tell(async |cluster| story(&cli, cluster).await).await
+    let fresh = options.managers == 3 && !options.private_engines;
+    let cluster = if fresh { Cluster::start_daemons(options).await? } else { Cluster::start(options).await? };
+    cluster.run_scenario(async |cluster| scenario(&cli, cluster).await).await
 }
 
-async fn networks_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
-    networks::story(cli, cluster).await
+async fn networks_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+    networks::scenario(cli, cluster).await
 }
 
-async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
-    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.remote()).collect();
+async fn membership_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.control_addr()).collect();
     let [one, two, three] = cluster.nodes.as_slice() else { return Err("three nodes".into()) };
     let program = cli.name();
     let no_swarm = format!(
@@ -94,13 +98,13 @@ async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let printed =
         cli.ok(one, &["swarm", "init", "--advertise-addr", &addresses[0], "--listen-addr", &addresses[0]]).await?;
     let id = cli.ok(one, &["info", "--format", "{{.Swarm.NodeID}}"]).await?.trim().to_string();
-    contains(&printed, &format!("Swarm initialized: current node ({id}) is now a manager."))?;
-    contains(&printed, "To add a worker to this swarm, run the following command:")?;
+    check_contains(&printed, &format!("Swarm initialized: current node ({id}) is now a manager."))?;
+    check_contains(&printed, "To add a worker to this swarm, run the following command:")?;
     let worker_token = cli.ok(one, &["swarm", "join-token", "-q", "worker"]).await?.trim().to_string();
     let manager_token = cli.ok(one, &["swarm", "join-token", "-q", "manager"]).await?.trim().to_string();
-    contains(&printed, &format!("swarm join --token {worker_token} {}", addresses[0]))?;
-    contains(&cli.ok(one, &["swarm", "join-token", "manager"]).await?, &manager_token)?;
-    say("a worker joins, then a manager");
+    check_contains(&printed, &format!("swarm join --token {worker_token} {}", addresses[0]))?;
+    check_contains(&cli.ok(one, &["swarm", "join-token", "manager"]).await?, &manager_token)?;
+    log_step("a worker joins, then a manager");
     let joined = cli
         .ok(
             two,
@@ -117,7 +121,7 @@ async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
             ],
         )
         .await?;
-    contains(&joined, "This node joined a swarm as a worker.")?;
+    check_contains(&joined, "This node joined a swarm as a worker.")?;
     let joined = cli
         .ok(
             three,
@@ -134,7 +138,7 @@ async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
             ],
         )
         .await?;
-    contains(&joined, "This node joined a swarm as a manager.")?;
+    check_contains(&joined, "This node joined a swarm as a manager.")?;
     cli.fails(
         two,
         &["node", "ls"],
@@ -150,11 +154,11 @@ async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
             |text| text.matches("Ready Active").count() == 3,
         )
         .await?;
-    contains(&listed, "Ready Active Leader")?;
-    contains(&cli.ok(three, &["node", "ls"]).await?, "MANAGER STATUS")?;
+    check_contains(&listed, "Ready Active Leader")?;
+    check_contains(&cli.ok(three, &["node", "ls"]).await?, "MANAGER STATUS")?;
     let second = cli.ok(two, &["info", "--format", "{{.Swarm.NodeID}}"]).await?.trim().to_string();
-    say("promote, demote, drain, inspect");
-    contains(&cli.ok(one, &["node", "promote", &second]).await?, "promoted to a manager in the swarm.")?;
+    log_step("promote, demote, drain, inspect");
+    check_contains(&cli.ok(one, &["node", "promote", &second]).await?, "promoted to a manager in the swarm.")?;
     cli.until(
         one,
         &["node", "inspect", &second, "--format", "{{.ManagerStatus.Reachability}}"],
@@ -163,22 +167,22 @@ async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     )
     .await?;
     cli.until(two, &["node", "ls", "-q"], "the second lists nodes", |text| text.lines().count() == 3).await?;
-    contains(&cli.ok(one, &["node", "demote", &second]).await?, "demoted in the swarm.")?;
+    check_contains(&cli.ok(one, &["node", "demote", &second]).await?, "demoted in the swarm.")?;
     cli.until(two, &["info", "--format", "{{.Swarm.ControlAvailable}}"], "the second is a worker again", |text| {
         text.trim() == "false"
     })
     .await?;
     cli.ok(one, &["node", "update", "--availability", "drain", "--label-add", "zone=a", &second]).await?;
     let pretty = cli.ok(one, &["node", "inspect", "--pretty", &second]).await?;
-    contains(&pretty, "Drain")?;
-    contains(&pretty, "zone=a")?;
-    say("rotate a token, leave, remove");
+    check_contains(&pretty, "Drain")?;
+    check_contains(&pretty, "zone=a")?;
+    log_step("rotate a token, leave, remove");
     let rotated = cli.ok(one, &["swarm", "join-token", "-q", "--rotate", "worker"]).await?;
     if rotated.trim() == worker_token {
         return Err("rotating the token left it as it was".into());
     }
     cli.fails(one, &["node", "rm", &second], 1, "is not down and can't be removed").await?;
-    contains(&cli.ok(two, &["swarm", "leave"]).await?, "Node left the swarm.")?;
+    check_contains(&cli.ok(two, &["swarm", "leave"]).await?, "Node left the swarm.")?;
     cli.until(one, &["node", "inspect", &second, "--format", "{{.Status.State}}"], "the second is down", |text| {
         text.trim() == "down"
     })
@@ -194,7 +198,7 @@ async fn membership_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     .await
 }
 
-async fn services_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+async fn services_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let [one, worker] = cluster.nodes.as_slice() else { return Err("two nodes".into()) };
     let created = cli
         .ok(
@@ -203,7 +207,7 @@ async fn services_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
                 "service",
                 "create",
                 "--no-resolve-image",
-                BRIEF,
+                SHORT_MONITOR,
                 "--name",
                 "web",
                 "--replicas",
@@ -216,32 +220,32 @@ async fn services_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
             ],
         )
         .await?;
-    contains(&created, "converged")?;
-    contains(
+    check_contains(&created, "converged")?;
+    check_contains(
         &cli.ok(one, &["service", "ls", "--format", "{{.Name}} {{.Mode}} {{.Replicas}} {{.Image}}"]).await?,
         &format!("web replicated 3/3 {}", image::WEB_1),
     )?;
     let listed = cli.ok(one, &["service", "ls"]).await?;
-    contains(&listed, "REPLICAS")?;
+    check_contains(&listed, "REPLICAS")?;
     let tasks =
         cli.ok(one, &["service", "ps", "web", "--format", "{{.Name}} {{.DesiredState}} {{.CurrentState}}"]).await?;
     for slot in 1..=3 {
-        contains(&tasks, &format!("web.{slot} Running Running"))?;
+        check_contains(&tasks, &format!("web.{slot} Running Running"))?;
     }
-    contains(
+    check_contains(
         &cli.ok(one, &["service", "inspect", "--format", "{{.Spec.TaskTemplate.ContainerSpec.Env}}", "web"]).await?,
         "[A=b]",
     )?;
-    contains(&cli.ok(one, &["service", "inspect", "--pretty", "web"]).await?, "Replicas:")?;
-    say("logs, scale, update, roll out");
+    check_contains(&cli.ok(one, &["service", "inspect", "--pretty", "web"]).await?, "Replicas:")?;
+    log_step("logs, scale, update, roll out");
     cli.until(one, &["service", "logs", "web"], "every task's output is there", |text| {
         text.matches("web 1 listens on port 80").count() == 3
     })
     .await?;
-    contains(&cli.ok(one, &["service", "scale", "web=5"]).await?, "web scaled to 5")?;
+    check_contains(&cli.ok(one, &["service", "scale", "web=5"]).await?, "web scaled to 5")?;
     cli.until(one, &["service", "ls", "--format", "{{.Replicas}}"], "five replicas", |text| text.trim() == "5/5")
         .await?;
-    contains(
+    check_contains(
         &cli.ok(one, &["service", "update", "--no-resolve-image", "--image", image::WEB_2, "web"]).await?,
         "converged",
     )?;
@@ -250,10 +254,10 @@ async fn services_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     if images.lines().count() != 5 || images.lines().any(|line| line != image::WEB_2) {
         return Err(format!("not all tasks run the new image:\n{images}"));
     }
-    contains(&cli.ok(one, &["node", "ps", "self"]).await?, "web.")?;
-    engine_story(one, worker).await?;
-    say("remove");
-    contains(&cli.ok(one, &["service", "rm", "web"]).await?, "web")?;
+    check_contains(&cli.ok(one, &["node", "ps", "self"]).await?, "web.")?;
+    check_engine_proxy(one, worker).await?;
+    log_step("remove");
+    check_contains(&cli.ok(one, &["service", "rm", "web"]).await?, "web")?;
     let engine = cluster.engine.clone().ok_or("no engine")?;
     let ids = cluster.ids();
     swarmlite_tests::wait::until("no container is left", std::time::Duration::from_secs(60), || async {
@@ -264,15 +268,15 @@ async fn services_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 }
 
 /// The names of the containers of a service's tasks. Other clusters on the same engine may have a service of that name.
-async fn containers(manager: &Node, service: &str) -> Outcome<Vec<String>> {
+async fn container_names(manager: &Node, service: &str) -> Outcome<Vec<String>> {
     let listed = ["service", "ps", "--no-trunc", "--filter", "desired-state=running", "--format", "{{.Name}}.{{.ID}}"];
     let names = Cli::docker().ok(manager, &[&listed[..], &[service]].concat()).await?;
     Ok(names.lines().map(String::from).collect())
 }
 
 /// What goes through to the engine, with connections that are taken over. Only `docker` has these verbs.
-async fn engine_story(manager: &Node, worker: &Node) -> Outcome<()> {
-    let (docker, ours) = (Cli::docker(), containers(manager, "web").await?);
+async fn check_engine_proxy(manager: &Node, worker: &Node) -> Outcome<()> {
+    let (docker, ours) = (Cli::docker(), container_names(manager, "web").await?);
     for node in [manager, worker] {
         let listed = docker
             .ok(node, &["ps", "--filter", "label=com.docker.swarm.service.name=web", "--format", "{{.Names}}"])
@@ -287,42 +291,52 @@ async fn engine_story(manager: &Node, worker: &Node) -> Outcome<()> {
         if done.code != 7 {
             return Err(done.report("its exit code should be 7"));
         }
-        contains(&docker.ok(node, &["run", "--rm", image::WEB_1, "say", "hello"]).await?, "hello")?;
-        contains(&docker.ok(node, &["images", "--format", "{{.Repository}}:{{.Tag}}"]).await?, image::WEB_1)?;
+        check_contains(&docker.ok(node, &["run", "--rm", image::WEB_1, "say", "hello"]).await?, "hello")?;
+        check_contains(&docker.ok(node, &["images", "--format", "{{.Repository}}:{{.Tag}}"]).await?, image::WEB_1)?;
     }
     Ok(())
 }
 
-async fn every_field_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
-    fields::story(cli, cluster).await
+async fn every_field_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+    fields::scenario(cli, cluster).await
 }
 
-async fn rollout_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+async fn rollout_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let one = &cluster.nodes[0];
     let port = free_port()?;
     let publish = format!("mode=host,target=80,published={port}");
     cli.ok(
         one,
-        &["service", "create", "--no-resolve-image", BRIEF, "--name", "api", "--publish", &publish, image::WEB_1],
+        &[
+            "service",
+            "create",
+            "--no-resolve-image",
+            SHORT_MONITOR,
+            "--name",
+            "api",
+            "--publish",
+            &publish,
+            image::WEB_1,
+        ],
     )
     .await?;
-    answers(port, "web 1").await?;
-    contains(&cli.ok(one, &["service", "ps", "api"]).await?, &format!("*:{port}->80/tcp"))?;
-    say("a new image, and back");
-    contains(
+    wait_response(port, "web 1").await?;
+    check_contains(&cli.ok(one, &["service", "ps", "api"]).await?, &format!("*:{port}->80/tcp"))?;
+    log_step("a new image, and back");
+    check_contains(
         &cli.ok(one, &["service", "update", "--no-resolve-image", "--image", image::WEB_2, "api"]).await?,
         "converged",
     )?;
-    answers(port, "web 2").await?;
+    wait_response(port, "web 2").await?;
     cli.ok(one, &["service", "rollback", "api"]).await?;
-    answers(port, "web 1").await?;
+    wait_response(port, "web 1").await?;
     let before = cli.ok(one, &["service", "ps", "-q", "--filter", "desired-state=running", "api"]).await?;
     cli.ok(one, &["service", "update", "--no-resolve-image", "--force", "api"]).await?;
     let after = cli.ok(one, &["service", "ps", "-q", "--filter", "desired-state=running", "api"]).await?;
     if before == after {
         return Err("update --force left the task as it was".into());
     }
-    say("a task that fails says why, and is tried again");
+    log_step("a task that fails says why, and is tried again");
     let create =
         ["service", "create", "-d", "--no-resolve-image", "--name", "bad", "--restart-delay", "500ms", image::WEB_1];
     cli.ok(one, &[&create[..], &["fail", "7"]].concat()).await?;
@@ -330,7 +344,7 @@ async fn rollout_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         text.matches("task: non-zero exit (7)").count() >= 2
     })
     .await?;
-    contains(&cli.run(one, &["service", "logs", "bad"]).await?.stderr, "failing as asked")
+    check_contains(&cli.run(one, &["service", "logs", "bad"]).await?.stderr, "failing as asked")
 }
 
 /// A port that nobody listens on.
@@ -340,19 +354,19 @@ fn free_port() -> Outcome<u16> {
 }
 
 /// Waits until the web server on a port of this machine says what is expected.
-async fn answers(port: u16, expected: &str) -> Outcome<()> {
+async fn wait_response(port: u16, expected: &str) -> Outcome<()> {
     swarmlite_tests::wait::until("the port answers", std::time::Duration::from_secs(30), || async {
-        let said = swarmlite_tests::http::fetch(&format!("127.0.0.1:{port}")).await?;
-        if said.starts_with(expected) { Ok(()) } else { Err(format!("it says {said:?}, not {expected:?}")) }
+        let output = swarmlite_tests::http::fetch(&format!("127.0.0.1:{port}")).await?;
+        if output.starts_with(expected) { Ok(()) } else { Err(format!("it says {output:?}, not {expected:?}")) }
     })
     .await
 }
 
-async fn errors_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+async fn errors_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let one = &cluster.nodes[0];
     cli.ok(one, &["service", "create", "-d", "--no-resolve-image", "--name", "taken", "--replicas", "0", image::WEB_1])
         .await?;
-    for (args, code, says) in [
+    for (args, code, message) in [
         (
             &["service", "create", "-d", "--no-resolve-image", "--name", "taken", image::WEB_1][..],
             1,
@@ -395,11 +409,11 @@ async fn errors_story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         (&["swarm", "join", "--token", "SWMTKN-1-x", "127.0.0.1:1"], 1, "This node is already part of a swarm."),
         (&["swarm", "join-token", "boss"], 1, "unknown role"),
     ] {
-        cli.fails(one, args, code, says).await?;
+        cli.fails(one, args, code, message).await?;
     }
     Ok(())
 }
 
-fn contains(text: &str, part: &str) -> Outcome<()> {
+fn check_contains(text: &str, part: &str) -> Outcome<()> {
     if text.contains(part) { Ok(()) } else { Err(format!("{part:?} is missing in:\n{text}")) }
 }

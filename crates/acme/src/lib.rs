@@ -8,82 +8,82 @@
 
 #![forbid(unsafe_code)]
 
-mod authority;
+mod http_client;
 mod order;
-mod question;
+mod renewal_info;
 mod retry_after;
 
-use control::certificates::{Certificate, Due, due, forget, ordered_from};
-use control::renewal::Renewal;
+use control::certificates::{Certificate, DueWork, due, ordered_from, prune};
+use control::renewal::RenewalInfo;
 use futures::StreamExt as _;
 use instant_acme::CertificateIdentifier;
 use model::{DependencyId, DependencySpec, PayloadId, Timestamp};
-use order::Orders;
-use seams::Seams;
+use order::OrderDriver;
+use seams::Env;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{Kind, Snapshot, StoreClient};
 use tokio::time::{Instant, timeout_at};
 
 /// Between two looks, whatever changes.
-const PACE: Duration = Duration::from_secs(1);
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while nothing can be written.
-const UNWRITTEN_PAUSE: Duration = Duration::from_secs(10);
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The longest time between two looks: clocks are set, too.
-const LOOK_EVERY: Duration = Duration::from_secs(3600);
+const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 /// Certificates that were read, so that none is read twice.
-type Read = BTreeMap<PayloadId, Certificate>;
+type CertificateCache = BTreeMap<PayloadId, Certificate>;
 
 /// Has all hosts of routes have certificates, until dropped. Only the leader may do it; `store` takes proposals in its term alone.
-pub async fn run(store: &dyn StoreClient, seams: &Seams) {
-    let (mut changes, mut read) = (store.changes(), Read::new());
+pub async fn run(store: &dyn StoreClient, seams: &Env) {
+    let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
     loop {
         let began = Instant::now();
         while changes.try_next().is_some() {}
         let now = Timestamp::from_unix(seams.clock.unix_now());
         let state = store.local();
-        read = certificates(&state, read);
-        let there: Vec<_> = read.values().cloned().collect();
-        let orders = Orders { store, seams, there: &there };
-        let Due { hosts, questions, next } = due(&state, &there, now);
+        cache = certificates(&state, cache);
+        let existing: Vec<_> = cache.values().cloned().collect();
+        let orders = OrderDriver { store, seams, existing: &existing };
+        let DueWork { hosts, renewal_queries: questions, next } = due(&state, &existing, now);
         // What an authority has yet to say may be the reason of an order.
         if questions.is_empty()
-            && let Some(change) = forget(&state, &there, now)
+            && let Some(change) = prune(&state, &existing, now)
         {
-            let _next_time = store.propose(change).await;
+            let _retried_next_pass = store.propose(change).await;
         }
-        let mut pace = PACE;
+        let mut interval = PASS_INTERVAL;
         if hosts.is_empty() && !questions.is_empty() {
-            for answer in orders.ask(questions).await {
-                let known = read.values_mut().filter_map(|one| one.renewal.as_mut());
-                known.filter(|known| known.id == answer.id).for_each(|known| known.clone_from(&answer));
+            for response in orders.fetch_renewal_info(questions).await {
+                let known = cache.values_mut().filter_map(|one| one.renewal.as_mut());
+                known.filter(|known| known.id == response.id).for_each(|known| known.clone_from(&response));
             }
         } else if hosts.is_empty() {
-            let pause = next.map_or(LOOK_EVERY, |next| next.since(now)).min(LOOK_EVERY);
+            let delay = next.map_or(IDLE_INTERVAL_MAX, |next| next.since(now)).min(IDLE_INTERVAL_MAX);
             // Something has changed, or it is time.
-            let _either = timeout_at(began + pause, changes.other_than_tasks()).await;
-        } else if store.current().await.is_err() || !orders.have_account(&hosts).await {
+            let _either = timeout_at(began + delay, changes.next_non_task_change()).await;
+        } else if store.current().await.is_err() || !orders.ensure_account(&hosts).await {
             // Nothing is asked for that could not be written down.
-            pace = UNWRITTEN_PAUSE;
+            interval = WRITE_RETRY_DELAY;
         } else {
-            futures::stream::iter(&hosts).for_each_concurrent(None, |host| orders.follow(host)).await;
+            futures::stream::iter(&hosts).for_each_concurrent(None, |host| orders.drive(host)).await;
         }
-        tokio::time::sleep_until(began + pace).await;
+        tokio::time::sleep_until(began + interval).await;
     }
 }
 
 /// The certificates that the swarm has, of which some were read before.
-fn certificates(state: &Snapshot, mut before: Read) -> Read {
+fn certificates(state: &Snapshot, mut cached: CertificateCache) -> CertificateCache {
     let secrets = state.objects_of(Kind::Secret).filter_map(|object| object.dependency());
     let read = secrets.filter(|secret| DependencySpec::is_certificate(&secret.spec)).filter_map(|secret| {
         let id = secret.payload_id();
         let DependencyId::Secret(secret_id) = &secret.id else { return None };
-        let known = before.remove(&id).or_else(|| {
+        let known = cached.remove(&id).or_else(|| {
             let read = ca::WebCertificate::parse(state.payload(&id)?.data.expose()).ok()?;
             let validity = (Timestamp::from_unix(read.validity.0), Timestamp::from_unix(read.validity.1));
             let id = read.key.end_entity_cert().ok().and_then(|leaf| CertificateIdentifier::try_from(leaf).ok());
-            let renewal = id.map(|id| Renewal::of(id.to_string()));
+            let renewal = id.map(|id| RenewalInfo::new(id.to_string()));
             Some(Certificate { secret: secret_id.clone(), names: read.names, validity, ordered_from: None, renewal })
         })?;
         // A label may have changed since.

@@ -1,55 +1,57 @@
 //! An order, from the account to the certificate.
 
-use crate::authority::Https;
+use crate::http_client::AcmeHttpClient;
 use crate::retry_after::RetryAfter;
-use control::certificates::{Certificate, ends_at, failed, keep, noted, postponed, replaced};
+use control::certificates::{
+    Certificate, expiry_of, record_failure, record_postponement, replaced_id, store_certificate, with_order,
+};
 use instant_acme::{
     Account, AuthorizationHandle, AuthorizationStatus, CertificateIdentifier, ChallengeHandle, ChallengeType,
     Identifier, NewAccount, NewOrder, Order, OrderState, OrderStatus, Problem, RetryPolicy,
 };
 use model::{AcmeAccount, AcmePolicy, CertificateOrder, Cluster, Data, OpenOrder, SecretId, Timestamp};
-use seams::{RandExt as _, Seams};
+use seams::{Env, RandExt as _};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{ProposeError, Snapshot, StoreClient, Transaction};
 
 /// For the authority to look at a host, or to make a certificate: a look each second, or when it says.
-const PATIENCE: RetryPolicy =
+const POLL_POLICY: RetryPolicy =
     RetryPolicy::new().initial_delay(Duration::from_secs(1)).backoff(1.0).timeout(Duration::from_secs(60));
 /// The longest word of an authority that is kept.
-const WORDS_MAX: usize = 500;
+const ERROR_CHARS_MAX: usize = 500;
 /// Tries to write a step that others' changes come before.
-const WRITES_MAX: u32 = 10;
+const WRITE_RETRIES_MAX: u32 = 10;
 /// What an authority says that knows the account no more.
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 /// What an authority says that has had too many orders of us (RFC 8555, 6.7), and how long that is respected
 /// without `Retry-After`.
 const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
-const RATE_PATIENCE: Duration = Duration::from_secs(3 * 3600);
+const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(3 * 3600);
 /// What else says nothing of what it was asked for, and passes.
-const PASSING: [&str; 3] =
+const TRANSIENT_ERRORS: [&str; 3] =
     [RATE_LIMITED, "urn:ietf:params:acme:error:serverInternal", "urn:ietf:params:acme:error:badNonce"];
 
 /// Follows orders.
-pub(crate) struct Orders<'a> {
+pub(crate) struct OrderDriver<'a> {
     pub(crate) store: &'a dyn StoreClient,
-    pub(crate) seams: &'a Seams,
+    pub(crate) seams: &'a Env,
     /// The certificates that the swarm has.
-    pub(crate) there: &'a [Certificate],
+    pub(crate) existing: &'a [Certificate],
 }
 
 /// Why there is no certificate.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum OrderError {
     /// The authority said so, and there is no order, or none any more.
-    #[error("{}", words(.0))]
-    Refused(Problem),
+    #[error("{}", describe_problem(.0))]
+    Rejected(Problem),
     /// The authority said so, and the order goes on.
-    #[error("{}", words(.0))]
+    #[error("{}", describe_problem(.0))]
     Delayed(Problem),
     /// The order has come to nothing.
     #[error("the authority has ended the order, and does not say why")]
-    Over,
+    Invalidated,
     /// The server wants the next poll later than an attempt may last.
     #[error("the ACME server is still processing the order")]
     Processing,
@@ -58,48 +60,51 @@ pub(crate) enum Failure {
     Other(String),
     /// This manager leads no more, or cannot write: the next leader goes on.
     #[error("it cannot be written down: {0}")]
-    Unwritten(#[from] ProposeError),
+    StoreWrite(#[from] ProposeError),
 }
 
 /// What an authority says, for people: the problem of the host before that of the order.
-fn words(problem: &Problem) -> String {
+fn describe_problem(problem: &Problem) -> String {
     let of_host = problem.subproblems.first().and_then(|sub| sub.detail.as_ref());
-    let said = of_host.or(problem.detail.as_ref()).or(problem.r#type.as_ref());
-    let said: String =
-        said.into_iter().flat_map(|text| text.chars()).filter(|c| !c.is_control()).take(WORDS_MAX).collect();
-    format!("the authority says: {}", if said.is_empty() { "no" } else { &said })
+    let detail = of_host.or(problem.detail.as_ref()).or(problem.r#type.as_ref());
+    let detail: String =
+        detail.into_iter().flat_map(|text| text.chars()).filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
+    format!("the authority says: {}", if detail.is_empty() { "no" } else { &detail })
 }
 
-impl From<instant_acme::Error> for Failure {
-    fn from(error: instant_acme::Error) -> Failure {
+impl From<instant_acme::Error> for OrderError {
+    fn from(error: instant_acme::Error) -> OrderError {
         match error {
-            instant_acme::Error::Api(problem) => Failure::Refused(problem),
-            instant_acme::Error::Timeout(Some(_)) => Failure::Processing,
-            error => Failure::Other(error.to_string()),
+            instant_acme::Error::Api(problem) => OrderError::Rejected(problem),
+            instant_acme::Error::Timeout(Some(_)) => OrderError::Processing,
+            error => OrderError::Other(error.to_string()),
         }
     }
 }
 
 /// Whether an order goes on, by what the authority says when it is asked for it. It may be done by now, whatever was refused before (RFC
 /// 8555, 7.4). What does not pass means that it knows the order no more, or the account.
-fn goes_on(said: &Result<&OrderState, instant_acme::Error>) -> bool {
-    match said {
+fn can_continue(result: &Result<&OrderState, instant_acme::Error>) -> bool {
+    match result {
         Ok(state) => state.status != OrderStatus::Invalid,
-        Err(instant_acme::Error::Api(problem)) => is_passing(problem),
+        Err(instant_acme::Error::Api(problem)) => is_transient(problem),
         Err(_) => true,
     }
 }
 
-fn is_passing(problem: &Problem) -> bool {
+fn is_transient(problem: &Problem) -> bool {
     problem.status.is_some_and(|status| status >= 500)
-        || problem.r#type.as_deref().is_some_and(|t| PASSING.contains(&t))
+        || problem.r#type.as_deref().is_some_and(|t| TRANSIENT_ERRORS.contains(&t))
 }
 
 /// How the authority shall look at a host: at port 443, or at port 80, as far as it does.
-fn challenge<'a>(authorization: &'a mut AuthorizationHandle<'a>, by_tls: bool) -> Option<ChallengeHandle<'a>> {
+fn select_challenge<'a>(
+    authorization: &'a mut AuthorizationHandle<'a>,
+    prefer_tls: bool,
+) -> Option<ChallengeHandle<'a>> {
     let has = |kind: &ChallengeType| authorization.challenges.iter().any(|one| one.r#type == *kind);
     let mut kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
-    if by_tls {
+    if prefer_tls {
         kinds.reverse();
     }
     let kind = kinds.into_iter().find(has)?;
@@ -107,44 +112,46 @@ fn challenge<'a>(authorization: &'a mut AuthorizationHandle<'a>, by_tls: bool) -
 }
 
 /// As the library has the name of a certificate.
-pub(crate) fn identifier(id: &str) -> Option<CertificateIdentifier<'_>> {
-    let (authority, serial) = id.split_once('.')?;
-    Some(CertificateIdentifier { authority_key_identifier: authority.into(), serial: serial.into() })
+pub(crate) fn parse_identifier(id: &str) -> Option<CertificateIdentifier<'_>> {
+    let (key_id, serial) = id.split_once('.')?;
+    Some(CertificateIdentifier { authority_key_identifier: key_id.into(), serial: serial.into() })
 }
 
-// === impl Orders ===
+// === impl OrderDriver ===
 
-impl Orders<'_> {
+impl OrderDriver<'_> {
     /// Orders a certificate for a host, or goes on with the order that there is. What fails is noted, for another time.
-    pub(crate) async fn follow(&self, host: &str) {
+    pub(crate) async fn drive(&self, host: &str) {
         let retry_after = RetryAfter::default();
         let failure = match self.order(host, &retry_after).await {
             Ok(()) => return tracing::info!(host, "there is a new certificate"),
-            Err(Failure::Unwritten(error)) => {
+            Err(OrderError::StoreWrite(error)) => {
                 return tracing::debug!(host, %error, "an order is left to the next leader");
             }
             Err(failure) => failure,
         };
-        self.note(host, &failure, &retry_after).await;
+        self.record_failure(host, &failure, &retry_after).await;
     }
 
     /// Writes down that there is no certificate, for another time.
-    async fn note(&self, host: &str, failure: &Failure, retry_after: &RetryAfter) {
+    async fn record_failure(&self, host: &str, failure: &OrderError, retry_after: &RetryAfter) {
         tracing::warn!(host, "no certificate: {failure}");
-        let said = if let Failure::Refused(problem) = failure { problem.r#type.as_deref() } else { None };
+        let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
         // Let's Encrypt also sheds load with this error type, and then with status 503.
-        let patience = (said == Some(RATE_LIMITED) && !retry_after.was_unavailable()).then_some(RATE_PATIENCE);
-        let delay = if matches!(failure, Failure::Processing) { retry_after.latest() } else { retry_after.when_busy() };
-        let is_over = matches!(failure, Failure::Refused(_) | Failure::Over);
-        let ends_at = ends_at(host, self.there);
-        let note = self.change(|cluster, now| {
+        let backoff =
+            (error_type == Some(RATE_LIMITED) && !retry_after.was_unavailable()).then_some(RATE_LIMIT_BACKOFF);
+        let delay =
+            if matches!(failure, OrderError::Processing) { retry_after.latest() } else { retry_after.when_busy() };
+        let is_closed = matches!(failure, OrderError::Rejected(_) | OrderError::Invalidated);
+        let ends_at = expiry_of(host, self.existing);
+        let note = self.update_cluster(|cluster, now| {
             let order = cluster.acme.orders.get(host).cloned().unwrap_or_default();
             let order = match delay {
-                Some(delay) => postponed(&order, failure.to_string(), delay, ends_at, now),
-                None => failed(&order, failure.to_string(), is_over, patience, ends_at, now),
+                Some(delay) => record_postponement(&order, failure.to_string(), delay, ends_at, now),
+                None => record_failure(&order, failure.to_string(), is_closed, backoff, ends_at, now),
             };
-            let mut cluster = noted(cluster, host, Some(order));
-            if said == Some(NO_ACCOUNT) {
+            let mut cluster = with_order(cluster, host, Some(order));
+            if error_type == Some(NO_ACCOUNT) {
                 // The next order makes another.
                 cluster.acme.account = None;
             }
@@ -156,7 +163,7 @@ impl Orders<'_> {
     }
 
     /// Sees to it that there is an account before several hosts need one. Without one none of them gets a certificate.
-    pub(crate) async fn have_account(&self, hosts: &[String]) -> bool {
+    pub(crate) async fn ensure_account(&self, hosts: &[String]) -> bool {
         let retry_after = RetryAfter::default();
         let account = match self.policy() {
             Ok(policy) => self.account(&policy, &retry_after).await.map(drop),
@@ -164,75 +171,82 @@ impl Orders<'_> {
         };
         match &account {
             Ok(()) => {}
-            Err(Failure::Unwritten(error)) => tracing::debug!(%error, "an account is left to the next leader"),
+            Err(OrderError::StoreWrite(error)) => tracing::debug!(%error, "an account is left to the next leader"),
             Err(failure) => {
-                futures::future::join_all(hosts.iter().map(|host| self.note(host, failure, &retry_after))).await.clear()
+                futures::future::join_all(hosts.iter().map(|host| self.record_failure(host, failure, &retry_after)))
+                    .await
+                    .clear()
             }
         }
         account.is_ok()
     }
 
-    async fn order(&self, host: &str, retry_after: &RetryAfter) -> Result<(), Failure> {
+    async fn order(&self, host: &str, retry_after: &RetryAfter) -> Result<(), OrderError> {
         let policy = self.policy()?;
         let account = self.account(&policy, retry_after).await?;
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
         let (mut order, open) = match known.unwrap_or_default().open {
             Some(open) => match account.order(open.url.clone()).await {
-                Err(instant_acme::Error::Api(problem)) if is_passing(&problem) => {
-                    return Err(Failure::Delayed(problem));
+                Err(instant_acme::Error::Api(problem)) if is_transient(&problem) => {
+                    return Err(OrderError::Delayed(problem));
                 }
                 order => (order?, open),
             },
             None => self.begin(&account, &policy.directory, host, retry_after).await?,
         };
         let pem = match self.finish(host, &mut order, &open).await {
-            Err(Failure::Refused(problem)) if retry_after.when_busy().is_some() || goes_on(&order.refresh().await) => {
-                return Err(Failure::Delayed(problem));
+            Err(OrderError::Rejected(problem))
+                if retry_after.when_busy().is_some() || can_continue(&order.refresh().await) =>
+            {
+                return Err(OrderError::Delayed(problem));
             }
             pem => pem?,
         };
-        let data = Data::of_secret(pem.into_bytes()).map_err(|error| Failure::Other(error.to_string()))?;
+        let data = Data::of_secret(pem.into_bytes()).map_err(|error| OrderError::Other(error.to_string()))?;
         let secret: SecretId = self.seams.rand.id25().parse().expect("id25 makes ids");
-        let kept = |state: &Snapshot, now| keep(state, host, &policy.directory, data.clone(), secret.clone(), now);
+        let kept = |state: &Snapshot, now| {
+            store_certificate(state, host, &policy.directory, data.clone(), secret.clone(), now)
+        };
         self.write(kept).await
     }
 
     /// Brings an order to its end: the certificate, with its key.
-    async fn finish(&self, host: &str, order: &mut Order, open: &OpenOrder) -> Result<String, Failure> {
+    async fn finish(&self, host: &str, order: &mut Order, open: &OpenOrder) -> Result<String, OrderError> {
         // The order of a leader before this one may have come further.
         if order.state().status == OrderStatus::Pending {
-            self.answer(order, open.answers.keys().any(|asked| asked.ends_with(ca::ACME_PORT))).await?;
-            order.poll_ready(&PATIENCE).await?;
+            self.start_challenges(order, open.answers.keys().any(|key| key.ends_with(ca::ACME_PORT_SUFFIX))).await?;
+            order.poll_ready(&POLL_POLICY).await?;
         }
         if order.state().status == OrderStatus::Invalid {
-            return Err(self.what_is_wrong(order).await);
+            return Err(self.validation_error(order).await);
         }
         if order.state().status == OrderStatus::Ready {
-            let request = ca::web_request(host, &open.key_pem).map_err(|error| Failure::Other(error.to_string()))?;
+            let request = ca::web_csr(host, &open.key_pem).map_err(|error| OrderError::Other(error.to_string()))?;
             order.finalize_csr(&request).await?;
         }
-        let chain = order.poll_certificate(&PATIENCE).await?;
+        let chain = order.poll_certificate(&POLL_POLICY).await?;
         let pem = format!("{}\n{}", chain.trim_end(), open.key_pem);
-        ca::WebCertificate::parse(pem.as_bytes()).map_err(|error| Failure::Other(format!("what it sent: {error}")))?;
+        ca::WebCertificate::parse(pem.as_bytes())
+            .map_err(|error| OrderError::Other(format!("what it sent: {error}")))?;
         Ok(pem)
     }
 
-    pub(crate) fn policy(&self) -> Result<AcmePolicy, Failure> {
+    pub(crate) fn policy(&self) -> Result<AcmePolicy, OrderError> {
         let policy = self.store.local().cluster().and_then(|cluster| cluster.spec.policy.acme.clone());
-        policy.ok_or_else(|| Failure::Other("no authority is chosen any more".into()))
+        policy.ok_or_else(|| OrderError::Other("no authority is chosen any more".into()))
     }
 
     /// The swarm's account at the authority, which is made with the first order.
-    pub(crate) async fn account(&self, policy: &AcmePolicy, retry_after: &RetryAfter) -> Result<Account, Failure> {
+    pub(crate) async fn account(&self, policy: &AcmePolicy, retry_after: &RetryAfter) -> Result<Account, OrderError> {
         let https = || async {
-            Https::new(policy, self.seams, retry_after.clone()).await.map(Box::new).map_err(Failure::Other)
+            AcmeHttpClient::new(policy, self.seams, retry_after.clone()).await.map(Box::new).map_err(OrderError::Other)
         };
         let state = self.store.local();
         let known = state.cluster().and_then(|cluster| cluster.acme.account.clone());
         if let Some(known) = known.filter(|known| known.directory == policy.directory) {
             let credentials = serde_json::from_str(&known.credentials);
             let credentials =
-                credentials.map_err(|error| Failure::Other(format!("its account cannot be read: {error}")))?;
+                credentials.map_err(|error| OrderError::Other(format!("its account cannot be read: {error}")))?;
             return Ok(Account::builder_with_http(https().await?).from_credentials(credentials).await?);
         }
         let contact = policy.email.as_ref().map(|email| format!("mailto:{email}"));
@@ -241,9 +255,9 @@ impl Orders<'_> {
         let directory = policy.directory.clone();
         let (account, credentials) =
             Account::builder_with_http(https().await?).create(&new, directory.clone(), None).await?;
-        let credentials = serde_json::to_string(&credentials).map_err(|error| Failure::Other(error.to_string()))?;
+        let credentials = serde_json::to_string(&credentials).map_err(|error| OrderError::Other(error.to_string()))?;
         let account_of = AcmeAccount { directory, credentials };
-        self.change(|cluster, _| {
+        self.update_cluster(|cluster, _| {
             let mut cluster = cluster.clone();
             cluster.acme.account = Some(account_of.clone());
             // They were for another account.
@@ -261,26 +275,26 @@ impl Orders<'_> {
         directory: &str,
         host: &str,
         retry_after: &RetryAfter,
-    ) -> Result<(Order, OpenOrder), Failure> {
+    ) -> Result<(Order, OpenOrder), OrderError> {
         let mut order = self.new_order(account, directory, host, retry_after).await?;
         // Not every host has port 80 open: after a failure the other port is tried.
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
-        let by_tls = known.is_some_and(|order| order.failures % 2 == 1);
+        let prefer_tls = known.is_some_and(|order| order.failures % 2 == 1);
         let mut answers = BTreeMap::new();
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
-            if let Some(challenge) = challenge(&mut authorization, by_tls) {
+            if let Some(challenge) = select_challenge(&mut authorization, prefer_tls) {
                 let is_tls = challenge.r#type == ChallengeType::TlsAlpn01;
-                let asked = if is_tls { format!("{host}{}", ca::ACME_PORT) } else { challenge.token.clone() };
-                answers.insert(asked, challenge.key_authorization().as_str().to_owned());
+                let key = if is_tls { format!("{host}{}", ca::ACME_PORT_SUFFIX) } else { challenge.token.clone() };
+                answers.insert(key, challenge.key_authorization().as_str().to_owned());
             }
         }
-        let key_pem = ca::web_key().map_err(|error| Failure::Other(error.to_string()))?;
+        let key_pem = ca::generate_web_key().map_err(|error| OrderError::Other(error.to_string()))?;
         let open = OpenOrder { url: order.url().to_owned(), key_pem, answers };
-        self.change(|cluster, _| {
+        self.update_cluster(|cluster, _| {
             let known = cluster.acme.orders.get(host).cloned().unwrap_or_default();
-            noted(cluster, host, Some(CertificateOrder { open: Some(open.clone()), ..known }))
+            with_order(cluster, host, Some(CertificateOrder { open: Some(open.clone()), ..known }))
         })
         .await?;
         Ok((order, open))
@@ -295,10 +309,10 @@ impl Orders<'_> {
         retry_after: &RetryAfter,
     ) -> Result<Order, instant_acme::Error> {
         let hosts = [Identifier::Dns(host.to_owned())];
-        if let Some(old) = replaced(host, directory, self.there).and_then(identifier) {
+        if let Some(old) = replaced_id(host, directory, self.existing).and_then(parse_identifier) {
             match account.new_order(&NewOrder::new(&hosts).replaces(old)).await {
                 Ok(order) => return Ok(order),
-                Err(instant_acme::Error::Api(problem)) if is_passing(&problem) => return Err(problem.into()),
+                Err(instant_acme::Error::Api(problem)) if is_transient(&problem) => return Err(problem.into()),
                 Err(error) if retry_after.when_busy().is_some() => return Err(error),
                 // It knows nothing of that, or not this certificate, or has replaced it already.
                 Err(error) => tracing::debug!(host, %error, "an order does not say what it replaces"),
@@ -308,32 +322,32 @@ impl Orders<'_> {
     }
 
     /// Has the authority look at the host, at port 443 or 80.
-    async fn answer(&self, order: &mut Order, by_tls: bool) -> Result<(), Failure> {
+    async fn start_challenges(&self, order: &mut Order, prefer_tls: bool) -> Result<(), OrderError> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let none = || Failure::Other("the authority looks at neither port 80 nor port 443 of hosts".into());
-            challenge(&mut authorization, by_tls).ok_or_else(none)?.set_ready().await?;
+            let none = || OrderError::Other("the authority looks at neither port 80 nor port 443 of hosts".into());
+            select_challenge(&mut authorization, prefer_tls).ok_or_else(none)?.set_ready().await?;
         }
         Ok(())
     }
 
     /// What the authority has found wrong with the host, which the order itself does not say.
-    async fn what_is_wrong(&self, order: &mut Order) -> Failure {
+    async fn validation_error(&self, order: &mut Order) -> OrderError {
         let mut authorizations = order.authorizations();
         while let Some(Ok(mut authorization)) = authorizations.next().await {
             let Ok(state) = authorization.refresh().await else { continue };
             if let Some(problem) = state.challenges.iter().find_map(|one| one.error.clone()) {
-                return Failure::Refused(problem);
+                return OrderError::Rejected(problem);
             }
         }
-        Failure::Over
+        OrderError::Invalidated
     }
 
-    async fn change(&self, change: impl Fn(&Cluster, Timestamp) -> Cluster) -> Result<(), Failure> {
+    async fn update_cluster(&self, change: impl Fn(&Cluster, Timestamp) -> Cluster) -> Result<(), OrderError> {
         let updated = |state: &Snapshot, now| {
             let mut tx = Transaction::new(now);
             tx.update(change(state.cluster().ok_or("there is no cluster")?, now));
@@ -343,14 +357,17 @@ impl Orders<'_> {
     }
 
     /// Writes a step on the newest state. Others may change it at the same time.
-    async fn write(&self, step: impl Fn(&Snapshot, Timestamp) -> Result<Transaction, String>) -> Result<(), Failure> {
-        let mut tries = 0;
+    async fn write(
+        &self,
+        build: impl Fn(&Snapshot, Timestamp) -> Result<Transaction, String>,
+    ) -> Result<(), OrderError> {
+        let mut retries = 0;
         loop {
-            let tx =
-                step(&self.store.local(), Timestamp::from_unix(self.seams.clock.unix_now())).map_err(Failure::Other)?;
+            let tx = build(&self.store.local(), Timestamp::from_unix(self.seams.clock.unix_now()))
+                .map_err(OrderError::Other)?;
             match self.store.propose(tx).await {
                 Ok(_) => return Ok(()),
-                Err(ProposeError::Conflict(_)) if tries < WRITES_MAX => tries += 1,
+                Err(ProposeError::Conflict(_)) if retries < WRITE_RETRIES_MAX => retries += 1,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -364,14 +381,14 @@ mod tests {
 
     // Promise: certificate-failed
     #[test]
-    fn an_order_goes_on_until_the_authority_ends_it_or_knows_it_no_more() {
+    fn order_continues_until_invalid_or_unknown() {
         let problem = |kind: &str, status: Option<u16>| -> Result<Value, Value> {
             Err(json!({"type": format!("urn:ietf:params:acme:error:{kind}"), "detail": "no", "status": status}))
         };
         let order = |status: &str| -> Result<Value, Value> {
             Ok(json!({"status": status, "authorizations": [], "finalize": "https://ca/finalize"}))
         };
-        for (said, expected) in [
+        for (result, expected) in [
             (order("pending"), true),
             (order("processing"), true),
             (order("valid"), true),
@@ -384,11 +401,11 @@ mod tests {
             (problem("unauthorized", Some(403)), false),
             (problem("accountDoesNotExist", Some(400)), false),
         ] {
-            let text = format!("{said:?}");
-            let state: Result<OrderState, _> = said.map(|state| from_value(state).unwrap());
-            let said = state.as_ref().map_err(|problem| from_value::<Problem>(problem.clone()).unwrap().into());
-            assert_eq!(goes_on(&said), expected, "{text}");
+            let text = format!("{result:?}");
+            let state: Result<OrderState, _> = result.map(|state| from_value(state).unwrap());
+            let result = state.as_ref().map_err(|problem| from_value::<Problem>(problem.clone()).unwrap().into());
+            assert_eq!(can_continue(&result), expected, "{text}");
         }
-        assert!(goes_on(&Err(instant_acme::Error::Str("no answer"))));
+        assert!(can_continue(&Err(instant_acme::Error::Str("no answer"))));
     }
 }

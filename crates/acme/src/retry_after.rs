@@ -1,6 +1,6 @@
 //! The `Retry-After` header of an ACME server (RFC 8555, 6.6), which `instant-acme` does not pass on with an error.
 
-use control::certificates::PATIENCE_MAX;
+use control::certificates::MAX_RETRY_AFTER;
 use http::header::{DATE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, Response, StatusCode};
 use jiff::fmt::rfc2822::DateTimeParser;
@@ -29,7 +29,7 @@ pub(crate) fn is_busy(status: StatusCode) -> bool {
 impl RetryAfter {
     /// Records a response's delay. Also rewrites the header as bounded seconds, because `instant-acme` panics on a huge value.
     pub(crate) fn record<B>(&self, response: &mut Response<B>, unix_now: Duration) {
-        let delay = parse(response.headers(), unix_now).map(|delay| delay.min(PATIENCE_MAX));
+        let delay = parse(response.headers(), unix_now).map(|delay| delay.min(MAX_RETRY_AFTER));
         response.headers_mut().remove(RETRY_AFTER);
         response.headers_mut().extend(delay.map(|delay| (RETRY_AFTER, delay.as_secs().into())));
         let mut delays = self.0.lock();
@@ -80,8 +80,8 @@ mod tests {
         let server_time = "Thu, 01 Jan 1970 00:01:30 GMT";
         for (value, date, expected) in [
             ("3", None, Some(3)),
-            ("18446744073709551615", None, Some(PATIENCE_MAX.as_secs())),
-            ("99999999999999999999999", None, Some(PATIENCE_MAX.as_secs())),
+            ("18446744073709551615", None, Some(MAX_RETRY_AFTER.as_secs())),
+            ("99999999999999999999999", None, Some(MAX_RETRY_AFTER.as_secs())),
             ("Thu, 01 Jan 1970 00:02:00 GMT", None, Some(60)),
             ("Thu, 01 Jan 1970 00:02:00 GMT", Some(server_time), Some(30)),
             ("Thu, 01 Jan 1970 00:00:01 GMT", None, Some(0)),

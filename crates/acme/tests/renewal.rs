@@ -13,7 +13,7 @@ use rcgen::{
 };
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use seams::real::OsRand;
-use seams::{BoxStream, Clock, Datagrams, Listener, MemoryDisk, Net, Seams, Tasks};
+use seams::{BoxStream, Clock, DatagramSocket, Env, Listener, MemoryDisk, Net, Tasks};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::io;
@@ -27,35 +27,35 @@ use tokio_rustls::TlsAcceptor;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const URL: &str = "https://localhost";
 /// How long a certificate is valid, in days, and when the authority wants it replaced.
-const LIFE: u32 = 90;
+const LIFETIME_DAYS: u32 = 90;
 const WINDOW: (u32, u32) = (40, 42);
 /// In days: everything that was issued before is to be replaced at once.
 const REVOKED: u32 = 50;
 
 /// The time of the test, which is over in a moment.
 #[derive(Clone)]
-struct Time(Instant);
+struct VirtualClock(Instant);
 
 #[derive(Clone)]
-struct Authority(Arc<Shared>);
+struct FakeAcmeServer(Arc<Shared>);
 
 struct Shared {
-    time: Time,
+    time: VirtualClock,
     /// Whether it says when it wants certificates replaced.
-    tells: bool,
+    supports_ari: bool,
     tls: TlsAcceptor,
     tasks: Tasks,
     issuer: Issuer<'static, KeyPair>,
-    said: Mutex<Said>,
+    state: Mutex<ServerState>,
 }
 
 #[derive(Default)]
-struct Said {
+struct ServerState {
     orders: Vec<Order>,
     /// How often it was asked when it wants a certificate replaced.
-    questions: usize,
+    ari_requests: usize,
     /// Orders that it has refused, as the certificate was replaced before.
-    refused: usize,
+    rejected: usize,
     outage: Option<Outage>,
     /// The times of the requests for the outage's path, in seconds.
     attempts: Vec<u64>,
@@ -79,25 +79,25 @@ struct Order {
     issued: Option<(String, String)>,
 }
 
-// === impl Time ===
+// === impl VirtualClock ===
 
-impl Time {
+impl VirtualClock {
     fn days(&self) -> u32 {
         u32::try_from(self.0.elapsed().as_secs() / DAY.as_secs()).unwrap()
     }
 }
 
-impl Clock for Time {
+impl Clock for VirtualClock {
     fn unix_now(&self) -> Duration {
         DAY * 20_000 + self.0.elapsed()
     }
 }
 
-// === impl Authority ===
+// === impl FakeAcmeServer ===
 
-impl Authority {
+impl FakeAcmeServer {
     /// And what vouches for its server.
-    fn new(time: Time, tells: bool) -> (Authority, String) {
+    fn new(time: VirtualClock, supports_ari: bool) -> (FakeAcmeServer, String) {
         let pem = ca::self_signed("localhost", time.unix_now(), &OsRand).unwrap();
         let key = CertifiedKey::clone(&ca::WebCertificate::parse(pem.as_bytes()).unwrap().key);
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -107,17 +107,17 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = Issuer::new(params, KeyPair::generate().unwrap());
-        let (tls, tasks, said) = (TlsAcceptor::from(Arc::new(config)), Tasks::new(), Mutex::default());
-        (Authority(Arc::new(Shared { time, tells, tls, tasks, issuer, said })), pem)
+        let (tls, tasks, state) = (TlsAcceptor::from(Arc::new(config)), Tasks::new(), Mutex::default());
+        (FakeAcmeServer(Arc::new(Shared { time, supports_ari, tls, tasks, issuer, state })), pem)
     }
 
     async fn serve(self, stream: BoxStream) {
         let stream = TokioIo::new(self.0.tls.accept(stream).await.unwrap());
-        let service = hyper::service::service_fn(move |request| self.clone().answer(request));
+        let service = hyper::service::service_fn(move |request| self.clone().handle(request));
         hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await.unwrap();
     }
 
-    async fn answer(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    async fn handle(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
         let path = request.uri().path().to_owned();
         let body = request.into_body().collect().await.unwrap().to_bytes();
         if let Some(response) = self.outage(&path) {
@@ -125,33 +125,33 @@ impl Authority {
         }
         let signed: Value = serde_json::from_slice(&body).unwrap_or_default();
         let payload = BASE64.decode(signed["payload"].as_str().unwrap_or_default()).unwrap();
-        let (status, answer) = self.say(&path, &serde_json::from_slice(&payload).unwrap_or_default());
-        let answer = answer.as_str().map_or_else(|| answer.to_string(), str::to_owned);
+        let (status, reply) = self.dispatch(&path, &serde_json::from_slice(&payload).unwrap_or_default());
+        let reply = reply.as_str().map_or_else(|| reply.to_string(), str::to_owned);
         let response = Response::builder().status(status).header("replay-nonce", "n").header("retry-after", "21600");
-        let order = self.0.said.lock().unwrap().orders.len();
-        Ok(response.header("location", format!("{URL}/order/{order}")).body(Full::from(answer)).unwrap())
+        let order = self.0.state.lock().unwrap().orders.len();
+        Ok(response.header("location", format!("{URL}/order/{order}")).body(Full::from(reply)).unwrap())
     }
 
     fn outage(&self, path: &str) -> Option<Response<Full<Bytes>>> {
-        let mut said = self.0.said.lock().unwrap();
-        let outage = said.outage.filter(|outage| path.starts_with(outage.path))?;
-        said.attempts.push(self.0.time.0.elapsed().as_secs());
+        let mut state = self.0.state.lock().unwrap();
+        let outage = state.outage.filter(|outage| path.starts_with(outage.path))?;
+        state.attempts.push(self.0.time.0.elapsed().as_secs());
         let mut response = Response::builder().status(outage.status).header("replay-nonce", "n");
         if let Some(delay) = outage.retry_after {
             response = response.header("retry-after", delay);
         }
-        (said.attempts.len() <= outage.responses).then(|| response.body(Full::from(outage.body)).unwrap())
+        (state.attempts.len() <= outage.responses).then(|| response.body(Full::from(outage.body)).unwrap())
     }
 
-    fn say(&self, path: &str, asked: &Value) -> (u16, Value) {
-        let mut said = self.0.said.lock().unwrap();
-        let (what, which) = path.trim_start_matches('/').split_once('/').unwrap_or((&path[1..], ""));
-        let number = which.parse().unwrap_or(0_usize);
-        match what {
+    fn dispatch(&self, path: &str, payload: &Value) -> (u16, Value) {
+        let mut state = self.0.state.lock().unwrap();
+        let (resource, argument) = path.trim_start_matches('/').split_once('/').unwrap_or((&path[1..], ""));
+        let number = argument.parse().unwrap_or(0_usize);
+        match resource {
             "dir" => {
                 let mut urls = json!({"newNonce": format!("{URL}/nonce"), "newAccount": format!("{URL}/account"),
                     "newOrder": format!("{URL}/new-order")});
-                if self.0.tells {
+                if self.0.supports_ari {
                     urls["renewalInfo"] = format!("{URL}/renewal-info").into();
                 }
                 (200, urls)
@@ -159,26 +159,26 @@ impl Authority {
             "nonce" => (200, Value::Null),
             "account" => (201, json!({"status": "valid"})),
             "new-order" => {
-                let replaces = asked["replaces"].as_str().map(str::to_owned);
+                let replaces = payload["replaces"].as_str().map(str::to_owned);
                 // The first one that replaces another is as good as done already.
-                if replaces.is_some() && said.refused == 0 {
-                    said.refused += 1;
+                if replaces.is_some() && state.rejected == 0 {
+                    state.rejected += 1;
                     return (409, json!({"type": "urn:ietf:params:acme:error:alreadyReplaced", "status": 409}));
                 }
-                said.orders.push(Order { at: self.0.time.days(), replaces, issued: None });
-                (201, self.order(&said, said.orders.len()))
+                state.orders.push(Order { at: self.0.time.days(), replaces, issued: None });
+                (201, self.order(&state, state.orders.len()))
             }
             "finalize" => {
-                let request = BASE64.decode(asked["csr"].as_str().unwrap()).unwrap();
-                said.orders[number - 1].issued = Some(self.issue(request, number));
-                (200, self.order(&said, number))
+                let request = BASE64.decode(payload["csr"].as_str().unwrap()).unwrap();
+                state.orders[number - 1].issued = Some(self.issue(request, number));
+                (200, self.order(&state, number))
             }
-            "order" => (200, self.order(&said, number)),
-            "certificate" => (200, said.orders[number - 1].issued.as_ref().unwrap().0.clone().into()),
+            "order" => (200, self.order(&state, number)),
+            "certificate" => (200, state.orders[number - 1].issued.as_ref().unwrap().0.clone().into()),
             "renewal-info" => {
-                said.questions += 1;
-                let is_it = |order: &&Order| order.issued.as_ref().is_some_and(|(_, id)| id == which);
-                let issued = said.orders.iter().find(is_it).expect("one of its own").at;
+                state.ari_requests += 1;
+                let matches = |order: &&Order| order.issued.as_ref().is_some_and(|(_, id)| id == argument);
+                let issued = state.orders.iter().find(matches).expect("one of its own").at;
                 let is_revoked = issued < REVOKED && self.0.time.days() >= REVOKED;
                 let (from, until) =
                     if is_revoked { (issued, issued + 1) } else { (issued + WINDOW.0, issued + WINDOW.1) };
@@ -192,24 +192,24 @@ impl Authority {
         }
     }
 
-    fn order(&self, said: &Said, number: usize) -> Value {
-        let order = &said.orders[number - 1];
-        let mut answer =
+    fn order(&self, state: &ServerState, number: usize) -> Value {
+        let order = &state.orders[number - 1];
+        let mut reply =
             json!({"status": "ready", "authorizations": [], "finalize": format!("{URL}/finalize/{number}")});
         if let Some(replaces) = &order.replaces {
-            answer["replaces"] = replaces.as_str().into();
+            reply["replaces"] = replaces.as_str().into();
         }
         if order.issued.is_some() {
-            answer["status"] = "valid".into();
-            answer["certificate"] = format!("{URL}/certificate/{number}").into();
+            reply["status"] = "valid".into();
+            reply["certificate"] = format!("{URL}/certificate/{number}").into();
         }
-        answer
+        reply
     }
 
     fn issue(&self, request: Vec<u8>, number: usize) -> (String, String) {
         let mut request = CertificateSigningRequestParams::from_der(&request.into()).unwrap();
         let now = rcgen::date_time_ymd(1970, 1, 1) + self.0.time.unix_now();
-        (request.params.not_before, request.params.not_after) = (now, now + DAY * LIFE);
+        (request.params.not_before, request.params.not_after) = (now, now + DAY * LIFETIME_DAYS);
         request.params.serial_number = Some(SerialNumber::from(number as u64));
         request.params.use_authority_key_identifier_extension = true;
         let issued = request.signed_by(&self.0.issuer).unwrap();
@@ -218,7 +218,7 @@ impl Authority {
 }
 
 #[async_trait::async_trait]
-impl Net for Authority {
+impl Net for FakeAcmeServer {
     async fn connect(&self, _: SocketAddr) -> io::Result<BoxStream> {
         let (client, server) = tokio::io::duplex(64 << 10);
         self.0.tasks.spawn("authority", self.clone().serve(Box::new(server)));
@@ -229,7 +229,7 @@ impl Net for Authority {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    async fn bind_udp(&self, _: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+    async fn bind_udp(&self, _: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -239,14 +239,14 @@ impl Net for Authority {
 }
 
 /// What an authority has to do with a swarm that has one host.
-async fn season(tells: bool, days: u32) -> Authority {
-    season_with(tells, days, None).await
+async fn run_for_days(supports_ari: bool, days: u32) -> FakeAcmeServer {
+    run_with_outage(supports_ari, days, None).await
 }
 
-async fn season_with(tells: bool, days: u32, outage: Option<Outage>) -> Authority {
-    let time = Time(Instant::now());
-    let (authority, root_pem) = Authority::new(time.clone(), tells);
-    authority.0.said.lock().unwrap().outage = outage;
+async fn run_with_outage(supports_ari: bool, days: u32, outage: Option<Outage>) -> FakeAcmeServer {
+    let time = VirtualClock(Instant::now());
+    let (server, root_pem) = FakeAcmeServer::new(time.clone(), supports_ari);
+    server.0.state.lock().unwrap().outage = outage;
     let store = LocalStore::default();
     let mut cluster = testing::cluster();
     cluster.spec.policy.route_nodes = Some(Vec::new());
@@ -258,37 +258,37 @@ async fn season_with(tells: bool, days: u32, outage: Option<Outage>) -> Authorit
     tx.create(cluster);
     tx.create(service);
     store.propose(tx).await.unwrap();
-    let net = Arc::new(authority.clone());
-    let seams = Seams { clock: Arc::new(time), rand: Arc::new(OsRand), net, disk: Arc::new(MemoryDisk::default()) };
+    let net = Arc::new(server.clone());
+    let seams = Env { clock: Arc::new(time), rand: Arc::new(OsRand), net, disk: Arc::new(MemoryDisk::default()) };
     tokio::select! {
         biased;
         () = swarmlite_acme::run(&store, &seams) => {}
         () = sleep(DAY * days) => {}
     }
-    authority
+    server
 }
 
 // Promise: certificate-suggested
 #[tokio::test(start_paused = true)]
-async fn a_certificate_is_replaced_when_its_authority_wants_it() {
-    let authority = season(true, 100).await;
-    let said = authority.0.said.lock().unwrap();
-    let days: Vec<u32> = said.orders.iter().map(|order| order.at).collect();
+async fn certificate_is_renewed_in_suggested_window() {
+    let server = run_for_days(true, 100).await;
+    let state = server.0.state.lock().unwrap();
+    let days: Vec<u32> = state.orders.iter().map(|order| order.at).collect();
     assert!(matches!(days[..], [0, 40..42, REVOKED, 90..92]), "{days:?}");
-    let replaced: Vec<_> = said.orders.iter().map(|order| order.replaces.as_ref()).collect();
-    let names: Vec<_> = said.orders.iter().map(|order| order.issued.as_ref().map(|(_, id)| id)).collect();
-    assert_eq!((replaced, said.refused), (vec![None, None, names[1], names[2]], 1));
-    assert!((300..=410).contains(&said.questions), "four a day: {}", said.questions);
+    let replaced: Vec<_> = state.orders.iter().map(|order| order.replaces.as_ref()).collect();
+    let names: Vec<_> = state.orders.iter().map(|order| order.issued.as_ref().map(|(_, id)| id)).collect();
+    assert_eq!((replaced, state.rejected), (vec![None, None, names[1], names[2]], 1));
+    assert!((300..=410).contains(&state.ari_requests), "four a day: {}", state.ari_requests);
 }
 
 // Promise: certificate-renewed
 #[tokio::test(start_paused = true)]
-async fn an_authority_that_does_not_say_when_is_asked_for_another_in_time() {
-    let authority = season(false, 70).await;
-    let said = authority.0.said.lock().unwrap();
-    let days: Vec<u32> = said.orders.iter().map(|order| order.at).collect();
+async fn certificate_is_renewed_in_time_without_ari() {
+    let server = run_for_days(false, 70).await;
+    let state = server.0.state.lock().unwrap();
+    let days: Vec<u32> = state.orders.iter().map(|order| order.at).collect();
     assert!(matches!(days[..], [0, 50..=60]), "{days:?}");
-    assert!(said.orders.iter().all(|order| order.replaces.is_none()) && said.questions == 0);
+    assert!(state.orders.iter().all(|order| order.replaces.is_none()) && state.ari_requests == 0);
 }
 
 // Promise: certificate-retry-after
@@ -308,10 +308,10 @@ async fn next_attempt_follows_retry_after() {
         (Outage { path: "/nonce", retry_after: Some("20"), body: "", ..busy }, &[20]),
         (Outage { path: "/order", status: 200, retry_after: Some("900"), body: processing, ..busy }, &[900]),
     ] {
-        let authority = season_with(false, 1, Some(outage)).await;
-        let said = authority.0.said.lock().unwrap();
-        let delays: Vec<u64> = said.attempts.windows(2).map(|pair| pair[1] - pair[0]).take(expected.len()).collect();
+        let server = run_with_outage(false, 1, Some(outage)).await;
+        let state = server.0.state.lock().unwrap();
+        let delays: Vec<u64> = state.attempts.windows(2).map(|pair| pair[1] - pair[0]).take(expected.len()).collect();
         assert_eq!(delays, expected, "{outage:?}");
-        assert!(matches!(&said.orders[..], [Order { issued: Some(_), .. }]), "{outage:?}");
+        assert!(matches!(&state.orders[..], [Order { issued: Some(_), .. }]), "{outage:?}");
     }
 }

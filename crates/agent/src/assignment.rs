@@ -10,14 +10,14 @@ use rpc::proto::dispatcher::AssignmentsMessage;
 use std::sync::Arc;
 
 /// Tasks of one node. Far beyond what an engine can run; a set beyond it is a mistake.
-pub(crate) const TASKS_MAX: usize = 10_000;
+pub(crate) const MAX_TASKS: usize = 10_000;
 
 /// Bytes of secrets and configs that one node holds in memory; a set with more is a mistake.
-pub(crate) const DATA_BYTES_MAX: usize = 512 << 20;
+pub(crate) const MAX_PAYLOAD_BYTES: usize = 512 << 20;
 
 /// Services, containers and nodes of which one update tells: ten times what a swarm of a thousand nodes has on one network. More is a
 /// mistake.
-pub(crate) const RECORDS_MAX: usize = 1_000_000;
+pub(crate) const MAX_NETWORK_RECORDS: usize = 1_000_000;
 
 /// Something that this node was sent because it needs it.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,7 +37,7 @@ pub(crate) enum AssignmentId {
 
 /// A message that makes no sense.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadUpdate {
+pub(crate) enum InvalidUpdate {
     #[error("an assignment message has no position")]
     NoPosition,
     #[error("an incremental assignment message does not say what it follows")]
@@ -47,14 +47,14 @@ pub(crate) enum BadUpdate {
     // Why not would quote from it.
     #[error("an assignment message has data of a secret or config that cannot be decoded")]
     BadData,
-    #[error("an assignment message has {0} tasks; a node has at most {TASKS_MAX}")]
-    TooMany(usize),
-    #[error("the secrets and configs of this node take {0} bytes; a node holds at most {DATA_BYTES_MAX}")]
+    #[error("an assignment message has {0} tasks; a node has at most {MAX_TASKS}")]
+    TooManyTasks(usize),
+    #[error("the secrets and configs of this node take {0} bytes; a node holds at most {MAX_PAYLOAD_BYTES}")]
     TooLarge(usize),
     #[error("an assignment message says something of a network that cannot be: {0}")]
     BadNetwork(String),
     #[error(
-        "an assignment message tells of {0} services, containers and nodes on networks; a node is told of at most {RECORDS_MAX}"
+        "an assignment message tells of {0} services, containers and nodes on networks; a node is told of at most {MAX_NETWORK_RECORDS}"
     )]
     TooManyRecords(usize),
     #[error("an assignment message does not continue the one before it")]
@@ -95,37 +95,37 @@ impl Assignment {
 // === In messages ===
 
 /// What a message assigns.
-pub(crate) fn put(message: &AssignmentsMessage) -> Result<Vec<Assignment>, BadUpdate> {
-    if message.put.len() > TASKS_MAX {
-        return Err(BadUpdate::TooMany(message.put.len()));
+pub(crate) fn decode_put(message: &AssignmentsMessage) -> Result<Vec<Assignment>, InvalidUpdate> {
+    if message.put.len() > MAX_TASKS {
+        return Err(InvalidUpdate::TooManyTasks(message.put.len()));
     }
     let tasks = message.put.iter().map(|bytes| {
         let task: Result<Task, _> = persisted::decode(bytes);
-        task.map(Assignment::from).map_err(|e| BadUpdate::BadTask(e.to_string()))
+        task.map(Assignment::from).map_err(|e| InvalidUpdate::BadTask(e.to_string()))
     });
     let data = message.grant.iter().map(|bytes| {
         let payload: Result<Payload, _> = persisted::decode(bytes);
-        payload.map(Assignment::from).map_err(|_| BadUpdate::BadData)
+        payload.map(Assignment::from).map_err(|_| InvalidUpdate::BadData)
     });
     tasks.chain(data).collect()
 }
 
 /// What a message takes away. An id that cannot be read cannot name anything that is here.
-pub(crate) fn removed(message: &AssignmentsMessage) -> Vec<AssignmentId> {
+pub(crate) fn decode_removed(message: &AssignmentsMessage) -> Vec<AssignmentId> {
     let tasks = message.remove.iter().filter_map(|id| id.parse().ok()).map(AssignmentId::Task);
     let data = message.revoke.iter().filter_map(|id| persisted::decode(id).ok()).map(AssignmentId::Payload);
     tasks.chain(data).collect()
 }
 
 /// Refuses more of a kind than a node can have.
-pub(crate) fn check_size(put: &[Assignment]) -> Result<(), BadUpdate> {
+pub(crate) fn check_size(put: &[Assignment]) -> Result<(), InvalidUpdate> {
     let tasks = put.iter().filter_map(Assignment::task).count();
-    if tasks > TASKS_MAX {
-        return Err(BadUpdate::TooMany(tasks));
+    if tasks > MAX_TASKS {
+        return Err(InvalidUpdate::TooManyTasks(tasks));
     }
     let bytes = put.iter().filter_map(Assignment::payload).map(|p| p.data.expose().len()).sum();
-    if bytes > DATA_BYTES_MAX {
-        return Err(BadUpdate::TooLarge(bytes));
+    if bytes > MAX_PAYLOAD_BYTES {
+        return Err(InvalidUpdate::TooLarge(bytes));
     }
     Ok(())
 }

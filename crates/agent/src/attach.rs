@@ -1,10 +1,10 @@
 //! The networks of a task: on the engine before its container is there, and removed when no task of the node needs them any more.
 
-use crate::{AgentConfig, Context, NODE_LABEL, Outward, PlainContainers};
-use engine::{EngineError, NetworkPlace, NetworkState, NewNetwork};
+use crate::{AgentConfig, AgentContext, NODE_LABEL, OutwardAddresses, StandaloneContainers};
+use engine::{EngineError, NetworkEndpoint, NetworkState, NewNetwork};
 use ipnet::IpNet;
 use model::{Attachment, Data, Network, NetworkId, NetworkTarget, NodeId, PayloadId, SecretId, ServiceId, Task};
-use network::{FabricError, Underlay, Wanted, driver};
+use network::{DesiredNetworks, FabricError, Underlay, driver};
 use seams::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -21,22 +21,22 @@ const NETWORK_LABEL: &str = "com.swarmlite.network";
 const SUBNET_LABEL: &str = "com.swarmlite.subnet";
 
 /// For a network that another node of the machine makes.
-const OTHERS_LIMIT: Duration = Duration::from_secs(5);
+const CONCURRENT_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the engine is asked to forget a network that no container is on, and the pause between two times.
-const REMOVALS_MAX: u32 = 4;
-const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
+const MAX_REMOVE_ATTEMPTS: u32 = 4;
+const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How much of a network's id tells it from another one of its name.
-const SHORT_ID: usize = 6;
+const SHORT_ID_LEN: usize = 6;
 /// Between two looks for it.
-const OTHERS_PAUSE: Duration = Duration::from_millis(50);
+const CONCURRENT_CREATE_POLL: Duration = Duration::from_millis(50);
 
 /// The node's way to the swarm's networks.
 #[derive(Debug, Default)]
 pub struct NodeNetworks {
     /// What the node is to know of them, for whoever keeps its data path; `None` until somebody has said it.
-    pub wanted: watch::Sender<Option<Arc<Wanted>>>,
+    pub desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
     /// Managers have spoken since the daemon was started: what is wanted is no memory any more.
-    pub heard: watch::Sender<bool>,
+    pub synced: watch::Sender<bool>,
     /// Whether this node takes HTTP requests for services' routes.
     pub routing: watch::Sender<Routing>,
     /// HTTP requests for routes that were answered here, by the first digit of their status; `None` where none are taken.
@@ -44,21 +44,21 @@ pub struct NodeNetworks {
     /// The reason why this node's HTTP proxy does not start.
     pub proxy_error: watch::Sender<Option<String>>,
     /// The data of secrets and configs that the node has; `None` until managers have said, also after a restart.
-    pub granted: watch::Sender<Option<Arc<BTreeMap<PayloadId, Data>>>>,
+    pub payloads: watch::Sender<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// Those of its containers that are no tasks.
-    pub plain: Arc<PlainContainers>,
+    pub standalone: Arc<StandaloneContainers>,
     /// Nodes that do not answer at the moment: new connections go to others, where there are any.
-    pub silent: watch::Sender<BTreeSet<NodeId>>,
+    pub unresponsive: watch::Sender<BTreeSet<NodeId>>,
     /// The engine does not answer at the moment, and may have stopped all containers: others are better asked.
     pub engine_lost: watch::Sender<bool>,
-    /// See [`Wanted::mapped_hosts_dir`].
+    /// See [`DesiredNetworks::mapped_hosts_dir`].
     pub mapped_hosts_dir: watch::Sender<Option<PathBuf>>,
     /// Why its containers cannot be on any, and what to do about it.
     pub unavailable: Option<String>,
     /// The links that they go over, for whoever wants to know which ways between nodes are open; `None` where networks are pretended.
     pub underlay: Option<Arc<dyn Underlay>>,
     /// Why the kernel does not have them as it should; likewise.
-    pub trouble: Option<watch::Receiver<Option<FabricError>>>,
+    pub fabric_error: Option<watch::Receiver<Option<FabricError>>>,
 }
 
 /// Whether a node takes HTTP requests for services' routes.
@@ -74,13 +74,13 @@ pub enum Routing {
         /// The secrets in which it has certificates for their hosts.
         certificates: BTreeSet<SecretId>,
         /// What authorities want to hear there, by the last part of the path that they ask for.
-        answers: BTreeMap<String, String>,
+        acme_challenges: BTreeMap<String, String>,
         /// What the labels of services say of requests, the oldest service first.
         services: Vec<RoutedService>,
         /// Whether each request has a line in the log.
-        is_logged: bool,
+        access_log: bool,
         /// Balancers that say by the PROXY protocol who their clients are.
-        balancers: Vec<IpNet>,
+        load_balancers: Vec<IpNet>,
         /// HTTP proxies that say in headers who their clients are.
         trusted_proxies: Vec<IpNet>,
     },
@@ -101,25 +101,25 @@ pub struct RoutedService {
 pub(crate) struct EngineNetworks {
     pub(crate) node: Arc<NodeNetworks>,
     /// Held by whoever changes them: an engine may take two of one name.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
     /// Some may be there that this agent made.
-    any: AtomicBool,
+    may_have_networks: AtomicBool,
     /// What the engine calls those that it was asked for: some could not get their own name there.
     names: parking_lot::Mutex<BTreeMap<(NetworkId, Option<String>), String>>,
 }
 
 /// A place of a task's container, and the network, where it is the swarm's.
-pub(crate) type Place = (NetworkPlace, Option<Arc<Network>>);
+pub(crate) type TaskEndpoint = (NetworkEndpoint, Option<Arc<Network>>);
 
 /// What has to be done so that the engine has a network.
 #[derive(Debug, PartialEq, Eq)]
-enum Due {
+enum NetworkAction {
     Nothing,
     Create,
     /// This was left by a network of the swarm's that had the same name.
     Replace(String),
     /// Somebody else's has the name.
-    Refuse,
+    NameConflict,
 }
 
 // === impl NodeNetworks ===
@@ -127,8 +127,8 @@ enum Due {
 impl NodeNetworks {
     /// The networks that any container can join: they are on every engine, so that whoever starts one there finds them.
     pub(crate) fn attachable(&self) -> Vec<Arc<Network>> {
-        let wanted = self.wanted.borrow();
-        let known = wanted.iter().filter(|_| self.unavailable.is_none()).flat_map(|wanted| wanted.networks.values());
+        let desired = self.desired.borrow();
+        let known = desired.iter().filter(|_| self.unavailable.is_none()).flat_map(|desired| desired.networks.values());
         known.filter(|network| network.spec.attachable).cloned().collect()
     }
 
@@ -143,23 +143,24 @@ impl NodeNetworks {
 
     /// What the data path is to make so: what the node was told, but for the nodes that are silent, and what its engine says of plain
     /// containers. Follows them until `tasks` stop.
-    pub fn for_data_path(&self, tasks: &Tasks) -> watch::Receiver<Option<Arc<Wanted>>> {
-        let (mut told, mut silent) = (self.wanted.subscribe(), self.silent.subscribe());
-        let (mut outward, mut hosts_dir) = (self.plain.outward(), self.mapped_hosts_dir.subscribe());
-        let (wanted, for_data_path) = watch::channel(as_it_is(&mut told, &mut silent, &mut outward, &mut hosts_dir));
+    pub fn for_data_path(&self, tasks: &Tasks) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
+        let (mut received, mut unresponsive) = (self.desired.subscribe(), self.unresponsive.subscribe());
+        let (mut outward, mut hosts_dir) = (self.standalone.outward(), self.mapped_hosts_dir.subscribe());
+        let (desired, for_data_path) =
+            watch::channel(data_path_state(&mut received, &mut unresponsive, &mut outward, &mut hosts_dir));
         tasks.spawn("silent nodes avoided", async move {
             loop {
                 let changed = tokio::select! {
                     biased;
-                    changed = told.changed() => changed,
-                    changed = silent.changed() => changed,
+                    changed = received.changed() => changed,
+                    changed = unresponsive.changed() => changed,
                     changed = outward.changed() => changed,
                     changed = hosts_dir.changed() => changed,
                 };
                 if changed.is_err() {
                     return;
                 }
-                wanted.send_replace(as_it_is(&mut told, &mut silent, &mut outward, &mut hosts_dir));
+                desired.send_replace(data_path_state(&mut received, &mut unresponsive, &mut outward, &mut hosts_dir));
             }
         });
         for_data_path
@@ -171,29 +172,29 @@ impl NodeNetworks {
 
     /// A node in no swarm has none.
     pub fn leave(&self) {
-        self.wanted.send_replace(Some(Arc::new(Wanted::nothing(Ipv4Addr::UNSPECIFIED.into(), 0))));
-        self.heard.send_replace(true);
-        self.silent.send_replace(BTreeSet::new());
+        self.desired.send_replace(Some(Arc::new(DesiredNetworks::empty(Ipv4Addr::UNSPECIFIED.into(), 0))));
+        self.synced.send_replace(true);
+        self.unresponsive.send_replace(BTreeSet::new());
         self.routing.send_replace(Routing::Off);
-        self.granted.send_replace(None);
+        self.payloads.send_replace(None);
     }
 }
 
-fn as_it_is(
-    told: &mut watch::Receiver<Option<Arc<Wanted>>>,
-    silent: &mut watch::Receiver<BTreeSet<NodeId>>,
-    outward: &mut watch::Receiver<Outward>,
+fn data_path_state(
+    received: &mut watch::Receiver<Option<Arc<DesiredNetworks>>>,
+    unresponsive: &mut watch::Receiver<BTreeSet<NodeId>>,
+    outward: &mut watch::Receiver<OutwardAddresses>,
     hosts_dir: &mut watch::Receiver<Option<PathBuf>>,
-) -> Option<Arc<Wanted>> {
+) -> Option<Arc<DesiredNetworks>> {
     let outward = outward.borrow_and_update().keys().cloned().collect();
     let hosts_dir = hosts_dir.borrow_and_update().clone();
-    let told = told.borrow_and_update().clone();
-    let mut wanted = told?.avoiding(&silent.borrow_and_update());
-    if wanted.outward != outward || wanted.mapped_hosts_dir != hosts_dir {
-        let wanted = Arc::make_mut(&mut wanted);
-        (wanted.outward, wanted.mapped_hosts_dir) = (outward, hosts_dir);
+    let received = received.borrow_and_update().clone();
+    let mut desired = received?.avoiding(&unresponsive.borrow_and_update());
+    if desired.has_egress != outward || desired.mapped_hosts_dir != hosts_dir {
+        let desired = Arc::make_mut(&mut desired);
+        (desired.has_egress, desired.mapped_hosts_dir) = (outward, hosts_dir);
     }
-    Some(wanted)
+    Some(desired)
 }
 
 // === impl EngineNetworks ===
@@ -202,58 +203,63 @@ impl EngineNetworks {
     pub(crate) fn new(node: Arc<NodeNetworks>) -> EngineNetworks {
         EngineNetworks {
             node,
-            changing: Mutex::default(),
-            any: AtomicBool::new(true),
+            change_lock: Mutex::default(),
+            may_have_networks: AtomicBool::new(true),
             names: parking_lot::Mutex::default(),
         }
     }
 
     /// What the engine calls a network that it has.
     fn name(&self, network: &Network) -> String {
-        self.names.lock().get(&part_key(network)).cloned().unwrap_or_else(|| part_name(network))
+        self.names.lock().get(&engine_network_key(network)).cloned().unwrap_or_else(|| engine_network_name(network))
     }
 
     /// Whether the engine was asked for it since this agent was started.
     pub(crate) fn is_known(&self, network: &Network) -> bool {
-        self.names.lock().contains_key(&part_key(network))
+        self.names.lock().contains_key(&engine_network_key(network))
     }
 
     /// Where a task's container is to be, in the order in which its service says it; published ports come last.
-    pub(crate) fn places(&self, task: &Task, known: &[Arc<Network>]) -> Result<Vec<Place>, EngineError> {
-        places(task, known, |network| self.name(network))
+    pub(crate) fn endpoints(&self, task: &Task, known: &[Arc<Network>]) -> Result<Vec<TaskEndpoint>, EngineError> {
+        endpoints(task, known, |network| self.name(network))
     }
 }
 
-fn places(task: &Task, known: &[Arc<Network>], name: impl Fn(&Network) -> String) -> Result<Vec<Place>, EngineError> {
+fn endpoints(
+    task: &Task,
+    known: &[Arc<Network>],
+    name: impl Fn(&Network) -> String,
+) -> Result<Vec<TaskEndpoint>, EngineError> {
     let on_network = |at: &Attachment| {
         let network = known.iter().find(|network| network.id == at.network)?;
         let addresses = at.addresses.iter().map(IpNet::addr).collect();
-        let place = NetworkPlace { network: name(network), addresses, ..NetworkPlace::default() };
-        Some((place, Some(Arc::clone(network))))
+        let endpoint = NetworkEndpoint { network: name(network), addresses, ..NetworkEndpoint::default() };
+        Some((endpoint, Some(Arc::clone(network))))
     };
-    let mut places = Vec::new();
-    let mut asked = BTreeSet::new();
+    let mut endpoints = Vec::new();
+    let mut requested = BTreeSet::new();
     for request in &task.spec.networks {
-        let of_engine = |name: &str| (NetworkPlace { network: name.to_owned(), ..NetworkPlace::default() }, None);
-        places.push(match &request.network {
-            NetworkTarget::Host => of_engine("host"),
-            NetworkTarget::Bridge => of_engine("bridge"),
-            NetworkTarget::None => of_engine("none"),
+        let predefined =
+            |name: &str| (NetworkEndpoint { network: name.to_owned(), ..NetworkEndpoint::default() }, None);
+        endpoints.push(match &request.network {
+            NetworkTarget::Host => predefined("host"),
+            NetworkTarget::Bridge => predefined("bridge"),
+            NetworkTarget::None => predefined("none"),
             NetworkTarget::Swarm(id) => {
-                asked.insert(id);
+                requested.insert(id);
                 let at = task.attachments.iter().find(|at| at.network == *id);
                 let found = at.and_then(on_network).ok_or_else(|| {
-                    EngineError::Refused(format!(
+                    EngineError::Rejected(format!(
                         "the task was given no address on the network {id}: update its service"
                     ))
                 });
-                let (place, network) = found?;
-                (NetworkPlace { options: request.options.clone(), ..place }, network)
+                let (endpoint, network) = found?;
+                (NetworkEndpoint { options: request.options.clone(), ..endpoint }, network)
             }
         });
     }
-    places.extend(task.attachments.iter().filter(|at| !asked.contains(&at.network)).filter_map(on_network));
-    Ok(places)
+    endpoints.extend(task.attachments.iter().filter(|at| !requested.contains(&at.network)).filter_map(on_network));
+    Ok(endpoints)
 }
 
 /// Narrows a network to the subnets that the engine needs for a task's addresses.
@@ -273,22 +279,22 @@ pub(crate) fn narrow(network: &Arc<Network>, attachment: &Attachment) -> Arc<Net
 }
 
 /// Identifies the engine network for a result of [`narrow`].
-fn part_key(network: &Network) -> (NetworkId, Option<String>) {
+fn engine_network_key(network: &Network) -> (NetworkId, Option<String>) {
     (network.id.clone(), network.spec.labels.get(SUBNET_LABEL).cloned())
 }
 
 /// The name of that engine network: `ingress`, `ingress.2` and so on. No swarm network has a dot in its name.
-fn part_name(network: &Network) -> String {
+fn engine_network_name(network: &Network) -> String {
     let number = network.spec.labels.get(SUBNET_LABEL).filter(|_| network.spec.ingress);
     number.map_or_else(|| network.spec.name.to_string(), |number| format!("{}.{number}", network.spec.name))
 }
 
 /// The engine's own part of a network.
-fn part_of(network: &Network, node: &NodeId) -> NewNetwork {
+fn engine_network_for(network: &Network, node: &NodeId) -> NewNetwork {
     let mut labels = network.spec.labels.clone();
     labels.extend([(NETWORK_LABEL.to_owned(), network.id.to_string()), (NODE_LABEL.to_owned(), node.to_string())]);
     NewNetwork {
-        name: part_name(network),
+        name: engine_network_name(network),
         driver: driver::DRIVER.to_owned(),
         options: driver::options(network),
         labels,
@@ -303,93 +309,104 @@ fn is_own(found: &NetworkState, config: &AgentConfig) -> bool {
 }
 
 /// The engine's own part of a network, if it has one.
-fn part_there<'a>(network: &Network, config: &AgentConfig, there: &'a [NetworkState]) -> Option<&'a NetworkState> {
-    let is_it = |found: &NetworkState| found.labels.get(NETWORK_LABEL).is_some_and(|id| id == network.id.as_str());
+fn find_engine_network<'a>(
+    network: &Network,
+    config: &AgentConfig,
+    existing: &'a [NetworkState],
+) -> Option<&'a NetworkState> {
+    let has_id = |found: &NetworkState| found.labels.get(NETWORK_LABEL).is_some_and(|id| id == network.id.as_str());
     let has_subnet = |found: &NetworkState| found.labels.get(SUBNET_LABEL) == network.spec.labels.get(SUBNET_LABEL);
-    there.iter().find(|found| is_own(found, config) && is_it(found) && has_subnet(found))
+    existing.iter().find(|found| is_own(found, config) && has_id(found) && has_subnet(found))
 }
 
-fn due(network: &Network, config: &AgentConfig, there: &[NetworkState]) -> Due {
-    if part_there(network, config, there).is_some() {
-        return Due::Nothing;
+fn required_action(network: &Network, config: &AgentConfig, existing: &[NetworkState]) -> NetworkAction {
+    if find_engine_network(network, config, existing).is_some() {
+        return NetworkAction::Nothing;
     }
-    let name = part_name(network);
-    match there.iter().find(|found| found.name == name) {
-        None => Due::Create,
-        Some(found) if is_own(found, config) => Due::Replace(found.id.clone()),
-        Some(_) => Due::Refuse,
+    let name = engine_network_name(network);
+    match existing.iter().find(|found| found.name == name) {
+        None => NetworkAction::Create,
+        Some(found) if is_own(found, config) => NetworkAction::Replace(found.id.clone()),
+        Some(_) => NetworkAction::NameConflict,
     }
 }
 
 /// Makes sure that the engine has a network.
-pub(crate) async fn put(context: &Context, network: &Arc<Network>) -> Result<(), EngineError> {
-    put_all(context, std::slice::from_ref(network)).await
+pub(crate) async fn ensure_network(context: &AgentContext, network: &Arc<Network>) -> Result<(), EngineError> {
+    ensure_networks(context, std::slice::from_ref(network)).await
 }
 
 /// Makes sure that the engine has these networks. What fails does not keep the others from it.
-pub(crate) async fn put_all(context: &Context, networks: &[Arc<Network>]) -> Result<(), EngineError> {
-    let _changing = context.networks.changing.lock().await;
-    let there = context.engine.networks().await?;
+pub(crate) async fn ensure_networks(context: &AgentContext, networks: &[Arc<Network>]) -> Result<(), EngineError> {
+    let _guard = context.networks.change_lock.lock().await;
+    let existing = context.engine.networks().await?;
     let mut outcome = Ok(());
     for network in networks {
-        let made = make(context, network, &there).await;
-        outcome = outcome.and(made);
+        let created = create_if_missing(context, network, &existing).await;
+        outcome = outcome.and(created);
     }
     outcome
 }
 
-async fn make(context: &Context, network: &Network, there: &[NetworkState]) -> Result<(), EngineError> {
-    let (engine, config, name) = (&context.engine, &context.config, part_name(network));
-    let mut part = part_of(network, &config.node_id);
-    match due(network, config, there) {
-        Due::Nothing => {
-            let found = part_there(network, config, there).map(|found| (part_key(network), found.name.clone()));
+async fn create_if_missing(
+    context: &AgentContext,
+    network: &Network,
+    existing: &[NetworkState],
+) -> Result<(), EngineError> {
+    let (engine, config, name) = (&context.engine, &context.config, engine_network_name(network));
+    let mut engine_network = engine_network_for(network, &config.node_id);
+    match required_action(network, config, existing) {
+        NetworkAction::Nothing => {
+            let found = find_engine_network(network, config, existing)
+                .map(|found| (engine_network_key(network), found.name.clone()));
             context.networks.names.lock().extend(found);
             return Ok(());
         }
-        Due::Create => {}
-        Due::Replace(id) => {
-            let forgotten = match is_forgotten(&**engine, &id).await {
+        NetworkAction::Create => {}
+        NetworkAction::Replace(id) => {
+            let removed = match try_remove(&**engine, &id).await {
                 // Those that are on it may take minutes to end. Only plain containers must find the new one by its name, and two networks for
                 // published ports would lead to the same addresses.
                 Err(EngineError::Busy(_)) if !network.spec.attachable && !network.spec.ingress => false,
-                forgotten => forgotten?,
+                removed => removed?,
             };
-            if !forgotten {
-                part.name = format!("{name}.{}", network.id.as_str().get(..SHORT_ID).unwrap_or_default());
+            if !removed {
+                engine_network.name = format!("{name}.{}", network.id.as_str().get(..SHORT_ID_LEN).unwrap_or_default());
                 tracing::info!(
                     "the engine of this node still has the network {name} that was removed: there the new one is called {}",
-                    part.name
+                    engine_network.name
                 );
             }
         }
-        Due::Refuse => {
-            return Err(EngineError::Refused(format!(
+        NetworkAction::NameConflict => {
+            return Err(EngineError::Rejected(format!(
                 "the engine of this node has a network {name} of its own: remove it there with `docker network rm {name}`, or \
                  give the swarm's another name"
             )));
         }
     }
-    context.networks.any.store(true, Ordering::Relaxed);
-    context.networks.names.lock().insert(part_key(network), part.name.clone());
-    let say = |why| format!("the engine of this node cannot make the network {name}: {why}");
-    let mut made = engine.network_create(&part).await;
-    if made.is_err() && config.shares_engine() && is_made_by_other(context, network).await? {
-        made = Ok(());
+    context.networks.may_have_networks.store(true, Ordering::Relaxed);
+    context.networks.names.lock().insert(engine_network_key(network), engine_network.name.clone());
+    let with_context = |reason| format!("the engine of this node cannot make the network {name}: {reason}");
+    let mut created = engine.network_create(&engine_network).await;
+    if created.is_err() && config.shares_engine() && is_created_by_other_node(context, network).await? {
+        created = Ok(());
     }
-    made.map_err(|error| match error {
-        EngineError::NotFound(why) | EngineError::Refused(why) => EngineError::Refused(say(why)),
-        EngineError::Failed(why) => EngineError::Failed(say(why)),
+    created.map_err(|error| match error {
+        EngineError::NotFound(reason) | EngineError::Rejected(reason) => EngineError::Rejected(with_context(reason)),
+        EngineError::Failed(reason) => EngineError::Failed(with_context(reason)),
         error => error,
     })
 }
 
 /// Has the engine forget a network. `false` when it does not though no container is on it: engines up to 28 sometimes lose count of those
 /// that end at once (moby#42119), and find it again when they are started.
-async fn is_forgotten(engine: &dyn engine::Engine, id: &str) -> Result<bool, EngineError> {
-    for _ in 1..REMOVALS_MAX {
+async fn try_remove(engine: &dyn engine::Engine, id: &str) -> Result<bool, EngineError> {
+    for _ in 1..MAX_REMOVE_ATTEMPTS {
         match engine.network_remove(id).await {
-            Err(EngineError::Busy(_)) if engine.network_members(id).await?.is_empty() => sleep(REMOVAL_PAUSE).await,
+            Err(EngineError::Busy(_)) if engine.network_members(id).await?.is_empty() => {
+                sleep(REMOVE_RETRY_DELAY).await
+            }
             removed => return removed.map(|()| true),
         }
     }
@@ -400,32 +417,32 @@ async fn is_forgotten(engine: &dyn engine::Engine, id: &str) -> Result<bool, Eng
 }
 
 /// Whether another node of this machine has made a network at the same time. It may take a moment to be there.
-async fn is_made_by_other(context: &Context, network: &Network) -> Result<bool, EngineError> {
-    let until = Instant::now() + OTHERS_LIMIT;
-    while Instant::now() < until {
-        if due(network, &context.config, &context.engine.networks().await?) == Due::Nothing {
+async fn is_created_by_other_node(context: &AgentContext, network: &Network) -> Result<bool, EngineError> {
+    let deadline = Instant::now() + CONCURRENT_CREATE_TIMEOUT;
+    while Instant::now() < deadline {
+        if required_action(network, &context.config, &context.engine.networks().await?) == NetworkAction::Nothing {
             return Ok(true);
         }
-        sleep(OTHERS_PAUSE).await;
+        sleep(CONCURRENT_CREATE_POLL).await;
     }
     Ok(false)
 }
 
 /// Removes the engine's parts of networks that no task of the node needs. One that a container is still on is there for the next
 /// time.
-pub(crate) async fn sweep(context: &Context, needed: impl Fn() -> BTreeSet<NetworkId>) -> Result<(), EngineError> {
+pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<NetworkId>) -> Result<(), EngineError> {
     // What other nodes of this machine need is not known here: all goes with their cluster.
-    if context.config.shares_engine() || !context.networks.any.load(Ordering::Relaxed) {
+    if context.config.shares_engine() || !context.networks.may_have_networks.load(Ordering::Relaxed) {
         return Ok(());
     }
-    let _changing = context.networks.changing.lock().await;
-    let there = context.engine.networks().await?;
+    let _guard = context.networks.change_lock.lock().await;
+    let existing = context.engine.networks().await?;
     let mut needed = needed();
     needed.extend(context.networks.node.attachable().iter().map(|network| network.id.clone()));
-    let mut left = false;
-    for found in there.iter().filter(|found| is_own(found, &context.config)) {
+    let mut any_remaining = false;
+    for found in existing.iter().filter(|found| is_own(found, &context.config)) {
         if found.labels.get(NETWORK_LABEL).is_some_and(|id| needed.iter().any(|needed| needed.as_str() == id)) {
-            left = true;
+            any_remaining = true;
             continue;
         }
         match context.engine.network_remove(&found.id).await {
@@ -434,12 +451,12 @@ pub(crate) async fn sweep(context: &Context, needed: impl Fn() -> BTreeSet<Netwo
                 context.networks.names.lock().retain(|_, name| *name != found.name);
             }
             Err(error) => {
-                left = true;
+                any_remaining = true;
                 tracing::debug!(network = found.name, "a network cannot be removed yet: {error}");
             }
         }
     }
-    context.networks.any.store(left, Ordering::Relaxed);
+    context.networks.may_have_networks.store(any_remaining, Ordering::Relaxed);
     Ok(())
 }
 

@@ -3,8 +3,8 @@
 //!
 //! Neither commands nor what goes in and out of them is ever written to the log.
 
-use crate::requests::{Answerer, Room};
-use crate::{Context, names};
+use crate::requests::{RequestContext, RequestLimiter};
+use crate::{AgentContext, names};
 use engine::{ContainerState, EngineError, ExecIo, ExecStart, ExecState, NewExec, TerminalSize};
 use futures::{StreamExt as _, TryStreamExt as _};
 use model::{NodeTls, ProbeRequest, persisted};
@@ -22,29 +22,29 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 /// Calls answered at once.
-const CALLS_MAX: usize = 64;
+const MAX_CALLS: usize = 64;
 /// Calls refused at once because there are so many.
-const REFUSALS_MAX: usize = 16;
+const MAX_REJECTIONS: usize = 16;
 /// Messages between the engine and the manager: a manager that reads slowly slows the engine's stream.
-const MESSAGES_AHEAD: usize = 4;
+const MESSAGE_BUFFER: usize = 4;
 /// A command's streams are closed when nothing has gone through them for so long. (Docker has no such bound; there, a terminal
 /// that somebody has forgotten holds nothing of a cluster.)
-const IDLE_MAX: Duration = Duration::from_secs(12 * 3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 /// How long the engine may take to learn that a command has ended whose output has.
-const SETTLE_MAX: Duration = Duration::from_secs(1);
+const EXIT_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two looks.
-const SETTLE_POLL: Duration = Duration::from_millis(10);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Bytes of a container's description; those of real containers have some ten thousand.
-const DESCRIPTION_BYTES_MAX: usize = 1 << 20;
+const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
 
 /// Why a call came to nothing, for the user.
-struct Refusal(proto::Failure);
+struct CallError(proto::Failure);
 
-type Messages = mpsc::Sender<proto::AgentMessage>;
+type MessageSender = mpsc::Sender<proto::AgentMessage>;
 
 /// For the calls of all sessions, one after the other.
-pub(crate) fn room() -> Room {
-    Room::new(CALLS_MAX, REFUSALS_MAX)
+pub(crate) fn new_limiter() -> RequestLimiter {
+    RequestLimiter::new(MAX_CALLS, MAX_REJECTIONS)
 }
 
 /// Answers calls for as long as the manager hands them out.
@@ -52,17 +52,17 @@ pub(crate) fn room() -> Room {
 /// What runs when the session is replaced by the next goes on, for as long as its connection is good: a user's terminal should
 /// not end because a certificate was renewed. It ends when another root signs certificates: that is how a manager that fell into
 /// wrong hands is shut out, and it would never end a terminal of its own accord.
-pub(crate) async fn listen(node: &Answerer, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
+pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
     let mut client = rpc::exec_client(node.channel.clone());
     let calls = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();
     let calls = calls.map_ok(|call| (call.id.clone(), Some(call)));
-    let answer = |call, full| answer(node.clone(), call, full);
-    node.context.calls.serve(calls, group, "agent exec", answer).await
+    let serve = |call, over_limit| serve_call(node.clone(), call, over_limit);
+    node.context.exec_limiter.serve(calls, group, "agent exec", serve).await
 }
 
 /// Answers one call, to its end.
-async fn answer(node: Answerer, call: proto::Call, full: bool) {
-    let (messages, message_rx) = mpsc::channel(MESSAGES_AHEAD);
+async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
+    let (messages, message_rx) = mpsc::channel(MESSAGE_BUFFER);
     // At once: an engine that takes its time must not look like an agent that does not answer.
     let _ = messages.try_send(message(Body::CallId(call.id.clone())));
     let mut client = rpc::exec_client(node.channel.clone());
@@ -70,28 +70,28 @@ async fn answer(node: Answerer, call: proto::Call, full: bool) {
         Ok(from_manager) => from_manager.into_inner(),
         Err(status) => return tracing::debug!(call = call.id, "the caller is gone: {status}"),
     };
-    let done = if full {
-        Err(refusal(503, &format!("this node runs {CALLS_MAX} commands for managers already; try again later")))
+    let done = if over_limit {
+        Err(call_error(503, &format!("this node runs {MAX_CALLS} commands for managers already; try again later")))
     } else {
         tokio::select! {
             biased;
-            () = another_root(&node.context) => Err(refusal(503, "another root signs the swarm's certificates now: begin anew")),
-            done = do_it(&node, call.what, &mut from_manager, &messages) => done,
+            () = root_ca_changed(&node.context) => Err(call_error(503, "another root signs the swarm's certificates now: begin anew")),
+            done = execute(&node, call.what, &mut from_manager, &messages) => done,
         }
     };
-    if let Err(Refusal(failure)) = done {
+    if let Err(CallError(failure)) = done {
         // When nobody listens any more, nobody needs to know.
         let _ = messages.send(message(Body::Failure(failure))).await;
     }
     drop(messages);
     // To end the call now would take back what is still on its way; the manager ends it when it has read everything.
     let read = async { while let Ok(Some(_)) = from_manager.message().await {} };
-    let _ = tokio::time::timeout(IDLE_MAX, read).await;
+    let _ = tokio::time::timeout(IDLE_TIMEOUT, read).await;
 }
 
 /// Until this node has a certificate of another root than now.
-async fn another_root(context: &Context) {
-    let Some(mut tls) = context.link.tls() else { return std::future::pending().await };
+async fn root_ca_changed(context: &AgentContext) {
+    let Some(mut tls) = context.connector.tls() else { return std::future::pending().await };
     let root = |tls: &Option<NodeTls>| tls.as_ref().map(|t| t.issuer_public_key_der.clone());
     let now = tls.wait_for(Option::is_some).await.ok().and_then(|tls| root(&tls));
     if now.is_none() || tls.wait_for(|tls| root(tls) != now).await.is_err() {
@@ -100,62 +100,66 @@ async fn another_root(context: &Context) {
     }
 }
 
-async fn do_it(
-    node: &Answerer,
-    what: Option<What>,
+async fn execute(
+    node: &RequestContext,
+    operation: Option<What>,
     from_manager: &mut Streaming<proto::ManagerMessage>,
-    messages: &Messages,
-) -> Result<(), Refusal> {
+    messages: &MessageSender,
+) -> Result<(), CallError> {
     let engine = &node.context.engine;
-    let body = match what {
-        None => return Err(refusal(501, "this node does not know such a call: upgrade it")),
-        Some(What::Inspect(wanted)) => {
-            let container = own_container(node, &wanted.container_id).await?;
-            let json = engine.describe_container(&container.id, DESCRIPTION_BYTES_MAX).await?;
-            Body::Container(json.ok_or_else(|| no_such_container(&wanted.container_id))?.into())
+    let body = match operation {
+        None => return Err(call_error(501, "this node does not know such a call: upgrade it")),
+        Some(What::Inspect(request)) => {
+            let container = own_container(node, &request.container_id).await?;
+            let json = engine.describe_container(&container.id, MAX_DESCRIPTION_BYTES).await?;
+            Body::Container(json.ok_or_else(|| no_such_container(&request.container_id))?.into())
         }
-        Some(What::Create(wanted)) => {
-            let container = own_container(node, &wanted.container_id).await?;
+        Some(What::Create(request)) => {
+            let container = own_container(node, &request.container_id).await?;
             tracing::info!(container = container.name, "a manager runs a command in it");
-            Body::Created(engine.exec_create(&container.id, &new_exec(wanted)).await?)
+            Body::Created(engine.exec_create(&container.id, &new_exec(request)).await?)
         }
-        Some(What::Look(wanted)) => Body::State(shown(own_exec(node, &wanted.exec_id).await?)),
-        Some(What::Resize(wanted)) => {
-            own_exec(node, &wanted.exec_id).await?;
-            engine.exec_resize(&wanted.exec_id, size(wanted.size).unwrap_or_default()).await?;
+        Some(What::Look(request)) => Body::State(state_to_proto(own_exec(node, &request.exec_id).await?)),
+        Some(What::Resize(request)) => {
+            own_exec(node, &request.exec_id).await?;
+            engine.exec_resize(&request.exec_id, size(request.size).unwrap_or_default()).await?;
             Body::Resized(proto::Resized {})
         }
-        Some(What::Probe(wanted)) => Body::Probed(probe(node, &wanted).await?),
-        Some(What::Start(wanted)) => {
-            own_exec(node, &wanted.exec_id).await?;
-            let start = ExecStart { detach: wanted.detach, tty: wanted.tty, size: size(wanted.size) };
-            let io = engine.exec_start(&wanted.exec_id, start).await?;
-            let _nobody_reads = messages.send(message(Body::Started(proto::Started {}))).await;
+        Some(What::Probe(request)) => Body::Probed(probe(node, &request).await?),
+        Some(What::Start(request)) => {
+            own_exec(node, &request.exec_id).await?;
+            let start = ExecStart { detach: request.detach, tty: request.tty, size: size(request.size) };
+            let io = engine.exec_start(&request.exec_id, start).await?;
+            let _disconnected = messages.send(message(Body::Started(proto::Started {}))).await;
             if let Some(io) = io {
-                pass_on(io, from_manager, messages).await?;
-                settled(&node.context, &wanted.exec_id).await;
+                forward_io(io, from_manager, messages).await?;
+                wait_for_exit(&node.context, &request.exec_id).await;
             }
             Body::End(proto::End {})
         }
     };
-    let _nobody_reads = messages.send(message(body)).await;
+    let _disconnected = messages.send(message(body)).await;
     Ok(())
 }
 
 /// Tries the ways to other nodes.
-async fn probe(node: &Answerer, wanted: &[u8]) -> Result<Vec<u8>, Refusal> {
-    let asked: ProbeRequest = persisted::decode(wanted)
-        .map_err(|error| refusal(400, &format!("this node cannot read what it is to try: {error}")))?;
-    if asked.peers.len() > ProbeRequest::PEERS_MAX {
-        return Err(refusal(400, &format!("a node tries the ways to {} others at most", ProbeRequest::PEERS_MAX)));
+async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallError> {
+    let probe_request: ProbeRequest = persisted::decode(request)
+        .map_err(|error| call_error(400, &format!("this node cannot read what it is to try: {error}")))?;
+    if probe_request.peers.len() > ProbeRequest::PEERS_MAX {
+        return Err(call_error(400, &format!("a node tries the ways to {} others at most", ProbeRequest::PEERS_MAX)));
     }
-    let found =
-        node.context.link.probe(asked).await.ok_or_else(|| refusal(501, "this node cannot try ways to others"))?;
-    rmp_serde::to_vec_named(&found).map_err(|error| refusal(500, &error.to_string()))
+    let found = node
+        .context
+        .connector
+        .probe(probe_request)
+        .await
+        .ok_or_else(|| call_error(501, "this node cannot try ways to others"))?;
+    rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
 }
 
 /// A container of this node's, of a task that it has.
-async fn own_container(node: &Answerer, id: &str) -> Result<ContainerState, Refusal> {
+async fn own_container(node: &RequestContext, id: &str) -> Result<ContainerState, CallError> {
     let found = node.context.engine.inspect(id).await?.filter(|c| {
         let task = names::task_of(&c.name, &c.labels, &node.context.config.node_id);
         task.is_some_and(|task| node.worker.task(&task).is_some())
@@ -164,48 +168,48 @@ async fn own_container(node: &Answerer, id: &str) -> Result<ContainerState, Refu
 }
 
 /// A command in such a container.
-async fn own_exec(node: &Answerer, id: &str) -> Result<ExecState, Refusal> {
-    let none = || refusal(404, &format!("No such exec instance: {id}"));
+async fn own_exec(node: &RequestContext, id: &str) -> Result<ExecState, CallError> {
+    let none = || call_error(404, &format!("No such exec instance: {id}"));
     let state = node.context.engine.exec_inspect(id).await?.ok_or_else(none)?;
-    own_container(node, &state.container).await.map_err(|Refusal(failure)| match failure.status {
+    own_container(node, &state.container).await.map_err(|CallError(failure)| match failure.status {
         404 => none(),
-        _ => Refusal(failure),
+        _ => CallError(failure),
     })?;
     Ok(state)
 }
 
 /// Passes input and output on until the output ends, or the manager has gone.
-async fn pass_on(
+async fn forward_io(
     mut io: ExecIo,
     from_manager: &mut Streaming<proto::ManagerMessage>,
-    messages: &Messages,
-) -> Result<(), Refusal> {
+    messages: &MessageSender,
+) -> Result<(), CallError> {
     let last = Mutex::new(Instant::now());
     let touch = || *last.lock() = Instant::now();
     let outputs = async {
-        while let Some(piece) = io.output.next().await {
-            let piece = piece.map_err(|e| refusal(500, &format!("the engine ended the command's output: {e}")))?;
+        while let Some(chunk) = io.output.next().await {
+            let chunk = chunk.map_err(|e| call_error(500, &format!("the engine ended the command's output: {e}")))?;
             touch();
-            if messages.send(message(Body::Output(piece.into()))).await.is_err() {
+            if messages.send(message(Body::Output(chunk.into()))).await.is_err() {
                 return Ok(());
             }
         }
         Ok(())
     };
     let inputs = async {
-        let mut wanted = true;
+        let mut input_open = true;
         while let Ok(Some(from_manager)) = from_manager.message().await {
             touch();
             let written = match from_manager.body {
-                Some(manager_message::Body::Input(bytes)) if wanted => match io.input.write_all(&bytes).await {
+                Some(manager_message::Body::Input(bytes)) if input_open => match io.input.write_all(&bytes).await {
                     Ok(()) => io.input.flush().await,
                     failed => failed,
                 },
-                Some(manager_message::Body::InputEnd(_)) if wanted => io.input.shutdown().await,
+                Some(manager_message::Body::InputEnd(_)) if input_open => io.input.shutdown().await,
                 _ => Ok(()),
             };
             // A command that reads no more may still have something to say.
-            wanted &= written.is_ok();
+            input_open &= written.is_ok();
         }
     };
     tokio::select! {
@@ -214,23 +218,24 @@ async fn pass_on(
         () = inputs => Ok(()),
         // A command that neither reads nor prints would hide it that its user has gone.
         () = messages.closed() => Ok(()),
-        () = idle(&last) => Err(refusal(408, &format!("nothing has come or gone for {} h: closed", IDLE_MAX.as_secs() / 3600))),
+        () = idle(&last) => Err(call_error(408, &format!("nothing has come or gone for {} h: closed", IDLE_TIMEOUT.as_secs() / 3600))),
     }
 }
 
 /// Waits until the engine knows how a command ended whose output has: it may learn of it a moment later, and clients ask for the
 /// exit code at once. One that runs on (it has closed its output, or its user has detached) is not waited for.
-async fn settled(context: &Context, exec: &str) {
-    let until = Instant::now() + SETTLE_MAX;
-    while Instant::now() < until && context.engine.exec_inspect(exec).await.is_ok_and(|s| s.is_some_and(|s| s.running))
+async fn wait_for_exit(context: &AgentContext, exec: &str) {
+    let deadline = Instant::now() + EXIT_WAIT_TIMEOUT;
+    while Instant::now() < deadline
+        && context.engine.exec_inspect(exec).await.is_ok_and(|s| s.is_some_and(|s| s.running))
     {
-        tokio::time::sleep(SETTLE_POLL).await;
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
 }
 
 async fn idle(last: &Mutex<Instant>) {
     loop {
-        let end = *last.lock() + IDLE_MAX;
+        let end = *last.lock() + IDLE_TIMEOUT;
         if Instant::now() >= end {
             return;
         }
@@ -244,24 +249,24 @@ fn message(body: Body) -> proto::AgentMessage {
     proto::AgentMessage { body: Some(body) }
 }
 
-fn refusal(status: u32, message: &str) -> Refusal {
-    Refusal(proto::Failure { status, message: message.to_owned() })
+fn call_error(status: u32, message: &str) -> CallError {
+    CallError(proto::Failure { status, message: message.to_owned() })
 }
 
-fn no_such_container(id: &str) -> Refusal {
-    refusal(404, &format!("No such container: {id}"))
+fn no_such_container(id: &str) -> CallError {
+    call_error(404, &format!("No such container: {id}"))
 }
 
-impl From<EngineError> for Refusal {
-    fn from(error: EngineError) -> Refusal {
+impl From<EngineError> for CallError {
+    fn from(error: EngineError) -> CallError {
         let status = match &error {
             EngineError::NotFound(_) => 404,
             EngineError::Conflict(_) | EngineError::Busy(_) => 409,
-            EngineError::Refused(_) => 400,
+            EngineError::Rejected(_) => 400,
             EngineError::Failed(_) => 500,
             EngineError::Unreachable { .. } | EngineError::Timeout { .. } => 503,
         };
-        refusal(status, &error.to_string())
+        call_error(status, &error.to_string())
     }
 }
 
@@ -270,38 +275,38 @@ fn size(size: Option<proto::Size>) -> Option<TerminalSize> {
     size.map(|s| TerminalSize { height: number(s.height), width: number(s.width) })
 }
 
-fn new_exec(wanted: proto::Create) -> NewExec {
+fn new_exec(request: proto::Create) -> NewExec {
     NewExec {
-        command: wanted.command,
-        env: wanted.env,
-        dir: wanted.dir,
-        user: wanted.user,
-        tty: wanted.tty,
-        attach_stdin: wanted.attach_stdin,
-        attach_stdout: wanted.attach_stdout,
-        attach_stderr: wanted.attach_stderr,
-        privileged: wanted.privileged,
-        detach_keys: wanted.detach_keys,
-        size: size(wanted.size),
+        command: request.command,
+        env: request.env,
+        dir: request.dir,
+        user: request.user,
+        tty: request.tty,
+        attach_stdin: request.attach_stdin,
+        attach_stdout: request.attach_stdout,
+        attach_stderr: request.attach_stderr,
+        privileged: request.privileged,
+        detach_keys: request.detach_keys,
+        size: size(request.size),
     }
 }
 
-fn shown(state: ExecState) -> proto::State {
-    let made = state.made;
+fn state_to_proto(state: ExecState) -> proto::State {
+    let config = state.config;
     proto::State {
         container_id: state.container,
         running: state.running,
         exit_code: state.exit_code,
         pid: state.pid,
         made: Some(proto::Create {
-            command: made.command,
-            user: made.user,
-            tty: made.tty,
-            attach_stdin: made.attach_stdin,
-            attach_stdout: made.attach_stdout,
-            attach_stderr: made.attach_stderr,
-            privileged: made.privileged,
-            detach_keys: made.detach_keys,
+            command: config.command,
+            user: config.user,
+            tty: config.tty,
+            attach_stdin: config.attach_stdin,
+            attach_stdout: config.attach_stdout,
+            attach_stderr: config.attach_stderr,
+            privileged: config.privileged,
+            detach_keys: config.detach_keys,
             ..proto::Create::default()
         }),
     }

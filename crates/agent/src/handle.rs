@@ -1,9 +1,9 @@
 //! How the other parts of an agent reach its worker, and what they tell it.
 
-use crate::networks::Told;
+use crate::assignment_set::{ApplyOutcome, AssignmentSet, AssignmentUpdate, Position};
+use crate::networks::ReceivedNetworks;
 use crate::outbox::Outbox;
-use crate::owned::{Claim, Claimed, OwnedPlugin, OwnedPlugins};
-use crate::set::{AssignmentSet, Outcome, Position, Update};
+use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, OwnedPlugins, PluginClaim};
 use engine::{ContainerEvent, ContainerSummary};
 use model::{NetworkId, PayloadId, Task, TaskId, TaskStatus};
 use parking_lot::Mutex;
@@ -13,12 +13,12 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Inputs waiting for the worker; senders wait when it is full.
-const INPUTS_MAX: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 
 /// What the worker is told.
-pub(crate) enum Input {
+pub(crate) enum WorkerMessage {
     /// A message of the assignment stream; the outcome goes back once it is on disk.
-    Update(Update, oneshot::Sender<Outcome>),
+    Update(AssignmentUpdate, oneshot::Sender<ApplyOutcome>),
     /// A task has a new status.
     Status(TaskId, TaskStatus),
     /// A task was stopped, removed and can be forgotten.
@@ -26,53 +26,53 @@ pub(crate) enum Input {
     /// Something happened to a container.
     Event(ContainerEvent),
     /// The engine was lost, or never seen, before: anything may have happened.
-    EngineIsBack,
+    EngineReconnected,
     /// All containers of this node.
-    Listed(Vec<ContainerSummary>),
+    ContainersListed(Vec<ContainerSummary>),
     /// An orphan was removed, or could not be.
     OrphanDone(String),
     /// The tasks whose files are on this machine.
     FilesListed(Vec<String>),
     /// A task wants to install a plugin; the answer comes once it is on disk.
-    Claim(Claim, oneshot::Sender<Claimed>),
+    Claim(PluginClaim, oneshot::Sender<ClaimOutcome>),
     /// What a task found of a plugin that it tried to install.
     PluginFound { name: String, task: TaskId, id: Option<String> },
     /// A plugin that no task needs was removed, or could not be.
-    PluginLeft { name: String, removed: bool },
+    PluginRemovalDone { name: String, removed: bool },
 }
 
 /// How others reach the worker.
 #[derive(Clone)]
-pub(crate) struct Handle {
-    inputs: mpsc::Sender<Input>,
+pub(crate) struct WorkerHandle {
+    inputs: mpsc::Sender<WorkerMessage>,
     pub(crate) outbox: Arc<Outbox>,
     position: Arc<Mutex<Option<Position>>>,
-    granted: Arc<Mutex<Vec<PayloadId>>>,
-    told: watch::Receiver<Told>,
+    payload_ids: Arc<Mutex<Vec<PayloadId>>>,
+    network_state: watch::Receiver<ReceivedNetworks>,
     view: Arc<Mutex<Vec<Task>>>,
     plugins: Arc<Mutex<OwnedPlugins>>,
 }
 
-// === impl Handle ===
+// === impl WorkerHandle ===
 
-impl Handle {
+impl WorkerHandle {
     /// What was known at the start, and the worker's end.
     pub(crate) fn new(
         position: Option<Position>,
         plugins: OwnedPlugins,
-        told: watch::Receiver<Told>,
+        network_state: watch::Receiver<ReceivedNetworks>,
         view: Arc<Mutex<Vec<Task>>>,
-    ) -> (Handle, mpsc::Receiver<Input>) {
-        let (sender, inputs) = mpsc::channel(INPUTS_MAX);
+    ) -> (WorkerHandle, mpsc::Receiver<WorkerMessage>) {
+        let (sender, inputs) = mpsc::channel(QUEUE_CAPACITY);
         let (position, plugins) = (Arc::new(Mutex::new(position)), Arc::new(Mutex::new(plugins)));
-        let (outbox, granted) = (Arc::default(), Arc::default());
-        (Handle { inputs: sender, outbox, position, granted, told, view, plugins }, inputs)
+        let (outbox, payload_ids) = (Arc::default(), Arc::default());
+        (WorkerHandle { inputs: sender, outbox, position, payload_ids, network_state, view, plugins }, inputs)
     }
 
     /// Shows what is here now.
     pub(crate) fn publish(&self, set: &AssignmentSet, plugins: &OwnedPlugins) {
         // In this order: a session that asks from this position must not say that it has what was revoked before it.
-        *self.granted.lock() = set.data().into_keys().collect();
+        *self.payload_ids.lock() = set.payloads().into_keys().collect();
         *self.position.lock() = set.position;
         self.plugins.lock().clone_from(plugins);
     }
@@ -82,15 +82,15 @@ impl Handle {
         *self.view.lock() = tasks;
     }
 
-    pub(crate) async fn send(&self, input: Input) {
+    pub(crate) async fn send(&self, input: WorkerMessage) {
         // The worker is gone only when the agent stops.
         let _ = self.inputs.send(input).await;
     }
 
     /// Gives an update to the worker; `None` when the agent stops.
-    pub(crate) async fn update(&self, update: Update) -> Option<Outcome> {
+    pub(crate) async fn update(&self, update: AssignmentUpdate) -> Option<ApplyOutcome> {
         let (reply, outcome) = oneshot::channel();
-        self.send(Input::Update(update, reply)).await;
+        self.send(WorkerMessage::Update(update, reply)).await;
         outcome.await.ok()
     }
 
@@ -100,19 +100,19 @@ impl Handle {
     }
 
     /// The data of secrets and configs that is here.
-    pub(crate) fn granted(&self) -> Vec<PayloadId> {
-        self.granted.lock().clone()
+    pub(crate) fn payload_ids(&self) -> Vec<PayloadId> {
+        self.payload_ids.lock().clone()
     }
 
     /// What a manager is asked with for news of networks.
     pub(crate) fn known_networks(&self) -> KnownNetworks {
-        self.told.borrow().known()
+        self.network_state.borrow().known()
     }
 
     /// Asks for a plugin; `None` when the agent stops.
-    pub(crate) async fn claim(&self, claim: Claim) -> Option<Claimed> {
+    pub(crate) async fn claim(&self, claim: PluginClaim) -> Option<ClaimOutcome> {
         let (reply, claimed) = oneshot::channel();
-        self.send(Input::Claim(claim, reply)).await;
+        self.send(WorkerMessage::Claim(claim, reply)).await;
         claimed.await.ok()
     }
 
@@ -122,14 +122,14 @@ impl Handle {
     }
 
     /// True when the other task is active, and newer than this one.
-    pub(crate) fn outlives(&self, other: &TaskId, task: &Task) -> bool {
+    pub(crate) fn supersedes(&self, other: &TaskId, task: &Task) -> bool {
         self.task(other).is_some_and(|other| is_newer(&other, task))
     }
 
     /// True when another active task of the same service is the plugin of that name.
-    pub(crate) fn has_another(&self, task: &Task, name: &str) -> bool {
-        let is_one = |t: &Task| t.id != task.id && t.service_id == task.service_id && t.is_active();
-        self.view.lock().iter().any(|t| is_one(t) && t.spec.plugin().is_some_and(|p| p.local_name() == name))
+    pub(crate) fn has_other_plugin_task(&self, task: &Task, name: &str) -> bool {
+        let is_active_sibling = |t: &Task| t.id != task.id && t.service_id == task.service_id && t.is_active();
+        self.view.lock().iter().any(|t| is_active_sibling(t) && t.spec.plugin().is_some_and(|p| p.local_name() == name))
     }
 
     /// The networks of tasks that have not ended.

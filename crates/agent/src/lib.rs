@@ -1,6 +1,6 @@
 //! The agent of one node: it makes the node's containers match the tasks that managers assigned to it.
 //!
-//! **Owns** the way from assignments to containers and plugins of the engine: a session with some manager ([`Link`]), the assignment set and how new it
+//! **Owns** the way from assignments to containers and plugins of the engine: a session with some manager ([`ManagerConnector`]), the assignment set and how new it
 //! is ([`Position`]), the state machine of each task ([`step`]), adoption and clean-up of containers, status reports that
 //! are resent until they are acknowledged, and the output of tasks for whoever asked for it, and the commands that managers
 //! run in the containers of its own tasks, and in no others (`exec`).
@@ -20,42 +20,42 @@
 #![forbid(unsafe_code)]
 
 mod assignment;
+mod assignment_set;
 mod attach;
+mod connector;
 mod exec;
-mod facts;
 mod handle;
-mod link;
 mod logs;
 mod names;
 mod networks;
 mod outbox;
-mod owned;
-mod plain;
 mod plugin;
+mod plugin_owners;
 mod requests;
 mod runner;
-mod saved;
 mod session;
-mod set;
+mod standalone;
+mod state_file;
 pub mod step;
 #[cfg(test)]
 mod testing;
+mod validate;
 mod watcher;
 mod worker;
 
+pub use assignment_set::Position;
 pub use attach::{NodeNetworks, RoutedService, Routing};
-pub use link::{Link, LinkError, SessionInfo};
+pub use connector::{ManagerConnector, ManagerUnreachable, SessionInfo};
 pub use names::{NODE_LABEL, TASK_LABEL};
-pub use plain::PlainContainers;
-pub use saved::SavedError;
-pub use set::Position;
+pub use standalone::StandaloneContainers;
+pub use state_file::StateFileError;
 
 use engine::{ContainerSummary, Engine, EngineError};
 use model::{BugSwitch, NodeDescription, NodeId, NodeTls, PayloadId, Task, persisted};
-use network::{Wanted, driver};
+use network::{DesiredNetworks, driver};
 use parking_lot::Mutex;
-use plain::Outward;
-use seams::{Seams, Tasks};
+use seams::{Env, Tasks};
+use standalone::OutwardAddresses;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -83,12 +83,12 @@ pub struct AgentConfig {
     /// How often it compares the engine's containers with what it believes, in case an event was lost.
     pub resync_period: Duration,
     /// Deliberate bugs. Only the simulation sets any.
-    pub canaries: AgentCanaries,
+    pub injected_bugs: AgentBugs,
 }
 
 /// Deliberate bugs, each of which the simulation must catch. **Simulation only**: all are off unless it turns one on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct AgentCanaries {
+pub struct AgentBugs {
     /// After a restart, take no notice of the containers that are there.
     pub adopt_nothing: BugSwitch,
     /// Let a lower position replace a higher one.
@@ -100,22 +100,22 @@ pub struct Agent {
     group: Tasks,
     info: watch::Receiver<SessionInfo>,
     view: Arc<Mutex<Vec<Task>>>,
-    networks: watch::Receiver<Option<Arc<Wanted>>>,
-    handle: handle::Handle,
+    networks: watch::Receiver<Option<Arc<DesiredNetworks>>>,
+    handle: handle::WorkerHandle,
 }
 
 /// What all parts of an agent share.
-pub(crate) struct Context {
+pub(crate) struct AgentContext {
     pub(crate) config: AgentConfig,
-    pub(crate) seams: Seams,
+    pub(crate) env: Env,
     pub(crate) engine: Arc<dyn Engine>,
     /// The engine has not answered for so long that the node is of no use; the watcher says so.
-    pub(crate) engine_away: watch::Sender<bool>,
+    pub(crate) engine_unavailable: watch::Sender<bool>,
     /// How often the engine was lost, or could not be reached; the watcher counts.
     pub(crate) engine_losses: AtomicU64,
-    pub(crate) link: Arc<dyn Link>,
-    pub(crate) calls: requests::Room,
-    pub(crate) plugins: plugin::Locks,
+    pub(crate) connector: Arc<dyn ManagerConnector>,
+    pub(crate) exec_limiter: requests::RequestLimiter,
+    pub(crate) plugins: plugin::PluginLocks,
     pub(crate) networks: attach::EngineNetworks,
 }
 
@@ -132,7 +132,7 @@ impl AgentConfig {
             no_networks: None,
             api_socket: None,
             resync_period: Duration::from_secs(20),
-            canaries: AgentCanaries::default(),
+            injected_bugs: AgentBugs::default(),
         }
     }
 
@@ -169,40 +169,53 @@ impl Agent {
     /// When the state file cannot be read or is damaged; it says what to do.
     pub async fn start(
         config: AgentConfig,
-        seams: Seams,
+        env: Env,
         engine: Arc<dyn Engine>,
-        link: Arc<dyn Link>,
+        connector: Arc<dyn ManagerConnector>,
         networks: Arc<NodeNetworks>,
         tasks: &Tasks,
-    ) -> Result<Agent, SavedError> {
-        let saved = saved::read(&*seams.disk, &config.state_file).await?;
-        let (disk, networks_file) = (seams.disk.clone(), networks::file(&config.state_file));
-        let told = networks::read(&*disk, &networks_file, config.data_path).await;
-        if let Some(told) = &told {
-            networks.wanted.send_replace(Some(Arc::clone(&told.wanted)));
+    ) -> Result<Agent, StateFileError> {
+        let saved = state_file::read(&*env.disk, &config.state_file).await?;
+        let (disk, networks_file) = (env.disk.clone(), networks::file_path(&config.state_file));
+        let network_state = networks::read(&*disk, &networks_file, config.data_path).await;
+        if let Some(network_state) = &network_state {
+            networks.desired.send_replace(Some(Arc::clone(&network_state.desired)));
         }
-        let told = told.unwrap_or_else(|| networks::Told::nothing(config.data_path));
-        let networks_rx = networks.wanted.subscribe();
-        networks.plain.follow_engine(networks.engine_lost.subscribe());
-        let (calls, plugins) = (exec::room(), plugin::Locks::default());
-        let (engine_away, networks) = (watch::Sender::new(false), attach::EngineNetworks::new(networks));
+        let network_state = network_state.unwrap_or_else(|| networks::ReceivedNetworks::empty(config.data_path));
+        let networks_rx = networks.desired.subscribe();
+        networks.standalone.follow_engine(networks.engine_lost.subscribe());
+        let (exec_limiter, plugins) = (exec::new_limiter(), plugin::PluginLocks::default());
+        let (engine_unavailable, networks) = (watch::Sender::new(false), attach::EngineNetworks::new(networks));
         let engine_losses = AtomicU64::new(0);
-        let context = Context { config, seams, engine, engine_away, engine_losses, link, calls, plugins, networks };
+        let context = AgentContext {
+            config,
+            env,
+            engine,
+            engine_unavailable,
+            engine_losses,
+            connector,
+            exec_limiter,
+            plugins,
+            networks,
+        };
         let context = Arc::new(context);
         let group = tasks.child();
         let view = Arc::new(Mutex::new(Vec::new()));
-        let (told, told_rx) = watch::channel(told);
-        let parts = worker::Parts { saved, told, view: Arc::clone(&view) };
+        let (network_state, network_state_rx) = watch::channel(network_state);
+        let parts = worker::WorkerInit { saved, network_state, view: Arc::clone(&view) };
         let (worker, handle) = worker::Worker::new(Arc::clone(&context), parts, group.clone());
         let (info, info_rx) = watch::channel(SessionInfo::default());
         let own_handle = handle.clone();
         group.spawn("agent worker", worker.run());
-        group.spawn_to_end("agent networks", networks::keep(disk, networks_file, told_rx, group.clone()));
-        group.spawn("agent attachable networks", plain::keep_networks(Arc::clone(&context), handle.clone()));
-        group.spawn("agent plain containers", plain::report(Arc::clone(&context)));
-        group.spawn("agent containers left out", plain::start_left_out(Arc::clone(&context)));
+        group.spawn_graceful("agent networks", networks::persist(disk, networks_file, network_state_rx, group.clone()));
+        group.spawn(
+            "agent attachable networks",
+            standalone::maintain_attachable_networks(Arc::clone(&context), handle.clone()),
+        );
+        group.spawn("agent plain containers", standalone::report(Arc::clone(&context)));
+        group.spawn("agent containers left out", standalone::restart_failed_containers(Arc::clone(&context)));
         group.spawn("agent engine watcher", watcher::run(Arc::clone(&context), handle.clone()));
-        group.spawn_to_end("agent session", session::run(context, handle, info, group.clone()));
+        group.spawn_graceful("agent session", session::run(context, handle, info, group.clone()));
         Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })
     }
 
@@ -218,13 +231,13 @@ impl Agent {
 
     /// What managers say of the networks that this node needs, whenever it changes; what they said last, while none can be reached.
     /// `None` until they have said something.
-    pub fn networks(&self) -> watch::Receiver<Option<Arc<Wanted>>> {
+    pub fn networks(&self) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
         self.networks.clone()
     }
 
     /// The data of secrets and configs that it has in memory, for whoever checks that it has no more than it needs.
-    pub fn granted(&self) -> Vec<PayloadId> {
-        self.handle.granted()
+    pub fn payload_ids(&self) -> Vec<PayloadId> {
+        self.handle.payload_ids()
     }
 
     /// Says goodbye to the manager and stops, at most after `timeout`; false when something was still running then.
@@ -240,23 +253,23 @@ impl Agent {
 ///
 /// # Errors
 /// The first failure of the engine; what could be removed is removed all the same.
-pub async fn remove_everything(config: &AgentConfig, seams: &Seams, engine: &dyn Engine) -> Result<(), EngineError> {
-    let (disk, file) = (&*seams.disk, config.state_file.as_path());
+pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Engine) -> Result<(), EngineError> {
+    let (disk, file) = (&*env.disk, config.state_file.as_path());
     // Only the state file knows of them, and does until they are gone: whoever is interrupted does all of this again. One that
     // cannot be read was said so of when the agent was started.
-    let plugins = saved::read(disk, file).await.map(|saved| saved.plugins).unwrap_or_default();
-    let forgotten = if plugins.0.is_empty() {
+    let plugins = state_file::read(disk, file).await.map(|saved| saved.plugins).unwrap_or_default();
+    let cleared = if plugins.0.is_empty() {
         disk.remove(file).await
     } else {
-        saved::write(disk, file, None, Vec::new(), plugins.clone()).await
+        state_file::write(disk, file, None, Vec::new(), plugins.clone()).await
     };
     // One that stays as it was only names tasks that are not there any more.
-    if let Err(error) = forgotten.and(disk.remove(&networks::file(file)).await) {
+    if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
         tracing::warn!("cannot forget the assignments in {}: {error}", file.display());
     }
     let mut first_error = None;
-    let removals = Semaphore::new(runner::CHANGES_AT_ONCE);
-    let mut containers = engine.list(&names::own_label(&config.node_id)).await?;
+    let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);
+    let mut containers = engine.list(&names::node_label_filter(&config.node_id)).await?;
     containers.retain(|c| !names::has_copied_labels(&c.name, &c.labels));
     // All are told to stop at once, so that it takes one grace period however many there are.
     let removed = futures::future::join_all(containers.iter().map(|c| stop_and_remove(engine, c, &removals))).await;
@@ -295,6 +308,6 @@ async fn stop_and_remove(
 ) -> Result<(), EngineError> {
     engine.stop(&container.id, model::limits::STOP_GRACE_PERIOD_DEFAULT).await?;
     // Never closed.
-    let _one_of_few = removals.acquire().await;
+    let _permit = removals.acquire().await;
     engine.remove(&container.id).await
 }

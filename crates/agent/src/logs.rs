@@ -2,12 +2,12 @@
 
 mod lines;
 
-use crate::Context;
-use crate::handle::Handle;
-use crate::requests::{Answerer, Room};
+use crate::AgentContext;
+use crate::handle::WorkerHandle;
+use crate::requests::{RequestContext, RequestLimiter};
 use engine::{EngineError, LogChunk, LogOptions};
 use futures::{StreamExt as _, TryStreamExt as _};
-use lines::{Output, Pieces};
+use lines::{LineAssembler, LogStream};
 use model::TaskId;
 use rpc::proto::logs as proto;
 use rpc::proto::logs::logs_client::LogsClient;
@@ -21,11 +21,11 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Subscriptions served at once.
-const SUBSCRIPTIONS_MAX: usize = 64;
+const MAX_SUBSCRIPTIONS: usize = 64;
 /// Subscriptions refused at once because there are so many: all that a manager may have.
-const REFUSALS_MAX: usize = 1_000;
+const MAX_REJECTIONS: usize = 1_000;
 /// Batches between the engine and the manager: a manager that reads slowly slows the engine's stream.
-const BATCHES_AHEAD: usize = 4;
+const BATCH_BUFFER: usize = 4;
 /// A batch is sent when it has so many lines, ...
 const BATCH_LINES: usize = 200;
 /// ... so many bytes, ...
@@ -33,27 +33,27 @@ const BATCH_BYTES: usize = 256 * 1024;
 /// ... or when its first line has waited so long.
 const BATCH_WAIT: Duration = Duration::from_millis(20);
 /// How long a piece of a line waits for the rest of it.
-const PIECE_WAIT: Duration = Duration::from_secs(1);
+const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a task that has no container yet is looked at again.
-const CONTAINER_POLL: Duration = Duration::from_millis(500);
+const CONTAINER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Serves subscriptions for as long as the manager hands them out.
-pub(crate) async fn listen(node: &Answerer, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
+pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
     let mut client = LogsClient::new(node.channel.clone());
-    let told = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();
-    let told = told.try_filter_map(|message| {
+    let messages = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();
+    let messages = messages.try_filter_map(|message| {
         ready(Ok(message.body.map(|body| match body {
             Body::Open(subscription) => (subscription.id.clone(), Some(subscription)),
             Body::Close(id) => (id, None),
         })))
     });
-    let publish = |subscription, full| publish(node.clone(), subscription, full);
-    Room::new(SUBSCRIPTIONS_MAX, REFUSALS_MAX).serve(told, group, "agent log", publish).await
+    let publish = |subscription, over_limit| publish(node.clone(), subscription, over_limit);
+    RequestLimiter::new(MAX_SUBSCRIPTIONS, MAX_REJECTIONS).serve(messages, group, "agent log", publish).await
 }
 
 /// Sends the output for one subscription, to its end.
-async fn publish(node: Answerer, subscription: proto::Subscription, full: bool) {
-    let (batches, batch_rx) = mpsc::channel(BATCHES_AHEAD);
+async fn publish(node: RequestContext, subscription: proto::Subscription, over_limit: bool) {
+    let (batches, batch_rx) = mpsc::channel(BATCH_BUFFER);
     let id = subscription.id.clone();
     let request = ReceiverStream::new(batch_rx)
         .map(move |batch| proto::PublishRequest { subscription_id: id.clone(), batch: Some(batch) });
@@ -62,10 +62,10 @@ async fn publish(node: Answerer, subscription: proto::Subscription, full: bool) 
     // Empty, and at once: a task that is silent must not look like an agent that does not answer.
     let _ = batches.try_send(proto::LogBatch::default());
     let read = async {
-        let error = if full {
-            Some(format!("this node already serves {SUBSCRIPTIONS_MAX} log subscriptions; try again later"))
+        let error = if over_limit {
+            Some(format!("this node already serves {MAX_SUBSCRIPTIONS} log subscriptions; try again later"))
         } else {
-            read(&node, &subscription, &batches).await.err()
+            read_logs(&node, &subscription, &batches).await.err()
         };
         let last = proto::LogBatch { lines: Vec::new(), error: error.unwrap_or_default(), end: true };
         // When nobody listens any more, nobody needs to know.
@@ -84,44 +84,46 @@ async fn publish(node: Answerer, subscription: proto::Subscription, full: bool) 
 }
 
 /// Reads the engine's output into batches. The error is for the reader of the log.
-async fn read(
-    node: &Answerer,
+async fn read_logs(
+    node: &RequestContext,
     subscription: &proto::Subscription,
     batches: &mpsc::Sender<proto::LogBatch>,
 ) -> Result<(), String> {
-    let wanted = subscription.options.unwrap_or_default();
+    let requested = subscription.options.unwrap_or_default();
     let options = LogOptions {
-        stdout: wanted.stdout,
-        stderr: wanted.stderr,
-        follow: wanted.follow,
-        tail: u64::try_from(wanted.tail).ok(),
-        since_unix_ns: wanted.since_unix_ns,
+        stdout: requested.stdout,
+        stderr: requested.stderr,
+        follow: requested.follow,
+        tail: u64::try_from(requested.tail).ok(),
+        since_unix_ns: requested.since_unix_ns,
     };
-    let Some(container) = container(&node.worker, subscription, options.follow, batches).await? else { return Ok(()) };
-    match send(&node.context, &container, options, wanted.details, batches).await {
+    let Some(container) = wait_for_container(&node.worker, subscription, options.follow, batches).await? else {
+        return Ok(());
+    };
+    match send_logs(&node.context, &container, options, requested.details, batches).await {
         // Somebody removed it by hand: then there is no more output, as in Docker.
         Err(_) if matches!(node.context.engine.inspect(&container).await, Ok(None)) => Ok(()),
         sent => sent.map_err(|e| e.to_string()),
     }
 }
 
-async fn send(
-    context: &Context,
+async fn send_logs(
+    context: &AgentContext,
     container: &str,
     options: LogOptions,
-    mut details_wanted: bool,
+    mut send_details: bool,
     batches: &mpsc::Sender<proto::LogBatch>,
 ) -> Result<(), EngineError> {
     let mut output = match options.tail {
-        Some(wanted) if !options.follow => {
-            lines::last(|asked| context.engine.logs(container, asked), options, wanted).await?
+        Some(tail) if !options.follow => {
+            lines::tail(|engine_options| context.engine.logs(container, engine_options), options, tail).await?
         }
         _ => context.engine.logs(container, options).await?,
     };
-    let mut pieces = Pieces::default();
+    let mut assembler = LineAssembler::default();
     loop {
-        let (mut lines, over) = next_lines(&mut output, &mut pieces).await;
-        if let Some(first) = lines.first_mut().filter(|_| std::mem::take(&mut details_wanted)) {
+        let (mut lines, ended) = next_lines(&mut output, &mut assembler).await;
+        if let Some(first) = lines.first_mut().filter(|_| std::mem::take(&mut send_details)) {
             // Lines without them are better than none.
             first.details = context.engine.log_details(container).await.unwrap_or_default().into_iter().collect();
         }
@@ -129,7 +131,7 @@ async fn send(
         if !batch.lines.is_empty() && batches.send(batch).await.is_err() {
             return Ok(());
         }
-        if let Some(result) = over {
+        if let Some(result) = ended {
             return result;
         }
     }
@@ -137,8 +139,8 @@ async fn send(
 
 /// The container of the subscription's task. Who follows a task that has none yet waits for it; `None` when nobody follows
 /// any more.
-async fn container(
-    worker: &Handle,
+async fn wait_for_container(
+    worker: &WorkerHandle,
     subscription: &proto::Subscription,
     follow: bool,
     batches: &mpsc::Sender<proto::LogBatch>,
@@ -152,7 +154,7 @@ async fn container(
             None => tokio::select! {
                 biased;
                 () = batches.closed() => return Ok(None),
-                () = tokio::time::sleep(CONTAINER_POLL) => {}
+                () = tokio::time::sleep(CONTAINER_POLL_INTERVAL) => {}
             },
         }
     }
@@ -160,33 +162,33 @@ async fn container(
 
 /// The next lines, and how the output ended if it did.
 async fn next_lines(
-    output: &mut Output,
-    pieces: &mut Pieces,
+    output: &mut LogStream,
+    assembler: &mut LineAssembler,
 ) -> (Vec<proto::LogLine>, Option<Result<(), EngineError>>) {
     let (mut lines, mut bytes) = (Vec::new(), 0);
-    let mut until = pieces.is_waiting().then(|| Instant::now() + PIECE_WAIT);
+    let mut deadline = assembler.has_partial().then(|| Instant::now() + PARTIAL_LINE_TIMEOUT);
     while lines.len() < BATCH_LINES && bytes < BATCH_BYTES {
-        let next = match until {
+        let next = match deadline {
             None => output.next().await,
-            Some(until) => match timeout_at(until, output.next()).await {
+            Some(deadline) => match timeout_at(deadline, output.next()).await {
                 Ok(next) => next,
-                Err(_) if lines.is_empty() => return (pieces.give_up().map(line).collect(), None),
+                Err(_) if lines.is_empty() => return (assembler.flush().map(line).collect(), None),
                 Err(_) => break,
             },
         };
         match next {
             Some(Ok(chunk)) => {
                 let is_first = lines.is_empty();
-                if let Some(whole) = pieces.put(chunk) {
-                    bytes += whole.data.len();
-                    lines.push(line(whole));
+                if let Some(complete) = assembler.push(chunk) {
+                    bytes += complete.data.len();
+                    lines.push(line(complete));
                 }
                 if is_first {
-                    until = Some(Instant::now() + if lines.is_empty() { PIECE_WAIT } else { BATCH_WAIT });
+                    deadline = Some(Instant::now() + if lines.is_empty() { PARTIAL_LINE_TIMEOUT } else { BATCH_WAIT });
                 }
             }
             ended => {
-                lines.extend(pieces.give_up().map(line));
+                lines.extend(assembler.flush().map(line));
                 return (lines, Some(ended.map_or(Ok(()), |failed| failed.map(drop))));
             }
         }

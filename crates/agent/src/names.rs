@@ -1,10 +1,10 @@
 //! What containers of tasks are called and labelled, exactly as Docker Swarm does it (moby
 //! daemon/cluster/executor/container/container.go), with one label more.
 
-use crate::attach::Place;
+use crate::attach::TaskEndpoint;
 use engine::NewContainer;
 use model::{ContainerSpec, GenericResource, NodeId, Task, TaskId};
-use network::driver::OWN_RESOLVERS;
+use network::driver::CUSTOM_DNS_OPTION;
 use std::collections::BTreeMap;
 
 /// On every container of a task; empty value.
@@ -18,7 +18,7 @@ pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 
 /// The filter for the containers of one node.
-pub(crate) fn own_label(node: &NodeId) -> String {
+pub(crate) fn node_label_filter(node: &NodeId) -> String {
     format!("{NODE_LABEL}={node}")
 }
 
@@ -71,26 +71,26 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
 
 /// Says where the container is on networks. Its service's names are no aliases of it: an engine would answer them with the containers
 /// that it has itself, where the network's name server knows all.
-pub(crate) fn put_on_networks(container: &mut NewContainer, mut places: Vec<Place>) {
+pub(crate) fn set_networks(container: &mut NewContainer, mut endpoints: Vec<TaskEndpoint>) {
     // Nobody is called by a name on the network that published ports are reached through.
-    let mut networks = places.iter().filter_map(|(_, network)| network.as_ref()).filter(|n| !n.spec.ingress);
+    let mut networks = endpoints.iter().filter_map(|(_, network)| network.as_ref()).filter(|n| !n.spec.ingress);
     let gateway = networks.find_map(|network| Some(network.subnets.first()?.gateway));
     if let Some(gateway) = gateway {
         let name_servers = &mut container.spec.dns.get_or_insert_default().nameservers;
         if !name_servers.is_empty() {
-            let own = (OWN_RESOLVERS.to_owned(), "true".to_owned());
-            let ours = places.iter_mut().filter(|(_, network)| network.is_some());
-            ours.for_each(|(place, _)| place.options.extend([own.clone()]));
+            let own = (CUSTOM_DNS_OPTION.to_owned(), "true".to_owned());
+            let ours = endpoints.iter_mut().filter(|(_, network)| network.is_some());
+            ours.for_each(|(endpoint, _)| endpoint.options.extend([own.clone()]));
         }
         name_servers.insert(0, gateway.to_string());
     }
-    container.networks = places.into_iter().map(|(place, _)| place).collect();
+    container.networks = endpoints.into_iter().map(|(endpoint, _)| endpoint).collect();
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::a_task;
+    use crate::testing::test_task;
     use model::{Inherited, LogDriver, ResourceRequirements, TaskSpec};
     use std::sync::Arc;
 
@@ -103,48 +103,48 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_called_after_its_slot_or_its_node() {
-        let mut task = a_task(7);
+    fn container_name_uses_slot_or_node() {
+        let mut task = test_task(7);
         let (node, id) = (task.node_id.clone().unwrap(), task.id.clone());
         assert_eq!(container(&task).name, format!("web.7.{id}"));
         // A global task, and the first task of a replicated job.
         task.slot = 0;
-        let made = container(&task);
-        assert_eq!(made.name, format!("web.{node}.{id}"));
-        assert_eq!(made.labels["com.docker.swarm.task.name"], made.name);
+        let created = container(&task);
+        assert_eq!(created.name, format!("web.{node}.{id}"));
+        assert_eq!(created.labels["com.docker.swarm.task.name"], created.name);
         task.for_node = task.node_id.clone();
-        assert_eq!(container(&task).name, made.name);
+        assert_eq!(container(&task).name, created.name);
     }
 
     #[test]
-    fn what_users_run_of_a_tasks_committed_container_is_theirs() {
-        let task = a_task(7);
-        let (node, made) = (task.node_id.clone().unwrap(), container(&task));
-        assert_eq!(task_of(&made.name, &made.labels, &node), Some(task.id));
-        assert_eq!(task_of("debug", &made.labels, &node), None);
+    fn container_from_committed_image_is_not_a_task() {
+        let task = test_task(7);
+        let (node, created) = (task.node_id.clone().unwrap(), container(&task));
+        assert_eq!(task_of(&created.name, &created.labels, &node), Some(task.id));
+        assert_eq!(task_of("debug", &created.labels, &node), None);
     }
 
     #[test]
-    fn a_container_is_told_of_what_its_task_was_given() {
-        let mut task = a_task(7);
+    fn container_gets_task_resources() {
+        let mut task = test_task(7);
         let resources = ResourceRequirements { swap_bytes: Some(5), memory_swappiness: Some(6), ..Default::default() };
         let mut spec = TaskSpec { resources: Some(resources), ..TaskSpec::default() };
         spec.container_mut().unwrap().env = vec!["A=1".into()];
         task.spec = Arc::new(spec);
         task.generic = vec![GenericResource::Named { kind: "gpu".into(), value: "u1".into() }];
-        let made = container(&task);
-        assert_eq!(made.spec.env, ["A=1", "DOCKER_RESOURCE_GPU=u1"]);
-        assert_eq!((made.swap_bytes, made.memory_swappiness), (Some(5), Some(6)));
+        let created = container(&task);
+        assert_eq!(created.spec.env, ["A=1", "DOCKER_RESOURCE_GPU=u1"]);
+        assert_eq!((created.swap_bytes, created.memory_swappiness), (Some(5), Some(6)));
     }
 
     #[test]
-    fn the_cluster_says_where_output_goes_when_the_service_does_not() {
+    fn log_driver_defaults_to_cluster_setting() {
         for (own, default, used) in [
             (None, None, None),
             (None, driver("syslog"), driver("syslog")),
             (driver("json-file"), driver("syslog"), driver("json-file")),
         ] {
-            let mut task = a_task(7);
+            let mut task = test_task(7);
             task.spec = Arc::new(TaskSpec { log_driver: own, ..TaskSpec::default() });
             task.inherited = Some(Arc::new(Inherited { log_driver: default, ..Inherited::default() }));
             assert_eq!(container(&task).log_driver, used);

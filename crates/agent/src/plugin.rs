@@ -6,11 +6,11 @@
 
 pub(crate) mod step;
 
-use crate::Context;
-use crate::handle::{Handle, Input};
-use crate::owned::{Claim, Claimed, OwnedPlugin};
-use crate::runner::Order;
-use crate::step::{Failures, RETRY, Verdict};
+use crate::AgentContext;
+use crate::handle::{WorkerHandle, WorkerMessage};
+use crate::plugin_owners::{ClaimOutcome, OwnedPlugin, PluginClaim};
+use crate::runner::TaskDirective;
+use crate::step::{ErrorOutcome, FailureCounts, RETRY};
 use engine::{EngineError, PluginSource, PluginState};
 use model::{PluginSpec, Task, TaskStatus, Timestamp};
 use parking_lot::Mutex;
@@ -18,35 +18,35 @@ use seams::RandExt as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use step::{Action, Seen, Step, View, taken};
+use step::{Action, NextStep, ObservedPlugin, StepInput, name_taken};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 /// Between two looks at a plugin that should run: engines tell of plugins only to who follows all that happens to them.
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One at a time changes a plugin: a task that disables it, one that upgrades it, or nobody needs it and it goes.
 #[derive(Default)]
-pub(crate) struct Locks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
+pub(crate) struct PluginLocks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
 
 /// The runner of one task that is a plugin.
 pub(crate) struct PluginRunner {
-    context: Arc<Context>,
-    orders: watch::Receiver<Order>,
+    context: Arc<AgentContext>,
+    directives: watch::Receiver<TaskDirective>,
     /// Notified when it may be worth while to look.
-    poke: Arc<Notify>,
-    worker: Handle,
+    wakeup: Arc<Notify>,
+    worker: WorkerHandle,
     status: TaskStatus,
-    seen: Seen,
+    observed: ObservedPlugin,
     /// It is as this task wants it.
     prepared: bool,
     /// What failed last, and how often in a row. (In between it was looked at the plugin.)
-    failing: Option<(Action, Failures)>,
+    failing: Option<(Action, FailureCounts)>,
 }
 
-// === impl Locks ===
+// === impl PluginLocks ===
 
-impl Locks {
-    pub(crate) async fn of(&self, name: &str) -> OwnedMutexGuard<()> {
+impl PluginLocks {
+    pub(crate) async fn lock(&self, name: &str) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.0.lock();
             // What nobody waits for is made again when it is needed.
@@ -61,88 +61,97 @@ impl Locks {
 
 impl PluginRunner {
     pub(crate) fn new(
-        context: Arc<Context>,
-        orders: watch::Receiver<Order>,
-        poke: Arc<Notify>,
-        worker: Handle,
+        context: Arc<AgentContext>,
+        directives: watch::Receiver<TaskDirective>,
+        wakeup: Arc<Notify>,
+        worker: WorkerHandle,
         status: TaskStatus,
     ) -> PluginRunner {
-        PluginRunner { context, orders, poke, worker, status, seen: Seen::Unknown, prepared: false, failing: None }
+        PluginRunner {
+            context,
+            directives,
+            wakeup,
+            worker,
+            status,
+            observed: ObservedPlugin::Unknown,
+            prepared: false,
+            failing: None,
+        }
     }
 
     /// Until the task is forgotten.
     pub(crate) async fn run(mut self) {
         loop {
-            let order = self.orders.borrow_and_update().clone();
+            let directive = self.directives.borrow_and_update().clone();
             // The worker gives this runner tasks that are plugins only.
-            let Some(spec) = order.task.spec.plugin() else { return };
+            let Some(spec) = directive.task.spec.plugin() else { return };
             let name = spec.local_name();
-            if order.task.status.state > self.status.state {
-                self.status = order.task.status.clone();
+            if directive.task.status.state > self.status.state {
+                self.status = directive.task.status.clone();
             }
-            match step::step(self.view(&order, spec), self.now()) {
-                Step::Move(status) => self.moved(&order.task, status).await,
-                Step::Do(Action::Wait) => self.wait().await,
-                Step::Do(Action::Finish) => {
-                    self.worker.send(Input::Finished(order.task.id.clone())).await;
+            match step::step(self.view(&directive, spec), self.now()) {
+                NextStep::SetStatus(status) => self.set_status(&directive.task, status).await,
+                NextStep::Do(Action::Wait) => self.wait().await,
+                NextStep::Do(Action::Finish) => {
+                    self.worker.send(WorkerMessage::Finished(directive.task.id.clone())).await;
                     return;
                 }
-                Step::Do(action) => match self.act(&order.task, spec, &name, action).await {
+                NextStep::Do(action) => match self.act(&directive.task, spec, &name, action).await {
                     Ok(()) => self.failing = self.failing.filter(|(failed, _)| *failed != action),
                     Err(error) => {
                         let before = self.failing.filter(|(failed, _)| *failed == action);
                         let mut failures = before.map(|(_, failures)| failures).unwrap_or_default();
                         let attempts = failures.add(&error);
                         self.failing = Some((action, failures));
-                        tracing::info!(task = %order.task.id, ?action, attempts, "the engine failed: {error}");
-                        let verdict = step::on_error(self.view(&order, spec), action, &error, attempts, self.now());
-                        self.failed(&order.task, verdict).await;
+                        tracing::info!(task = %directive.task.id, ?action, attempts, "the engine failed: {error}");
+                        let outcome = step::on_error(self.view(&directive, spec), action, &error, attempts, self.now());
+                        self.handle_failure(&directive.task, outcome).await;
                     }
                 },
             }
         }
     }
 
-    fn view(&self, order: &Order, spec: &PluginSpec) -> View<'_> {
-        let (wanted, seen, prepared) = (order.wanted, self.seen, self.prepared);
-        View { wanted, status: &self.status, seen, prepared, disabled: spec.disabled }
+    fn view(&self, directive: &TaskDirective, spec: &PluginSpec) -> StepInput<'_> {
+        let (goal, observed, prepared) = (directive.goal, self.observed, self.prepared);
+        StepInput { goal, status: &self.status, observed, prepared, disabled: spec.disabled }
     }
 
     fn now(&self) -> Timestamp {
-        Timestamp::from_unix(self.context.seams.clock.unix_now())
+        Timestamp::from_unix(self.context.env.clock.unix_now())
     }
 
-    async fn moved(&mut self, task: &Task, status: TaskStatus) {
+    async fn set_status(&mut self, task: &Task, status: TaskStatus) {
         tracing::debug!(task = %task.id, state = %status.state, err = status.err, "task moved");
         self.status = status;
-        self.worker.send(Input::Status(task.id.clone(), self.status.clone())).await;
+        self.worker.send(WorkerMessage::Status(task.id.clone(), self.status.clone())).await;
     }
 
     /// Until something else is wanted, or it is time to look again.
     async fn wait(&mut self) {
-        let over = self.status.state.is_terminal();
+        let is_terminal = self.status.state.is_terminal();
         tokio::select! {
             biased;
-            changed = self.orders.changed() => never_when(changed.is_err()).await,
-            () = self.poke.notified() => {}
-            () = tokio::time::sleep(LOOK_PERIOD), if !over => {}
+            changed = self.directives.changed() => park_if(changed.is_err()).await,
+            () = self.wakeup.notified() => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if !is_terminal => {}
         }
-        self.seen = Seen::Unknown;
+        self.observed = ObservedPlugin::Unknown;
     }
 
-    async fn failed(&mut self, task: &Task, verdict: Verdict) {
+    async fn handle_failure(&mut self, task: &Task, outcome: ErrorOutcome) {
         // It knows better what became of it.
-        self.seen = Seen::Unknown;
-        match verdict {
-            Verdict::Move(status) => {
+        self.observed = ObservedPlugin::Unknown;
+        match outcome {
+            ErrorOutcome::SetStatus(status) => {
                 self.failing = None;
-                self.moved(task, status).await;
+                self.set_status(task, status).await;
             }
-            Verdict::Retry { after, note } => {
+            ErrorOutcome::Retry { after, note } => {
                 if let Some(err) = note.filter(|n| *n != self.status.err && !self.status.state.is_terminal()) {
-                    self.moved(task, TaskStatus { err, ..self.status.clone() }).await;
+                    self.set_status(task, TaskStatus { err, ..self.status.clone() }).await;
                 }
-                self.pause(after + Duration::from_millis(self.context.seams.rand.below(100))).await;
+                self.pause(after + Duration::from_millis(self.context.env.rand.below(100))).await;
             }
         }
     }
@@ -150,8 +159,8 @@ impl PluginRunner {
     async fn pause(&mut self, time: Duration) {
         tokio::select! {
             biased;
-            changed = self.orders.changed() => never_when(changed.is_err()).await,
-            () = self.poke.notified() => {}
+            changed = self.directives.changed() => park_if(changed.is_err()).await,
+            () = self.wakeup.notified() => {}
             () = tokio::time::sleep(time) => {}
         }
     }
@@ -160,19 +169,19 @@ impl PluginRunner {
         let context = Arc::clone(&self.context);
         let engine = &context.engine;
         match action {
-            Action::Look => {
+            Action::Inspect => {
                 let found = engine.plugin(name).await?;
-                self.seen = self.judge(task, name, found.as_ref());
+                self.observed = self.classify(task, name, found.as_ref());
             }
             Action::Prepare => self.prepare(task, spec, name).await?,
             Action::Start | Action::Stop => {
-                let _lock = context.plugins.of(name).await;
-                self.seen = Seen::Unknown;
+                let _lock = context.plugins.lock(name).await;
+                self.observed = ObservedPlugin::Unknown;
                 // While it waited, a newer task may have taken the plugin over.
                 let found = engine.plugin(name).await?;
-                match (self.judge(task, name, found.as_ref()), action == Action::Start && !spec.disabled) {
-                    (Seen::Here { enabled: false }, true) => engine.plugin_enable(name).await?,
-                    (Seen::Here { enabled: true }, false) => engine.plugin_disable(name).await?,
+                match (self.classify(task, name, found.as_ref()), action == Action::Start && !spec.disabled) {
+                    (ObservedPlugin::Present { enabled: false }, true) => engine.plugin_enable(name).await?,
+                    (ObservedPlugin::Present { enabled: true }, false) => engine.plugin_disable(name).await?,
                     // It is so already, and the engine would call that an error.
                     _ => {}
                 }
@@ -183,23 +192,27 @@ impl PluginRunner {
     }
 
     /// What the engine's plugin of that name is to the task.
-    fn judge(&self, task: &Task, name: &str, found: Option<&PluginState>) -> Seen {
+    fn classify(&self, task: &Task, name: &str, found: Option<&PluginState>) -> ObservedPlugin {
         let owned = self.worker.plugin(name).filter(|o| o.service == task.service_id);
-        let over = self.status.state.is_terminal();
+        let is_terminal = self.status.state.is_terminal();
         match (owned, found) {
-            (Some(owned), _) if owned.task != task.id && self.worker.outlives(&owned.task, task) => Seen::Handed,
+            (Some(owned), _) if owned.task != task.id && self.worker.supersedes(&owned.task, task) => {
+                ObservedPlugin::Superseded
+            }
             // It could not be made of it what this task wants, and one from before goes on.
-            (Some(_), _) if over && self.worker.has_another(task, name) => Seen::Handed,
-            (Some(owned), Some(plugin)) if owned.may_be(Some(plugin)) => Seen::Here { enabled: plugin.enabled },
-            (_, Some(_)) => Seen::Foreign,
-            (_, None) => Seen::Absent,
+            (Some(_), _) if is_terminal && self.worker.has_other_plugin_task(task, name) => ObservedPlugin::Superseded,
+            (Some(owned), Some(plugin)) if owned.matches(Some(plugin)) => {
+                ObservedPlugin::Present { enabled: plugin.enabled }
+            }
+            (_, Some(_)) => ObservedPlugin::Foreign,
+            (_, None) => ObservedPlugin::Absent,
         }
     }
 
     async fn prepare(&mut self, task: &Task, spec: &PluginSpec, name: &str) -> Result<(), EngineError> {
         let context = Arc::clone(&self.context);
         let found = context.engine.plugin(name).await?;
-        let claim = Claim {
+        let claim = PluginClaim {
             name: name.to_owned(),
             service: task.service_id.clone(),
             task: task.id.clone(),
@@ -207,28 +220,28 @@ impl PluginRunner {
             found,
         };
         match self.worker.claim(claim).await {
-            Some(Claimed::Granted) => {}
-            Some(Claimed::Taken) => return Err(taken(name)),
-            Some(Claimed::Handed) => {
-                self.seen = Seen::Handed;
+            Some(ClaimOutcome::Granted) => {}
+            Some(ClaimOutcome::Taken) => return Err(name_taken(name)),
+            Some(ClaimOutcome::Superseded) => {
+                self.observed = ObservedPlugin::Superseded;
                 return Ok(());
             }
-            Some(Claimed::Leaving) | None => {
-                self.pause(RETRY.first).await;
+            Some(ClaimOutcome::Removing) | None => {
+                self.pause(RETRY.initial).await;
                 return Ok(());
             }
         }
-        let mut orders = self.orders.clone();
+        let mut directives = self.directives.clone();
         tokio::select! {
             biased;
             // Not wanted any more: a pull can take an hour. (An error here is a stopping agent.)
-            _ = orders.wait_for(|o| !o.wanted.is_live()) => {
-                self.seen = Seen::Unknown;
+            _ = directives.wait_for(|o| !o.goal.is_live()) => {
+                self.observed = ObservedPlugin::Unknown;
                 Ok(())
             }
-            done = put(&context, &self.worker, task, spec, name) => {
+            done = install_or_upgrade(&context, &self.worker, task, spec, name) => {
                 done?;
-                (self.prepared, self.seen) = (true, Seen::Unknown);
+                (self.prepared, self.observed) = (true, ObservedPlugin::Unknown);
                 Ok(())
             }
         }
@@ -236,14 +249,14 @@ impl PluginRunner {
 }
 
 /// Sees that the plugin is installed as the task wants it, and not enabled. Others that want to change it wait until then.
-async fn put(
-    context: &Context,
-    worker: &Handle,
+async fn install_or_upgrade(
+    context: &AgentContext,
+    worker: &WorkerHandle,
     task: &Task,
     spec: &PluginSpec,
     name: &str,
 ) -> Result<(), EngineError> {
-    let _lock = context.plugins.of(name).await;
+    let _lock = context.plugins.lock(name).await;
     let engine = &context.engine;
     let source = PluginSource {
         remote: spec.remote.clone(),
@@ -252,17 +265,17 @@ async fn put(
     };
     match engine.plugin(name).await? {
         // Another since it was claimed.
-        Some(plugin) if !worker.plugin(name).is_some_and(|o| o.may_be(Some(&plugin))) => return Err(taken(name)),
+        Some(plugin) if !worker.plugin(name).is_some_and(|o| o.matches(Some(&plugin))) => return Err(name_taken(name)),
         Some(plugin) => upgrade(context, &plugin, name, &source).await?,
         None => {
             let installed = engine.plugin_install(name, &source).await;
             // A call that took too long may have done it all the same: it stays ours until that is known.
-            if !installed.as_ref().is_err_and(EngineError::is_engine_away) {
+            if !installed.as_ref().is_err_and(EngineError::is_unavailable) {
                 // What the engine refuses it has not installed: if there is one now, somebody did it by hand.
-                let refused = matches!(installed, Err(EngineError::Refused(_) | EngineError::Conflict(_)));
-                let there = if refused { None } else { engine.plugin(name).await? };
-                let id = there.filter(|p| p.is_from(&source.remote)).map(|p| p.id);
-                worker.send(Input::PluginFound { name: name.to_owned(), task: task.id.clone(), id }).await;
+                let rejected = matches!(installed, Err(EngineError::Rejected(_) | EngineError::Conflict(_)));
+                let present = if rejected { None } else { engine.plugin(name).await? };
+                let id = present.filter(|p| p.is_from(&source.remote)).map(|p| p.id);
+                worker.send(WorkerMessage::PluginFound { name: name.to_owned(), task: task.id.clone(), id }).await;
             }
             installed?;
         }
@@ -272,7 +285,7 @@ async fn put(
 
 /// Puts the plugin that is wanted in place of the one that is there; that one goes on when it cannot be had.
 async fn upgrade(
-    context: &Context,
+    context: &AgentContext,
     plugin: &PluginState,
     name: &str,
     source: &PluginSource,
@@ -291,11 +304,11 @@ async fn upgrade(
         }
         Err(error) => {
             if plugin.enabled
-                && let Err(again) = engine.plugin_enable(name).await
+                && let Err(enable_error) = engine.plugin_enable(name).await
             {
                 tracing::warn!(
                     plugin = name,
-                    "it was to be upgraded, which failed, and cannot be enabled again: {again}"
+                    "it was to be upgraded, which failed, and cannot be enabled again: {enable_error}"
                 );
             }
             Err(error)
@@ -308,18 +321,18 @@ async fn upgrade(
 ///
 /// # Errors
 /// The engine's.
-pub(crate) async fn remove(context: &dyn engine::Engine, name: &str, owned: &OwnedPlugin) -> Result<(), EngineError> {
-    match context.plugin(name).await? {
-        Some(plugin) if owned.may_be(Some(&plugin)) => {
+pub(crate) async fn remove(engine: &dyn engine::Engine, name: &str, owned: &OwnedPlugin) -> Result<(), EngineError> {
+    match engine.plugin(name).await? {
+        Some(plugin) if owned.matches(Some(&plugin)) => {
             tracing::info!(plugin = name, "no task needs this plugin any more: it is removed");
-            context.plugin_remove(name).await
+            engine.plugin_remove(name).await
         }
         _ => Ok(()),
     }
 }
 
 /// Without a worker there is nothing left to do but to be dropped with the agent.
-async fn never_when(orphaned: bool) {
+async fn park_if(orphaned: bool) {
     if orphaned {
         std::future::pending::<()>().await;
     }

@@ -4,21 +4,21 @@ mod files;
 mod interrupted;
 mod listeners;
 mod networks;
-mod reach;
+mod readiness;
 mod socket;
 mod start;
 mod volumes;
 
-use crate::Context;
-use crate::facts;
-use crate::handle::{Handle, Input};
+use crate::AgentContext;
+use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::names;
-use crate::step::{self, Action, Failures, Seen, Step, Verdict, View, Wanted};
+use crate::step::{self, Action, ErrorOutcome, FailureCounts, NextStep, ObservedContainer, StepInput, TaskGoal};
+use crate::validate;
 use engine::{ContainerPhase, ContainerState, ContainerSummary, EngineError};
-use files::Files;
-use interrupted::Life;
-use model::{ContainerStatus, NodeFacts, Task, TaskId, TaskState, TaskStatus, Timestamp};
-use reach::Reach;
+use files::FileState;
+use interrupted::ExitTracker;
+use model::{ContainerStatus, Task, TaskId, TaskState, TaskStatus, TemplateContext, Timestamp};
+use readiness::Readiness;
 use seams::RandExt as _;
 use start::StartAttempts;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,44 +29,44 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-pub(crate) use files::Granted;
+pub(crate) use files::TaskPayloads;
 
 /// Containers created or started at once on one node: an engine serialises much of that work.
-pub(crate) const CHANGES_AT_ONCE: usize = 16;
+pub(crate) const MAX_CONCURRENT_CHANGES: usize = 16;
 /// A call that takes longer waits for something (a mount, a volume that is filled) and must not keep others from theirs.
-const CHANGE_COUNTS_FOR: Duration = Duration::from_secs(10);
+const PERMIT_HOLD_LIMIT: Duration = Duration::from_secs(10);
 /// When people are told that the engine is still at it.
-const TOLD_AFTER: Duration = Duration::from_secs(60);
+const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// What the worker tells a runner.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Order {
+pub(crate) struct TaskDirective {
     pub(crate) task: Arc<Task>,
-    pub(crate) wanted: Wanted,
+    pub(crate) goal: TaskGoal,
     /// What it needs of secrets and configs, as far as it is here.
-    pub(crate) granted: Granted,
+    pub(crate) payloads: TaskPayloads,
 }
 
 /// One task's runner.
 pub(crate) struct Runner {
-    pub(crate) context: Arc<Context>,
-    pub(crate) orders: watch::Receiver<Order>,
+    pub(crate) context: Arc<AgentContext>,
+    pub(crate) directives: watch::Receiver<TaskDirective>,
     /// Notified when the engine says that something happened to the container.
-    pub(crate) poke: Arc<Notify>,
-    pub(crate) worker: Handle,
-    pub(crate) changes: Arc<Semaphore>,
+    pub(crate) wakeup: Arc<Notify>,
+    pub(crate) worker: WorkerHandle,
+    pub(crate) change_permits: Arc<Semaphore>,
     pub(crate) status: TaskStatus,
-    pub(crate) seen: Seen,
+    pub(crate) observed: ObservedContainer,
     /// The container, once it is known.
     pub(crate) container: Option<String>,
     pub(crate) was_unhealthy: bool,
-    pub(crate) life: Life,
-    pub(crate) reach: Reach,
+    pub(crate) exit_tracker: ExitTracker,
+    pub(crate) readiness: Readiness,
     /// Of the current action.
-    pub(crate) failures: Failures,
-    pub(crate) files: Files,
+    pub(crate) failures: FailureCounts,
+    pub(crate) files: FileState,
     /// Its container may have the socket of a daemon that is gone.
-    pub(crate) has_old_socket: bool,
+    pub(crate) has_stale_socket: bool,
     pub(crate) attempts: StartAttempts,
 }
 
@@ -76,34 +76,35 @@ impl Runner {
     /// A runner for a task. A task that was never begun has no container, so that none is looked for; neither is one with the
     /// deliberate bug of the simulation.
     pub(crate) fn new(
-        context: Arc<Context>,
-        orders: watch::Receiver<Order>,
-        poke: Arc<Notify>,
-        worker: Handle,
-        changes: Arc<Semaphore>,
+        context: Arc<AgentContext>,
+        directives: watch::Receiver<TaskDirective>,
+        wakeup: Arc<Notify>,
+        worker: WorkerHandle,
+        change_permits: Arc<Semaphore>,
         status: TaskStatus,
     ) -> Runner {
-        let look = status.state > TaskState::Assigned && !context.config.canaries.adopt_nothing.is_on();
-        let container = status.container.as_ref().filter(|_| look).map(|c| c.id.clone());
-        let seen = if look { Seen::Unknown } else { Seen::Absent };
-        let files = Files::default();
-        let (was_unhealthy, life) = (false, Life::default());
-        let (reach, failures) = (Reach::default(), Failures::default());
+        let may_have_container =
+            status.state > TaskState::Assigned && !context.config.injected_bugs.adopt_nothing.is_on();
+        let container = status.container.as_ref().filter(|_| may_have_container).map(|c| c.id.clone());
+        let observed = if may_have_container { ObservedContainer::Unknown } else { ObservedContainer::Absent };
+        let files = FileState::default();
+        let (was_unhealthy, exit_tracker) = (false, ExitTracker::default());
+        let (readiness, failures) = (Readiness::default(), FailureCounts::default());
         Runner {
             context,
-            orders,
-            poke,
+            directives,
+            wakeup,
             worker,
-            changes,
+            change_permits,
             status,
-            seen,
+            observed,
             container,
             was_unhealthy,
-            life,
-            reach,
+            exit_tracker,
+            readiness,
             failures,
             files,
-            has_old_socket: look,
+            has_stale_socket: may_have_container,
             attempts: StartAttempts::default(),
         }
     }
@@ -111,104 +112,106 @@ impl Runner {
     /// Until the task is forgotten.
     pub(crate) async fn run(mut self) {
         loop {
-            let order = self.orders.borrow_and_update().clone();
+            let directive = self.directives.borrow_and_update().clone();
             // The managers may know more: they gave the task up as orphaned, or this agent's disk was lost.
-            if order.task.status.state > self.status.state {
-                self.status = order.task.status.clone();
+            if directive.task.status.state > self.status.state {
+                self.status = directive.task.status.clone();
             }
-            let pause = self.pause(&order).await;
-            match step::step(View { pause, ..self.view(&order) }, self.now()) {
-                Step::Move(status) => self.moved(&order, self.with_listeners(&order, status).await).await,
-                Step::Do(Action::Wait) => match self.keep_mounted(&order).await {
-                    Ok(()) => self.wait_and_report_listeners(&order).await,
+            let pause = self.transition_delay(&directive).await;
+            match step::step(StepInput { pause, ..self.step_input(&directive) }, self.now()) {
+                NextStep::SetStatus(status) => {
+                    self.set_status(&directive, self.with_listeners(&directive, status).await).await
+                }
+                NextStep::Do(Action::Wait) => match self.refresh_mounts(&directive).await {
+                    Ok(()) => self.wait_and_report_listeners(&directive).await,
                     Err(error) => {
                         // Perhaps it runs no more, and that is why it cannot be told.
-                        self.seen = Seen::Unknown;
-                        self.failed(&order, Action::Wait, error).await;
+                        self.observed = ObservedContainer::Unknown;
+                        self.handle_failure(&directive, Action::Wait, error).await;
                     }
                 },
-                Step::Do(Action::Finish) => {
-                    if let Err(error) = self.remove_files(&order).await {
-                        self.failed(&order, Action::Finish, error).await;
+                NextStep::Do(Action::Finish) => {
+                    if let Err(error) = self.remove_files(&directive).await {
+                        self.handle_failure(&directive, Action::Finish, error).await;
                         continue;
                     }
-                    self.worker.send(Input::Finished(order.task.id.clone())).await;
+                    self.worker.send(WorkerMessage::Finished(directive.task.id.clone())).await;
                     return;
                 }
-                Step::Do(action) => match self.act(&order, action).await {
-                    Ok(()) => self.failures = Failures::default(),
-                    Err(error) => self.failed(&order, action, error).await,
+                NextStep::Do(action) => match self.act(&directive, action).await {
+                    Ok(()) => self.failures = FailureCounts::default(),
+                    Err(error) => self.handle_failure(&directive, action, error).await,
                 },
             }
         }
     }
 
-    fn view<'a>(&'a self, order: &'a Order) -> View<'a> {
-        View {
-            task: &order.task,
-            wanted: order.wanted,
+    fn step_input<'a>(&'a self, directive: &'a TaskDirective) -> StepInput<'a> {
+        StepInput {
+            task: &directive.task,
+            goal: directive.goal,
             status: &self.status,
-            seen: &self.seen,
+            observed: &self.observed,
             was_unhealthy: self.was_unhealthy,
-            was_interrupted: self.life.was_interrupted,
+            was_interrupted: self.exit_tracker.was_interrupted,
             is_unstarted: self.attempts.is_unstarted,
             pause: Duration::ZERO,
         }
     }
 
     /// What the container has of this machine is as it should be.
-    async fn keep_mounted(&mut self, order: &Order) -> Result<(), EngineError> {
-        self.keep_files(order).await?;
-        self.keep_socket(order).await
+    async fn refresh_mounts(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
+        self.refresh_files(directive).await?;
+        self.refresh_socket(directive).await
     }
 
     fn now(&self) -> Timestamp {
-        Timestamp::from_unix(self.context.seams.clock.unix_now())
+        Timestamp::from_unix(self.context.env.clock.unix_now())
     }
 
-    async fn moved(&mut self, order: &Order, status: TaskStatus) {
-        tracing::debug!(task = %order.task.id, state = %status.state, err = status.err, "task moved");
+    async fn set_status(&mut self, directive: &TaskDirective, status: TaskStatus) {
+        tracing::debug!(task = %directive.task.id, state = %status.state, err = status.err, "task moved");
         self.status = status;
-        self.worker.send(Input::Status(order.task.id.clone(), self.status.clone())).await;
+        self.worker.send(WorkerMessage::Status(directive.task.id.clone(), self.status.clone())).await;
     }
 
     /// Until the engine reports something of the container, or something else is wanted.
     async fn wait(&mut self) {
         tokio::select! {
             biased;
-            changed = self.orders.changed() => self.stop_if_orphaned(changed.is_err()).await,
-            () = self.poke.notified() => self.seen = Seen::Unknown,
+            changed = self.directives.changed() => self.park_if_orphaned(changed.is_err()).await,
+            () = self.wakeup.notified() => self.observed = ObservedContainer::Unknown,
         }
     }
 
     /// Without a worker there is nothing left to do but to be dropped with the agent.
-    async fn stop_if_orphaned(&self, orphaned: bool) {
+    async fn park_if_orphaned(&self, orphaned: bool) {
         if orphaned {
             std::future::pending::<()>().await;
         }
     }
 
-    async fn act(&mut self, order: &Order, action: Action) -> Result<(), EngineError> {
+    async fn act(&mut self, directive: &TaskDirective, action: Action) -> Result<(), EngineError> {
         match action {
-            Action::Look => {
+            Action::Inspect => {
                 let losses = self.engine_losses();
-                let seen = self.look(&order.task).await?;
-                self.follow_life(&seen, losses).await?;
-                self.seen = seen;
+                let observed = self.inspect(&directive.task).await?;
+                self.track_exit(&observed, losses).await?;
+                self.observed = observed;
             }
-            Action::Prepare => self.prepare(order).await?,
-            Action::Start => self.start(order).await?,
+            Action::Prepare => self.prepare(directive).await?,
+            Action::Start => self.start(directive).await?,
             Action::Stop { grace, unhealthy } => {
                 self.was_unhealthy |= unhealthy;
                 let Some(id) = self.container.clone() else { return Ok(()) };
-                self.seen = Seen::Unknown;
+                self.observed = ObservedContainer::Unknown;
                 self.context.engine.stop(&id, grace).await?;
             }
             Action::Remove => {
                 let Some(id) = self.container.clone() else { return Ok(()) };
-                self.seen = Seen::Unknown;
+                self.observed = ObservedContainer::Unknown;
                 self.context.engine.remove(&id).await?;
-                self.seen = Seen::Absent;
+                self.observed = ObservedContainer::Absent;
             }
             Action::Pause(time) => drop(timeout(time, self.wait()).await),
             Action::Wait | Action::Finish => {}
@@ -216,42 +219,42 @@ impl Runner {
         Ok(())
     }
 
-    async fn slot(&self) -> Option<OwnedSemaphorePermit> {
+    async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         // Never closed.
-        Arc::clone(&self.changes).acquire_owned().await.ok()
+        Arc::clone(&self.change_permits).acquire_owned().await.ok()
     }
 
     /// Lets the engine work for as long as it takes, and tells people when that is long. `None` when the task is not wanted any more:
     /// a pull can take an hour. What has a `slot` is short as a rule, and left to its end for as long as it counts.
-    async fn patiently<T>(
+    async fn await_slow_call<T>(
         &mut self,
-        order: &Order,
-        doing: &str,
-        slot: Option<OwnedSemaphorePermit>,
+        directive: &TaskDirective,
+        activity: &str,
+        permit: Option<OwnedSemaphorePermit>,
         call: impl Future<Output = Result<T, EngineError>>,
     ) -> Result<Option<T>, EngineError> {
-        let mut orders = self.orders.clone();
+        let mut directives = self.directives.clone();
         // An error here is a stopping agent.
-        let mut unwanted = pin!(async { drop(orders.wait_for(|o| !o.wanted.is_live()).await) });
+        let mut stopped = pin!(async { drop(directives.wait_for(|o| !o.goal.is_live()).await) });
         let mut call = pin!(call);
-        let (mut slot, mut told) = (slot, false);
-        let began = Instant::now();
+        let (mut permit, mut reported) = (permit, false);
+        let started_at = Instant::now();
         loop {
-            let next = if slot.is_some() { CHANGE_COUNTS_FOR } else { TOLD_AFTER };
+            let next = if permit.is_some() { PERMIT_HOLD_LIMIT } else { SLOW_CALL_THRESHOLD };
             tokio::select! {
                 biased;
-                () = &mut unwanted, if slot.is_none() => return Ok(None),
+                () = &mut stopped, if permit.is_none() => return Ok(None),
                 done = &mut call => {
-                    if told {
-                        self.moved(order, TaskStatus { err: String::new(), ..self.status.clone() }).await;
+                    if reported {
+                        self.set_status(directive, TaskStatus { err: String::new(), ..self.status.clone() }).await;
                     }
                     return done.map(Some);
                 }
-                () = tokio::time::sleep_until(began + next), if !told => {
-                    if slot.take().is_none() {
-                        told = true;
-                        let err = format!("the engine is still {doing}, for more than {} s", TOLD_AFTER.as_secs());
-                        self.moved(order, TaskStatus { err, ..self.status.clone() }).await;
+                () = tokio::time::sleep_until(started_at + next), if !reported => {
+                    if permit.take().is_none() {
+                        reported = true;
+                        let err = format!("the engine is still {activity}, for more than {} s", SLOW_CALL_THRESHOLD.as_secs());
+                        self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
                     }
                 }
             }
@@ -259,25 +262,25 @@ impl Runner {
     }
 
     /// Finds the task's container: by its id when that is known, by its labels otherwise.
-    async fn look(&mut self, task: &Task) -> Result<Seen, EngineError> {
+    async fn inspect(&mut self, task: &Task) -> Result<ObservedContainer, EngineError> {
         if let Some(id) = &self.container {
             let known = self.context.engine.inspect(id).await?;
             // Somebody may have made it anew (Watchtower does), from whatever image: the task does not go on in that
             // one, and once it has ended, nothing may run in its name.
-            let runs = known.as_ref().is_some_and(|container| container.phase == ContainerPhase::Running);
-            if runs || !self.status.state.is_terminal() {
-                return Ok(known.map_or(Seen::Absent, Seen::Present));
+            let is_running = known.as_ref().is_some_and(|container| container.phase == ContainerPhase::Running);
+            if is_running || !self.status.state.is_terminal() {
+                return Ok(known.map_or(ObservedContainer::Absent, ObservedContainer::Present));
             }
             if let Some(known) = known {
                 let other = self.find(task).await?.filter(|other| other.phase == ContainerPhase::Running);
                 let found = other.unwrap_or(known);
                 self.container = Some(found.id.clone());
-                return Ok(Seen::Present(found));
+                return Ok(ObservedContainer::Present(found));
             }
         }
         let found = self.find(task).await?;
         self.container = found.as_ref().map(|c| c.id.clone());
-        Ok(found.map_or(Seen::Absent, Seen::Present))
+        Ok(found.map_or(ObservedContainer::Absent, ObservedContainer::Present))
     }
 
     /// The container with this task's labels and name, if it is this node's.
@@ -294,50 +297,53 @@ impl Runner {
     }
 
     /// What templates may say of the node; the engine is asked only when a template asks.
-    pub(crate) async fn node_facts(&self, order: &Order) -> Result<NodeFacts, EngineError> {
+    pub(crate) async fn node_info(&self, directive: &TaskDirective) -> Result<TemplateContext, EngineError> {
         let config = &self.context.config;
         let id = config.node_id.to_string();
-        let spec = &order.task.spec;
-        let asked = spec.granted_files().any(|f| f.given.templating.is_some())
-            || spec.container().is_some_and(|c| c.asks_for(facts::is_of_engine));
-        if !asked {
-            return Ok(NodeFacts { id, ..NodeFacts::default() });
+        let spec = &directive.task.spec;
+        let needs_engine = spec.dependency_files().any(|f| f.selection.templating.is_some())
+            || spec.container().is_some_and(|c| c.references_template_value(validate::needs_engine_info));
+        if !needs_engine {
+            return Ok(TemplateContext { id, ..TemplateContext::default() });
         }
         let found = self.context.engine.describe().await?;
         let hostname = config.hostname.clone().unwrap_or(found.hostname);
-        Ok(NodeFacts { id, hostname, platform: found.platform })
+        Ok(TemplateContext { id, hostname, platform: found.platform })
     }
 
-    async fn prepare(&mut self, order: &Order) -> Result<(), EngineError> {
+    async fn prepare(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         let context = Arc::clone(&self.context);
-        let Context { engine, config, .. } = &*context;
-        let Some(spec) = order.task.spec.container() else {
-            return Err(EngineError::Refused("the task is no container".into()));
+        let AgentContext { engine, config, .. } = &*context;
+        let Some(spec) = directive.task.spec.container() else {
+            return Err(EngineError::Rejected("the task is no container".into()));
         };
-        let node = self.node_facts(order).await?;
-        let spec = node.filled(&order.task, spec).map_err(|e| EngineError::Refused(e.to_string()))?;
-        let mut container = names::new_container(&order.task, &config.node_id, spec.into_owned());
-        socket::give(&order.task, config.api_socket.as_deref(), &mut container.spec);
+        let node = self.node_info(directive).await?;
+        let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
+        let mut container = names::new_container(&directive.task, &config.node_id, spec.into_owned());
+        socket::substitute_api_socket(&directive.task, config.api_socket.as_deref(), &mut container.spec);
         let auth = container.spec.registry_auth.as_ref().map(|a| a.0.as_str());
         let pull = engine.pull(&container.spec.image, auth);
-        if self.patiently(order, "pulling the image", None, pull).await?.is_none() {
+        if self.await_slow_call(directive, "pulling the image", None, pull).await?.is_none() {
             return Ok(());
         }
-        let Some(places) = self.place_on_networks(order).await? else { return Ok(()) };
-        names::put_on_networks(&mut container, places);
-        let Some(files) = self.place_files(order).await? else {
+        let Some(endpoints) = self.prepare_networks(directive).await? else { return Ok(()) };
+        names::set_networks(&mut container, endpoints);
+        let Some(files) = self.write_files(directive).await? else {
             self.wait().await;
             return Ok(());
         };
         container.files = files;
-        let slot = self.slot().await;
-        if !self.orders.borrow().wanted.is_live() {
+        let permit = self.acquire_permit().await;
+        if !self.directives.borrow().goal.is_live() {
             return Ok(());
         }
-        let made = match self.patiently(order, "creating the container", slot, engine.create(&container)).await {
+        let created = match self
+            .await_slow_call(directive, "creating the container", permit, engine.create(&container))
+            .await
+        {
             // Not wanted any more. The engine may make it all the same.
             Ok(None) => {
-                self.seen = Seen::Unknown;
+                self.observed = ObservedContainer::Unknown;
                 return Ok(());
             }
             Ok(Some(id)) => {
@@ -345,39 +351,39 @@ impl Runner {
                 ContainerState { id, name, phase, ..ContainerState::default() }
             }
             // Made by an attempt whose answer was lost, or before this agent lost its disk.
-            Err(conflict @ EngineError::Conflict(_)) => self.find(&order.task).await?.ok_or(conflict)?,
+            Err(conflict @ EngineError::Conflict(_)) => self.find(&directive.task).await?.ok_or(conflict)?,
             // The image or a network was pruned since this attempt provided it: the next attempt provides it again.
-            Err(EngineError::NotFound(why)) if self.attempts.may_recreate(&order.task, &why) => return Ok(()),
+            Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => return Ok(()),
             Err(e) => return Err(e),
         };
-        self.container = Some(made.id.clone());
+        self.container = Some(created.id.clone());
         // The engine's events are matched by the id in the status.
-        if container_of(&self.status).is_some_and(|id| id != made.id) {
-            let container = Some(ContainerStatus { id: made.id.clone(), ..ContainerStatus::default() });
-            self.moved(order, TaskStatus { container, ..self.status.clone() }).await;
+        if container_of(&self.status).is_some_and(|id| id != created.id) {
+            let container = Some(ContainerStatus { id: created.id.clone(), ..ContainerStatus::default() });
+            self.set_status(directive, TaskStatus { container, ..self.status.clone() }).await;
         }
-        self.seen = Seen::Present(made);
+        self.observed = ObservedContainer::Present(created);
         Ok(())
     }
 
-    async fn failed(&mut self, order: &Order, action: Action, error: EngineError) {
+    async fn handle_failure(&mut self, directive: &TaskDirective, action: Action, error: EngineError) {
         let attempts = self.failures.add(&error);
-        tracing::info!(task = %order.task.id, ?action, attempts, "the engine failed: {error}");
-        match step::on_error(self.view(order), action, &error, attempts, self.now()) {
-            Verdict::Move(status) => {
-                self.failures = Failures::default();
-                self.moved(order, status).await;
+        tracing::info!(task = %directive.task.id, ?action, attempts, "the engine failed: {error}");
+        match step::on_error(self.step_input(directive), action, &error, attempts, self.now()) {
+            ErrorOutcome::SetStatus(status) => {
+                self.failures = FailureCounts::default();
+                self.set_status(directive, status).await;
             }
-            Verdict::Retry { after, note } => {
+            ErrorOutcome::Retry { after, note } => {
                 if let Some(err) = note.filter(|n| *n != self.status.err && !self.status.state.is_terminal()) {
-                    self.moved(order, TaskStatus { err, ..self.status.clone() }).await;
+                    self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
                 }
-                let jitter = Duration::from_millis(self.context.seams.rand.below(100));
+                let jitter = Duration::from_millis(self.context.env.rand.below(100));
                 tokio::select! {
                     biased;
-                    changed = self.orders.changed() => self.stop_if_orphaned(changed.is_err()).await,
+                    changed = self.directives.changed() => self.park_if_orphaned(changed.is_err()).await,
                     // The engine is back, for one.
-                    () = self.poke.notified() => {}
+                    () = self.wakeup.notified() => {}
                     () = tokio::time::sleep(after + jitter) => {}
                 }
             }
@@ -391,7 +397,7 @@ pub(crate) fn container_of(status: &TaskStatus) -> Option<&str> {
 }
 
 /// True when what the engine lists does not agree with what is believed of a task.
-pub(crate) fn disagrees(id: &TaskId, status: &TaskStatus, listed: &BTreeMap<TaskId, &ContainerSummary>) -> bool {
+pub(crate) fn is_out_of_sync(id: &TaskId, status: &TaskStatus, listed: &BTreeMap<TaskId, &ContainerSummary>) -> bool {
     let container = listed.get(id);
     let running = container.is_some_and(|c| c.phase == ContainerPhase::Running);
     match status.state {

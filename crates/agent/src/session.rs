@@ -1,12 +1,12 @@
 //! Talks to a manager: session and heartbeats, assignments down, statuses up. When any part of it breaks, all of it starts
 //! again with the next manager; tasks do not notice.
 
-use crate::handle::Handle;
-use crate::outbox::BATCH_MAX;
-use crate::plain::Managers;
-use crate::requests::Answerer;
-use crate::set::{Outcome, Parts, Update};
-use crate::{Context, RoutedService, Routing, SessionInfo, exec, logs};
+use crate::assignment_set::{ApplyOutcome, AssignmentUpdate, UpdateAssembler};
+use crate::handle::WorkerHandle;
+use crate::outbox::MAX_BATCH;
+use crate::requests::RequestContext;
+use crate::standalone::ManagerSession;
+use crate::{AgentContext, RoutedService, Routing, SessionInfo, exec, logs};
 use model::{Availability, NodeDescription, NodeTls, RaftTicks, Role, SharedKey};
 use parking_lot::Mutex;
 use rpc::proto::dispatcher as proto;
@@ -25,31 +25,31 @@ use tonic::transport::Channel;
 /// For a connection and for the first answer of every call (SwarmKit's dispatcher RPC timeout).
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// Before another manager is tried (SwarmKit goes on to 8 s; a node that finds a manager sooner is down for less long).
-const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
+const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
 /// A session that was open for so long starts the pauses anew. The wait for it does not count: managers that are too busy to answer
 /// are those that need the pauses.
-const GOOD_SESSION: Duration = Duration::from_secs(5);
+const STABLE_SESSION_AGE: Duration = Duration::from_secs(5);
 /// How often the description is compared with what the manager knows (SwarmKit).
-const DESCRIBE_EVERY: Duration = Duration::from_secs(20);
+const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a session waits for the engine to describe itself before it starts without.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a manager may offer older assignments than the agent has, before another manager is asked.
-const BEHIND_MAX: Duration = Duration::from_secs(3);
+const MAX_TIME_BEHIND: Duration = Duration::from_secs(3);
 /// Pause before the stream is asked for again after a gap.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const GAP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Limits of the period that a manager may ask heartbeats for.
-const HEARTBEAT_MIN: Duration = Duration::from_millis(50);
-const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
+const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(50);
+const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
 /// Pause before log subscriptions and calls are asked for again.
-const LISTEN_AGAIN: Duration = Duration::from_secs(1);
+const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// For a goodbye to be heard.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum SessionEnd {
     #[error("{0}")]
-    Link(#[from] crate::LinkError),
+    Connect(#[from] crate::ManagerUnreachable),
     #[error("the manager did not {0} within {RPC_TIMEOUT:?}")]
     Timeout(&'static str),
     #[error("the manager refused to {0}: {1}")]
@@ -57,7 +57,7 @@ enum Ended {
     #[error("the manager ended the {0}")]
     Closed(&'static str),
     #[error("{0}")]
-    Nonsense(#[from] crate::assignment::BadUpdate),
+    InvalidUpdate(#[from] crate::assignment::InvalidUpdate),
     #[error("the manager is behind: what it assigns is older than what this node already has")]
     Behind,
     #[error("the connection is replaced: its certificate was renewed")]
@@ -66,70 +66,75 @@ enum Ended {
         "the container engine has not answered for a minute: until it does, this node has no session with the managers and \
          counts as down; is the engine running?"
     )]
-    NoEngine,
+    EngineUnavailable,
     #[error("the agent stops")]
     Stopping,
 }
 
 struct Session {
-    context: Arc<Context>,
-    worker: Handle,
+    context: Arc<AgentContext>,
+    worker: WorkerHandle,
     info: watch::Sender<SessionInfo>,
     /// What the managers were last told of this node.
-    described: Mutex<NodeDescription>,
+    description: Mutex<NodeDescription>,
 }
 
 /// Listens to what a manager may not offer: one without logs or exec is still a manager, and is asked again.
-async fn again<F>(what: &str, mut listen: impl FnMut() -> F) -> Infallible
+async fn keep_listening<F>(name: &str, mut listen: impl FnMut() -> F) -> Infallible
 where
     F: Future<Output = Result<(), tonic::Status>>,
 {
     loop {
         if let Err(status) = listen().await {
-            tracing::debug!("no {what}: {status}");
+            tracing::debug!("no {name}: {status}");
         }
-        tokio::time::sleep(LISTEN_AGAIN).await;
+        tokio::time::sleep(LISTEN_RETRY_DELAY).await;
     }
 }
 
-fn rpc(what: &'static str) -> impl Fn(tonic::Status) -> Ended {
-    move |status| Ended::Rpc(what, Box::new(status))
+fn rpc_error(operation: &'static str) -> impl Fn(tonic::Status) -> SessionEnd {
+    move |status| SessionEnd::Rpc(operation, Box::new(status))
 }
 
 /// Until the agent stops.
-pub(crate) async fn run(context: Arc<Context>, worker: Handle, info: watch::Sender<SessionInfo>, group: Tasks) {
+pub(crate) async fn run(
+    context: Arc<AgentContext>,
+    worker: WorkerHandle,
+    info: watch::Sender<SessionInfo>,
+    group: Tasks,
+) {
     let mut failures = 0;
-    let session = Session { context, worker, info, described: Mutex::default() };
+    let session = Session { context, worker, info, description: Mutex::default() };
     while !group.is_stopped() {
         tokio::select! {
             biased;
             () = group.stopped() => return,
-            () = session.engine_is_away(false) => {}
+            () = session.wait_for_engine_state(false) => {}
         }
         let mut open_since = None;
-        let ended = session.one(&group, &mut open_since).await;
-        if let Err(Ended::Outdated) = ended {
-            tracing::debug!("{}", Ended::Outdated);
+        let ended = session.run_once(&group, &mut open_since).await;
+        if let Err(SessionEnd::Outdated) = ended {
+            tracing::debug!("{}", SessionEnd::Outdated);
             continue;
         }
         session.info.send_if_modified(SessionInfo::end);
         let Err(ended) = ended else { return };
-        if let Ended::NoEngine = ended {
+        if let SessionEnd::EngineUnavailable = ended {
             // No manager's fault.
             tracing::warn!("{ended}");
             continue;
         }
         tracing::info!("no session with a manager: {ended}");
-        session.context.link.failed(&ended.to_string());
-        if open_since.is_some_and(|since| since.elapsed() > GOOD_SESSION) {
+        session.context.connector.failed(&ended.to_string());
+        if open_since.is_some_and(|since| since.elapsed() > STABLE_SESSION_AGE) {
             failures = 0;
         }
         failures += 1;
-        let pause = BACKOFF.part_after(failures, &*session.context.seams.rand);
+        let delay = BACKOFF.jittered_delay(failures, &*session.context.env.rand);
         tokio::select! {
             biased;
             () = group.stopped() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
@@ -138,63 +143,67 @@ pub(crate) async fn run(context: Arc<Context>, worker: Handle, info: watch::Send
 
 impl Session {
     /// One session, from the connection to its end. `Ok` when the agent stops. Notes when the manager has greeted.
-    async fn one(&self, group: &Tasks, open_since: &mut Option<Instant>) -> Result<(), Ended> {
+    async fn run_once(&self, group: &Tasks, open_since: &mut Option<Instant>) -> Result<(), SessionEnd> {
         let connecting = async {
-            let channel =
-                timeout(RPC_TIMEOUT, self.context.link.channel()).await.map_err(|_| Ended::Timeout("connect"))??;
+            let channel = timeout(RPC_TIMEOUT, self.context.connector.channel())
+                .await
+                .map_err(|_| SessionEnd::Timeout("connect"))??;
             let (requests, request_rx) = mpsc::channel(16);
-            let mut described = self.described.lock().clone();
+            let mut description = self.description.lock().clone();
             // An engine that hangs must not delay the second session: it begins with what is known.
-            if is_known(&described) {
-                described.tls = self.context.link.tls().and_then(|tls| tls.borrow().clone());
+            if has_engine_info(&description) {
+                description.tls = self.context.connector.tls().and_then(|tls| tls.borrow().clone());
             } else {
-                described = self.describe().await;
+                description = self.describe().await;
             }
-            self.described.lock().clone_from(&described);
+            self.description.lock().clone_from(&description);
             // The channel is new and has room.
-            let first = proto::SessionRequest { addr: self.context.link.addr(), ..describe_request(&described) };
+            let first = proto::SessionRequest { addr: self.context.connector.addr(), ..describe_request(&description) };
             let _ = requests.try_send(first);
             let mut client = client(&channel);
             let opened = timeout(RPC_TIMEOUT, client.session(ReceiverStream::new(request_rx))).await;
-            let mut messages =
-                opened.map_err(|_| Ended::Timeout("open a session"))?.map_err(rpc("open a session"))?.into_inner();
+            let mut messages = opened
+                .map_err(|_| SessionEnd::Timeout("open a session"))?
+                .map_err(rpc_error("open a session"))?
+                .into_inner();
             let first = timeout(RPC_TIMEOUT, messages.message()).await;
-            let first = first.map_err(|_| Ended::Timeout("greet"))?.map_err(rpc("open a session"))?;
-            let first = first.ok_or(Ended::Closed("session"))?;
-            Ok::<_, Ended>((channel, requests, messages, first))
+            let first = first.map_err(|_| SessionEnd::Timeout("greet"))?.map_err(rpc_error("open a session"))?;
+            let first = first.ok_or(SessionEnd::Closed("session"))?;
+            Ok::<_, SessionEnd>((channel, requests, messages, first))
         };
         let (channel, requests, mut messages, first) = tokio::select! {
             biased;
             () = group.stopped() => return Ok(()),
-            () = self.engine_is_away(true) => return Err(Ended::NoEngine),
+            () = self.wait_for_engine_state(true) => return Err(SessionEnd::EngineUnavailable),
             connected = connecting => connected?,
         };
         *open_since = Some(Instant::now());
         let session_id = first.session_id.clone();
-        self.learn(first);
-        let plain = &self.context.networks.node.plain;
-        let _until_it_ends = plain.reach(Managers { client: client(&channel), session_id: session_id.clone() });
+        self.apply_session_message(first);
+        let standalone = &self.context.networks.node.standalone;
+        let _session_guard =
+            standalone.register_session(ManagerSession { client: client(&channel), session_id: session_id.clone() });
         // What only this session needs stops with it.
-        let own = group.child();
+        let session_tasks = group.child();
         let (context, worker) = (Arc::clone(&self.context), self.worker.clone());
-        let node = Answerer { context, worker, channel: channel.clone() };
-        let logs = again("log subscriptions", || logs::listen(&node, &session_id, &own));
-        let calls = again("calls", || exec::listen(&node, &session_id, group));
+        let node = RequestContext { context, worker, channel: channel.clone() };
+        let logs = keep_listening("log subscriptions", || logs::listen(&node, &session_id, &session_tasks));
+        let calls = keep_listening("calls", || exec::listen(&node, &session_id, group));
         let ended = tokio::select! {
             biased;
-            () = group.stopped() => Ended::Stopping,
-            () = self.engine_is_away(true) => Ended::NoEngine,
+            () = group.stopped() => SessionEnd::Stopping,
+            () = self.wait_for_engine_state(true) => SessionEnd::EngineUnavailable,
             ended = self.listen(&mut messages) => ended,
-            ended = self.beat(&requests) => ended,
-            ended = self.keep_described(&requests) => ended,
+            ended = self.send_heartbeats(&requests) => ended,
+            ended = self.send_description_changes(&requests) => ended,
             ended = self.follow_assignments(&channel, &session_id) => ended,
-            ended = self.report(&channel, &session_id) => ended,
-            () = self.context.link.outdated() => Ended::Outdated,
+            ended = self.report_statuses(&channel, &session_id) => ended,
+            () = self.context.connector.outdated() => SessionEnd::Outdated,
             never = logs => match never {},
             never = calls => match never {},
         };
-        own.stop();
-        if let Ended::Stopping = ended {
+        session_tasks.stop();
+        if let SessionEnd::Stopping = ended {
             let goodbye = async {
                 let _ = requests.send(request(Body::Goodbye(proto::Goodbye {}))).await;
                 drop(requests);
@@ -208,36 +217,37 @@ impl Session {
     }
 
     /// Resolves when the engine is away for long, or is not.
-    async fn engine_is_away(&self, away: bool) {
+    async fn wait_for_engine_state(&self, unavailable: bool) {
         // The context keeps the sender.
-        let _ = self.context.engine_away.subscribe().wait_for(|is| *is == away).await;
+        let _ = self.context.engine_unavailable.subscribe().wait_for(|current| *current == unavailable).await;
     }
 
     /// What this node is. An engine that does not answer yet must not keep the node out of the cluster.
     async fn describe(&self) -> NodeDescription {
         let engine = match timeout(DESCRIBE_TIMEOUT, self.context.engine.describe()).await {
             Ok(Ok(description)) => description,
-            _ => self.described.lock().clone(),
+            _ => self.description.lock().clone(),
         };
-        let tls = self.context.link.tls().and_then(|tls| tls.borrow().clone());
+        let tls = self.context.connector.tls().and_then(|tls| tls.borrow().clone());
         self.context.networks.node.set_mapped_hosts_dir(self.context.engine.mapped_hosts_dir());
         let routes = self.context.networks.node.routes().await;
         let proxy_error = self.context.networks.node.proxy_error.borrow().clone();
         NodeDescription { routes, proxy_error, ..self.context.config.describe(engine, tls) }
     }
 
-    fn learn(&self, message: proto::SessionMessage) {
-        let subnets = |said: &[String]| said.iter().filter_map(|subnet| subnet.parse().ok()).collect();
+    fn apply_session_message(&self, message: proto::SessionMessage) {
+        let subnets = |values: &[String]| values.iter().filter_map(|subnet| subnet.parse().ok()).collect();
         let routing = message.routing.map_or(Routing::Off, |routing| Routing::On {
             // What is no id names nothing that is here.
             certificates: routing.certificates.iter().filter_map(|id| id.parse().ok()).collect(),
-            answers: routing.answers.into_iter().collect(),
+            acme_challenges: routing.answers.into_iter().collect(),
             services: routing.services.into_iter().filter_map(routed_service).collect(),
-            is_logged: routing.is_logged,
-            balancers: subnets(&routing.balancers),
+            access_log: routing.is_logged,
+            load_balancers: subnets(&routing.balancers),
             trusted_proxies: subnets(&routing.trusted_proxies),
         });
-        let period = Duration::from_millis(message.heartbeat_period_ms).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
+        let period =
+            Duration::from_millis(message.heartbeat_period_ms).clamp(MIN_HEARTBEAT_PERIOD, MAX_HEARTBEAT_PERIOD);
         let keys =
             message.gossip_keys.into_iter().filter_map(|k| Some(SharedKey { id: k.id, key: k.key.try_into().ok()? }));
         let info = SessionInfo {
@@ -251,38 +261,38 @@ impl Session {
             node_cert_expiry: Duration::from_secs(message.node_cert_expiry_s),
             certificate_after: message.certificate_after,
             cluster_version: message.cluster_version,
-            certificate_marked: message.certificate_marked,
+            certificate_attested: message.certificate_marked,
             raft_ticks: (message.raft_heartbeat_tick > 0)
-                .then(|| RaftTicks::bounded(message.raft_heartbeat_tick, message.raft_election_tick)),
+                .then(|| RaftTicks::clamped(message.raft_heartbeat_tick, message.raft_election_tick)),
             gossips: !message.gossip_off,
             availability: Availability::parse(&message.availability).unwrap_or_default(),
             ended: None,
         };
-        self.context.link.learned(&info);
+        self.context.connector.on_session_info(&info);
         self.context.networks.node.routing.send_if_modified(|old| std::mem::replace(old, routing.clone()) != routing);
         self.info.send_if_modified(|old| std::mem::replace(old, info.clone()) != info);
     }
 
     /// Takes what the manager says of the cluster, until the session ends.
-    async fn listen(&self, messages: &mut tonic::Streaming<proto::SessionMessage>) -> Ended {
+    async fn listen(&self, messages: &mut tonic::Streaming<proto::SessionMessage>) -> SessionEnd {
         loop {
             match messages.message().await {
-                Ok(Some(message)) => self.learn(message),
-                Ok(None) => return Ended::Closed("session"),
-                Err(status) => return rpc("go on with the session")(status),
+                Ok(Some(message)) => self.apply_session_message(message),
+                Ok(None) => return SessionEnd::Closed("session"),
+                Err(status) => return rpc_error("go on with the session")(status),
             }
         }
     }
 
     /// Sends heartbeats, the first at once (SwarmKit).
-    async fn beat(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> Ended {
+    async fn send_heartbeats(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
         let mut info = self.info.subscribe();
         loop {
             // A manager that does not read them would not notice one that waits here either.
             match timeout(RPC_TIMEOUT, requests.send(request(Body::Heartbeat(proto::Heartbeat {})))).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Ended::Closed("session"),
-                Err(_) => return Ended::Timeout("take a heartbeat"),
+                Ok(Err(_)) => return SessionEnd::Closed("session"),
+                Err(_) => return SessionEnd::Timeout("take a heartbeat"),
             }
             let period = info.borrow_and_update().heartbeat_period;
             tokio::time::sleep(period).await;
@@ -290,85 +300,91 @@ impl Session {
     }
 
     /// Sends the description again when it changed.
-    async fn keep_described(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> Ended {
-        let mut tls = self.context.link.tls();
+    async fn send_description_changes(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
+        let mut tls = self.context.connector.tls();
         let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
         loop {
-            let sent = self.described.lock().clone();
+            let sent = self.description.lock().clone();
             // What changed before this loop listened is sent at once.
             if tls.as_mut().is_none_or(|t| *t.borrow_and_update() == sent.tls) {
                 // Without an engine there was nothing to say yet: ask again soon.
-                let wait = tokio::time::sleep(if is_known(&sent) { DESCRIBE_EVERY } else { DESCRIBE_TIMEOUT });
+                let wait =
+                    tokio::time::sleep(if has_engine_info(&sent) { DESCRIBE_INTERVAL } else { DESCRIBE_TIMEOUT });
                 tokio::select! {
                     biased;
-                    () = changed(&mut tls) => {}
+                    () = tls_changed(&mut tls) => {}
                     _ = proxy_error.wait_for(|error| *error != sent.proxy_error) => {}
                     () = wait => {}
                 }
             }
             let now = self.describe().await;
             if now != sent {
-                self.described.lock().clone_from(&now);
+                self.description.lock().clone_from(&now);
                 if requests.send(describe_request(&now)).await.is_err() {
-                    return Ended::Closed("session");
+                    return SessionEnd::Closed("session");
                 }
             }
         }
     }
 
-    async fn follow_assignments(&self, channel: &Channel, session_id: &str) -> Ended {
+    async fn follow_assignments(&self, channel: &Channel, session_id: &str) -> SessionEnd {
         match self.try_follow_assignments(channel, session_id).await {
-            Ok(()) => Ended::Stopping,
+            Ok(()) => SessionEnd::Stopping,
             Err(ended) => ended,
         }
     }
 
     /// `Ok` only when the worker is gone.
-    async fn try_follow_assignments(&self, channel: &Channel, session_id: &str) -> Result<(), Ended> {
+    async fn try_follow_assignments(&self, channel: &Channel, session_id: &str) -> Result<(), SessionEnd> {
         let mut client = client(channel);
         let mut have = self.worker.position().map(Into::into);
         let mut behind_until = None;
         loop {
             // Plain data always encodes.
-            let granted =
-                self.worker.granted().iter().map(|id| rmp_serde::to_vec_named(id).unwrap_or_default()).collect();
+            let payload_ids =
+                self.worker.payload_ids().iter().map(|id| rmp_serde::to_vec_named(id).unwrap_or_default()).collect();
             let networks = self.context.config.data_path.map(|_| self.worker.known_networks());
-            let ask = proto::AssignmentsRequest { session_id: session_id.to_owned(), have, granted, networks };
-            let stream = timeout(RPC_TIMEOUT, client.assignments(ask)).await;
-            let stream = stream.map_err(|_| Ended::Timeout("send assignments"))?.map_err(rpc("send assignments"))?;
+            let assignments_request =
+                proto::AssignmentsRequest { session_id: session_id.to_owned(), have, granted: payload_ids, networks };
+            let stream = timeout(RPC_TIMEOUT, client.assignments(assignments_request)).await;
+            let stream =
+                stream.map_err(|_| SessionEnd::Timeout("send assignments"))?.map_err(rpc_error("send assignments"))?;
             let mut stream = stream.into_inner();
-            let mut parts = Parts::default();
+            let mut parts = UpdateAssembler::default();
             loop {
                 let message = match behind_until {
                     None => stream.message().await,
-                    Some(until) => tokio::time::timeout_at(until, stream.message()).await.map_err(|_| Ended::Behind)?,
+                    Some(until) => {
+                        tokio::time::timeout_at(until, stream.message()).await.map_err(|_| SessionEnd::Behind)?
+                    }
                 };
-                let message = message.map_err(rpc("send assignments"))?.ok_or(Ended::Closed("assignments"))?;
-                let Some(update) = parts.add(Update::parse(message)?)? else { continue };
+                let message =
+                    message.map_err(rpc_error("send assignments"))?.ok_or(SessionEnd::Closed("assignments"))?;
+                let Some(update) = parts.add(AssignmentUpdate::parse(message)?)? else { continue };
                 match self.worker.update(update).await {
                     None => return Ok(()),
-                    Some(Outcome::Applied { .. }) => behind_until = None,
-                    Some(Outcome::Stale) => {
-                        behind_until.get_or_insert_with(|| Instant::now() + BEHIND_MAX);
+                    Some(ApplyOutcome::Applied { .. }) => behind_until = None,
+                    Some(ApplyOutcome::Stale) => {
+                        behind_until.get_or_insert_with(|| Instant::now() + MAX_TIME_BEHIND);
                     }
-                    Some(Outcome::Gap) => {
-                        behind_until.get_or_insert_with(|| Instant::now() + BEHIND_MAX);
+                    Some(ApplyOutcome::Gap) => {
+                        behind_until.get_or_insert_with(|| Instant::now() + MAX_TIME_BEHIND);
                         break;
                     }
                 }
             }
             // After a gap the manager has to send everything.
             have = None;
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(GAP_RETRY_DELAY).await;
         }
     }
 
     /// Sends statuses until the session is no good any more.
-    async fn report(&self, channel: &Channel, session_id: &str) -> Ended {
+    async fn report_statuses(&self, channel: &Channel, session_id: &str) -> SessionEnd {
         let mut client = client(channel);
-        let (mut failures, mut at_most) = (0, BATCH_MAX);
+        let (mut failures, mut limit) = (0, MAX_BATCH);
         loop {
-            let batch = self.worker.outbox.next(at_most).await;
+            let batch = self.worker.outbox.next(limit).await;
             let updates = batch.statuses.iter().map(|(task, status)| proto::TaskStatusUpdate {
                 task_id: task.to_string(),
                 // Plain data always encodes.
@@ -379,30 +395,30 @@ impl Session {
             match timeout(RPC_TIMEOUT, client.update_task_status(report)).await {
                 Ok(Ok(_)) => {
                     self.worker.outbox.acknowledge(&batch);
-                    (failures, at_most) = (0, (at_most * 2).clamp(1, BATCH_MAX));
+                    (failures, limit) = (0, (limit * 2).clamp(1, MAX_BATCH));
                     continue;
                 }
                 // One status that will never be taken must not hold up the others: it is found, and left out.
                 Ok(Err(status)) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
-                    at_most = batch.statuses.len() / 2;
+                    limit = batch.statuses.len() / 2;
                     if let [(task, _)] = &batch.statuses[..] {
                         tracing::warn!(%task, "the manager will never take this task's status: {status}");
                         self.worker.outbox.acknowledge(&batch);
                     }
                 }
-                Ok(Err(status)) if ends_session(status.code()) => return rpc("take task statuses")(status),
+                Ok(Err(status)) if ends_session(status.code()) => return rpc_error("take task statuses")(status),
                 // No leader at the moment, or a slow one: the session is still good.
                 Ok(Err(status)) => tracing::debug!("task statuses are sent again: {status}"),
                 Err(_) => tracing::debug!("task statuses are sent again: no answer within {RPC_TIMEOUT:?}"),
             }
             failures += 1;
-            tokio::time::sleep(BACKOFF.after(failures)).await;
+            tokio::time::sleep(BACKOFF.delay(failures)).await;
         }
     }
 }
 
 /// Resolves when what the node says of its certificate changes.
-async fn changed(tls: &mut Option<watch::Receiver<Option<NodeTls>>>) {
+async fn tls_changed(tls: &mut Option<watch::Receiver<Option<NodeTls>>>) {
     let changed = match tls {
         Some(tls) => tls.changed().await.is_ok(),
         None => false,
@@ -413,7 +429,7 @@ async fn changed(tls: &mut Option<watch::Receiver<Option<NodeTls>>>) {
 }
 
 /// True once an engine described itself.
-fn is_known(description: &NodeDescription) -> bool {
+fn has_engine_info(description: &NodeDescription) -> bool {
     !description.engine.version.is_empty()
 }
 
@@ -435,7 +451,7 @@ fn describe_request(description: &NodeDescription) -> proto::SessionRequest {
     request(Body::Description(rmp_serde::to_vec_named(description).unwrap_or_default()))
 }
 
-fn routed_service(said: proto::RoutedService) -> Option<RoutedService> {
-    let labels = said.labels.into_iter().collect();
-    Some(RoutedService { id: said.service_id.parse().ok()?, name: said.name, labels })
+fn routed_service(service: proto::RoutedService) -> Option<RoutedService> {
+    let labels = service.labels.into_iter().collect();
+    Some(RoutedService { id: service.service_id.parse().ok()?, name: service.name, labels })
 }

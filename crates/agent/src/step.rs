@@ -4,24 +4,24 @@
 //! `Rejected` when it could not be prepared and `Failed` when it ended badly once it was to be started; the message of the last
 //! good state stays, and the error says what went wrong.
 
-use crate::facts;
+use crate::validate;
 use engine::{ContainerPhase, ContainerState, EngineError, Health};
 use model::{ContainerStatus, PortConfig, PortStatus, Task, TaskState, TaskStatus, Timestamp, limits};
 use seams::Backoff;
 use std::time::Duration;
 
 /// Attempts to prepare a task when the engine itself fails; then another node may do better.
-pub const PREPARE_ATTEMPTS_MAX: u32 = 5;
+pub const MAX_PREPARE_ATTEMPTS: u32 = 5;
 /// Attempts to create a container whose name the engine holds for one that it does not show: an hour of them.
-pub const BUSY_ATTEMPTS_MAX: u32 = 720;
+pub const MAX_BUSY_ATTEMPTS: u32 = 720;
 /// People give limits in these.
 const MIB: i64 = 1 << 20;
 /// Between two attempts of a call.
-pub const RETRY: Backoff = Backoff { first: Duration::from_millis(200), longest: Duration::from_secs(5) };
+pub const RETRY: Backoff = Backoff { initial: Duration::from_millis(200), max: Duration::from_secs(5) };
 
 /// What is wanted of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum TaskGoal {
     /// Prepared, but not started yet.
     Ready,
     /// Running.
@@ -31,13 +31,13 @@ pub enum Wanted {
     /// Stopped, and its container removed; the agent still answers for its status.
     Removed,
     /// It is not in the set any more: stopped, removed and forgotten.
-    Forgotten,
+    Deleted,
 }
 
 /// What is known of a task's container.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant)] // one value per task, which usually holds the large variant
-pub enum Seen {
+pub enum ObservedContainer {
     /// Nothing: it has to be looked at.
     Unknown,
     /// It is not there.
@@ -48,15 +48,15 @@ pub enum Seen {
 
 /// Everything that decides.
 #[derive(Debug, Clone, Copy)]
-pub struct View<'a> {
+pub struct StepInput<'a> {
     /// The task.
     pub task: &'a Task,
     /// What is wanted of it.
-    pub wanted: Wanted,
+    pub goal: TaskGoal,
     /// What was reached.
     pub status: &'a TaskStatus,
     /// What the engine showed.
-    pub seen: &'a Seen,
+    pub observed: &'a ObservedContainer,
     /// Its container was stopped because it was unhealthy (engines differ in what they say of a stopped container's health).
     pub was_unhealthy: bool,
     /// Its container was stopped because its engine was, as far as can be told.
@@ -69,9 +69,9 @@ pub struct View<'a> {
 
 /// What comes next.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum NextStep {
     /// The task has this status now.
-    Move(TaskStatus),
+    SetStatus(TaskStatus),
     /// Something has to be done.
     Do(Action),
 }
@@ -80,7 +80,7 @@ pub enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Find its container and look at it.
-    Look,
+    Inspect,
     /// Pull the image and create the container.
     Prepare,
     /// Start the container.
@@ -104,7 +104,7 @@ pub enum Action {
 
 /// What a failed call means for its task.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Verdict {
+pub enum ErrorOutcome {
     /// Try again after this pause; `note` is what to tell people meanwhile.
     Retry {
         /// The pause.
@@ -113,26 +113,26 @@ pub enum Verdict {
         note: Option<String>,
     },
     /// The task has this status now.
-    Move(TaskStatus),
+    SetStatus(TaskStatus),
 }
 
 /// How often an action has failed in a row. Each kind of failure counts for itself: an hour without the engine, or of
 /// waiting for it, is no failure of the task's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Failures {
-    away: u32,
+pub struct FailureCounts {
+    unavailable: u32,
     busy: u32,
     others: u32,
 }
 
-// === impl Failures ===
+// === impl FailureCounts ===
 
-impl Failures {
+impl FailureCounts {
     /// Counts one more, and says how many of its kind there were.
     pub fn add(&mut self, error: &EngineError) -> u32 {
         let count = match error {
             EngineError::Busy(_) => &mut self.busy,
-            error if error.is_engine_away() => &mut self.away,
+            error if error.is_unavailable() => &mut self.unavailable,
             _ => &mut self.others,
         };
         *count = count.saturating_add(1);
@@ -140,139 +140,147 @@ impl Failures {
     }
 }
 
-// === impl Wanted ===
+// === impl TaskGoal ===
 
-impl Wanted {
+impl TaskGoal {
     /// What the desired state of a task in the set asks for.
-    pub fn of(desired: TaskState) -> Wanted {
+    pub fn from_desired(desired: TaskState) -> TaskGoal {
         match desired {
-            TaskState::Running | TaskState::Complete => Wanted::Running,
-            TaskState::Remove => Wanted::Removed,
-            d if d < TaskState::Running => Wanted::Ready,
-            _ => Wanted::Stopped,
+            TaskState::Running | TaskState::Complete => TaskGoal::Running,
+            TaskState::Remove => TaskGoal::Removed,
+            d if d < TaskState::Running => TaskGoal::Ready,
+            _ => TaskGoal::Stopped,
         }
     }
 
     /// True when the task should run, now or later.
     pub fn is_live(self) -> bool {
-        matches!(self, Wanted::Ready | Wanted::Running)
+        matches!(self, TaskGoal::Ready | TaskGoal::Running)
     }
 }
 
 /// What comes next for a task. The result is a status that [`TaskState::agent_may_move`] allows the agent, or an action.
-pub fn step(view: View<'_>, now: Timestamp) -> Step {
-    if *view.seen == Seen::Unknown {
-        return Step::Do(Action::Look);
+pub fn step(input: StepInput<'_>, now: Timestamp) -> NextStep {
+    if *input.observed == ObservedContainer::Unknown {
+        return NextStep::Do(Action::Inspect);
     }
-    if let Some(status) = out_of_memory_after_all(view) {
-        return Step::Move(status);
+    if let Some(status) = late_oom_status(input) {
+        return NextStep::SetStatus(status);
     }
-    if view.wanted.is_live() { live(view, now) } else { ending(view, now) }
+    if input.goal.is_live() { step_live(input, now) } else { step_stopping(input, now) }
 }
 
 /// Where the kernel tells a container's end and its want of memory on different ways, an engine may know the second a moment later.
-fn out_of_memory_after_all(view: View<'_>) -> Option<TaskStatus> {
-    let Seen::Present(container) = view.seen else { return None };
-    let failed = |status: &TaskStatus| status.state == TaskState::Failed;
-    if !container.oom_killed || container.phase != ContainerPhase::Exited || !failed(view.status) {
+fn late_oom_status(input: StepInput<'_>) -> Option<TaskStatus> {
+    let ObservedContainer::Present(container) = input.observed else { return None };
+    let is_failed = |status: &TaskStatus| status.state == TaskState::Failed;
+    if !container.oom_killed || container.phase != ContainerPhase::Exited || !is_failed(input.status) {
         return None;
     }
-    let known = ended(view, container, view.status.at);
-    (failed(&known) && known.err != view.status.err).then_some(known)
+    let updated = exit_status(input, container, input.status.at);
+    (is_failed(&updated) && updated.err != input.status.err).then_some(updated)
 }
 
-fn ending(view: View<'_>, now: Timestamp) -> Step {
-    let Seen::Present(container) = view.seen else {
-        return match (view.status.state.is_terminal(), view.wanted) {
-            (false, _) => Step::Move(moved(view, TaskState::Shutdown, "shutdown", now)),
-            (true, Wanted::Forgotten) => Step::Do(Action::Finish),
-            (true, _) => Step::Do(Action::Wait),
+fn step_stopping(input: StepInput<'_>, now: Timestamp) -> NextStep {
+    let ObservedContainer::Present(container) = input.observed else {
+        return match (input.status.state.is_terminal(), input.goal) {
+            (false, _) => NextStep::SetStatus(new_status(input, TaskState::Shutdown, "shutdown", now)),
+            (true, TaskGoal::Deleted) => NextStep::Do(Action::Finish),
+            (true, _) => NextStep::Do(Action::Wait),
         };
     };
     if container.phase == ContainerPhase::Running {
-        return if view.pause.is_zero() { stop(view, false) } else { Step::Do(Action::Pause(view.pause)) };
+        return if input.pause.is_zero() { stop(input, false) } else { NextStep::Do(Action::Pause(input.pause)) };
     }
-    match (view.status.state.is_terminal(), view.wanted) {
-        (false, _) => Step::Move(moved(view, TaskState::Shutdown, "shutdown", now)),
-        (true, Wanted::Removed | Wanted::Forgotten) => Step::Do(Action::Remove),
-        (true, _) => Step::Do(Action::Wait),
+    match (input.status.state.is_terminal(), input.goal) {
+        (false, _) => NextStep::SetStatus(new_status(input, TaskState::Shutdown, "shutdown", now)),
+        (true, TaskGoal::Removed | TaskGoal::Deleted) => NextStep::Do(Action::Remove),
+        (true, _) => NextStep::Do(Action::Wait),
     }
 }
 
-fn live(view: View<'_>, now: Timestamp) -> Step {
+fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
     use TaskState::{Accepted, Assigned, Preparing, Ready, Starting};
-    match (view.status.state, view.seen) {
-        (state, Seen::Present(c)) if state.is_terminal() && c.phase == ContainerPhase::Running => stop(view, false),
-        (state, _) if state.is_terminal() => Step::Do(Action::Wait),
-        (state, _) if state <= Assigned => Step::Move(match facts::resolve(view.task) {
-            Ok(()) => moved(view, Accepted, "accepted", now),
-            Err(why) => TaskStatus { message: "resolving controller failed".to_owned(), ..failed(view, why, now) },
+    match (input.status.state, input.observed) {
+        (state, ObservedContainer::Present(c)) if state.is_terminal() && c.phase == ContainerPhase::Running => {
+            stop(input, false)
+        }
+        (state, _) if state.is_terminal() => NextStep::Do(Action::Wait),
+        (state, _) if state <= Assigned => NextStep::SetStatus(match validate::validate_task(input.task) {
+            Ok(()) => new_status(input, Accepted, "accepted", now),
+            Err(reason) => {
+                TaskStatus { message: "resolving controller failed".to_owned(), ..failure_status(input, reason, now) }
+            }
         }),
-        (Accepted, _) => Step::Move(moved(view, Preparing, "preparing", now)),
-        (Preparing, Seen::Present(_)) => Step::Move(moved(view, Ready, "prepared", now)),
+        (Accepted, _) => NextStep::SetStatus(new_status(input, Preparing, "preparing", now)),
+        (Preparing, ObservedContainer::Present(_)) => NextStep::SetStatus(new_status(input, Ready, "prepared", now)),
         // Ready without a container: somebody removed it before it was started. Nothing is lost by making another.
         (Preparing | Ready, _) => {
-            if matches!(view.seen, Seen::Absent) {
-                Step::Do(Action::Prepare)
-            } else if view.wanted == Wanted::Ready {
-                Step::Do(Action::Wait)
+            if matches!(input.observed, ObservedContainer::Absent) {
+                NextStep::Do(Action::Prepare)
+            } else if input.goal == TaskGoal::Ready {
+                NextStep::Do(Action::Wait)
             } else {
-                Step::Move(moved(view, Starting, "starting", now))
+                NextStep::SetStatus(new_status(input, Starting, "starting", now))
             }
         }
-        (_, Seen::Present(container)) => started(view, container, now),
-        (Starting, _) if view.is_unstarted => Step::Do(Action::Prepare),
-        (_, _) => Step::Move(failed(view, format!("No such container: {}", view.task.name()), now)),
+        (_, ObservedContainer::Present(container)) => step_started(input, container, now),
+        (Starting, _) if input.is_unstarted => NextStep::Do(Action::Prepare),
+        (_, _) => NextStep::SetStatus(failure_status(input, format!("No such container: {}", input.task.name()), now)),
     }
 }
 
 /// In `Starting` or `Running`, with a container.
-fn started(view: View<'_>, container: &ContainerState, now: Timestamp) -> Step {
-    let running = view.status.state == TaskState::Running;
+fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp) -> NextStep {
+    let running = input.status.state == TaskState::Running;
     match container.phase {
-        ContainerPhase::Exited => Step::Move(ended(view, container, now)),
+        ContainerPhase::Exited => NextStep::SetStatus(exit_status(input, container, now)),
         // An engine keeps the error of a failed start with the container.
         ContainerPhase::Created if running || !container.error.is_empty() => {
-            let why = match container.error.as_str() {
+            let reason = match container.error.as_str() {
                 "" => "the container was never started".to_owned(),
-                why => not_started(why),
+                reason => start_failure_message(reason),
             };
-            Step::Move(failed(view, why, now))
+            NextStep::SetStatus(failure_status(input, reason, now))
         }
-        ContainerPhase::Created => Step::Do(Action::Start),
-        ContainerPhase::Running if container.health == Health::Unhealthy => stop(view, true),
+        ContainerPhase::Created => NextStep::Do(Action::Start),
+        ContainerPhase::Running if container.health == Health::Unhealthy => stop(input, true),
         ContainerPhase::Running if running => {
-            let status = moved(view, TaskState::Running, "started", now);
+            let status = new_status(input, TaskState::Running, "started", now);
             // Somebody restarted the container by hand: a new process, maybe new ports, the same task.
-            let same = status.container == view.status.container && status.ports == view.status.ports;
-            if same { Step::Do(Action::Wait) } else { Step::Move(TaskStatus { at: view.status.at, ..status }) }
+            let same = status.container == input.status.container && status.ports == input.status.ports;
+            if same {
+                NextStep::Do(Action::Wait)
+            } else {
+                NextStep::SetStatus(TaskStatus { at: input.status.at, ..status })
+            }
         }
-        ContainerPhase::Running if container.health == Health::Starting => Step::Do(Action::Wait),
-        ContainerPhase::Running if !view.pause.is_zero() => Step::Do(Action::Pause(view.pause)),
-        ContainerPhase::Running => Step::Move(moved(view, TaskState::Running, "started", now)),
+        ContainerPhase::Running if container.health == Health::Starting => NextStep::Do(Action::Wait),
+        ContainerPhase::Running if !input.pause.is_zero() => NextStep::Do(Action::Pause(input.pause)),
+        ContainerPhase::Running => NextStep::SetStatus(new_status(input, TaskState::Running, "started", now)),
     }
 }
 
-fn ended(view: View<'_>, container: &ContainerState, now: Timestamp) -> TaskStatus {
-    let unhealthy = view.was_unhealthy || container.health == Health::Unhealthy;
+fn exit_status(input: StepInput<'_>, container: &ContainerState, now: Timestamp) -> TaskStatus {
+    let unhealthy = input.was_unhealthy || container.health == Health::Unhealthy;
     // An engine that does not know how a container ended must not make it a success.
     let code = container.exit_code.unwrap_or(-1);
     if code == 0 && !unhealthy && container.error.is_empty() {
         // Many programs end so when they are told to stop: they have not done what they were there for.
-        if view.was_interrupted {
-            return moved(view, TaskState::Shutdown, "stopped with the container engine", now);
+        if input.was_interrupted {
+            return new_status(input, TaskState::Shutdown, "stopped with the container engine", now);
         }
-        return moved(view, TaskState::Complete, "finished", now);
+        return new_status(input, TaskState::Complete, "finished", now);
     }
-    let out_of_memory = container.oom_killed.then(|| out_of_memory(view.task));
+    let out_of_memory = container.oom_killed.then(|| oom_message(input.task));
     let cause = if unhealthy { "dockerexec: unhealthy container" } else { &container.error };
     let causes = [Some(cause.to_owned()).filter(|c| !c.is_empty()), out_of_memory];
     let causes: String = causes.into_iter().flatten().map(|cause| format!(": {cause}")).collect();
-    failed(view, format!("task: non-zero exit ({code}){causes}"), now)
+    failure_status(input, format!("task: non-zero exit ({code}){causes}"), now)
 }
 
 /// The engine's word for it, and whose memory it was.
-fn out_of_memory(task: &Task) -> String {
+fn oom_message(task: &Task) -> String {
     let limit = task.spec.resources.as_ref().and_then(|r| r.limits.as_ref()).map_or(0, |l| l.memory_bytes);
     match limit {
         1.. if limit % MIB == 0 => format!("OOMKilled (out of memory: the task's limit is {} MiB)", limit / MIB),
@@ -281,14 +289,14 @@ fn out_of_memory(task: &Task) -> String {
     }
 }
 
-fn stop(view: View<'_>, unhealthy: bool) -> Step {
-    let grace = view.task.spec.stop_grace_period();
-    Step::Do(Action::Stop { grace, unhealthy })
+fn stop(input: StepInput<'_>, unhealthy: bool) -> NextStep {
+    let grace = input.task.spec.stop_grace_period();
+    NextStep::Do(Action::Stop { grace, unhealthy })
 }
 
-fn moved(view: View<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
-    let (container, ports) = match view.seen {
-        Seen::Present(c) => {
+fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
+    let (container, ports) = match input.observed {
+        ObservedContainer::Present(c) => {
             let status = ContainerStatus {
                 id: c.id.clone(),
                 pid: c.pid,
@@ -296,13 +304,13 @@ fn moved(view: View<'_>, state: TaskState, message: &str, now: Timestamp) -> Tas
                 anonymous_volumes: c.anonymous_volumes.clone(),
                 non_local_volumes: c.non_local_volumes.clone(),
             };
-            let ports = if c.phase == ContainerPhase::Running { ports(view.task, c) } else { Vec::new() };
+            let ports = if c.phase == ContainerPhase::Running { ports(input.task, c) } else { Vec::new() };
             (Some(status), ports)
         }
         // What is known of a container outlives it, for whoever looks at the task later.
-        _ => (view.status.container.clone().map(|c| ContainerStatus { pid: 0, ..c }), Vec::new()),
+        _ => (input.status.container.clone().map(|c| ContainerStatus { pid: 0, ..c }), Vec::new()),
     };
-    let running_at = view.status.running_at.or((state == TaskState::Running).then_some(now));
+    let running_at = input.status.running_at.or((state == TaskState::Running).then_some(now));
     TaskStatus { state, at: now, message: message.to_owned(), running_at, container, ports, ..TaskStatus::default() }
 }
 
@@ -312,45 +320,58 @@ fn ports(task: &Task, container: &ContainerState) -> Vec<PortStatus> {
     if !container.ports.is_empty() || task.attachments.is_empty() {
         return container.ports.clone();
     }
-    let asked = task.host_ports.iter().filter(|port| port.fixed().is_some());
+    let fixed = task.host_ports.iter().filter(|port| port.fixed().is_some());
     let open = |port: &PortConfig| PortStatus {
         protocol: port.protocol,
         target_port: port.target_port,
         published_port: port.published_port,
     };
-    asked.map(open).collect()
+    fixed.map(open).collect()
 }
 
-fn failed(view: View<'_>, err: String, now: Timestamp) -> TaskStatus {
-    let state = if view.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
-    TaskStatus { err: cut(err), message: view.status.message.clone(), ..moved(view, state, "", now) }
+fn failure_status(input: StepInput<'_>, err: String, now: Timestamp) -> TaskStatus {
+    let state = if input.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
+    TaskStatus {
+        err: truncate_status_text(err),
+        message: input.status.message.clone(),
+        ..new_status(input, state, "", now)
+    }
 }
 
-/// What a failed [`Action`] means, when it has failed like this `attempts` times by now ([`Failures`]).
-pub fn on_error(view: View<'_>, action: Action, error: &EngineError, attempts: u32, now: Timestamp) -> Verdict {
+/// What a failed [`Action`] means, when it has failed like this `attempts` times by now ([`FailureCounts`]).
+pub fn on_error(
+    input: StepInput<'_>,
+    action: Action,
+    error: &EngineError,
+    attempts: u32,
+    now: Timestamp,
+) -> ErrorOutcome {
     // A task that waits for its container says why; one that runs does not suffer from an engine that is away.
-    let waits = matches!(action, Action::Prepare | Action::Start);
-    let retry = || Verdict::Retry { after: RETRY.after(attempts), note: waits.then(|| cut(error.to_string())) };
-    if error.is_engine_away() {
+    let blocks_task = matches!(action, Action::Prepare | Action::Start);
+    let retry = || ErrorOutcome::Retry {
+        after: RETRY.delay(attempts),
+        note: blocks_task.then(|| truncate_status_text(error.to_string())),
+    };
+    if error.is_unavailable() {
         return retry();
     }
     match action {
-        Action::Prepare if matches!(error, EngineError::Failed(_)) && attempts < PREPARE_ATTEMPTS_MAX => retry(),
-        Action::Prepare if matches!(error, EngineError::Busy(_)) && attempts < BUSY_ATTEMPTS_MAX => retry(),
-        Action::Prepare => Verdict::Move(failed(view, error.to_string(), now)),
-        Action::Start => Verdict::Move(failed(view, not_started(&error.to_string()), now)),
+        Action::Prepare if matches!(error, EngineError::Failed(_)) && attempts < MAX_PREPARE_ATTEMPTS => retry(),
+        Action::Prepare if matches!(error, EngineError::Busy(_)) && attempts < MAX_BUSY_ATTEMPTS => retry(),
+        Action::Prepare => ErrorOutcome::SetStatus(failure_status(input, error.to_string(), now)),
+        Action::Start => ErrorOutcome::SetStatus(failure_status(input, start_failure_message(&error.to_string()), now)),
         // Whatever else fails (looking, stopping, removing) has to be done all the same.
         _ => retry(),
     }
 }
 
 /// Docker's words for a container that could not be started (moby daemon/cluster/executor/container/controller.go).
-fn not_started(why: &str) -> String {
-    format!("starting container failed: {why}")
+fn start_failure_message(reason: &str) -> String {
+    format!("starting container failed: {reason}")
 }
 
 /// Cuts a text at the limit, at a character's end.
-pub(crate) fn cut(mut text: String) -> String {
+pub(crate) fn truncate_status_text(mut text: String) -> String {
     if text.len() > limits::STATUS_TEXT_BYTES_MAX {
         let end =
             (0..=limits::STATUS_TEXT_BYTES_MAX - '…'.len_utf8()).rev().find(|i| text.is_char_boundary(*i)).unwrap_or(0);

@@ -8,13 +8,13 @@ pub(crate) fn task_id(n: u8) -> TaskId {
 }
 
 /// A task of the service `web` that is this plugin.
-pub(crate) fn a_plugin_task(n: u8, name: &str, remote: &str) -> Task {
+pub(crate) fn test_plugin_task(n: u8, name: &str, remote: &str) -> Task {
     let plugin = PluginSpec { name: name.into(), remote: remote.into(), ..PluginSpec::default() };
-    Task { spec: Arc::new(TaskSpec { runtime: plugin.into(), ..TaskSpec::default() }), ..a_task(n) }
+    Task { spec: Arc::new(TaskSpec { runtime: plugin.into(), ..TaskSpec::default() }), ..test_task(n) }
 }
 
 /// A task of the service `web` that is assigned and should run.
-pub(crate) fn a_task(n: u8) -> Task {
+pub(crate) fn test_task(n: u8) -> Task {
     Task {
         id: task_id(n),
         service_id: format!("s{n:024}").parse().unwrap(),

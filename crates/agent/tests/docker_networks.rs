@@ -5,12 +5,12 @@
 #[allow(dead_code)] // of two machines, or of one that breaks
 mod machines;
 
-use crate::common::{World, task, wanted};
+use crate::common::{Fixture, task, with_desired};
 use engine::{DockerEngine, DockerOptions, Networks as _};
 use machines::{IMAGE, Lab, run};
 use model::{Attachment, NetworkRequest, NetworkTarget, Task, TaskState};
 use network::linux::LinuxFabric;
-use network::testing::{id, nothing, put_container, put_network, put_service};
+use network::testing::{id, no_networks, put_container, put_network, put_service};
 use network::{DataPath, driver};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,10 +24,10 @@ const INSIDE: &str = "SWARMLITE_TEST_INSIDE";
 const CLIENT: &str = "a=$(busybox nslookup -type=a shop | busybox awk '/^Name/ {n=1} n && /^Address/ {print $2; exit}'); \
                       printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 $a 8080 > /page; echo $a > /address; exec sleep 1000";
 
-fn on_networks(n: u8, places: &[(usize, &str)], script: &str) -> Task {
+fn on_networks(n: u8, endpoints: &[(usize, &str)], script: &str) -> Task {
     let mut task = task(n, IMAGE);
     let spec = Arc::make_mut(&mut task.spec);
-    for (number, address) in places {
+    for (number, address) in endpoints {
         let network = NetworkTarget::Swarm(id(*number));
         spec.networks.push(NetworkRequest { network, aliases: vec!["shop".into()], options: Default::default() });
         let addresses = vec![address.parse().unwrap()];
@@ -41,35 +41,35 @@ fn on_networks(n: u8, places: &[(usize, &str)], script: &str) -> Task {
 
 /// A node with the managers' word of two services, one of which serves a page.
 #[tokio::main]
-async fn be_a_node(dir: &Path) {
+async fn run_node(dir: &Path) {
     let host = format!("unix://{}", dir.join("docker.sock").display());
     let docker = |args: &[&str]| run(std::process::Command::new("docker").args(["-H", &host]).args(args));
-    let mut world = World::new(1);
-    let mut told = nothing();
-    let front = put_network(&mut told, 1, "front", "10.77.1.0/24");
-    put_service(&mut told, &front, 1, "web shop", "10.77.1.2");
-    put_container(&mut told, &front, (1, 1), "web.1", "10.77.1.5", true);
-    put_container(&mut told, &front, (2, 2), "client.1", "10.77.1.6", true);
-    put_network(&mut told, 2, "internal", "10.77.2.0/24");
+    let mut fixture = Fixture::new(1);
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.77.1.0/24");
+    put_service(&mut desired, &front, 1, "web shop", "10.77.1.2");
+    put_container(&mut desired, &front, (1, 1), "web.1", "10.77.1.5", true);
+    put_container(&mut desired, &front, (2, 2), "client.1", "10.77.1.6", true);
+    put_network(&mut desired, 2, "internal", "10.77.2.0/24");
 
-    let (tasks, wanted_here) = (world.tasks.clone(), world.networks.wanted.subscribe());
-    let (fabric, seams) = (Arc::new(LinuxFabric::new("swarmlite", tasks.clone())), seams::real::seams());
+    let (tasks, desired_rx) = (fixture.tasks.clone(), fixture.networks.desired.subscribe());
+    let (fabric, env) = (Arc::new(LinuxFabric::new("swarmlite", tasks.clone())), seams::real::env());
     let resolv_conf = PathBuf::from("/etc/resolv.conf");
-    let data_path = DataPath::open(fabric, seams, dir.join("driver"), resolv_conf, wanted_here, &tasks).await.unwrap();
+    let data_path = DataPath::open(fabric, env, dir.join("driver"), resolv_conf, desired_rx, &tasks).await.unwrap();
     tasks.spawn("driver", driver::serve(machines::driver_socket(), Ok(data_path.clone()), tasks.clone()));
     tasks.spawn("data path", async move { data_path.run().await });
-    world.networks.wanted.send_replace(Some(Arc::new(told)));
+    fixture.networks.desired.send_replace(Some(Arc::new(desired)));
 
     let options = DockerOptions { host: host.clone(), ..DockerOptions::default() };
     let engine = Arc::new(DockerEngine::new(&options).unwrap());
-    world.agent = Some(world.agent_on(world.config.clone(), engine.clone()).await);
+    fixture.agent = Some(fixture.agent_on(fixture.config.clone(), engine.clone()).await);
     let web = "echo from the shop > /index.html; exec httpd -f -p 8080 -h /";
     let web = on_networks(1, &[(1, "10.77.1.5/24")], web);
-    world.manager().assign(1, vec![web.clone()]);
-    world.until_state(1, TaskState::Running).await;
+    fixture.manager().assign(1, vec![web.clone()]);
+    fixture.until_state(1, TaskState::Running).await;
     let client = on_networks(2, &[(1, "10.77.1.6/24"), (2, "10.77.2.6/24")], CLIENT);
-    world.manager().assign(1, vec![web.clone(), client.clone()]);
-    world.until_state(2, TaskState::Running).await;
+    fixture.manager().assign(1, vec![web.clone(), client.clone()]);
+    fixture.until_state(2, TaskState::Running).await;
 
     let name = client.name();
     let addresses = "{{range $name, $at := .NetworkSettings.Networks}}{{$name}} {{$at.IPAddress}} {{end}}";
@@ -85,21 +85,23 @@ async fn be_a_node(dir: &Path) {
     assert!(read("/page").ends_with("from the shop"), "{}", read("/page"));
 
     // And back: the engine has no more of the network than its containers need.
-    let ended = [web, client].map(|task| wanted(task, TaskState::Remove));
-    world.manager().assign(1, ended.to_vec());
-    world.until("the engine's networks are gone", |_| !docker(&["network", "ls"]).unwrap().contains("swarmlite")).await;
+    let ended = [web, client].map(|task| with_desired(task, TaskState::Remove));
+    fixture.manager().assign(1, ended.to_vec());
+    fixture
+        .until("the engine's networks are gone", |_| !docker(&["network", "ls"]).unwrap().contains("swarmlite"))
+        .await;
     assert!(engine.networks().await.unwrap().iter().any(|network| network.name == "bridge"));
-    world.stop().await;
-    remove_everything(&world.config, &world.seams, &*engine).await.unwrap();
-    world.networks.leave();
+    fixture.stop().await;
+    remove_everything(&fixture.config, &fixture.env, &*engine).await.unwrap();
+    fixture.networks.leave();
     let namespaces = || std::fs::read_dir("/run/netns").unwrap().count();
-    world.until("nothing is left in the kernel", |_| namespaces() == 0).await;
+    fixture.until("nothing is left in the kernel", |_| namespaces() == 0).await;
 }
 
 #[test]
-fn a_task_has_its_address_and_reaches_a_service_by_its_name() {
+fn task_gets_address_and_reaches_service_by_name() {
     if let Some(dir) = std::env::var_os(INSIDE) {
-        return be_a_node(Path::new(&dir));
+        return run_node(Path::new(&dir));
     }
     let lab = Lab::new(1);
     let test = "docker_networks::a_task_has_its_address_and_reaches_a_service_by_its_name";

@@ -3,10 +3,10 @@
 #![allow(clippy::disallowed_methods)] // looks at the machine from outside
 
 use crate::common::docker::{host, make_image, sh};
-use crate::common::{World, node_id, task, task_id, wanted};
-use engine::{DockerEngine, DockerOptions, Engine, EngineError, FilePlace};
+use crate::common::{Fixture, node_id, task, task_id, with_desired};
+use engine::{DockerEngine, DockerOptions, Engine, EngineError, FileSetId};
 use model::{
-    ConfigReference, ConfigTarget, DependencyId, FileTarget, Given, PayloadId, SecretReference, Signal, Task,
+    ConfigReference, ConfigTarget, DataSelection, DependencyId, FileTarget, PayloadId, SecretReference, Signal, Task,
     TaskState, testing,
 };
 use std::path::PathBuf;
@@ -33,12 +33,12 @@ fn reference(n: u8, version: u64, target: FileTarget) -> SecretReference {
         secret_id: testing::id(n.into()),
         secret_name: format!("s{n}").parse().unwrap(),
         target,
-        given: Given { version: Some(version), signal: Signal::parse("SIGUSR1"), templating: None },
+        given: DataSelection { version: Some(version), signal: Signal::parse("SIGUSR1"), templating: None },
     }
 }
 
 /// Prints the version of the first secret when it is told to.
-fn a_task(n: u8, version: u64) -> Task {
+fn secret_task(n: u8, version: u64) -> Task {
     let mut task = task(n, IMAGE);
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
     container.command = vec!["/bin/sh".into(), "-c".into()];
@@ -54,34 +54,34 @@ fn a_task(n: u8, version: u64) -> Task {
         config_id: "c".repeat(25).parse().unwrap(),
         config_name: "conf".parse().unwrap(),
         target: ConfigTarget::File(file("/etc/app/conf.ini", 0, 0o444)),
-        given: Given { version: Some(1), ..Given::default() },
+        given: DataSelection { version: Some(1), ..DataSelection::default() },
     }];
     task
 }
 
-fn has(world: &World, ids: &[PayloadId]) {
+fn set_payloads(fixture: &Fixture, ids: &[PayloadId]) {
     let text = |id: &PayloadId| format!("{MARKER} {} v{}\n", &id.of.as_str()[24..], id.version);
     let payload = |id: &PayloadId| testing::payload(id.clone(), text(id).into_bytes());
-    world.manager().told.lock().payloads = ids.iter().map(|id| (id.clone(), payload(id))).collect();
+    fixture.manager().state.lock().payloads = ids.iter().map(|id| (id.clone(), payload(id))).collect();
 }
 
-struct Node {
-    world: World,
+struct TestNode {
+    world: Fixture,
     engine: Arc<DockerEngine>,
     run_dir: PathBuf,
 }
 
-impl Node {
-    async fn new() -> Node {
+impl TestNode {
+    async fn new() -> TestNode {
         make_image(IMAGE, "sh sleep cat stat id ls mount touch");
         let run_dir = PathBuf::from("/run/swarmlite-agent-test");
         let options = DockerOptions { host: host(), run_dir: run_dir.clone(), ..DockerOptions::default() };
         let engine = Arc::new(DockerEngine::new(&options).unwrap());
-        let mut world = World::new(1);
-        world.config = swarmlite_agent::AgentConfig::new(node_id(9), "/agent/state".into());
+        let mut fixture = Fixture::new(1);
+        fixture.config = swarmlite_agent::AgentConfig::new(node_id(9), "/agent/state".into());
         // Left over from a run that was killed.
-        swarmlite_agent::remove_everything(&world.config, &world.seams, &*engine).await.unwrap();
-        Node { world, engine, run_dir }
+        swarmlite_agent::remove_everything(&fixture.config, &fixture.env, &*engine).await.unwrap();
+        TestNode { world: fixture, engine, run_dir }
     }
 
     async fn start(&mut self) {
@@ -104,10 +104,10 @@ impl Node {
         self.run_dir.join(node_id(9).as_str()).join(task_id(n).as_str())
     }
 
-    async fn until(&self, what: &str, is_so: impl Fn() -> bool) {
+    async fn until(&self, description: &str, condition: impl Fn() -> bool) {
         let waited = tokio::time::Instant::now();
-        while !is_so() {
-            assert!(waited.elapsed() < Duration::from_secs(30), "waited in vain until {what}");
+        while !condition() {
+            assert!(waited.elapsed() < Duration::from_secs(30), "waited in vain until {description}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -116,10 +116,10 @@ impl Node {
 // Promise: secret-memory, secret-files
 #[tokio::test(flavor = "multi_thread")]
 async fn attack_24_secrets_in_real_containers() {
-    let mut node = Node::new().await;
+    let mut node = TestNode::new().await;
     node.start().await;
-    has(&node.world, &[secret(1, 1), secret(2, 1), config()]);
-    node.assign(a_task(1, 1));
+    set_payloads(&node.world, &[secret(1, 1), secret(2, 1), config()]);
+    node.assign(secret_task(1, 1));
     node.world.until_state(1, TaskState::Running).await;
 
     // Right owner and mode, in memory, read-only, and there before the process started.
@@ -139,11 +139,11 @@ async fn attack_24_secrets_in_real_containers() {
         // (An engine that makes a bind mount read-only does not keep nosuid and its like.)
         assert!(options.contains(&"ro"), "{line}");
     }
-    let refused =
+    let try_exec =
         |command: &str| sh(&format!("docker exec {} || echo refused", command.replace("C", &task(1, IMAGE).name())));
-    assert!(refused("--user 2000:2000 C cat /run/secrets/key 2>/dev/null").ends_with("refused"), "another user");
-    assert!(refused("--user 1000:2000 C cat /run/secrets/key").ends_with("1 v1"), "its owner");
-    assert!(refused("C touch /run/secrets/new 2>/dev/null").ends_with("refused"), "read-only");
+    assert!(try_exec("--user 2000:2000 C cat /run/secrets/key 2>/dev/null").ends_with("refused"), "another user");
+    assert!(try_exec("--user 1000:2000 C cat /run/secrets/key").ends_with("1 v1"), "its owner");
+    assert!(try_exec("C touch /run/secrets/new 2>/dev/null").ends_with("refused"), "read-only");
 
     // It survives its agent, without a manager.
     node.world.stop().await;
@@ -154,8 +154,8 @@ async fn attack_24_secrets_in_real_containers() {
     node.world.manager().set_alive(true);
 
     // Updated in place, in the directory as in the file that is mounted alone, and then told.
-    has(&node.world, &[secret(1, 2), secret(2, 1), config()]);
-    node.assign(a_task(1, 2));
+    set_payloads(&node.world, &[secret(1, 2), secret(2, 1), config()]);
+    node.assign(secret_task(1, 2));
     let v2 = format!("{MARKER} 1 v2");
     node.until("it was told", || node.output(1).len() >= 3).await;
     assert_eq!(node.output(1)[1..], [v2.clone(), v2]);
@@ -169,34 +169,34 @@ async fn attack_24_secrets_in_real_containers() {
 
     // Stopped: its container is kept, its files are not.
     assert!(node.dir(1).exists());
-    has(&node.world, &[]);
-    node.assign(wanted(a_task(1, 2), TaskState::Shutdown));
+    set_payloads(&node.world, &[]);
+    node.assign(with_desired(secret_task(1, 2), TaskState::Shutdown));
     node.world.until_state(1, TaskState::Shutdown).await;
     node.until("its files are gone", || !node.dir(1).exists()).await;
     assert_eq!(sh(&format!("grep -rl '{MARKER}' {} || true", node.run_dir.display())), "");
 
     // A container whose files were lost before it was started (a reboot) gets them again.
-    has(&node.world, &[secret(1, 1), secret(2, 1), config()]);
-    node.assign(wanted(a_task(2, 1), TaskState::Ready));
+    set_payloads(&node.world, &[secret(1, 1), secret(2, 1), config()]);
+    node.assign(with_desired(secret_task(2, 1), TaskState::Ready));
     node.world.until_state(2, TaskState::Ready).await;
     node.engine.files().clear(node_id(9).as_str()).await.unwrap();
     assert!(!node.dir(2).exists());
-    node.assign(a_task(2, 1));
+    node.assign(secret_task(2, 1));
     node.world.until_state(2, TaskState::Running).await;
     assert_eq!(node.exec(2, "cat /run/secrets/key"), format!("{MARKER} 1 v1"));
 
     // The node leaves: no container, no file, no mount.
     node.world.stop().await;
-    swarmlite_agent::remove_everything(&node.world.config, &node.world.seams, &*node.engine).await.unwrap();
+    swarmlite_agent::remove_everything(&node.world.config, &node.world.env, &*node.engine).await.unwrap();
     assert!(!node.run_dir.join(node_id(9).as_str()).exists());
     assert!(!std::fs::read_to_string("/proc/mounts").unwrap().contains(&node.run_dir.display().to_string()));
     std::fs::remove_dir(&node.run_dir).unwrap();
 }
 
 #[tokio::test]
-async fn an_engine_that_may_be_elsewhere_gets_no_secrets() {
+async fn remote_engine_gets_no_secrets() {
     let options = DockerOptions { host: "tcp://127.0.0.1:1".into(), ..DockerOptions::default() };
     let files = DockerEngine::new(&options).unwrap().files();
-    let place = FilePlace::new(node_id(9).as_str(), task_id(1).as_str()).unwrap();
-    assert!(matches!(files.put(&place, &[]).await, Err(EngineError::Refused(_))));
+    let set_id = FileSetId::new(node_id(9).as_str(), task_id(1).as_str()).unwrap();
+    assert!(matches!(files.put(&set_id, &[]).await, Err(EngineError::Rejected(_))));
 }

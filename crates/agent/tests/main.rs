@@ -10,7 +10,7 @@ mod docker_networks;
 mod docker_plugins;
 mod docker_secrets;
 mod exec;
-mod odd_engines;
+mod faulty_engines;
 mod plugins;
 mod prune;
 mod secrets;

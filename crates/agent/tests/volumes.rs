@@ -1,8 +1,8 @@
 //! A container does not start while the container of a stopped or removed task still writes to its volume. Virtual time.
 
-use crate::common::{World, task, task_id, wanted};
+use crate::common::{Fixture, task, task_id, with_desired};
 use engine::EngineError;
-use engine::embedded::Call;
+use engine::embedded::EngineCall;
 use model::{Mount, MountKind, Task, TaskState, testing};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,33 +23,33 @@ fn reader(n: u8, service: u64, volume: &str) -> Task {
     task
 }
 
-async fn world_running(tasks: Vec<Task>) -> World {
-    let (world, count) = (World::started(1).await, tasks.len());
-    world.manager().assign(1, tasks);
-    world.until("all run", |w| w.running().len() == count).await;
-    world.until_state(1, TaskState::Running).await;
-    world
+async fn world_running(tasks: Vec<Task>) -> Fixture {
+    let (fixture, count) = (Fixture::started(1).await, tasks.len());
+    fixture.manager().assign(1, tasks);
+    fixture.until("all run", |w| w.running().len() == count).await;
+    fixture.until_state(1, TaskState::Running).await;
+    fixture
 }
 
 /// Waits until task 2 reports that it waits for task 1.
-async fn until_second_waits(world: &World) {
+async fn until_second_waits(fixture: &Fixture) {
     let expected = format!(
         "waiting for volume data-1: container {} of an earlier task still uses it and has to stop first",
         task(1, "").name()
     );
-    world.until("it says why it waits", |w| w.manager().status(&task_id(2)).err == expected).await;
+    fixture.until("it says why it waits", |w| w.manager().status(&task_id(2)).err == expected).await;
 }
 
 /// Waits until task 2 runs, and checks that it never ran beside task 1.
-async fn until_second_runs_alone(world: &World) {
+async fn until_second_runs_alone(fixture: &Fixture) {
     let second = [task(2, "").name()];
-    let runs_alone = |w: &World| {
+    let runs_alone = |w: &Fixture| {
         assert!(w.running().len() <= 1, "two writers: {:?}", w.running());
         w.running() == second
     };
-    world.until("the second task runs", runs_alone).await;
-    world.until_state(2, TaskState::Running).await;
-    assert_eq!(world.manager().status(&task_id(2)).err, "");
+    fixture.until("the second task runs", runs_alone).await;
+    fixture.until_state(2, TaskState::Running).await;
+    assert_eq!(fixture.manager().status(&task_id(2)).err, "");
 }
 
 // Promise: task-volume-writers
@@ -57,49 +57,49 @@ async fn until_second_runs_alone(world: &World) {
 async fn new_task_waits_for_the_old_writer_to_stop() {
     for desired in [Some(TaskState::Shutdown), Some(TaskState::Remove), None] {
         let old = writer(1, 1, "data-{{.Task.Slot}}");
-        let world = world_running(vec![old.clone()]).await;
-        let old = desired.map(|desired| wanted(old, desired));
-        world.manager().assign(1, old.into_iter().chain([writer(2, 2, "data-1")]).collect());
-        until_second_waits(&world).await;
-        until_second_runs_alone(&world).await;
+        let fixture = world_running(vec![old.clone()]).await;
+        let old = desired.map(|desired| with_desired(old, desired));
+        fixture.manager().assign(1, old.into_iter().chain([writer(2, 2, "data-1")]).collect());
+        until_second_waits(&fixture).await;
+        until_second_runs_alone(&fixture).await;
     }
 }
 
 // Promise: task-volume-writers
 #[tokio::test(start_paused = true)]
 async fn restarted_agent_still_waits_for_a_removed_task() {
-    let mut world = world_running(vec![writer(1, 1, "data-1")]).await;
-    world.manager().assign(1, vec![writer(2, 2, "data-1")]);
-    until_second_waits(&world).await;
-    world.stop().await;
-    world.start().await;
-    until_second_runs_alone(&world).await;
+    let mut fixture = world_running(vec![writer(1, 1, "data-1")]).await;
+    fixture.manager().assign(1, vec![writer(2, 2, "data-1")]);
+    until_second_waits(&fixture).await;
+    fixture.stop().await;
+    fixture.start().await;
+    until_second_runs_alone(&fixture).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn waiting_task_survives_a_prune_and_engine_errors() {
-    let world = world_running(vec![writer(1, 1, "data-1")]).await;
-    world.manager().assign(1, vec![writer(2, 2, "data-1")]);
-    until_second_waits(&world).await;
-    world.engine.faults().vanish(&task(2, "").name());
-    world.engine.faults().fail_next(Call::List, 10, EngineError::Failed("busy".into()));
-    until_second_runs_alone(&world).await;
+    let fixture = world_running(vec![writer(1, 1, "data-1")]).await;
+    fixture.manager().assign(1, vec![writer(2, 2, "data-1")]);
+    until_second_waits(&fixture).await;
+    fixture.engine.faults().remove_container(&task(2, "").name());
+    fixture.engine.faults().fail_next(EngineCall::List, 10, EngineError::Failed("busy".into()));
+    until_second_runs_alone(&fixture).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn another_services_writer_does_not_end_the_wait() {
     let backup = writer(3, 3, "data-1");
-    let world = world_running(vec![writer(1, 1, "data-1"), backup.clone()]).await;
-    world.manager().assign(1, vec![writer(2, 2, "data-1"), backup]);
-    until_second_waits(&world).await;
-    world.until_state(2, TaskState::Running).await;
-    assert!(!world.running().contains(&task(1, "").name()));
+    let fixture = world_running(vec![writer(1, 1, "data-1"), backup.clone()]).await;
+    fixture.manager().assign(1, vec![writer(2, 2, "data-1"), backup]);
+    until_second_waits(&fixture).await;
+    fixture.until_state(2, TaskState::Running).await;
+    assert!(!fixture.running().contains(&task(1, "").name()));
 }
 
 // Promise: task-volume-writers
 #[tokio::test(start_paused = true)]
 async fn deliberate_sharing_does_not_wait() {
-    let stopping = |task| wanted(task, TaskState::Shutdown);
+    let stopping = |task| with_desired(task, TaskState::Shutdown);
     for (name, others, new) in [
         ("start-first", vec![writer(1, 1, "data")], writer(2, 1, "data")),
         ("two services", vec![writer(1, 1, "data")], writer(2, 2, "data")),
@@ -108,16 +108,16 @@ async fn deliberate_sharing_does_not_wait() {
         ("old task only reads", vec![stopping(reader(1, 1, "data"))], writer(2, 2, "data")),
         ("new task only reads", vec![stopping(writer(1, 1, "data"))], reader(2, 2, "data")),
     ] {
-        let world = world_running(others.iter().map(|t| wanted(t.clone(), TaskState::Running)).collect()).await;
-        world.manager().assign(1, others.into_iter().chain([new]).collect());
-        world.until_state(2, TaskState::Running).await;
-        assert!(world.running().contains(&task(1, "").name()), "{name}");
+        let fixture = world_running(others.iter().map(|t| with_desired(t.clone(), TaskState::Running)).collect()).await;
+        fixture.manager().assign(1, others.into_iter().chain([new]).collect());
+        fixture.until_state(2, TaskState::Running).await;
+        assert!(fixture.running().contains(&task(1, "").name()), "{name}");
     }
 }
 
 // Promise: update-anonymous-volumes
 #[tokio::test(start_paused = true)]
 async fn status_lists_anonymous_volumes() {
-    let world = world_running(vec![writer(1, 1, "")]).await;
-    assert_eq!(world.manager().status(&task_id(1)).container.unwrap().anonymous_volumes, ["/data"]);
+    let fixture = world_running(vec![writer(1, 1, "")]).await;
+    assert_eq!(fixture.manager().status(&task_id(1)).container.unwrap().anonymous_volumes, ["/data"]);
 }

@@ -1,7 +1,7 @@
 //! Containers of the local engine on networks of the swarm. The engine has a network of its own for each that its containers can be on,
 //! under the same name and another id: clients name, and are shown, the swarm's.
 
-use crate::proxy::changed_json;
+use crate::proxy::rewrite_json;
 use crate::reply::{Reply, full};
 use crate::request::Request;
 use crate::{Api, convert};
@@ -18,24 +18,24 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// What the engine's own part of a network of the swarm has: the network's id. It is no network of its own to users.
-pub(crate) const SWARM_NETWORK: &str = "com.swarmlite.network";
+pub(crate) const SWARM_NETWORK_LABEL: &str = "com.swarmlite.network";
 /// What every container of a task has, as in Docker Swarm.
 pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// The letters of an id that Docker shows.
-pub(crate) const SHORT_ID: usize = 12;
+pub(crate) const SHORT_ID_LEN: usize = 12;
 /// How long a network that was just made may take to be on this node's engine.
-const PATIENCE: Duration = Duration::from_secs(15);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long whoever makes one waits for that: it comes at once, or something is wrong that the daemon's log says.
-const HERE_WITHIN: Duration = Duration::from_secs(3);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between two looks for it.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One of these networks, by what a client has typed: its id, else its name, else the beginning of its id.
-pub(crate) fn find(networks: &[Arc<Network>], what: &str) -> Option<Arc<Network>> {
-    let exactly = |n: &&Arc<Network>| n.id.as_str() == what || n.spec.name.as_str() == what;
-    let mut begin = networks.iter().filter(|n| !what.is_empty() && n.id.as_str().starts_with(what));
-    let only = || begin.next().filter(|_| begin.next().is_none());
-    networks.iter().find(exactly).or_else(only).cloned()
+pub(crate) fn find(networks: &[Arc<Network>], target: &str) -> Option<Arc<Network>> {
+    let is_exact = |n: &&Arc<Network>| n.id.as_str() == target || n.spec.name.as_str() == target;
+    let mut by_prefix = networks.iter().filter(|n| !target.is_empty() && n.id.as_str().starts_with(target));
+    let only = || by_prefix.next().filter(|_| by_prefix.next().is_none());
+    networks.iter().find(is_exact).or_else(only).cloned()
 }
 
 // === impl Api ===
@@ -43,46 +43,46 @@ pub(crate) fn find(networks: &[Arc<Network>], what: &str) -> Option<Arc<Network>
 impl Api {
     /// The swarm's network that a client means; `None` for one of the engine's own. Nobody is asked who may be away: containers are
     /// started without managers, too.
-    pub(crate) async fn meant(&self, what: &str) -> Result<Option<Arc<Network>>, Failure> {
-        let is_of_engine =
-            |what: &str| matches!(what, "" | "default" | "bridge" | "host" | "none") || what.contains(':');
-        if is_of_engine(what) {
+    pub(crate) async fn resolve_swarm_network(&self, target: &str) -> Result<Option<Arc<Network>>, Failure> {
+        let is_local =
+            |target: &str| matches!(target, "" | "default" | "bridge" | "host" | "none") || target.contains(':');
+        if is_local(target) {
             return Ok(None);
         }
-        let of_engine = self.deps().engine.networks().await.unwrap_or_default();
-        if of_engine.iter().any(|n| n.name == what && !n.labels.contains_key(SWARM_NETWORK)) {
+        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        if engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
             return Ok(None);
         }
-        if let Some(found) = find(&self.known_networks(), what) {
+        if let Some(found) = find(&self.known_networks(), target) {
             return Ok(Some(found));
         }
         // It may have been made a moment ago, through another manager.
-        let state = self.current_soon().await.ok();
-        Ok(state.and_then(|state| find(&state.networks().cloned().collect::<Vec<_>>(), what)))
+        let state = self.current_fail_fast().await.ok();
+        Ok(state.and_then(|state| find(&state.networks().cloned().collect::<Vec<_>>(), target)))
     }
 
     /// True when the engine has a network of its own with just this name, and the swarm has none: what some id of the swarm's begins with
     /// means nothing then.
-    pub(crate) async fn is_engines(&self, what: &str) -> bool {
-        let is_exactly = |n: &Arc<Network>| n.id.as_str() == what || n.spec.name.as_str() == what;
-        if self.known_networks().iter().any(is_exactly) {
+    pub(crate) async fn is_local_network(&self, target: &str) -> bool {
+        let is_exact = |n: &Arc<Network>| n.id.as_str() == target || n.spec.name.as_str() == target;
+        if self.known_networks().iter().any(is_exact) {
             return false;
         }
-        let there = self.deps().engine.networks().await.unwrap_or_default();
-        there.iter().any(|n| n.name == what && !n.labels.contains_key(SWARM_NETWORK))
+        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
 
     /// The swarm's networks as this node knows them: a manager all, a worker those that it needs.
     pub(crate) fn known_networks(&self) -> Vec<Arc<Network>> {
         match self.store() {
             Ok(store) => store.local().networks().cloned().collect(),
-            Err(_) => self.deps().swarm.networks().into_iter().map(|told| told.network).collect(),
+            Err(_) => self.deps().swarm.networks().into_iter().map(|view| view.network).collect(),
         }
     }
 
     /// The engine's id of its part of a network that any container can join. The node's agent makes it as soon as it hears of the
     /// network.
-    async fn joinable(&self, network: &Network) -> Result<String, Failure> {
+    async fn wait_until_attachable(&self, network: &Network) -> Result<String, Failure> {
         let name = &network.spec.name;
         if !network.spec.attachable {
             return Err(Failure::new(
@@ -93,12 +93,12 @@ impl Api {
                 ),
             ));
         }
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + ATTACH_TIMEOUT;
         loop {
-            if let Some(part) = self.part_of(&network.id).await? {
-                return Ok(part);
+            if let Some(backing_id) = self.backing_network_id(&network.id).await? {
+                return Ok(backing_id);
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(Failure::new(
                     503,
                     format_args!(
@@ -106,60 +106,62 @@ impl Api {
                     ),
                 ));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until this node's engine has a network that was just made: its own socket finds no other for the container that is started
     /// next.
-    pub(crate) async fn until_here(&self, id: &NetworkId) {
+    pub(crate) async fn wait_for_backing_network(&self, id: &NetworkId) {
         let Ok(store) = self.store() else { return };
         let own = self.deps().swarm.local().node_id.and_then(|own| store.local().node(&own).cloned());
-        let has_networks = own.and_then(|own| own.description.clone()).is_some_and(|here| here.no_networks.is_none());
-        if has_networks && self.0.draft.is_none() {
-            let comes = async {
-                while let Ok(None) = self.part_of(id).await {
-                    tokio::time::sleep(LOOK_AGAIN).await;
+        let has_networks =
+            own.and_then(|own| own.description.clone()).is_some_and(|description| description.no_networks.is_none());
+        if has_networks && self.0.dry_run.is_none() {
+            let appeared = async {
+                while let Ok(None) = self.backing_network_id(id).await {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
-            let _comes_later = timeout(HERE_WITHIN, comes).await;
+            let _timed_out = timeout(CREATE_TIMEOUT, appeared).await;
         }
     }
 
     /// The engine's id of its part of a network; `None` while it has none.
-    pub(crate) async fn part_of(&self, id: &NetworkId) -> Result<Option<String>, Failure> {
-        let there = self.deps().engine.networks().await.map_err(|error| Failure::new(503, error))?;
-        let is_it =
-            |labels: &BTreeMap<String, String>| labels.get(SWARM_NETWORK).is_some_and(|part| part == id.as_str());
-        Ok(there.into_iter().find(|n| is_it(&n.labels)).map(|n| n.id))
+    pub(crate) async fn backing_network_id(&self, id: &NetworkId) -> Result<Option<String>, Failure> {
+        let engine_networks = self.deps().engine.networks().await.map_err(|error| Failure::new(503, error))?;
+        let is_backing = |labels: &BTreeMap<String, String>| {
+            labels.get(SWARM_NETWORK_LABEL).is_some_and(|backing_id| backing_id == id.as_str())
+        };
+        Ok(engine_networks.into_iter().find(|n| is_backing(&n.labels)).map(|n| n.id))
     }
 
     /// The engine's ids of its parts, and the networks' own; none when it does not say.
-    pub(crate) async fn parts(&self) -> BTreeMap<String, String> {
-        let there = self.deps().engine.networks().await.unwrap_or_default();
-        there.into_iter().filter_map(|mut n| Some((n.id, n.labels.remove(SWARM_NETWORK)?))).collect()
+    pub(crate) async fn backing_network_ids(&self) -> BTreeMap<String, String> {
+        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        engine_networks.into_iter().filter_map(|mut n| Some((n.id, n.labels.remove(SWARM_NETWORK_LABEL)?))).collect()
     }
 
     /// True when all that the engine has under this name or id are its parts of networks of the swarm. They go a moment after these.
-    pub(crate) async fn is_only_part(&self, what: &str) -> bool {
-        let there = self.deps().engine.networks().await.unwrap_or_default();
-        let mut meant = there.iter().filter(|n| n.name == what || n.id.starts_with(what)).peekable();
-        meant.peek().is_some() && meant.all(|n| n.labels.contains_key(SWARM_NETWORK))
+    pub(crate) async fn is_backing_network_only(&self, target: &str) -> bool {
+        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        let mut matching = engine_networks.iter().filter(|n| n.name == target || n.id.starts_with(target)).peekable();
+        matching.peek().is_some() && matching.all(|n| n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
 
     /// Calls the networks that every engine has by their names, as moby does (`daemon/cluster/networks.go`). Clients that look in the list of
     /// all networks send the ids that this node's engine has for them, and each engine has others.
-    pub(crate) async fn name_predefined(&self, sent: &mut ServiceSpec) {
+    pub(crate) async fn resolve_predefined_networks(&self, sent: &mut ServiceSpec) {
         // Old clients name the networks elsewhere.
-        for place in sent.task_template.networks.iter_mut().chain(&mut sent.networks) {
-            if let Some(name) = self.predefined_by_id(&place.target).await {
-                place.target = name;
+        for endpoint in sent.task_template.networks.iter_mut().chain(&mut sent.networks) {
+            if let Some(name) = self.predefined_by_id(&endpoint.target).await {
+                endpoint.target = name;
             }
         }
     }
 
     async fn predefined_by_id(&self, id: &str) -> Option<String> {
-        if id.len() < SHORT_ID || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        if id.len() < SHORT_ID_LEN || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return None;
         }
         let found = self.engine_json(&format!("/networks/{id}")).await.ok()?;
@@ -168,13 +170,14 @@ impl Api {
     }
 
     /// What came of a change to a service, and the better reason where it failed for a network that this node's engine has for itself.
-    pub(crate) async fn unless_local_network<T>(&self, changed: Result<T, Failure>) -> Result<T, Failure> {
-        let Err(failure) = changed else { return changed };
+    pub(crate) async fn explain_local_network<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
+        let Err(failure) = result else { return result };
         let named = failure.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
         let Some(name) = named.filter(|_| failure.status == 404) else { return Err(failure) };
-        let there = self.deps().engine.networks().await.unwrap_or_default();
-        let is_local = |n: &NetworkState| (n.name == name || n.id == name) && !n.labels.contains_key(SWARM_NETWORK);
-        let Some(local) = there.iter().find(|n| is_local(n)) else { return Err(failure) };
+        let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
+        let is_local =
+            |n: &NetworkState| (n.name == name || n.id == name) && !n.labels.contains_key(SWARM_NETWORK_LABEL);
+        let Some(local) = engine_networks.iter().find(|n| is_local(n)) else { return Err(failure) };
         Err(Failure::new(
             403,
             format_args!(
@@ -190,27 +193,29 @@ impl Api {
         if self.known_networks().is_empty() {
             return Ok(reply);
         }
-        let ids = self.parts().await;
-        changed_json(reply, |answer| match answer {
-            Value::Array(containers) => containers.iter_mut().for_each(|container| show_ids(container, &ids)),
-            container => show_ids(container, &ids),
+        let ids = self.backing_network_ids().await;
+        rewrite_json(reply, |body| match body {
+            Value::Array(containers) => {
+                containers.iter_mut().for_each(|container| replace_network_ids(container, &ids))
+            }
+            container => replace_network_ids(container, &ids),
         })
         .await
     }
 
     /// The same for what another node's engine says of a task's container. What that engine has is not known here: the task's own networks
     /// are found by their names.
-    pub(crate) fn with_swarm_ids_of_task(&self, said: Bytes) -> Bytes {
-        let (Ok(store), Ok(mut container)) = (self.store(), serde_json::from_slice::<Value>(&said)) else {
-            return said;
+    pub(crate) fn with_swarm_ids_of_task(&self, inspect_json: Bytes) -> Bytes {
+        let (Ok(store), Ok(mut container)) = (self.store(), serde_json::from_slice::<Value>(&inspect_json)) else {
+            return inspect_json;
         };
         let state = store.local();
         let id = container["Config"]["Labels"][TASK_LABEL].as_str().and_then(|id| id.parse().ok());
-        let places = id.and_then(|id| state.task(&id)).into_iter().flat_map(|task| &task.attachments);
-        let networks: Vec<_> = places.filter_map(|place| state.network(&place.network)).collect();
-        for (name, place) in places_of(&mut container) {
-            let network = networks.iter().find(|network| is_called(network, name));
-            if let (Some(network), Some(id)) = (network, place.get_mut("NetworkID")) {
+        let endpoints = id.and_then(|id| state.task(&id)).into_iter().flat_map(|task| &task.attachments);
+        let networks: Vec<_> = endpoints.filter_map(|endpoint| state.network(&endpoint.network)).collect();
+        for (name, endpoint) in endpoints_of(&mut container) {
+            let network = networks.iter().find(|network| is_backing_network_name(network, name));
+            if let (Some(network), Some(id)) = (network, endpoint.get_mut("NetworkID")) {
                 *id = json!(network.id.as_str());
             }
         }
@@ -219,7 +224,7 @@ impl Api {
 }
 
 /// Whether an engine calls its part of a network so. Where the name was taken, the beginning of the network's id stands behind it.
-fn is_called(network: &Network, name: &str) -> bool {
+fn is_backing_network_name(network: &Network, name: &str) -> bool {
     match name.strip_prefix(network.spec.name.as_str()) {
         Some("") => true,
         Some(rest) if network.spec.ingress && rest.strip_prefix('.').is_some_and(|n| n.parse::<u8>().is_ok()) => true,
@@ -229,14 +234,14 @@ fn is_called(network: &Network, name: &str) -> bool {
 }
 
 /// The networks that a container is on, by the engine's names.
-fn places_of(container: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
+fn endpoints_of(container: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
     container.pointer_mut("/NetworkSettings/Networks").and_then(Value::as_object_mut).into_iter().flatten()
 }
 
-fn show_ids(container: &mut Value, ids: &BTreeMap<String, String>) {
-    for (_, place) in places_of(container) {
-        if let Some(id) = place["NetworkID"].as_str().and_then(|id| ids.get(id)) {
-            place["NetworkID"] = json!(id);
+fn replace_network_ids(container: &mut Value, ids: &BTreeMap<String, String>) {
+    for (_, endpoint) in endpoints_of(container) {
+        if let Some(id) = endpoint["NetworkID"].as_str().and_then(|id| ids.get(id)) {
+            endpoint["NetworkID"] = json!(id);
         }
     }
 }
@@ -247,7 +252,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     request.body = full(bytes.clone());
     // What is no JSON is the engine's to refuse.
     if let Ok(mut sent) = serde_json::from_slice::<Value>(&bytes)
-        && put_on_networks(api, &mut sent).await?
+        && rewrite_network_references(api, &mut sent).await?
     {
         request.headers.remove(header::CONTENT_LENGTH);
         request.body = full(sent.to_string());
@@ -256,30 +261,30 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
 }
 
 /// Has the container join the engine's parts of the swarm's networks. False when it is on none.
-async fn put_on_networks(api: &Api, sent: &mut Value) -> Result<bool, Failure> {
+async fn rewrite_network_references(api: &Api, sent: &mut Value) -> Result<bool, Failure> {
     let mut is_on_any = false;
     let mode = sent.pointer("/HostConfig/NetworkMode").and_then(Value::as_str).unwrap_or_default();
-    if let Some(network) = api.meant(mode).await? {
-        api.joinable(&network).await?;
+    if let Some(network) = api.resolve_swarm_network(mode).await? {
+        api.wait_until_attachable(&network).await?;
         sent["HostConfig"]["NetworkMode"] = json!(network.spec.name.as_str());
         // Before API 1.44 the MAC address on the first network is a field of the container.
         drop_generated_mac(sent, &network);
         is_on_any = true;
     }
-    let places = sent.pointer_mut("/NetworkingConfig/EndpointsConfig").and_then(Value::as_object_mut);
-    if let Some(places) = places {
+    let endpoints = sent.pointer_mut("/NetworkingConfig/EndpointsConfig").and_then(Value::as_object_mut);
+    if let Some(endpoints) = endpoints {
         let mut renamed = Map::new();
-        for (name, mut place) in std::mem::take(places) {
-            let Some(network) = api.meant(&name).await? else {
-                renamed.insert(name, place);
+        for (name, mut endpoint) in std::mem::take(endpoints) {
+            let Some(network) = api.resolve_swarm_network(&name).await? else {
+                renamed.insert(name, endpoint);
                 continue;
             };
-            api.joinable(&network).await?;
-            drop_operational_data(&mut place, &network);
-            renamed.insert(network.spec.name.to_string(), place);
+            api.wait_until_attachable(&network).await?;
+            drop_operational_data(&mut endpoint, &network);
+            renamed.insert(network.spec.name.to_string(), endpoint);
             is_on_any = true;
         }
-        *places = renamed;
+        *endpoints = renamed;
     }
     Ok(is_on_any)
 }
@@ -313,18 +318,18 @@ fn address_in_mac(mac: &str) -> Option<IpAddr> {
 }
 
 /// `POST /networks/{id}/connect`
-pub(crate) async fn connect(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
-    let Some(network) = api.meant(what).await? else { return api.proxy(&mut request).await };
-    let part = api.joinable(&network).await?;
+pub(crate) async fn connect(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    let Some(network) = api.resolve_swarm_network(target).await? else { return api.proxy(&mut request).await };
+    let backing_id = api.wait_until_attachable(&network).await?;
     let bytes = request.bytes().await?;
     let Ok(mut sent) = serde_json::from_slice::<Value>(&bytes) else {
         // The engine reports invalid JSON.
-        (request.path.rest, request.body) = (format!("/networks/{part}/connect"), full(bytes));
+        (request.path.rest, request.body) = (format!("/networks/{backing_id}/connect"), full(bytes));
         return api.proxy(&mut request).await;
     };
     let mut post = async |action: &str, body: &Value| {
         request.headers.remove(header::CONTENT_LENGTH);
-        (request.path.rest, request.body) = (format!("/networks/{part}/{action}"), full(body.to_string()));
+        (request.path.rest, request.body) = (format!("/networks/{backing_id}/{action}"), full(body.to_string()));
         api.proxy(&mut request).await
     };
     let Some(settings) = sent.get_mut("EndpointConfig").filter(|settings| settings.is_object()) else {
@@ -359,15 +364,15 @@ async fn settings_of_stopped(api: &Api, container: &Value, network: &Network) ->
     if found["State"]["Running"] != false {
         return None;
     }
-    places_of(&mut found).find(|(name, _)| *name == network.spec.name.as_str()).map(|(_, settings)| settings.take())
+    endpoints_of(&mut found).find(|(name, _)| *name == network.spec.name.as_str()).map(|(_, settings)| settings.take())
 }
 
 /// `POST /networks/{id}/disconnect`
-pub(crate) async fn disconnect(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
-    if let Some(network) = api.meant(what).await?
-        && let Some(part) = api.part_of(&network.id).await?
+pub(crate) async fn disconnect(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    if let Some(network) = api.resolve_swarm_network(target).await?
+        && let Some(backing_id) = api.backing_network_id(&network.id).await?
     {
-        request.path.rest = format!("/networks/{part}/disconnect");
+        request.path.rest = format!("/networks/{backing_id}/disconnect");
     }
     api.proxy(&mut request).await
 }
@@ -378,9 +383,9 @@ mod tests {
     use model::testing;
 
     #[test]
-    fn a_network_is_found_by_id_by_name_and_by_the_beginning_of_its_id() {
+    fn finds_network_by_id_name_or_id_prefix() {
         let networks = ["front", "frost"].map(|name| Arc::new(testing::network(name)));
-        let found = |what: &str| find(&networks, what).map(|n| n.spec.name.to_string());
+        let found = |target: &str| find(&networks, target).map(|n| n.spec.name.to_string());
         assert_eq!(found("front").as_deref(), Some("front"));
         assert_eq!(found(networks[1].id.as_str()).as_deref(), Some("frost"));
         assert_eq!(found("fros").as_deref(), Some("frost"));
@@ -388,12 +393,12 @@ mod tests {
     }
 
     #[test]
-    fn containers_are_shown_with_the_swarms_ids() {
+    fn containers_show_swarm_network_ids() {
         let ids = BTreeMap::from([("engine".to_owned(), "swarm".to_owned())]);
         let mut container = json!({"NetworkSettings": {"Networks": {
             "front": {"NetworkID": "engine", "IPAddress": "10.0.1.5"}, "bridge": {"NetworkID": "other"}, "odd": null
         }}});
-        show_ids(&mut container, &ids);
+        replace_network_ids(&mut container, &ids);
         let networks = &container["NetworkSettings"]["Networks"];
         assert_eq!(
             (&networks["front"]["NetworkID"], &networks["bridge"]["NetworkID"]),

@@ -6,7 +6,7 @@ use crate::{Api, tokens};
 use control::change::cluster::rotate_gossip_key;
 use docker_api::Failure;
 use http::{HeaderValue, Response, header};
-use seal::{Key, KeyForm};
+use seal::{Key, KeyFormat};
 use serde::Deserialize;
 use std::fmt;
 
@@ -32,7 +32,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
             "a backup holds every secret of the cluster and is sealed under a key of yours: send one as Key (SWMBAK-1- and 32 random bytes in base64 without padding); `swarmlite backup create` makes one",
         ));
     };
-    let key = Key::parse(KeyForm::Backup, &text.0).map_err(Failure::bad_request)?;
+    let key = Key::parse(KeyFormat::Backup, &text.0).map_err(Failure::bad_request)?;
     let file = api.deps().swarm.backup(key).await?;
     let mut reply = Response::new(full(file));
     reply.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -52,7 +52,7 @@ pub(crate) fn gossip(api: &Api) -> Result<Reply, Failure> {
 /// that is to be replaced; `GET /swarmlite/gossip` shows how far it has come.
 pub(crate) async fn rotate(api: &Api) -> Result<Reply, Failure> {
     let mut newest = 0;
-    tokens::change(api, |cluster, now| {
+    tokens::change_cluster(api, |cluster, now| {
         newest = cluster.gossip_keys.iter().map(|k| k.id).max().unwrap_or_default();
         Ok(rotate_gossip_key(cluster, now))
     })

@@ -1,15 +1,15 @@
 //! How a user's change is made: it is judged on the state ([`control::change`] says what it means there), what comes of that is
 //! proposed, and when something that it rests on has changed meanwhile it is judged again.
 
-use crate::refusal::Refused;
-use crate::{Api, read};
+use crate::rejection::ChangeError;
+use crate::{Api, store_access};
 use docker_api::Failure;
 use model::Timestamp;
 use std::future::ready;
 use store::{Conflict, ProposeError, Snapshot, Transaction};
 
 /// How often a change is judged. The swarm itself notes things in what users change: how far an update has come, who has joined.
-const ATTEMPTS: usize = 8;
+const MAX_ATTEMPTS: usize = 8;
 
 // === impl Api ===
 
@@ -17,62 +17,62 @@ impl Api {
     /// Makes the change that `judge` says, if it says one.
     pub(crate) async fn change(
         &self,
-        judge: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, Refused>,
+        build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError>,
     ) -> Result<(), Failure> {
-        self.change_from(None, judge).await
+        self.change_from(None, build).await
     }
 
     /// As [`Api::change`], but it is judged on the state `here` first, which may be behind: the transaction checks what counts, and
     /// before anything is refused for the state's sake the leader is asked for a newer one.
     pub(crate) async fn change_from(
         &self,
-        here: Option<Snapshot>,
-        mut judge: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, Refused>,
+        local_state: Option<Snapshot>,
+        mut build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError>,
     ) -> Result<(), Failure> {
-        self.change_asking(here, |state, now| ready(judge(&state, now))).await
+        self.change_async(local_state, |state, now| ready(build(&state, now))).await
     }
 
     /// As [`Api::change_from`], for a change that others than the state have to be asked about, too.
-    pub(crate) async fn change_asking<F: Future<Output = Result<Transaction, Refused>>>(
+    pub(crate) async fn change_async<F: Future<Output = Result<Transaction, ChangeError>>>(
         &self,
-        mut here: Option<Snapshot>,
-        mut judge: impl FnMut(Snapshot, Timestamp) -> F,
+        mut local_state: Option<Snapshot>,
+        mut build: impl FnMut(Snapshot, Timestamp) -> F,
     ) -> Result<(), Failure> {
-        if let Some(draft) = &self.0.draft {
-            return draft.keep(judge(draft.state(), self.now()).await?);
+        if let Some(dry_run) = &self.0.dry_run {
+            return dry_run.record(build(dry_run.state(), self.now()).await?);
         }
         for attempt in 1.. {
-            let may_be_behind = here.is_some();
-            let (store, state) = match here.take() {
+            let may_be_stale = local_state.is_some();
+            let (store, state) = match local_state.take() {
                 Some(state) => (self.store()?, state),
-                None => self.read_to_write().await?,
+                None => self.read_for_write().await?,
             };
-            let tx = match judge(state, self.now()).await {
-                Err(Refused::State(_)) if may_be_behind => continue,
-                judged => judged?,
+            let tx = match build(state, self.now()).await {
+                Err(ChangeError::State(_)) if may_be_stale => continue,
+                result => result?,
             };
             if tx.is_empty() {
                 return Ok(());
             }
-            match store.propose(Transaction { by: self.by(), ..tx }).await {
+            match store.propose(Transaction { by: self.author(), ..tx }).await {
                 Ok(_) => return Ok(()),
-                Err(ProposeError::Conflict(conflict)) if attempt < ATTEMPTS && depends_on_the_state(&conflict) => {}
-                Err(e) => return Err(read::propose_failure(e)),
+                Err(ProposeError::Conflict(conflict)) if attempt < MAX_ATTEMPTS && is_retryable(&conflict) => {}
+                Err(e) => return Err(store_access::propose_failure(e)),
             }
         }
         unreachable!("the last attempt returns")
     }
 
     /// Whose changes these are, as events say it.
-    fn by(&self) -> String {
+    fn author(&self) -> String {
         match &*self.1 {
-            "" => self.own_name().map_or("socket".into(), |name| format!("socket of {name}")),
+            "" => self.own_hostname().map_or("socket".into(), |name| format!("socket of {name}")),
             name => name.to_owned(),
         }
     }
 
     /// What this node is called, where anybody knows it yet.
-    fn own_name(&self) -> Option<String> {
+    fn own_hostname(&self) -> Option<String> {
         let swarm = &self.deps().swarm;
         let described = || {
             let id = swarm.local().node_id?;
@@ -84,6 +84,6 @@ impl Api {
 }
 
 /// Whether another look at the state can come to something else. There is no more room for being asked again.
-fn depends_on_the_state(conflict: &Conflict) -> bool {
+fn is_retryable(conflict: &Conflict) -> bool {
     !matches!(conflict, Conflict::Full { .. })
 }

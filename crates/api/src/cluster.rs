@@ -1,12 +1,12 @@
 //! `/swarm`: init, join, leave, inspect, update, tokens.
 
-use crate::refusal::no_cluster;
+use crate::rejection::no_cluster;
 use crate::reply::{Reply, empty, json};
 use crate::request::Request;
 use crate::swarm::{InitOptions, JoinOptions, LocalState};
 use crate::{Api, convert, swarm_ca};
 use control::change;
-use control::change::cluster::Update;
+use control::change::cluster::ClusterUpdate;
 use docker_api::errors::LeaveRisk;
 use docker_api::{Failure, InitRequest, JoinRequest, SwarmSpec, SwarmUpdate};
 use http::header;
@@ -20,13 +20,13 @@ const REMOTE_ADDRS_MAX: usize = 64;
 pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let mut sent: InitRequest = request.json().await?;
     sent.spec.encryption_config.auto_lock_managers |= sent.auto_lock_managers;
-    swarm_ca::refuse_at_init(&sent.spec.ca_config)?;
+    swarm_ca::reject_custom_root(&sent.spec.ca_config)?;
     let listen_addr = listen_addr(sent.listen_addr, &request)?;
     let force_rotate = sent.spec.ca_config.force_rotate;
     let spec = convert::apply_swarm_spec(sent.spec.clone(), ClusterSpec::default())?;
     // Another cluster of what this one holds: its spec is there, and what is said goes over it.
     let is_manager = api.deps().swarm.local().state == LocalState::Manager;
-    let over = (sent.force_new_cluster && is_manager).then_some(sent.spec);
+    let overrides = (sent.force_new_cluster && is_manager).then_some(sent.spec);
     let options = InitOptions {
         listen_addr,
         advertise_addr: sent.advertise_addr,
@@ -40,21 +40,21 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
         spec,
     };
     let node = api.deps().swarm.init(options).await?;
-    if let Some(spec) = over {
-        refound(api, spec).await?;
+    if let Some(spec) = overrides {
+        apply_recovery_settings(api, spec).await?;
     }
     Ok(json(&node.as_str()))
 }
 
 /// Brings what `init --force-new-cluster` says of the cluster into the one that it has made.
-async fn refound(api: &Api, sent: SwarmSpec) -> Result<(), Failure> {
+async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failure> {
     let sent = &sent;
-    api.change_asking(None, |state, now| async move {
+    api.change_async(None, |state, now| async move {
         let before = state.cluster().ok_or_else(no_cluster)?;
         let spec = convert::apply_swarm_spec(sent.clone(), before.spec.clone())?;
         let settings = swarm_ca::settings(spec, sent.ca_config.clone());
-        let wanted = change::cluster::refound(before, settings, now, &*api.deps().seams.rand)?;
-        let new = swarm_ca::heard(api, wanted).await?;
+        let desired = change::cluster::force_new_cluster(before, settings, now, &*api.deps().env.rand)?;
+        let new = swarm_ca::apply_ca_action(api, desired).await?;
         let mut tx = Transaction::new(now);
         if new != **before {
             tx.update(new);
@@ -68,9 +68,9 @@ async fn refound(api: &Api, sent: SwarmSpec) -> Result<(), Failure> {
 /// `validateAddr`); an empty one is how the command line of this project's first releases leaves it out.
 fn listen_addr(sent: Option<String>, request: &Request) -> Result<String, Failure> {
     let agent = request.headers.get(header::USER_AGENT);
-    let is_ours = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"swarmlite/"));
+    let is_swarmlite_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"swarmlite/"));
     match sent {
-        Some(addr) if addr.is_empty() && !is_ours => {
+        Some(addr) if addr.is_empty() && !is_swarmlite_cli => {
             Err(Failure::bad_request("invalid ListenAddr \"\": invalid empty address"))
         }
         sent => Ok(sent.unwrap_or_default()),
@@ -148,7 +148,7 @@ fn leave_risk(api: &Api) -> LeaveRisk {
     let Some(raft) = api.deps().swarm.raft() else { return LeaveRisk::Unknown };
     let group = raft.group();
     let (left, of) = (group.reachable.len().saturating_sub(1), group.voters.len());
-    match group.tolerates() {
+    match group.fault_tolerance() {
         _ if of <= 1 => LeaveRisk::LastManager,
         None | Some(0) => LeaveRisk::LosesQuorum { left, of },
         Some(_) => LeaveRisk::Tolerable,
@@ -172,18 +172,18 @@ pub(crate) async fn update(api: &Api, mut request: Request) -> Result<Reply, Fai
     let sent: SwarmUpdate = request.json().await?;
     let version = request.query.version("swarm")?;
     let (request, sent) = (&request, &sent);
-    api.change_asking(None, |state, now| async move {
+    api.change_async(None, |state, now| async move {
         let before = state.cluster().ok_or_else(no_cluster)?;
         let rotates = |name: &str| Ok::<_, Failure>(request.query.parsed_bool(name)?.unwrap_or(false));
         let (worker_token, manager_token) = (rotates("rotateWorkerToken")?, rotates("rotateManagerToken")?);
         let unlock_key = rotates("rotateManagerUnlockKey")?;
-        let sent = sent.clone().over(convert::cluster_info(before, &api.tls()).spec);
+        let sent = sent.clone().merge_with(convert::cluster_info(before, &api.tls()).spec);
         let ca_config = sent.ca_config.clone();
         let settings = swarm_ca::settings(convert::apply_swarm_spec(sent, before.spec.clone())?, ca_config);
-        let wanted = Update { version, settings, worker_token, manager_token, unlock_key };
-        let wanted = change::cluster::update(before, wanted, now, &*api.deps().seams.rand)?;
+        let desired = ClusterUpdate { version, settings, worker_token, manager_token, unlock_key };
+        let desired = change::cluster::update(before, desired, now, &*api.deps().env.rand)?;
         let mut tx = Transaction::new(now);
-        tx.update(swarm_ca::heard(api, wanted).await?);
+        tx.update(swarm_ca::apply_ca_action(api, desired).await?);
         Ok(tx)
     })
     .await?;

@@ -1,32 +1,32 @@
 //! `GET /containers/json`: the engine's list, in which it does not know a swarm's containers from others.
 
 use crate::Api;
-use crate::attachable::{self, SHORT_ID, TASK_LABEL};
-use crate::proxy::changed_list;
+use crate::attachable::{self, SHORT_ID_LEN, TASK_LABEL};
+use crate::proxy::rewrite_list;
 use crate::reply::Reply;
 use crate::request::{Request, with_query};
 use docker_api::{Failure, Filters};
 use http::Uri;
 
 /// The filter that the engine cannot answer: its own swarm mode is off.
-const IS_TASK: &str = "is-task";
+const IS_TASK_FILTER: &str = "is-task";
 /// The filter whose values the engine may know by other names.
-const NETWORK: &str = "network";
+const NETWORK_FILTER: &str = "network";
 
 /// `GET /containers/json`
 pub(crate) async fn list(api: &Api, request: Request) -> Result<Reply, Failure> {
-    let of_engine = of_engine(api, request).await?;
-    api.with_swarm_ids(of_engine).await
+    let reply = list_from_engine(api, request).await?;
+    api.with_swarm_ids(reply).await
 }
 
-async fn of_engine(api: &Api, mut request: Request) -> Result<Reply, Failure> {
+async fn list_from_engine(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     // What is no filter is the engine's to refuse.
     let Ok(mut filters) = request.query.filters() else { return api.proxy(&mut request).await };
-    if filters.has(NETWORK) {
-        name_parts(api, &mut filters).await;
+    if filters.has(NETWORK_FILTER) {
+        translate_network_filter(api, &mut filters).await;
         request.uri = with_query(&request.uri, &[], &[("filters", filters.to_json().as_str())])?;
     }
-    if !filters.has(IS_TASK) {
+    if !filters.has(IS_TASK_FILTER) {
         return api.proxy(&mut request).await;
     }
     let tasks = is_task(&filters)?;
@@ -36,7 +36,7 @@ async fn of_engine(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     if tasks {
         return Ok(reply);
     }
-    changed_list(reply, |containers| {
+    rewrite_list(reply, |containers| {
         containers.retain(|c| c["Labels"].get(TASK_LABEL).is_none());
         containers.truncate(limit.unwrap_or(usize::MAX));
     })
@@ -44,42 +44,43 @@ async fn of_engine(api: &Api, mut request: Request) -> Result<Reply, Failure> {
 }
 
 /// Has the filter name the engine's parts of networks where it names the swarm's.
-async fn name_parts(api: &Api, filters: &mut Filters) {
-    let named: Vec<String> = filters.values(NETWORK).map(str::to_owned).collect();
-    let (known, parts) = (api.known_networks(), api.parts().await);
-    filters.remove(NETWORK);
+async fn translate_network_filter(api: &Api, filters: &mut Filters) {
+    let named: Vec<String> = filters.values(NETWORK_FILTER).map(str::to_owned).collect();
+    let (known, backing_ids) = (api.known_networks(), api.backing_network_ids().await);
+    filters.remove(NETWORK_FILTER);
     for name in named {
         // A short name may be what some id begins with.
         let network =
-            attachable::find(&known, &name).filter(|n| n.spec.name.as_str() == name || name.len() >= SHORT_ID);
-        let is_it = |id: &str| network.as_ref().is_some_and(|network| network.id.as_str() == id);
-        let own: Vec<&String> = parts.iter().filter(|(_, id)| is_it(id)).map(|(part, _)| part).collect();
-        if own.is_empty() {
-            filters.add(NETWORK, name);
+            attachable::find(&known, &name).filter(|n| n.spec.name.as_str() == name || name.len() >= SHORT_ID_LEN);
+        let is_match = |id: &str| network.as_ref().is_some_and(|network| network.id.as_str() == id);
+        let matching: Vec<&String> =
+            backing_ids.iter().filter(|(_, id)| is_match(id)).map(|(backing_id, _)| backing_id).collect();
+        if matching.is_empty() {
+            filters.add(NETWORK_FILTER, name);
         }
-        for part in own {
-            filters.add(NETWORK, part.clone());
+        for backing_id in matching {
+            filters.add(NETWORK_FILTER, backing_id.clone());
         }
     }
 }
 
 /// Whether tasks' containers are wanted, or the others.
 fn is_task(filters: &Filters) -> Result<bool, Failure> {
-    let is_one_of = |words: [&str; 2]| filters.values(IS_TASK).any(|v| words.contains(&v));
+    let is_one_of = |words: [&str; 2]| filters.values(IS_TASK_FILTER).any(|v| words.contains(&v));
     match (is_one_of(["1", "true"]), is_one_of(["0", "false"])) {
         (true, false) => Ok(true),
         (false, true) => Ok(false),
         _ => {
-            let given: Vec<&str> = filters.values(IS_TASK).collect();
+            let given: Vec<&str> = filters.values(IS_TASK_FILTER).collect();
             let shown: String = given.join(" ").chars().take(64).collect();
-            Err(Failure::bad_request(format_args!("invalid filter '{IS_TASK}=[{shown}]'")))
+            Err(Failure::bad_request(format_args!("invalid filter '{IS_TASK_FILTER}=[{shown}]'")))
         }
     }
 }
 
 /// What the engine is asked instead: for containers with the label, or for all that there are, of which `limit` are left later.
 fn uri(sent: &Uri, mut filters: Filters, tasks: bool, limited: bool) -> Result<Uri, Failure> {
-    filters.remove(IS_TASK);
+    filters.remove(IS_TASK_FILTER);
     if tasks {
         filters.add("label", TASK_LABEL);
     }
@@ -98,8 +99,8 @@ mod tests {
     use crate::request::Query;
 
     #[test]
-    fn the_engine_is_asked_for_a_label_or_for_all() {
-        let asked = |sent: &str, tasks, limited| {
+    fn is_task_filter_is_rewritten_for_the_engine() {
+        let rewritten = |sent: &str, tasks, limited| {
             let uri: Uri = sent.parse().expect("a URI");
             let filters = Query::parse(uri.query()).filters().expect("filters");
             let uri = super::uri(&uri, filters, tasks, limited).expect("a URI");
@@ -108,14 +109,14 @@ mod tests {
         let sent =
             "/v1.41/containers/json?limit=2&all=0&filters=%7B%22is-task%22:%5B%22x%22%5D,%22name%22:%5B%22a%22%5D%7D";
         assert_eq!(
-            asked(sent, true, false),
+            rewritten(sent, true, false),
             r#"/v1.41/containers/json?limit=2&all=0&filters={"label":{"com.docker.swarm.task.id":true},"name":{"a":true}}"#
         );
-        assert_eq!(asked(sent, false, true), r#"/v1.41/containers/json?all=1&filters={"name":{"a":true}}"#);
+        assert_eq!(rewritten(sent, false, true), r#"/v1.41/containers/json?all=1&filters={"name":{"a":true}}"#);
     }
 
     #[test]
-    fn it_is_a_task_or_it_is_none() {
+    fn is_task_filter_requires_one_boolean() {
         let read = |values: &str| is_task(&Filters::parse(&format!(r#"{{"is-task":{values}}}"#)).expect("filters"));
         assert_eq!((read(r#"["true"]"#), read(r#"["0"]"#)), (Ok(true), Ok(false)));
         for bad in [r#"["maybe"]"#, r#"["true","false"]"#] {

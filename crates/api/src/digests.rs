@@ -8,11 +8,11 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// Where a client puts the registry's credentials.
-const AUTH: &str = "x-registry-auth";
+const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
 /// From this version on clients find the digest themselves.
 const CLIENTS_PIN_SINCE: ApiVersion = ApiVersion(1, 30);
 /// How long a registry may take: the service is made all the same, and each node finds its own.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Puts the digest into the image's reference where the client left that to us. What the user should be told if it could not
 /// be found, as moby does (`daemon/cluster/services.go`).
@@ -22,8 +22,8 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
     if version >= CLIENTS_PIN_SINCE || container.image.contains('@') || !docker_api::is_reference(&container.image) {
         return None;
     }
-    let asked = ask(api, &container.image, request.headers.get(AUTH));
-    match tokio::time::timeout(TIMEOUT, asked).await.ok().flatten() {
+    let lookup = resolve_digest(api, &container.image, request.headers.get(REGISTRY_AUTH_HEADER));
+    match tokio::time::timeout(REGISTRY_TIMEOUT, lookup).await.ok().flatten() {
         Some(digest) => {
             container.image = format!("{}@{digest}", with_tag(&container.image));
             None
@@ -33,8 +33,8 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
 }
 
 /// The digest that the local engine finds at the registry.
-async fn ask(api: &Api, image: &str, auth: Option<&HeaderValue>) -> Option<String> {
-    let headers = auth.map(|auth| (HeaderName::from_static(AUTH), auth.clone())).into_iter().collect();
+async fn resolve_digest(api: &Api, image: &str, auth: Option<&HeaderValue>) -> Option<String> {
+    let headers = auth.map(|auth| (HeaderName::from_static(REGISTRY_AUTH_HEADER), auth.clone())).into_iter().collect();
     let found = api.engine_json_with(&format!("/distribution/{}/json", with_tag(image)), &headers).await.ok()?;
     let digest = found.get("Descriptor")?.get("digest").and_then(Value::as_str)?;
     docker_api::is_reference(&format!("x@{digest}")).then(|| digest.to_owned())
@@ -56,7 +56,7 @@ mod tests {
     use super::with_tag;
 
     #[test]
-    fn a_reference_without_a_tag_means_the_latest() {
+    fn missing_tag_defaults_to_latest() {
         for (image, tagged) in [
             ("nginx", "nginx:latest"),
             ("nginx:1", "nginx:1"),

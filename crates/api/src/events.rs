@@ -2,8 +2,8 @@
 //! as this manager's record of it and the engine's go back, in the order in which it happened.
 
 mod engine;
+mod history;
 mod message;
-mod record;
 
 use crate::Api;
 use crate::reply::Reply;
@@ -11,12 +11,12 @@ use crate::request::{Request, unix_ns};
 use bytes::Bytes;
 use docker_api::{EventMessage, Failure, Filters};
 use engine::EngineEvents;
+use history::HistoryReader;
 use model::Timestamp;
-use record::Reader;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-pub(crate) use record::Record;
+pub(crate) use history::EventHistory;
 
 /// Lines that wait for a slow reader before we do.
 const BACKLOG: usize = 256;
@@ -38,20 +38,20 @@ const FILTERS: [&str; 14] = [
     "volume",
 ];
 /// Filters that only hold for what is not the swarm's.
-const NOT_OURS: [&str; 5] = ["container", "daemon", "image", "plugin", "volume"];
+const ENGINE_ONLY_FILTERS: [&str; 5] = ["container", "daemon", "image", "plugin", "volume"];
 
-type Lines = mpsc::Sender<Bytes>;
+type LineSender = mpsc::Sender<Bytes>;
 
 /// An event as a line of JSON, and when it was.
-struct Line {
+struct EventLine {
     at_unix_ns: u64,
     text: Bytes,
 }
 
 /// What one client is told.
-struct Telling {
+struct EventSubscription {
     filters: Filters,
-    swarm: Reader,
+    swarm: HistoryReader,
     /// `None` when there is no engine to ask, or none of its events are wanted.
     engine: Option<EngineEvents>,
     since: Option<u64>,
@@ -64,30 +64,30 @@ struct Telling {
 pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let filters = request.query.filters()?;
     filters.allow_only(&FILTERS)?;
-    let (since, until) = period(request)?;
+    let (since, until) = time_range(request)?;
     let now = api.now().0;
     let engine = api.deps().engine_api.is_some() && filters.any("scope", |s| s == "local");
     let engine = engine.then(|| EngineEvents::new(api, request, &filters));
     // From before the reply: whoever has its head misses nothing that comes after.
     let store = api.deps().swarm.store().ok();
     if store.is_some() {
-        api.0.record.begun().await;
+        api.0.event_history.wait_until_recording().await;
     }
-    let swarm = api.0.record.reader(store.map(|s| s.local().index()), since);
-    let telling = Telling { filters, swarm, engine, since, until, now };
+    let swarm = api.0.event_history.reader(store.map(|s| s.local().index()), since);
+    let subscription = EventSubscription { filters, swarm, engine, since, until, now };
     let (lines, body) = mpsc::channel(BACKLOG);
     api.deps().tasks.spawn("events", async move {
         tokio::select! {
             biased;
             () = lines.closed() => {}
-            _client_is_gone = telling.tell(&lines) => {}
+            _client_is_gone = subscription.run(&lines) => {}
         }
     });
     Ok(crate::reply::lines(body))
 }
 
 /// From when, and until when; an end alone means from the beginning, as in Docker.
-fn period(request: &Request) -> Result<(Option<u64>, Option<u64>), Failure> {
+fn time_range(request: &Request) -> Result<(Option<u64>, Option<u64>), Failure> {
     let (since, until) = (request.query.get("since"), request.query.get("until"));
     let time = |name: &str, text: &str| match text {
         // Docker's word for none.
@@ -113,12 +113,12 @@ async fn sleep_until(left: Option<Duration>) {
     }
 }
 
-// === impl Telling ===
+// === impl EventSubscription ===
 
-impl Telling {
+impl EventSubscription {
     /// Tells what was, as far as it is wanted, and then what comes. It ends with the engine's events: a client would take silence
     /// for peace, and asks again when its stream has ended.
-    async fn tell(mut self, lines: &Lines) -> Result<(), mpsc::error::SendError<Bytes>> {
+    async fn run(mut self, lines: &LineSender) -> Result<(), mpsc::error::SendError<Bytes>> {
         if let Some(since) = self.since {
             let until = self.until.map_or(self.now, |until| until.min(self.now));
             let mut past = match &mut self.engine {
@@ -126,9 +126,9 @@ impl Telling {
                 None => Vec::new(),
             };
             while let Some(entry) = self.swarm.next_replayed() {
-                let over = self.until.is_some_and(|until| entry.at_unix_ns > until);
-                if !over && wanted(&entry.message(), &self.filters) {
-                    past.push(Line { at_unix_ns: entry.at_unix_ns, text: entry.line.clone() });
+                let ended = self.until.is_some_and(|until| entry.at_unix_ns > until);
+                if !ended && matches_filters(&entry.message(), &self.filters) {
+                    past.push(EventLine { at_unix_ns: entry.at_unix_ns, text: entry.line.clone() });
                 }
             }
             past.sort_by_key(|line| line.at_unix_ns);
@@ -137,18 +137,18 @@ impl Telling {
             }
         }
         let left = self.until.map(|until| Timestamp(until).since(Timestamp(self.now)));
-        let Telling { filters, mut swarm, engine, since, now, .. } = self;
-        let of_swarm = async {
+        let EventSubscription { filters, mut swarm, engine, since, now, .. } = self;
+        let swarm_events = async {
             loop {
                 let entry = swarm.next().await;
-                if wanted(&entry.message(), &filters)
+                if matches_filters(&entry.message(), &filters)
                     && let Err(gone) = lines.send(entry.line.clone()).await
                 {
                     return Err(gone);
                 }
             }
         };
-        let of_engine = async {
+        let engine_events = async {
             match engine {
                 Some(engine) => engine.follow(since, now, lines).await,
                 None => std::future::pending().await,
@@ -157,17 +157,18 @@ impl Telling {
         tokio::select! {
             biased;
             () = sleep_until(left) => Ok(()),
-            client_is_gone = of_swarm => client_is_gone,
-            over = of_engine => over,
+            client_is_gone = swarm_events => client_is_gone,
+            ended = engine_events => ended,
         }
     }
 }
 
-fn wanted(m: &EventMessage, filters: &Filters) -> bool {
+fn matches_filters(m: &EventMessage, filters: &Filters) -> bool {
     // As in Docker, the beginning of either is enough.
     let actor = |kind: &str| {
         let (id, name) = (&m.actor.id, m.actor.attributes.get("name"));
-        filters.any(kind, |want| m.kind == kind && (id.starts_with(want) || name.is_some_and(|n| n.starts_with(want))))
+        filters
+            .any(kind, |value| m.kind == kind && (id.starts_with(value) || name.is_some_and(|n| n.starts_with(value))))
     };
     filters.any("scope", |s| s == "swarm")
         && filters.any("type", |t| t == m.kind)
@@ -178,5 +179,5 @@ fn wanted(m: &EventMessage, filters: &Filters) -> bool {
         && actor("node")
         && actor("secret")
         && actor("service")
-        && !NOT_OURS.iter().any(|f| filters.has(f))
+        && !ENGINE_ONLY_FILTERS.iter().any(|f| filters.has(f))
 }

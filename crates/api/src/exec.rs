@@ -10,7 +10,7 @@ use crate::Api;
 use crate::proxy::{engine_knows, is_upgrade};
 use crate::reply::{Reply, empty, full, json, json_bytes, json_with};
 use crate::request::{ApiVersion, Path, Request};
-use crate::swarm::exec::{ExecAnswer, ExecCall, ExecError, ExecRequest};
+use crate::swarm::exec::{ExecCall, ExecError, ExecRequest, ExecResponse};
 use docker_api::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest, Failure};
 use engine::{ExecStart, NewExec, TerminalSize};
 use http::{HeaderValue, StatusCode, header};
@@ -22,37 +22,39 @@ use std::sync::Arc;
 use store::Snapshot;
 
 /// Since this version a terminal has a size from its start, and the content type says whether a stream is in frames.
-const SIZED_SINCE: ApiVersion = ApiVersion(1, 42);
+const CONSOLE_SIZE_SINCE: ApiVersion = ApiVersion(1, 42);
 /// Bytes of a command with its environment and the rest.
 const EXEC_BYTES_MAX: usize = 256 << 10;
 
 /// `GET /containers/{id}/json`: the engine's word, unless it does not know the container.
-pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
-    let here = api.proxy(&mut request).await;
-    if engine_knows(&here) {
-        return api.with_swarm_ids(here?).await;
+pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    let local = api.proxy(&mut request).await;
+    if engine_knows(&local) {
+        return api.with_swarm_ids(local?).await;
     }
-    let Some((node, container)) = elsewhere(api, what).await? else { return here };
+    let Some((node, container)) = find_remote_container(api, target).await? else { return local };
     if request.query.is_on("size") {
         return Err(Failure::bad_request(format_args!(
-            "the size of container {what} is not available, because it runs on node {node}: remove --size, or inspect it on that node"
+            "the size of container {target} is not available, because it runs on node {node}: remove --size, or inspect it on that node"
         )));
     }
     match api.exec(node, ExecCall::Inspect { container }).await? {
-        ExecAnswer::Container(said) => Ok(json_bytes(StatusCode::OK, api.with_swarm_ids_of_task(said))),
-        _ => Err(nonsense()),
+        ExecResponse::Container(inspect_json) => {
+            Ok(json_bytes(StatusCode::OK, api.with_swarm_ids_of_task(inspect_json)))
+        }
+        _ => Err(unexpected_response()),
     }
 }
 
 /// `POST /containers/{id}/exec`: likewise.
-pub(crate) async fn create(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
+pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
     let bytes = request.bytes().await?;
     request.body = full(bytes.clone());
-    let here = api.proxy(&mut request).await;
-    if engine_knows(&here) {
-        return here;
+    let local = api.proxy(&mut request).await;
+    if engine_knows(&local) {
+        return local;
     }
-    let Some((node, container)) = elsewhere(api, what).await? else { return here };
+    let Some((node, container)) = find_remote_container(api, target).await? else { return local };
     request.body = full(bytes);
     let sent: ExecCreateRequest = request.json().await?;
     let exec = new_exec(sent, &container, &request.path)?;
@@ -63,11 +65,11 @@ pub(crate) async fn create(api: &Api, mut request: Request, what: &str) -> Resul
         ));
     }
     match api.exec(node.clone(), ExecCall::Create { container, exec }).await? {
-        ExecAnswer::Created(exec) => {
-            let id = ExecId::new(node, exec).ok_or_else(nonsense)?;
+        ExecResponse::Created(exec) => {
+            let id = ExecId::new(node, exec).ok_or_else(unexpected_response)?;
             Ok(json_with(StatusCode::CREATED, &ExecCreateResponse { id: id.to_string() }))
         }
-        _ => Err(nonsense()),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -75,20 +77,20 @@ pub(crate) async fn create(api: &Api, mut request: Request, what: &str) -> Resul
 pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
     let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
     let upgrade = is_upgrade(&request.headers).then(|| request.extensions.remove::<OnUpgrade>()).flatten();
-    let sized = request.path.version.is_none_or(|v| v >= SIZED_SINCE);
+    let sized = request.path.version.is_none_or(|v| v >= CONSOLE_SIZE_SINCE);
     let sent: ExecStartRequest = request.json().await?;
     let size = size_of(&sent.console_size, sized && sent.tty)?;
     let start = ExecStart { detach: sent.detach, tty: sent.tty, size };
     let call = ExecCall::Start { exec: id.exec.clone(), start };
-    let tunnel = match api.exec(id.node.clone(), call).await.map_err(|e| with_our_id(e, &id))? {
-        ExecAnswer::Started(tunnel) => tunnel,
-        _ => return Err(nonsense()),
+    let tunnel = match api.exec(id.node.clone(), call).await.map_err(|e| with_swarm_exec_id(e, &id))? {
+        ExecResponse::Started(tunnel) => tunnel,
+        _ => return Err(unexpected_response()),
     };
     let Some(tunnel) = tunnel else { return Ok(empty()) };
-    let place = request.place.take();
+    let permit = request.stream_permit.take();
     let mut reply = match upgrade {
-        Some(client) => tunnel::hijacked(api, client, tunnel, sent.tty, place),
-        None => tunnel::output_only(api, tunnel, sent.tty, place),
+        Some(client) => tunnel::hijacked(api, client, tunnel, sent.tty, permit),
+        None => tunnel::output_only(api, tunnel, sent.tty, permit),
     };
     let content_type = if sized && !sent.tty {
         "application/vnd.docker.multiplexed-stream"
@@ -100,28 +102,28 @@ pub(crate) async fn start(api: &Api, mut request: Request, id: &str) -> Result<R
 }
 
 /// `GET /exec/{id}/json`
-pub(crate) async fn look(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
+pub(crate) async fn inspect_exec(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
     let Ok(id) = id.parse::<ExecId>() else { return api.proxy(&mut request).await };
-    let call = ExecCall::Look { exec: id.exec.clone() };
-    let state = match api.exec(id.node.clone(), call).await.map_err(|e| with_our_id(e, &id))? {
-        ExecAnswer::State(state) => state,
-        _ => return Err(nonsense()),
+    let call = ExecCall::InspectExec { exec: id.exec.clone() };
+    let state = match api.exec(id.node.clone(), call).await.map_err(|e| with_swarm_exec_id(e, &id))? {
+        ExecResponse::State(state) => state,
+        _ => return Err(unexpected_response()),
     };
-    let mut command = state.made.command.into_iter();
+    let mut command = state.config.command.into_iter();
     Ok(json(&ExecInspect {
         id: id.to_string(),
         running: state.running,
         exit_code: state.exit_code,
         process: ExecProcess {
-            tty: state.made.tty,
+            tty: state.config.tty,
             entrypoint: command.next().unwrap_or_default(),
             arguments: command.collect(),
-            privileged: state.made.privileged,
-            user: state.made.user,
+            privileged: state.config.privileged,
+            user: state.config.user,
         },
-        open_stdin: state.made.attach_stdin,
-        open_stderr: state.made.attach_stderr,
-        open_stdout: state.made.attach_stdout,
+        open_stdin: state.config.attach_stdin,
+        open_stderr: state.config.attach_stderr,
+        open_stdout: state.config.attach_stdout,
         can_remove: false,
         container_id: state.container,
         detach_keys: String::new(),
@@ -140,51 +142,51 @@ pub(crate) async fn resize(api: &Api, mut request: Request, id: &str) -> Result<
     };
     let size = TerminalSize { height: number("h")?, width: number("w")? };
     let call = ExecCall::Resize { exec: id.exec.clone(), size };
-    match api.exec(id.node.clone(), call).await.map_err(|e| with_our_id(e, &id))? {
-        ExecAnswer::Resized => Ok(empty()),
-        _ => Err(nonsense()),
+    match api.exec(id.node.clone(), call).await.map_err(|e| with_swarm_exec_id(e, &id))? {
+        ExecResponse::Resized => Ok(empty()),
+        _ => Err(unexpected_response()),
     }
 }
 
 // --- what is where ---
 
 /// The node and the id of a container of the swarm; `None` when there is none, or this node is no manager.
-async fn elsewhere(api: &Api, what: &str) -> Result<Option<(NodeId, String)>, Failure> {
+async fn find_remote_container(api: &Api, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
     let Ok(store) = api.store() else { return Ok(None) };
     // What this manager knows is nearly always enough, and costs the leader nothing.
-    if let Some(found) = find(&store.local(), what)? {
+    if let Some(found) = find(&store.local(), target)? {
         return Ok(Some(found));
     }
-    match api.current_soon().await {
-        Ok(snapshot) => find(&snapshot, what),
+    match api.current_fail_fast().await {
+        Ok(snapshot) => find(&snapshot, target),
         Err(_) => Ok(None),
     }
 }
 
 /// By whole id, else by name, else by the beginning of an id.
-fn find(snapshot: &Snapshot, what: &str) -> Result<Option<(NodeId, String)>, Failure> {
+fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
     let container = |task: &Arc<Task>| {
         let id = task.status.container.as_ref().map(|c| c.id.clone()).filter(|id| !id.is_empty())?;
         Some((task.node_id.clone()?, id))
     };
     // A task's name, which is its container's, ends with its id.
-    let named = what.rsplit_once('.').and_then(|(_, id)| id.parse().ok()).and_then(|id| snapshot.task(&id));
-    if let Some(found) = named.filter(|t| t.name() == what).and_then(container) {
+    let named = target.rsplit_once('.').and_then(|(_, id)| id.parse().ok()).and_then(|id| snapshot.task(&id));
+    if let Some(found) = named.filter(|t| t.name() == target).and_then(container) {
         return Ok(Some(found));
     }
-    if what.is_empty() || !what.bytes().all(|b| b.is_ascii_hexdigit()) {
+    if target.is_empty() || !target.bytes().all(|b| b.is_ascii_hexdigit()) {
         return Ok(None);
     }
-    let begins = |task: &&Arc<Task>| task.status.container.as_ref().is_some_and(|c| c.id.starts_with(what));
-    let begun: BTreeSet<_> = snapshot.tasks().filter(begins).filter_map(container).collect();
+    let has_prefix = |task: &&Arc<Task>| task.status.container.as_ref().is_some_and(|c| c.id.starts_with(target));
+    let by_prefix: BTreeSet<_> = snapshot.tasks().filter(has_prefix).filter_map(container).collect();
     // A node alone says what its containers are called: an id that goes on where another one ends must not hide that one.
-    let whole: Vec<_> = begun.iter().filter(|(_, id)| id == what).collect();
-    let found = if whole.is_empty() { begun.iter().collect() } else { whole };
+    let exact: Vec<_> = by_prefix.iter().filter(|(_, id)| id == target).collect();
+    let found = if exact.is_empty() { by_prefix.iter().collect() } else { exact };
     match found[..] {
         [] => Ok(None),
         [one] => Ok(Some(one.clone())),
         _ => {
-            let shown: String = what.chars().take(128).collect();
+            let shown: String = target.chars().take(128).collect();
             Err(Failure::bad_request(format_args!("multiple IDs found with provided prefix: {shown}")))
         }
     }
@@ -201,8 +203,8 @@ fn new_exec(sent: ExecCreateRequest, container: &str, path: &Path) -> Result<New
     if sent.cmd.is_empty() {
         return Err(Failure::bad_request(format_args!("No exec command specified for container {container}")));
     }
-    check_texts(&sent)?;
-    let sized = path.version.is_none_or(|v| v >= SIZED_SINCE);
+    check_strings(&sent)?;
+    let sized = path.version.is_none_or(|v| v >= CONSOLE_SIZE_SINCE);
     Ok(NewExec {
         size: size_of(&sent.console_size, sized && sent.tty)?,
         command: sent.cmd,
@@ -218,7 +220,7 @@ fn new_exec(sent: ExecCreateRequest, container: &str, path: &Path) -> Result<New
     })
 }
 
-fn check_texts(sent: &ExecCreateRequest) -> Result<(), Failure> {
+fn check_strings(sent: &ExecCreateRequest) -> Result<(), Failure> {
     let texts = sent.cmd.iter().chain(&sent.env).chain([&sent.working_dir, &sent.user, &sent.detach_keys]);
     let bytes: usize = texts.clone().map(|s| s.len() + 1).sum();
     if bytes > EXEC_BYTES_MAX {
@@ -235,9 +237,9 @@ fn check_texts(sent: &ExecCreateRequest) -> Result<(), Failure> {
 }
 
 /// A size as Docker writes it: lines, columns.
-fn size_of(size: &[u16], wanted: bool) -> Result<Option<TerminalSize>, Failure> {
+fn size_of(size: &[u16], enabled: bool) -> Result<Option<TerminalSize>, Failure> {
     match size {
-        _ if !wanted => Ok(None),
+        _ if !enabled => Ok(None),
         [] | [0, 0] => Ok(None),
         [height, width] => Ok(Some(TerminalSize { height: *height, width: *width })),
         _ => Err(Failure::bad_request("invalid ConsoleSize: it must be two numbers, height and width")),
@@ -245,19 +247,19 @@ fn size_of(size: &[u16], wanted: bool) -> Result<Option<TerminalSize>, Failure> 
 }
 
 /// An error of the node's engine, which knows the command by its own id.
-fn with_our_id(mut e: ExecError, id: &ExecId) -> ExecError {
+fn with_swarm_exec_id(mut e: ExecError, id: &ExecId) -> ExecError {
     e.message = e.message.replace(&id.exec, &id.to_string());
     e
 }
 
-fn nonsense() -> Failure {
+fn unexpected_response() -> Failure {
     Failure::new(500, "the node's answer could not be understood: is it of another release?")
 }
 
 // === impl Api ===
 
 impl Api {
-    async fn exec(&self, node: NodeId, call: ExecCall) -> Result<ExecAnswer, ExecError> {
+    async fn exec(&self, node: NodeId, call: ExecCall) -> Result<ExecResponse, ExecError> {
         self.deps().swarm.exec(ExecRequest { node, call }).await
     }
 }

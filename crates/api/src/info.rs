@@ -10,9 +10,9 @@ use model::limits::STATE_BYTES_MAX;
 use model::{NodeDescription, Role};
 use serde_json::{Map, Value, json as value};
 
-const TWO_MANAGERS: &str = "WARNING: Running Swarm in a two-manager configuration. This configuration provides no fault tolerance, and poses a high risk to lose control over the cluster.";
+const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager configuration. This configuration provides no fault tolerance, and poses a high risk to lose control over the cluster.";
 
-const NEARLY_FULL: &str = "WARNING: The swarm's state is nearly full. Soon nothing can be added: remove services, secrets or configs that nobody needs, or ask for fewer replicas.";
+const NEARLY_FULL_WARNING: &str = "WARNING: The swarm's state is nearly full. Soon nothing can be added: remove services, secrets or configs that nobody needs, or ask for fewer replicas.";
 
 /// `GET /info`
 pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure> {
@@ -28,7 +28,7 @@ pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure>
         info.insert("Name".into(), value!(hostname));
     }
     let mut swarm = swarm_block(api);
-    let engine_state = info.get("Swarm").and_then(|of_engine| of_engine["LocalNodeState"].as_str());
+    let engine_state = info.get("Swarm").and_then(|engine_swarm| engine_swarm["LocalNodeState"].as_str());
     if !matches!(engine_state, None | Some("" | "inactive")) {
         swarm.warnings.push(format!("WARNING: {}", docker_api::errors::ENGINE_IN_SWARM_MODE));
     }
@@ -43,7 +43,7 @@ pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure>
 }
 
 async fn engine_path(api: &Api, path: &str, request: &Request) -> String {
-    match (request.path.version, api.engine_facts().await) {
+    match (request.path.version, api.engine_info().await) {
         (Some(v), Some(f)) if f.min <= f.max => format!("/v{}/info", v.clamp(f.min, f.max)),
         _ => path.to_owned(),
     }
@@ -76,40 +76,40 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     block.cluster = snapshot.cluster().map(|c| convert::cluster_info(c, &api.tls()));
     let raft = swarm.raft().unwrap_or_default();
     let mut group = raft.group();
-    block.managers_may_fail = group.tolerates().map(|n| n as u64);
+    block.managers_may_fail = group.fault_tolerance().map(|n| n as u64);
     // Autopilot counts on nobody of whom nothing is known.
     group.reachable.retain(|id| raft.managers.get(id).is_some_and(|m| m.reachability == Reachability::Reachable));
     block.autopilot = autopilot::advise(&snapshot, &group, api.now()).lines;
     if block.managers == 2 {
-        block.warnings.push(TWO_MANAGERS.into());
+        block.warnings.push(TWO_MANAGERS_WARNING.into());
     }
     block.warnings.extend(control::certificate_health::warnings(&snapshot, api.now()));
     block.warnings.extend(control::volumes::swarm_warnings(&snapshot));
     (block.state_bytes, block.state_bytes_max) = (snapshot.bytes(), STATE_BYTES_MAX);
     if block.state_bytes > STATE_BYTES_MAX / 5 * 4 {
-        block.warnings.push(NEARLY_FULL.into());
+        block.warnings.push(NEARLY_FULL_WARNING.into());
     }
     block
 }
 
 /// What can be said without the engine's API: `lost` is why it did not answer, if there should be one.
-async fn without_engine(api: &Api, lost: Option<String>) -> Map<String, Value> {
-    let described = if lost.is_none() { api.deps().engine.describe().await.ok() } else { None };
+async fn without_engine(api: &Api, engine_error: Option<String>) -> Map<String, Value> {
+    let described = if engine_error.is_none() { api.deps().engine.describe().await.ok() } else { None };
     let NodeDescription { hostname, platform, resources, engine, .. } = described.unwrap_or_default();
-    let (system, warning) = match &lost {
+    let (system, warning) = match &engine_error {
         None => (
             "embedded engine: no real containers".to_owned(),
             "WARNING: this node runs the embedded engine, which only pretends to run containers".to_owned(),
         ),
-        Some(why) => (String::new(), format!("WARNING: {why}")),
+        Some(error) => (String::new(), format!("WARNING: {error}")),
     };
-    let whole = value!({
+    let body = value!({
         "ID": "", "Name": hostname, "ServerVersion": engine.version, "OperatingSystem": system,
         "OSType": platform.os, "Architecture": platform.architecture, "NCPU": resources.nano_cpus / 1_000_000_000,
         "MemTotal": resources.memory_bytes, "Driver": api.deps().engine.kind(), "Containers": 0, "Images": 0,
         "Plugins": {}, "RegistryConfig": Value::Null, "Warnings": [warning], "Labels": [],
     });
-    match whole {
+    match body {
         Value::Object(map) => map,
         _ => Map::new(),
     }

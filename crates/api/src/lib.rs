@@ -11,66 +11,66 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod answer;
 mod attachable;
 mod backup;
 mod caller;
 mod change;
-mod check;
 mod cluster;
 mod containers;
 mod convert;
-mod counts;
+mod diagnosis;
 mod digests;
-mod engine_facts;
+mod dispatch;
+mod dry_run;
+mod engine_info;
 mod events;
 mod exec;
-mod front;
-mod head;
+mod go_compat;
 mod info;
+mod json_cache;
 mod lock;
 mod logins;
 mod logs;
 mod lookup;
+mod network_check;
 mod networks;
 mod nodes;
-mod plan;
 mod proxy;
-mod read;
 mod rebalance;
-mod refusal;
-mod render;
+mod rejection;
 mod reply;
 mod request;
+mod request_head;
+mod response_counts;
 pub mod routes;
 mod secrets;
 mod server;
 mod service_update;
 mod services;
 mod simulate;
-mod stall;
+mod store_access;
 mod swarm;
 mod swarm_ca;
 mod system;
 mod tasks;
+mod timeout_stream;
 mod tokens;
 pub mod validate;
 mod watch;
-mod why;
 
-pub use caller::{Caller, Right};
+pub use caller::{AccessLevel, Caller};
 pub use control::change::cluster::NewRoot;
-pub use counts::Counts;
 pub use proxy::{EngineDial, UnixEngine};
-pub use server::Gate;
-pub use swarm::exec::{ExecAnswer, ExecCall, ExecError, ExecInput, ExecRequest, ExecTunnel};
-pub use swarm::networks::ToldNetwork;
+pub use response_counts::ResponseCounts;
+pub use server::Authenticator;
+pub use swarm::exec::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
+pub use swarm::networks::NetworkView;
 pub use swarm::{
     GossipView, InitOptions, JoinOptions, LocalState, LocalView, LogError, LogLine, LogRequest, ManagerView,
     NotManager, RaftView, Reachability, Swarm, SwarmError, TlsInfo,
 };
 
-use seams::{Seams, Tasks};
+use seams::{Env, Tasks};
 use std::sync::Arc;
 
 /// What an [`Api`] is made of.
@@ -79,7 +79,7 @@ pub struct ApiDeps {
     /// The node's part in the swarm.
     pub swarm: Arc<dyn Swarm>,
     /// The world; only clock and randomness are used.
-    pub seams: Seams,
+    pub env: Env,
     /// The local engine, for what it says of itself.
     pub engine: Arc<dyn engine::Engine>,
     /// The way to the local engine's API, to which everything goes that is not the swarm's; `None` for the embedded
@@ -88,7 +88,7 @@ pub struct ApiDeps {
     /// What the server says of itself.
     pub version: ServerVersion,
     /// Counts what it answers, with every other API of the node.
-    pub counts: Arc<Counts>,
+    pub counts: Arc<ResponseCounts>,
     /// Owns every connection and request.
     pub tasks: Tasks,
 }
@@ -110,17 +110,17 @@ pub struct Api(Arc<Inner>, Arc<str>);
 
 struct Inner {
     deps: ApiDeps,
-    rendered: render::Rendered,
+    json_cache: json_cache::JsonCache,
     long_lists: Arc<tokio::sync::Semaphore>,
-    facts: engine_facts::EngineFactsCache,
+    engine_info: engine_info::EngineInfoCache,
     connections: Arc<tokio::sync::Semaphore>,
     streams: Arc<tokio::sync::Semaphore>,
     computations: Arc<tokio::sync::Semaphore>,
-    checks: Arc<tokio::sync::Semaphore>,
+    network_checks: Arc<tokio::sync::Semaphore>,
     /// Where changes are kept instead of being made, for a plan.
-    draft: Option<Arc<plan::Draft>>,
+    dry_run: Option<Arc<dry_run::ChangeRecorder>>,
     /// What happened in the swarm lately.
-    record: events::Record,
+    event_history: events::EventHistory,
 }
 
 // === impl Api ===
@@ -129,42 +129,42 @@ impl Api {
     /// An API that serves nothing yet: hand it connections with [`Api::serve`], [`Api::serve_gated`] or
     /// [`Api::serve_connection`].
     pub fn new(deps: ApiDeps) -> Api {
-        let record = events::Record::default();
-        deps.tasks.spawn("event record", record.clone().keep(deps.swarm.clone()));
+        let event_history = events::EventHistory::default();
+        deps.tasks.spawn("event record", event_history.clone().run(deps.swarm.clone()));
         let inner = Inner {
             deps,
-            rendered: render::Rendered::default(),
-            long_lists: server::room(tasks::LONG_LISTS_AT_ONCE),
-            facts: engine_facts::EngineFactsCache::default(),
-            connections: server::room(server::CONNECTIONS_MAX),
-            streams: server::room(server::STREAMS_MAX),
-            computations: server::room(plan::COMPUTATIONS_MAX),
-            checks: server::room(check::AT_ONCE_MAX),
-            draft: None,
-            record,
+            json_cache: json_cache::JsonCache::default(),
+            long_lists: server::semaphore(tasks::MAX_CONCURRENT_LONG_LISTS),
+            engine_info: engine_info::EngineInfoCache::default(),
+            connections: server::semaphore(server::CONNECTIONS_MAX),
+            streams: server::semaphore(server::STREAMS_MAX),
+            computations: server::semaphore(dry_run::COMPUTATIONS_MAX),
+            network_checks: server::semaphore(network_check::MAX_CONCURRENT_CHECKS),
+            dry_run: None,
+            event_history,
         };
         Api(Arc::new(inner), Arc::default())
     }
 
     /// The same API, which changes nothing and keeps what it would change.
-    fn drafting(&self, draft: Arc<plan::Draft>) -> Api {
+    fn with_dry_run(&self, dry_run: Arc<dry_run::ChangeRecorder>) -> Api {
         let inner = Inner {
             deps: self.0.deps.clone(),
-            rendered: render::Rendered::default(),
+            json_cache: json_cache::JsonCache::default(),
             long_lists: self.0.long_lists.clone(),
-            facts: engine_facts::EngineFactsCache::default(),
+            engine_info: engine_info::EngineInfoCache::default(),
             connections: self.0.connections.clone(),
             streams: self.0.streams.clone(),
             computations: self.0.computations.clone(),
-            checks: self.0.checks.clone(),
-            draft: Some(draft),
-            record: self.0.record.clone(),
+            network_checks: self.0.network_checks.clone(),
+            dry_run: Some(dry_run),
+            event_history: self.0.event_history.clone(),
         };
         Api(Arc::new(inner), self.1.clone())
     }
 
     /// The same API for what somebody changes.
-    fn in_the_name_of(&self, caller: &Caller) -> Api {
+    fn on_behalf_of(&self, caller: &Caller) -> Api {
         Api(self.0.clone(), caller.name.as_str().into())
     }
 
@@ -173,6 +173,6 @@ impl Api {
     }
 
     fn now(&self) -> model::Timestamp {
-        model::Timestamp::from_unix(self.deps().seams.clock.unix_now())
+        model::Timestamp::from_unix(self.deps().env.clock.unix_now())
     }
 }

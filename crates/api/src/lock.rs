@@ -1,18 +1,18 @@
 //! `/swarm/unlock` and `/swarm/unlockkey`.
 
 use crate::Api;
-use crate::refusal::no_cluster;
+use crate::rejection::no_cluster;
 use crate::reply::{Reply, empty, json};
 use crate::request::Request;
 use crate::swarm::LocalState;
 use docker_api::{Failure, UnlockKey};
-use seal::{Key, KeyForm};
+use seal::{Key, KeyFormat};
 
 /// `GET /swarm/unlockkey`: empty when managers are not locked.
 pub(crate) async fn unlock_key(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let snapshot = api.read(request).await?;
     let key = &snapshot.cluster().ok_or_else(no_cluster)?.security.unlock_key;
-    let text = |k: &model::UnlockKey| Key::from_bytes(k.key).to_text(KeyForm::Unlock);
+    let text = |k: &model::UnlockKey| Key::from_bytes(k.key).to_text(KeyFormat::Unlock);
     Ok(json(&UnlockKey { unlock_key: key.as_ref().map(text).unwrap_or_default().into() }))
 }
 
@@ -25,7 +25,7 @@ pub(crate) async fn unlock(api: &Api, mut request: Request) -> Result<Reply, Fai
         return Err(Failure::not_locked());
     }
     let sent: UnlockKey = request.json().await?;
-    let key = Key::parse(KeyForm::Unlock, &sent.unlock_key.0).map_err(Failure::bad_request)?;
+    let key = Key::parse(KeyFormat::Unlock, &sent.unlock_key.0).map_err(Failure::bad_request)?;
     swarm.unlock(key).await?;
     Ok(empty())
 }

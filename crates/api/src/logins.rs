@@ -1,12 +1,12 @@
 //! `/swarmlite/logins`: who may use the dashboard without a certificate. Only a digest is stored; the text is in the answer to its
 //! creation and nowhere else.
 
-use crate::refusal::no_cluster;
+use crate::rejection::no_cluster;
 use crate::reply::{Reply, json, json_with};
 use crate::request::Request;
-use crate::tokens::{change, issue, ttl};
+use crate::tokens::{change_cluster, issue, ttl};
 use crate::{Api, lookup};
-use control::change::login::{self, New};
+use control::change::login::{self, NewLogin};
 use docker_api::{Failure, GoTime, LoginCreateRequest, LoginCreateResponse, LoginSummary};
 use http::StatusCode;
 use model::{Cluster, Login, Timestamp};
@@ -25,7 +25,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
 }
 
 fn live(cluster: &Cluster, now: Timestamp) -> impl Iterator<Item = (&String, &Login)> {
-    cluster.security.logins.iter().filter(move |(_, login)| !login.is_over(now))
+    cluster.security.logins.iter().filter(move |(_, login)| !login.is_expired(now))
 }
 
 fn summary(id: &str, login: &Login) -> LoginSummary {
@@ -41,30 +41,30 @@ fn summary(id: &str, login: &Login) -> LoginSummary {
 
 /// `POST /swarmlite/logins`
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    let wanted = parsed(request.json().await?)?;
-    let made = issue(api, |cluster, id, now, rand| login::create(cluster, id, &wanted, now, rand)).await;
-    made.map(|(id, login)| json_with(StatusCode::CREATED, &LoginCreateResponse { id, login }))
+    let new = parse_request(request.json().await?)?;
+    let created = issue(api, |cluster, id, now, rand| login::create(cluster, id, &new, now, rand)).await;
+    created.map(|(id, login)| json_with(StatusCode::CREATED, &LoginCreateResponse { id, login }))
 }
 
 /// `DELETE /swarmlite/logins/{id}`
 pub(crate) async fn revoke(api: &Api, named: &str) -> Result<Reply, Failure> {
-    change(api, |cluster, now| {
+    change_cluster(api, |cluster, now| {
         let by_name = live(cluster, now).find(|(_, login)| login.name == named).map(|(id, _)| id);
         let by_id = live(cluster, now).map(|(id, _)| id).filter(|id| id.starts_with(named));
         // A short name may begin the ids of others.
-        let id = by_name.map_or_else(|| lookup::only("login", named, by_id), Ok)?;
+        let id = by_name.map_or_else(|| lookup::unique("login", named, by_id), Ok)?;
         Ok(login::revoke(cluster, id, now))
     })
     .await?;
     Ok(json_with(StatusCode::NO_CONTENT, &()).map(|_| crate::reply::full("")))
 }
 
-fn parsed(sent: LoginCreateRequest) -> Result<New, Failure> {
+fn parse_request(sent: LoginCreateRequest) -> Result<NewLogin, Failure> {
     let name = sent.name.trim();
     if name.is_empty() || name.chars().count() > NAME_CHARS_MAX || name.contains(char::is_control) {
         return Err(Failure::invalid(format_args!(
             "a login needs a name of at most {NAME_CHARS_MAX} letters, by which events say who has changed something"
         )));
     }
-    Ok(New { name: name.to_owned(), is_viewer: sent.viewer, ttl: ttl(sent.ttl, "login")? })
+    Ok(NewLogin { name: name.to_owned(), is_viewer: sent.viewer, ttl: ttl(sent.ttl, "login")? })
 }

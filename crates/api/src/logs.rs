@@ -1,16 +1,16 @@
 //! `/services/{id}/logs` and `/tasks/{id}/logs`: the output of tasks, from whichever nodes run them.
 
+mod collector;
 mod format;
-mod gather;
-mod newest;
+mod tail_buffer;
 
 use crate::reply::{Reply, empty};
 use crate::request::{ApiVersion, Request, unix_ns};
 use crate::{Api, lookup};
 use bytes::Bytes;
+use collector::{LogCollector, LogSource};
 use docker_api::Failure;
-use format::Format;
-use gather::{Gather, Source};
+use format::LogFormat;
 use http::{HeaderValue, header};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -25,7 +25,7 @@ const BACKLOG: usize = 64;
 const MULTIPLEXED_SINCE: ApiVersion = ApiVersion(1, 42);
 
 /// Whose output.
-pub(crate) enum Whose<'a> {
+pub(crate) enum LogTarget<'a> {
     /// All tasks of a service, named by the user.
     Service(&'a str),
     /// One task, named by the user.
@@ -33,7 +33,7 @@ pub(crate) enum Whose<'a> {
 }
 
 /// `GET /services/{id}/logs`, `GET /tasks/{id}/logs`
-pub(crate) async fn logs(api: &Api, request: &Request, whose: Whose<'_>) -> Result<Reply, Failure> {
+pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>) -> Result<Reply, Failure> {
     let query = &request.query;
     let options = engine::LogOptions {
         stdout: query.is_on("stdout"),
@@ -50,11 +50,11 @@ pub(crate) async fn logs(api: &Api, request: &Request, whose: Whose<'_>) -> Resu
     // From before the snapshot: no task that comes between the two is missed.
     let changes = store.changes();
     let snapshot = api.read(request).await?;
-    let (source, tty) = find(&snapshot, whose)?;
-    let format = Format { tty, timestamps: query.is_on("timestamps"), details: query.is_on("details") };
+    let (source, tty) = find(&snapshot, log_target)?;
+    let format = LogFormat { tty, timestamps: query.is_on("timestamps"), details: query.is_on("details") };
     let (out, body) = mpsc::channel::<Bytes>(BACKLOG);
-    let gather = Gather::new(api.clone(), source, options, format, out);
-    api.deps().tasks.spawn("log request", gather.run(store, snapshot, changes));
+    let collector = LogCollector::new(api.clone(), source, options, format, out);
+    api.deps().tasks.spawn("log request", collector.run(store, snapshot, changes));
     let mut reply = empty();
     let multiplexed = !tty && request.path.version.is_none_or(|v| v >= MULTIPLEXED_SINCE);
     let content_type =
@@ -65,15 +65,15 @@ pub(crate) async fn logs(api: &Api, request: &Request, whose: Whose<'_>) -> Resu
     Ok(reply)
 }
 
-fn find(snapshot: &Snapshot, whose: Whose<'_>) -> Result<(Source, bool), Failure> {
-    match whose {
-        Whose::Service(what) => {
-            let service = lookup::service(snapshot, what)?;
-            Ok((Source::Service(service.id.clone()), tty(&service.spec.task)?))
+fn find(snapshot: &Snapshot, log_target: LogTarget<'_>) -> Result<(LogSource, bool), Failure> {
+    match log_target {
+        LogTarget::Service(target) => {
+            let service = lookup::service(snapshot, target)?;
+            Ok((LogSource::Service(service.id.clone()), tty(&service.spec.task)?))
         }
-        Whose::Task(what) => {
-            let task = lookup::task(snapshot, what)?;
-            Ok((Source::Task(task.id.clone()), tty(&task.spec)?))
+        LogTarget::Task(target) => {
+            let task = lookup::task(snapshot, target)?;
+            Ok((LogSource::Task(task.id.clone()), tty(&task.spec)?))
         }
     }
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn since_and_tail_are_read_or_refused() {
+    fn parses_and_validates_since_and_tail() {
         let since = |text: &str| unix_ns("since", text);
         assert_eq!((since(""), since("0")), (Ok(None), Ok(None)));
         assert_eq!(since("12"), Ok(Some(12_000_000_000)));

@@ -4,19 +4,19 @@ pub(crate) mod endpoints;
 mod members;
 mod status;
 
-use crate::attachable::SWARM_NETWORK;
-use crate::proxy::{changed_json, changed_list, engine_knows};
-use crate::refusal::name_taken;
+use crate::attachable::SWARM_NETWORK_LABEL;
+use crate::proxy::{engine_knows, rewrite_json, rewrite_list};
+use crate::rejection::name_taken;
 use crate::reply::{Reply, empty, json, json_with};
 use crate::request::{ApiVersion, Request, unix_ns, with_query};
-use crate::swarm::networks::ToldNetwork;
+use crate::swarm::networks::NetworkView;
 use crate::{Api, attachable, convert, lookup};
 use control::change::network;
 use docker_api::{
-    Failure, Filters, NetworkCreate, NetworkCreateResponse, NetworkKind, NetworkPruneResponse, moment_in_utc,
+    Failure, Filters, NetworkCreate, NetworkCreateResponse, NetworkKind, NetworkPruneResponse, parse_time_arg_utc,
 };
 use http::StatusCode;
-use members::Members;
+use members::NetworkMembers;
 use model::{Network, NetworkId, Timestamp};
 use seams::RandExt as _;
 use serde_json::Value;
@@ -37,30 +37,30 @@ pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failu
     let filters = request.query.filters()?;
     check_filters(&filters)?;
     let shown = |n: docker_api::Network| serde_json::to_value(n).expect("plain data");
-    let ours: Vec<Value> = match api.store().ok() {
+    let swarm_networks: Vec<Value> = match api.store().ok() {
         Some(store) => {
             // The engine's are there without a leader, too, and so are those that containers can still be started on.
-            let state = api.read_soon(&request).await.unwrap_or_else(|_| store.local());
+            let state = api.read_fail_fast(&request).await.unwrap_or_else(|_| store.local());
             let found = state.networks().filter(|n| matches(n, is_dangling(&state, n), &filters));
             found.map(|n| shown(convert::network(n))).collect()
         }
         // A worker knows those that it uses.
         None => {
-            let here = api.deps().swarm.local().node_id;
-            let told = api.deps().swarm.networks();
-            let found = told.iter().filter(|t| matches(&t.network, false, &filters));
-            let peers = |t: &ToldNetwork| Members::of_told(t).peers(here.as_ref());
+            let local_node = api.deps().swarm.local().node_id;
+            let views = api.deps().swarm.networks();
+            let found = views.iter().filter(|t| matches(&t.network, false, &filters));
+            let peers = |t: &NetworkView| NetworkMembers::from_view(t).peers(local_node.as_ref());
             found.map(|t| shown(docker_api::Network { peers: peers(t), ..convert::network(&t.network) })).collect()
         }
     };
-    let of_engine = api.proxy(&mut request).await;
-    if !engine_knows(&of_engine) && (api.store().is_ok() || !ours.is_empty()) {
+    let from_engine = api.proxy(&mut request).await;
+    if !engine_knows(&from_engine) && (api.store().is_ok() || !swarm_networks.is_empty()) {
         // Without an engine that has an API there are still the swarm's, if the filters leave any.
-        return Ok(json(&ours));
+        return Ok(json(&swarm_networks));
     }
-    changed_list(of_engine?, |list| {
-        list.retain(|n| n["Labels"].get(SWARM_NETWORK).is_none());
-        list.splice(0..0, ours);
+    rewrite_list(from_engine?, |list| {
+        list.retain(|n| n["Labels"].get(SWARM_NETWORK_LABEL).is_none());
+        list.splice(0..0, swarm_networks);
     })
     .await
 }
@@ -87,61 +87,64 @@ fn matches(network: &Network, is_dangling: bool, filters: &Filters) -> bool {
     filters.any("driver", |d| d == "overlay")
         && filters.any("scope", |s| s == "swarm")
         && filters.any("type", |t| t == "custom")
-        && filters.any("id", |i| is_like(network.id.as_str(), i))
-        && filters.any("name", |n| is_like(network.spec.name.as_str(), n))
+        && filters.any("id", |i| matches_pattern(network.id.as_str(), i))
+        && filters.any("name", |n| matches_pattern(network.spec.name.as_str(), n))
         && filters.any("dangling", |d| matches!(d, "1" | "true") == is_dangling)
         && filters.labels("label", &network.spec.labels)
 }
 
 /// Docker takes what is asked for as a regular expression. Of these, people use `^` and `$`: names have nothing else in them.
-fn is_like(text: &str, asked: &str) -> bool {
-    match (asked.strip_prefix('^'), asked.strip_suffix('$')) {
+fn matches_pattern(text: &str, pattern: &str) -> bool {
+    match (pattern.strip_prefix('^'), pattern.strip_suffix('$')) {
         (Some(rest), Some(_)) => text == rest.strip_suffix('$').unwrap_or(rest),
         (Some(start), None) => text.starts_with(start),
         (None, Some(end)) => text.ends_with(end),
-        (None, None) => text.contains(asked),
+        (None, None) => text.contains(pattern),
     }
 }
 
 /// `GET /networks/{id}`
-pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
+pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
     let scope = request.query.get("scope").to_owned();
     let verbose = request.query.is_on("verbose");
     let has_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
-    if scope != "swarm" && api.is_engines(what).await {
+    if scope != "swarm" && api.is_local_network(target).await {
         return api.proxy(&mut request).await;
     }
-    let of_swarm = if let Ok(store) = api.store() {
-        let (state, no_leader) = match api.read_soon(&request).await {
+    let from_swarm = if let Ok(store) = api.store() {
+        let (state, no_leader) = match api.read_fail_fast(&request).await {
             Ok(state) => (state, None),
             Err(no_leader) => (store.local(), Some(no_leader)),
         };
         let with_status = |shown, found: &Network| docker_api::Network {
-            status: has_status.then(|| status::of_network(&state, found)),
+            status: has_status.then(|| status::network_status(&state, found)),
             ..shown
         };
-        match lookup::network(&state, what) {
+        match lookup::network(&state, target) {
             // Clients ask so before they name it in a service: what there is in the swarm is enough for them.
             Ok(found) if scope == "swarm" && !verbose => Ok(with_status(convert::network(found), found)),
-            Ok(found) => Ok(with_status(api.described(found, Members::of_state(&state, found), verbose).await, found)),
-            Err(failure) if scope == "swarm" => convert::predefined(what).ok_or(no_leader.unwrap_or(failure)),
+            Ok(found) => Ok(with_status(
+                api.describe_network(found, NetworkMembers::from_state(&state, found), verbose).await,
+                found,
+            )),
+            Err(failure) if scope == "swarm" => convert::predefined(target).ok_or(no_leader.unwrap_or(failure)),
             Err(failure) => Err(failure),
         }
     } else {
-        let told = api.deps().swarm.networks();
-        match lookup::told_network(&told, what) {
-            Some(told) => Ok(api.described(&told.network, Members::of_told(told), verbose).await),
-            None => Err(Failure::not_found("network", what)),
+        let view = api.deps().swarm.networks();
+        match lookup::network_view(&view, target) {
+            Some(view) => Ok(api.describe_network(&view.network, NetworkMembers::from_view(view), verbose).await),
+            None => Err(Failure::not_found("network", target)),
         }
     };
     // As in Docker, another scope hides a swarm network's name but not its id.
-    let is_in_scope = |n: &docker_api::Network| matches!(scope.as_str(), "" | "swarm") || n.id.starts_with(what);
-    match of_swarm.and_then(|n| if is_in_scope(&n) { Ok(n) } else { Err(Failure::not_found("network", what)) }) {
+    let is_in_scope = |n: &docker_api::Network| matches!(scope.as_str(), "" | "swarm") || n.id.starts_with(target);
+    match from_swarm.and_then(|n| if is_in_scope(&n) { Ok(n) } else { Err(Failure::not_found("network", target)) }) {
         Ok(found) => Ok(json(&found)),
-        Err(failure) if scope == "swarm" || api.is_only_part(what).await => Err(failure),
+        Err(failure) if scope == "swarm" || api.is_backing_network_only(target).await => Err(failure),
         Err(failure) => {
-            let said = api.proxy(&mut request).await;
-            if engine_knows(&said) { said } else { Err(failure) }
+            let response = api.proxy(&mut request).await;
+            if engine_knows(&response) { response } else { Err(failure) }
         }
     }
 }
@@ -149,9 +152,9 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, what: &str) -> Resu
 /// `POST /networks/create`
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let sent: NetworkKind = endpoints::peek(&mut request).await?;
-    let is_of_swarm = sent.driver == "overlay" || sent.scope == "swarm" || sent.ingress;
+    let is_swarm_scoped = sent.driver == "overlay" || sent.scope == "swarm" || sent.ingress;
     // A configuration for others is an engine's own, whatever driver it names.
-    if !is_of_swarm || sent.config_only {
+    if !is_swarm_scoped || sent.config_only {
         if let Some(taken) = api.known_networks().iter().find(|n| sent.name == n.spec.name.as_str()) {
             return Err(name_taken(Kind::Network, taken.spec.name.as_str()));
         }
@@ -159,14 +162,14 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     }
     let sent: NetworkCreate = request.json().await?;
     let spec = convert::network_spec(sent)?;
-    let of_engine = api.deps().engine.networks().await.unwrap_or_default();
-    if of_engine.iter().any(|n| n.name == spec.name.as_str() && !n.labels.contains_key(SWARM_NETWORK)) {
+    let from_engine = api.deps().engine.networks().await.unwrap_or_default();
+    if from_engine.iter().any(|n| n.name == spec.name.as_str() && !n.labels.contains_key(SWARM_NETWORK_LABEL)) {
         return Err(name_taken(Kind::Network, spec.name.as_str()));
     }
-    let id: NetworkId = api.deps().seams.rand.id25().parse().expect("id25 makes ids");
+    let id: NetworkId = api.deps().env.rand.id25().parse().expect("id25 makes ids");
     api.change(|state, now| Ok(network::create(state, id.clone(), spec.clone(), now)?)).await?;
     if spec.attachable {
-        api.until_here(&id).await;
+        api.wait_for_backing_network(&id).await;
     }
     Ok(json_with(
         StatusCode::CREATED,
@@ -175,20 +178,20 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
 }
 
 /// `DELETE /networks/{id}`
-pub(crate) async fn remove(api: &Api, mut request: Request, what: &str) -> Result<Reply, Failure> {
-    if api.is_engines(what).await {
+pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
+    if api.is_local_network(target).await {
         return api.proxy(&mut request).await;
     }
-    let is_known = attachable::find(&api.known_networks(), what).is_some();
+    let is_known = attachable::find(&api.known_networks(), target).is_some();
     // It may have been made a moment ago, through another manager.
-    if is_known || api.current_soon().await.is_ok_and(|state| lookup::network(&state, what).is_ok()) {
-        api.change(|state, now| Ok(network::remove(state, lookup::network(state, what)?, now)?)).await?;
+    if is_known || api.current_fail_fast().await.is_ok_and(|state| lookup::network(&state, target).is_ok()) {
+        api.change(|state, now| Ok(network::remove(state, lookup::network(state, target)?, now)?)).await?;
         let mut reply = empty();
         *reply.status_mut() = StatusCode::NO_CONTENT;
         return Ok(reply);
     }
-    if api.is_only_part(what).await {
-        return Err(Failure::not_found("network", what));
+    if api.is_backing_network_only(target).await {
+        return Err(Failure::not_found("network", target));
     }
     api.proxy(&mut request).await
 }
@@ -201,36 +204,36 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
     let until = until(&filters, api.now())?;
     let mut removed = BTreeSet::new();
     // Without a leader none of the swarm's can go.
-    if let Ok(state) = api.read_soon(&request).await {
+    if let Ok(state) = api.read_fail_fast(&request).await {
         let is_kept = |n: &Network| {
             until.is_some_and(|until| n.meta.created_at > until)
                 || (filters.has("label!") && filters.labels("label!", &n.spec.labels))
         };
-        let wanted = |n: &&Arc<Network>| !n.spec.ingress && filters.labels("label", &n.spec.labels) && !is_kept(n);
-        for found in state.networks().filter(wanted) {
+        let is_prunable = |n: &&Arc<Network>| !n.spec.ingress && filters.labels("label", &n.spec.labels) && !is_kept(n);
+        for found in state.networks().filter(is_prunable) {
             let remove = |state: &Snapshot, now| match state.network(&found.id) {
                 Some(network) => Ok(network::remove(state, network, now)?),
                 None => Ok(Transaction::new(now)),
             };
             match api.change(remove).await {
                 Ok(()) => _ = removed.insert(found.spec.name.to_string()),
-                Err(why) => tracing::debug!(network = %found.spec.name, "it is not removed: {}", why.message),
+                Err(error) => tracing::debug!(network = %found.spec.name, "it is not removed: {}", error.message),
             }
         }
     }
     // The engine's parts of the swarm's networks stay for whoever starts a container there.
     if !filters.has("label!") {
-        filters.add("label!", SWARM_NETWORK);
+        filters.add("label!", SWARM_NETWORK_LABEL);
     }
     // The engine's answer is changed, for which it must not come in lines.
     request.uri = with_query(&request.uri, &["stream"], &[("filters", filters.to_json().as_str())])?;
-    let of_engine = api.proxy(&mut request).await;
-    if !engine_knows(&of_engine) {
+    let from_engine = api.proxy(&mut request).await;
+    if !engine_knows(&from_engine) {
         return Ok(json(&NetworkPruneResponse { networks_deleted: Some(removed.into_iter().collect()) }));
     }
-    changed_json(of_engine?, |said: &mut NetworkPruneResponse| {
-        removed.extend(said.networks_deleted.take().unwrap_or_default());
-        said.networks_deleted = (!removed.is_empty()).then(|| removed.into_iter().collect());
+    rewrite_json(from_engine?, |response: &mut NetworkPruneResponse| {
+        removed.extend(response.networks_deleted.take().unwrap_or_default());
+        response.networks_deleted = (!removed.is_empty()).then(|| removed.into_iter().collect());
     })
     .await
 }
@@ -242,7 +245,7 @@ fn until(filters: &Filters, now: Timestamp) -> Result<Option<Timestamp>, Failure
     if values.next().is_some() {
         return Err(Failure::bad_request("more than one until filter specified"));
     }
-    let seconds = moment_in_utc(text, Duration::from_nanos(now.0)).ok_or_else(|| {
+    let seconds = parse_time_arg_utc(text, Duration::from_nanos(now.0)).ok_or_else(|| {
         Failure::bad_request(format_args!(
             "invalid filter 'until={text:.64}': use a duration such as 24h, a date such as 2026-01-02T15:04:05Z, or a Unix time"
         ))

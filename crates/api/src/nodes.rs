@@ -3,8 +3,8 @@
 use crate::reply::{Reply, empty, json};
 use crate::request::Request;
 use crate::{Api, convert, lookup};
-use control::Group;
-use control::change::node::{self, Update};
+use control::RaftGroup;
+use control::change::node::{self, NodeUpdate};
 use docker_api::{Failure, Filters};
 use model::Node;
 
@@ -12,8 +12,8 @@ use model::Node;
 pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let filters = request.query.filters()?;
     filters.allow_only(&["name", "id", "label", "node.label", "role", "membership"])?;
-    for (filter, words) in [("role", ["worker", "manager"]), ("membership", ["accepted", "pending"])] {
-        if let Some(bad) = filters.values(filter).find(|v| !words.contains(&v.to_ascii_lowercase().as_str())) {
+    for (filter, allowed) in [("role", ["worker", "manager"]), ("membership", ["accepted", "pending"])] {
+        if let Some(bad) = filters.values(filter).find(|v| !allowed.contains(&v.to_ascii_lowercase().as_str())) {
             return Err(Failure::bad_request(format_args!("invalid {filter} filter: '{bad}'")));
         }
     }
@@ -48,8 +48,8 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let spec = convert::node_spec(sent)?;
     api.change(|state, now| {
         let node = lookup::node(state, id)?;
-        let wanted = Update { version, spec: spec.clone() };
-        Ok(node::update(state, node, wanted, group_of(api, node).as_ref(), now)?)
+        let update = NodeUpdate { version, spec: spec.clone() };
+        Ok(node::update(state, node, update, group_of(api, node).as_ref(), now)?)
     })
     .await?;
     Ok(empty())
@@ -67,7 +67,7 @@ pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Rep
 }
 
 /// The Raft group, if the node is in it.
-fn group_of(api: &Api, node: &Node) -> Option<Group> {
+fn group_of(api: &Api, node: &Node) -> Option<RaftGroup> {
     let raft = api.deps().swarm.raft().filter(|raft| raft.managers.contains_key(&node.id));
     raft.map(|raft| raft.group())
 }

@@ -2,7 +2,7 @@
 //! included.
 
 use crate::Api;
-use crate::reply::{Body, Reply, full, kept_open};
+use crate::reply::{Body, Reply, full, with_permit};
 use crate::request::{ApiVersion, Request};
 use async_trait::async_trait;
 use docker_api::Failure;
@@ -70,28 +70,28 @@ impl Api {
         *sent.extensions_mut() = std::mem::take(&mut request.extensions);
         let client_side = (request.may_upgrade && is_upgrade(sent.headers())).then(|| hyper::upgrade::on(&mut sent));
         *sent.uri_mut() = self.engine_uri(request).await?;
-        clean_headers(sent.headers_mut(), client_side.is_some());
+        remove_hop_by_hop_headers(sent.headers_mut(), client_side.is_some());
         let mut response = self.send_to_engine(sent).await?;
-        let place = request.place.take();
+        let permit = request.stream_permit.take();
         if response.status() == StatusCode::SWITCHING_PROTOCOLS
             && let Some(client_side) = client_side
         {
             let engine_side = hyper::upgrade::on(&mut response);
             self.deps().tasks.spawn("engine upgrade", async move {
                 splice(client_side, engine_side).await;
-                drop(place);
+                drop(permit);
             });
             return Ok(response.map(|_| full("")));
         }
-        clean_headers(response.headers_mut(), false);
-        Ok(kept_open(response.map(|b| b.map_err(io::Error::other).boxed()), place))
+        remove_hop_by_hop_headers(response.headers_mut(), false);
+        Ok(with_permit(response.map(|b| b.map_err(io::Error::other).boxed()), permit))
     }
 
     /// The path with a version that the engine speaks: the client's if it does, else the nearest.
     async fn engine_uri(&self, request: &Request) -> Result<Uri, Failure> {
         let query = request.uri.query().map(|q| format!("?{q}")).unwrap_or_default();
         let version = match request.path.version {
-            Some(wanted) => Some(self.nearest_engine_version(wanted).await),
+            Some(requested) => Some(self.nearest_engine_version(requested).await),
             None => None,
         };
         let prefix = version.map(|v| format!("/v{v}")).unwrap_or_default();
@@ -99,9 +99,9 @@ impl Api {
         uri.parse().map_err(|_| Failure::bad_request("the path is not a valid URI"))
     }
 
-    pub(crate) async fn nearest_engine_version(&self, wanted: ApiVersion) -> ApiVersion {
-        let facts = self.engine_facts_now().await;
-        facts.filter(|f| f.min <= f.max).map_or(wanted, |f| wanted.clamp(f.min, f.max))
+    pub(crate) async fn nearest_engine_version(&self, requested: ApiVersion) -> ApiVersion {
+        let info = self.fresh_engine_info().await;
+        info.filter(|f| f.min <= f.max).map_or(requested, |f| requested.clamp(f.min, f.max))
     }
 
     /// Sends a request over a connection of its own.
@@ -142,7 +142,7 @@ impl Api {
         };
         let mut request = http::Request::get(path).body(full("")).map_err(|e| bad(e.to_string()))?;
         request.headers_mut().extend(headers.clone());
-        let whole = async {
+        let fetch = async {
             let response = self.send_to_engine(request).await?;
             let status = response.status();
             let body = Limited::new(response.into_body(), JSON_BYTES_MAX).collect().await;
@@ -152,25 +152,25 @@ impl Api {
             }
             serde_json::from_slice(&bytes).map_err(|e| bad(e.to_string()))
         };
-        tokio::time::timeout(JSON_TIMEOUT, whole).await.unwrap_or_else(|_| Err(bad("it did not come in time".into())))
+        tokio::time::timeout(JSON_TIMEOUT, fetch).await.unwrap_or_else(|_| Err(bad("it did not come in time".into())))
     }
 }
 
 /// Whether the engine knows what it was asked for. One that cannot be asked (or is not there) knows nothing.
-pub(crate) fn engine_knows(said: &Result<Reply, Failure>) -> bool {
-    match said {
+pub(crate) fn engine_knows(result: &Result<Reply, Failure>) -> bool {
+    match result {
         Ok(reply) => reply.status() != StatusCode::NOT_FOUND,
         Err(failure) => !matches!(failure.status, 501 | 503),
     }
 }
 
 /// The engine's list with our changes. What is no list, but an error, stays as it is.
-pub(crate) async fn changed_list(reply: Reply, change: impl FnOnce(&mut Vec<Value>) + Send) -> Result<Reply, Failure> {
-    changed_json(reply, change).await
+pub(crate) async fn rewrite_list(reply: Reply, change: impl FnOnce(&mut Vec<Value>) + Send) -> Result<Reply, Failure> {
+    rewrite_json(reply, change).await
 }
 
 /// The engine's answer with our changes. An error stays as it is.
-pub(crate) async fn changed_json<T: DeserializeOwned + Serialize + Send>(
+pub(crate) async fn rewrite_json<T: DeserializeOwned + Serialize + Send>(
     reply: Reply,
     change: impl FnOnce(&mut T) + Send,
 ) -> Result<Reply, Failure> {
@@ -181,10 +181,10 @@ pub(crate) async fn changed_json<T: DeserializeOwned + Serialize + Send>(
     let unreadable =
         |e: &dyn std::fmt::Display| Failure::new(502, format_args!("the container engine's answer is of no use: {e}"));
     let bytes = Limited::new(body, LIST_BYTES_MAX).collect().await.map_err(|e| unreadable(&e))?.to_bytes();
-    let mut answer: T = serde_json::from_slice(&bytes).map_err(|e| unreadable(&e))?;
-    change(&mut answer);
+    let mut value: T = serde_json::from_slice(&bytes).map_err(|e| unreadable(&e))?;
+    change(&mut value);
     head.headers.remove(header::CONTENT_LENGTH);
-    let text = serde_json::to_string(&answer).map_err(|e| unreadable(&e))?;
+    let text = serde_json::to_string(&value).map_err(|e| unreadable(&e))?;
     Ok(Reply::from_parts(head, full(text + "\n")))
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
 }
 
 /// Takes out what concerns one connection only (RFC 9110 §7.6.1). hyper frames the body itself.
-fn clean_headers(headers: &mut HeaderMap, keep_upgrade: bool) {
+fn remove_hop_by_hop_headers(headers: &mut HeaderMap, keep_upgrade: bool) {
     for name in
         ["keep-alive", "proxy-connection", "proxy-authorization", "te", "trailer", "transfer-encoding", "expect"]
     {

@@ -1,6 +1,6 @@
 //! `POST /swarmlite/rebalance`: asks for services to be spread anew. The control loops move their tasks, one at a time.
 
-use crate::refusal::Refused;
+use crate::rejection::ChangeError;
 use crate::reply::{Reply, json};
 use crate::request::Request;
 use crate::{Api, lookup};
@@ -14,25 +14,25 @@ use store::Snapshot;
 /// `POST /swarmlite/rebalance`. The answer names the services that it concerns.
 pub(crate) async fn rebalance(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let sent: RebalanceRequest = request.json().await?;
-    let mut concerned = Vec::new();
+    let mut affected = Vec::new();
     api.change(|state, now| {
-        let services = wanted(state, &sent.services)?;
-        concerned = services.iter().map(|s| s.spec.name.to_string()).collect();
+        let services = select_services(state, &sent.services)?;
+        affected = services.iter().map(|s| s.spec.name.to_string()).collect();
         Ok(change::service::rebalance(services, now))
     })
     .await?;
-    Ok(json(&RebalanceRequest { services: concerned }))
+    Ok(json(&RebalanceRequest { services: affected }))
 }
 
 /// The services that were named, or all that can be spread anew.
-fn wanted<'a>(state: &'a Snapshot, names: &[String]) -> Result<Vec<&'a Arc<Service>>, Refused> {
+fn select_services<'a>(state: &'a Snapshot, names: &[String]) -> Result<Vec<&'a Arc<Service>>, ChangeError> {
     if names.is_empty() {
-        return Ok(state.services().filter(|s| change::service::check_spread(s).is_ok()).collect());
+        return Ok(state.services().filter(|s| change::service::check_rebalance(s).is_ok()).collect());
     }
     let mut services = BTreeMap::new();
-    for what in names {
-        let service = lookup::service(state, what)?;
-        change::service::check_spread(service)?;
+    for target in names {
+        let service = lookup::service(state, target)?;
+        change::service::check_rebalance(service)?;
         services.insert(service.id.clone(), service);
     }
     Ok(services.into_values().collect())

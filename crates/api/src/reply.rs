@@ -58,7 +58,7 @@ pub(crate) fn lines(lines: mpsc::Receiver<Bytes>) -> Reply {
 }
 
 /// 301 to another URL.
-pub(crate) fn moved(url: &str) -> Reply {
+pub(crate) fn redirect(url: &str) -> Reply {
     let mut reply = empty();
     *reply.status_mut() = StatusCode::MOVED_PERMANENTLY;
     if let Ok(url) = HeaderValue::from_str(url) {
@@ -68,25 +68,25 @@ pub(crate) fn moved(url: &str) -> Reply {
 }
 
 /// A body that holds something until it has ended, or its reader is gone.
-struct Holding<T> {
+struct GuardedBody<T> {
     body: Body,
-    _held: T,
+    _guard: T,
 }
 
 /// The reply, whose body holds `held` for as long as it lasts.
-pub(crate) fn holding<T: Send + Sync + Unpin + 'static>(reply: Reply, held: T) -> Reply {
-    reply.map(|body| Holding { body, _held: held }.boxed())
+pub(crate) fn with_guard<T: Send + Sync + Unpin + 'static>(reply: Reply, guard: T) -> Reply {
+    reply.map(|body| GuardedBody { body, _guard: guard }.boxed())
 }
 
 /// The reply, whose body holds `place` among the streams for as long as it lasts.
-pub(crate) fn kept_open(reply: Reply, place: Option<OwnedSemaphorePermit>) -> Reply {
-    match place {
+pub(crate) fn with_permit(reply: Reply, permit: Option<OwnedSemaphorePermit>) -> Reply {
+    match permit {
         None => reply,
-        Some(place) => holding(reply, place),
+        Some(permit) => with_guard(reply, permit),
     }
 }
 
-impl<T: Unpin> http_body::Body for Holding<T> {
+impl<T: Unpin> http_body::Body for GuardedBody<T> {
     type Data = Bytes;
     type Error = BodyError;
 

@@ -23,7 +23,7 @@ pub(crate) const API_MAX: ApiVersion = ApiVersion(1, 56);
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What is encoded in a path that we write: all but what Go leaves as it is.
-const IN_PATHS: &AsciiSet = &NON_ALPHANUMERIC
+const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -76,7 +76,7 @@ pub(crate) struct Request {
     /// Whether the connection may become a tunnel to the engine.
     pub(crate) may_upgrade: bool,
     /// Its place among the streams, when its answer may go on for as long as the client likes.
-    pub(crate) place: Option<OwnedSemaphorePermit>,
+    pub(crate) stream_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Query parameters.
@@ -95,7 +95,7 @@ impl ApiVersion {
 
     /// Reads what a client has in its paths as Docker compares it: what is missing or no number is 0. With it, whether a version
     /// within this one was meant (`1.41.2`).
-    fn of_client(text: &str) -> (ApiVersion, bool) {
+    fn parse_lenient(text: &str) -> (ApiVersion, bool) {
         // Digits that are no number are too many.
         let number = |s: &str| if s.is_empty() { 0 } else { s.parse().unwrap_or(u32::MAX) };
         let mut numbers = text.split('.').map(number);
@@ -118,7 +118,7 @@ impl Path {
         let (version, rest) = match split_version(path) {
             None => (None, path),
             Some((text, rest)) => {
-                let (version, more) = ApiVersion::of_client(text);
+                let (version, more) = ApiVersion::parse_lenient(text);
                 if version < API_MIN {
                     return Err(Failure::client_too_old(text, &API_MIN.to_string()));
                 }
@@ -141,8 +141,8 @@ impl Path {
 fn split_version(path: &str) -> Option<(&str, &str)> {
     let rest = path.strip_prefix("/v")?;
     let (version, _) = rest.split_once('/')?;
-    let looks_like_one = !version.is_empty() && version.bytes().all(|b| b.is_ascii_digit() || b == b'.');
-    looks_like_one.then(|| (version, &rest[version.len()..]))
+    let is_version = !version.is_empty() && version.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+    is_version.then(|| (version, &rest[version.len()..]))
 }
 
 /// The URL that is meant by one with empty segments, `.` or `..` in its path: Go's router sends clients there. `None` when there is
@@ -157,21 +157,22 @@ pub(crate) fn clean_url(url: &Uri) -> Option<String> {
             segment => clean.push(segment),
         }
     }
-    let mut whole = b"/".to_vec();
-    whole.extend(clean.join(&b'/'));
+    let mut cleaned = b"/".to_vec();
+    cleaned.extend(clean.join(&b'/'));
     if path.ends_with(b"/") && !clean.is_empty() {
-        whole.push(b'/');
+        cleaned.push(b'/');
     }
-    let encoded = || percent_encoding::percent_encode(&whole, IN_PATHS).to_string();
+    let encoded = || percent_encoding::percent_encode(&cleaned, PATH_ENCODE_SET).to_string();
     let query = url.query().map(|q| format!("?{q}")).unwrap_or_default();
     // Who asks for a proxy names no path.
-    (whole != path && !path.is_empty()).then(|| encoded() + &query)
+    (cleaned != path && !path.is_empty()).then(|| encoded() + &query)
 }
 
 /// A URL with these parameters in place of those of the same names, and without some others.
 pub(crate) fn with_query(url: &Uri, without: &[&str], with: &[(&str, &str)]) -> Result<Uri, Failure> {
-    let goes = |name: &str| without.contains(&name) || with.iter().any(|(new, _)| *new == name);
-    let others = form_urlencoded::parse(url.query().unwrap_or_default().as_bytes()).filter(|(name, _)| !goes(name));
+    let is_replaced = |name: &str| without.contains(&name) || with.iter().any(|(new, _)| *new == name);
+    let others =
+        form_urlencoded::parse(url.query().unwrap_or_default().as_bytes()).filter(|(name, _)| !is_replaced(name));
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(others).extend_pairs(with).finish();
     let url = format!("{}?{query}", url.path());
     url.parse().map_err(|_| Failure::bad_request("the path is not a valid URI"))
@@ -303,7 +304,7 @@ pub(crate) fn check_body_size(json: &[u8]) -> Result<(), Failure> {
     if json.len() > limits::API_BODY_BYTES_MAX {
         return Err(too_large());
     }
-    if values_in(json) > limits::API_BODY_VALUES_MAX {
+    if count_values(json) > limits::API_BODY_VALUES_MAX {
         let max = limits::API_BODY_VALUES_MAX;
         let text = format!(
             "the request body holds too many values: at most {max} elements of arrays and members of objects are accepted"
@@ -319,7 +320,7 @@ fn too_large() -> Failure {
 }
 
 /// About how many values a JSON text holds: commas and opening brackets outside of strings. Costs nothing beside parsing it.
-fn values_in(json: &[u8]) -> usize {
+fn count_values(json: &[u8]) -> usize {
     let (mut values, mut in_string, mut escaped) = (0, false, false);
     for byte in json {
         match byte {
@@ -353,10 +354,10 @@ pub(crate) fn parse_json<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<
 // === what answers one ===
 
 /// A function that looks at a request.
-pub(crate) type ReadFn = for<'a> fn(&'a Api, &'a Request, &'a str) -> Answer<'a>;
+pub(crate) type ReadFn = for<'a> fn(&'a Api, &'a Request, &'a str) -> HandlerFuture<'a>;
 /// A function that has a request to itself, with its body.
-pub(crate) type WriteFn = for<'a> fn(&'a Api, Request, &'a str) -> Answer<'a>;
-type Answer<'a> = BoxFuture<'a, Result<Reply, Failure>>;
+pub(crate) type WriteFn = for<'a> fn(&'a Api, Request, &'a str) -> HandlerFuture<'a>;
+type HandlerFuture<'a> = BoxFuture<'a, Result<Reply, Failure>>;
 
 #[cfg(test)]
 mod tests {
@@ -364,7 +365,7 @@ mod tests {
 
     // Promise: api-versions
     #[test]
-    fn versions_in_the_path() {
+    fn path_version_is_parsed_and_range_checked() {
         let ok = |p: &str| Path::parse(p).map(|p| (p.version.map(|v| v.to_string()), p.rest));
         assert_eq!(ok("/v1.24/services"), Ok((Some("1.24".into()), "/services".into())));
         assert_eq!(ok("/v1.56/_ping"), Ok((Some("1.56".into()), "/_ping".into())));
@@ -396,7 +397,7 @@ mod tests {
 
     // Promise: api-go
     #[test]
-    fn paths_are_cleaned_as_gos_router_does() {
+    fn paths_are_cleaned_like_go_router() {
         let clean = |url: &str| clean_url(&url.parse().expect("a URL"));
         for (url, cleaned) in [
             ("/containers//web/json?x=1", Some("/containers/web/json?x=1")),
@@ -422,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_and_versions_are_dockers() {
+    fn flags_and_versions_parse_like_docker() {
         let q = Query::parse(Some("a=1&b=false&c=&d=no&e=x&version=12&e=y"));
         assert_eq!(["a", "b", "c", "d", "e", "f"].map(|n| q.is_on(n)), [true, false, false, false, true, false]);
         assert_eq!(
@@ -440,7 +441,7 @@ mod tests {
 
     // Promise: limit-body
     #[test]
-    fn values_are_counted_where_they_are() {
+    fn value_count_ignores_string_contents() {
         for (json, values) in [
             ("{}", 1),
             (r#"{"a,b[{":"\\\",[{"}"#, 1),
@@ -448,12 +449,12 @@ mod tests {
             (r#"[[[["#, 4),
             (r#"",,,,"#, 0),
         ] {
-            assert_eq!(values_in(json.as_bytes()), values, "{json}");
+            assert_eq!(count_values(json.as_bytes()), values, "{json}");
         }
     }
 
     #[test]
-    fn json_errors_are_dockers() {
+    fn json_errors_match_docker() {
         type Map = BTreeMap<String, u32>;
         assert_eq!(parse_json::<Map>(b"null"), Ok(Map::new()));
         assert!(parse_json::<Map>(b"\xef\xbb\xbf{}").is_err_and(|f| f.message.contains("a byte-order mark")));

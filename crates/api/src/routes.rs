@@ -4,32 +4,32 @@
 //! A new route is a row here and the function that it names. `r` is the request; the last argument is what stands in the path
 //! where the row has its first braces: an object's id or name, as the client has written it.
 
-use crate::caller::Right::{self, Admin, Viewer};
-use crate::logs::Whose;
+use crate::caller::AccessLevel::{self, Admin, Viewer};
+use crate::logs::LogTarget;
 use crate::networks::endpoints;
 use crate::request::{Path, ReadFn, WriteFn};
 use crate::{
-    attachable, backup, check, cluster, containers, events, exec, info, lock, logins, logs, networks, nodes, rebalance,
-    secrets, service_update, services, simulate, system, tasks, tokens, watch, why,
+    attachable, backup, cluster, containers, diagnosis, events, exec, info, lock, logins, logs, network_check,
+    networks, nodes, rebalance, secrets, service_update, services, simulate, system, tasks, tokens, watch,
 };
 use http::Method;
 use model::DependencyKind::{Config, Secret};
 
 /// One route.
 #[derive(Debug, Clone, Copy)]
-pub struct Row {
+pub struct ApiRoute {
     /// The method.
     pub method: &'static str,
     /// The path without its version. `{x}` is one segment, `{x..}` one or more.
     pub path: &'static str,
     /// The least right that it takes.
-    pub who: Right,
+    pub access: AccessLevel,
     /// What answers it.
     pub(crate) handler: Handler,
     /// With `?plan=1` it says what would come of it. Only for what changes the swarm's state, and nothing else.
     pub plannable: bool,
     /// Its answer may go on for as long as the client likes: such are counted.
-    pub lasts: bool,
+    pub streaming: bool,
     /// The connection may become a tunnel to the engine. Everywhere else the wish is taken out of the request.
     pub upgrades: bool,
 }
@@ -48,45 +48,45 @@ pub(crate) enum Handler {
     Both(WriteFn),
 }
 
-const fn row(method: &'static str, path: &'static str, who: Right, handler: Handler) -> Row {
-    Row { method, path, who, handler, plannable: false, lasts: false, upgrades: false }
+const fn route(method: &'static str, path: &'static str, access: AccessLevel, handler: Handler) -> ApiRoute {
+    ApiRoute { method, path, access, handler, plannable: false, streaming: false, upgrades: false }
 }
 
-const fn read(method: &'static str, path: &'static str, who: Right, handler: ReadFn) -> Row {
-    row(method, path, who, Handler::Read(handler))
+const fn read(method: &'static str, path: &'static str, access: AccessLevel, handler: ReadFn) -> ApiRoute {
+    route(method, path, access, Handler::Read(handler))
 }
 
-const fn write(method: &'static str, path: &'static str, who: Right, handler: WriteFn) -> Row {
-    row(method, path, who, Handler::Write(handler))
+const fn write(method: &'static str, path: &'static str, access: AccessLevel, handler: WriteFn) -> ApiRoute {
+    route(method, path, access, Handler::Write(handler))
 }
 
-const fn plannable(method: &'static str, path: &'static str, who: Right, handler: WriteFn) -> Row {
-    Row { plannable: true, ..write(method, path, who, handler) }
+const fn plannable(method: &'static str, path: &'static str, access: AccessLevel, handler: WriteFn) -> ApiRoute {
+    ApiRoute { plannable: true, ..write(method, path, access, handler) }
 }
 
-const fn engine(method: &'static str, path: &'static str, who: Right) -> Row {
-    row(method, path, who, Handler::Engine)
+const fn engine(method: &'static str, path: &'static str, access: AccessLevel) -> ApiRoute {
+    route(method, path, access, Handler::Engine)
 }
 
-const fn both(method: &'static str, path: &'static str, who: Right, handler: WriteFn) -> Row {
-    row(method, path, who, Handler::Both(handler))
+const fn both(method: &'static str, path: &'static str, access: AccessLevel, handler: WriteFn) -> ApiRoute {
+    route(method, path, access, Handler::Both(handler))
 }
 
-const fn lasting(row: Row) -> Row {
-    Row { lasts: true, ..row }
+const fn streaming(row: ApiRoute) -> ApiRoute {
+    ApiRoute { streaming: true, ..row }
 }
 
-const fn tunnel(row: Row) -> Row {
-    Row { lasts: true, upgrades: true, ..row }
+const fn tunnel(row: ApiRoute) -> ApiRoute {
+    ApiRoute { streaming: true, upgrades: true, ..row }
 }
 
 /// All rows. A viewer reads no data of configs, no files, no output and no tokens, and makes the engine fetch nothing.
-pub static TABLE: &[Row] = &[
+pub static TABLE: &[ApiRoute] = &[
     read("GET", "/_ping", Viewer, |api, r, _| Box::pin(system::ping(api, r))),
     read("HEAD", "/_ping", Viewer, |api, r, _| Box::pin(system::ping(api, r))),
     read("GET", "/version", Viewer, |api, _, _| Box::pin(system::version(api))),
     read("GET", "/info", Viewer, |api, r, _| Box::pin(info::info(api, r))),
-    lasting(read("GET", "/events", Viewer, |api, r, _| Box::pin(events::stream(api, r)))),
+    streaming(read("GET", "/events", Viewer, |api, r, _| Box::pin(events::stream(api, r)))),
     // To a viewer without the join tokens.
     read("GET", "/swarm", Viewer, |api, r, _| Box::pin(cluster::inspect(api, r))),
     read("GET", "/swarm/unlockkey", Admin, |api, r, _| Box::pin(lock::unlock_key(api, r))),
@@ -104,10 +104,12 @@ pub static TABLE: &[Row] = &[
     read("GET", "/services/{id}", Viewer, |api, r, id| Box::pin(services::inspect(api, r, id))),
     plannable("DELETE", "/services/{id}", Admin, |api, _, id| Box::pin(services::remove(api, id))),
     plannable("POST", "/services/{id}/update", Admin, |api, r, id| Box::pin(service_update::update(api, r, id))),
-    lasting(read("GET", "/services/{id}/logs", Admin, |api, r, id| Box::pin(logs::logs(api, r, Whose::Service(id))))),
+    streaming(read("GET", "/services/{id}/logs", Admin, |api, r, id| {
+        Box::pin(logs::logs(api, r, LogTarget::Service(id)))
+    })),
     read("GET", "/tasks", Viewer, |api, r, _| Box::pin(tasks::list(api, r))),
     read("GET", "/tasks/{id}", Viewer, |api, r, id| Box::pin(tasks::inspect(api, r, id))),
-    lasting(read("GET", "/tasks/{id}/logs", Admin, |api, r, id| Box::pin(logs::logs(api, r, Whose::Task(id))))),
+    streaming(read("GET", "/tasks/{id}/logs", Admin, |api, r, id| Box::pin(logs::logs(api, r, LogTarget::Task(id))))),
     // Their data is never in an answer.
     read("GET", "/secrets", Viewer, |api, r, _| Box::pin(secrets::list(api, r, Secret))),
     plannable("POST", "/secrets/create", Admin, |api, r, _| Box::pin(secrets::create(api, r, Secret))),
@@ -131,15 +133,15 @@ pub static TABLE: &[Row] = &[
     read("GET", "/swarmlite/logins", Admin, |api, r, _| Box::pin(logins::list(api, r))),
     write("POST", "/swarmlite/logins", Admin, |api, r, _| Box::pin(logins::create(api, r))),
     write("DELETE", "/swarmlite/logins/{id}", Admin, |api, _, id| Box::pin(logins::revoke(api, id))),
-    lasting(read("GET", "/swarmlite/watch", Viewer, |api, r, _| Box::pin(watch::watch(api, r)))),
+    streaming(read("GET", "/swarmlite/watch", Viewer, |api, r, _| Box::pin(watch::watch(api, r)))),
     read("GET", "/swarmlite/gossip", Viewer, |api, _, _| Box::pin(async move { backup::gossip(api) })),
     write("POST", "/swarmlite/gossip/rotate", Admin, |api, _, _| Box::pin(backup::rotate(api))),
     write("POST", "/swarmlite/backup", Admin, |api, r, _| Box::pin(backup::create(api, r))),
-    read("GET", "/swarmlite/services/{id}/why", Viewer, |api, r, id| Box::pin(why::service(api, r, id))),
-    read("GET", "/swarmlite/services/{id}/way", Viewer, |api, r, id| Box::pin(why::way(api, r, id))),
-    read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(why::task(api, r, id))),
+    read("GET", "/swarmlite/services/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::service(api, r, id))),
+    read("GET", "/swarmlite/services/{id}/way", Viewer, |api, r, id| Box::pin(diagnosis::network_path(api, r, id))),
+    read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::task(api, r, id))),
     // It makes nodes send to each other, and to nobody else.
-    write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(check::check(api, r))),
+    write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(network_check::check(api, r))),
     // It changes nothing, and costs as much as a change.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
@@ -152,8 +154,8 @@ pub static TABLE: &[Row] = &[
     // It runs `ps` with the caller's flags, environments included.
     engine("GET", "/containers/{name..}/top", Admin),
     engine("GET", "/containers/{name..}/changes", Viewer),
-    lasting(engine("GET", "/containers/{name..}/stats", Viewer)),
-    lasting(engine("GET", "/containers/{name..}/logs", Admin)),
+    streaming(engine("GET", "/containers/{name..}/stats", Viewer)),
+    streaming(engine("GET", "/containers/{name..}/logs", Admin)),
     engine("GET", "/containers/{name..}/export", Admin),
     engine("GET", "/containers/{name..}/archive", Admin),
     engine("HEAD", "/containers/{name..}/archive", Admin),
@@ -166,7 +168,7 @@ pub static TABLE: &[Row] = &[
     engine("POST", "/containers/{name..}/restart", Admin),
     engine("POST", "/containers/{name..}/start", Admin),
     engine("POST", "/containers/{name..}/stop", Admin),
-    lasting(engine("POST", "/containers/{name..}/wait", Admin)),
+    streaming(engine("POST", "/containers/{name..}/wait", Admin)),
     engine("POST", "/containers/{name..}/resize", Admin),
     both("POST", "/containers/{name..}/exec", Admin, |api, r, name| Box::pin(exec::create(api, r, name))),
     engine("POST", "/containers/{name..}/rename", Admin),
@@ -176,7 +178,7 @@ pub static TABLE: &[Row] = &[
     engine("DELETE", "/containers/{name..}/checkpoints/{checkpoint}", Admin),
     engine("DELETE", "/containers/{name..}", Admin),
     engine("POST", "/commit", Admin),
-    both("GET", "/exec/{id}/json", Admin, |api, r, id| Box::pin(exec::look(api, r, id))),
+    both("GET", "/exec/{id}/json", Admin, |api, r, id| Box::pin(exec::inspect_exec(api, r, id))),
     tunnel(both("POST", "/exec/{id}/start", Admin, |api, r, id| Box::pin(exec::start(api, r, id)))),
     both("POST", "/exec/{id}/resize", Admin, |api, r, id| Box::pin(exec::resize(api, r, id))),
     engine("GET", "/images/json", Viewer),
@@ -226,22 +228,22 @@ pub static TABLE: &[Row] = &[
     engine("GET", "/system/df", Viewer),
 ];
 
-// === impl Row ===
+// === impl ApiRoute ===
 
-impl Row {
+impl ApiRoute {
     /// True where the local engine is asked, alone or with the swarm.
-    pub fn asks_the_engine(&self) -> bool {
+    pub fn uses_engine(&self) -> bool {
         matches!(self.handler, Handler::Engine | Handler::Both(_))
     }
 
     /// True where a person may have paused the output. Events are news: nobody pauses them.
-    pub(crate) fn waits_for_its_reader(&self) -> bool {
-        self.asks_the_engine() || (self.lasts && !matches!(self.path, "/events" | "/swarmlite/watch"))
+    pub(crate) fn allows_paused_reader(&self) -> bool {
+        self.uses_engine() || (self.streaming && !matches!(self.path, "/events" | "/swarmlite/watch"))
     }
 
     /// What stands in a path of this row where the row has its first braces; empty when it has none. It is empty, too, when the
     /// slash beside it came encoded: what is meant by that is the engine's to say, and nothing of ours has an empty name.
-    pub(crate) fn named(&self, path: &Path) -> String {
+    pub(crate) fn path_param(&self, path: &Path) -> String {
         let pattern: Vec<&str> = self.path.split('/').skip(1).collect();
         let Some(at) = pattern.iter().position(|p| p.starts_with('{')) else { return String::new() };
         let after = pattern.len() - at - 1;
@@ -250,37 +252,37 @@ impl Row {
 }
 
 /// The row of a request.
-pub(crate) fn find(method: &Method, path: &Path) -> Option<&'static Row> {
+pub(crate) fn find(method: &Method, path: &Path) -> Option<&'static ApiRoute> {
     let first = path.segments.first()?;
     // The engine decodes a path before it takes it apart, so for its rows an encoded slash is one.
-    let (of_engine, segments): (bool, Vec<&str>) = match is_the_swarms(first) {
+    let (is_engine_path, segments): (bool, Vec<&str>) = match is_swarm_path(first) {
         true => (false, path.segments.iter().map(String::as_str).collect()),
         false => (true, path.segments.iter().flat_map(|s| s.split('/')).collect()),
     };
-    let plain = |s: &&str| !matches!(*s, "" | "." | "..") && !s.contains(char::is_control);
-    if of_engine && (!segments.iter().all(plain) || is_the_swarms(segments.first()?)) {
+    let is_safe = |s: &&str| !matches!(*s, "" | "." | "..") && !s.contains(char::is_control);
+    if is_engine_path && (!segments.iter().all(is_safe) || is_swarm_path(segments.first()?)) {
         return None;
     }
-    let is_it = |row: &&Row| row.asks_the_engine() == of_engine && row.method == method.as_str();
-    TABLE.iter().filter(is_it).find(|row| fits(row.path, &segments))
+    let is_candidate = |row: &&ApiRoute| row.uses_engine() == is_engine_path && row.method == method.as_str();
+    TABLE.iter().filter(is_candidate).find(|row| matches_pattern(row.path, &segments))
 }
 
 /// Whether paths that begin with this segment are the swarm's. The engine, whose own swarm mode must stay off, never sees them.
-fn is_the_swarms(first: &str) -> bool {
-    TABLE.iter().any(|row| !row.asks_the_engine() && row.path.split('/').nth(1) == Some(first))
+fn is_swarm_path(first: &str) -> bool {
+    TABLE.iter().any(|row| !row.uses_engine() && row.path.split('/').nth(1) == Some(first))
 }
 
 /// Whether a path is one of a row's.
-fn fits(pattern: &str, segments: &[&str]) -> bool {
+fn matches_pattern(pattern: &str, segments: &[&str]) -> bool {
     let pattern: Vec<&str> = pattern.split('/').skip(1).collect();
-    let is_one = |(p, s): (&&str, &&str)| if p.starts_with('{') { !s.is_empty() } else { p == s };
+    let segment_matches = |(p, s): (&&str, &&str)| if p.starts_with('{') { !s.is_empty() } else { p == s };
     match pattern.iter().position(|p| p.ends_with("..}")) {
-        None => pattern.len() == segments.len() && pattern.iter().zip(segments).all(is_one),
+        None => pattern.len() == segments.len() && pattern.iter().zip(segments).all(segment_matches),
         Some(many) => {
             let after = &pattern[many + 1..];
             segments.len() > many + after.len()
-                && pattern[..many].iter().zip(segments).all(is_one)
-                && after.iter().rev().zip(segments.iter().rev()).all(is_one)
+                && pattern[..many].iter().zip(segments).all(segment_matches)
+                && after.iter().rev().zip(segments.iter().rev()).all(segment_matches)
         }
     }
 }
@@ -291,13 +293,13 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    fn row(method: &str, path: &str) -> Option<&'static Row> {
+    fn row(method: &str, path: &str) -> Option<&'static ApiRoute> {
         find(&method.parse().expect("a method"), &Path::parse(path).ok()?)
     }
 
     // Promise: api-routes
     #[test]
-    fn paths_find_their_rows() {
+    fn paths_match_their_routes() {
         for (method, path, found) in [
             ("GET", "/v1.47/services", Some("/services")),
             ("GET", "/services/my%2Fweb/logs", Some("/services/{id}/logs")),
@@ -326,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn handlers_are_told_what_stands_in_the_braces() {
+    fn extracts_first_path_parameter() {
         for (method, path, name) in [
             ("GET", "/services", ""),
             ("GET", "/v1.47/services/web", "web"),
@@ -340,13 +342,13 @@ mod tests {
             ("GET", "/containers%2Fweb%2Fjson", ""),
         ] {
             let row = row(method, path).expect("a row");
-            assert_eq!(row.named(&Path::parse(path).expect("a path")), name, "{method} {path}");
+            assert_eq!(row.path_param(&Path::parse(path).expect("a path")), name, "{method} {path}");
         }
     }
 
     // Promise: api-routes
     #[test]
-    fn what_the_engine_would_read_otherwise_never_reaches_it() {
+    fn ambiguous_paths_never_reach_the_engine() {
         for path in [
             "/swarm%2Finit",
             "/swarm/init/../../containers/json",
@@ -360,23 +362,23 @@ mod tests {
         ] {
             for method in ["GET", "POST", "DELETE"] {
                 let found = row(method, path);
-                assert!(found.is_none_or(|r| !r.asks_the_engine()), "{method} {path}: {found:?}");
+                assert!(found.is_none_or(|r| !r.uses_engine()), "{method} {path}: {found:?}");
             }
         }
     }
 
     #[test]
-    fn a_row_is_one_route_and_its_path_is_well_formed() {
+    fn routes_are_unique_and_consistent() {
         let mut seen = BTreeSet::new();
         for row in TABLE {
             assert!(seen.insert((row.method, row.path)), "{} {} twice", row.method, row.path);
             let first = row.path.split('/').nth(1).expect("a first segment");
-            assert_eq!(is_the_swarms(first), !row.asks_the_engine(), "{}", row.path);
-            assert!(!row.upgrades || (row.asks_the_engine() && row.who == Admin && row.lasts), "{}", row.path);
-            let looks = matches!(row.method, "GET" | "HEAD");
+            assert_eq!(is_swarm_path(first), !row.uses_engine(), "{}", row.path);
+            assert!(!row.upgrades || (row.uses_engine() && row.access == Admin && row.streaming), "{}", row.path);
+            let is_read = matches!(row.method, "GET" | "HEAD");
             match row.handler {
-                Handler::Read(_) => assert!(looks, "{} {} does something", row.method, row.path),
-                Handler::Write(_) => assert!(!looks, "{} {} only looks", row.method, row.path),
+                Handler::Read(_) => assert!(is_read, "{} {} does something", row.method, row.path),
+                Handler::Write(_) => assert!(!is_read, "{} {} only looks", row.method, row.path),
                 Handler::Engine | Handler::Both(_) => assert!(!row.plannable, "{}", row.path),
             }
         }
@@ -384,10 +386,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_finds_nothing_that_it_should_not(method in "GET|POST|PUT|HEAD|DELETE", path in "(/[a-z%.2Ff/{}]{0,9}){0,6}") {
+        fn random_paths_never_match_wrong_routes(method in "GET|POST|PUT|HEAD|DELETE", path in "(/[a-z%.2Ff/{}]{0,9}){0,6}") {
             if let Some(row) = row(&method, &path) {
                 prop_assert_eq!(row.method, method);
-                prop_assert!(!path.contains("/../") || !row.asks_the_engine());
+                prop_assert!(!path.contains("/../") || !row.uses_engine());
             }
         }
     }

@@ -1,12 +1,12 @@
 //! `/secrets` and `/configs`: list, inspect, create, update, remove. A secret's data goes into the store and comes out at no
 //! endpoint; a config's does.
 
-use crate::refusal::Refused;
+use crate::rejection::ChangeError;
 use crate::reply::{Reply, empty, json, json_with};
 use crate::request::{ApiVersion, Request};
 use crate::{Api, convert, lookup};
 use control::certificate_use::{CertificateScope, HttpsHosts};
-use control::change::secret::{self, Update};
+use control::change::secret::{self, SecretUpdate};
 use docker_api::{Driver, Failure, Filters, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 use http::StatusCode;
 use model::{Data, Dependency, DependencyId, DependencyKind, DependencySpec, Template, Templating, Timestamp};
@@ -35,13 +35,13 @@ fn all(kind: DependencyKind, snapshot: &Snapshot) -> impl Iterator<Item = Depend
 }
 
 /// By id, else by name, else by the beginning of an id.
-fn find(kind: DependencyKind, snapshot: &Snapshot, what: &str) -> Result<Dependency, Failure> {
-    let by_id = kind.id(what).ok().and_then(|id| snapshot.dependency(&id));
-    if let Some(found) = by_id.or_else(|| snapshot.named(kind.into(), what)?.dependency()) {
+fn find(kind: DependencyKind, snapshot: &Snapshot, target: &str) -> Result<Dependency, Failure> {
+    let by_id = kind.id(target).ok().and_then(|id| snapshot.dependency(&id));
+    if let Some(found) = by_id.or_else(|| snapshot.named(kind.into(), target)?.dependency()) {
         return Ok(found);
     }
-    let beginning: Vec<Dependency> = all(kind, snapshot).filter(|d| d.id.as_str().starts_with(what)).collect();
-    lookup::only(kind.as_str(), what, beginning.iter()).cloned()
+    let by_prefix: Vec<Dependency> = all(kind, snapshot).filter(|d| d.id.as_str().starts_with(target)).collect();
+    lookup::unique(kind.as_str(), target, by_prefix.iter()).cloned()
 }
 
 fn checked_data(kind: DependencyKind, bytes: &[u8]) -> Result<Data, Failure> {
@@ -64,36 +64,36 @@ fn check_driver(kind: DependencyKind, driver: Option<&Driver>) -> Result<(), Fai
 }
 
 /// With the data of a config. That of a secret is nowhere near.
-fn shown<'a>(
-    one: &Dependency,
+fn to_response<'a>(
+    object: &Dependency,
     snapshot: &'a Snapshot,
     hosts: &OnceCell<HttpsHosts<'a>>,
     now: Timestamp,
 ) -> SecretOrConfig {
-    let data = match one.id.kind() {
+    let data = match object.id.kind() {
         DependencyKind::Secret => None,
-        DependencyKind::Config => snapshot.payload(&one.payload_id()).map(|p| &p.data),
+        DependencyKind::Config => snapshot.payload(&object.payload_id()).map(|p| &p.data),
     };
     let mut users = BTreeSet::new();
-    if let Some(scope) = CertificateScope::of(snapshot, one, certificate_scope, now) {
+    if let Some(scope) = CertificateScope::of(snapshot, object, certificate_scope, now) {
         let served = hosts.get_or_init(|| HttpsHosts::new(snapshot)).served_by(&scope);
         users.extend(served.map(|(_, service)| service.id.to_string()));
     }
-    SecretOrConfig { certificate_for: users.into_iter().collect(), ..convert::dependency(one, data) }
+    SecretOrConfig { certificate_for: users.into_iter().collect(), ..convert::dependency(object, data) }
 }
 
 fn certificate_scope(pem: &[u8]) -> Option<CertificateScope> {
     let read = ca::WebCertificate::parse(pem).ok()?;
     let hosts = read.names.iter().filter_map(|name| name.parse().ok()).collect();
-    Some(CertificateScope { hosts, expires_at: Timestamp::from_unix(read.validity.1), is_staging: read.is_trial })
+    Some(CertificateScope { hosts, expires_at: Timestamp::from_unix(read.validity.1), is_staging: read.is_staging })
 }
 
-fn matches(one: &Dependency, filters: &Filters) -> bool {
-    let (id, name) = (one.id.as_str(), one.spec.name.as_str());
+fn matches(object: &Dependency, filters: &Filters) -> bool {
+    let (id, name) = (object.id.as_str(), object.spec.name.as_str());
     filters.any("names", |n| name == n)
         && filters.any("name", |n| name.starts_with(n))
         && filters.any("id", |i| id.starts_with(i))
-        && filters.labels("label", &one.spec.labels)
+        && filters.labels("label", &object.spec.labels)
 }
 
 /// `GET /secrets`, `GET /configs`
@@ -104,14 +104,19 @@ pub(crate) async fn list(api: &Api, request: &Request, kind: DependencyKind) -> 
     let snapshot = api.read(request).await?;
     let found = all(kind, &snapshot).filter(|d| matches(d, &filters));
     let (hosts, now) = (OnceCell::new(), api.now());
-    Ok(json(&found.map(|d| shown(&d, &snapshot, &hosts, now)).collect::<Vec<_>>()))
+    Ok(json(&found.map(|d| to_response(&d, &snapshot, &hosts, now)).collect::<Vec<_>>()))
 }
 
 /// `GET /secrets/{id}`, `GET /configs/{id}`
-pub(crate) async fn inspect(api: &Api, request: &Request, kind: DependencyKind, what: &str) -> Result<Reply, Failure> {
+pub(crate) async fn inspect(
+    api: &Api,
+    request: &Request,
+    kind: DependencyKind,
+    target: &str,
+) -> Result<Reply, Failure> {
     check_version(kind, request)?;
     let snapshot = api.read(request).await?;
-    Ok(json(&shown(&find(kind, &snapshot, what)?, &snapshot, &OnceCell::new(), api.now())))
+    Ok(json(&to_response(&find(kind, &snapshot, target)?, &snapshot, &OnceCell::new(), api.now())))
 }
 
 /// `POST /secrets/create`, `POST /configs/create`
@@ -124,15 +129,15 @@ pub(crate) async fn create(api: &Api, mut request: Request, kind: DependencyKind
             "{kind} templating is not supported on the specified API version: {version}"
         )));
     }
-    let id = api.deps().seams.rand.id25();
-    let (new, data) = parsed(kind, &id, sent, api.now())?;
-    let here = api.store()?.local();
-    api.change_from(Some(here), |state, now| Ok(secret::create(state, new.clone(), data.clone(), now)?)).await?;
+    let id = api.deps().env.rand.id25();
+    let (new, data) = parse_new(kind, &id, sent, api.now())?;
+    let local_state = api.store()?.local();
+    api.change_from(Some(local_state), |state, now| Ok(secret::create(state, new.clone(), data.clone(), now)?)).await?;
     Ok(json_with(StatusCode::CREATED, &IdResponse { id }))
 }
 
 /// Validates a new secret or config.
-pub(crate) fn parsed(
+pub(crate) fn parse_new(
     kind: DependencyKind,
     id: &str,
     sent: SecretOrConfigSpec,
@@ -141,18 +146,18 @@ pub(crate) fn parsed(
     check_driver(kind, sent.driver.as_ref())?;
     let templating = convert::templating(sent.templating.as_ref())?;
     let labels = sent.labels;
-    convert::checked_labels(&labels)?;
+    convert::check_update_label(&labels)?;
     let name = sent.name.parse().map_err(Failure::invalid)?;
     let id = kind.id(id).expect("id25 makes ids");
     let new = Dependency::new(id, DependencySpec { name, labels, templating });
     let data = checked_data(kind, &sent.data.0)?;
-    checked_template(templating, &data)?;
-    checked_certificate(&new.id, &new.spec.labels, Some(&data), now)?;
+    check_template(templating, &data)?;
+    check_certificate(&new.id, &new.spec.labels, Some(&data), now)?;
     Ok((new, data))
 }
 
 /// A template that no task could be given is refused before it is kept.
-fn checked_template(templating: Option<Templating>, data: &Data) -> Result<(), Failure> {
+fn check_template(templating: Option<Templating>, data: &Data) -> Result<(), Failure> {
     match templating {
         Some(Templating::Golang) => Template::parse(data.expose()).map(drop).map_err(Failure::invalid),
         None => Ok(()),
@@ -160,7 +165,7 @@ fn checked_template(templating: Option<Templating>, data: &Data) -> Result<(), F
 }
 
 /// What no browser could be shown is refused, too.
-fn checked_certificate(
+fn check_certificate(
     id: &DependencyId,
     labels: &BTreeMap<String, String>,
     data: Option<&Data>,
@@ -170,13 +175,13 @@ fn checked_certificate(
     match (id, labels.get(label), data) {
         (_, None, _) | (DependencyId::Secret(_), _, None) => Ok(()),
         (DependencyId::Secret(_), _, Some(data)) => {
-            let refused = |why: &dyn std::fmt::Display| {
-                Err(Failure::invalid(format_args!("the secret has the label {label}, and {why}")))
+            let reject = |reason: &dyn std::fmt::Display| {
+                Err(Failure::invalid(format_args!("the secret has the label {label}, and {reason}")))
             };
             match ca::WebCertificate::parse(data.expose()) {
-                Err(error) => refused(&error),
+                Err(error) => reject(&error),
                 Ok(read) if Timestamp::from_unix(read.validity.1) <= now => {
-                    refused(&format_args!("its certificate ended at {}", ca::clock_text(read.validity.1)))
+                    reject(&format_args!("its certificate ended at {}", ca::format_utc(read.validity.1)))
                 }
                 Ok(_) => Ok(()),
             }
@@ -193,29 +198,29 @@ pub(crate) async fn update(
     api: &Api,
     mut request: Request,
     kind: DependencyKind,
-    what: &str,
+    target: &str,
 ) -> Result<Reply, Failure> {
     check_version(kind, &request)?;
     let sent: SecretOrConfigSpec = request.json().await?;
     let version = request.query.version(kind.as_str())?;
-    api.change(|state, now| updated(state, &find(kind, state, what)?, &sent, version, now)).await?;
+    api.change(|state, now| build_update(state, &find(kind, state, target)?, &sent, version, now)).await?;
     Ok(empty())
 }
 
 /// Validates the update of a secret or config, and returns its transaction.
-pub(crate) fn updated(
+pub(crate) fn build_update(
     state: &Snapshot,
     old: &Dependency,
     sent: &SecretOrConfigSpec,
     version: u64,
     now: Timestamp,
-) -> Result<Transaction, Refused> {
+) -> Result<Transaction, ChangeError> {
     let (labels, data) = changes(old, sent)?;
-    let kept = state.payload(&old.payload_id()).map(|payload| &payload.data);
-    checked_certificate(&old.id, &labels, data.as_ref().or(kept), now)?;
+    let current = state.payload(&old.payload_id()).map(|payload| &payload.data);
+    check_certificate(&old.id, &labels, data.as_ref().or(current), now)?;
     // Removing the label is the explicit way to stop serving a certificate.
     let new = data.clone().filter(|_| labels.contains_key(DependencySpec::CERTIFICATE));
-    let tx = secret::update(state, old, Update { version, labels, data }, now)?;
+    let tx = secret::update(state, old, SecretUpdate { version, labels, data }, now)?;
     match new {
         Some(new) => Ok(secret::keep_https(state, old, Some(&new), certificate_scope, now, tx)?),
         None => Ok(tx),
@@ -232,19 +237,19 @@ fn changes(old: &Dependency, sent: &SecretOrConfigSpec) -> Result<(BTreeMap<Stri
     if sent.templating.is_some() && convert::templating(sent.templating.as_ref())? != old.spec.templating {
         return Err(Failure::only_labels());
     }
-    convert::checked_labels(&sent.labels)?;
+    convert::check_update_label(&sent.labels)?;
     let data = if sent.data.0.is_empty() { None } else { Some(checked_data(kind, &sent.data.0)?) };
     if let Some(data) = &data {
-        checked_template(old.spec.templating, data)?;
+        check_template(old.spec.templating, data)?;
     }
     Ok((sent.labels.clone(), data))
 }
 
 /// `DELETE /secrets/{id}`, `DELETE /configs/{id}`
-pub(crate) async fn remove(api: &Api, request: &Request, kind: DependencyKind, what: &str) -> Result<Reply, Failure> {
+pub(crate) async fn remove(api: &Api, request: &Request, kind: DependencyKind, target: &str) -> Result<Reply, Failure> {
     check_version(kind, request)?;
     api.change(|state, now| {
-        let old = find(kind, state, what)?;
+        let old = find(kind, state, target)?;
         let tx = secret::remove(state, &old, now)?;
         Ok(secret::keep_https(state, &old, None, certificate_scope, now, tx)?)
     })

@@ -1,12 +1,12 @@
 //! Connections: HTTP/1.1 with upgrades, limits and timeouts.
 
 use crate::Api;
-use crate::answer::{Origin, answer};
 use crate::caller::Caller;
-use crate::front::{Exchange, Front};
-use crate::head::{HEAD_BYTES_MAX, HEADERS_MAX, URL_BYTES_MAX};
+use crate::dispatch::{ConnectionContext, dispatch};
+use crate::go_compat::{Exchange, GoCompatStream};
 use crate::reply::{Reply, failure};
-use crate::stall::{Patience, Stalling};
+use crate::request_head::{HEAD_BYTES_MAX, HEADERS_MAX, URL_BYTES_MAX};
+use crate::timeout_stream::{StallPolicy, TimeoutStream};
 use async_trait::async_trait;
 use docker_api::Failure;
 use http::Request;
@@ -14,8 +14,8 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use seams::{BoxStream, Listener, Tasks, accepted};
-use sources::{Slot, Slots};
+use seams::{BoxStream, Listener, Tasks, accept_with_retry};
+use sources::{ConnectionLimiter, ConnectionSlot};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -29,20 +29,20 @@ pub(crate) const CONNECTIONS_MAX: usize = 1024;
 /// Event streams, followed logs and tunnels (exec, attach, build) at once: half of the connections, so that there is always
 /// room for a question. The port has as many of its own (an [`Api`] for each listener), so that it cannot take the socket's.
 pub(crate) const STREAMS_MAX: usize = 512;
-/// Connections served at once from a port behind a [`Gate`]; beyond it, new ones are closed.
-const GATED_MAX: usize = 512;
+/// Connections served at once from a port behind a [`Authenticator`]; beyond it, new ones are closed.
+const AUTHENTICATED_MAX: usize = 512;
 /// The same from one source.
-const GATED_PER_SOURCE_MAX: usize = 128;
+const AUTHENTICATED_PER_SOURCE_MAX: usize = 128;
 /// Connections that stand at the gate: their TLS handshake is under way.
-const AT_THE_GATE_MAX: usize = 64;
+const HANDSHAKES_MAX: usize = 64;
 /// The same from one source.
-const AT_THE_GATE_PER_SOURCE_MAX: usize = 16;
+const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
 /// For the gate to let a connection in.
-const GATE_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finds out who is at the other end of a connection, before anything is read of its requests.
 #[async_trait]
-pub trait Gate: Send + Sync + 'static {
+pub trait Authenticator: Send + Sync + 'static {
     /// Lets a connection in (after its TLS handshake, say), or fails. The caller bounds the time that it takes.
     async fn admit(&self, stream: BoxStream) -> io::Result<(BoxStream, Caller)>;
 }
@@ -82,42 +82,49 @@ impl Api {
             let (stream, permit) = tokio::select! {
                 biased;
                 () = tasks.stopped() => return,
-                accepted = accepted("an API connection", accept) => accepted,
+                accepted = accept_with_retry("an API connection", accept) => accepted,
             };
             let api = self.clone();
             let serve = async move {
                 api.run_local(stream).await;
                 drop(permit);
             };
-            self.deps().tasks.spawn_to_end("api connection", serve);
+            self.deps().tasks.spawn_graceful("api connection", serve);
         }
     }
 
     /// Serves every connection of a listener that `gate` lets in, with the rights that it gives, until `tasks` is asked to
     /// stop. Its connections are counted apart, so that the network cannot keep anybody from the socket.
-    pub async fn serve_gated(&self, listener: Box<dyn Listener>, gate: Arc<dyn Gate>, tasks: Tasks) {
-        let slots = Slots::new(GATED_MAX, GATED_PER_SOURCE_MAX);
-        let waiting = Slots::new(AT_THE_GATE_MAX, AT_THE_GATE_PER_SOURCE_MAX);
+    pub async fn serve_authenticated(
+        &self,
+        listener: Box<dyn Listener>,
+        authenticator: Arc<dyn Authenticator>,
+        tasks: Tasks,
+    ) {
+        let slots = ConnectionLimiter::new(AUTHENTICATED_MAX, AUTHENTICATED_PER_SOURCE_MAX);
+        let waiting = ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_PER_SOURCE_MAX);
         loop {
             let (stream, remote) = tokio::select! {
                 biased;
                 () = tasks.stopped() => return,
-                accepted = accepted("an API connection", || listener.accept()) => accepted,
+                accepted = accept_with_retry("an API connection", || listener.accept()) => accepted,
             };
             // Over a bound the connection is closed before it costs anything.
-            let (Some(inside), Some(waiting)) = (slots.take(remote.ip()), waiting.take(remote.ip())) else {
+            let (Some(connection_slot), Some(waiting)) =
+                (slots.try_acquire(remote.ip()), waiting.try_acquire(remote.ip()))
+            else {
                 tracing::debug!(%remote, "API connection refused: too many");
                 continue;
             };
-            let (api, gate, slots) = (self.clone(), gate.clone(), slots.clone());
-            let crowded = move || slots.are_scarce(remote.ip());
+            let (api, authenticator, slots) = (self.clone(), authenticator.clone(), slots.clone());
+            let crowded = move || slots.is_nearly_full(remote.ip());
             let serve = async move {
-                if let Some((stream, caller)) = api.admit(stream, remote, &*gate, waiting).await {
+                if let Some((stream, caller)) = api.admit(stream, remote, &*authenticator, waiting).await {
                     api.run_connection(stream, caller, crowded).await;
                 }
-                drop(inside);
+                drop(connection_slot);
             };
-            self.deps().tasks.spawn_to_end("api connection", serve);
+            self.deps().tasks.spawn_graceful("api connection", serve);
         }
     }
 
@@ -126,24 +133,24 @@ impl Api {
         &self,
         stream: BoxStream,
         remote: SocketAddr,
-        gate: &dyn Gate,
-        _waiting: Slot,
+        authenticator: &dyn Authenticator,
+        _waiting: ConnectionSlot,
     ) -> Option<(BoxStream, Caller)> {
         let admitted = tokio::select! {
             biased;
             () = self.deps().tasks.stopped() => return None,
-            admitted = tokio::time::timeout(GATE_TIMEOUT, gate.admit(stream)) => admitted,
+            admitted = tokio::time::timeout(HANDSHAKE_TIMEOUT, authenticator.admit(stream)) => admitted,
         };
         match admitted {
             Ok(Ok(admitted)) => return Some(admitted),
             Ok(Err(error)) => tracing::debug!(%remote, %error, "API connection refused"),
-            Err(_) => tracing::debug!(%remote, "API connection refused: no TLS handshake within {GATE_TIMEOUT:?}"),
+            Err(_) => tracing::debug!(%remote, "API connection refused: no TLS handshake within {HANDSHAKE_TIMEOUT:?}"),
         }
         None
     }
 
     /// A place among the streams, which is free again when it is dropped.
-    pub(crate) fn stream(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(crate) fn acquire_stream_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         self.0.streams.clone().try_acquire_owned().map_err(|_| {
             let text = format_args!(
                 "too many event streams, followed logs and terminals are open on this node (at most {STREAMS_MAX}); close some and try again"
@@ -165,24 +172,24 @@ impl Api {
             .header_read_timeout(None::<Duration>)
             .max_headers(HEADERS_MAX)
             .max_buf_size(HEAD_BYTES_MAX + URL_BYTES_MAX);
-        let (patience, exchange) = (Patience::default(), Exchange::default());
-        let now = self.deps().seams.clock.unix_now();
-        let life = caller.until.map(|until| until.saturating_sub(now));
-        let stream = Stalling::new(stream, patience.clone(), life);
-        let stream = TokioIo::new(Front::new(stream, exchange.clone(), caller.until.is_none(), crowded));
-        let from = Arc::new(Origin { caller, patience, exchange });
+        let (stall_policy, exchange) = (StallPolicy::default(), Exchange::default());
+        let now = self.deps().env.clock.unix_now();
+        let lifetime = caller.expires_at.map(|until| until.saturating_sub(now));
+        let stream = TimeoutStream::new(stream, stall_policy.clone(), lifetime);
+        let stream = TokioIo::new(GoCompatStream::new(stream, exchange.clone(), caller.expires_at.is_none(), crowded));
+        let context = Arc::new(ConnectionContext { caller, stall_policy, exchange });
         let api = self.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (api, from) = (api.clone(), from.clone());
+            let (api, context) = (api.clone(), context.clone());
             async move {
                 let (parts, body) = request.into_parts();
                 let body = body.map_err(io::Error::other).boxed();
-                let reply = match from.exchange.refused() {
-                    Some(why) => failure(&why),
-                    None => answer(&api, &from, parts, body).await,
+                let reply = match context.exchange.take_rejection() {
+                    Some(rejection) => failure(&rejection),
+                    None => dispatch(&api, &context, parts, body).await,
                 };
                 api.deps().counts.add(reply.status());
-                Ok::<Reply, Infallible>(from.exchange.answer(reply))
+                Ok::<Reply, Infallible>(context.exchange.track_response(reply))
             }
         });
         let mut connection = pin!(builder.serve_connection(stream, service).with_upgrades());
@@ -201,6 +208,6 @@ impl Api {
 }
 
 /// Room for connections and streams, as an [`Api`] has it.
-pub(crate) fn room(places: usize) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(places))
+pub(crate) fn semaphore(permits: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(permits))
 }

@@ -2,16 +2,16 @@
 
 use crate::reply::{Reply, json};
 use crate::request::Request;
-use crate::services::{registry_auth, seen_here, warn};
+use crate::services::{add_warnings, local_state_with, registry_auth};
 use crate::{Api, convert, digests, lookup};
-use control::change::service::{self, AuthFrom, Update};
+use control::change::service::{self, AuthFrom, ServiceUpdate};
 use docker_api::{Failure, ServiceUpdateResponse};
 
 /// `POST /services/{id}/update`
 pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<Reply, Failure> {
     let mut sent: docker_api::ServiceSpec = request.json().await?;
     convert::adjust_for_version(request.path.version, &mut sent);
-    api.name_predefined(&mut sent).await;
+    api.resolve_predefined_networks(&mut sent).await;
     let version = request.query.version("service")?;
     let rollback = match request.query.get("rollback") {
         "" | "none" => false,
@@ -25,20 +25,20 @@ pub(crate) async fn update(api: &Api, mut request: Request, id: &str) -> Result<
     let sent_auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;
     let updated = api
-        .change_from(seen_here(api, id)?, |state, now| {
+        .change_from(local_state_with(api, id)?, |state, now| {
             let service = lookup::service(state, id)?;
             let auth = match &sent_auth {
                 Some(auth) => Some(auth.clone()),
                 None => service::kept_auth(service, auth_from(&request)?)?,
             };
             let spec = convert::service_spec(state, sent.clone(), auth)?;
-            Ok(service::update(state, service, Update { version, spec, rollback }, now)?)
+            Ok(service::update(state, service, ServiceUpdate { version, spec, rollback }, now)?)
         })
         .await;
-    api.unless_local_network(updated).await?;
+    api.explain_local_network(updated).await?;
     let state = api.store()?.local();
     if let Ok(service) = lookup::service(&state, id) {
-        warn(api, &service.id, &mut warnings)?;
+        add_warnings(api, &service.id, &mut warnings)?;
         if let Some(warning) = control::anonymous_volumes::warning(&state, service) {
             warnings.get_or_insert_default().push(warning);
         }

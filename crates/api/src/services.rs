@@ -2,7 +2,7 @@
 
 use crate::reply::{Reply, empty, json, json_bytes, json_with};
 use crate::request::{ApiVersion, Request};
-use crate::{Api, convert, digests, lookup, render};
+use crate::{Api, convert, digests, json_cache, lookup};
 use base64::Engine as _;
 use control::change;
 use docker_api::{Failure, Filters, ServiceCreateResponse, ServiceStatus};
@@ -26,14 +26,14 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let knows_status = request.path.version.is_none_or(|v| v >= STATUS_SINCE);
     let status = knows_status && request.query.parsed_bool("status")?.unwrap_or(false);
     if filters.is_empty() && !status {
-        return Ok(json_bytes(StatusCode::OK, api.0.rendered.all_services(&snapshot)));
+        return Ok(json_bytes(StatusCode::OK, api.0.json_cache.all_services(&snapshot)));
     }
     let found = snapshot.services().filter(|s| matches(s, &filters));
     let rendered = found.map(|s| {
-        let plain = api.0.rendered.service(&snapshot, s);
-        if status { render::with_field(&plain, "ServiceStatus", &count(&snapshot, s)) } else { plain }
+        let plain = api.0.json_cache.service(&snapshot, s);
+        if status { json_cache::with_field(&plain, "ServiceStatus", &task_counts(&snapshot, s)) } else { plain }
     });
-    Ok(json_bytes(StatusCode::OK, render::list(rendered)))
+    Ok(json_bytes(StatusCode::OK, json_cache::list(rendered)))
 }
 
 fn matches(s: &Service, filters: &Filters) -> bool {
@@ -41,12 +41,12 @@ fn matches(s: &Service, filters: &Filters) -> bool {
         && filters.any("id", |id| s.id.as_str().starts_with(id))
         && filters.labels("label", &s.spec.labels)
         && filters.any("mode", |m| m == s.spec.mode.as_str())
-        && convert::is_of_runtime(filters, &s.spec.task)
+        && convert::matches_runtime(filters, &s.spec.task)
 }
 
 /// How many of a service's tasks run, as SwarmKit counts (manager/controlapi, `ListServiceStatuses`); but what a node did
 /// before it went down says nothing.
-fn count(snapshot: &Snapshot, s: &Service) -> ServiceStatus {
+fn task_counts(snapshot: &Snapshot, s: &Service) -> ServiceStatus {
     let on_node_that_is_down = |id| snapshot.node(id).is_none_or(|n| n.status.state == NodeState::Down);
     let iteration = s.progress.job.map(|job| job.iteration);
     let mut count = ServiceStatus::default();
@@ -84,7 +84,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
     let inserts_defaults = request.query.parsed_bool("insertDefaults")?.unwrap_or(false);
     let knows_networks = request.path.version.is_none_or(|v| v >= TASK_NETWORKS_SINCE);
     if !inserts_defaults && knows_networks {
-        return Ok(json_bytes(StatusCode::OK, api.0.rendered.service(&snapshot, found)));
+        return Ok(json_bytes(StatusCode::OK, api.0.json_cache.service(&snapshot, found)));
     }
     let mut service = convert::service(found);
     if inserts_defaults {
@@ -98,10 +98,10 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
 }
 
 /// Says at once what is wrong with a service's labels for HTTP requests, as they let nobody in, and what its ports take from the nodes.
-pub(crate) fn warn(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>) -> Result<(), Failure> {
+pub(crate) fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>) -> Result<(), Failure> {
     let state = api.store()?.local();
     let mut found = control::routing::warnings(&state, id);
-    found.extend(state.service(id).and_then(|s| change::service::warning(&s.spec, s.previous_spec.as_ref())));
+    found.extend(state.service(id).and_then(|s| change::service::port_warning(&s.spec, s.previous_spec.as_ref())));
     found.extend(state.service(id).into_iter().flat_map(|s| control::volumes::service_warnings(&state, s)));
     found
         .extend(state.service(id).into_iter().flat_map(|s| convert::ignored_attachment_options(&s.spec.task.networks)));
@@ -115,44 +115,44 @@ pub(crate) fn warn(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let mut sent: docker_api::ServiceSpec = request.json().await?;
     convert::adjust_for_version(request.path.version, &mut sent);
-    api.name_predefined(&mut sent).await;
+    api.resolve_predefined_networks(&mut sent).await;
     let auth = registry_auth(&request)?;
     let mut warnings = digests::pin(api, &request, &mut sent).await;
-    let here = api.store()?.local();
-    let rand = &*api.deps().seams.rand;
+    let local_state = api.store()?.local();
+    let rand = &*api.deps().env.rand;
     let unnamed = sent.name.is_empty();
     if unnamed {
-        sent.name = change::service::free_name(&here, rand).to_string();
+        sent.name = change::service::free_name(&local_state, rand).to_string();
     }
     let id: ServiceId = rand.id25().parse().expect("id25 makes ids");
     let created = api
-        .change_from(Some(here), |state, now| {
+        .change_from(Some(local_state), |state, now| {
             // Somebody may have taken it since.
-            if unnamed && lookup::service_exactly(state, &sent.name).is_some() {
+            if unnamed && lookup::service_exact(state, &sent.name).is_some() {
                 sent.name = change::service::free_name(state, rand).to_string();
             }
             let spec = convert::service_spec(state, sent.clone(), auth.clone())?;
             Ok(change::service::create(state, id.clone(), spec, now)?)
         })
         .await;
-    api.unless_local_network(created).await?;
-    warn(api, &id, &mut warnings)?;
+    api.explain_local_network(created).await?;
+    add_warnings(api, &id, &mut warnings)?;
     Ok(json_with(StatusCode::CREATED, &ServiceCreateResponse { id: id.to_string(), warnings }))
 }
 
 /// `DELETE /services/{id}`
-pub(crate) async fn remove(api: &Api, what: &str) -> Result<Reply, Failure> {
-    api.change_from(seen_here(api, what)?, |state, now| {
-        Ok(change::service::remove(&lookup::service(state, what)?.id, now))
+pub(crate) async fn remove(api: &Api, target: &str) -> Result<Reply, Failure> {
+    api.change_from(local_state_with(api, target)?, |state, now| {
+        Ok(change::service::remove(&lookup::service(state, target)?.id, now))
     })
     .await?;
     Ok(empty())
 }
 
 /// The state as it is here, if it has the service under this very id or name: then there is no need to ask the leader first.
-pub(crate) fn seen_here(api: &Api, what: &str) -> Result<Option<Snapshot>, Failure> {
-    let here = api.store()?.local();
-    Ok(lookup::service_exactly(&here, what).is_some().then_some(here))
+pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapshot>, Failure> {
+    let local_state = api.store()?.local();
+    Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state))
 }
 
 /// The registry's credentials, if the client sent some: base64 of a JSON object that says anything.
@@ -170,6 +170,6 @@ pub(crate) fn registry_auth(request: &Request) -> Result<Option<RegistryAuth>, F
     let Some(object) = object else {
         return Err(Failure::bad_request("invalid X-Registry-Auth header: it is not the base64 form of a JSON object"));
     };
-    let says_something = object.values().any(|v| !v.is_null() && v.as_str() != Some(""));
-    Ok(says_something.then(|| RegistryAuth(encoded.to_owned())))
+    let has_value = object.values().any(|v| !v.is_null() && v.as_str() != Some(""));
+    Ok(has_value.then(|| RegistryAuth(encoded.to_owned())))
 }

@@ -2,8 +2,8 @@
 
 use crate::reply::Reply;
 use crate::request::Request;
-use crate::{Api, lookup, plan};
-use control::forecast::{Options, WhatIfError, what_if};
+use crate::{Api, dry_run, lookup};
+use control::dry_run::{DryRunOptions, WhatIfError, what_if};
 use docker_api::{Failure, SimulateRequest};
 use model::NodeId;
 use std::collections::BTreeMap;
@@ -20,16 +20,16 @@ pub(crate) async fn simulate(api: &Api, mut request: Request) -> Result<Reply, F
     let snapshot = api.read(&request).await?;
     let (kill, drain) = (nodes(&snapshot, &sent.kill)?, nodes(&snapshot, &sent.drain)?);
     let mut scale = BTreeMap::new();
-    for (what, replicas) in &sent.scale {
-        scale.insert(lookup::service(&snapshot, what)?.id.clone(), *replicas);
+    for (target, replicas) in &sent.scale {
+        scale.insert(lookup::service(&snapshot, target)?.id.clone(), *replicas);
     }
     let change = what_if(&snapshot, &kill, &drain, &scale, api.now()).map_err(failure)?;
-    let options = Options { land_all: true, ..Options::default() };
-    plan::answer_with(api, snapshot, vec![change], options).await
+    let options = DryRunOptions { show_all_placements: true, ..DryRunOptions::default() };
+    dry_run::respond_with(api, snapshot, vec![change], options).await
 }
 
 fn nodes(snapshot: &Snapshot, names: &[String]) -> Result<Vec<NodeId>, Failure> {
-    names.iter().map(|what| lookup::node(snapshot, what).map(|n| n.id.clone())).collect()
+    names.iter().map(|target| lookup::node(snapshot, target).map(|n| n.id.clone())).collect()
 }
 
 fn failure(e: WhatIfError) -> Failure {

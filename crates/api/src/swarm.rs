@@ -5,13 +5,13 @@ pub(crate) mod networks;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use control::Group;
+use control::RaftGroup;
 use control::change::cluster::NewRoot;
 use docker_api::{Failure, errors};
-use exec::{ExecAnswer, ExecError, ExecRequest};
+use exec::{ExecError, ExecRequest, ExecResponse};
 use futures::stream::BoxStream;
 use model::{Availability, ClusterId, NodeId, ProbeReport, ProbeRequest, TaskId};
-use networks::ToldNetwork;
+use networks::NetworkView;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,19 +72,19 @@ pub trait Swarm: Send + Sync + 'static {
         None
     }
     /// The swarm's networks that this node was told of, those that its containers are on or can join: a worker knows of no others.
-    fn networks(&self) -> Vec<ToldNetwork> {
+    fn networks(&self) -> Vec<NetworkView> {
         Vec::new()
     }
     /// The output of a task, from whichever node runs it. The stream ends when the output does (without `follow`), or
     /// when it is dropped.
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError>;
     /// Has a node try the ways to others, and say whom it hears. It takes some seconds.
-    async fn probe(&self, node: NodeId, _wanted: ProbeRequest) -> Result<ProbeReport, ExecError> {
+    async fn probe(&self, node: NodeId, _request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
     /// Something that is wanted of a container of a task, on whichever node. That node's agent answers, for containers of
     /// its own tasks only.
-    async fn exec(&self, request: ExecRequest) -> Result<ExecAnswer, ExecError> {
+    async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         Err(ExecError { status: 503, message: format!("node {} is not available", request.node) })
     }
 }
@@ -362,10 +362,10 @@ impl LocalState {
 impl RaftView {
     /// The group that decides. A voter of which nothing is known counts as reachable: only a failed contact makes it
     /// unreachable.
-    pub fn group(&self) -> Group {
+    pub fn group(&self) -> RaftGroup {
         let voters = || self.managers.iter().filter(|(_, m)| m.voter);
         let reachable = voters().filter(|(_, m)| m.reachability != Reachability::Unreachable);
-        Group {
+        RaftGroup {
             voters: voters().map(|(id, _)| id.clone()).collect(),
             reachable: reachable.map(|(id, _)| id.clone()).collect(),
         }

@@ -1,7 +1,7 @@
 //! `/_ping` and `/version`.
 
 use crate::Api;
-use crate::engine_facts::EngineFacts;
+use crate::engine_info::EngineApiInfo;
 use crate::reply::{Reply, json};
 use crate::request::{API_MAX, API_MIN, Request};
 use docker_api::{Component, Failure, PlatformName, Version};
@@ -14,13 +14,13 @@ const PRODUCT: &str = "Swarmlite";
 /// `GET` and `HEAD /_ping`: also how clients find the API version.
 pub(crate) async fn ping(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let mut reply = crate::reply::empty();
-    let facts = api.engine_facts().await;
+    let info = api.engine_info().await;
     let headers = reply.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, no-store, must-revalidate"));
     headers.insert(header::PRAGMA, HeaderValue::from_static("no-cache"));
     headers.insert("Swarm", HeaderValue::from_static(api.deps().swarm.local().state.ping_header()));
-    let builder = facts.map(|f| f.builder).unwrap_or_default();
+    let builder = info.map(|f| f.builder).unwrap_or_default();
     if let Ok(builder) = HeaderValue::from_str(&builder)
         && !builder.is_empty()
     {
@@ -39,25 +39,25 @@ pub(crate) async fn common_headers(api: &Api, headers: &mut HeaderMap) {
             headers.entry(name).or_insert(value);
         }
     };
-    let facts = api.engine_facts().await;
-    let version = facts.as_ref().map_or(API_MAX, EngineFacts::api_version);
-    let of_engine = |said: fn(&EngineFacts) -> &str| facts.as_ref().map(said).filter(|text| !text.is_empty());
+    let info = api.engine_info().await;
+    let version = info.as_ref().map_or(API_MAX, EngineApiInfo::api_version);
+    let engine_value = |field: fn(&EngineApiInfo) -> &str| info.as_ref().map(field).filter(|text| !text.is_empty());
     put(headers, "api-version", &version.to_string());
-    put(headers, "docker-experimental", of_engine(|f| &f.experimental).unwrap_or("false"));
-    put(headers, "ostype", of_engine(|f| &f.os_type).unwrap_or(std::env::consts::OS));
+    put(headers, "docker-experimental", engine_value(|f| &f.experimental).unwrap_or("false"));
+    put(headers, "ostype", engine_value(|f| &f.os_type).unwrap_or(std::env::consts::OS));
     put(headers, "server", &format!("{PRODUCT}/{} ({})", api.deps().version.version, std::env::consts::OS));
 }
 
 /// `GET /version`
 pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
     let newest = api.api_version().await.to_string();
-    let ours = our_component(api);
+    let swarmlite = swarmlite_component(api);
     if api.deps().engine_api.is_some()
         && let Ok(mut engine) = api.engine_json("/version").await
     {
-        let mut components = vec![value!(ours)];
-        if let Some(Value::Array(of_engine)) = engine.remove("Components") {
-            components.extend(of_engine);
+        let mut components = vec![value!(swarmlite)];
+        if let Some(Value::Array(engine_components)) = engine.remove("Components") {
+            components.extend(engine_components);
         }
         engine.insert("Components".into(), Value::Array(components));
         engine.insert("Platform".into(), value!({ "Name": PRODUCT }));
@@ -68,7 +68,7 @@ pub(crate) async fn version(api: &Api) -> Result<Reply, Failure> {
     let ServerVersionText { version, git_commit, build_time } = text(api);
     Ok(json(&Version {
         platform: PlatformName { name: PRODUCT.into() },
-        components: vec![ours],
+        components: vec![swarmlite],
         version,
         api_version: newest,
         min_api_version: API_MIN.to_string(),
@@ -92,7 +92,7 @@ fn text(api: &Api) -> ServerVersionText {
     ServerVersionText { version: v.version.clone(), git_commit: v.git_commit.clone(), build_time: v.build_time.clone() }
 }
 
-fn our_component(api: &Api) -> Component {
+fn swarmlite_component(api: &Api) -> Component {
     let ServerVersionText { version, git_commit, build_time } = text(api);
     let details = [
         ("Arch", arch().to_owned()),

@@ -2,7 +2,7 @@
 
 use crate::reply::{Reply, json_bytes};
 use crate::request::Request;
-use crate::{Api, convert, lookup, render};
+use crate::{Api, convert, json_cache, lookup};
 use docker_api::{Failure, Filters};
 use http::StatusCode;
 use model::{NodeId, ServiceId, Task, TaskState};
@@ -14,12 +14,12 @@ const FILTERS: [&str; 9] =
     ["name", "id", "label", "service", "node", "desired-state", "_up-to-date", "runtime", "is-task"];
 
 /// A list of more tasks is written on a thread of its own: that of all may take seconds, in which Raft's heartbeats must go on.
-const LONG_LIST: usize = 2_000;
+const LONG_LIST_THRESHOLD: usize = 2_000;
 /// So many of those at once; others wait.
-pub(crate) const LONG_LISTS_AT_ONCE: usize = 2;
+pub(crate) const MAX_CONCURRENT_LONG_LISTS: usize = 2;
 
 /// The filters, with names looked up.
-struct Wanted {
+struct TaskFilter {
     filters: Filters,
     services: BTreeSet<ServiceId>,
     nodes: BTreeSet<NodeId>,
@@ -38,23 +38,23 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     let services = services.collect::<Result<BTreeSet<_>, _>>()?;
     let nodes = filters.values("node").map(|n| lookup::node(&snapshot, n).map(|n| n.id.clone()));
     let nodes = nodes.collect::<Result<BTreeSet<_>, _>>()?;
-    let wanted = Wanted { filters, services, nodes };
-    let is_long = candidates(&snapshot, &wanted).nth(LONG_LIST).is_some();
-    let (api, places) = (api.clone(), Arc::clone(&api.0.long_lists));
+    let task_filter = TaskFilter { filters, services, nodes };
+    let is_long = candidates(&snapshot, &task_filter).nth(LONG_LIST_THRESHOLD).is_some();
+    let (api, permits) = (api.clone(), Arc::clone(&api.0.long_lists));
     let list = move || {
-        let found = candidates(&snapshot, &wanted).filter(|t| wanted.has(&snapshot, t));
-        json_bytes(StatusCode::OK, render::list(found.map(|t| api.0.rendered.task(&snapshot, t))))
+        let found = candidates(&snapshot, &task_filter).filter(|t| task_filter.matches(&snapshot, t));
+        json_bytes(StatusCode::OK, json_cache::list(found.map(|t| api.0.json_cache.task(&snapshot, t))))
     };
-    if is_long { crate::plan::bounded(places, list).await } else { Ok(list()) }
+    if is_long { crate::dry_run::run_bounded(permits, list).await } else { Ok(list()) }
 }
 
 /// The tasks among which to look: by an index where one fits.
-fn candidates<'a>(snapshot: &'a Snapshot, wanted: &'a Wanted) -> Box<dyn Iterator<Item = &'a Arc<Task>> + 'a> {
-    if !wanted.services.is_empty() {
-        return Box::new(wanted.services.iter().flat_map(|s| snapshot.tasks_of_service(s)));
+fn candidates<'a>(snapshot: &'a Snapshot, task_filter: &'a TaskFilter) -> Box<dyn Iterator<Item = &'a Arc<Task>> + 'a> {
+    if !task_filter.services.is_empty() {
+        return Box::new(task_filter.services.iter().flat_map(|s| snapshot.tasks_of_service(s)));
     }
-    if !wanted.nodes.is_empty() {
-        return Box::new(wanted.nodes.iter().flat_map(|n| snapshot.tasks_on_node(n)));
+    if !task_filter.nodes.is_empty() {
+        return Box::new(task_filter.nodes.iter().flat_map(|n| snapshot.tasks_on_node(n)));
     }
     Box::new(snapshot.tasks())
 }
@@ -63,22 +63,23 @@ fn candidates<'a>(snapshot: &'a Snapshot, wanted: &'a Wanted) -> Box<dyn Iterato
 pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Reply, Failure> {
     let snapshot = api.read(request).await?;
     let found = lookup::task(&snapshot, id)?;
-    Ok(json_bytes(StatusCode::OK, api.0.rendered.task(&snapshot, found)))
+    Ok(json_bytes(StatusCode::OK, api.0.json_cache.task(&snapshot, found)))
 }
 
-// === impl Wanted ===
+// === impl TaskFilter ===
 
-impl Wanted {
-    fn has(&self, snapshot: &Snapshot, t: &Task) -> bool {
+impl TaskFilter {
+    fn matches(&self, snapshot: &Snapshot, t: &Task) -> bool {
         let f = &self.filters;
-        let is_new = |t: &Task| snapshot.service(&t.service_id).is_some_and(|s| control::is_up_to_date(snapshot, s, t));
+        let is_current =
+            |t: &Task| snapshot.service(&t.service_id).is_some_and(|s| control::is_up_to_date(snapshot, s, t));
         (self.services.is_empty() || self.services.contains(&t.service_id))
             && (self.nodes.is_empty() || t.node_id.as_ref().is_some_and(|n| self.nodes.contains(n)))
             && f.any("id", |id| t.id.as_str().starts_with(id))
             && f.any("name", |name| t.name().starts_with(name))
             && f.any("desired-state", |s| s.eq_ignore_ascii_case(t.desired.as_str()))
-            && convert::is_of_runtime(f, &t.spec)
-            && f.any("_up-to-date", |yes| is_on(yes) == is_new(t))
+            && convert::matches_runtime(f, &t.spec)
+            && f.any("_up-to-date", |yes| is_on(yes) == is_current(t))
             && (!f.has("label") || labels(snapshot, t).is_some_and(|labels| f.labels("label", labels)))
     }
 }

@@ -1,16 +1,16 @@
 //! `/swarmlite/tokens`: join tokens with an end. Only a digest is stored; the text is in the answer to its creation and
 //! nowhere else.
 
-use crate::refusal::{Refused, no_cluster};
+use crate::rejection::{ChangeError, no_cluster};
 use crate::reply::{Reply, json, json_with};
 use crate::request::Request;
 use crate::{Api, lookup};
-use control::change::Refusal;
-use control::change::token::{self, New, root_digest};
+use control::change::Rejection;
+use control::change::token::{self, NewToken, root_digest};
 use docker_api::errors::Code;
 use docker_api::{Failure, GoDuration, GoTime, Secret, TokenCreateRequest, TokenCreateResponse, TokenSummary};
 use http::StatusCode;
-use model::{Cluster, ExtraToken, Role, Timestamp, limits};
+use model::{Cluster, CustomJoinToken, Role, Timestamp, limits};
 use seams::{Rand, RandExt as _};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,11 +28,11 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
 }
 
 /// The tokens that still admit somebody, by id.
-fn live(cluster: &Cluster, now: Timestamp) -> impl Iterator<Item = (&String, &ExtraToken)> {
-    cluster.security.tokens.iter().filter(move |(_, token)| !token.is_over(now))
+fn live(cluster: &Cluster, now: Timestamp) -> impl Iterator<Item = (&String, &CustomJoinToken)> {
+    cluster.security.tokens.iter().filter(move |(_, token)| !token.is_expired_or_used_up(now))
 }
 
-fn summary(id: &str, token: &ExtraToken, root: &str) -> TokenSummary {
+fn summary(id: &str, token: &CustomJoinToken, root: &str) -> TokenSummary {
     let time = |t: Timestamp| GoTime::from_unix_ns(t.0);
     TokenSummary {
         id: id.to_owned(),
@@ -47,22 +47,22 @@ fn summary(id: &str, token: &ExtraToken, root: &str) -> TokenSummary {
 
 /// `POST /swarmlite/tokens`
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    let wanted = parsed(request.json().await?)?;
-    let made = issue(api, |cluster, id, now, rand| token::create(cluster, id, &wanted, now, rand)).await;
-    made.map(|(id, token)| json_with(StatusCode::CREATED, &TokenCreateResponse { id, token }))
+    let new = parse_request(request.json().await?)?;
+    let created = issue(api, |cluster, id, now, rand| token::create(cluster, id, &new, now, rand)).await;
+    created.map(|(id, token)| json_with(StatusCode::CREATED, &TokenCreateResponse { id, token }))
 }
 
 /// `DELETE /swarmlite/tokens/{id}`
 pub(crate) async fn revoke(api: &Api, id: &str) -> Result<Reply, Failure> {
-    change(api, |cluster, now| {
+    change_cluster(api, |cluster, now| {
         let found = live(cluster, now).map(|(known, _)| known).filter(|known| known.starts_with(id));
-        Ok(token::revoke(cluster, lookup::only("token", id, found)?, now))
+        Ok(token::revoke(cluster, lookup::unique("token", id, found)?, now))
     })
     .await?;
     Ok(json_with(StatusCode::NO_CONTENT, &()).map(|_| crate::reply::full("")))
 }
 
-fn parsed(sent: TokenCreateRequest) -> Result<New, Failure> {
+fn parse_request(sent: TokenCreateRequest) -> Result<NewToken, Failure> {
     let role = Role::parse(&sent.role).ok_or_else(|| {
         let shown: String = sent.role.chars().take(64).collect();
         Failure::invalid(format_args!("unknown role {shown:?}: must be worker or manager"))
@@ -72,7 +72,7 @@ fn parsed(sent: TokenCreateRequest) -> Result<New, Failure> {
         Failure::invalid(format_args!("Uses must be at most {}; leave it out for any number", u32::MAX))
     })?;
     check_labels(&sent.labels)?;
-    Ok(New { role, ttl, uses: Some(uses).filter(|n| *n > 0), labels: sent.labels })
+    Ok(NewToken { role, ttl, uses: Some(uses).filter(|n| *n > 0), labels: sent.labels })
 }
 
 fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
@@ -97,9 +97,9 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
 }
 
 /// How long something lasts; `None` for ever.
-pub(crate) fn ttl(sent: GoDuration, what: &str) -> Result<Option<Duration>, Failure> {
+pub(crate) fn ttl(sent: GoDuration, kind: &str) -> Result<Option<Duration>, Failure> {
     let ttl = sent.to_std().ok_or_else(|| {
-        Failure::invalid(format_args!("TTL must not be negative; leave it out for a {what} without an end"))
+        Failure::invalid(format_args!("TTL must not be negative; leave it out for a {kind} without an end"))
     })?;
     Ok(Some(ttl).filter(|ttl| !ttl.is_zero()))
 }
@@ -107,14 +107,14 @@ pub(crate) fn ttl(sent: GoDuration, what: &str) -> Result<Option<Duration>, Fail
 /// Makes something with an id and a text that nobody but its maker is told.
 pub(crate) async fn issue(
     api: &Api,
-    mut create: impl FnMut(&Cluster, &str, Timestamp, &dyn Rand) -> Result<(Transaction, String), Refusal>,
+    mut create: impl FnMut(&Cluster, &str, Timestamp, &dyn Rand) -> Result<(Transaction, String), Rejection>,
 ) -> Result<(String, Secret), Failure> {
-    let rand = &*api.deps().seams.rand;
+    let rand = &*api.deps().env.rand;
     let id = rand.id25();
     let mut text = String::new();
-    change(api, |cluster, now| {
-        let (tx, made) = create(cluster, &id, now, rand)?;
-        text = made;
+    change_cluster(api, |cluster, now| {
+        let (tx, created) = create(cluster, &id, now, rand)?;
+        text = created;
         Ok(tx)
     })
     .await?;
@@ -122,13 +122,13 @@ pub(crate) async fn issue(
 }
 
 /// Changes the cluster object for a caller who has seen nothing of it before, so that nothing can be out of sequence.
-pub(crate) async fn change(
+pub(crate) async fn change_cluster(
     api: &Api,
-    mut judge: impl FnMut(&Cluster, Timestamp) -> Result<Transaction, Refused>,
+    mut build: impl FnMut(&Cluster, Timestamp) -> Result<Transaction, ChangeError>,
 ) -> Result<(), Failure> {
-    let made = api.change(|state, now| judge(state.cluster().ok_or(Refusal::NoCluster)?, now)).await;
-    made.map_err(|why| match why == Failure::out_of_sequence() {
+    let result = api.change(|state, now| build(state.cluster().ok_or(Rejection::NoCluster)?, now)).await;
+    result.map_err(|error| match error == Failure::out_of_sequence() {
         true => Failure::rpc(Code::Unavailable, "the swarm is being changed too often at the moment; try again"),
-        false => why,
+        false => error,
     })
 }

@@ -1,11 +1,11 @@
 //! `POST /swarmlite/validate`: checks all changes of a stack deployment on a copy of the state, so that the client can reject the
 //! deployment before it changes anything. [`offline`] runs the checks that need no swarm, for `stack config`.
 
-use crate::refusal::Refused;
+use crate::rejection::ChangeError;
 use crate::reply::{Reply, json};
 use crate::request::{Request, check_body_size};
-use crate::{Api, convert, lookup, read, secrets};
-use control::change::service::{AuthFrom, Update};
+use crate::{Api, convert, lookup, secrets, store_access};
+use control::change::service::{AuthFrom, ServiceUpdate};
 use control::change::{network, secret, service};
 use docker_api::{
     Failure, NetworkCreate, SecretOrConfigSpec, ServiceSpec, ValidateRequest, ValidateResponse, ValidationError,
@@ -39,9 +39,9 @@ struct DryRun {
 /// `POST /swarmlite/validate`
 pub(crate) async fn validate(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let changes: ValidateRequest = request.json().await?;
-    let (_, state) = api.read_to_write().await?;
+    let (_, state) = api.read_for_write().await?;
     let now = api.now();
-    let errors = api.computed(move || DryRun::new(state, true, now).run(changes)).await?;
+    let errors = api.compute(move || DryRun::new(state, true, now).run(changes)).await?;
     Ok(json(&ValidateResponse { errors }))
 }
 
@@ -82,7 +82,7 @@ impl DryRun {
             return self.errors;
         }
         for name in removed_services {
-            if let Some(id) = lookup::service_exactly(&self.store.snapshot(), &name).map(|found| found.id.clone()) {
+            if let Some(id) = lookup::service_exact(&self.store.snapshot(), &name).map(|found| found.id.clone()) {
                 self.check("service", name, |run| run.apply(&service::remove(&id, run.now)));
             }
         }
@@ -92,18 +92,18 @@ impl DryRun {
         self.errors
     }
 
-    fn check(&mut self, kind: &str, name: String, change: impl FnOnce(&mut DryRun) -> Result<(), Refused>) {
+    fn check(&mut self, kind: &str, name: String, change: impl FnOnce(&mut DryRun) -> Result<(), ChangeError>) {
         if self.errors.len() < ERRORS_MAX
-            && let Err(refused) = change(self)
+            && let Err(error) = change(self)
         {
-            self.errors.push(ValidationError { kind: kind.to_owned(), name, message: Failure::from(refused).message });
+            self.errors.push(ValidationError { kind: kind.to_owned(), name, message: Failure::from(error).message });
         }
     }
 
-    fn apply(&self, change: &Transaction) -> Result<(), Refused> {
-        change.encode().map_err(|too_large| read::propose_failure(too_large.into()))?;
+    fn apply(&self, change: &Transaction) -> Result<(), ChangeError> {
+        change.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
         let applied = self.store.apply(self.store.snapshot().index() + 1, change);
-        Ok(applied.map_err(|conflict| read::propose_failure(conflict.into()))?)
+        Ok(applied.map_err(|conflict| store_access::propose_failure(conflict.into()))?)
     }
 
     /// Generates an id that exists only in this copy.
@@ -112,7 +112,7 @@ impl DryRun {
         format!("new{:022}", self.ids)
     }
 
-    fn create_network(&mut self, sent: NetworkCreate) -> Result<(), Refused> {
+    fn create_network(&mut self, sent: NetworkCreate) -> Result<(), ChangeError> {
         check_size(&sent)?;
         let (name, spec) = (sent.name.clone(), convert::network_spec(sent)?);
         if !self.has_swarm {
@@ -144,22 +144,22 @@ impl DryRun {
         Ok(())
     }
 
-    fn put_dependency(&mut self, kind: DependencyKind, sent: SecretOrConfigSpec) -> Result<(), Refused> {
+    fn put_dependency(&mut self, kind: DependencyKind, sent: SecretOrConfigSpec) -> Result<(), ChangeError> {
         let state = self.store.snapshot();
         if let Some(old) = state.named(kind.into(), &sent.name).and_then(|object| object.dependency()) {
-            return self.apply(&secrets::updated(&state, &old, &sent, old.meta.version, self.now)?);
+            return self.apply(&secrets::build_update(&state, &old, &sent, old.meta.version, self.now)?);
         }
-        let (new, data) = secrets::parsed(kind, &self.next_id(), sent, self.now)?;
+        let (new, data) = secrets::parse_new(kind, &self.next_id(), sent, self.now)?;
         if self.has_swarm { self.apply(&secret::create(&state, new, data, self.now)?) } else { Ok(()) }
     }
 
-    fn put_service(&mut self, mut sent: ServiceSpec) -> Result<(), Refused> {
+    fn put_service(&mut self, mut sent: ServiceSpec) -> Result<(), ChangeError> {
         self.resolve_references(&mut sent)?;
         check_size(&sent)?;
         let state = self.store.snapshot();
         if let Some(old) = sent.name.parse().ok().and_then(|name| state.service_named(&name)) {
             let spec = convert::service_spec(&state, sent, service::kept_auth(old, AuthFrom::Spec)?)?;
-            let update = Update { version: old.meta.version, spec, rollback: false };
+            let update = ServiceUpdate { version: old.meta.version, spec, rollback: false };
             return self.apply(&service::update(&state, old, update, self.now)?);
         }
         let spec = convert::service_spec(&state, sent, None)?;
@@ -179,7 +179,7 @@ impl DryRun {
     }
 
     /// Adds the ids of the networks, secrets and configs that a service refers to by name.
-    fn resolve_references(&mut self, sent: &mut ServiceSpec) -> Result<(), Refused> {
+    fn resolve_references(&mut self, sent: &mut ServiceSpec) -> Result<(), ChangeError> {
         for attachment in &mut sent.task_template.networks {
             let name = &mut attachment.target;
             if !self.has_swarm && convert::predefined(name).is_none() && !self.networks.contains_key(name) {
@@ -204,7 +204,7 @@ impl DryRun {
     }
 
     /// Stores a placeholder for a network. It is named after its id, because an invalid name is reported only once, for the network.
-    fn assume_network(&mut self, name: &str) -> Result<(), Refused> {
+    fn assume_network(&mut self, name: &str) -> Result<(), ChangeError> {
         let id = self.next_id();
         let mut change = Transaction::new(self.now);
         change.create(Network {

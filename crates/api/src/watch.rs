@@ -1,7 +1,7 @@
 //! `GET /swarmlite/watch`: the swarm in short, and then what changes of it. Nobody has to ask again and again, and what a change costs
 //! does not grow with the swarm.
 
-use crate::convert::{self, Changed};
+use crate::convert::{self, ChangeSet};
 use crate::reply::{Reply, lines};
 use crate::request::Request;
 use crate::{Api, Swarm};
@@ -16,14 +16,14 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// Between two lines: what changes several times meanwhile is told once.
-const PACE: Duration = Duration::from_millis(500);
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest silence.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Lines that wait for a slow reader; what changes meanwhile comes together in the next one.
 const BACKLOG: usize = 1;
 
 /// What one client is told.
-struct Watch {
+struct WatchSubscription {
     swarm: Arc<dyn Swarm>,
     clock: Arc<dyn Clock>,
     changes: Changes,
@@ -36,42 +36,42 @@ pub(crate) async fn watch(api: &Api, request: &Request) -> Result<Reply, Failure
     let changes = api.store()?.changes();
     let state = api.read(request).await?;
     let (sender, receiver) = mpsc::channel(BACKLOG);
-    let (swarm, clock) = (api.deps().swarm.clone(), api.deps().seams.clock.clone());
-    let watch = Watch { swarm, clock, changes, lines: sender.clone() };
+    let (swarm, clock) = (api.deps().swarm.clone(), api.deps().env.clock.clone());
+    let watch = WatchSubscription { swarm, clock, changes, lines: sender.clone() };
     api.deps().tasks.spawn("watch", async move {
         tokio::select! {
             biased;
             () = sender.closed() => {}
-            _over = watch.tell(state) => {}
+            _ended = watch.run(state) => {}
         }
     });
     Ok(lines(receiver))
 }
 
-// === impl Watch ===
+// === impl WatchSubscription ===
 
-impl Watch {
+impl WatchSubscription {
     /// Ends when the client is gone, or this node is no manager any more.
-    async fn tell(mut self, state: Snapshot) -> Option<()> {
-        let mut changed = Changed { all: true, ..Changed::default() };
+    async fn run(mut self, state: Snapshot) -> Option<()> {
+        let mut changed = ChangeSet { all: true, ..ChangeSet::default() };
         let mut state = Some(state);
         loop {
             // The store is held for a moment only: its changes end when nobody holds it.
             let now = state.take().or_else(|| Some(self.swarm.store().ok()?.local()))?;
             let raft = self.swarm.raft().unwrap_or_default();
             let at = Timestamp::from_unix(self.clock.unix_now());
-            let mut line = serde_json::to_vec(&convert::picture(&now, &changed, &raft, at)).ok()?;
+            let mut line = serde_json::to_vec(&convert::watch_update(&now, &changed, &raft, at)).ok()?;
             drop(now);
             line.push(b'\n');
             self.lines.send(line.into()).await.ok()?;
-            let told = Instant::now();
-            changed = Changed::default();
-            if let Ok(event) = timeout(SILENCE_MAX, self.changes.next()).await {
-                note(&mut changed, &event)?;
+            let sent_at = Instant::now();
+            changed = ChangeSet::default();
+            if let Ok(event) = timeout(KEEPALIVE_INTERVAL, self.changes.next()).await {
+                record_event(&mut changed, &event)?;
             }
-            sleep_until(told + PACE).await;
+            sleep_until(sent_at + MIN_INTERVAL).await;
             while let Some(event) = self.changes.try_next() {
-                note(&mut changed, &event)?;
+                record_event(&mut changed, &event)?;
             }
         }
     }
@@ -91,7 +91,7 @@ fn affects_routes(delta: &Delta) -> bool {
 }
 
 /// `None` when there will be no more.
-fn note(changed: &mut Changed, event: &Event) -> Option<()> {
+fn record_event(changed: &mut ChangeSet, event: &Event) -> Option<()> {
     match event {
         Event::Commit(commit) => {
             for delta in &commit.deltas {

@@ -17,14 +17,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, LocalStore, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
-use swarmlite_api::{EngineDial, LocalState, LocalView, NotManager, ToldNetwork};
+use swarmlite_api::{EngineDial, LocalState, LocalView, NetworkView, NotManager};
 use tokio::time::Instant;
 
 /// What it was asked, and what it answers.
 #[derive(Default)]
 pub(crate) struct FakeEngine {
-    asked: Mutex<Vec<(String, Value)>>,
-    answers: Mutex<Vec<(&'static str, Value)>>,
+    requests: Mutex<Vec<(String, Value)>>,
+    responses: Mutex<Vec<(&'static str, Value)>>,
 }
 
 struct Dial(Arc<FakeEngine>);
@@ -34,26 +34,26 @@ impl EngineDial for Dial {
     async fn connect(&self) -> io::Result<BoxStream> {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
         let engine = self.0.clone();
-        let answer = move |request: http::Request<Incoming>| {
+        let handler = move |request: http::Request<Incoming>| {
             let engine = engine.clone();
             async move {
                 let path = request.uri().to_string();
                 let body = request.into_body().collect().await.expect("a body").to_bytes();
                 let body: Value = serde_json::from_slice(&body).unwrap_or_default();
                 let is_invalid = body["EndpointConfig"]["IPAMConfig"]["IPv4Address"] == "invalid";
-                engine.asked.lock().push((path.clone(), body));
-                let answers = engine.answers.lock();
-                let answer =
-                    answers.iter().find(|(of, _)| path.contains(of)).map_or(json!({}), |(_, said)| said.clone());
+                engine.requests.lock().push((path.clone(), body));
+                let responses = engine.responses.lock();
+                let handler =
+                    responses.iter().find(|(of, _)| path.contains(of)).map_or(json!({}), |(_, canned)| canned.clone());
                 let response = Response::builder().status(if is_invalid { 400 } else { 200 });
                 Ok::<_, Infallible>(
-                    response.body(Full::new(bytes::Bytes::from(answer.to_string()))).expect("it is valid"),
+                    response.body(Full::new(bytes::Bytes::from(handler.to_string()))).expect("it is valid"),
                 )
             }
         };
         #[allow(clippy::disallowed_methods)] // it ends with its connection
         tokio::spawn(
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(theirs), service_fn(answer)),
+            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(theirs), service_fn(handler)),
         );
         Ok(Box::new(ours))
     }
@@ -64,7 +64,7 @@ impl EngineDial for Dial {
 }
 
 /// For so long a manager looks for somebody who leads.
-const NO_LEADER_WITHIN: Duration = Duration::from_secs(10);
+const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The store of a manager while nobody leads.
 struct Leaderless(Arc<LocalStore>);
@@ -75,12 +75,12 @@ impl StoreClient for Leaderless {
         self.0.local()
     }
     async fn current(&self) -> Result<Snapshot, ReadError> {
-        tokio::time::sleep(NO_LEADER_WITHIN).await;
-        Err(ReadError::NoLeader { waited: NO_LEADER_WITHIN })
+        tokio::time::sleep(NO_LEADER_TIMEOUT).await;
+        Err(ReadError::NoLeader { waited: NO_LEADER_TIMEOUT })
     }
     async fn propose(&self, _: Transaction) -> Result<u64, ProposeError> {
-        tokio::time::sleep(NO_LEADER_WITHIN).await;
-        Err(ProposeError::NoLeader { waited: NO_LEADER_WITHIN })
+        tokio::time::sleep(NO_LEADER_TIMEOUT).await;
+        Err(ProposeError::NoLeader { waited: NO_LEADER_TIMEOUT })
     }
     fn changes(&self) -> Changes {
         self.0.changes()
@@ -115,20 +115,26 @@ async fn leaderless() -> (World, Arc<FakeEngine>) {
     (world, engine)
 }
 
-async fn part(world: &World, name: &str) -> String {
-    let there = world.engine.networks().await.expect("it answers");
-    there.into_iter().find(|n| n.name == name).expect("the engine has it").id
+async fn backing_id(world: &World, name: &str) -> String {
+    let networks = world.engine.networks().await.expect("it answers");
+    networks.into_iter().find(|n| n.name == name).expect("the engine has it").id
 }
 
 /// What the engine was asked with, at a path that ends so.
 fn sent(engine: &FakeEngine, path: &str) -> Value {
-    let asked = engine.asked.lock();
-    asked.iter().rev().find(|(asked, _)| asked.ends_with(path)).unwrap_or_else(|| panic!("{path}: {asked:?}")).1.clone()
+    let requests = engine.requests.lock();
+    requests
+        .iter()
+        .rev()
+        .find(|(requests, _)| requests.ends_with(path))
+        .unwrap_or_else(|| panic!("{path}: {requests:?}"))
+        .1
+        .clone()
 }
 
 // Promise: network-plain
 #[tokio::test]
-async fn a_container_joins_by_the_swarms_id() {
+async fn container_attaches_by_swarm_network_id() {
     let (world, engine) = swarm().await;
     let id = network("open", true).id;
     let create = json!({
@@ -137,9 +143,9 @@ async fn a_container_joins_by_the_swarms_id() {
         "NetworkingConfig": {"EndpointsConfig": {id.as_str(): {"Aliases": ["db"], "NetworkID": id.as_str()}}}
     });
     world.post("/containers/create?name=web", &create).await.ok(200);
-    let made = sent(&engine, "/containers/create?name=web");
-    assert_eq!(made["HostConfig"], json!({"NetworkMode": "open"}));
-    assert_eq!(made["NetworkingConfig"]["EndpointsConfig"], json!({"open": {"Aliases": ["db"]}}));
+    let created = sent(&engine, "/containers/create?name=web");
+    assert_eq!(created["HostConfig"], json!({"NetworkMode": "open"}));
+    assert_eq!(created["NetworkingConfig"]["EndpointsConfig"], json!({"open": {"Aliases": ["db"]}}));
 
     let own = json!({"HostConfig": {"NetworkMode": "open", "Dns": ["192.0.2.53"]}});
     world.post("/containers/create", &own).await.ok(200);
@@ -148,7 +154,7 @@ async fn a_container_joins_by_the_swarms_id() {
     world.post("/containers/create", &elsewhere).await.ok(200);
     assert_eq!(sent(&engine, "/containers/create"), elsewhere);
 
-    let part = part(&world, "open").await;
+    let part = backing_id(&world, "open").await;
     for verb in ["connect", "disconnect"] {
         world.post(&format!("/networks/open/{verb}"), &json!({"Container": "web"})).await.ok(200);
         assert_eq!(sent(&engine, &format!("/networks/{part}/{verb}")), json!({"Container": "web"}));
@@ -198,10 +204,10 @@ async fn connect_replaces_the_settings_of_a_stopped_container() {
     ] {
         let (world, engine) = swarm().await;
         let container = json!({"State": {"Running": is_running}, "NetworkSettings": {"Networks": {on: old}}});
-        engine.answers.lock().push(("/containers/web/json", container));
+        engine.responses.lock().push(("/containers/web/json", container));
         world.post("/networks/open/connect", &json!({"Container": "web", "EndpointConfig": settings})).await.ok(status);
-        let asked = engine.asked.lock();
-        let changes = asked.iter().filter(|(path, _)| path.ends_with("connect"));
+        let requests = engine.requests.lock();
+        let changes = requests.iter().filter(|(path, _)| path.ends_with("connect"));
         let changes = changes.map(|(path, body)| (path.rsplit('/').next().unwrap(), &body["EndpointConfig"]));
         assert_eq!(changes.collect::<Vec<_>>(), expected);
     }
@@ -209,23 +215,23 @@ async fn connect_replaces_the_settings_of_a_stopped_container() {
 
 // Promise: api-refused
 #[tokio::test]
-async fn a_network_for_tasks_alone_is_refused_in_dockers_words() {
+async fn non_attachable_network_returns_docker_error() {
     let (world, engine) = swarm().await;
-    let words = "Could not attach to network closed: rpc error: code = PermissionDenied desc = network closed not manually attachable";
-    world.post("/containers/create", &json!({"HostConfig": {"NetworkMode": "closed"}})).await.is(403, words);
-    world.post("/networks/closed/connect", &json!({"Container": "web"})).await.is(403, words);
-    assert!(engine.asked.lock().iter().all(|(path, _)| !path.contains("create") && !path.contains("connect")));
+    let expected_message = "Could not attach to network closed: rpc error: code = PermissionDenied desc = network closed not manually attachable";
+    world.post("/containers/create", &json!({"HostConfig": {"NetworkMode": "closed"}})).await.is(403, expected_message);
+    world.post("/networks/closed/connect", &json!({"Container": "web"})).await.is(403, expected_message);
+    assert!(engine.requests.lock().iter().all(|(path, _)| !path.contains("create") && !path.contains("connect")));
 }
 
 #[tokio::test]
-async fn containers_and_networks_have_the_same_ids_everywhere() {
+async fn responses_use_swarm_network_ids_consistently() {
     let (world, engine) = swarm().await;
-    let (part, id) = (part(&world, "open").await, network("open", true).id);
-    let place = |id: &str| json!({"NetworkSettings": {"Networks": {"open": {"NetworkID": id}}}});
+    let (part, id) = (backing_id(&world, "open").await, network("open", true).id);
+    let attachment = |id: &str| json!({"NetworkSettings": {"Networks": {"open": {"NetworkID": id}}}});
     let members = json!({"c0ffee": {"Name": "web", "EndpointID": "e", "MacAddress": "", "IPv4Address": "10.0.1.5/24", "IPv6Address": ""}});
-    engine.answers.lock().extend([
-        ("/containers/json", json!([place(&part)])),
-        ("/containers/web/json", place(&part)),
+    engine.responses.lock().extend([
+        ("/containers/json", json!([attachment(&part)])),
+        ("/containers/web/json", attachment(&part)),
         ("/networks/", json!({"Id": part, "Labels": {"com.swarmlite.network": id}, "Containers": members})),
         (
             "/networks",
@@ -233,8 +239,8 @@ async fn containers_and_networks_have_the_same_ids_everywhere() {
         ),
     ]);
     let check = async || {
-        assert_eq!(world.get("/containers/json").await.ok(200).json(), json!([place(id.as_str())]));
-        assert_eq!(world.get("/containers/web/json").await.ok(200).json(), place(id.as_str()));
+        assert_eq!(world.get("/containers/json").await.ok(200).json(), json!([attachment(id.as_str())]));
+        assert_eq!(world.get("/containers/web/json").await.ok(200).json(), attachment(id.as_str()));
         let shown = world.get("/networks/open").await.ok(200).json();
         assert_eq!((&shown["Id"], &shown["Scope"], &shown["Containers"]), (&json!(id), &json!("swarm"), &members));
         let all = world.get("/networks").await.ok(200).json();
@@ -246,7 +252,7 @@ async fn containers_and_networks_have_the_same_ids_everywhere() {
     // A worker shows what it was told.
     *world.swarm.store.lock() = Err(NotManager::Worker);
     *world.swarm.view.lock() = LocalView { state: LocalState::Worker, ..LocalView::default() };
-    world.swarm.networks.lock().push(ToldNetwork {
+    world.swarm.networks.lock().push(NetworkView {
         network: Arc::new(network("open", true)),
         services: Vec::new(),
         endpoints: Vec::new(),
@@ -258,12 +264,12 @@ async fn containers_and_networks_have_the_same_ids_everywhere() {
 
 // As Ansible and Terraform do it.
 #[tokio::test]
-async fn a_service_joins_an_engines_own_network_by_the_id_in_the_list_of_all() {
+async fn service_joins_predefined_network_by_engine_id() {
     let (world, engine) = swarm().await;
     let own = [("host", "a"), ("bridge", "b"), ("none", "c")];
     let own = own.map(|(name, digit)| json!({"Id": digit.repeat(64), "Name": name, "Scope": "local", "Labels": {}}));
     let [host, bridge, none] = own.clone();
-    engine.answers.lock().extend([
+    engine.responses.lock().extend([
         ("/networks/aaaaaaaaaaaa", host),
         ("/networks/bbbbbbbbbbbb", bridge),
         ("/networks/cccccccccccc", none),
@@ -288,38 +294,41 @@ async fn a_service_joins_an_engines_own_network_by_the_id_in_the_list_of_all() {
 }
 
 #[tokio::test]
-async fn containers_are_found_by_the_network_of_the_swarm_that_they_are_on() {
+async fn container_list_filters_by_swarm_network() {
     let (world, engine) = swarm().await;
-    engine.answers.lock().push(("/containers/json", json!([])));
-    let (part, id) = (part(&world, "open").await, network("open", true).id);
-    for (named, of_engine) in [(id.as_str(), part.as_str()), ("open", part.as_str()), ("bridge", "bridge")] {
+    engine.responses.lock().push(("/containers/json", json!([])));
+    let (part, id) = (backing_id(&world, "open").await, network("open", true).id);
+    for (named, engine_ref) in [(id.as_str(), part.as_str()), ("open", part.as_str()), ("bridge", "bridge")] {
         let path = |filters: Value| format!("/containers/json?all=1&filters={}", support::escape(&filters.to_string()));
         world.get(&path(json!({"network": [named]}))).await.ok(200);
-        sent(&engine, &path(json!({"network": {of_engine: true}})));
+        sent(&engine, &path(json!({"network": {engine_ref: true}})));
     }
 }
 
 #[tokio::test]
-async fn prune_removes_the_swarms_networks_that_nobody_is_on() {
+async fn prune_removes_unused_swarm_networks() {
     let (world, engine) = swarm().await;
-    let place = model::Attachment {
+    let attachment = model::Attachment {
         network: network("open", true).id,
         addresses: vec!["10.0.1.5/24".parse().expect("an address")],
         aliases: Vec::new(),
     };
     let (id, node) = (testing::id(5), support::node_id(1));
-    world.put(model::NetworkAttachment { id, meta: Default::default(), node, place, container: None }).await;
-    let words = format!(
+    world.put(model::NetworkAttachment { id, meta: Default::default(), node, attachment, container: None }).await;
+    let expected_message = format!(
         "rpc error: code = FailedPrecondition desc = network {} is in use by task 0000000000000000000000005",
         network("open", true).id
     );
-    world.delete("/networks/open").await.is(400, &words);
-    engine.answers.lock().push(("/networks/prune", json!({"NetworksDeleted": ["of-engine"]})));
+    world.delete("/networks/open").await.is(400, &expected_message);
+    engine.responses.lock().push(("/networks/prune", json!({"NetworksDeleted": ["of-engine"]})));
     let pruned = world.post("/networks/prune", &json!({})).await.ok(200).json();
     assert_eq!(pruned, json!({"NetworksDeleted": ["closed", "of-engine"]}));
-    let asked =
-        engine.asked.lock().iter().any(|(path, _)| path.contains("label%21") && path.contains("com.swarmlite.network"));
-    assert!(asked, "the engine's parts stay");
+    let requests = engine
+        .requests
+        .lock()
+        .iter()
+        .any(|(path, _)| path.contains("label%21") && path.contains("com.swarmlite.network"));
+    assert!(requests, "the engine's parts stay");
     // And are no networks to users.
     world.get("/networks/closed").await.is(404, "network closed not found");
     world.delete("/networks/closed").await.is(404, "network closed not found");
@@ -331,15 +340,15 @@ async fn prune_removes_the_swarms_networks_that_nobody_is_on() {
 
 // Promise: api-engine
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_the_engines_networks_are_shown_and_pruned() {
+async fn local_networks_work_without_a_leader() {
     let (world, engine) = leaderless().await;
     let own = json!({"Id": "b", "Name": "own", "Labels": {}});
-    engine.answers.lock().extend([
+    engine.responses.lock().extend([
         ("/networks/prune", json!({"NetworksDeleted": ["own"]})),
         ("/networks/own", own.clone()),
         ("/networks", json!([own])),
     ]);
-    let get = async |path: &str| soon(world.get(path)).await;
+    let get = async |path: &str| assert_prompt(world.get(path)).await;
     let all = get("/networks").await.ok(200).json();
     let names: Vec<&str> = all.as_array().expect("a list").iter().filter_map(|n| n["Name"].as_str()).collect();
     assert_eq!(names, ["closed", "open", "own"], "the swarm's as this manager knows them");
@@ -347,33 +356,34 @@ async fn without_a_leader_the_engines_networks_are_shown_and_pruned() {
     assert_eq!(get("/networks/open").await.ok(200).json()["Scope"], "swarm");
     let unknown = get("/networks/unknown?scope=swarm").await.ok(500).message();
     assert!(unknown.contains("does not have a leader"), "{unknown}");
-    let pruned = soon(world.post("/networks/prune", &json!({}))).await.ok(200).json();
+    let pruned = assert_prompt(world.post("/networks/prune", &json!({}))).await.ok(200).json();
     assert_eq!(pruned, json!({"NetworksDeleted": ["own"]}));
 }
 
 /// An answer that has not waited until it is certain that there is no leader.
-async fn soon<T>(answer: impl Future<Output = T>) -> T {
-    let asked = Instant::now();
-    let answer = answer.await;
-    assert!(asked.elapsed() < NO_LEADER_WITHIN / 4, "{:?}", asked.elapsed());
-    answer
+async fn assert_prompt<T>(response: impl Future<Output = T>) -> T {
+    let start = Instant::now();
+    let response = response.await;
+    assert!(start.elapsed() < NO_LEADER_TIMEOUT / 4, "{:?}", start.elapsed());
+    response
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_a_network_of_the_swarm_is_not_said_to_be_gone() {
+async fn removing_swarm_network_fails_without_a_leader() {
     let (world, engine) = leaderless().await;
-    for what in ["open", network("open", true).id.as_str()] {
-        let refused = world.delete(&format!("/networks/{what}")).await.ok(500).message();
-        assert!(refused.contains("does not have a leader"), "{refused}");
+    for target in ["open", network("open", true).id.as_str()] {
+        let rejected = world.delete(&format!("/networks/{target}")).await.ok(500).message();
+        assert!(rejected.contains("does not have a leader"), "{rejected}");
     }
     world.delete("/networks/own").await.ok(200);
-    let asked = engine.asked.lock();
-    let networks: Vec<&str> = asked.iter().map(|(path, _)| path.as_str()).filter(|p| p.contains("networks")).collect();
+    let requests = engine.requests.lock();
+    let networks: Vec<&str> =
+        requests.iter().map(|(path, _)| path.as_str()).filter(|p| p.contains("networks")).collect();
     assert_eq!(networks, ["/networks/own"]);
 }
 
 #[tokio::test]
-async fn an_engines_network_is_not_the_one_of_the_swarm_whose_id_begins_with_its_name() {
+async fn local_network_name_wins_over_swarm_id_prefix() {
     let (world, engine) = swarm().await;
     let id = network("open", true).id;
     let name = &id.as_str()[..id.as_str().len() - 1];

@@ -1,6 +1,6 @@
 //! Attacks on the HTTP API, named after the points of the attack list.
 
-use crate::log::Log;
+use crate::log::LogCapture;
 use crate::support::{self, World, manager, minimal};
 use async_trait::async_trait;
 use http_body_util::BodyExt as _;
@@ -14,24 +14,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use store::StoreClient as _;
-use swarmlite_api::routes::{Row, TABLE};
-use swarmlite_api::{Caller, Gate, Right};
+use swarmlite_api::routes::{ApiRoute, TABLE};
+use swarmlite_api::{AccessLevel, Authenticator, Caller};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-const VIEWER: Right = Right::Viewer;
+const VIEWER: AccessLevel = AccessLevel::Viewer;
 
 /// Gives everybody the same right, until then; never answers somebody who sends `silent` first.
-struct TestGate(Right, Duration);
+struct TestAuthenticator(AccessLevel, Duration);
 
 #[async_trait]
-impl Gate for TestGate {
+impl Authenticator for TestAuthenticator {
     async fn admit(&self, mut stream: BoxStream) -> io::Result<(BoxStream, Caller)> {
         let mut first = [0];
         stream.read_exact(&mut first).await?;
         match first[0] {
-            b'!' => Ok((stream, Caller { right: self.0, name: "ada".into(), until: Some(self.1) })),
+            b'!' => Ok((stream, Caller { access: self.0, name: "ada".into(), expires_at: Some(self.1) })),
             _ => Err(io::Error::other("no certificate")),
         }
     }
@@ -57,16 +57,16 @@ impl Listener for MemListener {
 struct Port(mpsc::UnboundedSender<(BoxStream, SocketAddr)>);
 
 impl Port {
-    fn open(world: &World, right: Right) -> Port {
-        Port::open_until(world, right, Duration::from_secs(1 << 40))
+    fn open(world: &World, access: AccessLevel) -> Port {
+        Port::open_until(world, access, Duration::from_secs(1 << 40))
     }
 
-    fn open_until(world: &World, right: Right, until: Duration) -> Port {
+    fn open_until(world: &World, access: AccessLevel, until: Duration) -> Port {
         let (sender, receiver) = mpsc::unbounded_channel();
         let (api, tasks) = (world.api.clone(), world.tasks.clone());
         let listener = Box::new(MemListener(tokio::sync::Mutex::new(receiver)));
-        let gate = Arc::new(TestGate(right, until));
-        world.tasks.spawn("port", async move { api.serve_gated(listener, gate, tasks).await });
+        let authenticator = Arc::new(TestAuthenticator(access, until));
+        world.tasks.spawn("port", async move { api.serve_authenticated(listener, authenticator, tasks).await });
         Port(sender)
     }
 
@@ -77,7 +77,7 @@ impl Port {
     }
 
     /// One request on a connection of its own: the status and the body.
-    async fn ask(&self, from: u8, method: &str, path: &str) -> (u16, String) {
+    async fn request(&self, from: u8, method: &str, path: &str) -> (u16, String) {
         let mut raw = self.connect(from);
         raw.write_all(format!("!{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes())
             .await
@@ -112,25 +112,25 @@ fn post(path: &str, headers: &str, body: &str) -> String {
 }
 
 /// A row's path with something in its places.
-fn filled(row: &Row) -> String {
+fn sample_path(route: &ApiRoute) -> String {
     let segment = |s: &str| if s.starts_with('{') { "x".to_owned() } else { s.to_owned() };
-    row.path.split('/').map(segment).collect::<Vec<_>>().join("/")
+    route.path.split('/').map(segment).collect::<Vec<_>>().join("/")
 }
 
 // Promise: api-routes
 #[tokio::test]
-async fn every_row_of_ours_has_a_handler() {
+async fn every_swarm_route_has_a_handler() {
     let world = manager().await;
-    for row in TABLE.iter().filter(|row| !row.asks_the_engine() && !row.lasts) {
+    for route in TABLE.iter().filter(|route| !route.uses_engine() && !route.streaming) {
         let body = json!({});
-        let answer = world.call(row.method, &filled(row), (row.method == "POST").then_some(&body)).await;
-        let not_there = answer.status == 404 && answer.body.starts_with(b"{\"message\":\"page not found\"");
-        assert!(!not_there, "{} {}: nobody answers", row.method, row.path);
+        let response = world.call(route.method, &sample_path(route), (route.method == "POST").then_some(&body)).await;
+        let not_found = response.status == 404 && response.body.starts_with(b"{\"message\":\"page not found\"");
+        assert!(!not_found, "{} {}: nobody answers", route.method, route.path);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn attack_14_bodies_that_are_too_large_or_never_end_are_refused() {
+async fn attack_14_oversized_or_endless_bodies_are_rejected() {
     let world = manager().await;
     let before = world.store.local().index();
     // Declared: refused before a byte of it is read.
@@ -152,15 +152,16 @@ async fn attack_14_bodies_that_are_too_large_or_never_end_are_refused() {
         raw(&world, post("/services/create", "Content-Length: 2\r\n", "{}{\"Name\":\"x\"}\r\n\r\n").as_bytes()).await;
     assert_eq!(text.matches("HTTP/1.1 400").count(), 2, "{text}");
     // A chunk size that overflows.
-    let lie = post("/services/create", "Transfer-Encoding: chunked\r\n", "ffffffffffffffffff\r\n{}\r\n0\r\n\r\n");
-    let (status, text) = raw(&world, lie.as_bytes()).await;
+    let overflowing =
+        post("/services/create", "Transfer-Encoding: chunked\r\n", "ffffffffffffffffff\r\n{}\r\n0\r\n\r\n");
+    let (status, text) = raw(&world, overflowing.as_bytes()).await;
     assert!((400..500).contains(&status), "{text}");
     assert_eq!(world.store.local().index(), before, "nothing was done");
 }
 
 // Promise: limit-body, limit-depth
 #[tokio::test]
-async fn attack_16_json_bombs_are_refused() {
+async fn attack_16_json_bombs_are_rejected() {
     let world = manager().await;
     let before = world.store.local().index();
     let send = async |body: String| {
@@ -170,7 +171,7 @@ async fn attack_16_json_bombs_are_refused() {
     let deep = |n: usize| format!("{}1{}", "[".repeat(n), "]".repeat(n));
     let elements =
         |n: usize| format!("{{\"TaskTemplate\":{{\"ContainerSpec\":{{\"Env\":[{}\"x\"]}}}}}}", "\"x\",".repeat(n));
-    for (what, body, part) in [
+    for (case, body, part) in [
         ("depth", deep(200), "invalid JSON"),
         ("depth below a field", format!("{{\"Labels\":{}}}", deep(90_000)), "invalid JSON"),
         ("depth without an end", "{\"Labels\":".repeat(90_000), "invalid JSON"),
@@ -186,7 +187,7 @@ async fn attack_16_json_bombs_are_refused() {
         ("rubbish", "\u{0}\u{1}{".into(), "invalid JSON"),
     ] {
         let (status, text) = send(body).await;
-        assert!(status == 400 && text.contains(part), "{what}: {text}");
+        assert!(status == 400 && text.contains(part), "{case}: {text}");
     }
     // Where any value may stand, and in the query.
     let any = json!({"Name": "web", "TaskTemplate": {"NetworkAttachmentSpec": "DEEP"}}).to_string();
@@ -199,7 +200,7 @@ async fn attack_16_json_bombs_are_refused() {
 
 // Promise: limit-compressed
 #[tokio::test]
-async fn attack_17_nothing_is_ever_decompressed() {
+async fn attack_17_bodies_are_never_decompressed() {
     let world = manager().await;
     // gzip of 2 bytes; what matters is that it is taken for what it is: no JSON.
     let gzip = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03\xab\xae\x05\x00\x43\xbf\xa6\xa3\x02\x00\x00\x00";
@@ -214,15 +215,15 @@ async fn attack_17_nothing_is_ever_decompressed() {
 
 // Promise: limit-tcp, limit-handshakes
 #[tokio::test(start_paused = true)]
-async fn attack_18_slow_and_idle_connections_are_closed_and_counted_by_source() {
+async fn attack_18_connections_are_limited_per_source() {
     let world = manager().await;
-    let port = Port::open(&world, Right::Admin);
+    let port = Port::open(&world, AccessLevel::Admin);
     // A thousand that never say a word at the gate, from one address: 16 are let near, for 10 s.
     let start = Instant::now();
     let mut silent: Vec<_> = (0..1000).map(|_| port.connect(1)).collect();
-    let (status, _) = port.ask(2, "GET", "/_ping").await;
+    let (status, _) = port.request(2, "GET", "/_ping").await;
     assert_eq!(status, 200, "another address is served");
-    let (status, _) = port.ask(1, "GET", "/_ping").await;
+    let (status, _) = port.request(1, "GET", "/_ping").await;
     assert_eq!(status, 0, "this one is not");
     for stream in &mut silent {
         assert_eq!(stream.read_to_end(&mut Vec::new()).await.expect("closed"), 0);
@@ -246,15 +247,15 @@ async fn attack_18_slow_and_idle_connections_are_closed_and_counted_by_source() 
         }
     }
     assert_eq!(closed, 72, "200 less 128");
-    assert_eq!(port.ask(2, "GET", "/_ping").await.0, 200);
+    assert_eq!(port.request(2, "GET", "/_ping").await.0, 200);
     // Who does nothing with a connection makes room for others of the same address.
     tokio::time::sleep(Duration::from_secs(31)).await;
-    assert_eq!(port.ask(1, "GET", "/_ping").await.0, 200);
+    assert_eq!(port.request(1, "GET", "/_ping").await.0, 200);
 }
 
 // Promise: api-idle, limit-socket
 #[tokio::test(start_paused = true)]
-async fn attack_18_a_connection_too_many_to_the_socket_waits_for_an_idle_one_to_end() {
+async fn attack_18_full_socket_evicts_idle_connections() {
     let world = manager().await;
     let (sender, receiver) = mpsc::unbounded_channel();
     let (api, tasks) = (world.api.clone(), world.tasks.clone());
@@ -280,10 +281,10 @@ async fn attack_18_a_connection_too_many_to_the_socket_waits_for_an_idle_one_to_
 
 // Promise: api-tcp-end
 #[tokio::test(start_paused = true)]
-async fn attack_08_connections_to_the_api_end_with_their_certificate() {
+async fn attack_08_connection_closes_at_certificate_expiry() {
     let world = manager().await;
     // 100 s after the present time of this world.
-    let port = Port::open_until(&world, Right::Admin, Duration::from_secs(1_700_000_100));
+    let port = Port::open_until(&world, AccessLevel::Admin, Duration::from_secs(1_700_000_100));
     let mut events = port.connect(1);
     events.write_all(b"!GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
     let mut head = [0; 15];
@@ -300,7 +301,7 @@ async fn attack_08_connections_to_the_api_end_with_their_certificate() {
 
 // Promise: limit-reader
 #[tokio::test(start_paused = true)]
-async fn attack_18_an_event_stream_that_is_not_read_is_cut() {
+async fn attack_18_unread_event_stream_is_closed() {
     let world = manager().await;
     let mut unread = world.connect();
     unread.write_all(b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
@@ -323,7 +324,7 @@ async fn attack_18_an_event_stream_that_is_not_read_is_cut() {
 
 // Promise: limit-streams
 #[tokio::test(start_paused = true)]
-async fn attack_18_streams_are_counted_and_free_when_their_reader_is_gone() {
+async fn attack_18_stream_permits_are_limited_and_released() {
     let world = manager().await;
     let open = async || {
         let mut stream = world.connect();
@@ -362,7 +363,7 @@ async fn attack_18_streams_are_counted_and_free_when_their_reader_is_gone() {
 
 // Promise: limit-removed
 #[tokio::test]
-async fn attack_19_ten_thousand_nodes_that_come_and_go_leave_the_cluster_object_small() {
+async fn attack_19_removed_node_list_is_bounded() {
     let world = manager().await;
     // As if they had come and gone before: what the object remembers of each until its certificate expires.
     let mut cluster = model::Cluster::clone(world.store.local().cluster().expect("a cluster"));
@@ -378,41 +379,41 @@ async fn attack_19_ten_thousand_nodes_that_come_and_go_leave_the_cluster_object_
     let state = world.store.local();
     let cluster = state.cluster().expect("a cluster");
     assert_eq!(cluster.removed_nodes.len(), model::limits::REMOVED_NODES_MAX);
-    let remembers = |id: &model::NodeId| cluster.removed_nodes.contains_key(id);
+    let is_recorded = |id: &model::NodeId| cluster.removed_nodes.contains_key(id);
     assert!(
-        remembers(&support::node_id(2)) && remembers(&gone(9_999)) && !remembers(&gone(0)),
+        is_recorded(&support::node_id(2)) && is_recorded(&gone(9_999)) && !is_recorded(&gone(0)),
         "who expires first is forgotten first"
     );
 }
 
 /// An engine that notes what it is asked, and sends everybody elsewhere.
-struct Redirecting {
-    asked: Arc<Mutex<Vec<String>>>,
+struct RedirectingEngine {
+    requests: Arc<Mutex<Vec<String>>>,
     world: World,
     _dir: tempfile::TempDir,
 }
 
-impl Redirecting {
-    fn start() -> Redirecting {
+impl RedirectingEngine {
+    fn start() -> RedirectingEngine {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("engine.sock");
         let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
-        let asked: Arc<Mutex<Vec<String>>> = Arc::default();
+        let requests: Arc<Mutex<Vec<String>>> = Arc::default();
         let world = World::new(Some(Arc::new(swarmlite_api::UnixEngine { path })));
-        let (tasks, notes) = (world.tasks.clone(), asked.clone());
+        let (tasks, recorded) = (world.tasks.clone(), requests.clone());
         world.tasks.spawn("engine", async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let notes = notes.clone();
+                let recorded = recorded.clone();
                 tasks.spawn("engine connection", async move {
                     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                        let notes = notes.clone();
+                        let recorded = recorded.clone();
                         async move {
                             let (parts, body) = request.into_parts();
                             let upgrade = parts.headers.contains_key("upgrade");
                             let host =
                                 parts.headers.get("host").and_then(|h| h.to_str().ok()).unwrap_or_default().to_owned();
                             let sent = body.collect().await.map(|b| b.to_bytes()).unwrap_or_default();
-                            notes.lock().push(format!(
+                            recorded.lock().push(format!(
                                 "{} {} host={host} upgrade={upgrade} {}",
                                 parts.method,
                                 parts.uri,
@@ -433,36 +434,36 @@ impl Redirecting {
                 });
             }
         });
-        Redirecting { asked, world, _dir: dir }
+        RedirectingEngine { requests, world, _dir: dir }
     }
 
     /// What the engine was asked by clients: our own questions to it left out.
-    fn asked(&self) -> Vec<String> {
+    fn requests(&self) -> Vec<String> {
         let own = |line: &String| line.starts_with("GET /_ping ") || line.starts_with("GET /version ");
-        self.asked.lock().iter().filter(|line| !own(line)).cloned().collect()
+        self.requests.lock().iter().filter(|line| !own(line)).cloned().collect()
     }
 }
 
 // Promise: api-smuggling
 #[tokio::test]
-async fn attack_27_a_client_cannot_say_where_a_request_goes_and_redirects_are_not_followed() {
-    let engine = Redirecting::start();
+async fn attack_27_proxy_ignores_host_and_redirects() {
+    let engine = RedirectingEngine::start();
     // The whole address in the request line, and another host: both mean nothing.
     let request =
         "GET http://169.254.169.254/containers/json HTTP/1.1\r\nHost: 169.254.169.254\r\nConnection: close\r\n\r\n";
     let (status, text) = raw(&engine.world, request.as_bytes()).await;
     assert_eq!(status, 307, "the redirect is the client's to follow: {text}");
-    assert_eq!(engine.asked(), ["GET /containers/json host=docker upgrade=false "]);
+    assert_eq!(engine.requests(), ["GET /containers/json host=docker upgrade=false "]);
     // A proxy is none.
     let (status, _) =
         raw(&engine.world, b"CONNECT 169.254.169.254:80 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert_eq!(status, 404);
-    assert_eq!(engine.asked().len(), 1);
+    assert_eq!(engine.requests().len(), 1);
 }
 
 #[tokio::test]
-async fn attack_27_a_viewer_makes_the_engine_fetch_nothing() {
-    let engine = Redirecting::start();
+async fn attack_27_viewer_cannot_trigger_engine_fetches() {
+    let engine = RedirectingEngine::start();
     let port = Port::open(&engine.world, VIEWER);
     for (method, path) in [
         ("POST", "/build?remote=http://169.254.169.254/"),
@@ -474,16 +475,16 @@ async fn attack_27_a_viewer_makes_the_engine_fetch_nothing() {
         ("POST", "/plugins/pull?remote=169.254.169.254/x"),
         ("POST", "/auth"),
     ] {
-        let (status, text) = port.ask(1, method, path).await;
+        let (status, text) = port.request(1, method, path).await;
         assert_eq!(status, 403, "{method} {path}: {text}");
     }
-    assert_eq!(engine.asked(), Vec::<String>::new());
+    assert_eq!(engine.requests(), Vec::<String>::new());
 }
 
 // Promise: api-smuggling
 #[tokio::test]
 async fn attack_28_requests_cannot_be_smuggled() {
-    let engine = Redirecting::start();
+    let engine = RedirectingEngine::start();
     let port = Port::open(&engine.world, VIEWER);
     let hidden = "POST /containers/x/kill HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n";
     // Two lengths, in both orders, two of one kind, and framings that there are not: whoever reads them otherwise than we do
@@ -504,17 +505,17 @@ async fn attack_28_requests_cannot_be_smuggled() {
         // It may hang up before all is written.
         let _ = raw.write_all(request.as_bytes()).await;
         let _ = tokio::time::timeout(Duration::from_millis(300), reply(&mut raw)).await;
-        let asked = engine.asked();
+        let requests = engine.requests();
         let plain = |line: &String| line.starts_with("GET /containers/json host=docker") && !line.contains("kill");
-        assert!(asked.len() <= 1 && asked.iter().all(plain), "{headers:?}: {asked:?}");
-        engine.asked.lock().clear();
+        assert!(requests.len() <= 1 && requests.iter().all(plain), "{headers:?}: {requests:?}");
+        engine.requests.lock().clear();
     }
 }
 
 // Promise: api-smuggling
 #[tokio::test]
-async fn attack_28_only_terminals_and_builds_become_tunnels_and_what_follows_is_judged_again() {
-    let engine = Redirecting::start();
+async fn attack_28_only_tunnel_routes_can_be_upgraded() {
+    let engine = RedirectingEngine::start();
     let upgrade = "Connection: Upgrade\r\nUpgrade: tcp\r\n";
     // No tunnel here: the wish is taken out, and the second request on the connection is a request.
     let port = Port::open(&engine.world, VIEWER);
@@ -525,34 +526,34 @@ async fn attack_28_only_terminals_and_builds_become_tunnels_and_what_follows_is_
     raw.write_all(two.as_bytes()).await.expect("sent");
     let (first, text) = reply(&mut raw).await;
     assert!(first == 307 && text.contains("HTTP/1.1 403"), "{text}");
-    assert_eq!(engine.asked(), ["GET /containers/json host=docker upgrade=false "]);
-    engine.asked.lock().clear();
+    assert_eq!(engine.requests(), ["GET /containers/json host=docker upgrade=false "]);
+    engine.requests.lock().clear();
     // A viewer gets none at all, an administrator where there is one.
-    for row in TABLE.iter().filter(|row| row.asks_the_engine()) {
+    for route in TABLE.iter().filter(|route| route.uses_engine()) {
         let request = format!(
             "!{} {} HTTP/1.1\r\nHost: x\r\nConnection: close, Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0\r\n\r\n",
-            row.method,
-            filled(row)
+            route.method,
+            sample_path(route)
         );
-        for right in [VIEWER, Right::Admin] {
-            let port = Port::open(&engine.world, right);
+        for access in [VIEWER, AccessLevel::Admin] {
+            let port = Port::open(&engine.world, access);
             let mut raw = port.connect(1);
             raw.write_all(request.as_bytes()).await.expect("sent");
             let (status, _) = reply(&mut raw).await;
-            assert_eq!(status == 403, right < row.who, "{} {}: {status}", row.method, row.path);
+            assert_eq!(status == 403, access < route.access, "{} {}: {status}", route.method, route.path);
         }
-        let upgrades = engine.asked().iter().any(|line| line.contains("upgrade=true"));
-        assert_eq!(upgrades, row.upgrades, "{} {}", row.method, row.path);
-        engine.asked.lock().clear();
+        let upgrades = engine.requests().iter().any(|line| line.contains("upgrade=true"));
+        assert_eq!(upgrades, route.upgrades, "{} {}", route.method, route.path);
+        engine.requests.lock().clear();
     }
 }
 
 // Promise: api-credentials
 #[tokio::test]
 async fn attack_28_credentials_and_tokens_never_reach_the_log() {
-    let (log, _while_here) = Log::record();
-    let engine = Redirecting::start();
-    let port = Port::open(&engine.world, Right::Admin);
+    let (log, _guard) = LogCapture::record();
+    let engine = RedirectingEngine::start();
+    let port = Port::open(&engine.world, AccessLevel::Admin);
     for request in
         ["POST /images/create?fromImage=x HTTP/1.1", "POST /services/create HTTP/1.1", "GET /nothing HTTP/1.1"]
     {
@@ -564,8 +565,8 @@ async fn attack_28_credentials_and_tokens_never_reach_the_log() {
         reply(&mut raw).await;
     }
     let world = manager().await;
-    let made = world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201).json();
-    let token = made["Token"].as_str().expect("a token").to_owned();
+    let created = world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201).json();
+    let token = created["Token"].as_str().expect("a token").to_owned();
     world.get("/swarmlite/tokens").await.ok(200);
     let text = log.text();
     assert!(text.contains("a change over the API's TCP port"), "the log is there: {text}");
@@ -574,56 +575,56 @@ async fn attack_28_credentials_and_tokens_never_reach_the_log() {
 
 // Promise: api-viewer
 #[tokio::test]
-async fn attack_31_a_viewer_changes_nothing_and_reads_no_secret() {
+async fn attack_31_viewer_cannot_write_or_read_secrets() {
     let world = manager().await;
     world.service("web", 1).await;
     world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201);
     let before = world.store.local().index();
     let port = Port::open(&world, VIEWER);
     // (An event stream would not end.)
-    for row in TABLE.iter().filter(|row| !row.lasts || row.who == Right::Admin) {
-        let (status, text) = port.ask(1, row.method, &filled(row)).await;
-        assert_eq!(status == 403, row.who == Right::Admin, "{} {}: {text}", row.method, row.path);
+    for route in TABLE.iter().filter(|route| !route.streaming || route.access == AccessLevel::Admin) {
+        let (status, text) = port.request(1, route.method, &sample_path(route)).await;
+        assert_eq!(status == 403, route.access == AccessLevel::Admin, "{} {}: {text}", route.method, route.path);
     }
     assert_eq!(world.store.local().index(), before, "nothing was changed");
-    let (status, text) = port.ask(1, "GET", "/swarm").await;
+    let (status, text) = port.request(1, "GET", "/swarm").await;
     let cluster = world.store.local().cluster().expect("a cluster").clone();
     assert!(status == 200 && !text.contains("SWMTKN"), "{text}");
     assert!(!text.contains(&cluster.root_ca.key_pem), "{text}");
     for path in ["/swarmlite/tokens", "/info", "/nodes", "/services", "/services/web", "/version"] {
-        let (status, text) = port.ask(1, "GET", path).await;
+        let (status, text) = port.request(1, "GET", path).await;
         assert!(status == 200 && !text.contains("SWMTKN"), "{path}: {text}");
     }
     // The same route as an administrator.
-    let (status, text) = Port::open(&world, Right::Admin).ask(1, "GET", "/swarm").await;
+    let (status, text) = Port::open(&world, AccessLevel::Admin).request(1, "GET", "/swarm").await;
     assert!(status == 200 && text.contains("SWMTKN"), "{text}");
 }
 
 #[tokio::test]
-async fn attack_31_whoever_the_gate_refuses_gets_no_word() {
+async fn attack_31_unauthenticated_client_gets_no_response() {
     let world = manager().await;
-    let mut stranger = Port::open(&world, Right::Admin).connect(1);
-    stranger.write_all(b"GET /swarm HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
-    assert_eq!(reply(&mut stranger).await, (0, String::new()));
+    let mut client = Port::open(&world, AccessLevel::Admin).connect(1);
+    client.write_all(b"GET /swarm HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
+    assert_eq!(reply(&mut client).await, (0, String::new()));
 }
 
 // Promise: join-shown
 #[tokio::test]
-async fn tokens_are_made_listed_and_revoked() {
+async fn tokens_are_created_listed_and_revoked() {
     let world = manager().await;
     let cluster = || world.store.local().cluster().expect("a cluster").clone();
     let ttl_ns: i64 = 3_600_000_000_000;
-    let wish = json!({"Role": "worker", "TTL": ttl_ns, "Uses": 2, "Labels": {"zone": "a"}});
-    let made = world.post("/swarmlite/tokens", &wish).await.ok(201).json();
-    let (id, token) = (made["ID"].as_str().expect("an id"), made["Token"].as_str().expect("a token"));
+    let body = json!({"Role": "worker", "TTL": ttl_ns, "Uses": 2, "Labels": {"zone": "a"}});
+    let created = world.post("/swarmlite/tokens", &body).await.ok(201).json();
+    let (id, token) = (created["ID"].as_str().expect("an id"), created["Token"].as_str().expect("a token"));
     assert!(token.starts_with("SWMTKN-1-digest-"), "it names the root that the standing tokens name: {token}");
     let kept = cluster().security.tokens[id].clone();
     assert_eq!((kept.role, kept.uses_left, kept.root_digest.as_str()), (Role::Worker, Some(2), "digest"));
     assert!(!format!("{:?}", cluster()).contains(token), "the text is kept nowhere");
     let endless = world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201).json();
     let list = world.get("/swarmlite/tokens").await.ok(200).json();
-    let of = |wanted: &str| {
-        list.as_array().expect("a list").iter().find(|t| t["ID"] == wanted).expect("in the list").clone()
+    let of = |token_id: &str| {
+        list.as_array().expect("a list").iter().find(|t| t["ID"] == token_id).expect("in the list").clone()
     };
     assert_eq!(
         of(id),
@@ -649,12 +650,12 @@ async fn tokens_are_made_listed_and_revoked() {
 
 // Promise: limit-tokens
 #[tokio::test]
-async fn tokens_that_make_no_sense_are_refused_and_their_number_is_bounded() {
+async fn invalid_and_excess_tokens_are_rejected() {
     let world = manager().await;
     let labels = |n: usize, len: usize| {
         (0..n).map(|i| (format!("k{i}"), Value::from("v".repeat(len)))).collect::<serde_json::Map<_, _>>()
     };
-    for (wish, part) in [
+    for (body, part) in [
         (json!({}), "unknown role \"\": must be worker or manager"),
         (json!({"Role": "root"}), "unknown role \"root\""),
         (json!({"Role": "worker", "TTL": -1}), "TTL must not be negative"),
@@ -664,8 +665,8 @@ async fn tokens_that_make_no_sense_are_refused_and_their_number_is_bounded() {
         (json!({"Role": "worker", "Labels": labels(33, 1)}), "at most 32 labels"),
         (json!({"Role": "worker", "Labels": labels(1, 3000)}), "of 2048 bytes together"),
     ] {
-        let answer = world.post("/swarmlite/tokens", &wish).await;
-        assert!(answer.status == 400 && answer.message().contains(part), "{wish}: {}", answer.message());
+        let response = world.post("/swarmlite/tokens", &body).await;
+        assert!(response.status == 400 && response.message().contains(part), "{body}: {}", response.message());
     }
     // One that is over already makes room for the next.
     let last = model::limits::JOIN_TOKENS_MAX;

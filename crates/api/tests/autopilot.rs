@@ -14,19 +14,19 @@ async fn change(world: &World, id: &NodeId, f: impl FnOnce(&mut Node)) {
 }
 
 #[tokio::test]
-async fn info_says_what_autopilot_would_do() {
+async fn info_reports_autopilot_advice() {
     let world = manager().await;
     for n in 2..=3 {
         world.add_node(n, Role::Manager).await;
     }
     world.add_node(4, Role::Worker).await;
-    let said = async || world.get("/info").await.ok(200).json()["Swarm"]["Autopilot"].clone();
-    assert!(said().await.is_null(), "nobody has anything to do with it");
+    let advice = async || world.get("/info").await.ok(200).json()["Swarm"]["Autopilot"].clone();
+    assert!(advice().await.is_null(), "nobody has anything to do with it");
     change(&world, &node_id(4), |n| drop(n.spec.labels.insert(SPARE_MANAGER_LABEL.into(), "true".into()))).await;
     // Down since 1970.
     change(&world, &node_id(3), |n| n.status.state = NodeState::Down).await;
     assert_eq!(
-        said().await,
+        advice().await,
         json!([
             "autopilot is off: nothing of this happens by itself",
             "manager host3 is lost; would promote host4, and demote host3 then"
@@ -36,11 +36,11 @@ async fn info_says_what_autopilot_would_do() {
     let mut spec = swarm["Spec"].clone();
     spec["Labels"] = json!({"swarmlite.autopilot": "on"});
     world.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await.ok(200);
-    assert_eq!(said().await, json!(["manager host3 is lost; promotes host4, and demotes host3 then"]));
+    assert_eq!(advice().await, json!(["manager host3 is lost; promotes host4, and demotes host3 then"]));
 }
 
 #[tokio::test]
-async fn it_is_noted_when_a_node_takes_tasks_again() {
+async fn reactivating_a_node_records_the_time() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     let since = |world: &World| world.store.local().node(&node_id(2)).expect("the node").status.takes_tasks_since;

@@ -7,13 +7,13 @@ use swarmlite_api::SwarmError;
 
 // Promise: backup-made
 #[tokio::test]
-async fn a_backup_is_sealed_under_the_key_that_was_sent() {
+async fn backup_is_encrypted_with_the_request_key() {
     let world = manager().await;
     let key = seal::Key::from_bytes([7; 32]);
-    let sent = json!({ "Key": key.to_text(seal::KeyForm::Backup) });
-    let answer = world.post("/swarmlite/backup", &sent).await.ok(200);
-    assert_eq!(answer.headers["content-type"], "application/octet-stream");
-    assert_eq!(&key.open(b"backup", answer.body).unwrap()[..], b"the state");
+    let sent = json!({ "Key": key.to_text(seal::KeyFormat::Backup) });
+    let response = world.post("/swarmlite/backup", &sent).await.ok(200);
+    assert_eq!(response.headers["content-type"], "application/octet-stream");
+    assert_eq!(&key.open(b"backup", response.body).unwrap()[..], b"the state");
 
     *world.swarm.outcome.lock() = Err(SwarmError::Unavailable("no leader, say".into()));
     world.post("/swarmlite/backup", &sent).await.is(503, "no leader, say");
@@ -21,22 +21,22 @@ async fn a_backup_is_sealed_under_the_key_that_was_sent() {
 
 // Promise: backup-made
 #[tokio::test]
-async fn a_backup_without_a_good_key_is_refused_and_the_key_is_not_repeated() {
+async fn invalid_backup_key_is_rejected_and_not_echoed() {
     let world = manager().await;
     for none in [json!({}), json!({"Key": ""}), json!({"Key": null})] {
-        let refused = world.post("/swarmlite/backup", &none).await.ok(400);
-        assert!(refused.message().contains("is sealed under a key of yours"), "{}", refused.message());
+        let rejected = world.post("/swarmlite/backup", &none).await.ok(400);
+        assert!(rejected.message().contains("is sealed under a key of yours"), "{}", rejected.message());
     }
     for bad in ["SWMKEY-1-AAAA", "SWMBAK-1-half-a-secret"] {
-        let refused = world.post("/swarmlite/backup", &json!({ "Key": bad })).await.ok(400);
-        assert!(refused.message().starts_with("invalid key string"), "{}", refused.message());
-        assert!(!refused.message().contains("half-a-secret") && !refused.message().contains("AAAA"));
+        let rejected = world.post("/swarmlite/backup", &json!({ "Key": bad })).await.ok(400);
+        assert!(rejected.message().starts_with("invalid key string"), "{}", rejected.message());
+        assert!(!rejected.message().contains("half-a-secret") && !rejected.message().contains("AAAA"));
     }
 }
 
 // Promise: gossip-sealed
 #[tokio::test]
-async fn gossip_shows_its_keys_by_id_and_what_it_dropped() {
+async fn gossip_status_shows_key_ids_and_counters() {
     let world = manager().await;
     let shown = world.get("/swarmlite/gossip").await.ok(200).json();
     assert_eq!((&shown["Keys"], &shown["Counters"]["Forged"]), (&json!([2, 1]), &json!(3)));
@@ -46,12 +46,12 @@ async fn gossip_shows_its_keys_by_id_and_what_it_dropped() {
 
 // Promise: gossip-keys
 #[tokio::test]
-async fn a_rotation_is_asked_for_once_however_often_it_is_called() {
+async fn gossip_rotation_request_is_idempotent() {
     let world = manager().await;
-    let asked = || world.store.local().cluster().map(|c| (c.security.gossip_rotation.asked, c.meta.version));
+    let rotation = || world.store.local().cluster().map(|c| (c.security.gossip_rotation.asked, c.meta.version));
     assert_eq!(world.post("/swarmlite/gossip/rotate", &json!({})).await.ok(200).json(), json!({ "Replaces": 1 }));
-    let (first, version) = asked().unwrap();
+    let (first, version) = rotation().unwrap();
     assert!(first);
     world.call("POST", "/swarmlite/gossip/rotate", None).await.ok(200);
-    assert_eq!(asked(), Some((true, version)), "it is on its way already");
+    assert_eq!(rotation(), Some((true, version)), "it is on its way already");
 }

@@ -15,19 +15,19 @@ fn node_spec(role: &str, availability: &str) -> Value {
     json!({"Name": "", "Labels": {"zone": "a"}, "Role": role, "Availability": availability})
 }
 
-async fn update_node(world: &World, n: usize, spec: &Value) -> support::Answer {
+async fn update_node(world: &World, n: usize, spec: &Value) -> support::TestResponse {
     let node = node_id(n);
     let version = world.version_of(&format!("/nodes/{node}")).await;
     world.post(&format!("/nodes/{node}/update?version={version}"), spec).await
 }
 
 #[tokio::test]
-async fn without_a_manager_every_endpoint_says_why_in_dockers_words() {
+async fn non_manager_returns_docker_errors() {
     let world = manager().await;
-    for (why, text) in
+    for (reason, text) in
         [(NotManager::NoSwarm, NO_SWARM), (NotManager::Worker, WORKER), (NotManager::NotReady, NOT_READY)]
     {
-        *world.swarm.store.lock() = Err(why);
+        *world.swarm.store.lock() = Err(reason);
         for path in [
             "/swarm",
             "/swarm/unlockkey",
@@ -53,7 +53,7 @@ async fn without_a_manager_every_endpoint_says_why_in_dockers_words() {
 }
 
 #[tokio::test]
-async fn init_passes_on_what_was_asked_and_answers_with_the_node_id() {
+async fn init_forwards_options_and_returns_node_id() {
     let world = World::new(None);
     let body = json!({
         "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "10.0.0.1", "DataPathAddr": "", "DataPathPort": 0,
@@ -91,7 +91,7 @@ async fn init_passes_on_what_was_asked_and_answers_with_the_node_id() {
 }
 
 #[tokio::test]
-async fn a_new_cluster_of_an_old_one_takes_the_spec_that_comes_with_it_and_keeps_the_rest() {
+async fn force_new_cluster_merges_the_request_spec() {
     let world = manager().await;
     let set = |mut cluster: model::Cluster| {
         cluster.spec.labels.insert("kept".into(), "yes".into());
@@ -116,7 +116,7 @@ async fn a_new_cluster_of_an_old_one_takes_the_spec_that_comes_with_it_and_keeps
 
 // Promise: join-wait
 #[tokio::test]
-async fn what_the_node_refuses_has_dockers_status() {
+async fn swarm_errors_map_to_docker_status_codes() {
     let world = World::new(None);
     let join = json!({"RemoteAddrs": ["10.0.0.1:2377"], "JoinToken": "SWMTKN-1-a-b"});
     for (error, status, text) in [
@@ -141,8 +141,8 @@ async fn what_the_node_refuses_has_dockers_status() {
     }
     *world.swarm.outcome.lock() = Ok(());
     world.post("/swarm/join", &json!({"RemoteAddrs": []})).await.is(400, "at least 1 RemoteAddr is required to join");
-    let nowhere = json!({"ListenAddr": "", "RemoteAddrs": ["10.0.0.1:2377"], "JoinToken": "SWMTKN-1-a-b"});
-    world.post("/swarm/join", &nowhere).await.is(400, "invalid ListenAddr \"\": invalid empty address");
+    let empty_listen_addr = json!({"ListenAddr": "", "RemoteAddrs": ["10.0.0.1:2377"], "JoinToken": "SWMTKN-1-a-b"});
+    world.post("/swarm/join", &empty_listen_addr).await.is(400, "invalid ListenAddr \"\": invalid empty address");
     let reply = world.post("/swarm/join", &join).await.ok(200);
     assert!(reply.body.is_empty());
     let options = world.swarm.joins.lock().last().expect("a join").clone();
@@ -152,7 +152,7 @@ async fn what_the_node_refuses_has_dockers_status() {
 }
 
 #[tokio::test]
-async fn a_manager_leaves_only_by_force() {
+async fn manager_leave_requires_force() {
     let world = manager().await;
     let text = async || world.call("POST", "/swarm/leave", None).await.ok(503).message();
     let start = "You are attempting to leave the swarm on a node that is participating as a manager. ";
@@ -173,7 +173,7 @@ async fn a_manager_leaves_only_by_force() {
 
 // Promise: limit-raft
 #[tokio::test]
-async fn the_swarm_is_shown_updated_and_its_tokens_rotated() {
+async fn swarm_inspect_update_and_token_rotation_work() {
     let world = manager().await;
     let swarm = world.get("/v1.47/swarm").await.ok(200).json();
     assert_eq!(swarm["JoinTokens"]["Worker"], cluster().join_tokens.worker);
@@ -203,7 +203,7 @@ async fn the_swarm_is_shown_updated_and_its_tokens_rotated() {
     assert_ne!(token, swarm["JoinTokens"]["Worker"]);
     assert!(token.starts_with("SWMTKN-1-digest-") && token.len() == "SWMTKN-1-digest-".len() + 25, "{token}");
     let version = world.version_of("/swarm").await;
-    for (field, value, says) in [
+    for (field, value, expected) in [
         ("HeartbeatTick", 6, "rpc error: code = InvalidArgument desc = Raft.HeartbeatTick is 6: it must be at least 1"),
         ("ElectionTick", -3, "rpc error: code = InvalidArgument desc = Raft.ElectionTick is -3: it must be at least 1"),
         (
@@ -230,7 +230,7 @@ async fn the_swarm_is_shown_updated_and_its_tokens_rotated() {
         let mut spec = spec.clone();
         spec["Raft"][field] = json!(value);
         let reply = world.post(&format!("/swarm/update?version={version}"), &spec).await.ok(400);
-        assert!(reply.message().starts_with(says), "{}", reply.message());
+        assert!(reply.message().starts_with(expected), "{}", reply.message());
     }
     for (sent, shown) in [(3, 3), (0, 3), (100_000, 100_000)] {
         let version = world.version_of("/swarm").await;
@@ -243,7 +243,7 @@ async fn the_swarm_is_shown_updated_and_its_tokens_rotated() {
 
 // Promise: api-swarm-spec
 #[tokio::test]
-async fn what_an_update_of_the_swarm_does_not_say_stays() {
+async fn swarm_update_keeps_omitted_fields() {
     let world = manager().await;
     let mut spec = world.get("/swarm").await.json()["Spec"].clone();
     spec["Labels"] = json!({"a": "b"});
@@ -282,7 +282,7 @@ async fn what_an_update_of_the_swarm_does_not_say_stays() {
 
 // Promise: limit-raft
 #[tokio::test]
-async fn the_settings_of_raft_are_kept_and_shown() {
+async fn raft_settings_are_stored_and_returned() {
     let world = manager().await;
     let spec = world.get("/swarm").await.json()["Spec"].clone();
     let docker = json!({
@@ -339,7 +339,7 @@ async fn nodes_are_listed_filtered_and_inspected() {
 }
 
 #[tokio::test]
-async fn a_node_is_updated_with_its_version() {
+async fn node_update_requires_current_version() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     update_node(&world, 2, &node_spec("worker", "drain")).await.ok(200);
@@ -356,7 +356,7 @@ async fn a_node_is_updated_with_its_version() {
 
 // Promise: manager-quorum
 #[tokio::test]
-async fn a_demotion_that_hurts_is_refused() {
+async fn demotion_that_loses_quorum_is_rejected() {
     let world = manager().await;
     let last = "rpc error: code = FailedPrecondition desc = attempting to demote the last manager of the swarm";
     update_node(&world, 1, &node_spec("worker", "active")).await.is(400, last);
@@ -374,7 +374,7 @@ async fn a_demotion_that_hurts_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_is_removed_when_it_is_down_and_no_manager() {
+async fn node_removal_requires_a_down_worker() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     let (one, two) = (node_id(1), node_id(2));
@@ -399,7 +399,7 @@ async fn a_node_is_removed_when_it_is_down_and_no_manager() {
 
 /// The runtime has one thread for computations, which the test holds: what is written there waits, and nothing else does.
 #[test]
-fn a_long_list_of_tasks_is_whole_and_keeps_no_other_request_waiting() {
+fn long_task_list_does_not_block_other_requests() {
     const TASKS: usize = 2_100;
     let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build();
     let runtime = runtime.expect("a runtime");
@@ -411,8 +411,8 @@ fn a_long_list_of_tasks_is_whole_and_keeps_no_other_request_waiting() {
         }
         world
     });
-    let (go_on, may_go_on) = std::sync::mpsc::channel();
-    let held = runtime.spawn_blocking(move || may_go_on.recv());
+    let (release, released) = std::sync::mpsc::channel();
+    let held = runtime.spawn_blocking(move || released.recv());
     runtime.block_on(async {
         let mut long = std::pin::pin!(world.get("/tasks"));
         for _ in 0..10 {
@@ -422,7 +422,7 @@ fn a_long_list_of_tasks_is_whole_and_keeps_no_other_request_waiting() {
                 nodes = world.get("/nodes") => drop(nodes.ok(200)),
             }
         }
-        go_on.send(()).expect("the thread waits");
+        release.send(()).expect("the thread waits");
         held.await.expect("no panic").expect("it was told");
         assert_eq!(long.await.ok(200).json().as_array().map(Vec::len), Some(TASKS));
     });
@@ -470,7 +470,7 @@ async fn tasks_are_listed_filtered_and_counted() {
 
 // Promise: api-filters
 #[tokio::test]
-async fn the_tasks_of_a_stack_are_found_until_they_have_ended_though_its_services_are_gone() {
+async fn stack_filter_finds_tasks_of_removed_services() {
     let world = manager().await;
     let stack = json!({"com.docker.stack.namespace": "db"});
     let mut spec = minimal("db_web", 1);
@@ -499,7 +499,7 @@ fn changed_image() -> Value {
 }
 
 #[tokio::test]
-async fn ping_says_what_the_node_is() {
+async fn ping_reports_swarm_state() {
     let world = manager().await;
     let cases = [
         (LocalState::Inactive, "inactive"),
@@ -523,7 +523,7 @@ async fn ping_says_what_the_node_is() {
 }
 
 #[tokio::test]
-async fn info_and_version_work_without_an_engine_and_say_so() {
+async fn info_and_version_work_with_embedded_engine() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     let info = world.get("/info").await.ok(200).json();
@@ -546,7 +546,7 @@ async fn info_and_version_work_without_an_engine_and_say_so() {
 }
 
 #[tokio::test]
-async fn paths_versions_and_methods_that_are_not_there() {
+async fn unknown_paths_and_versions_are_rejected() {
     let world = manager().await;
     world.get("/v1.23/services").await.is(400, "client version 1.23 is too old. Minimum supported API version is 1.24, please upgrade your client to a newer version");
     world.get("/v1.57/services").await.is(400, "client version 1.57 is too new. Maximum supported API version is 1.56");

@@ -4,7 +4,7 @@ use crate::support::manager;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-async fn rest(mut raw: tokio::io::DuplexStream) -> String {
+async fn read_to_end(mut raw: tokio::io::DuplexStream) -> String {
     let mut all = Vec::new();
     raw.read_to_end(&mut all).await.expect("the connection's end");
     String::from_utf8_lossy(&all).into_owned()
@@ -12,29 +12,29 @@ async fn rest(mut raw: tokio::io::DuplexStream) -> String {
 
 // Promise: limit-head
 #[tokio::test(start_paused = true)]
-async fn a_client_that_never_finishes_its_head_is_hung_up_on() {
+async fn incomplete_head_times_out() {
     let world = manager().await;
     let mut raw = world.connect();
     raw.write_all(b"GET /services HTTP/1.1\r\nHost: do").await.expect("sent");
     let start = tokio::time::Instant::now();
-    rest(raw).await;
+    read_to_end(raw).await;
     assert!(start.elapsed() <= Duration::from_secs(31), "{:?}", start.elapsed());
 }
 
 // Promise: limit-body
 #[tokio::test(start_paused = true)]
-async fn a_client_that_never_finishes_its_body_is_told_so() {
+async fn incomplete_body_returns_408() {
     let world = manager().await;
     let mut raw = world.connect();
     let head = "POST /services/create HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: 10\r\n\r\n{";
     raw.write_all(head.as_bytes()).await.expect("sent");
-    let reply = rest(raw).await;
+    let reply = read_to_end(raw).await;
     assert!(reply.starts_with("HTTP/1.1 408") && reply.contains("did not come within 30s"), "{reply}");
 }
 
 // Promise: limit-head
 #[tokio::test]
-async fn too_much_head_is_refused() {
+async fn oversized_head_returns_431() {
     let world = manager().await;
     let many: String = (0..200).map(|n| format!("X-{n}: y\r\n")).collect();
     let long = format!("X-Long: {}\r\n", "y".repeat(300 << 10));
@@ -53,16 +53,16 @@ async fn too_much_head_is_refused() {
 
 // Promise: noise-http
 #[tokio::test]
-async fn noise_instead_of_http_is_refused() {
+async fn non_http_input_returns_400() {
     let world = manager().await;
     let mut raw = world.connect();
     raw.write_all(b"\x16\x03\x01 this is no HTTP\r\n\r\n").await.expect("sent");
-    let reply = rest(raw).await;
+    let reply = read_to_end(raw).await;
     assert!(reply.starts_with("HTTP/1.1 400"), "{reply}");
 }
 
 #[tokio::test]
-async fn a_socket_is_served_until_the_daemon_stops() {
+async fn socket_is_served_until_shutdown() {
     let world = manager().await;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("api.sock");

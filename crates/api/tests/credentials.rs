@@ -1,6 +1,6 @@
 //! Credentials for a registry are kept with the service, and are in nothing that anybody is shown.
 
-use crate::log::Log;
+use crate::log::LogCapture;
 use crate::support::{self, World, manager, minimal};
 use base64::Engine as _;
 use http_body_util::{BodyExt as _, Full};
@@ -9,7 +9,7 @@ use model::{RegistryAuth, TaskState};
 use serde_json::{Value, json};
 use store::StoreClient as _;
 
-async fn send(world: &World, path: &str, spec: &Value, auth: &str) -> support::Answer {
+async fn send(world: &World, path: &str, spec: &Value, auth: &str) -> support::TestResponse {
     let request = http::Request::post(path).header("content-type", "application/json").header("x-registry-auth", auth);
     world.send(request.body(Full::from(spec.to_string())).expect("a request")).await
 }
@@ -32,15 +32,15 @@ async fn events(world: &World, until: &str) -> String {
 
 // Promise: api-credentials
 #[tokio::test]
-async fn they_are_in_no_answer_no_event_no_plan_and_no_log() {
-    let (log, _while_here) = Log::record();
+async fn registry_credentials_are_never_exposed() {
+    let (log, _guard) = LogCapture::record();
     let world = manager().await;
     let secrets = ["hunter2", "correct-horse"];
     let auth = secrets
         .map(|s| base64::engine::general_purpose::URL_SAFE.encode(json!({"username": "u", "password": s}).to_string()));
-    let mut seen = Vec::new();
-    seen.push(send(&world, "/services/create?plan=1", &minimal("web", 1), &auth[0]).await.ok(200).body);
-    seen.push(send(&world, "/services/create", &minimal("web", 1), &auth[0]).await.ok(201).body);
+    let mut outputs = Vec::new();
+    outputs.push(send(&world, "/services/create?plan=1", &minimal("web", 1), &auth[0]).await.ok(200).body);
+    outputs.push(send(&world, "/services/create", &minimal("web", 1), &auth[0]).await.ok(201).body);
     let service = || world.store.local().services().find(|s| s.spec.name.as_str() == "web").expect("it").clone();
     let kept = service();
     assert_eq!(kept.spec.task.container().unwrap().registry_auth, Some(RegistryAuth(auth[0].clone())));
@@ -48,13 +48,13 @@ async fn they_are_in_no_answer_no_event_no_plan_and_no_log() {
     for query in ["plan=1", "x=1"] {
         let version = world.version_of("/services/web").await;
         let path = format!("/services/web/update?version={version}&{query}");
-        seen.push(send(&world, &path, &minimal("web", 2), &auth[1]).await.ok(200).body);
+        outputs.push(send(&world, &path, &minimal("web", 2), &auth[1]).await.ok(200).body);
     }
     // The ones before are the former spec's, and a rollback brings them back with it.
     assert_eq!(service().spec.task.container().unwrap().registry_auth, Some(RegistryAuth(auth[1].clone())));
     let version = world.version_of("/services/web").await;
     let path = format!("/services/web/update?version={version}&registryAuthFrom=previous-spec");
-    seen.push(world.post(&path, &minimal("web", 3)).await.ok(200).body);
+    outputs.push(world.post(&path, &minimal("web", 3)).await.ok(200).body);
     assert_eq!(service().spec.task.container().unwrap().registry_auth, Some(RegistryAuth(auth[0].clone())));
     for path in [
         "/services",
@@ -66,16 +66,16 @@ async fn they_are_in_no_answer_no_event_no_plan_and_no_log() {
         "/swarm",
         "/nodes",
     ] {
-        seen.push(world.get(path).await.ok(200).body);
+        outputs.push(world.get(path).await.ok(200).body);
     }
-    seen.push(world.post("/swarmlite/simulate", &json!({"Scale": {"web": 9}})).await.ok(200).body);
+    outputs.push(world.post("/swarmlite/simulate", &json!({"Scale": {"web": 9}})).await.ok(200).body);
     // A body that is refused is not repeated.
-    seen.push(send(&world, "/services/create", &minimal("a b", 1), &auth[0]).await.ok(400).body);
-    seen.push(send(&world, "/services/create", &minimal("x", 1), "aHVudGVyMg").await.ok(400).body);
-    seen.push(events(&world, "last").await.into());
-    seen.push(format!("{:?}", service()).into());
-    seen.push(log.text().into());
-    for bytes in seen {
+    outputs.push(send(&world, "/services/create", &minimal("a b", 1), &auth[0]).await.ok(400).body);
+    outputs.push(send(&world, "/services/create", &minimal("x", 1), "aHVudGVyMg").await.ok(400).body);
+    outputs.push(events(&world, "last").await.into());
+    outputs.push(format!("{:?}", service()).into());
+    outputs.push(log.text().into());
+    for bytes in outputs {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         for secret in auth.iter().map(String::as_str).chain(secrets) {
             assert!(!text.contains(secret), "{secret} in {text}");

@@ -39,25 +39,25 @@ fn event(name: &str, at_unix_ns: u64) -> String {
 }
 
 /// What was, or one event of now and then nothing until a restart. Each says in what version it was asked for.
-fn events(tasks: &Tasks, restarts: &Arc<Notify>, asked: &str) -> Response<Body> {
-    if asked.contains("until=") {
+fn events(tasks: &Tasks, restarts: &Arc<Notify>, uri: &str) -> Response<Body> {
+    if uri.contains("until=") {
         // Older than the swarm's events in this world, and newer.
         return Response::new(body(event("old", 1_600_000_000_000_000_000) + &event("new", 1_700_000_000_000_000_001)));
     }
     let (lines, stream) = mpsc::channel(1);
-    let (version, restarts) = (asked.split("/events").next().unwrap_or_default().to_owned(), restarts.clone());
+    let (version, restarts) = (uri.split("/events").next().unwrap_or_default().to_owned(), restarts.clone());
     tasks.spawn("events", async move {
-        let over = restarts.notified();
+        let restarted = restarts.notified();
         let now = event(&format!("start {version}"), 1_700_000_000_000_000_002);
         if lines.send(Ok(http_body::Frame::data(now.into()))).await.is_ok() {
-            over.await;
+            restarted.await;
         }
     });
     Response::new(StreamBody::new(ReceiverStream::new(stream)).boxed())
 }
 
 /// An engine of API 1.41 to 1.44 that says what it was asked, and echoes what it is sent over an upgraded connection.
-async fn answer(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incoming>) -> Response<Body> {
+async fn handle(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().to_string();
     let json = |v: serde_json::Value| {
         Response::builder().header("content-type", "application/json").body(body(v.to_string())).expect("a reply")
@@ -136,7 +136,7 @@ impl FakeEngine {
                 all.clone().spawn("engine connection", async move {
                     let service = service_fn(move |r| {
                         let (all, ends) = (all.clone(), ends.clone());
-                        async move { Ok::<_, Infallible>(answer(all, ends, r).await) }
+                        async move { Ok::<_, Infallible>(handle(all, ends, r).await) }
                     });
                     let connection = hyper::server::conn::http1::Builder::new()
                         .half_close(true)
@@ -156,7 +156,7 @@ impl FakeEngine {
 
 // Promise: api-engine
 #[tokio::test]
-async fn everything_else_goes_to_the_engine_and_back() {
+async fn engine_routes_are_proxied() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let reply = world.post("/v1.43/containers/create?name=x%2Fy", &json!({"Image": "a"})).await.ok(201);
@@ -174,7 +174,7 @@ async fn everything_else_goes_to_the_engine_and_back() {
 }
 
 #[tokio::test]
-async fn the_engines_version_and_builder_are_told() {
+async fn ping_version_and_info_include_engine_details() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let ping = world.get("/_ping").await.ok(200);
@@ -217,20 +217,20 @@ async fn info_warns_about_an_engine_in_swarm_mode() {
 
 // Promise: api-engine
 #[tokio::test]
-async fn a_hijacked_connection_passes_both_ways_and_closes_one_way() {
+async fn hijacked_connection_supports_half_close() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let mut raw = world.connect();
     let request = "POST /v1.44/exec/abc/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}";
     raw.write_all(request.as_bytes()).await.expect("sent");
-    let mut seen = Vec::new();
-    while !seen.ends_with(b"hello\n") {
-        let mut piece = [0; 1024];
-        let n = raw.read(&mut piece).await.expect("read");
-        assert!(n > 0, "ended early: {}", String::from_utf8_lossy(&seen));
-        seen.extend_from_slice(&piece[..n]);
+    let mut received = Vec::new();
+    while !received.ends_with(b"hello\n") {
+        let mut chunk = [0; 1024];
+        let n = raw.read(&mut chunk).await.expect("read");
+        assert!(n > 0, "ended early: {}", String::from_utf8_lossy(&received));
+        received.extend_from_slice(&chunk[..n]);
     }
-    let head = String::from_utf8_lossy(&seen).to_ascii_lowercase();
+    let head = String::from_utf8_lossy(&received).to_ascii_lowercase();
     assert!(head.starts_with("http/1.1 101") && head.contains("upgrade: tcp"), "{head}");
     raw.write_all(b"stdin").await.expect("sent");
     raw.shutdown().await.expect("closed one way");
@@ -242,12 +242,12 @@ async fn a_hijacked_connection_passes_both_ways_and_closes_one_way() {
 
 // Promise: api-half-closed
 #[tokio::test]
-async fn a_client_that_sends_all_at_once_and_closes_its_half_gets_the_commands_output() {
+async fn early_half_close_still_receives_exec_output() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let socket = engine.path.with_file_name("api.sock");
     world.listen(&socket);
-    let ask = async |request: &str| {
+    let send = async |request: &str| {
         let mut raw = tokio::net::UnixStream::connect(&socket).await.expect("a connection");
         raw.write_all(request.as_bytes()).await.expect("sent");
         raw.shutdown().await.expect("half closed");
@@ -257,16 +257,16 @@ async fn a_client_that_sends_all_at_once_and_closes_its_half_gets_the_commands_o
     };
     let upgrade = "Host: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Type: application/json";
     let start = format!("POST /v1.44/exec/abc/start HTTP/1.1\r\n{upgrade}\r\nContent-Length: 2\r\n\r\n{{}}stdin");
-    let output = ask(&start).await;
+    let output = send(&start).await;
     assert!(output.starts_with("HTTP/1.1 101") && output.ends_with("hello\nnidts"), "{output}");
-    let list = ask("GET /v1.44/images/json HTTP/1.1\r\nHost: docker\r\n\r\n").await;
+    let list = send("GET /v1.44/images/json HTTP/1.1\r\nHost: docker\r\n\r\n").await;
     assert!(list.starts_with("HTTP/1.1 201") && list.contains("/v1.44/images/json"), "{list}");
     engine.tasks.stop();
 }
 
 // Promise: api-engine
 #[tokio::test]
-async fn an_engine_that_is_not_there_does_not_take_the_swarm_with_it() {
+async fn swarm_routes_work_while_engine_is_down() {
     let world = World::new(Some(Arc::new(UnixEngine { path: "/nonexistent/engine.sock".into() })));
     let reply = world.get("/containers/json").await.ok(503);
     assert!(
@@ -307,7 +307,7 @@ impl Events {
 
 // Promise: events-merged
 #[tokio::test]
-async fn the_engines_events_come_between_the_swarms_and_its_restart_ends_the_stream() {
+async fn events_are_merged_until_engine_restarts() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let mut events = Events::open(&world, "/v1.41/events").await;
@@ -321,7 +321,7 @@ async fn the_engines_events_come_between_the_swarms_and_its_restart_ends_the_str
 
 // Promise: events-merged
 #[tokio::test]
-async fn past_events_of_the_swarm_and_the_engine_are_told_in_the_order_of_their_times() {
+async fn past_events_are_merged_in_time_order() {
     let engine = FakeEngine::start();
     let world = engine.world();
     // From here on there is a record.
@@ -338,7 +338,7 @@ async fn past_events_of_the_swarm_and_the_engine_are_told_in_the_order_of_their_
 
 // Promise: events-merged
 #[tokio::test]
-async fn a_stream_that_begins_without_the_engine_goes_on_with_its_events() {
+async fn event_stream_picks_up_engine_that_starts_late() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("engine.sock");
     let world = World::new(Some(Arc::new(UnixEngine { path: path.clone() })));
@@ -352,7 +352,7 @@ async fn a_stream_that_begins_without_the_engine_goes_on_with_its_events() {
 }
 
 #[tokio::test]
-async fn containers_are_listed_by_whether_they_are_a_tasks() {
+async fn container_list_supports_is_task_filter() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let list = async |query: &str, filters: &str| {
@@ -362,17 +362,17 @@ async fn containers_are_listed_by_whether_they_are_a_tasks() {
         (ids.collect::<Vec<_>>(), list[0]["Asked"].as_str().unwrap_or("").to_owned())
     };
     assert_eq!(list("", r#"{"name":["x"]}"#).await.0, ["a", "b", "c", "d"], "as the engine has it");
-    let (tasks, asked) = list("limit=2&", r#"{"is-task":["true"]}"#).await;
-    assert!(tasks == ["b"] && asked.contains("limit=2") && !asked.contains("is-task"), "{asked}");
-    let (others, asked) = list("limit=2&", r#"{"is-task":{"false":true}}"#).await;
-    assert!(others == ["a", "c"] && asked.contains("all=1") && !asked.contains("limit"), "{asked}");
+    let (tasks, uri) = list("limit=2&", r#"{"is-task":["true"]}"#).await;
+    assert!(tasks == ["b"] && uri.contains("limit=2") && !uri.contains("is-task"), "{uri}");
+    let (others, uri) = list("limit=2&", r#"{"is-task":{"false":true}}"#).await;
+    assert!(others == ["a", "c"] && uri.contains("all=1") && !uri.contains("limit"), "{uri}");
     let bad = escape(r#"{"is-task":["maybe"]}"#);
     world.get(&format!("/containers/json?filters={bad}")).await.is(400, "invalid filter 'is-task=[maybe]'");
     engine.tasks.stop();
 }
 
 #[tokio::test]
-async fn a_link_and_a_clean_path_lead_to_the_engine() {
+async fn link_paths_are_proxied_and_unclean_paths_redirect() {
     let engine = FakeEngine::start();
     let world = engine.world();
     assert_eq!(world.delete("/containers/web/db?link=1").await.json()["path"], "/containers/web/db?link=1");
@@ -384,7 +384,7 @@ async fn a_link_and_a_clean_path_lead_to_the_engine() {
 
 // Promise: api-old-clients
 #[tokio::test]
-async fn images_are_pinned_for_clients_that_do_not() {
+async fn images_are_pinned_for_old_clients() {
     let engine = FakeEngine::start();
     let world = engine.world();
     let (a, b) = ("a".repeat(64), "b".repeat(64));
@@ -422,7 +422,7 @@ async fn images_are_pinned_for_clients_that_do_not() {
 
 // Promise: engine-upgraded
 #[tokio::test]
-async fn an_engine_that_was_upgraded_behind_its_socket_is_asked_in_its_own_version_at_once() {
+async fn engine_upgrade_is_detected_immediately() {
     let (dir, tasks) = (tempfile::tempdir().expect("a directory"), Tasks::new());
     let path = dir.path().join("engine.sock");
     let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
@@ -434,13 +434,13 @@ async fn an_engine_that_was_upgraded_behind_its_socket_is_asked_in_its_own_versi
             let newest = now.load(Ordering::Relaxed);
             let service = service_fn(move |r: Request<Incoming>| async move {
                 let version = format!("1.{newest}");
-                let answer = match r.uri().path() {
+                let response = match r.uri().path() {
                     "/version" => {
                         json!({"ApiVersion": version, "MinAPIVersion": if newest > 50 { "1.44" } else { "1.12" }})
                     }
                     path => json!({"path": path}),
                 };
-                let reply = Response::builder().header("api-version", version).body(body(answer.to_string()));
+                let reply = Response::builder().header("api-version", version).body(body(response.to_string()));
                 Ok::<_, Infallible>(reply.expect("a reply"))
             });
             let connection = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);

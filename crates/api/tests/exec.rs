@@ -17,9 +17,9 @@ use store::{StoreClient as _, Transaction};
 use swarmlite_api::{ExecCall, UnixEngine};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-struct Counting(AtomicU8);
+struct CountingRng(AtomicU8);
 
-impl Rand for Counting {
+impl Rand for CountingRng {
     fn fill(&self, buf: &mut [u8]) {
         buf.fill(self.0.fetch_add(1, Ordering::SeqCst));
     }
@@ -30,7 +30,7 @@ async fn container(world: &World, n: usize, node: usize) -> (String, String) {
     let engine = {
         let mut engines = world.swarm.engines.lock();
         let first = u8::try_from(node * 16).expect("few nodes");
-        let rand = Arc::new(Counting(AtomicU8::new(first)));
+        let rand = Arc::new(CountingRng(AtomicU8::new(first)));
         let fresh = || EmbeddedEngine::new(EmbeddedOptions::default(), Arc::new(TokioClock::start()), rand);
         engines.entry(node_id(node)).or_insert_with(fresh).clone()
     };
@@ -53,8 +53,8 @@ async fn create(world: &World, container: &str, sent: &Value) -> String {
     reply.json()["Id"].as_str().expect("an id").to_owned()
 }
 
-fn attached(words: &[&str]) -> Value {
-    json!({"Cmd": words, "AttachStdin": true, "AttachStdout": true, "AttachStderr": true})
+fn attached(command: &[&str]) -> Value {
+    json!({"Cmd": command, "AttachStdin": true, "AttachStdout": true, "AttachStderr": true})
 }
 
 /// What Docker's client sends to be connected, and everything that comes back.
@@ -95,13 +95,13 @@ fn frames(bytes: &[u8]) -> Vec<(Stream, Vec<u8>)> {
 
 // Promise: exec-anywhere
 #[tokio::test]
-async fn a_command_runs_on_another_node_with_its_input_and_its_exit_code() {
+async fn remote_exec_relays_input_and_exit_code() {
     let world = manager().await;
     world.service("web", 2).await;
     let (container, name) = container(&world, 1, 2).await;
-    for what in [container.as_str(), &container[..12], &name] {
-        let found = world.get(&format!("/v1.47/containers/{what}/json")).await.ok(200);
-        assert_eq!(found.json()["Id"], json!(container), "{what}");
+    for target in [container.as_str(), &container[..12], &name] {
+        let found = world.get(&format!("/v1.47/containers/{target}/json")).await.ok(200);
+        assert_eq!(found.json()["Id"], json!(container), "{target}");
     }
     let message = world.get(&format!("/containers/{name}/json?size=1")).await.ok(400).message();
     assert!(message.contains("remove --size"), "{message}");
@@ -129,15 +129,15 @@ async fn a_command_runs_on_another_node_with_its_input_and_its_exit_code() {
 
 // Promise: exec-anywhere
 #[tokio::test]
-async fn a_container_of_another_node_is_on_the_swarms_networks() {
+async fn remote_inspect_shows_swarm_network_ids() {
     let world = manager().await;
     world.service("web", 2).await;
     let (container, _) = container(&world, 1, 2).await;
     let networks = ["front", "back"].map(testing::network);
-    let place = |network: &Network| Attachment { network: network.id.clone(), addresses: vec![], aliases: vec![] };
+    let attachment = |network: &Network| Attachment { network: network.id.clone(), addresses: vec![], aliases: vec![] };
     let mut task = world.store.local().tasks().next().map(|t| Task::clone(t)).expect("the task");
-    task.attachments = networks.iter().map(place).collect();
-    let said = json!({
+    task.attachments = networks.iter().map(attachment).collect();
+    let inspect_json = json!({
         "Config": {"Labels": {"com.docker.swarm.task.id": task.id.as_str()}},
         // One name was taken there, and one network is the node's own.
         "NetworkSettings": {"Networks": {
@@ -150,7 +150,7 @@ async fn a_container_of_another_node_is_on_the_swarms_networks() {
     for network in networks.clone() {
         world.put(network).await;
     }
-    *world.swarm.described.lock() = Some(said.to_string().into());
+    *world.swarm.inspect_override.lock() = Some(inspect_json.to_string().into());
     let shown = world.get(&format!("/containers/{container}/json")).await.ok(200).json();
     let ids =
         ["front", "back.backxx", "own"].map(|name| shown["NetworkSettings"]["Networks"][name]["NetworkID"].clone());
@@ -159,7 +159,7 @@ async fn a_container_of_another_node_is_on_the_swarms_networks() {
 
 // Promise: exec-anywhere
 #[tokio::test]
-async fn terminals_detached_commands_and_clients_without_a_tunnel() {
+async fn exec_supports_tty_detach_and_no_upgrade() {
     let world = manager().await;
     world.service("web", 2).await;
     let (container, _) = container(&world, 1, 2).await;
@@ -202,17 +202,17 @@ async fn terminals_detached_commands_and_clients_without_a_tunnel() {
 
 // Promise: limit-command
 #[tokio::test]
-async fn what_cannot_be_is_said_in_dockers_words() {
+async fn invalid_exec_requests_return_docker_errors() {
     let world = manager().await;
     world.service("web", 2).await;
     let (one, name) = container(&world, 1, 2).await;
     let (two, _) = container(&world, 2, 3).await;
-    let path = |what: &str| format!("/containers/{what}/exec");
+    let path = |target: &str| format!("/containers/{target}/exec");
     // Without an engine of its own this node knows no container by itself.
     let none = "this node runs the embedded engine, which has no API of its own";
-    for what in ["0000", "nosuch", "web.1", &format!("x{name}")] {
-        let reply = world.post(&path(what), &attached(&["true"])).await;
-        assert!(reply.status == 501 && reply.message().starts_with(none), "{what}: {}", reply.message());
+    for target in ["0000", "nosuch", "web.1", &format!("x{name}")] {
+        let reply = world.post(&path(target), &attached(&["true"])).await;
+        assert!(reply.status == 501 && reply.message().starts_with(none), "{target}: {}", reply.message());
     }
     world
         .post(&path(&one), &json!({"Cmd": []}))
@@ -228,8 +228,8 @@ async fn what_cannot_be_is_said_in_dockers_words() {
     let exec = format!("{}{}", digits_of_node(2), "0".repeat(64));
     world.get(&format!("/exec/{exec}/json")).await.is(404, "none");
     world.swarm.engines.lock().remove(&node_id(3));
-    let away = format!("node {} is not available", node_id(3));
-    world.post(&path(&two), &attached(&["true"])).await.is(503, &away);
+    let unavailable = format!("node {} is not available", node_id(3));
+    world.post(&path(&two), &attached(&["true"])).await.is(503, &unavailable);
     // Engine ids begin with the node's number times 16: 20… and 30…; two of one node begin alike.
     let (other, _) = container(&world, 3, 2).await;
     let shared: String = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
@@ -237,12 +237,12 @@ async fn what_cannot_be_is_said_in_dockers_words() {
         .get(&format!("/containers/{shared}/json"))
         .await
         .is(400, &format!("multiple IDs found with provided prefix: {shared}"));
-    let asked = world.swarm.exec_requests.lock().clone();
-    assert!(asked.iter().all(|r| !matches!(&r.call, ExecCall::Create { exec, .. } if exec.privileged)));
+    let requests = world.swarm.exec_requests.lock().clone();
+    assert!(requests.iter().all(|r| !matches!(&r.call, ExecCall::Create { exec, .. } if exec.privileged)));
 }
 
 #[tokio::test]
-async fn attack_07_a_node_cannot_hide_a_container_of_another_behind_a_longer_id() {
+async fn attack_07_longer_id_cannot_shadow_a_container() {
     let world = manager().await;
     world.service("web", 2).await;
     let (container, _) = container(&world, 1, 2).await;
@@ -293,7 +293,7 @@ fn digits_of_node(n: usize) -> String {
 
 // Promise: exec-anywhere
 #[tokio::test]
-async fn the_local_engine_is_asked_first_and_its_word_counts() {
+async fn local_engine_takes_precedence() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, tasks) = (dir.path().join("engine.sock"), Tasks::new());
     local_engine(&tasks, &path, "abc");
@@ -316,7 +316,7 @@ async fn the_local_engine_is_asked_first_and_its_word_counts() {
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_leaves_nothing_behind() {
+async fn client_disconnect_releases_the_tunnel() {
     let world = manager().await;
     world.service("web", 2).await;
     let (container, _) = container(&world, 1, 2).await;

@@ -1,7 +1,7 @@
 //! What Docker has no fields for, through HTTP: labels of services and of the swarm, under the swarm's policy.
 
-use crate::support::{Answer, World, id, manager, minimal};
-use model::{AllowedDevices, Device, Gpus, HostAccess, Rebalance, RebalancePolicy, Service, Until};
+use crate::support::{TestResponse, World, id, manager, minimal};
+use model::{AllowedDevices, DependencyCondition, Device, Gpus, HostAccess, Rebalance, RebalancePolicy, Service};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use store::{Changes, LocalStore, ProposeError, ReadError, Snapshot, StoreClient,
 
 const DENIED: &str = "rpc error: code = PermissionDenied desc = the swarm's policy ";
 
-fn labelled(name: &str, labels: Value) -> Value {
+fn labeled(name: &str, labels: Value) -> Value {
     let mut spec = minimal(name, 1);
     spec["Labels"] = labels;
     spec
@@ -20,23 +20,23 @@ fn service(world: &World, name: &str) -> Arc<Service> {
 }
 
 /// Sets the labels of the swarm, and leaves the rest as it is.
-async fn label_swarm(world: &World, labels: Value) -> Answer {
+async fn label_swarm(world: &World, labels: Value) -> TestResponse {
     let swarm = world.get("/swarm").await.ok(200).json();
     let mut spec = swarm["Spec"].clone();
     spec["Labels"] = labels;
     world.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await
 }
 
-async fn update(world: &World, name: &str, query: &str, spec: &Value) -> Answer {
+async fn update(world: &World, name: &str, query: &str, spec: &Value) -> TestResponse {
     let version = world.version_of(&format!("/services/{name}")).await;
     world.post(&format!("/services/{name}/update?version={version}{query}"), spec).await
 }
 
 // Promise: api-policy
 #[tokio::test]
-async fn attack_26_the_swarms_policy_is_closed_until_it_is_opened() {
+async fn attack_26_host_access_requires_swarm_policy() {
     let world = manager().await;
-    for (service_labels, opens, denied) in [
+    for (service_labels, policy_labels, denied) in [
         (
             json!({"swarmlite.privileged": "true"}),
             json!({"swarmlite.policy.privileged": "allow"}),
@@ -58,38 +58,38 @@ async fn attack_26_the_swarms_policy_is_closed_until_it_is_opened() {
             "does not let services have GPUs",
         ),
     ] {
-        let spec = labelled("web", service_labels.clone());
-        let refused = |reply: Answer| {
+        let spec = labeled("web", service_labels.clone());
+        let assert_denied = |reply: TestResponse| {
             let text = reply.ok(403).message();
             assert!(text.starts_with(&format!("{DENIED}{denied}")), "{text}");
-            let (label, _) = opens.as_object().and_then(|o| o.iter().next()).expect("a label");
+            let (label, _) = policy_labels.as_object().and_then(|o| o.iter().next()).expect("a label");
             assert!(text.contains(label.as_str()), "it says which label opens it: {text}");
         };
-        refused(world.post("/services/create", &spec).await);
-        label_swarm(&world, opens.clone()).await.ok(200);
+        assert_denied(world.post("/services/create", &spec).await);
+        label_swarm(&world, policy_labels.clone()).await.ok(200);
         world.post("/services/create", &spec).await.ok(201);
         assert_eq!(world.get("/services/web").await.json()["Spec"]["Labels"], service_labels);
         // Closed again, it goes on; but no new spec passes, though it wants no more than before.
         label_swarm(&world, json!({})).await.ok(200);
         let before = service(&world, "web");
-        refused(update(&world, "web", "", &spec).await);
+        assert_denied(update(&world, "web", "", &spec).await);
         assert_eq!(service(&world, "web"), before);
         update(&world, "web", "", &minimal("web", 1)).await.ok(200);
         assert_eq!(service(&world, "web").spec.task.container().unwrap().host_access, HostAccess::default());
         // Nor does the one before come back.
-        refused(update(&world, "web", "&rollback=previous", &minimal("web", 1)).await);
+        assert_denied(update(&world, "web", "&rollback=previous", &minimal("web", 1)).await);
         world.delete("/services/web").await.ok(200);
     }
 }
 
 /// A store in which somebody closes the policy between a look at it and the next change.
-struct Closing {
+struct PolicyResettingStore {
     store: Arc<LocalStore>,
     open: AtomicBool,
 }
 
 #[async_trait::async_trait]
-impl StoreClient for Closing {
+impl StoreClient for PolicyResettingStore {
     fn local(&self) -> Snapshot {
         self.store.local()
     }
@@ -112,17 +112,17 @@ impl StoreClient for Closing {
 }
 
 #[tokio::test]
-async fn attack_26_a_policy_that_is_closed_meanwhile_is_closed() {
+async fn attack_26_policy_is_rechecked_at_commit() {
     let world = manager().await;
     world.service("web", 1).await;
     let version = world.version_of("/services/web").await;
-    let privileged = |name: &str| labelled(name, json!({"swarmlite.privileged": "true"}));
+    let privileged = |name: &str| labeled(name, json!({"swarmlite.privileged": "true"}));
     for (path, spec) in [
         ("/services/create".to_owned(), privileged("db")),
         (format!("/services/web/update?version={version}"), privileged("web")),
     ] {
         label_swarm(&world, json!({"swarmlite.policy.privileged": "allow"})).await.ok(200);
-        let closing = Closing { store: world.store.clone(), open: AtomicBool::new(true) };
+        let closing = PolicyResettingStore { store: world.store.clone(), open: AtomicBool::new(true) };
         *world.swarm.store.lock() = Ok(Arc::new(closing));
         let text = world.post(&path, &spec).await.ok(403).message();
         assert!(text.starts_with(DENIED), "{text}");
@@ -133,7 +133,7 @@ async fn attack_26_a_policy_that_is_closed_meanwhile_is_closed() {
 }
 
 #[tokio::test]
-async fn labels_of_a_service_become_what_they_say() {
+async fn service_labels_are_parsed_into_the_spec() {
     let world = manager().await;
     let open = json!({
         "swarmlite.policy.privileged": "allow", "swarmlite.policy.devices": "*", "swarmlite.policy.shm-size": "1g",
@@ -146,7 +146,7 @@ async fn labels_of_a_service_become_what_they_say() {
         "swarmlite.gpus": "device=0,1", "swarmlite.restart.backoff": "off", "swarmlite.restart.backoff-max": "1m",
         "swarmlite.shutdown-delay": "0s", "swarmlite.depends-on": "db, setup:complete"
     });
-    world.post("/services/create", &labelled("web", labels)).await.ok(201);
+    world.post("/services/create", &labeled("web", labels)).await.ok(201);
     let spec = service(&world, "web").spec.clone();
     let device = Device { on_host: "/dev/sda".into(), in_container: "/dev/xvda".into(), permissions: "r".into() };
     assert_eq!(
@@ -161,19 +161,19 @@ async fn labels_of_a_service_become_what_they_say() {
     );
     assert_eq!((spec.backoff.on, spec.backoff.max.as_secs()), (false, 60));
     assert_eq!(spec.shutdown_delay, Some(std::time::Duration::ZERO));
-    let after = [("db", Until::Running), ("setup", Until::Complete)];
+    let after = [("db", DependencyCondition::Running), ("setup", DependencyCondition::Complete)];
     assert_eq!(spec.after, after.map(|(name, until)| (name.parse().unwrap(), until)).into());
-    let too_much = labelled("db", json!({"swarmlite.shm-size": "2g"}));
+    let too_much = labeled("db", json!({"swarmlite.shm-size": "2g"}));
     let text = world.post("/services/create", &too_much).await.ok(403).message();
     let at_most = "lets services have a /dev/shm of at most 1073741824 bytes, and this one wants 2147483648";
     assert!(text.starts_with(&format!("{DENIED}{at_most}")), "{text}");
-    let typo = labelled("db", json!({"swarmlite.privilegd": "true"}));
+    let typo = labeled("db", json!({"swarmlite.privilegd": "true"}));
     let text = world.post("/services/create", &typo).await.ok(400).message();
     assert!(text.contains("the service label swarmlite.privilegd is not known"), "{text}");
 }
 
 #[tokio::test]
-async fn labels_of_the_swarm_are_its_policy() {
+async fn swarm_labels_set_the_policy() {
     let world = manager().await;
     let policy = || world.store.local().cluster().expect("a cluster").spec.policy.clone();
     let labels = json!({
@@ -199,7 +199,7 @@ async fn labels_of_the_swarm_are_its_policy() {
 }
 
 #[tokio::test]
-async fn a_spare_manager_is_named_clearly() {
+async fn spare_manager_label_must_be_boolean() {
     let world = manager().await;
     let node = id('n', 1);
     let label = async |value: &str| {
@@ -216,7 +216,7 @@ async fn a_spare_manager_is_named_clearly() {
 }
 
 #[tokio::test]
-async fn the_default_log_driver_of_tasks_is_the_swarms() {
+async fn default_log_driver_is_set_kept_and_cleared() {
     let world = manager().await;
     let set = async |driver: Value| {
         let swarm = world.get("/swarm").await.ok(200).json();
@@ -233,7 +233,7 @@ async fn the_default_log_driver_of_tasks_is_the_swarms() {
 }
 
 #[tokio::test]
-async fn a_wish_to_rebalance_is_kept_with_the_services() {
+async fn rebalance_request_is_stored_in_services() {
     let world = manager().await;
     for name in ["web", "db"] {
         world.service(name, 2).await;
@@ -241,16 +241,16 @@ async fn a_wish_to_rebalance_is_kept_with_the_services() {
     let mut global = minimal("agent", 1);
     global["Mode"] = json!({"Global": {}});
     world.post("/services/create", &global).await.ok(201);
-    let wished = |name: &str| service(&world, name).progress.rebalance.clone();
+    let rebalance_of = |name: &str| service(&world, name).progress.rebalance.clone();
     let reply = world.post("/swarmlite/rebalance", &json!({"Services": ["web"]})).await.ok(200).json();
     assert_eq!(reply, json!({"Services": ["web"]}));
-    let asked_at = model::Timestamp(1_700_000_000_000_000_000);
-    assert_eq!(wished("web"), Some(Rebalance { asked_at, ..Rebalance::default() }));
-    assert_eq!(wished("db"), None);
+    let requested_at = model::Timestamp(1_700_000_000_000_000_000);
+    assert_eq!(rebalance_of("web"), Some(Rebalance { asked_at: requested_at, ..Rebalance::default() }));
+    assert_eq!(rebalance_of("db"), None);
     let mut all = world.post("/swarmlite/rebalance", &json!({})).await.ok(200).json()["Services"].clone();
     all.as_array_mut().expect("a list").sort_by_key(|v| v.to_string());
     assert_eq!(all, json!(["db", "web"]));
-    assert_eq!((wished("db").is_some(), wished("agent")), (true, None));
+    assert_eq!((rebalance_of("db").is_some(), rebalance_of("agent")), (true, None));
     world
         .post("/swarmlite/rebalance", &json!({"Services": ["agent"]}))
         .await

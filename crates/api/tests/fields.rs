@@ -20,7 +20,7 @@ fn in_container(field: &str, value: Value) -> Value {
 }
 
 /// Creates the service, and shows what is at the path then.
-async fn shown(world: &World, api: &str, spec: &Value, path: &str) -> Value {
+async fn round_trip(world: &World, api: &str, spec: &Value, path: &str) -> Value {
     world.post(&format!("{api}/services/create"), spec).await.ok(201);
     let back = world.get("/services/web").await.ok(200).json();
     world.delete("/services/web").await.ok(200);
@@ -29,7 +29,7 @@ async fn shown(world: &World, api: &str, spec: &Value, path: &str) -> Value {
 
 // Promise: api-modes
 #[tokio::test]
-async fn a_mode_has_its_defaults_filled_in() {
+async fn mode_defaults_are_filled_in() {
     let world = manager().await;
     for (mode, back) in [
         (json!({}), json!({"Replicated": {"Replicas": 1}})),
@@ -51,21 +51,21 @@ async fn a_mode_has_its_defaults_filled_in() {
             json!({"ReplicatedJob": {"MaxConcurrent": 0, "TotalCompletions": 5}}),
         ),
     ] {
-        assert_eq!(shown(&world, "", &with("/Mode", mode.clone()), "/Mode").await, back, "{mode}");
+        assert_eq!(round_trip(&world, "", &with("/Mode", mode.clone()), "/Mode").await, back, "{mode}");
     }
 }
 
 #[tokio::test]
-async fn a_resource_that_is_asked_for_by_name_is_taken_and_shown() {
+async fn named_generic_resource_round_trips() {
     let world = manager().await;
-    let asked = json!({"GenericResources": [{"NamedResourceSpec": {"Kind": "GPU", "Value": "a"}}]});
-    let spec = with("/TaskTemplate/Resources", json!({"Reservations": asked}));
-    assert_eq!(shown(&world, "/v1.41", &spec, "/TaskTemplate/Resources/Reservations").await, asked);
+    let requested = json!({"GenericResources": [{"NamedResourceSpec": {"Kind": "GPU", "Value": "a"}}]});
+    let spec = with("/TaskTemplate/Resources", json!({"Reservations": requested}));
+    assert_eq!(round_trip(&world, "/v1.41", &spec, "/TaskTemplate/Resources/Reservations").await, requested);
 }
 
 // Promise: api-fields
 #[tokio::test]
-async fn a_field_is_shown_as_docker_shows_it() {
+async fn fields_are_normalized_like_docker() {
     let world = manager().await;
     let default_privileges = json!({"CredentialSpec": null, "SELinuxContext": null, "NoNewPrivileges": false});
     for (path, sent, back) in [
@@ -95,13 +95,13 @@ async fn a_field_is_shown_as_docker_shows_it() {
         ("/TaskTemplate/RestartPolicy", json!({}), json!({"Condition": "any", "MaxAttempts": 0})),
         ("/TaskTemplate/LogDriver", json!({}), json!({})),
     ] {
-        assert_eq!(shown(&world, "", &with(path, sent.clone()), path).await, back, "{path}: {sent}");
+        assert_eq!(round_trip(&world, "", &with(path, sent.clone()), path).await, back, "{path}: {sent}");
     }
 }
 
 // Promise: limit-kinds
 #[tokio::test]
-async fn what_is_wrong_is_refused_in_dockers_words() {
+async fn invalid_fields_return_docker_errors() {
     let world = manager().await;
     let placement = |constraint: &str| with("/TaskTemplate/Placement", json!({"Constraints": [constraint]}));
     let job = |field: &str, value: Value| {
@@ -203,9 +203,9 @@ async fn what_is_wrong_is_refused_in_dockers_words() {
 
 // Promise: api-templates
 #[tokio::test]
-async fn templates_are_looked_at_before_any_task_is_given_one() {
+async fn templates_are_validated_at_creation() {
     let world = manager().await;
-    let labelled = |hostname: &str| {
+    let labeled = |hostname: &str| {
         let mut spec = in_container("Hostname", json!(hostname));
         spec["Labels"] = json!({"zone": "a"});
         spec
@@ -214,12 +214,12 @@ async fn templates_are_looked_at_before_any_task_is_given_one() {
         in_container("Hostname", json!("{{.Service.Name}}-{{.Task.Slot}}")),
         in_container("Env", json!(["A={{.Node.Platform.OS}}", "B={{index .Service.Labels \"none\"}}"])),
         in_container("Mounts", json!([{"Type": "volume", "Source": "{{.Node.ID}}", "Target": "{{.Task.Name}}"}])),
-        labelled("{{.Service.Labels.zone}}"),
+        labeled("{{.Service.Labels.zone}}"),
     ] {
         world.post("/services/create", &spec).await.ok(201);
         world.delete("/services/web").await.ok(200);
     }
-    for (spec, begins) in [
+    for (spec, prefix) in [
         (in_container("Hostname", json!("{{.Task.Slot")), "expanding hostname failed: the template has an action"),
         (
             in_container("Hostname", json!("{{.Task.Foo}}")),
@@ -240,17 +240,17 @@ async fn templates_are_looked_at_before_any_task_is_given_one() {
             ),
             "expanding mounts failed: expanding volume driver config: the template uses {{.X}}",
         ),
-        (labelled("{{.Service.Labels.rack}}"), "expanding hostname failed: the service has no label \"rack\""),
+        (labeled("{{.Service.Labels.rack}}"), "expanding hostname failed: the service has no label \"rack\""),
     ] {
         let reply = world.post("/services/create", &spec).await.ok(400);
         let text = reply.message();
-        assert!(text.starts_with(&format!("{INVALID}{begins}")), "{text}");
+        assert!(text.starts_with(&format!("{INVALID}{prefix}")), "{text}");
     }
 }
 
 // Promise: api-old-clients
 #[tokio::test]
-async fn clients_of_older_versions_have_no_newer_fields() {
+async fn newer_fields_are_ignored_for_old_clients() {
     let world = manager().await;
     let resources = "/TaskTemplate/Resources";
     let placement = "/TaskTemplate/Placement";
@@ -285,9 +285,9 @@ async fn clients_of_older_versions_have_no_newer_fields() {
         ("1.39", placement.to_owned(), json!({"MaxReplicas": 5}), json!({})),
     ] {
         let spec = with(&path, sent.clone());
-        let old = shown(&world, &format!("/v{version}"), &spec, &path).await;
+        let old = round_trip(&world, &format!("/v{version}"), &spec, &path).await;
         assert_eq!(old, back, "{version} {path}");
-        let new = shown(&world, "/v1.52", &spec, &path).await;
+        let new = round_trip(&world, "/v1.52", &spec, &path).await;
         assert_ne!(new, back, "{path} is there for those who know it");
     }
 }

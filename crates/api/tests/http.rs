@@ -24,7 +24,7 @@ impl Socket {
     }
 
     /// Sends this and nothing more.
-    async fn sent(&self, request: &str) -> UnixStream {
+    async fn send_and_half_close(&self, request: &str) -> UnixStream {
         let mut stream = self.connect().await;
         stream.write_all(request.as_bytes()).await.expect("sent");
         stream.shutdown().await.expect("half closed");
@@ -32,56 +32,57 @@ impl Socket {
     }
 }
 
-async fn to_the_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
+async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
     let mut all = Vec::new();
     stream.read_to_end(&mut all).await.expect("the end");
     String::from_utf8_lossy(&all).into_owned()
 }
 
 /// Reads until this has come, and returns all that came.
-async fn until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
+async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
     let mut all = Vec::new();
     while !String::from_utf8_lossy(&all).contains(end) {
-        let mut piece = [0; 4096];
-        let n = stream.read(&mut piece).await.expect("more");
+        let mut chunk = [0; 4096];
+        let n = stream.read(&mut chunk).await.expect("more");
         assert!(n > 0, "it ended: {}", String::from_utf8_lossy(&all));
-        all.extend_from_slice(&piece[..n]);
+        all.extend_from_slice(&chunk[..n]);
     }
     String::from_utf8_lossy(&all).into_owned()
 }
 
 /// Asks on a connection of its own, which both ends close, and reads all.
-async fn ask(world: &World, request: &str) -> String {
+async fn request_raw(world: &World, request: &str) -> String {
     let mut stream = world.connect();
     stream.write_all(request.as_bytes()).await.expect("sent");
-    to_the_end(&mut stream).await
+    read_to_end(&mut stream).await
 }
 
 // Promise: api-go
 #[tokio::test]
-async fn unencoded_urls_are_read_as_go_reads_them_and_what_it_refuses_is_told() {
+async fn unencoded_urls_are_handled_like_go() {
     let world = manager().await;
     world.service("web", 1).await;
-    let get =
-        async |url: &str| ask(&world, &format!("GET {url} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")).await;
+    let get = async |url: &str| {
+        request_raw(&world, &format!("GET {url} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")).await
+    };
     let found = get(r#"/services?filters={"name":["web"]}"#).await;
     assert!(found.starts_with("HTTP/1.1 200") && found.contains("\"Name\":\"web\""), "{found}");
     let found = get(r#"/services?filters={"name":{"db|<é>":true}}"#).await;
     assert!(found.starts_with("HTTP/1.1 200") && found.ends_with("[]\n"), "{found}");
     assert!(get("/services/grün|^").await.contains("service grün|^ not found"));
-    let refused = get(r#"/services?filters={"name": ["web"]}"#).await;
-    assert!(refused.starts_with("HTTP/1.1 400") && refused.contains("write it as %20"), "{refused}");
-    assert!(refused.contains("connection: close") && refused.contains("application/json"), "{refused}");
+    let rejected = get(r#"/services?filters={"name": ["web"]}"#).await;
+    assert!(rejected.starts_with("HTTP/1.1 400") && rejected.contains("write it as %20"), "{rejected}");
+    assert!(rejected.contains("connection: close") && rejected.contains("application/json"), "{rejected}");
 }
 
 // Promise: api-idle
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_stays_open_and_is_served_again() {
+async fn idle_connection_stays_usable() {
     let world = manager().await;
     let mut stream = world.connect();
     for _ in 0..3 {
         stream.write_all(b"GET /_ping HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
-        let reply = until(&mut stream, "\r\n\r\nOK").await;
+        let reply = read_until(&mut stream, "\r\n\r\nOK").await;
         assert!(reply.starts_with("HTTP/1.1 200"), "{reply}");
         tokio::time::sleep(Duration::from_secs(3600)).await;
     }
@@ -89,7 +90,7 @@ async fn an_idle_connection_stays_open_and_is_served_again() {
 
 // Promise: api-half-closed
 #[tokio::test]
-async fn a_client_that_has_closed_its_half_gets_its_answer() {
+async fn half_closed_client_gets_its_response() {
     let socket = Socket::open().await;
     for n in 0..100 {
         let mut spec = minimal(&format!("web{n}"), 1);
@@ -97,30 +98,30 @@ async fn a_client_that_has_closed_its_half_gets_its_answer() {
         socket.world.post("/services/create", &spec).await.ok(201);
     }
     // More than fits between the two, and read late.
-    let mut slow = socket.sent("GET /services HTTP/1.1\r\nHost: x\r\n\r\n").await;
-    until(&mut slow, "\r\n\r\n").await;
+    let mut slow = socket.send_and_half_close("GET /services HTTP/1.1\r\nHost: x\r\n\r\n").await;
+    read_until(&mut slow, "\r\n\r\n").await;
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let reply = to_the_end(&mut slow).await;
+    let reply = read_to_end(&mut slow).await;
     assert!(reply.len() > 800_000 && reply.ends_with("]\n"), "{} bytes", reply.len());
     let body = json!({"Name": "late", "TaskTemplate": {"ContainerSpec": {"Image": "nginx"}}}).to_string();
     let length = body.len();
     let create = format!(
         "POST /services/create HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
     );
-    let reply = to_the_end(&mut socket.sent(&create).await).await;
+    let reply = read_to_end(&mut socket.send_and_half_close(&create).await).await;
     assert!(reply.starts_with("HTTP/1.1 201"), "{reply}");
 }
 
 // Promise: api-half-closed
 #[tokio::test]
-async fn a_stream_goes_on_for_who_has_closed_its_half_and_ends_with_who_is_gone() {
+async fn stream_survives_half_close_but_not_disconnect() {
     let socket = Socket::open().await;
-    let mut half = socket.sent("GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await;
-    assert!(until(&mut half, "\r\n\r\n").await.starts_with("HTTP/1.1 200"));
+    let mut half = socket.send_and_half_close("GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await;
+    assert!(read_until(&mut half, "\r\n\r\n").await.starts_with("HTTP/1.1 200"));
     let open = async || {
         let mut events = socket.world.connect();
         events.write_all(b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
-        let head = until(&mut events, "\r\n\r\n").await;
+        let head = read_until(&mut events, "\r\n\r\n").await;
         head.starts_with("HTTP/1.1 200").then_some(events)
     };
     let mut held = Vec::new();
@@ -131,7 +132,7 @@ async fn a_stream_goes_on_for_who_has_closed_its_half_and_ends_with_who_is_gone(
     // Long enough for it to have been looked after.
     tokio::time::sleep(Duration::from_millis(1200)).await;
     socket.world.service("web", 1).await;
-    until(&mut half, "\"Action\":\"create\"").await;
+    read_until(&mut half, "\"Action\":\"create\"").await;
     drop(half);
     let free = async {
         while open().await.is_none() {
@@ -143,13 +144,13 @@ async fn a_stream_goes_on_for_who_has_closed_its_half_and_ends_with_who_is_gone(
 
 // Promise: api-go
 #[tokio::test]
-async fn requests_of_all_ages_and_manners_are_answered() {
+async fn http_1_0_and_pipelined_requests_are_served() {
     let world = manager().await;
-    let old = ask(&world, "GET /_ping HTTP/1.0\r\n\r\n").await;
+    let old = request_raw(&world, "GET /_ping HTTP/1.0\r\n\r\n").await;
     assert!(old.starts_with("HTTP/1.0 200") && old.ends_with("OK"), "{old}");
-    let closing = ask(&world, "GET /_ping? HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+    let closing = request_raw(&world, "GET /_ping? HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(closing.starts_with("HTTP/1.1 200"), "{closing}");
-    let head = ask(&world, "HEAD /_ping? HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
+    let head = request_raw(&world, "HEAD /_ping? HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
     // Several at once: a body in chunks, one that waits to be asked for, and the last.
     let mut stream = world.connect();
@@ -161,23 +162,23 @@ async fn requests_of_all_ages_and_manners_are_answered() {
     // In pieces, each of which ends somewhere.
     let (mut reader, mut writer) = tokio::io::split(&mut stream);
     let write = async {
-        for piece in pipelined.as_bytes().chunks(7) {
-            writer.write_all(piece).await.expect("sent");
+        for chunk in pipelined.as_bytes().chunks(7) {
+            writer.write_all(chunk).await.expect("sent");
             tokio::task::yield_now().await;
         }
     };
-    let ((), all) = tokio::join!(write, to_the_end(&mut reader));
+    let ((), all) = tokio::join!(write, read_to_end(&mut reader));
     let statuses: Vec<&str> = all.split("HTTP/1.1 ").skip(1).map(|reply| &reply[..3]).collect();
     assert_eq!(statuses, ["400", "100", "400", "200"], "{all}");
 }
 
 #[tokio::test]
-async fn what_follows_a_wish_for_a_tunnel_that_is_refused_is_the_next_request() {
+async fn request_after_declined_upgrade_is_served() {
     let world = manager().await;
     let upgrade = "Connection: Upgrade\r\nUpgrade: h2c\r\n";
     let both = format!(
         "GET /_ping HTTP/1.1\r\nHost: x\r\n{upgrade}\r\nGET /services?filters={{\"name\":[\"x\"]}} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
     );
-    let all = ask(&world, &both).await;
+    let all = request_raw(&world, &both).await;
     assert!(all.matches("HTTP/1.1 200").count() == 2 && all.ends_with("[]\n"), "{all}");
 }

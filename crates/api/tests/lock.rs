@@ -7,9 +7,9 @@ use swarmlite_api::{LocalState, NotManager, SwarmError};
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 const KEY: &str = "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
 
-async fn shown(world: &World) -> String {
-    let answer = world.get("/swarm/unlockkey").await.ok(200).json();
-    answer["UnlockKey"].as_str().expect("a text").to_owned()
+async fn unlock_key(world: &World) -> String {
+    let response = world.get("/swarm/unlockkey").await.ok(200).json();
+    response["UnlockKey"].as_str().expect("a text").to_owned()
 }
 
 async fn update(world: &World, autolock: bool, query: &str) {
@@ -28,30 +28,30 @@ fn is_key(text: &str) -> bool {
 #[tokio::test]
 async fn autolock_is_turned_on_rotated_and_turned_off() {
     let world = manager().await;
-    assert_eq!(shown(&world).await, "");
+    assert_eq!(unlock_key(&world).await, "");
     update(&world, false, "&rotateManagerUnlockKey=true").await;
-    assert_eq!(shown(&world).await, "", "without autolock there is no key to rotate");
+    assert_eq!(unlock_key(&world).await, "", "without autolock there is no key to rotate");
 
     update(&world, true, "").await;
-    let first = shown(&world).await;
+    let first = unlock_key(&world).await;
     assert!(is_key(&first), "{first}");
     let spec = &world.get("/swarm").await.json()["Spec"];
     assert_eq!(spec["EncryptionConfig"], json!({"AutoLockManagers": true}));
     update(&world, true, "").await;
-    assert_eq!(shown(&world).await, first, "another update keeps the key");
+    assert_eq!(unlock_key(&world).await, first, "another update keeps the key");
     update(&world, true, "&rotateManagerUnlockKey=1").await;
-    let second = shown(&world).await;
+    let second = unlock_key(&world).await;
     assert!(is_key(&second) && second != first, "{second}");
     update(&world, false, "").await;
-    assert_eq!(shown(&world).await, "");
+    assert_eq!(unlock_key(&world).await, "");
 }
 
 // Promise: rest-shown
 #[tokio::test]
-async fn attack_25_the_unlock_key_is_shown_nowhere_else() {
+async fn attack_25_unlock_key_is_not_exposed_elsewhere() {
     let world = manager().await;
     update(&world, true, "").await;
-    let key = shown(&world).await;
+    let key = unlock_key(&world).await;
     for path in ["/swarm", "/info", "/nodes", "/events?since=0&until=1"] {
         let body = world.get(path).await.ok(200).body;
         assert!(!String::from_utf8_lossy(&body).contains(&key[9..]), "{path} shows it");
@@ -59,7 +59,7 @@ async fn attack_25_the_unlock_key_is_shown_nowhere_else() {
 }
 
 #[tokio::test]
-async fn init_takes_autolock_in_both_places() {
+async fn init_accepts_autolock_in_both_fields() {
     for body in [
         json!({"AutoLockManagers": true, "Spec": {}}),
         json!({"Spec": {"EncryptionConfig": {"AutoLockManagers": true}}}),
@@ -72,7 +72,7 @@ async fn init_takes_autolock_in_both_places() {
 
 // Promise: rest-unlock
 #[tokio::test]
-async fn a_locked_manager_says_so_everywhere() {
+async fn locked_manager_reports_lock_on_all_routes() {
     let world = manager().await;
     world.swarm.view.lock().state = LocalState::Locked;
     *world.swarm.store.lock() = Err(NotManager::Locked);
@@ -90,20 +90,20 @@ async fn a_locked_manager_says_so_everywhere() {
 
 // Promise: rest-unlock
 #[tokio::test]
-async fn unlock_has_dockers_answers() {
+async fn unlock_responses_match_docker() {
     let world = manager().await;
     let body = json!({"UnlockKey": KEY});
     world.post("/swarm/unlock", &body).await.is(409, "swarm is not locked");
-    for (why, state) in [(NotManager::NoSwarm, LocalState::Inactive), (NotManager::Worker, LocalState::Worker)] {
-        *world.swarm.store.lock() = Err(why);
+    for (reason, state) in [(NotManager::NoSwarm, LocalState::Inactive), (NotManager::Worker, LocalState::Worker)] {
+        *world.swarm.store.lock() = Err(reason);
         world.swarm.view.lock().state = state;
-        world.post("/swarm/unlock", &body).await.is(503, &why.to_string());
+        world.post("/swarm/unlock", &body).await.is(503, &reason.to_string());
     }
     *world.swarm.store.lock() = Err(NotManager::Locked);
     world.swarm.view.lock().state = LocalState::Locked;
     for bad in ["", "SWMKEY-1-short", "SWMTKN-1-x-y"] {
-        let answer = world.post("/swarm/unlock", &json!({"UnlockKey": bad})).await.ok(400);
-        assert!(answer.message().starts_with("invalid key string"), "{}", answer.message());
+        let response = world.post("/swarm/unlock", &json!({"UnlockKey": bad})).await.ok(400);
+        assert!(response.message().starts_with("invalid key string"), "{}", response.message());
     }
     assert!(world.swarm.unlocks.lock().is_empty(), "what is no key reaches no disk");
     *world.swarm.outcome.lock() = Err(SwarmError::WrongUnlockKey);

@@ -45,7 +45,7 @@ fn counts(running: u64, desired: u64, completed: u64) -> Value {
 
 // Promise: api-modes
 #[tokio::test]
-async fn tasks_are_counted_by_what_the_mode_makes_of_them() {
+async fn task_counts_depend_on_the_mode() {
     use TaskState::{Complete, Failed, Pending, Ready, Running, Shutdown};
     let world = manager().await;
     let job = json!({"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 5}});
@@ -87,7 +87,7 @@ async fn tasks_are_counted_by_what_the_mode_makes_of_them() {
 }
 
 #[tokio::test]
-async fn what_ran_on_a_node_that_is_down_does_not_run() {
+async fn tasks_on_down_nodes_do_not_count_as_running() {
     let world = manager().await;
     let service = create(&world, "global", json!({"Global": {}})).await;
     world.put(task_of(&service, 1, TaskState::Running, TaskState::Running)).await;
@@ -102,7 +102,7 @@ async fn what_ran_on_a_node_that_is_down_does_not_run() {
 
 // Promise: api-modes
 #[tokio::test]
-async fn an_update_of_a_job_is_another_run_of_it() {
+async fn job_update_starts_a_new_iteration() {
     let world = manager().await;
     let mode = json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 3}});
     create(&world, "job", mode.clone()).await;
@@ -129,7 +129,7 @@ async fn an_update_of_a_job_is_another_run_of_it() {
 }
 
 #[tokio::test]
-async fn a_job_with_a_schedule_runs_when_that_says_so() {
+async fn updating_a_scheduled_job_does_not_run_it() {
     let world = manager().await;
     let mut spec = with_mode("job", json!({"ReplicatedJob": {}}));
     spec["Labels"] = json!({"swarmlite.cron.schedule": "@daily"});
@@ -152,7 +152,7 @@ async fn a_job_with_a_schedule_runs_when_that_says_so() {
 }
 
 #[tokio::test]
-async fn a_job_with_a_schedule_has_no_last_run_before_its_first() {
+async fn scheduled_job_has_no_initial_last_execution() {
     let world = manager().await;
     let mut spec = with_mode("job", json!({"ReplicatedJob": {}}));
     spec["Labels"] = json!({"swarmlite.cron.schedule": "@daily"});
@@ -169,7 +169,7 @@ async fn a_job_with_a_schedule_has_no_last_run_before_its_first() {
 
 // Promise: api-modes
 #[tokio::test]
-async fn a_mode_stays_what_it_is() {
+async fn service_mode_cannot_change() {
     let world = manager().await;
     let modes = [
         ("replicated", json!({"Replicated": {"Replicas": 2}})),
@@ -210,7 +210,7 @@ async fn a_mode_stays_what_it_is() {
 }
 
 #[tokio::test]
-async fn tasks_show_what_their_mode_gives_them() {
+async fn tasks_show_mode_specific_fields() {
     let world = manager().await;
     let replicated = create(&world, "web", json!({"Replicated": {"Replicas": 1}})).await;
     let global = create(&world, "agent", json!({"Global": {}})).await;
@@ -244,7 +244,7 @@ async fn tasks_show_what_their_mode_gives_them() {
 }
 
 #[tokio::test]
-async fn a_node_shows_what_else_it_has() {
+async fn node_shows_generic_resources() {
     let world = manager().await;
     let mut node = model::Node::clone(world.store.local().node(&node_id(1)).expect("the node"));
     let description = node.description.as_mut().expect("a description");
@@ -269,7 +269,7 @@ async fn a_node_shows_what_else_it_has() {
 }
 
 #[tokio::test]
-async fn parameters_are_read_as_go_reads_them() {
+async fn boolean_parameters_parse_like_go() {
     let world = manager().await;
     create(&world, "web", json!({"Global": {}})).await;
     let error = |name: &str| format!("invalid value for {name}: x: strconv.ParseBool: parsing \"x\": invalid syntax");

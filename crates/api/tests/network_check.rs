@@ -7,7 +7,7 @@ use serde_json::json;
 
 // Promise: network-check
 #[tokio::test]
-async fn nodes_are_asked_about_each_other_and_nobody_else() {
+async fn network_check_probes_only_swarm_nodes() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     world.add_node(3, Role::Worker).await;
@@ -17,7 +17,7 @@ async fn nodes_are_asked_about_each_other_and_nobody_else() {
         let from = others.filter(|_| n != 2).map(|node| (node, 1500)).collect();
         let report = ProbeReport {
             unix_ms: 1_700_000_000_000,
-            data_path: DataPathReport::Heard { mtu: 1500, from, trouble: None },
+            data_path: DataPathReport::Probed { mtu: 1500, from, error: None },
             ..ProbeReport::default()
         };
         world.swarm.reports.lock().insert(node_id(n), report);
@@ -28,8 +28,8 @@ async fn nodes_are_asked_about_each_other_and_nobody_else() {
     assert_eq!(found["Nodes"][0]["Hostname"], "host2");
     assert_eq!(found["Nodes"][0]["DataPath"], json!({"Open": 0, "Tried": 2}));
     assert_eq!((&found["Nodes"][1]["MTU"], &found["Nodes"][1]["ClockAheadMs"]), (&json!(1450), &json!(0)));
-    for (node, wanted) in world.swarm.probes.lock().drain(..) {
-        let tried: Vec<_> = wanted.peers.iter().map(|p| (p.node.clone(), p.data_path)).collect();
+    for (node, request) in world.swarm.probes.lock().drain(..) {
+        let tried: Vec<_> = request.peers.iter().map(|p| (p.node.clone(), p.data_path)).collect();
         let others = (1..=3).filter(|n| node_id(*n) != node);
         assert_eq!(tried, others.map(|n| (node_id(n), format!("10.0.0.{n}").parse().ok())).collect::<Vec<_>>());
     }
@@ -38,20 +38,21 @@ async fn nodes_are_asked_about_each_other_and_nobody_else() {
     let one = world.post("/swarmlite/networks/check", &json!({"Nodes": ["host3", "host1"]})).await.ok(200).json();
     assert_eq!((&one["Faults"], one["Nodes"].as_array().map(Vec::len)), (&json!([]), Some(2)));
     for other in ["192.0.2.1", "10.0.0.2", "localhost", ""] {
-        let asked = world.post("/swarmlite/networks/check", &json!({"Nodes": [other]})).await;
-        asked.is(404, &format!("node {other} not found"));
+        let response = world.post("/swarmlite/networks/check", &json!({"Nodes": [other]})).await;
+        response.is(404, &format!("node {other} not found"));
     }
     // One that has gone says so itself.
     world.swarm.reports.lock().remove(&node_id(3));
     let found = world.post("/swarmlite/networks/check", &json!({"Nodes": ["host3", "host1"]})).await.ok(200).json();
     let line = found["Faults"][0].as_str().expect("a line").to_owned();
-    let words = format!("host3 does not answer (node {} is not available): see whether its daemon runs", node_id(3));
-    assert!(line.starts_with(&words), "{line}");
+    let expected_message =
+        format!("host3 does not answer (node {} is not available): see whether its daemon runs", node_id(3));
+    assert!(line.starts_with(&expected_message), "{line}");
 }
 
 // Promise: network-way
 #[tokio::test]
-async fn a_way_is_asked_for_by_service_and_name() {
+async fn network_path_is_traced_between_services() {
     let world = manager().await;
     world.service("shop", 1).await;
     world.service("db", 1).await;

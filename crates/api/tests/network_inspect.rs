@@ -1,7 +1,7 @@
 //! `network ls` and `network inspect` beside an engine that has its own part of each network. What is shown was taken from a real
 //! swarm, on its manager and on its worker.
 
-use crate::support::{self, World, escape, manager_beside};
+use crate::support::{self, World, escape, manager_with_engine};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -10,14 +10,14 @@ use hyper_util::rt::TokioIo;
 use model::testing;
 use model::{
     Attachment, Endpoint, EndpointMode, EndpointRecord, Network, NetworkId, NetworkRequest, NetworkTarget, Node,
-    Service, ServiceRecord, Subnet, Task, TaskState, TaskStatus, VirtualAddress, Vni,
+    Service, ServiceRecord, Subnet, Task, TaskState, TaskStatus, VirtualIp, Vni,
 };
 use seams::Tasks;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
 use store::StoreClient as _;
-use swarmlite_api::{LocalState, NotManager, ToldNetwork, UnixEngine};
+use swarmlite_api::{LocalState, NetworkView, NotManager, UnixEngine};
 
 const PRIVATE: &str = "wjcw6md3pnopv58ea8qzwhp3h";
 const MANAGER: &str = "whvo4zsh065ls4g90kzxlgqt9";
@@ -27,7 +27,7 @@ const AGENT_HERE: &str = "tqbkgxyq90rxzd59b41qh0kig";
 const AGENT_THERE: &str = "wg6rkn65kab3h3wb23js0i495";
 
 /// The engine's word on its own part of the network `private`.
-fn part() -> Value {
+fn backing_network() -> Value {
     json!({
         "Name": "private", "Id": "5fec4ef1ff1d", "Driver": "swarmlite", "Scope": "local",
         "Labels": {"com.swarmlite.network": PRIVATE},
@@ -38,12 +38,12 @@ fn part() -> Value {
     })
 }
 
-async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn handle(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let bridge = json!({"Name": "bridge", "Id": "0d012c61a504", "Driver": "bridge", "Scope": "local", "Labels": {}});
     let path = request.uri().path();
     let body = match path.strip_prefix("/v1.52").unwrap_or(path) {
-        "/networks" => json!([part(), bridge]),
-        "/networks/private" => part(),
+        "/networks" => json!([backing_network(), bridge]),
+        "/networks/private" => backing_network(),
         "/networks/bridge" => bridge,
         "/_ping" => json!("OK"),
         "/version" => json!({"ApiVersion": "1.52", "MinAPIVersion": "1.24"}),
@@ -59,12 +59,12 @@ async fn with_engine() -> (World, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("engine.sock");
     let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
-    let world = manager_beside(Some(Arc::new(UnixEngine { path }))).await;
+    let world = manager_with_engine(Some(Arc::new(UnixEngine { path }))).await;
     let tasks: Tasks = world.tasks.clone();
     world.tasks.spawn("engine", async move {
         while let Ok((stream, _)) = listener.accept().await {
             let server = hyper::server::conn::http1::Builder::new();
-            let connection = server.serve_connection(TokioIo::new(stream), service_fn(answer));
+            let connection = server.serve_connection(TokioIo::new(stream), service_fn(handle));
             tasks.spawn("engine connection", async move { drop(connection.await) });
         }
     });
@@ -102,7 +102,7 @@ async fn put_agent(world: &World) {
     Arc::make_mut(&mut service.spec.task).networks =
         vec![NetworkRequest { network: target, aliases: vec!["agent".into()], options: Default::default() }];
     let address = "10.0.5.4/24".parse().expect("an address");
-    service.endpoint = Endpoint { addresses: vec![VirtualAddress { network: id.clone(), address }], ports: Vec::new() };
+    service.endpoint = Endpoint { addresses: vec![VirtualIp { network: id.clone(), address }], ports: Vec::new() };
     world.put(service.clone()).await;
     let tasks = [
         (AGENT_HERE, MANAGER, "10.0.5.5/24", TaskState::Running),
@@ -166,18 +166,18 @@ fn without(mut value: Value, keys: &[&str]) -> Value {
 
 // Promise: api-json
 #[tokio::test]
-async fn inspect_shows_containers_nodes_and_services_as_docker_does() {
+async fn inspect_shows_members_like_docker() {
     let (world, _dir) = with_engine().await;
     put_agent(&world).await;
-    let whole = world.get("/networks/private?verbose=true").await.ok(200).json();
+    let verbose = world.get("/networks/private?verbose=true").await.ok(200).json();
     let usage = json!({"10.0.5.0/24": {"IPsInUse": 7, "DynamicIPsAvailable": 249}});
-    assert_eq!(whole["Status"], json!({"IPAM": {"Subnets": usage}}));
-    assert_eq!(without(whole, &["Created", "Status"]), golden());
+    assert_eq!(verbose["Status"], json!({"IPAM": {"Subnets": usage}}));
+    assert_eq!(without(verbose, &["Created", "Status"]), golden());
     let short = world.get(&format!("/v1.51/networks/{}", &PRIVATE[..9])).await.ok(200).json();
     assert_eq!(without(short, &["Created"]), without(golden(), &["Services"]));
     // Before a service is made, clients look for its networks: the engine has no part in that.
-    let asked = world.get("/networks/private?scope=swarm").await.ok(200).json();
-    assert_eq!((&asked["Containers"], &asked["Peers"]), (&Value::Null, &Value::Null));
+    let scoped = world.get("/networks/private?scope=swarm").await.ok(200).json();
+    assert_eq!((&scoped["Containers"], &scoped["Peers"]), (&Value::Null, &Value::Null));
     let list = world.get("/networks").await.ok(200).json();
     let listed: Vec<_> = list.as_array().expect("a list").iter().map(|n| (&n["Name"], &n["Scope"])).collect();
     assert_eq!(listed, [(&json!("private"), &json!("swarm")), (&json!("bridge"), &json!("local"))]);
@@ -185,7 +185,7 @@ async fn inspect_shows_containers_nodes_and_services_as_docker_does() {
 
 // Promise: api-json
 #[tokio::test]
-async fn a_worker_shows_the_networks_that_it_uses() {
+async fn worker_shows_networks_in_use() {
     let (world, _dir) = with_engine().await;
     put_agent(&world).await;
     let (state, id) = (world.store.local(), network().id);
@@ -193,7 +193,7 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         network: id.clone(),
         task: task.id.clone(),
         service: task.service_id.clone(),
-        is_plain: false,
+        is_standalone: false,
         default_route_port: None,
         name: task.name(),
         aliases: Vec::new(),
@@ -218,7 +218,7 @@ async fn a_worker_shows_the_networks_that_it_uses() {
         has_routes: false,
         stack: None,
     };
-    *world.swarm.networks.lock() = vec![ToldNetwork {
+    *world.swarm.networks.lock() = vec![NetworkView {
         network: state.network(&id).expect("the network").clone(),
         services: vec![Arc::new(service)],
         endpoints: state.tasks().map(|t| Arc::new(record(t))).collect(),
@@ -231,9 +231,9 @@ async fn a_worker_shows_the_networks_that_it_uses() {
     }
     let mut expected = golden();
     expected["Peers"].as_array_mut().expect("a list").reverse();
-    for what in ["private", PRIVATE, &PRIVATE[..5]] {
-        let whole = world.get(&format!("/networks/{what}?verbose=1")).await.ok(200).json();
-        assert_eq!(without(whole, &["Created"]), expected, "{what}");
+    for target in ["private", PRIVATE, &PRIVATE[..5]] {
+        let verbose = world.get(&format!("/networks/{target}?verbose=1")).await.ok(200).json();
+        assert_eq!(without(verbose, &["Created"]), expected, "{target}");
     }
     let list = world.get("/networks").await.ok(200).json();
     let listed: Vec<_> = list.as_array().expect("a list").iter().map(|n| (&n["Id"], &n["Peers"])).collect();
@@ -245,7 +245,7 @@ async fn a_worker_shows_the_networks_that_it_uses() {
 
 // Promise: api-filters
 #[tokio::test]
-async fn a_list_is_filtered_as_docker_filters_it() {
+async fn list_filters_match_docker() {
     let world = support::manager().await;
     put_agent(&world).await;
     let spare = Network { id: testing::id(9), vni: Vni(4105), ..testing::network("privateer") };
@@ -268,6 +268,6 @@ async fn a_list_is_filtered_as_docker_filters_it() {
         let found: Vec<&str> = list.as_array().expect("a list").iter().filter_map(|n| n["Name"].as_str()).collect();
         assert_eq!(found, names, "{filters}");
     }
-    let asked = escape(&json!({"colour": ["red"]}).to_string());
-    world.get(&format!("/networks?filters={asked}")).await.is(400, "invalid filter 'colour'");
+    let invalid = escape(&json!({"colour": ["red"]}).to_string());
+    world.get(&format!("/networks?filters={invalid}")).await.is(400, "invalid filter 'colour'");
 }

@@ -5,7 +5,7 @@ use engine::{Networks as _, NewNetwork};
 use ipnet::IpNet;
 use model::persisted::FORMAT_WITH_NETWORKS;
 use model::testing::{self, id};
-use model::{Attachment, Endpoint, Network, NetworkId, Node, Role, Service, Subnet, Task, VirtualAddress, Vni};
+use model::{Attachment, Endpoint, Network, NetworkId, Node, Role, Service, Subnet, Task, VirtualIp, Vni};
 use serde_json::{Value, json};
 use store::{StoreClient as _, Transaction};
 
@@ -55,7 +55,7 @@ fn publishing(name: &str, ports: Value) -> Value {
 
 // Promise: api-json
 #[tokio::test]
-async fn a_service_and_its_tasks_show_their_networks_as_docker_does() {
+async fn service_and_task_networks_match_docker() {
     let world = with_networks().await;
     let sent =
         json!([{"Target": "private", "Aliases": ["portainer"]}, {"Target": &PUBLIC[..9], "Aliases": ["portainer"]}]);
@@ -64,14 +64,17 @@ async fn a_service_and_its_tasks_show_their_networks_as_docker_does() {
     let addresses = |texts: [&str; 2]| texts.map(|t| t.parse::<IpNet>().expect("an address"));
     // What the control loops do.
     let before = world.store.local().services().next().expect("the service").clone();
-    let of_service = networks.iter().cloned().zip(addresses(["10.0.5.2/24", "10.0.6.2/24"]));
-    let of_service = of_service.map(|(network, address)| VirtualAddress { network, address });
-    let endpoint = Endpoint { addresses: of_service.collect(), ports: Vec::new() };
-    let of_task = networks.iter().cloned().zip(addresses(["10.0.5.3/24", "10.0.6.3/24"]));
-    let of_task =
-        of_task.map(|(network, address)| Attachment { network, addresses: vec![address], aliases: Vec::new() });
+    let vips = networks.iter().cloned().zip(addresses(["10.0.5.2/24", "10.0.6.2/24"]));
+    let vips = vips.map(|(network, address)| VirtualIp { network, address });
+    let endpoint = Endpoint { addresses: vips.collect(), ports: Vec::new() };
+    let task_attachments = networks.iter().cloned().zip(addresses(["10.0.5.3/24", "10.0.6.3/24"]));
+    let task_attachments = task_attachments.map(|(network, address)| Attachment {
+        network,
+        addresses: vec![address],
+        aliases: Vec::new(),
+    });
     let (service_id, spec) = (before.id.clone(), before.spec.task.clone());
-    let task = Task { id: id(7), service_id, spec, attachments: of_task.collect(), ..testing::task() };
+    let task = Task { id: id(7), service_id, spec, attachments: task_attachments.collect(), ..testing::task() };
     change(&world, |tx| _ = tx.update(Service { endpoint, ..Service::clone(&before) }).create(task)).await;
 
     let shown = json!([{"Target": PRIVATE, "Aliases": ["portainer"]}, {"Target": PUBLIC, "Aliases": ["portainer"]}]);
@@ -126,7 +129,7 @@ async fn a_service_and_its_tasks_show_their_networks_as_docker_does() {
 
 // Promise: api-refused
 #[tokio::test]
-async fn networks_and_ports_that_cannot_be_are_refused_in_dockers_words() {
+async fn invalid_attachments_and_ports_return_docker_errors() {
     let world = with_networks().await;
     world.engine.network_create(&NewNetwork { name: "plain".into(), ..NewNetwork::default() }).await.expect("room");
     let host = json!([{"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]);
@@ -138,7 +141,7 @@ async fn networks_and_ports_that_cannot_be_are_refused_in_dockers_words() {
     dnsrr["EndpointSpec"]["Mode"] = json!("dnsrr");
     let mut on_host = publishing("web", json!([{"TargetPort": 80}]));
     on_host["TaskTemplate"]["Networks"] = json!([{"Target": "host"}]);
-    for (spec, status, words) in [
+    for (spec, status, expected_message) in [
         (on("web", json!([{"Target": "nothing"}])), 404, "network nothing not found".to_owned()),
         (
             on("web", json!([{"Target": "ingress"}])),
@@ -163,7 +166,7 @@ async fn networks_and_ports_that_cannot_be_are_refused_in_dockers_words() {
         ),
         (dnsrr, 400, format!("{INVALID}EndpointSpec: port published with ingress mode can't be used with dnsrr mode")),
     ] {
-        world.post("/services/create", &spec).await.is(status, &words);
+        world.post("/services/create", &spec).await.is(status, &expected_message);
     }
     for spec in [on_host, on("web", json!([{"Target": "none"}, {"Target": "private"}]))] {
         world.post("/services/create", &spec).await.ok(400);
@@ -175,7 +178,7 @@ async fn networks_and_ports_that_cannot_be_are_refused_in_dockers_words() {
 }
 
 #[tokio::test]
-async fn a_service_can_be_on_the_networks_that_every_engine_has() {
+async fn service_can_use_predefined_networks() {
     let world = with_networks().await;
     for name in ["host", "bridge", "none"] {
         // A client looks for it first, and sends the id that it is told.
@@ -187,21 +190,21 @@ async fn a_service_can_be_on_the_networks_that_every_engine_has() {
         // Prometheus reads an address in each of the `VirtualIPs`, and finds no service at all where one has none.
         assert_eq!(back["Endpoint"], json!({"Spec": {"Mode": "vip"}}));
         let create = json!({"Name": name, "Driver": "overlay"});
-        let (status, words) = match name {
+        let (status, expected_message) = match name {
             "none" => (403, "operation is not permitted on predefined none network".to_owned()),
             _ => (409, format!("network with name {name} already exists")),
         };
-        world.post("/networks/create", &create).await.is(status, &words);
+        world.post("/networks/create", &create).await.is(status, &expected_message);
     }
 }
 
 // Promise: api-refused
 #[tokio::test]
-async fn a_network_that_cannot_be_is_refused_in_dockers_words() {
+async fn invalid_network_returns_docker_error() {
     let world = with_networks().await;
     let ingress = "ingress network (r4f2vs99whvgfqxlnzukaoh7e) is already present";
     let ipam = |config: Value| json!({"Name": "n", "Driver": "overlay", "IPAM": {"Config": [config]}});
-    for (sent, status, words) in [
+    for (sent, status, expected_message) in [
         (json!({"Name": "private", "Driver": "overlay"}), 409, "network with name private already exists".to_owned()),
         // An engine has its own in the same list.
         (json!({"Name": "private", "Driver": "bridge"}), 409, "network with name private already exists".to_owned()),
@@ -232,24 +235,24 @@ async fn a_network_that_cannot_be_is_refused_in_dockers_words() {
             format!("{INVALID}ipam configuration: subnet 10.9.0.0/24 does not contain range 10.8.0.0/25"),
         ),
     ] {
-        world.post("/networks/create", &sent).await.is(status, &words);
+        world.post("/networks/create", &sent).await.is(status, &expected_message);
     }
 }
 
 #[tokio::test]
-async fn while_a_manager_cannot_read_them_there_are_no_networks() {
+async fn networks_require_all_managers_upgraded() {
     let world = with_networks().await;
     world.add_node(2, Role::Manager).await;
-    let words = format!(
+    let expected_message = format!(
         "rpc error: code = FailedPrecondition desc = manager {} runs an older release that knows no networks; upgrade it first",
         node_id(2)
     );
-    world.post("/services/create", &on("web", json!([{"Target": "private"}]))).await.is(400, &words);
-    world.post("/networks/create", &json!({"Name": "n", "Driver": "overlay"})).await.is(400, &words);
+    world.post("/services/create", &on("web", json!([{"Target": "private"}]))).await.is(400, &expected_message);
+    world.post("/networks/create", &json!({"Name": "n", "Driver": "overlay"})).await.is(400, &expected_message);
 }
 
 #[tokio::test]
-async fn a_network_that_is_named_twice_is_one() {
+async fn duplicate_attachments_are_merged() {
     let world = with_networks().await;
     let twice = json!([{"Target": "private", "Aliases": ["a"]}, {"Target": PRIVATE, "Aliases": ["a", "b"]}]);
     world.post("/services/create", &on("web", twice)).await.ok(201);
@@ -258,15 +261,16 @@ async fn a_network_that_is_named_twice_is_one() {
 }
 
 #[tokio::test]
-async fn a_network_is_made_and_goes_when_nobody_is_on_it() {
+async fn network_is_removable_only_when_unused() {
     let world = with_networks().await;
-    let made = world.post("/networks/create", &json!({"Name": "mine", "Driver": "overlay"})).await.ok(201).json();
+    let created = world.post("/networks/create", &json!({"Name": "mine", "Driver": "overlay"})).await.ok(201).json();
     let shown = world.get("/networks/mine").await.ok(200).json();
-    assert_eq!((&shown["Id"], &shown["IPAM"]["Config"][0]["Subnet"]), (&made["Id"], &json!("10.0.1.0/24")));
+    assert_eq!((&shown["Id"], &shown["IPAM"]["Config"][0]["Subnet"]), (&created["Id"], &json!("10.0.1.0/24")));
     let service = world.post("/services/create", &on("web", json!([{"Target": "mine"}]))).await.ok(201).json();
-    let [network, service] = [&made["Id"], &service["ID"]].map(|id| id.as_str().expect("an id"));
-    let words = format!("rpc error: code = FailedPrecondition desc = network {network} is in use by service {service}");
-    world.delete("/networks/mine").await.is(400, &words);
+    let [network, service] = [&created["Id"], &service["ID"]].map(|id| id.as_str().expect("an id"));
+    let expected_message =
+        format!("rpc error: code = FailedPrecondition desc = network {network} is in use by service {service}");
+    world.delete("/networks/mine").await.is(400, &expected_message);
     world.delete("/services/web").await.ok(200);
     world.delete("/networks/mine").await.ok(204);
     world.get("/networks/mine?scope=swarm").await.is(404, "network mine not found");

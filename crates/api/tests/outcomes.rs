@@ -10,19 +10,19 @@ use std::time::Duration;
 use store::{Change, Changes, Conflict, LocalStore, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
 
 /// A store whose leader is in trouble.
-struct Troubled {
+struct FaultyStore {
     store: Arc<LocalStore>,
     read: Mutex<Option<ReadError>>,
     /// What the next proposals end in; after that they are applied.
     proposals: Mutex<Vec<ProposeError>>,
     /// What this manager has applied, when it is behind.
-    behind: Mutex<Option<Snapshot>>,
+    stale: Mutex<Option<Snapshot>>,
 }
 
 #[async_trait]
-impl StoreClient for Troubled {
+impl StoreClient for FaultyStore {
     fn local(&self) -> Snapshot {
-        self.behind.lock().clone().unwrap_or_else(|| self.store.local())
+        self.stale.lock().clone().unwrap_or_else(|| self.store.local())
     }
     async fn current(&self) -> Result<Snapshot, ReadError> {
         match self.read.lock().clone() {
@@ -45,13 +45,13 @@ impl StoreClient for Troubled {
 const OUT_OF_SEQUENCE: &str = "rpc error: code = Unknown desc = update out of sequence";
 const NO_LEADER: &str = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
 
-async fn troubled() -> (support::World, Arc<Troubled>) {
+async fn with_faulty_store() -> (support::World, Arc<FaultyStore>) {
     let world = manager().await;
-    let store = Arc::new(Troubled {
+    let store = Arc::new(FaultyStore {
         store: world.store.clone(),
         read: Mutex::default(),
         proposals: Mutex::default(),
-        behind: Mutex::default(),
+        stale: Mutex::default(),
     });
     *world.swarm.store.lock() = Ok(store.clone());
     (world, store)
@@ -59,8 +59,8 @@ async fn troubled() -> (support::World, Arc<Troubled>) {
 
 // Promise: api-reads, api-leaderless
 #[tokio::test]
-async fn without_a_leader_reads_say_so_unless_a_stale_one_will_do() {
-    let (world, store) = troubled().await;
+async fn only_stale_reads_succeed_without_a_leader() {
+    let (world, store) = with_faulty_store().await;
     world.service("web", 1).await;
     *store.read.lock() = Some(ReadError::NoLeader { waited: Duration::from_secs(5) });
     for path in ["/services", "/services/web", "/nodes", "/tasks", "/swarm"] {
@@ -75,18 +75,18 @@ async fn without_a_leader_reads_say_so_unless_a_stale_one_will_do() {
 }
 
 #[tokio::test]
-async fn a_manager_that_is_behind_asks_the_leader_before_it_refuses() {
-    let (world, store) = troubled().await;
+async fn stale_manager_rereads_before_rejecting() {
+    let (world, store) = with_faulty_store().await;
     let before = world.store.local();
     world.service("web", 1).await;
     let version = world.version_of("/services/web").await;
-    *store.behind.lock() = Some(before);
+    *store.stale.lock() = Some(before);
     let update = format!("/services/web/update?version={version}");
     world.post(&update, &minimal("web", 2)).await.ok(200);
     world.post(&update, &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
 
     // It still sees the service that somebody has removed elsewhere and made anew.
-    *store.behind.lock() = Some(world.store.local());
+    *store.stale.lock() = Some(world.store.local());
     let removed = world.store.local().services().next().expect("a service").id.clone();
     let mut tx = Transaction::default();
     tx.changes.push(Change::Remove(removed.into()));
@@ -100,8 +100,8 @@ async fn a_manager_that_is_behind_asks_the_leader_before_it_refuses() {
 
 // Promise: api-unknown
 #[tokio::test]
-async fn an_unknown_outcome_is_called_unknown() {
-    let (world, store) = troubled().await;
+async fn unknown_outcome_is_reported_as_unknown() {
+    let (world, store) = with_faulty_store().await;
     store.proposals.lock().push(ProposeError::Unknown { reason: "the leader was lost".into() });
     let reply = world.post("/services/create", &minimal("web", 1)).await.ok(500);
     assert_eq!(
@@ -116,8 +116,8 @@ async fn an_unknown_outcome_is_called_unknown() {
 }
 
 #[tokio::test]
-async fn what_depends_on_no_version_is_tried_again_when_a_node_joins_at_the_same_moment() {
-    let (world, store) = troubled().await;
+async fn unversioned_changes_are_retried_on_conflict() {
+    let (world, store) = with_faulty_store().await;
     let version = world.version_of("/swarm").await;
     let lost = || {
         let id = world.store.local().cluster().expect("a cluster").id.clone();
@@ -125,10 +125,10 @@ async fn what_depends_on_no_version_is_tried_again_when_a_node_joins_at_the_same
     };
     lost();
     world.post("/swarmlite/tokens", &json!({"Role": "worker"})).await.ok(201);
-    let made = world.get("/swarmlite/tokens").await.ok(200).json();
-    assert_eq!(made.as_array().map(Vec::len), Some(1), "{made}");
+    let created = world.get("/swarmlite/tokens").await.ok(200).json();
+    assert_eq!(created.as_array().map(Vec::len), Some(1), "{created}");
     lost();
-    world.delete(&format!("/swarmlite/tokens/{}", made[0]["ID"].as_str().expect("an id"))).await.ok(204);
+    world.delete(&format!("/swarmlite/tokens/{}", created[0]["ID"].as_str().expect("an id"))).await.ok(204);
     lost();
     world.post("/swarmlite/gossip/rotate", &json!({})).await.ok(200);
     assert!(world.store.local().cluster().expect("a cluster").security.gossip_rotation.asked);
@@ -136,8 +136,8 @@ async fn what_depends_on_no_version_is_tried_again_when_a_node_joins_at_the_same
 
 // Promise: api-sequence
 #[tokio::test]
-async fn a_lost_race_for_a_version_is_out_of_sequence() {
-    let (world, store) = troubled().await;
+async fn concurrent_user_update_is_out_of_sequence() {
+    let (world, store) = with_faulty_store().await;
     world.service("web", 1).await;
     let version = world.version_of("/services/web").await;
     let service = world.store.local().services().next().expect("a service").clone();
@@ -147,7 +147,7 @@ async fn a_lost_race_for_a_version_is_out_of_sequence() {
     };
     // Lost to the swarm, which has noted something: the user changes what he has seen.
     lost();
-    note(&world, |s| s.progress.joins_considered = Timestamp(1)).await;
+    write_status(&world, |s| s.progress.joins_considered = Timestamp(1)).await;
     let update = format!("/services/web/update?version={version}");
     world.post(&update, &minimal("web", 2)).await.ok(200);
     // Lost to another user.
@@ -157,7 +157,7 @@ async fn a_lost_race_for_a_version_is_out_of_sequence() {
 }
 
 /// The swarm notes something in the first service.
-async fn note(world: &support::World, f: impl FnOnce(&mut model::Service)) {
+async fn write_status(world: &support::World, f: impl FnOnce(&mut model::Service)) {
     let mut service = world.store.local().services().next().expect("a service").as_ref().clone();
     f(&mut service);
     let mut tx = Transaction::default();
@@ -167,7 +167,7 @@ async fn note(world: &support::World, f: impl FnOnce(&mut model::Service)) {
 
 // Promise: api-notes
 #[tokio::test]
-async fn what_the_swarm_notes_makes_no_user_late() {
+async fn service_status_writes_cause_no_conflict() {
     let world = manager().await;
     world.service("web", 1).await;
     let read = world.version_of("/services/web").await;
@@ -181,8 +181,8 @@ async fn what_the_swarm_notes_makes_no_user_late() {
     };
     // What an update comes to, and runs of a job, are no changes of what a user says; but clients that wait for a change see one.
     for n in 1..4 {
-        note(&world, |s| s.update_status = Some(status(UpdateState::Updating, s.spec_version))).await;
-        note(&world, |s| s.progress.job = Some(JobRun { iteration: n, last_execution: Timestamp(n) })).await;
+        write_status(&world, |s| s.update_status = Some(status(UpdateState::Updating, s.spec_version))).await;
+        write_status(&world, |s| s.progress.job = Some(JobRun { iteration: n, last_execution: Timestamp(n) })).await;
         assert_eq!(world.version_of("/services/web").await, read + 2 * n);
     }
     world.post(&update(read), &minimal("web", 2)).await.ok(200);
@@ -192,7 +192,7 @@ async fn what_the_swarm_notes_makes_no_user_late() {
         world.post(&update(version), &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
     }
     // An update that the swarm has taken back is another spec than the one that was read.
-    note(&world, |s| {
+    write_status(&world, |s| {
         s.spec = s.previous_spec.take().expect("there was an update");
         s.spec_version += 1;
         s.update_status = Some(status(UpdateState::RollbackStarted, s.spec_version));
@@ -200,7 +200,7 @@ async fn what_the_swarm_notes_makes_no_user_late() {
     .await;
     world.post(&update(now), &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
     let now = world.version_of("/services/web").await;
-    note(&world, |s| s.update_status = Some(status(UpdateState::RollbackCompleted, s.spec_version))).await;
+    write_status(&world, |s| s.update_status = Some(status(UpdateState::RollbackCompleted, s.spec_version))).await;
     world.post(&format!("{}&plan=1", update(now)), &minimal("web", 3)).await.ok(200);
     world.post(&format!("{}&rollback=previous", update(now)), &minimal("web", 1)).await.is(
         400,
@@ -214,7 +214,7 @@ async fn what_the_swarm_notes_makes_no_user_late() {
 
 // Promise: api-notes
 #[tokio::test]
-async fn nor_does_it_with_nodes_and_the_swarm_s_settings() {
+async fn node_and_swarm_status_writes_cause_no_conflict() {
     let world = manager().await;
     world.add_node(2, model::Role::Worker).await;
     let path = format!("/nodes/{}", node_id(2));
@@ -243,7 +243,7 @@ async fn nor_does_it_with_nodes_and_the_swarm_s_settings() {
 /// What the first has written down must go on to be worth something.
 // Promise: api-sequence
 #[tokio::test]
-async fn of_two_who_ask_for_new_keys_at_once_one_is_late() {
+async fn concurrent_key_rotations_conflict() {
     let world = manager().await;
     let swarm = world.get("/swarm").await.json();
     let mut spec = swarm["Spec"].clone();
@@ -282,8 +282,8 @@ async fn of_two_who_ask_for_new_keys_at_once_one_is_late() {
 
 // Promise: manager-quorum
 #[tokio::test]
-async fn a_demotion_is_judged_again_when_another_manager_changed() {
-    let (world, store) = troubled().await;
+async fn demotion_is_revalidated_after_conflict() {
+    let (world, store) = with_faulty_store().await;
     for n in [2, 3] {
         world.add_node(n, model::Role::Manager).await;
     }

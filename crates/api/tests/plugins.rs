@@ -1,8 +1,8 @@
 //! Services whose tasks are plugins of the engine. The texts and what is shown were taken from a dockerd 20.10 that runs with
 //! `experimental`.
 
-use crate::support::docker::Cli;
-use crate::support::{self, Answer, World, manager, minimal};
+use crate::support::docker::DockerCli;
+use crate::support::{self, TestResponse, World, manager, minimal};
 use model::{PluginPrivilege, RegistryAuth, TaskState};
 use serde_json::{Value, json};
 use store::StoreClient as _;
@@ -30,14 +30,14 @@ fn with(path: &str, value: Value) -> Value {
     spec
 }
 
-async fn update(world: &World, spec: &Value) -> Answer {
+async fn update(world: &World, spec: &Value) -> TestResponse {
     let version = world.version_of("/services/net").await;
     world.post(&format!("/services/net/update?version={version}"), spec).await
 }
 
 // Promise: plugin-api
 #[tokio::test]
-async fn a_service_of_plugins_comes_back_as_docker_shows_it() {
+async fn plugin_service_inspect_matches_docker() {
     let world = manager().await;
     let mut spec = plugin("net");
     // It is one of each node, whether that was said or not.
@@ -68,13 +68,13 @@ async fn a_service_of_plugins_comes_back_as_docker_shows_it() {
 
 // Promise: plugin-api
 #[tokio::test]
-async fn what_docker_refuses_is_refused_in_its_words() {
+async fn invalid_plugin_specs_return_docker_errors() {
     let world = manager().await;
     let mismatched = || "mismatched Runtime and *Spec fields".to_owned();
     let container = json!({"Image": "nginx"});
     let mut both = minimal("web", 1);
     both["TaskTemplate"]["PluginSpec"] = plugin("net")["TaskTemplate"]["PluginSpec"].clone();
-    for (spec, says) in [
+    for (spec, expected) in [
         (with("/Mode", json!({"Replicated": {"Replicas": 1}})), "plugins must not use replicated mode".to_owned()),
         (with("/Mode", json!({"ReplicatedJob": {}})), "must specify only one service mode".into()),
         (with("/Mode", json!({"GlobalJob": {}})), "must specify only one service mode".into()),
@@ -102,17 +102,17 @@ async fn what_docker_refuses_is_refused_in_its_words() {
             format!("{INVALID}EndpointSpec: a plugin publishes no ports: leave them out"),
         ),
     ] {
-        world.post("/services/create", &spec).await.is(400, &says);
+        world.post("/services/create", &spec).await.is(400, &expected);
     }
     let privileged = with("/Labels", json!({"swarmlite.privileged": "true"}));
-    let refused = world.post("/services/create", &privileged).await.ok(400).message();
-    assert!(refused.contains("PluginSpec.Privileges"), "{refused}");
+    let rejected = world.post("/services/create", &privileged).await.ok(400).message();
+    assert!(rejected.contains("PluginSpec.Privileges"), "{rejected}");
     assert_eq!(world.store.local().services().count(), 0);
 }
 
 // Promise: plugin-api
 #[tokio::test]
-async fn they_are_listed_for_who_asks_for_them() {
+async fn plugins_are_listed_only_with_runtime_filter() {
     let world = manager().await;
     world.service("web", 1).await;
     world.post("/services/create", &plugin("net")).await.ok(201);
@@ -142,7 +142,7 @@ async fn they_are_listed_for_who_asks_for_them() {
 
 // Promise: api-credentials
 #[tokio::test]
-async fn credentials_go_with_it_and_are_never_shown() {
+async fn plugin_credentials_are_stored_but_hidden() {
     use base64::Engine as _;
     use http_body_util::Full;
     let world = manager().await;
@@ -165,16 +165,18 @@ async fn credentials_go_with_it_and_are_never_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_docker_cli_shows_them() {
-    let cli = Cli::start().await;
+async fn docker_cli_shows_plugin_services() {
+    let cli = DockerCli::start().await;
     cli.world.post("/services/create", &plugin("net")).await.ok(201);
     let row = "--format {{.Name}}|{{.Mode}}|{{.Replicas}}|{{.Image}}|";
-    assert_eq!(Cli::good(cli.run(&format!("service ls {row}")).await), "");
-    let listed = Cli::good(cli.run(&format!("service ls --filter runtime=plugin {row}")).await);
+    assert_eq!(DockerCli::expect_success(cli.run(&format!("service ls {row}")).await), "");
+    let listed = DockerCli::expect_success(cli.run(&format!("service ls --filter runtime=plugin {row}")).await);
     assert_eq!(listed.trim(), "net|global|0/0||");
-    let remote = Cli::good(cli.run("service inspect net --format {{.Spec.TaskTemplate.PluginSpec.Remote}}").await);
+    let remote = DockerCli::expect_success(
+        cli.run("service inspect net --format {{.Spec.TaskTemplate.PluginSpec.Remote}}").await,
+    );
     assert_eq!(remote.trim(), "registry:5000/net:1");
-    Cli::good(cli.run("service inspect net").await);
-    Cli::good(cli.run("service rm net").await);
+    DockerCli::expect_success(cli.run("service inspect net").await);
+    DockerCli::expect_success(cli.run("service rm net").await);
     cli.world.tasks.stop();
 }

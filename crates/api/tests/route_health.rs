@@ -1,7 +1,7 @@
 //! Broken routes and failing certificate orders, as the API reports them.
 
 use crate::support::{World, manager, minimal, node_id, task};
-use crate::watch::{picture, watch};
+use crate::watch::{next_update, watch};
 use model::{CertificateOrder, Cluster, Listeners, Node, Timestamp, testing};
 use serde_json::{Value, json};
 use store::{Object, StoreClient as _, Transaction};
@@ -30,14 +30,15 @@ async fn why_and_watch_follow_route_faults() {
     world.put(task.clone()).await;
     let mut lines = watch(&world).await;
     let mut expect = async |fault: Option<&str>| {
-        let why = world.get("/swarmlite/services/web/why").await.ok(200).json();
-        let (message, service) = (&why["RouteFaults"][0]["Message"], &picture(&mut lines).await["Services"][0]);
+        let diagnosis = world.get("/swarmlite/services/web/why").await.ok(200).json();
+        let (message, service) =
+            (&diagnosis["RouteFaults"][0]["Message"], &next_update(&mut lines).await["Services"][0]);
         assert_eq!((&service["Name"], &service["RouteFault"]), (&json!("web"), message), "{fault:?}");
-        let lines = why["Lines"].as_array().expect("a list");
-        assert_eq!(lines[0].as_str().expect("a line").ends_with("its routes fail"), fault.is_some(), "{why}");
+        let lines = diagnosis["Lines"].as_array().expect("a list");
+        assert_eq!(lines[0].as_str().expect("a line").ends_with("its routes fail"), fault.is_some(), "{diagnosis}");
         match fault {
             Some(fault) => {
-                assert!(message.as_str().is_some_and(|m| m.contains(fault)) && lines.contains(message), "{why}")
+                assert!(message.as_str().is_some_and(|m| m.contains(fault)) && lines.contains(message), "{diagnosis}")
             }
             None => assert_eq!(*message, Value::Null),
         }

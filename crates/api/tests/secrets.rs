@@ -1,6 +1,6 @@
 //! `/secrets` and `/configs` through HTTP, and what services have of them.
 
-use crate::support::{self, Answer, World, escape, manager, minimal};
+use crate::support::{self, TestResponse, World, escape, manager, minimal};
 use base64::Engine as _;
 use control::change::secret;
 use http_body_util::BodyExt as _;
@@ -25,7 +25,7 @@ async fn create(world: &World, kind: &str, name: &str, data: &str) -> String {
     reply.json()["ID"].as_str().expect("an id").to_owned()
 }
 
-async fn update(world: &World, kind: &str, name: &str, version: u64, spec: &Value) -> Answer {
+async fn update(world: &World, kind: &str, name: &str, version: u64, spec: &Value) -> TestResponse {
     world.post(&format!("/{kind}/{name}/update?version={version}"), spec).await
 }
 
@@ -51,7 +51,7 @@ fn using(name: &str, secrets: Value, configs: Value) -> Value {
 }
 
 #[tokio::test]
-async fn they_are_created_and_echoed_as_docker_does_without_a_secrets_data() {
+async fn inspect_matches_docker_and_omits_secret_data() {
     let world = manager().await;
     let sent = json!({"Name": "db", "Labels": {"a": "1"}, "Data": base64(MARKER), "Templating": {"Name": "golang"}});
     for (kind, data) in [("secrets", None), ("configs", Some(base64(MARKER)))] {
@@ -76,7 +76,7 @@ async fn they_are_created_and_echoed_as_docker_does_without_a_secrets_data() {
 
 // Promise: secret-words, secret-templates
 #[tokio::test]
-async fn what_cannot_be_created_is_refused_in_dockers_words() {
+async fn invalid_create_requests_return_docker_errors() {
     let world = manager().await;
     let name = format!(
         "{RPC} invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]"
@@ -85,7 +85,7 @@ async fn what_cannot_be_created_is_refused_in_dockers_words() {
     for (kind, end) in [("secret", 512_000), ("config", 1_024_000)] {
         let size = format!("{RPC} {kind} data must be larger than 0 and less than {end} bytes");
         let path = format!("/{kind}s/create");
-        for (sent, says) in [
+        for (sent, expected) in [
             (spec("", "x"), format!("{RPC} name must be provided")),
             (spec("-a", "x"), name.clone()),
             (spec("a/b", "x"), name.clone()),
@@ -108,7 +108,7 @@ async fn what_cannot_be_created_is_refused_in_dockers_words() {
                 ),
             ),
         ] {
-            world.post(&path, &sent).await.is(400, &says);
+            world.post(&path, &sent).await.is(400, &expected);
         }
         world.post(&path, &spec("a", vec![0; end - 1])).await.ok(201);
         let taken = format!("rpc error: code = AlreadyExists desc = {kind} a already exists");
@@ -140,7 +140,7 @@ async fn what_cannot_be_created_is_refused_in_dockers_words() {
 }
 
 #[tokio::test]
-async fn a_stack_gives_other_data_only_to_what_is_its_own() {
+async fn stack_can_update_only_its_own_data() {
     let world = manager().await;
     let of = |stack: &str, data: &str| json!({"Name": "key", "Labels": {"com.docker.stack.namespace": stack}, "Data": base64(data)});
     for kind in ["secrets", "configs"] {
@@ -153,7 +153,7 @@ async fn a_stack_gives_other_data_only_to_what_is_its_own() {
 }
 
 #[tokio::test]
-async fn old_versions_of_the_api_do_not_know_them() {
+async fn old_api_versions_lack_secrets_and_configs() {
     let world = manager().await;
     for (path, status) in
         [("/v1.24/secrets", 404), ("/v1.25/secrets", 200), ("/v1.29/configs", 404), ("/v1.30/configs", 200)]
@@ -161,8 +161,8 @@ async fn old_versions_of_the_api_do_not_know_them() {
         world.get(path).await.ok(status);
     }
     let sent = json!({"Name": "a", "Data": "eA==", "Templating": {"Name": "golang"}});
-    let says = "config templating is not supported on the specified API version: 1.36";
-    world.post("/v1.36/configs/create", &sent).await.is(400, says);
+    let expected = "config templating is not supported on the specified API version: 1.36";
+    world.post("/v1.36/configs/create", &sent).await.is(400, expected);
     world.post("/v1.37/configs/create", &sent).await.ok(201);
 }
 
@@ -194,15 +194,18 @@ async fn lists_are_filtered_and_prefixes_found() {
     }
     // Of two ids of 25 characters with one beginning, neither is meant.
     let common = ids[0].bytes().zip(ids[1].bytes()).take_while(|(a, b)| a == b).count();
-    let what = &ids[0][..common];
-    if !what.is_empty() && ids.iter().filter(|id| id.starts_with(what)).count() == 2 {
-        world.get(&format!("/configs/{what}")).await.is(400, &format!("config {what} is ambiguous (2 matches found)"));
+    let target = &ids[0][..common];
+    if !target.is_empty() && ids.iter().filter(|id| id.starts_with(target)).count() == 2 {
+        world
+            .get(&format!("/configs/{target}"))
+            .await
+            .is(400, &format!("config {target} is ambiguous (2 matches found)"));
     }
 }
 
 // Promise: secret-words
 #[tokio::test]
-async fn labels_are_updated_and_names_are_not() {
+async fn labels_can_be_updated_but_not_names() {
     let world = manager().await;
     for kind in ["secrets", "configs"] {
         let one = kind.trim_end_matches('s');
@@ -231,7 +234,7 @@ async fn labels_are_updated_and_names_are_not() {
 
 // Promise: secret-update
 #[tokio::test]
-async fn data_is_updated_in_place_and_the_same_data_is_no_update() {
+async fn only_different_data_creates_a_new_version() {
     let world = manager().await;
     let id = create(&world, "secrets", "db", "one").await;
     for (data, version) in [("one", 1), ("two", 2), ("two", 2), ("one", 3)] {
@@ -251,7 +254,7 @@ async fn data_is_updated_in_place_and_the_same_data_is_no_update() {
 
 // Promise: secret-update
 #[tokio::test]
-async fn versions_of_data_are_bounded() {
+async fn data_versions_are_bounded() {
     let world = manager().await;
     create(&world, "secrets", "db", "0").await;
     // Nobody prunes here, so every version stays.
@@ -261,18 +264,18 @@ async fn versions_of_data_are_bounded() {
     }
     let now = world.version_of("/secrets/db").await;
     let reply = update(&world, "secrets", "db", now, &spec("db", "one more")).await;
-    let says = "rpc error: code = FailedPrecondition desc = secret db has 16 versions of its data in use";
-    assert!(reply.status == 400 && reply.message().starts_with(says), "{}", reply.message());
+    let expected = "rpc error: code = FailedPrecondition desc = secret db has 16 versions of its data in use";
+    assert!(reply.status == 400 && reply.message().starts_with(expected), "{}", reply.message());
     update(&world, "secrets", "db", now, &json!({"Name": "db", "Labels": {"still": "works"}})).await.ok(200);
 }
 
 // Promise: limit-data
 #[tokio::test]
-async fn all_data_together_is_bounded() {
+async fn total_data_size_is_bounded() {
     use store::StoreClient as _;
     let world = manager().await;
     create(&world, "secrets", "db", "x").await;
-    let largest: std::sync::Arc<[u8]> = vec![b'x'; model::limits::CONFIG_BYTES_END - 1].into();
+    let largest: std::sync::Arc<[u8]> = vec![b'x'; model::limits::CONFIG_BYTES_LIMIT - 1].into();
     for n in 0..131_usize {
         let spec = model::DependencySpec {
             name: format!("c{n}").parse().expect("a name"),
@@ -285,12 +288,12 @@ async fn all_data_together_is_bounded() {
         let tx = secret::create(&world.store.local(), new, data, model::Timestamp(1)).expect("room");
         world.store.propose(tx).await.expect("a new config");
     }
-    let says = "rpc error: code = FailedPrecondition desc = the secrets and configs of the swarm hold 134143870 bytes, and can \
+    let expected = "rpc error: code = FailedPrecondition desc = the secrets and configs of the swarm hold 134143870 bytes, and can \
                 hold 134217728 together: remove some that no service uses";
     let large = "y".repeat(100_000);
-    world.post("/secrets/create", &spec("more", &large)).await.is(400, says);
+    world.post("/secrets/create", &spec("more", &large)).await.is(400, expected);
     let now = world.version_of("/secrets/db").await;
-    update(&world, "secrets", "db", now, &spec("db", &large)).await.is(400, says);
+    update(&world, "secrets", "db", now, &spec("db", &large)).await.is(400, expected);
     // What is small still fits, and no data is no more data.
     update(&world, "secrets", "db", now, &json!({"Name": "db", "Labels": {"a": "b"}})).await.ok(200);
     create(&world, "secrets", "small", "y").await;
@@ -298,7 +301,7 @@ async fn all_data_together_is_bounded() {
 
 // Promise: secret-cli
 #[tokio::test]
-async fn a_service_is_given_what_is_there_and_it_comes_back_as_it_was_sent() {
+async fn service_references_round_trip() {
     let world = manager().await;
     let (secret, config) = (create(&world, "secrets", "db", "x").await, create(&world, "configs", "site", "y").await);
     let secrets = json!([secret_file(&secret, "db", "pw"), secret_file(&secret, "db", "/etc/pw")]);
@@ -318,21 +321,21 @@ async fn a_service_is_given_what_is_there_and_it_comes_back_as_it_was_sent() {
 /// The second one would bring the bad data back.
 // Promise: api-sequence
 #[tokio::test]
-async fn of_two_rollbacks_of_the_same_data_one_is_late() {
+async fn concurrent_data_rollbacks_conflict() {
     use store::StoreClient as _;
     let world = manager().await;
     let sent = using("web", json!([secret_file(&create(&world, "secrets", "db", "x").await, "db", "pw")]), json!([]));
     world.post("/services/create", &sent).await.ok(201);
     let service = || world.store.local().services().next().expect("a service").as_ref().clone();
-    let give = |spec: &mut model::ServiceSpec, version: u64| {
+    let set_version = |spec: &mut model::ServiceSpec, version: u64| {
         let task = std::sync::Arc::make_mut(&mut spec.task);
         task.container_mut().expect("a container").secrets[0].given.version = Some(version);
     };
     // The swarm rolls out new data.
     let mut new = service();
-    give(&mut new.spec, 1);
+    set_version(&mut new.spec, 1);
     new.previous_spec = Some(new.spec.clone());
-    give(&mut new.spec, 2);
+    set_version(&mut new.spec, 2);
     new.spec_version += 1;
     let mut tx = store::Transaction::default();
     tx.update(new);
@@ -346,7 +349,7 @@ async fn of_two_rollbacks_of_the_same_data_one_is_late() {
 
 // Promise: S23
 #[tokio::test]
-async fn wrong_references_are_refused_in_dockers_words_and_nothing_is_made() {
+async fn invalid_references_return_docker_errors() {
     let world = manager().await;
     let (s, c) = (create(&world, "secrets", "db", "x").await, create(&world, "configs", "site", "y").await);
     let none = "n".repeat(25);
@@ -356,7 +359,7 @@ async fn wrong_references_are_refused_in_dockers_words_and_nothing_is_made() {
     };
     let one = || secret_file(&s, "db", "pw");
     let conf = || config_file(&c, "site", "/etc/x");
-    for (secrets, configs, says) in [
+    for (secrets, configs, expected) in [
         (json!([{"SecretName": "db"}]), json!([]), "malformed secret reference"),
         (json!([edit(one(), "/SecretName", "".into())]), json!([]), "malformed secret reference"),
         (json!([edit(one(), "/File", Value::Null)]), json!([]), "malformed secret reference, no target provided"),
@@ -385,9 +388,9 @@ async fn wrong_references_are_refused_in_dockers_words_and_nothing_is_made() {
         ),
         (json!([edit(one(), "/File/Mode", 0o10_000.into())]), json!([]), "invalid file mode 0o10000: at most 0o7777"),
     ] {
-        world.post("/services/create", &using("web", secrets, configs)).await.is(400, &format!("{RPC} {says}"));
+        world.post("/services/create", &using("web", secrets, configs)).await.is(400, &format!("{RPC} {expected}"));
     }
-    for (reference, says) in [
+    for (reference, expected) in [
         (json!({"ConfigID": c, "ConfigName": "site"}), "either File or Runtime should be set"),
         (
             edit(conf(), "/File/Mode", 1.into())
@@ -400,7 +403,7 @@ async fn wrong_references_are_refused_in_dockers_words_and_nothing_is_made() {
             "cannot specify both File and Runtime",
         ),
     ] {
-        world.post("/services/create", &using("web", json!([]), json!([reference]))).await.is(400, says);
+        world.post("/services/create", &using("web", json!([]), json!([reference]))).await.is(400, expected);
     }
     assert_eq!(world.get("/services").await.json(), json!([]));
 }
@@ -408,7 +411,7 @@ async fn wrong_references_are_refused_in_dockers_words_and_nothing_is_made() {
 /// Point 23 of the attack list: a target that climbs out of where secrets are put, or covers what is not the user's.
 // Promise: secret-target
 #[tokio::test]
-async fn attack_23_a_target_that_climbs_out_is_refused_at_the_api() {
+async fn attack_23_escaping_targets_are_rejected() {
     let world = manager().await;
     let s = create(&world, "secrets", "db", "x").await;
     let long = "x".repeat(2000);
@@ -436,7 +439,7 @@ async fn attack_23_a_target_that_climbs_out_is_refused_at_the_api() {
 
 // Promise: S23
 #[tokio::test]
-async fn what_is_in_use_cannot_be_removed() {
+async fn referenced_objects_cannot_be_removed() {
     let world = manager().await;
     for kind in ["secrets", "configs"] {
         let one = kind.trim_end_matches('s');
@@ -454,23 +457,23 @@ async fn what_is_in_use_cannot_be_removed() {
         services.sort_unstable();
         assert_eq!(services, ["api", "web"]);
         world.delete("/services/api").await.ok(200);
-        let says = format!("{RPC} {one} 'db' is in use by the following service: web");
-        world.delete(&format!("/{kind}/{id}")).await.is(400, &says);
+        let expected = format!("{RPC} {one} 'db' is in use by the following service: web");
+        world.delete(&format!("/{kind}/{id}")).await.is(400, &expected);
         // Taken away from the service, it can go; and the service cannot go back to it.
         let version = world.version_of("/services/web").await;
         world.post(&format!("/services/web/update?version={version}"), &minimal("web", 1)).await.ok(200);
         assert!(world.delete(&format!("/{kind}/db")).await.ok(204).body.is_empty());
         let version = world.version_of("/services/web").await;
         let rollback = format!("/services/web/update?version={version}&rollback=previous");
-        let says = format!("{RPC} {one} not found: db");
-        world.post(&rollback, &minimal("web", 1)).await.is(400, &says);
+        let expected = format!("{RPC} {one} not found: db");
+        world.post(&rollback, &minimal("web", 1)).await.is(400, &expected);
         world.delete("/services/web").await.ok(200);
         world.get(&format!("/{kind}/db")).await.is(404, &format!("{one} db not found"));
     }
 }
 
 #[tokio::test]
-async fn a_service_says_only_what_can_be_done_with_new_data() {
+async fn service_update_label_is_validated() {
     let world = manager().await;
     let mut spec = minimal("web", 1);
     spec["Labels"] = json!({"swarmlite.update": "restart"});
@@ -482,7 +485,7 @@ async fn a_service_says_only_what_can_be_done_with_new_data() {
 
 // Promise: secret-hidden
 #[tokio::test]
-async fn events_name_them_and_never_show_their_data() {
+async fn events_contain_names_but_no_data() {
     let world = manager().await;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(world.connect()))
         .await
@@ -519,12 +522,12 @@ async fn events_name_them_and_never_show_their_data() {
 /// Point 24 of the attack list, at the API: whatever is asked of it, a secret's data is in no answer.
 // Promise: secret-hidden
 #[tokio::test]
-async fn attack_24_no_answer_has_a_secrets_data() {
+async fn attack_24_no_response_contains_secret_data() {
     let world = manager().await;
     let id = create(&world, "secrets", "db", MARKER).await;
     world.post("/services/create", &using("web", json!([secret_file(&id, "db", "pw")]), json!([]))).await.ok(201);
     let version = world.version_of("/secrets/db").await;
-    let answers = [
+    let responses = [
         world.get("/secrets").await,
         world.get("/secrets/db").await,
         world.get(&format!("/secrets/{id}?data=1&insertDefaults=true")).await,
@@ -541,8 +544,8 @@ async fn attack_24_no_answer_has_a_secrets_data() {
         update(&world, "secrets", "db", version, &spec("other", MARKER)).await,
         world.delete("/secrets/db").await,
     ];
-    for answer in answers {
-        let text = String::from_utf8_lossy(&answer.body);
+    for response in responses {
+        let text = String::from_utf8_lossy(&response.body);
         assert!(!text.contains(MARKER) && !text.contains(&base64(MARKER)), "{text}");
     }
 }
@@ -551,7 +554,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn noise_in_a_reference_makes_one_service_or_none(target in ".{0,24}", uid in "[-0-9a-z ]{0,12}", mode in any::<u32>(), id in "[a-z0-9/.]{0,26}") {
+    fn random_reference_creates_one_service_or_none(target in ".{0,24}", uid in "[-0-9a-z ]{0,12}", mode in any::<u32>(), id in "[a-z0-9/.]{0,26}") {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let world = manager().await;
@@ -561,10 +564,10 @@ proptest! {
                 reference["File"]["UID"] = uid.clone().into();
                 reference["File"]["Mode"] = mode.into();
                 let reply = world.post("/services/create", &using("web", json!([reference]), json!([]))).await;
-                let made = world.get("/services").await.json().as_array().expect("a list").len();
+                let created = world.get("/services").await.json().as_array().expect("a list").len();
                 match reply.status.as_u16() {
-                    201 => assert_eq!(made, 1),
-                    400 => assert!(made == 0 && !reply.message().is_empty()),
+                    201 => assert_eq!(created, 1),
+                    400 => assert!(created == 0 && !reply.message().is_empty()),
                     other => panic!("{other}: {}", reply.message()),
                 }
             }

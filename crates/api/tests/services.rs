@@ -4,12 +4,12 @@ use crate::support::{self, World, escape, manager, minimal};
 use serde_json::{Value, json};
 use store::StoreClient as _;
 
-async fn update(world: &World, id: &str, query: &str, spec: &Value) -> support::Answer {
+async fn update(world: &World, id: &str, query: &str, spec: &Value) -> support::TestResponse {
     world.post(&format!("/v1.47/services/{id}/update?{query}"), spec).await
 }
 
 #[tokio::test]
-async fn a_service_is_created_and_echoed_as_docker_does() {
+async fn created_service_inspect_matches_docker() {
     let world = manager().await;
     let created = world.post("/v1.47/services/create", &minimal("web", 3)).await.ok(201);
     let body = created.json();
@@ -55,7 +55,7 @@ async fn update_warns_before_it_discards_an_anonymous_volume() {
 }
 
 #[tokio::test]
-async fn inserted_defaults_are_dockers() {
+async fn inserted_defaults_match_docker() {
     let world = manager().await;
     let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "nginx"}}});
     world.post("/services/create", &spec).await.ok(201);
@@ -74,7 +74,7 @@ async fn inserted_defaults_are_dockers() {
 
 // Promise: api-fields
 #[tokio::test]
-async fn every_supported_flag_comes_back_as_it_was_sent() {
+async fn all_supported_fields_round_trip() {
     let sent: Value = serde_json::from_str(include_str!("data/service_create_all_flags.json")).expect("golden JSON");
     let world = manager().await;
     world.post("/v1.52/services/create", &sent).await.ok(201);
@@ -88,7 +88,7 @@ async fn every_supported_flag_comes_back_as_it_was_sent() {
 }
 
 #[tokio::test]
-async fn a_service_without_a_name_gets_one() {
+async fn unnamed_service_gets_a_generated_name() {
     let world = manager().await;
     for _ in 0..20 {
         let mut spec = minimal("", 1);
@@ -104,7 +104,7 @@ async fn a_service_without_a_name_gets_one() {
 
 // Promise: api-errors, limit-replicas, limit-names, limit-cpu
 #[tokio::test]
-async fn wrong_specs_are_refused_in_dockers_words_and_nothing_is_made() {
+async fn invalid_specs_return_docker_errors() {
     let world = manager().await;
     let with = |pointer: &str, value: Value| {
         let mut spec = minimal("web", 1);
@@ -185,7 +185,7 @@ async fn wrong_specs_are_refused_in_dockers_words_and_nothing_is_made() {
 
 // Promise: api-refused
 #[tokio::test]
-async fn a_field_that_is_not_supported_is_named() {
+async fn unsupported_field_is_named_in_error() {
     let world = manager().await;
     let task = |field: &str, value: Value| {
         let mut spec = minimal("web", 1);
@@ -216,7 +216,7 @@ async fn a_field_that_is_not_supported_is_named() {
 
 // Promise: api-refused
 #[tokio::test]
-async fn what_an_unmodified_client_sends_by_default_is_no_use_of_a_field() {
+async fn client_default_values_are_accepted() {
     let world = manager().await;
     let mut spec = minimal("web", 1);
     spec["TaskTemplate"]["ContainerSpec"]["Privileges"] =
@@ -235,7 +235,7 @@ async fn what_an_unmodified_client_sends_by_default_is_no_use_of_a_field() {
 }
 
 #[tokio::test]
-async fn a_name_is_taken_once() {
+async fn duplicate_name_returns_409() {
     let world = manager().await;
     world.service("web", 1).await;
     world.post("/services/create", &minimal("web", 1)).await.is(
@@ -246,7 +246,7 @@ async fn a_name_is_taken_once() {
 
 // Promise: api-sequence
 #[tokio::test]
-async fn an_update_needs_the_version_and_keeps_what_was_before() {
+async fn update_checks_version_and_keeps_previous_spec() {
     let world = manager().await;
     let id = world.service("web", 1).await;
     let first = world.version_of("/services/web").await;
@@ -265,7 +265,7 @@ async fn an_update_needs_the_version_and_keeps_what_was_before() {
 }
 
 #[tokio::test]
-async fn mode_and_name_stay() {
+async fn service_cannot_be_renamed() {
     let world = manager().await;
     world.service("web", 1).await;
     let version = format!("version={}", world.version_of("/services/web").await);
@@ -276,7 +276,7 @@ async fn mode_and_name_stay() {
 
 // Promise: update-policy
 #[tokio::test]
-async fn a_paused_update_that_is_taken_up_goes_back_to_what_was_before_it() {
+async fn resumed_update_keeps_its_rollback_target() {
     let world = manager().await;
     world.service("web", 1).await;
     let update_to = async |replicas: u64, force: u64| {
@@ -311,7 +311,7 @@ async fn a_paused_update_that_is_taken_up_goes_back_to_what_was_before_it() {
 
 // Promise: update-policy
 #[tokio::test]
-async fn a_rollback_swaps_the_specs() {
+async fn rollback_swaps_the_specs() {
     let world = manager().await;
     world.service("web", 1).await;
     let version = world.version_of("/services/web").await;
@@ -332,7 +332,7 @@ async fn a_rollback_swaps_the_specs() {
 
 // Promise: store-secrets
 #[tokio::test]
-async fn credentials_are_kept_and_never_shown() {
+async fn credentials_are_stored_but_hidden() {
     use base64::Engine as _;
     use model::RegistryAuth;
     let world = manager().await;
@@ -368,8 +368,8 @@ async fn services_are_found_by_id_name_or_prefix() {
     let a = world.service("web", 1).await;
     let b = world.service("db", 1).await;
     let prefix: String = a.chars().zip(b.chars()).take_while(|(x, y)| x == y).map(|(x, _)| x).collect();
-    for what in [a.as_str(), "web", &a[..=prefix.len()]] {
-        assert_eq!(world.get(&format!("/services/{what}")).await.ok(200).json()["ID"], a, "{what}");
+    for target in [a.as_str(), "web", &a[..=prefix.len()]] {
+        assert_eq!(world.get(&format!("/services/{target}")).await.ok(200).json()["ID"], a, "{target}");
     }
     world.get("/services/none").await.is(404, "service none not found");
     world.get("/services/we").await.is(404, "service we not found");
@@ -408,7 +408,7 @@ async fn lists_are_filtered() {
 }
 
 #[tokio::test]
-async fn status_counts_are_there_only_when_asked_for() {
+async fn status_counts_are_returned_only_on_request() {
     let world = manager().await;
     world.service("web", 2).await;
     assert!(world.get("/services").await.json()[0].get("ServiceStatus").is_none());
@@ -417,7 +417,7 @@ async fn status_counts_are_there_only_when_asked_for() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_no_json_are_refused() {
+async fn non_json_bodies_are_rejected() {
     let world = manager().await;
     let send = async |body: &'static str, content_type: &str| {
         let request = http::Request::post("/services/create").header("content-type", content_type);
@@ -440,7 +440,7 @@ async fn bodies_that_are_no_json_are_refused() {
 /// however little of the spec was ever said.
 // Promise: api-unchanged
 #[tokio::test]
-async fn a_spec_that_is_sent_back_as_shown_is_the_same() {
+async fn resubmitted_spec_leaves_task_spec_unchanged() {
     let world = manager().await;
     let container = |more: Value| {
         let mut spec = json!({"ContainerSpec": {"Image": "nginx"}});
@@ -509,7 +509,7 @@ async fn a_spec_that_is_sent_back_as_shown_is_the_same() {
 /// scaled without a restart too.
 // Promise: api-unchanged
 #[tokio::test]
-async fn a_restart_policy_is_the_same_in_whichever_form_a_release_stored_it() {
+async fn legacy_restart_policy_forms_are_equivalent() {
     use model::{RestartCondition, RestartPolicy};
     let world = manager().await;
     let forms = [
@@ -537,10 +537,10 @@ async fn a_restart_policy_is_the_same_in_whichever_form_a_release_stored_it() {
         spec["Mode"] = json!({"Replicated": {"Replicas": 7}});
         let version = async || format!("version={}", world.version_of(&format!("/services/{name}")).await);
         update(&world, &name, &version().await, &spec).await.ok(200);
-        assert!(stored().spec.task.means_the_same_as(&before));
+        assert!(stored().spec.task.is_equivalent_to(&before));
         // What differs is a change all the same.
         spec["TaskTemplate"]["RestartPolicy"]["MaxAttempts"] = json!(3);
         update(&world, &name, &version().await, &spec).await.ok(200);
-        assert!(!stored().spec.task.means_the_same_as(&before));
+        assert!(!stored().spec.task.is_equivalent_to(&before));
     }
 }

@@ -47,7 +47,7 @@ fn frames(bytes: &[u8]) -> Vec<(Stream, String)> {
 
 // Promise: logs-anywhere
 #[tokio::test]
-async fn the_output_of_all_tasks_comes_in_frames_and_says_what_is_missing() {
+async fn service_logs_are_framed_and_report_missing_tasks() {
     let world = manager().await;
     world.service("web", 3).await;
     let one = add_task(&world, 1, true).await;
@@ -81,7 +81,7 @@ async fn the_output_of_all_tasks_comes_in_frames_and_says_what_is_missing() {
 
 // Promise: logs-details
 #[tokio::test]
-async fn details_and_timestamps_are_dockers() {
+async fn log_details_and_timestamps_match_docker() {
     let world = manager().await;
     let service = world.service("web", 1).await;
     let task = add_task(&world, 1, true).await;
@@ -101,12 +101,12 @@ async fn details_and_timestamps_are_dockers() {
         "a+b=c~d%2Ce,com.docker.swarm.node.id={n1},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task},zone=x out\n"
     );
     assert_eq!(frames(&reply.body), [(Stream::Stdout, text)]);
-    let asked: Vec<bool> = world.swarm.log_requests.lock().iter().map(|r| r.details).collect();
-    assert_eq!(asked, [true, true]);
+    let requests: Vec<bool> = world.swarm.log_requests.lock().iter().map(|r| r.details).collect();
+    assert_eq!(requests, [true, true]);
 }
 
 #[tokio::test]
-async fn wrong_log_requests_are_refused() {
+async fn invalid_log_requests_are_rejected() {
     let world = manager().await;
     world.service("web", 1).await;
     world.get("/services/web/logs").await.is(400, "must specify at least one of 'stdout' or 'stderr'");
@@ -139,7 +139,7 @@ async fn next(body: &mut hyper::body::Incoming) -> Bytes {
 
 // Promise: logs-anywhere
 #[tokio::test]
-async fn followed_logs_take_up_tasks_that_come_later() {
+async fn follow_logs_includes_new_tasks() {
     let world = manager().await;
     world.service("web", 2).await;
     let one = add_task(&world, 1, true).await;
@@ -151,29 +151,29 @@ async fn followed_logs_take_up_tasks_that_come_later() {
     add_task(&world, 2, true).await;
     // The first task's stream ended while the task runs, so it is asked for again too; what counts is that the second's comes.
     loop {
-        let seen = frames(&next(&mut body).await);
-        if seen == [(Stream::Stdout, "second\n".to_owned())] {
+        let received = frames(&next(&mut body).await);
+        if received == [(Stream::Stdout, "second\n".to_owned())] {
             break;
         }
     }
-    let asked = world.swarm.log_requests.lock().clone();
-    let later = asked.iter().find(|r| r.task.as_str() == id('t', 2)).expect("asked for");
+    let requests = world.swarm.log_requests.lock().clone();
+    let later = requests.iter().find(|r| r.task.as_str() == id('t', 2)).expect("asked for");
     assert_eq!(later.options.tail, None);
 }
 
 // Promise: logs-anywhere
 #[tokio::test(start_paused = true)]
-async fn who_follows_is_told_once_why_a_task_is_silent_and_hears_it_when_it_can_be_had() {
+async fn follow_logs_warns_once_then_resumes() {
     let world = manager().await;
     world.service("web", 1).await;
     let task = add_task(&world, 1, true).await;
     world.swarm.logs.lock().insert(task.clone(), Err(LogError::Failed("its node is busy".into())));
     let mut body = follow(&world, "/services/web/logs?stdout=1&stderr=1&follow=1").await;
-    let words = format!(
+    let expected_message = format!(
         "warning: incomplete log stream. some logs could not be retrieved for the following reasons: task {task}: its node is busy\n"
     );
     // At a frame of the server's own clients would stop.
-    assert_eq!(frames(&next(&mut body).await), [(Stream::Stderr, words)]);
+    assert_eq!(frames(&next(&mut body).await), [(Stream::Stderr, expected_message)]);
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     world.swarm.logs.lock().insert(task, Ok(vec![line("out\n", false)]));
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "out\n".to_owned())]);
@@ -195,7 +195,7 @@ async fn change(world: &World, task: &TaskId, change: impl FnOnce(&mut model::Ta
 
 // Promise: logs-tail
 #[tokio::test]
-async fn the_tail_is_the_newest_lines_of_all_tasks_and_ends_with_the_newest() {
+async fn tail_merges_newest_lines_of_all_tasks() {
     let world = manager().await;
     world.service("web", 2).await;
     let (one, two) = (add_task(&world, 1, true).await, add_task(&world, 2, true).await);
@@ -219,49 +219,49 @@ async fn the_tail_is_the_newest_lines_of_all_tasks_and_ends_with_the_newest() {
 
 // Promise: logs-tail
 #[tokio::test]
-async fn after_the_tail_each_task_is_followed_from_its_last_line() {
+async fn follow_resumes_after_each_tasks_last_line() {
     let world = manager().await;
     world.service("web", 2).await;
     let (one, two) = (add_task(&world, 1, true).await, add_task(&world, 2, true).await);
     world.swarm.logs.lock().insert(one.clone(), Ok(vec![at(1, "a1\n"), at(4, "a4\n")]));
     world.swarm.logs.lock().insert(two.clone(), Ok(vec![at(2, "b2\n")]));
-    let away = add_task(&world, 3, true).await;
-    world.swarm.logs.lock().insert(away.clone(), Err(LogError::NodeUnavailable(node_id(1))));
+    let unreachable = add_task(&world, 3, true).await;
+    world.swarm.logs.lock().insert(unreachable.clone(), Err(LogError::NodeUnavailable(node_id(1))));
     let mut body = follow(&world, "/services/web/logs?stdout=1&follow=1&tail=1&since=1").await;
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "a4\n".to_owned())]);
     let followed = |world: &World| {
-        let asked = world.swarm.log_requests.lock();
-        asked.iter().filter(|r| r.options.follow).map(|r| r.task.clone()).collect::<BTreeSet<_>>().len()
+        let requests = world.swarm.log_requests.lock();
+        requests.iter().filter(|r| r.options.follow).map(|r| r.task.clone()).collect::<BTreeSet<_>>().len()
     };
     // There is always a next one: this stream has an end each time, and is asked for again.
     while followed(&world) < 3 {
         next(&mut body).await;
     }
-    let asked = world.swarm.log_requests.lock().clone();
+    let requests = world.swarm.log_requests.lock().clone();
     let of = |task: &TaskId, follow: bool| {
-        let request = asked.iter().find(|r| r.task == *task && r.options.follow == follow).expect("asked for");
+        let request = requests.iter().find(|r| r.task == *task && r.options.follow == follow).expect("asked for");
         (request.options.tail, request.options.since_unix_ns)
     };
     assert_eq!((of(&one, false), of(&one, true)), ((Some(1), 999_999_999), (None, 4_000_000_000)));
     // Its line was too old to be shown, and is not shown later either.
     assert_eq!(of(&two, true), (None, 2_000_000_000));
     // Of a node that did not answer, the tail is still to come.
-    assert_eq!(of(&away, true), (Some(1), 999_999_999));
+    assert_eq!(of(&unreachable, true), (Some(1), 999_999_999));
 }
 
 // Promise: logs-tail
 #[tokio::test]
-async fn a_followed_log_ends_when_no_more_can_come() {
+async fn follow_logs_ends_with_its_task_or_service() {
     let world = manager().await;
     world.service("web", 1).await;
     let task = add_task(&world, 1, true).await;
     world.swarm.logs.lock().insert(task.clone(), Ok(vec![at(1, "a1\n")]));
-    let mut of_task = follow(&world, &format!("/tasks/{task}/logs?stdout=1&follow=1")).await;
-    let mut of_service = follow(&world, "/services/web/logs?stdout=1&follow=1").await;
-    next(&mut of_task).await;
-    next(&mut of_service).await;
+    let mut task_stream = follow(&world, &format!("/tasks/{task}/logs?stdout=1&follow=1")).await;
+    let mut service_stream = follow(&world, "/services/web/logs?stdout=1&follow=1").await;
+    next(&mut task_stream).await;
+    next(&mut service_stream).await;
     change(&world, &task, |t| (t.desired, t.status.state) = (TaskState::Shutdown, TaskState::Complete)).await;
-    of_task.collect().await.expect("an end");
+    task_stream.collect().await.expect("an end");
     for tail in ["all", "1"] {
         let reply = world.get(&format!("/tasks/{task}/logs?stdout=1&follow=1&tail={tail}")).await.ok(200);
         assert_eq!(frames(&reply.body), [(Stream::Stdout, "a1\n".to_owned())]);
@@ -269,14 +269,14 @@ async fn a_followed_log_ends_when_no_more_can_come() {
     // The service may get another task at any time, until it is removed.
     let later = add_task(&world, 2, true).await;
     world.swarm.logs.lock().insert(later, Ok(vec![at(2, "b2\n")]));
-    while frames(&next(&mut of_service).await) != [(Stream::Stdout, "b2\n".to_owned())] {}
+    while frames(&next(&mut service_stream).await) != [(Stream::Stdout, "b2\n".to_owned())] {}
     world.delete("/services/web").await.ok(200);
     change(&world, &id('t', 2).parse().expect("an id"), |t| t.status.state = TaskState::Shutdown).await;
-    of_service.collect().await.expect("an end");
+    service_stream.collect().await.expect("an end");
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_ends_its_stream() {
+async fn client_disconnect_ends_the_log_stream() {
     let world = manager().await;
     world.service("web", 1).await;
     let task = add_task(&world, 1, true).await;
@@ -290,7 +290,7 @@ async fn a_client_that_hangs_up_ends_its_stream() {
 
 // Promise: events-merged
 #[tokio::test]
-async fn events_tell_what_changed_and_are_filtered() {
+async fn events_report_changes_and_apply_filters() {
     let world = manager().await;
     let filters = escape(r#"{"type":{"service":true}}"#);
     let mut body = follow(&world, &format!("/events?filters={filters}")).await;
@@ -320,31 +320,31 @@ async fn events_tell_what_changed_and_are_filtered() {
 
 // Promise: events-merged
 #[tokio::test]
-async fn events_are_filtered_by_the_beginning_of_a_name_or_an_id() {
+async fn event_filters_match_name_or_id_prefix() {
     let world = manager().await;
     let front = Network { id: testing::id(7), ..testing::network("front") };
     let mut followed = Vec::new();
-    for asked in ["front", "fro", &front.id.as_str()[..24], front.id.as_str()] {
-        let filters = escape(&json!({"network": [asked]}).to_string());
-        followed.push((asked, follow(&world, &format!("/events?filters={filters}")).await));
+    for filter in ["front", "fro", &front.id.as_str()[..24], front.id.as_str()] {
+        let filters = escape(&json!({"network": [filter]}).to_string());
+        followed.push((filter, follow(&world, &format!("/events?filters={filters}")).await));
     }
     world.service("front", 1).await;
     world.put(testing::network("back")).await;
     world.put(front.clone()).await;
-    for (asked, mut body) in followed {
+    for (filter, mut body) in followed {
         let event: Value = serde_json::from_slice(&next(&mut body).await).expect("one line of JSON");
-        assert_eq!((&event["Type"], &event["Actor"]["ID"]), (&json!("network"), &json!(front.id.as_str())), "{asked}");
+        assert_eq!((&event["Type"], &event["Actor"]["ID"]), (&json!("network"), &json!(front.id.as_str())), "{filter}");
     }
 }
 
 // Promise: events-order
 #[tokio::test]
-async fn events_since_a_time_are_replayed_and_a_client_that_comes_again_misses_none() {
+async fn reconnecting_client_replays_missed_events() {
     let world = manager().await;
     let event = async |body: &mut hyper::body::Incoming| -> Value {
         serde_json::from_slice(&next(body).await).expect("one line of JSON")
     };
-    let says = |e: &Value| {
+    let describe = |e: &Value| {
         format!("{} {}", e["Action"].as_str().unwrap_or(""), e["Actor"]["Attributes"]["name"].as_str().unwrap_or(""))
     };
     // From here on there is a record.
@@ -353,7 +353,7 @@ async fn events_since_a_time_are_replayed_and_a_client_that_comes_again_misses_n
     world.service("a", 1).await;
     world.service("b", 1).await;
     let first = event(&mut live).await;
-    assert_eq!([says(&first), says(&event(&mut live).await)], ["create a", "create b"]);
+    assert_eq!([describe(&first), describe(&event(&mut live).await)], ["create a", "create b"]);
     drop(live);
     world.delete("/services/a").await.ok(200);
     // All of them are of one moment here: the clock stands still.
@@ -361,10 +361,10 @@ async fn events_since_a_time_are_replayed_and_a_client_that_comes_again_misses_n
     let since = format!("{}.{:09}", at / 1_000_000_000, at % 1_000_000_000);
     let mut again = follow(&world, &format!("/events?filters={filters}&since={since}")).await;
     for expected in ["create a", "create b", "remove a"] {
-        assert_eq!(says(&event(&mut again).await), expected);
+        assert_eq!(describe(&event(&mut again).await), expected);
     }
     world.delete("/services/b").await.ok(200);
-    assert_eq!(says(&event(&mut again).await), "remove b", "what comes is told after what was");
+    assert_eq!(describe(&event(&mut again).await), "remove b", "what comes is told after what was");
     // What is over is told to its end.
     let past = world.get(&format!("/events?filters={filters}&since=1&until={since}")).await.ok(200);
     assert_eq!(past.body.split(|b| *b == b'\n').filter(|l| !l.is_empty()).count(), 4);
@@ -379,7 +379,7 @@ async fn events_since_a_time_are_replayed_and_a_client_that_comes_again_misses_n
 }
 
 #[tokio::test]
-async fn events_end_when_they_should_and_refuse_what_they_do_not_know() {
+async fn events_honor_until_and_reject_invalid_queries() {
     let world = manager().await;
     let reply = world.get("/events?until=1600000000").await.ok(200);
     assert!(reply.body.is_empty());

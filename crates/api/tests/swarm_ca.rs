@@ -14,7 +14,7 @@ async fn cluster(world: &World) -> Cluster {
 }
 
 /// Sends the spec that is shown, with a change, as Docker's clients do.
-async fn update(world: &World, change: impl FnOnce(&mut Value)) -> support::Answer {
+async fn update(world: &World, change: impl FnOnce(&mut Value)) -> support::TestResponse {
     let swarm = world.get("/swarm").await.ok(200).json();
     let mut spec = swarm["Spec"].clone();
     change(&mut spec["CAConfig"]);
@@ -23,7 +23,7 @@ async fn update(world: &World, change: impl FnOnce(&mut Value)) -> support::Answ
 
 // Promise: root-cli
 #[tokio::test]
-async fn a_raised_force_rotate_begins_a_change_and_an_equal_one_does_not() {
+async fn only_increased_force_rotate_starts_a_rotation() {
     let world = manager().await;
     assert_eq!(world.get("/swarm").await.json()["RootRotationInProgress"], false);
     // The spec as it is, and one without the field.
@@ -49,7 +49,7 @@ async fn a_raised_force_rotate_begins_a_change_and_an_equal_one_does_not() {
 
 // Promise: root-cli
 #[tokio::test]
-async fn a_root_is_given_with_its_key_and_neither_is_shown() {
+async fn custom_root_is_accepted_and_never_returned() {
     let world = manager().await;
     let invalid = INVALID;
     update(&world, |ca| ca["SigningCAKey"] = json!("KEY"))
@@ -75,9 +75,9 @@ async fn a_root_is_given_with_its_key_and_neither_is_shown() {
 
 // Promise: ca-signs
 #[tokio::test]
-async fn authorities_elsewhere_are_kept_shown_and_looked_for_when_they_change() {
+async fn external_cas_are_stored_and_checked_on_change() {
     let world = manager().await;
-    assert!(cluster(&world).await.security.grants.is_none());
+    assert!(cluster(&world).await.security.attestation.is_none());
     let root = ca::generate_root(std::time::Duration::from_secs(1_800_000_000), &seams::real::OsRand).unwrap();
     let cas = json!([
         {"Protocol": "cfssl", "URL": "https://ca:8888/sign", "Options": {"a": "b"}, "CACert": ""},
@@ -91,7 +91,7 @@ async fn authorities_elsewhere_are_kept_shown_and_looked_for_when_they_change() 
     }
     let urls = || vec!["https://ca:8888/sign".to_owned(), "https://[::1]".to_owned()];
     assert_eq!(*world.swarm.checked_cas.lock(), [urls()]);
-    let grants = cluster(&world).await.security.grants.expect("certificates are marked from now on");
+    let grants = cluster(&world).await.security.attestation.expect("certificates are marked from now on");
     assert!(!grants.required && !format!("{grants:?}").contains(&format!("{:?}", grants.key)));
     // Sent back as they are they need not be there.
     *world.swarm.outcome.lock() = Err(SwarmError::Invalid("there is none".into()));
@@ -100,19 +100,19 @@ async fn authorities_elsewhere_are_kept_shown_and_looked_for_when_they_change() 
     *world.swarm.outcome.lock() = Ok(());
     update(&world, |ca| ca["ExternalCAs"] = json!([])).await.ok(200);
     assert_eq!(world.get("/swarm").await.json()["Spec"]["CAConfig"].get("ExternalCAs"), None);
-    assert_eq!(cluster(&world).await.security.grants, Some(grants), "the key stays");
+    assert_eq!(cluster(&world).await.security.attestation, Some(grants), "the key stays");
     // A certificate without its key is an authority's elsewhere.
     update(&world, |ca| (ca["SigningCACert"], ca["ExternalCAs"]) = (json!("CERT\n"), cas)).await.ok(200);
-    assert_eq!(*world.swarm.rotations.lock(), [NewRoot::Elsewhere { cert_pem: "CERT".into() }]);
+    assert_eq!(*world.swarm.rotations.lock(), [NewRoot::External { cert_pem: "CERT".into() }]);
 }
 
 // Promise: ca-answers
 #[tokio::test]
-async fn authorities_elsewhere_that_cannot_be_asked_are_refused() {
+async fn invalid_external_cas_are_rejected() {
     let world = manager().await;
     let ca = |protocol: &str, url: &str, cert: &str| json!([{"Protocol": protocol, "URL": url, "CACert": cert}]);
     let too_long = "x".repeat(17_000);
-    for (cas, words) in [
+    for (cas, expected_message) in [
         (ca("acme", "https://ca", ""), "invalid protocol: \"acme\"".to_owned()),
         (ca("", "https://ca", ""), "invalid protocol: \"\"".to_owned()),
         (ca("cfssl", "http://ca", ""), format!("{INVALID}external CA URL \"http://ca\" is not one like")),
@@ -127,18 +127,18 @@ async fn authorities_elsewhere_that_cannot_be_asked_are_refused() {
         ),
         (json!(vec![&ca("cfssl", "https://ca", "")[0]; 17]), format!("{INVALID}at most 16 external CAs are accepted")),
     ] {
-        let refused = update(&world, |config| config["ExternalCAs"] = cas.clone()).await.ok(400);
-        assert!(refused.message().starts_with(&words), "{cas:.200}: {}", refused.message());
+        let rejected = update(&world, |config| config["ExternalCAs"] = cas.clone()).await.ok(400);
+        assert!(rejected.message().starts_with(&expected_message), "{cas:.200}: {}", rejected.message());
     }
     assert!(cluster(&world).await.spec.external_cas.is_empty());
 }
 
 #[tokio::test]
-async fn init_takes_no_root_and_keeps_the_number_of_a_rotation() {
+async fn init_rejects_custom_root_but_keeps_force_rotate() {
     let world = World::new(None);
     let config = json!({"SigningCACert": "C", "SigningCAKey": "K"});
-    let refused = world.post("/swarm/init", &json!({"Spec": {"CAConfig": config}})).await.ok(400);
-    assert!(refused.message().contains("are not taken by init"), "{}", refused.message());
+    let rejected = world.post("/swarm/init", &json!({"Spec": {"CAConfig": config}})).await.ok(400);
+    assert!(rejected.message().contains("are not taken by init"), "{}", rejected.message());
     assert!(world.swarm.inits.lock().is_empty());
     world.post("/swarm/init", &json!({"Spec": {"CAConfig": {"ForceRotate": 7}}})).await.ok(200);
     assert_eq!(world.swarm.inits.lock().remove(0).force_rotate, 7);
@@ -148,7 +148,7 @@ async fn init_takes_no_root_and_keeps_the_number_of_a_rotation() {
 }
 
 #[tokio::test]
-async fn a_shorter_validity_is_remembered_for_certificates_that_are_out_there() {
+async fn shorter_expiry_accounts_for_issued_certificates() {
     let world = manager().await;
     update(&world, |ca| ca["NodeCertExpiry"] = json!(3_600_000_000_000_u64)).await.ok(200);
     let cluster = cluster(&world).await;
@@ -163,13 +163,13 @@ async fn a_shorter_validity_is_remembered_for_certificates_that_are_out_there() 
     world.add_node(2, Role::Worker).await;
     world.delete(&format!("/nodes/{}?force=1", node_id(2))).await.ok(200);
     let after = self::cluster(&world).await;
-    let barred = after.removed_nodes[&node_id(2)];
-    assert!(barred > after.meta.updated_at.plus(Duration::from_secs(89 * 86400)), "{barred:?}");
+    let revoked_until = after.removed_nodes[&node_id(2)];
+    assert!(revoked_until > after.meta.updated_at.plus(Duration::from_secs(89 * 86400)), "{revoked_until:?}");
 }
 
 // Promise: cert-demoted
 #[tokio::test]
-async fn attack_08_a_promotion_makes_older_certificates_of_the_node_worthless() {
+async fn attack_08_promotion_invalidates_older_certificates() {
     let world = manager().await;
     world.add_node(2, Role::Worker).await;
     let before = world.store.current().await.expect("a state").index();
@@ -182,7 +182,7 @@ async fn attack_08_a_promotion_makes_older_certificates_of_the_node_worthless() 
 }
 
 #[tokio::test]
-async fn each_node_shows_what_it_says_of_its_own_certificate() {
+async fn node_shows_its_reported_tls_info() {
     let world = manager().await;
     let shown = world.get("/nodes").await.ok(200).json();
     assert_eq!(shown[0]["Description"]["TLSInfo"], json!({}), "it has said nothing");

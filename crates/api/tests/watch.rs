@@ -14,7 +14,7 @@ pub(crate) async fn watch(world: &World) -> Lines<BufReader<DuplexStream>> {
 }
 
 /// The next line that is a picture: others are the head's, and say how long a piece is.
-pub(crate) async fn picture(lines: &mut Lines<BufReader<DuplexStream>>) -> Value {
+pub(crate) async fn next_update(lines: &mut Lines<BufReader<DuplexStream>>) -> Value {
     loop {
         let line = lines.next_line().await.expect("readable").expect("it goes on");
         if line.starts_with('{') {
@@ -23,23 +23,23 @@ pub(crate) async fn picture(lines: &mut Lines<BufReader<DuplexStream>>) -> Value
     }
 }
 
-fn names(picture: &Value, kind: &str) -> Vec<String> {
-    let all = picture[kind].as_array().into_iter().flatten();
+fn names(update: &Value, kind: &str) -> Vec<String> {
+    let all = update[kind].as_array().into_iter().flatten();
     all.map(|one| one["Name"].as_str().unwrap_or_default().to_owned()).collect()
 }
 
 // Promise: dashboard-watch
 #[tokio::test(start_paused = true)]
-async fn who_follows_the_swarm_is_told_of_each_change_once() {
+async fn watch_sends_each_change_once() {
     let world = manager().await;
     let web = world.service("web", 2).await;
     let mut lines = watch(&world).await;
-    let first = picture(&mut lines).await;
+    let first = next_update(&mut lines).await;
     assert_eq!((names(&first, "Nodes"), names(&first, "Services")), (vec!["host1".into()], vec!["web".into()]));
     assert_eq!((&first["All"], &first["ManagersMayFail"]), (&json!(true), &json!(0)));
 
     world.add_task("web", 1, TaskState::Running, TaskState::Running).await;
-    let second = picture(&mut lines).await;
+    let second = next_update(&mut lines).await;
     assert_eq!((names(&second, "Services"), &second["All"]), (vec![], &Value::Null));
     assert_eq!((&second["Tasks"][0]["Service"], &second["Tasks"][0]["State"]), (&json!(web), &json!("running")));
     assert_eq!(names(&second, "Nodes"), ["host1"], "it has less left");
@@ -48,17 +48,17 @@ async fn who_follows_the_swarm_is_told_of_each_change_once() {
     world.add_node(2, Role::Worker).await;
     world.add_task("web", 2, TaskState::Failed, TaskState::Shutdown).await;
     world.delete("/services/web").await.ok(200);
-    let third = picture(&mut lines).await;
+    let third = next_update(&mut lines).await;
     assert!(names(&third, "Nodes").contains(&"host2".to_owned()), "{third}");
     let gone = third["Gone"].as_array().expect("a list");
     assert!(gone.contains(&json!(web)) && gone.len() == 2 && third["Tasks"].is_null(), "{third}");
 
-    let quiet = picture(&mut lines).await;
+    let quiet = next_update(&mut lines).await;
     assert!(quiet["Nodes"].is_null() && quiet["Now"].is_u64(), "a sign of life: {quiet}");
 }
 
 #[tokio::test]
-async fn who_follows_the_swarm_hears_when_certificates_end() {
+async fn watch_reports_certificate_expiry() {
     let world = manager().await;
     let state = world.store.current().await.expect("a state");
     let mut node = Node::clone(state.node(&node_id(1)).expect("a node"));
@@ -67,17 +67,17 @@ async fn who_follows_the_swarm_hears_when_certificates_end() {
     let mut tx = Transaction::new(Timestamp(1));
     tx.update(node);
     world.store.propose(tx).await.expect("an update");
-    let picture = picture(&mut watch(&world).await).await;
-    let node = &picture["Nodes"][0];
+    let update = next_update(&mut watch(&world).await).await;
+    let node = &update["Nodes"][0];
     assert_eq!((&node["CertificateIsOld"], &node["CertificateEnds"]), (&json!(1000), &json!(1100)), "{node}");
 }
 
 // Promise: dashboard-login
 #[tokio::test]
-async fn a_login_is_shown_once_and_known_by_its_name() {
+async fn login_is_returned_once_and_revoked_by_name() {
     let world = manager().await;
-    let made = world.post("/swarmlite/logins", &json!({"Name": "ann", "Viewer": true})).await.ok(201).json();
-    assert!(made["Login"].as_str().is_some_and(|login| login.starts_with("SWMWEB-1-")), "{made}");
+    let created = world.post("/swarmlite/logins", &json!({"Name": "ann", "Viewer": true})).await.ok(201).json();
+    assert!(created["Login"].as_str().is_some_and(|login| login.starts_with("SWMWEB-1-")), "{created}");
     let shown = world.get("/swarmlite/logins").await.ok(200);
     assert_eq!((&shown.json()[0]["Name"], &shown.json()[0]["Viewer"]), (&json!("ann"), &json!(true)));
     assert!(!String::from_utf8_lossy(&shown.body).contains("SWMWEB"));

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_histogram_is_all_zero_and_allocates_nothing() {
+    fn empty_histogram_is_zero_and_does_not_allocate() {
         let mut histogram = Histogram::<()>::default();
         histogram.record_n(1 << 40, 0);
         assert_eq!(histogram.counts.capacity(), 0);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stats_are_the_percentiles() {
+    fn stats_match_percentiles() {
         let histogram = recorded(&(1..=1000).collect::<Vec<u64>>());
         let stats = histogram.percentile_stats();
         assert_eq!(stats.samples, 1000);
@@ -211,7 +211,7 @@ mod tests {
         }
 
         #[test]
-        fn percentiles_are_within_a_quarter_above_the_exact_ones(
+        fn percentiles_are_at_most_a_quarter_too_high(
             values in prop::collection::vec(values(), 1..300),
             p in 0.0..=1.0_f64,
         ) {
@@ -226,13 +226,13 @@ mod tests {
         }
 
         #[test]
-        fn percentiles_grow_with_the_share(values in prop::collection::vec(values(), 0..100), p in 0.0..=1.0_f64, q in 0.0..=1.0_f64) {
+        fn percentiles_are_monotonic(values in prop::collection::vec(values(), 0..100), p in 0.0..=1.0_f64, q in 0.0..=1.0_f64) {
             let histogram = recorded(&values);
             prop_assert!(histogram.percentile(p.min(q)) <= histogram.percentile(p.max(q)));
         }
 
         #[test]
-        fn the_order_of_recording_does_not_matter(values in prop::collection::vec(values(), 0..50)) {
+        fn recording_order_does_not_matter(values in prop::collection::vec(values(), 0..50)) {
             let reversed: Vec<u64> = values.iter().rev().copied().collect();
             prop_assert_eq!(recorded(&values), recorded(&reversed));
             prop_assert_eq!(recorded(&values).total(), values.len() as u64);

@@ -1,10 +1,10 @@
 //! The cluster's certificate authority.
 
+use crate::attestation::{self, AttestedClaims};
 use crate::csr::Csr;
-use crate::encoding::single;
-use crate::grant::{self, Granted};
-use crate::peer::role_word;
-use model::{Cluster, ClusterId, GrantKey, NodeId, Role, RootCa};
+use crate::encoding::parse_single_block;
+use crate::peer::role_ou;
+use model::{AttestationKey, Cluster, ClusterId, NodeId, Role, RootCa};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _, SanType, SerialNumber,
@@ -29,13 +29,13 @@ const INDEXED_SERIAL: u8 = 0x01;
 pub const NODE_CERT_EXPIRY_MIN: Duration = Duration::from_secs(3600);
 
 /// Signs node certificates. Only managers have one. Never shown by `Debug`.
-pub struct Authority {
+pub struct LocalCa {
     /// What follows the leaf in a chain.
-    above_pem: String,
+    chain_pem: String,
     cluster_id: ClusterId,
     issuer: Issuer<'static, KeyPair>,
     /// Marks what it signs.
-    grants: Option<GrantKey>,
+    attestation_key: Option<AttestationKey>,
 }
 
 /// What a certificate will say. The caller has decided all of it from the store or a token, none of it from the request.
@@ -92,11 +92,11 @@ pub fn generate_root(now: Duration, rand: &dyn Rand) -> Result<RootCa, IssueErro
 
 /// The one certificate of a root PEM.
 pub(crate) fn root_certificate(root_pem: &str) -> Result<CertificateDer<'static>, InvalidRoot> {
-    root_from_der(single(root_pem, "CERTIFICATE").map_err(|e| InvalidRoot(e.to_string()))?)
+    root_from_der(parse_single_block(root_pem, "CERTIFICATE").map_err(|e| InvalidRoot(e.to_string()))?)
 }
 
 /// What follows a leaf in a chain: the root, or what leads to the old root while there are two.
-pub(crate) fn above(cluster: &Cluster) -> &str {
+pub(crate) fn issuer_chain_pem(cluster: &Cluster) -> &str {
     let rotation = cluster.security.root_rotation.as_ref();
     rotation.map_or(&cluster.root_ca.cert_pem, |rotation| &rotation.cross_signed_pem)
 }
@@ -131,7 +131,7 @@ fn indexed_serial(index: u64, rand: &dyn Rand) -> SerialNumber {
 }
 
 /// The log index in a serial number of [`indexed_serial`]'s form; zero for any other.
-pub(crate) fn index_of(serial: &[u8]) -> u64 {
+pub(crate) fn index_from_serial(serial: &[u8]) -> u64 {
     match serial {
         [INDEXED_SERIAL, index @ ..] if serial.len() == 20 => {
             index.first_chunk().map_or(0, |index| u64::from_be_bytes(*index))
@@ -140,24 +140,24 @@ pub(crate) fn index_of(serial: &[u8]) -> u64 {
     }
 }
 
-pub(crate) fn validity(now: Duration, lasts: Duration) -> Result<(OffsetDateTime, OffsetDateTime), IssueError> {
+pub(crate) fn validity(now: Duration, lifetime: Duration) -> Result<(OffsetDateTime, OffsetDateTime), IssueError> {
     let at = |t: Duration| {
         i64::try_from(t.as_secs())
             .ok()
             .and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok())
             .ok_or(IssueError::Clock(now.as_secs()))
     };
-    Ok((at(now.saturating_sub(BACKDATE))?, at(now.saturating_add(lasts))?))
+    Ok((at(now.saturating_sub(BACKDATE))?, at(now.saturating_add(lifetime))?))
 }
 
-// === impl Authority ===
+// === impl LocalCa ===
 
-impl Authority {
+impl LocalCa {
     /// The authority of a cluster.
     ///
     /// # Errors
     /// [`InvalidRoot`] when certificate and key cannot be read or do not belong together.
-    pub fn new(root: &RootCa, cluster_id: ClusterId) -> Result<Authority, InvalidRoot> {
+    pub fn new(root: &RootCa, cluster_id: ClusterId) -> Result<LocalCa, InvalidRoot> {
         let cert = root_certificate(&root.cert_pem)?;
         if !root.has_key() {
             return Err(InvalidRoot("its key is not in this swarm: an authority elsewhere signs with it".into()));
@@ -169,25 +169,25 @@ impl Authority {
             return Err(InvalidRoot("the key is not the certificate's".into()));
         }
         let issuer = Issuer::from_ca_cert_der(&cert, key).map_err(|e| InvalidRoot(e.to_string()))?;
-        Ok(Authority { above_pem: root.cert_pem.clone(), cluster_id, issuer, grants: None })
+        Ok(LocalCa { chain_pem: root.cert_pem.clone(), cluster_id, issuer, attestation_key: None })
     }
 
     /// The authority of a cluster as its state says: while the root is being changed, the new one signs, and chains lead to
     /// the old one as well.
     ///
     /// # Errors
-    /// As [`Authority::new`].
-    pub fn of(cluster: &Cluster) -> Result<Authority, InvalidRoot> {
-        let mut authority = Authority::new(cluster.signing_root(), cluster.id.clone())?;
-        authority.above_pem = above(cluster).to_owned();
-        authority.grants = cluster.security.grants.clone();
-        Ok(authority)
+    /// As [`LocalCa::new`].
+    pub fn for_cluster(cluster: &Cluster) -> Result<LocalCa, InvalidRoot> {
+        let mut ca = LocalCa::new(cluster.signing_root(), cluster.id.clone())?;
+        ca.chain_pem = issuer_chain_pem(cluster).to_owned();
+        ca.attestation_key = cluster.security.attestation.clone();
+        Ok(ca)
     }
 
-    /// As [`Authority::issue_from`], for a grant that no state has decided: a founder's own.
+    /// As [`LocalCa::issue_from`], for a grant that no state has decided: a founder's own.
     ///
     /// # Errors
-    /// As [`Authority::issue_from`].
+    /// As [`LocalCa::issue_from`].
     pub fn issue(
         &self,
         csr: &Csr,
@@ -217,23 +217,23 @@ impl Authority {
         if grant.expiry < NODE_CERT_EXPIRY_MIN {
             return Err(IssueError::Expiry(grant.expiry));
         }
-        let word = role_word(grant.role);
+        let role_name = role_ou(grant.role);
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, self.cluster_id.as_str());
-        params.distinguished_name.push(DnType::OrganizationalUnitName, word);
+        params.distinguished_name.push(DnType::OrganizationalUnitName, role_name);
         params.distinguished_name.push(DnType::CommonName, grant.node_id.as_str());
-        let mark = self.grants.as_ref().map(|key| {
-            let granted = Granted {
+        let attestation = self.attestation_key.as_ref().map(|key| {
+            let claims = AttestedClaims {
                 cluster_id: &self.cluster_id,
                 node_id: &grant.node_id,
                 role: grant.role,
                 public_key_der: &csr.public_key_der,
                 state_index,
             };
-            grant::name(key, &granted)
+            attestation::attestation_name(key, &claims)
         });
-        for name in [Some(word), Some(grant.node_id.as_str()), mark.as_deref()].into_iter().flatten() {
+        for name in [Some(role_name), Some(grant.node_id.as_str()), attestation.as_deref()].into_iter().flatten() {
             let name = name.try_into().map_err(IssueError::Signing)?;
             params.subject_alt_names.push(SanType::DnsName(name));
         }
@@ -244,11 +244,11 @@ impl Authority {
         params.serial_number = Some(indexed_serial(state_index, rand));
         (params.not_before, params.not_after) = validity(now, grant.expiry)?;
         let leaf = params.signed_by(&csr.public_key, &self.issuer).map_err(IssueError::Signing)?;
-        Ok(format!("{}{}", leaf.pem(), self.above_pem))
+        Ok(format!("{}{}", leaf.pem(), self.chain_pem))
     }
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for LocalCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority").field("cluster_id", &self.cluster_id).finish_non_exhaustive()
     }

@@ -1,6 +1,6 @@
 //! A node's key and its request for a certificate.
 
-use crate::encoding::single;
+use crate::encoding::parse_single_block;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, SubjectPublicKeyInfo};
 use std::fmt;
 use x509_parser::prelude::{FromDer as _, X509CertificationRequest};
@@ -43,24 +43,24 @@ impl Csr {
     /// [`InvalidCsr`] when it is too long, is not exactly one PEM block, is not a request, has a key of another kind than
     /// ECDSA P-256, or is not signed by that key.
     pub fn parse(csr_pem: &str) -> Result<Csr, InvalidCsr> {
-        let refused = |why: &str| InvalidCsr(why.to_owned());
+        let invalid = |reason: &str| InvalidCsr(reason.to_owned());
         if csr_pem.len() > CSR_BYTES_MAX {
             return Err(InvalidCsr(format!("it has {} bytes, more than {CSR_BYTES_MAX}", csr_pem.len())));
         }
-        let der = single(csr_pem, "CERTIFICATE REQUEST").map_err(|e| InvalidCsr(e.to_string()))?;
+        let der = parse_single_block(csr_pem, "CERTIFICATE REQUEST").map_err(|e| InvalidCsr(e.to_string()))?;
         let (rest, csr) =
-            X509CertificationRequest::from_der(&der).map_err(|_| refused("it is not a PKCS#10 request"))?;
+            X509CertificationRequest::from_der(&der).map_err(|_| invalid("it is not a PKCS#10 request"))?;
         if !rest.is_empty() {
-            return Err(refused("there are bytes after the request"));
+            return Err(invalid("there are bytes after the request"));
         }
         let spki = &csr.certification_request_info.subject_pki;
         // 65 bytes: an uncompressed point on P-256.
         match spki.parsed() {
             Ok(PublicKey::EC(point)) if point.data().len() == 65 => {}
-            _ => return Err(refused("its key is not an ECDSA P-256 key")),
+            _ => return Err(invalid("its key is not an ECDSA P-256 key")),
         }
-        csr.verify_signature().map_err(|_| refused("it is not signed by its own key"))?;
-        let public_key = SubjectPublicKeyInfo::from_der(spki.raw).map_err(|_| refused("its key cannot be read"))?;
+        csr.verify_signature().map_err(|_| invalid("it is not signed by its own key"))?;
+        let public_key = SubjectPublicKeyInfo::from_der(spki.raw).map_err(|_| invalid("its key cannot be read"))?;
         let public_key_der = spki.raw.to_vec();
         Ok(Csr { public_key, public_key_der, der })
     }
@@ -111,11 +111,11 @@ mod tests {
     }
 
     fn der() -> Vec<u8> {
-        single(&NodeKey::generate().unwrap().csr_pem().unwrap(), "CERTIFICATE REQUEST").unwrap()
+        parse_single_block(&NodeKey::generate().unwrap().csr_pem().unwrap(), "CERTIFICATE REQUEST").unwrap()
     }
 
     #[test]
-    fn an_honest_request_is_read() {
+    fn valid_request_is_parsed() {
         let key = NodeKey::generate().unwrap();
         let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();
         assert_eq!(csr.public_key.der_bytes(), key.key.der_bytes());
@@ -124,14 +124,14 @@ mod tests {
 
     // Promise: noise-ca
     #[test]
-    fn hostile_requests_are_refused() {
+    fn malformed_requests_are_rejected() {
         let good = NodeKey::generate().unwrap().csr_pem().unwrap();
         let ed25519 = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let p384 = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
         let mut trailing = der();
         trailing.push(0);
         let with = |key: &KeyPair| CertificateParams::default().serialize_request(key).unwrap().pem().unwrap();
-        for (what, csr) in [
+        for (case, csr) in [
             ("empty", String::new()),
             ("two requests", format!("{good}{good}")),
             ("text before", format!("hello\n{good}")),
@@ -142,8 +142,8 @@ mod tests {
             ("Ed25519", with(&ed25519)),
             ("P-384", with(&p384)),
         ] {
-            let refused = Csr::parse(&csr).expect_err(what);
-            assert!(refused.to_string().starts_with("invalid certificate request: "), "{what}: {refused}");
+            let rejected = Csr::parse(&csr).expect_err(case);
+            assert!(rejected.to_string().starts_with("invalid certificate request: "), "{case}: {rejected}");
         }
     }
 
@@ -152,9 +152,9 @@ mod tests {
 
         // Damage to the encoding around the signed part may be read over; what counts is that no other key comes out.
         #[test]
-        fn a_damaged_request_yields_no_other_key(at in 0..400_usize, flip in 1..=255_u8) {
+        fn corrupt_request_never_yields_another_key(at in 0..400_usize, flip in 1..=255_u8) {
             let key = NodeKey::generate().unwrap();
-            let mut der = single(&key.csr_pem().unwrap(), "CERTIFICATE REQUEST").unwrap();
+            let mut der = parse_single_block(&key.csr_pem().unwrap(), "CERTIFICATE REQUEST").unwrap();
             let at = at % der.len();
             der[at] ^= flip;
             if let Ok(csr) = Csr::parse(&pem_of(&der)) {
@@ -164,7 +164,7 @@ mod tests {
 
         // Promise: noise-ca
         #[test]
-        fn noise_is_no_request_and_no_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn random_input_is_rejected_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             prop_assert!(Csr::parse(&pem_of(&bytes)).is_err());
         }
     }

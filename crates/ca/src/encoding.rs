@@ -9,7 +9,7 @@ const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
 /// What is wrong with a PEM text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadPem {
+pub(crate) enum PemError {
     #[error("it has {0} bytes, more than {PEM_BYTES_MAX}")]
     TooLong(usize),
     #[error("it is not PEM")]
@@ -19,39 +19,39 @@ pub(crate) enum BadPem {
     #[error("a PEM block of another kind is in it")]
     OtherKind,
     #[error("there is text before or after the PEM block")]
-    Stray,
+    SurroundingText,
 }
 
 /// All PEM blocks of a text, each of which must have the tag.
-pub(crate) fn blocks(text: &str, tag: &str) -> Result<Vec<Vec<u8>>, BadPem> {
+pub(crate) fn parse_blocks(text: &str, tag: &str) -> Result<Vec<Vec<u8>>, PemError> {
     if text.len() > PEM_BYTES_MAX {
-        return Err(BadPem::TooLong(text.len()));
+        return Err(PemError::TooLong(text.len()));
     }
-    let blocks = pem::parse_many(text).map_err(|_| BadPem::NotPem)?;
+    let blocks = pem::parse_many(text).map_err(|_| PemError::NotPem)?;
     if blocks.iter().any(|b| b.tag() != tag) {
-        return Err(BadPem::OtherKind);
+        return Err(PemError::OtherKind);
     }
     Ok(blocks.into_iter().map(pem::Pem::into_contents).collect())
 }
 
 /// The one PEM block of a text, with nothing around it.
-pub(crate) fn single(text: &str, tag: &str) -> Result<Vec<u8>, BadPem> {
-    let mut found = blocks(text, tag)?;
+pub(crate) fn parse_single_block(text: &str, tag: &str) -> Result<Vec<u8>, PemError> {
+    let mut found = parse_blocks(text, tag)?;
     let trimmed = text.trim();
     if found.len() != 1 {
-        return Err(BadPem::Blocks { found: found.len(), expected: "1" });
+        return Err(PemError::Blocks { found: found.len(), expected: "1" });
     }
     if !trimmed.starts_with("-----BEGIN ") || !trimmed.ends_with(&format!("-----END {tag}-----")) {
-        return Err(BadPem::Stray);
+        return Err(PemError::SurroundingText);
     }
     Ok(found.remove(0))
 }
 
 /// The certificates of a chain, leaf first; at least one.
-pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, BadPem> {
-    let found = blocks(text, "CERTIFICATE")?;
+pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let found = parse_blocks(text, "CERTIFICATE")?;
     if found.is_empty() || found.len() > 4 {
-        return Err(BadPem::Blocks { found: found.len(), expected: "1 to 4" });
+        return Err(PemError::Blocks { found: found.len(), expected: "1 to 4" });
     }
     Ok(found.into_iter().map(CertificateDer::from).collect())
 }
@@ -100,8 +100,8 @@ mod tests {
 
         // Promise: noise-ca
         #[test]
-        fn noise_is_no_pem_and_no_panic(text in "\\PC{0,300}") {
-            prop_assert!(single(&text, "CERTIFICATE").is_err());
+        fn random_input_is_rejected_without_panic(text in "\\PC{0,300}") {
+            prop_assert!(parse_single_block(&text, "CERTIFICATE").is_err());
             prop_assert!(certificates(&text).is_err());
         }
     }

@@ -3,16 +3,18 @@
 //! The protocol is the `sign` call of cfssl, as SwarmKit uses it (`ca/external.go`). An authority elsewhere is trusted to sign, and
 //! with nothing more: whatever it sends back must be the certificate that was asked for, or it is refused.
 
-use crate::authority::{Authority, CertificateGrant, InvalidRoot, above, root_certificate};
+use crate::attestation::{self, AttestedClaims, alt_names, dns_names};
+use crate::authority::{CertificateGrant, InvalidRoot, LocalCa, issuer_chain_pem, root_certificate};
 use crate::csr::Csr;
 use crate::encoding::certificates;
-use crate::grant::{self, Granted, dns_names, names};
 use crate::identity::Identity;
-use crate::peer::{Peer, parse, role_word, validity};
+use crate::peer::{Peer, parse, role_ou, validity};
 use crate::rotation::pem_text;
-use crate::tls::{TlsError, accepts, chain_and_key, server_verifier, serves, versatile_client};
-use crate::{NODE_CERT_EXPIRY_MIN, clock_text};
-use model::{Cluster, ClusterId, GrantKey};
+use crate::tls::{
+    TlsError, chain_and_key, server_verifier, tls12_compatible_client, verify_client_chain, verify_server_certificate,
+};
+use crate::{NODE_CERT_EXPIRY_MIN, format_utc};
+use model::{AttestationKey, Cluster, ClusterId};
 use rustls::ClientConfig;
 use rustls_pki_types::CertificateDer;
 use seams::Clock;
@@ -21,35 +23,35 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Of what an authority says when it refuses.
-const WORDS_MAX: usize = 300;
+const ERROR_CHARS_MAX: usize = 300;
 /// A clock that is a little behind takes a certificate for one of the future.
-const AHEAD_MAX: Duration = Duration::from_secs(60);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Who signs a cluster's certificates.
 #[derive(Debug)]
 pub enum Signer {
     /// Any manager.
-    Here(Box<Authority>),
+    Local(Box<LocalCa>),
     /// An authority elsewhere.
-    Elsewhere(ExternalAuthority),
+    External(ExternalSigner),
 }
 
 /// Authorities elsewhere that sign under the cluster's root.
 #[derive(Debug)]
-pub struct ExternalAuthority {
+pub struct ExternalSigner {
     urls: Vec<String>,
     cluster_id: ClusterId,
     /// The root that it signs under.
     root_pem: String,
     /// What follows the leaf in a chain.
-    above_pem: String,
-    grants: GrantKey,
+    chain_pem: String,
+    attestation_key: AttestationKey,
 }
 
 /// A certificate that is asked for.
 #[derive(Debug)]
 pub struct SigningRequest<'a> {
-    authority: &'a ExternalAuthority,
+    ca: &'a ExternalSigner,
     public_key_der: &'a [u8],
     grant: &'a CertificateGrant,
     /// The names that it must have.
@@ -59,17 +61,17 @@ pub struct SigningRequest<'a> {
 
 /// No certificate, or none that is what was asked for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotSigned {
+pub enum ExternalCaError {
     /// It said no.
     #[error("it refused: {0}")]
-    Refused(String),
+    Rejected(String),
     /// It did not answer as a certificate authority.
-    #[error("its answer (HTTP status {status}) is none of cfssl's signing service: {why}; is the URL right?")]
-    Answer {
+    #[error("its answer (HTTP status {status}) is none of cfssl's signing service: {reason}; is the URL right?")]
+    InvalidResponse {
         /// The HTTP status.
         status: u16,
         /// What is wrong.
-        why: String,
+        reason: String,
     },
     /// It signed something else.
     #[error("the certificate that it sent is not used: {0}")]
@@ -78,7 +80,7 @@ pub enum NotSigned {
 
 /// cfssl's signing request.
 #[derive(Serialize)]
-pub(crate) struct Sign<'a> {
+pub(crate) struct CfsslSignRequest<'a> {
     pub(crate) hosts: &'a [String],
     pub(crate) certificate_request: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -114,20 +116,20 @@ pub(crate) struct Extension {
 
 /// cfssl's answer.
 #[derive(Deserialize)]
-struct Answer {
+struct CfsslResponse {
     #[serde(default)]
     success: bool,
-    result: Option<Signed>,
-    errors: Option<Vec<Complaint>>,
+    result: Option<CfsslResult>,
+    errors: Option<Vec<CfsslError>>,
 }
 
 #[derive(Deserialize)]
-struct Signed {
+struct CfsslResult {
     certificate: String,
 }
 
 #[derive(Deserialize)]
-struct Complaint {
+struct CfsslError {
     #[serde(default)]
     code: i64,
     #[serde(default)]
@@ -144,7 +146,7 @@ pub fn external_client_config(
     identity: Option<&Identity>,
     clock: Arc<dyn Clock>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    let builder = versatile_client(clock)?.with_webpki_verifier(server_verifier(root_pem)?);
+    let builder = tls12_compatible_client(clock)?.with_webpki_verifier(server_verifier(root_pem)?);
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
@@ -158,24 +160,26 @@ pub fn external_client_config(
 }
 
 /// The certificate (PEM) in an answer.
-pub(crate) fn read_answer(status: u16, body: &[u8]) -> Result<String, NotSigned> {
-    let answer: Answer = serde_json::from_slice(body)
-        .map_err(|_| NotSigned::Answer { status, why: "it is not the JSON of such an answer".into() })?;
-    match answer.result {
-        Some(signed) if answer.success && status == 200 => Ok(signed.certificate),
-        _ => Err(NotSigned::Refused(complaints(answer.errors.unwrap_or_default(), status))),
+pub(crate) fn parse_response(status: u16, body: &[u8]) -> Result<String, ExternalCaError> {
+    let response: CfsslResponse = serde_json::from_slice(body).map_err(|_| ExternalCaError::InvalidResponse {
+        status,
+        reason: "it is not the JSON of such an answer".into(),
+    })?;
+    match response.result {
+        Some(signed) if response.success && status == 200 => Ok(signed.certificate),
+        _ => Err(ExternalCaError::Rejected(format_errors(response.errors.unwrap_or_default(), status))),
     }
 }
 
 /// What it complains of, without what a terminal would take for commands.
-fn complaints(errors: Vec<Complaint>, status: u16) -> String {
-    let words: Vec<String> = errors.iter().map(|e| format!("{} (code {})", e.message, e.code)).collect();
-    let words: String = words.join("; ").chars().filter(|c| !c.is_control()).take(WORDS_MAX).collect();
-    if words.is_empty() { format!("it does not say why (HTTP status {status})") } else { words }
+fn format_errors(errors: Vec<CfsslError>, status: u16) -> String {
+    let message: Vec<String> = errors.iter().map(|e| format!("{} (code {})", e.message, e.code)).collect();
+    let message: String = message.join("; ").chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
+    if message.is_empty() { format!("it does not say why (HTTP status {status})") } else { message }
 }
 
-fn unusable(why: impl Into<String>) -> NotSigned {
-    NotSigned::Certificate(why.into())
+fn unusable(reason: impl Into<String>) -> ExternalCaError {
+    ExternalCaError::Certificate(reason.into())
 }
 
 // === impl Signer ===
@@ -185,35 +189,36 @@ impl Signer {
     ///
     /// # Errors
     /// [`InvalidRoot`] when nobody can: the key is not here, and no authority elsewhere is named.
-    pub fn of(cluster: &Cluster) -> Result<Signer, InvalidRoot> {
-        match ExternalAuthority::of(cluster)? {
-            Some(elsewhere) => Ok(Signer::Elsewhere(elsewhere)),
-            None => Authority::of(cluster).map(|authority| Signer::Here(Box::new(authority))),
+    pub fn for_cluster(cluster: &Cluster) -> Result<Signer, InvalidRoot> {
+        match ExternalSigner::for_cluster(cluster)? {
+            Some(external) => Ok(Signer::External(external)),
+            None => LocalCa::for_cluster(cluster).map(|ca| Signer::Local(Box::new(ca))),
         }
     }
 }
 
-// === impl ExternalAuthority ===
+// === impl ExternalSigner ===
 
-impl ExternalAuthority {
+impl ExternalSigner {
     /// The authorities elsewhere that sign in this cluster now, if any do.
     ///
     /// # Errors
     /// [`InvalidRoot`] when the root is none, or certificates could not be marked.
-    pub fn of(cluster: &Cluster) -> Result<Option<ExternalAuthority>, InvalidRoot> {
+    pub fn for_cluster(cluster: &Cluster) -> Result<Option<ExternalSigner>, InvalidRoot> {
         let root = cluster.signing_root();
         let urls: Vec<String> = cluster.external_cas_of(root).into_iter().map(|ca| ca.url.clone()).collect();
         if urls.is_empty() {
             return Ok(None);
         }
         root_certificate(&root.cert_pem)?;
-        let grants = cluster.security.grants.clone();
-        Ok(Some(ExternalAuthority {
+        let attestation_key = cluster.security.attestation.clone();
+        Ok(Some(ExternalSigner {
             urls,
             cluster_id: cluster.id.clone(),
             root_pem: root.cert_pem.clone(),
-            above_pem: above(cluster).to_owned(),
-            grants: grants.ok_or_else(|| InvalidRoot("there is no key to mark certificates with".into()))?,
+            chain_pem: issuer_chain_pem(cluster).to_owned(),
+            attestation_key: attestation_key
+                .ok_or_else(|| InvalidRoot("there is no key to mark certificates with".into()))?,
         }))
     }
 
@@ -238,26 +243,30 @@ impl ExternalAuthority {
         csr: &'a Csr,
         grant: &'a CertificateGrant,
     ) -> Result<SigningRequest<'a>, serde_json::Error> {
-        let granted = Granted {
+        let claims = AttestedClaims {
             cluster_id: &self.cluster_id,
             node_id: &grant.node_id,
             role: grant.role,
             public_key_der: &csr.public_key_der,
             state_index,
         };
-        let word = role_word(grant.role);
-        let names = [word.to_owned(), grant.node_id.to_string(), grant::name(&self.grants, &granted)];
-        let body = serde_json::to_string(&Sign {
+        let role_name = role_ou(grant.role);
+        let names = [
+            role_name.to_owned(),
+            grant.node_id.to_string(),
+            attestation::attestation_name(&self.attestation_key, &claims),
+        ];
+        let body = serde_json::to_string(&CfsslSignRequest {
             hosts: &names,
             certificate_request: &pem_text("CERTIFICATE REQUEST", &csr.der),
             subject: Some(Subject {
                 common_name: grant.node_id.as_str(),
-                names: [Name { unit: word, organisation: self.cluster_id.as_str() }],
+                names: [Name { unit: role_name, organisation: self.cluster_id.as_str() }],
             }),
             profile: "",
             extensions: &[],
         })?;
-        Ok(SigningRequest { authority: self, public_key_der: &csr.public_key_der, grant, names, body })
+        Ok(SigningRequest { ca: self, public_key_der: &csr.public_key_der, grant, names, body })
     }
 }
 
@@ -273,44 +282,43 @@ impl SigningRequest<'_> {
     /// from it to the roots that nodes trust.
     ///
     /// # Errors
-    /// [`NotSigned`].
-    pub fn judge(&self, status: u16, body: &[u8], now: Duration) -> Result<String, NotSigned> {
-        let sent = certificates(&read_answer(status, body)?).map_err(|e| unusable(e.to_string()))?;
+    /// [`ExternalCaError`].
+    pub fn validate_response(&self, status: u16, body: &[u8], now: Duration) -> Result<String, ExternalCaError> {
+        let returned = certificates(&parse_response(status, body)?).map_err(|e| unusable(e.to_string()))?;
         // What it may send along is not used: a node's certificate is the root's own work, or it would be renewed for ever.
-        let leaf = &sent[0];
-        self.judge_leaf(leaf, now)?;
-        Ok(format!("{}{}", pem_text("CERTIFICATE", leaf), self.authority.above_pem))
+        let leaf = &returned[0];
+        self.validate_leaf(leaf, now)?;
+        Ok(format!("{}{}", pem_text("CERTIFICATE", leaf), self.ca.chain_pem))
     }
 
-    fn judge_leaf(&self, leaf: &CertificateDer<'static>, now: Duration) -> Result<(), NotSigned> {
+    fn validate_leaf(&self, leaf: &CertificateDer<'static>, now: Duration) -> Result<(), ExternalCaError> {
         let cert = parse(leaf).map_err(|e| unusable(e.to_string()))?;
         if cert.public_key().raw != self.public_key_der {
             return Err(unusable("it is for another key than the one that was sent"));
         }
-        let wanted = Peer {
-            node_id: self.grant.node_id.clone(),
-            role: self.grant.role,
-            cluster_id: self.authority.cluster_id.clone(),
-        };
-        let said = Peer::from_certificate(leaf).map_err(|e| unusable(e.to_string()))?;
-        if said != wanted {
+        let expected =
+            Peer { node_id: self.grant.node_id.clone(), role: self.grant.role, cluster_id: self.ca.cluster_id.clone() };
+        let actual = Peer::from_certificate(leaf).map_err(|e| unusable(e.to_string()))?;
+        if actual != expected {
             return Err(unusable("it names another node, role or swarm than the one that was asked for"));
         }
         let dns = dns_names(&cert).map_err(|e| unusable(e.to_string()))?;
         // Addresses, too: the request is a joiner's, and an authority may copy into the certificate what that one would like to be.
-        let all = names(&cert).map_err(|e| unusable(e.to_string()))?.len();
+        let all = alt_names(&cert).map_err(|e| unusable(e.to_string()))?.len();
         if all != self.names.len() || !self.names.iter().all(|name| dns.contains(&name.as_str())) {
             return Err(unusable(format!(
                 "its names are not the ones that were asked for ({}); the authority's policy must allow them",
                 self.names.join(", ")
             )));
         }
-        judge_times(validity(&cert), now)?;
-        let root = root_certificate(&self.authority.root_pem).map_err(|e| unusable(e.to_string()))?;
+        validate_times(validity(&cert), now)?;
+        let root = root_certificate(&self.ca.root_pem).map_err(|e| unusable(e.to_string()))?;
         let internal = |e: TlsError| unusable(e.to_string());
-        let verified = match accepts(std::slice::from_ref(&root), std::slice::from_ref(leaf), now).map_err(internal)? {
-            Ok(()) => serves(&self.authority.root_pem, leaf, &self.names[0], now).map_err(internal)?,
-            refused => refused,
+        let verified = match verify_client_chain(std::slice::from_ref(&root), std::slice::from_ref(leaf), now)
+            .map_err(internal)?
+        {
+            Ok(()) => verify_server_certificate(&self.ca.root_pem, leaf, &self.names[0], now).map_err(internal)?,
+            rejected => rejected,
         };
         verified.map_err(|e| {
             unusable(format!("it is none that the swarm's root signed for clients and servers of its own kind: {e}"))
@@ -318,19 +326,19 @@ impl SigningRequest<'_> {
     }
 }
 
-fn judge_times((from, until): (Duration, Duration), now: Duration) -> Result<(), NotSigned> {
-    if from > now + AHEAD_MAX {
+fn validate_times((from, until): (Duration, Duration), now: Duration) -> Result<(), ExternalCaError> {
+    if from > now + CLOCK_SKEW_MAX {
         return Err(unusable(format!(
             "it is not valid before {}; this node's clock shows {}",
-            clock_text(from),
-            clock_text(now)
+            format_utc(from),
+            format_utc(now)
         )));
     }
     if until < now + NODE_CERT_EXPIRY_MIN {
         return Err(unusable(format!(
             "it is valid until {} only, for less than an hour; this node's clock shows {}",
-            clock_text(until),
-            clock_text(now)
+            format_utc(until),
+            format_utc(now)
         )));
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! What a node keeps of its identity.
 
+use crate::attestation::IssuanceClaim;
 use crate::authority::BACKDATE;
-use crate::encoding::{certificates, single};
-use crate::grant::Issued;
+use crate::encoding::{certificates, parse_single_block};
 use crate::peer::{Peer, parse, validity};
 use crate::root::{RootDescription, root_certificates};
 use bytes::Bytes;
@@ -45,7 +45,7 @@ pub struct Identity {
     pub root_pem: String,
     not_before: Duration,
     not_after: Duration,
-    issued: Issued,
+    issuance: IssuanceClaim,
     issuer: RootDescription,
 }
 
@@ -62,10 +62,10 @@ pub enum IdentityError {
         missing: PathBuf,
     },
     /// The disk.
-    #[error("cannot {doing} {path}")]
+    #[error("cannot {operation} {path}")]
     Disk {
         /// `read` or `write`.
-        doing: &'static str,
+        operation: &'static str,
         /// Which file.
         path: PathBuf,
         /// What the system said.
@@ -82,12 +82,12 @@ impl Identity {
     /// # Errors
     /// [`IdentityError::Invalid`] when a part is unreadable, the key is not the certificate's, or the root did not sign it.
     pub fn new(cert_chain_pem: String, key_pem: String, root_pem: String) -> Result<Identity, IdentityError> {
-        let invalid = |what: &str, why: &dyn fmt::Display| IdentityError::Invalid(format!("{what}: {why}"));
+        let invalid = |part: &str, reason: &dyn fmt::Display| IdentityError::Invalid(format!("{part}: {reason}"));
         let chain = certificates(&cert_chain_pem).map_err(|e| invalid("certificate", &e))?;
         let roots = root_certificates(&root_pem).map_err(|e| invalid("root certificate", &e))?;
         let peer = Peer::from_certificate(&chain[0]).map_err(|e| invalid("certificate", &e))?;
         let leaf = parse(&chain[0]).map_err(|e| invalid("certificate", &e))?;
-        single(&key_pem, "PRIVATE KEY").map_err(|e| invalid("key", &e))?;
+        parse_single_block(&key_pem, "PRIVATE KEY").map_err(|e| invalid("key", &e))?;
         let key = KeyPair::from_pem(&key_pem).map_err(|_| invalid("key", &"it is not a PKCS#8 key"))?;
         if leaf.public_key().subject_public_key.data.as_ref() != key.der_bytes() {
             return Err(invalid("key", &"it is not the certificate's"));
@@ -95,7 +95,7 @@ impl Identity {
         let issuer = issuer_of(&leaf, &chain[1..], &roots)
             .ok_or_else(|| invalid("certificate", &"it was not signed by the root certificate"))?;
         let (not_before, not_after) = validity(&leaf);
-        let issued = Issued::of(&chain[0]).map_err(|e| invalid("certificate", &e))?;
+        let issuance = IssuanceClaim::from_certificate(&chain[0]).map_err(|e| invalid("certificate", &e))?;
         let Peer { node_id, role, cluster_id } = peer;
         Ok(Identity {
             node_id,
@@ -106,7 +106,7 @@ impl Identity {
             root_pem,
             not_before,
             not_after,
-            issued,
+            issuance,
             issuer,
         })
     }
@@ -126,12 +126,12 @@ impl Identity {
 
     /// The log index of the state that granted the certificate; zero when none did.
     pub fn state_index(&self) -> u64 {
-        self.issued.claimed()
+        self.issuance.claimed_index()
     }
 
     /// What the certificate says of the state that granted it, as managers judge it.
-    pub fn issued(&self) -> &Issued {
-        &self.issued
+    pub fn issuance(&self) -> &IssuanceClaim {
+        &self.issuance
     }
 
     /// How long the certificate is valid from its issue: what the authority was asked for.
@@ -145,7 +145,7 @@ impl Identity {
             trust_root_pem: self.root_pem.clone(),
             issuer_subject_der: self.issuer.subject_der.clone(),
             issuer_public_key_der: self.issuer.public_key_der.clone(),
-            granted: self.issued.is_marked(),
+            attested: self.issuance.is_attested(),
             valid: Some((Timestamp::from_unix(self.issued_at()), Timestamp::from_unix(self.not_after))),
         }
     }
@@ -153,8 +153,8 @@ impl Identity {
     /// Certificates begin before they are issued. (Other authorities may begin them later than ours does: of a short one half
     /// is left at least.)
     fn issued_at(&self) -> Duration {
-        let whole = self.not_after.saturating_sub(self.not_before);
-        self.not_before.saturating_add(BACKDATE.min(whole / 2))
+        let lifetime = self.not_after.saturating_sub(self.not_before);
+        self.not_before.saturating_add(BACKDATE.min(lifetime / 2))
     }
 
     /// Begin and end of the certificate's validity, since the Unix epoch.
@@ -165,8 +165,8 @@ impl Identity {
     /// When to renew, since the Unix epoch: a random point in 50–80 % of the time between issue and end (SwarmKit
     /// ca/renewer.go), so that nodes that joined together do not renew together.
     pub fn renew_at(&self, rand: &dyn Rand) -> Duration {
-        let whole_s = self.expiry().as_secs();
-        let (from, span) = (whole_s / 2, whole_s / 10 * 3);
+        let lifetime_s = self.expiry().as_secs();
+        let (from, span) = (lifetime_s / 2, lifetime_s / 10 * 3);
         self.issued_at().saturating_add(Duration::from_secs(from + rand.below(span)))
     }
 
@@ -180,19 +180,19 @@ impl Identity {
     /// # Errors
     /// [`IdentityError::Disk`].
     pub async fn save(&self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
-        let whole = format!("{}{}{TRUST_LINE}{}", self.key_pem, self.cert_chain_pem, self.root_pem);
+        let staged = format!("{}{}{TRUST_LINE}{}", self.key_pem, self.cert_chain_pem, self.root_pem);
         for (file, text, mode) in [
-            (NEXT_FILE, whole, 0o600),
+            (NEXT_FILE, staged, 0o600),
             (ROOT_CERT_FILE, self.root_pem.clone(), 0o644),
             (NODE_CERT_FILE, self.cert_chain_pem.clone(), 0o644),
             (KEY_FILE, self.key_pem.clone(), 0o600),
         ] {
             let path = data_dir.join(file);
             let written = disk.write_atomic(&path, Bytes::from(text), mode).await;
-            written.map_err(|source| IdentityError::Disk { doing: "write", path, source })?;
+            written.map_err(|source| IdentityError::Disk { operation: "write", path, source })?;
         }
         let path = data_dir.join(NEXT_FILE);
-        disk.remove(&path).await.map_err(|source| IdentityError::Disk { doing: "remove", path, source })
+        disk.remove(&path).await.map_err(|source| IdentityError::Disk { operation: "remove", path, source })
     }
 
     /// Reads the identity from below the data directory; `None` when there is none.
@@ -201,7 +201,7 @@ impl Identity {
     /// [`IdentityError`] when a file is missing, unreadable, or does not belong to the others.
     pub async fn load(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Identity>, IdentityError> {
         // It is written first and whole, so it is what the other files were about to become.
-        if let Some(identity) = read(disk, data_dir, NEXT_FILE).await?.as_deref().and_then(whole_identity) {
+        if let Some(identity) = read(disk, data_dir, NEXT_FILE).await?.as_deref().and_then(parse_staged_identity) {
             identity.save(disk, data_dir).await?;
             return Ok(Some(identity));
         }
@@ -218,7 +218,7 @@ impl Identity {
 }
 
 /// Reads the form of [`NEXT_FILE`].
-fn whole_identity(text: &str) -> Option<Identity> {
+fn parse_staged_identity(text: &str) -> Option<Identity> {
     let (key_and_chain, roots) = text.split_once(TRUST_LINE)?;
     let (key, chain) = key_and_chain.split_at(key_and_chain.find("-----BEGIN CERTIFICATE-----")?);
     Identity::new(chain.to_owned(), key.to_owned(), roots.to_owned()).ok()
@@ -227,7 +227,7 @@ fn whole_identity(text: &str) -> Option<Identity> {
 /// Who signed a certificate: one of the roots, or an authority that came with it and that one of the roots vouches for.
 fn issuer_of(
     leaf: &X509Certificate<'_>,
-    above: &[CertificateDer<'static>],
+    intermediates: &[CertificateDer<'static>],
     roots: &[CertificateDer<'static>],
 ) -> Option<RootDescription> {
     let signed_by = |cert: &X509Certificate<'_>, by: &CertificateDer<'static>| {
@@ -236,9 +236,9 @@ fn issuer_of(
         })
     };
     let by_root = |cert: &X509Certificate<'_>| roots.iter().any(|root| signed_by(cert, root));
-    let vouched = |der: &&CertificateDer<'static>| parse(der).is_ok_and(|cert| by_root(&cert));
+    let is_cross_signed = |der: &&CertificateDer<'static>| parse(der).is_ok_and(|cert| by_root(&cert));
     let issuer = roots.iter().find(|root| signed_by(leaf, root));
-    let issuer = issuer.or_else(|| above.iter().filter(vouched).find(|der| signed_by(leaf, der)))?;
+    let issuer = issuer.or_else(|| intermediates.iter().filter(is_cross_signed).find(|der| signed_by(leaf, der)))?;
     parse(issuer).ok().map(|cert| RootDescription::of(&cert))
 }
 
@@ -249,7 +249,7 @@ async fn read(disk: &dyn Disk, data_dir: &Path, file: &str) -> Result<Option<Str
         Ok(Some(bytes)) => String::from_utf8(bytes.to_vec())
             .map(Some)
             .map_err(|_| IdentityError::Invalid(format!("{} is not a text", path.display()))),
-        Err(source) => Err(IdentityError::Disk { doing: "read", path, source }),
+        Err(source) => Err(IdentityError::Disk { operation: "read", path, source }),
     }
 }
 

@@ -13,12 +13,11 @@
 #![forbid(unsafe_code)]
 
 mod api_tls;
-mod attempts;
+mod attestation;
 mod authority;
 mod csr;
 mod encoding;
 mod external;
-mod grant;
 mod identity;
 mod peer;
 mod pem_file;
@@ -27,32 +26,35 @@ mod rotation;
 mod times;
 mod tls;
 mod token;
+mod token_limiter;
 mod web;
 
 pub use api_tls::{
-    ApiCertificate, ApiRight, InvalidApiCertificate, VIEWER_WORD, api_certificate, api_server_config, authority_doubt,
-    dashboard_server_config, server_doubt,
+    ApiAccess, ApiCertificate, InvalidApiCertificate, VIEWER_OU, api_server_config, ca_certificate_problem,
+    dashboard_server_config, parse_api_certificate, server_certificate_problem,
 };
-pub use attempts::{TooManyWrongTokens, WrongTokens};
-pub use authority::{Authority, CertificateGrant, InvalidRoot, IssueError, NODE_CERT_EXPIRY_MIN, generate_root};
+pub use attestation::{IssuanceClaim, generate_attestation_key};
+pub use authority::{CertificateGrant, InvalidRoot, IssueError, LocalCa, NODE_CERT_EXPIRY_MIN, generate_root};
 pub use csr::{Csr, InvalidCsr, KeyError, NodeKey};
-pub use external::{ExternalAuthority, NotSigned, Signer, SigningRequest, external_client_config};
-pub use grant::{Issued, generate_grant_key};
+pub use external::{ExternalCaError, ExternalSigner, Signer, SigningRequest, external_client_config};
 pub use identity::{Identity, IdentityError, KEY_FILE, NEXT_FILE, NODE_CERT_FILE, ROOT_CERT_FILE};
-pub use peer::{InvalidPeer, MANAGER_WORD, Peer, WORKER_WORD, expires_at, role_word};
+pub use peer::{InvalidPeer, MANAGER_OU, Peer, WORKER_OU, expires_at, role_ou};
 pub use pem_file::{InvalidPemFile, PemFile};
 pub use root::{RootDescription, describe_root};
-pub use rotation::{RejectedRoot, accept_root, accept_root_certificate, cross_sign, cross_sign_request, cross_signed};
-pub use times::{clock_text, not_valid, time_error};
+pub use rotation::{
+    RejectedRoot, cross_sign, cross_sign_request, parse_cross_sign_response, validate_root, validate_root_certificate,
+};
+pub use times::{format_utc, time_error, validity_error};
 pub use tls::{
-    ExpectedServer, TlsError, anonymous_client_config, client_config, judging_client_config, manager_server_name,
+    ExpectedServer, TlsError, anonymous_client_config, client_config, manager_client_config, manager_server_name,
     server_config, still_trusts, unverified_client_config, unverified_web_config,
 };
 pub use token::{
-    InvalidToken, JoinGrant, JoinToken, NotAdmitted, WrongRoot, admit, admitted_role, generate_join_tokens, joiners_id,
-    token_digest,
+    InvalidToken, JoinGrant, JoinToken, RootMismatch, TokenRejection, admit, admitted_role, generate_join_tokens,
+    node_id_from_secret, token_digest,
 };
+pub use token_limiter::{JoinTokenLimiter, TooManyInvalidTokens};
 pub use web::{
-    ACME_PORT, ACME_PROTOCOL, InvalidWebCertificate, WebCertificate, WebServerConfigs, challenge_certificate,
-    self_signed, web_client_config, web_key, web_request,
+    ACME_PORT_SUFFIX, ACME_PROTOCOL, InvalidWebCertificate, WebCertificate, WebServerConfigs, challenge_certificate,
+    generate_web_key, self_signed, web_client_config, web_csr,
 };

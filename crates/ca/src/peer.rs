@@ -7,9 +7,9 @@ use std::time::Duration;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
 
 /// Organisational unit, and one of the names, of a manager's certificate (SwarmKit ca/config.go `ManagerRole`).
-pub const MANAGER_WORD: &str = "swarm-manager";
+pub const MANAGER_OU: &str = "swarm-manager";
 /// Organisational unit, and one of the names, of a worker's certificate (SwarmKit ca/config.go `WorkerRole`).
-pub const WORKER_WORD: &str = "swarm-worker";
+pub const WORKER_OU: &str = "swarm-worker";
 
 /// What a node's certificate says. Only worth something when the certificate's chain was verified.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,10 +28,10 @@ pub struct Peer {
 pub struct InvalidPeer(String);
 
 /// The word for a role in certificates.
-pub fn role_word(role: Role) -> &'static str {
+pub fn role_ou(role: Role) -> &'static str {
     match role {
-        Role::Manager => MANAGER_WORD,
-        Role::Worker => WORKER_WORD,
+        Role::Manager => MANAGER_OU,
+        Role::Worker => WORKER_OU,
     }
 }
 
@@ -56,27 +56,27 @@ pub(crate) fn parse<'a>(cert: &'a CertificateDer<'_>) -> Result<X509Certificate<
     }
 }
 
-fn only<'a, T: FromStr>(
-    what: &'static str,
+fn single_attribute<'a, T: FromStr>(
+    attribute: &'static str,
     mut values: impl Iterator<Item = &'a x509_parser::x509::AttributeTypeAndValue<'a>>,
 ) -> Result<T, InvalidPeer> {
     match (values.next(), values.next()) {
         (Some(value), None) => {
-            let text = value.as_str().map_err(|_| InvalidPeer(format!("its {what} is not a text")))?;
-            text.parse().map_err(|_| InvalidPeer(format!("its {what} is not one of ours")))
+            let text = value.as_str().map_err(|_| InvalidPeer(format!("its {attribute} is not a text")))?;
+            text.parse().map_err(|_| InvalidPeer(format!("its {attribute} is not one of ours")))
         }
-        _ => Err(InvalidPeer(format!("it has not exactly one {what}"))),
+        _ => Err(InvalidPeer(format!("it has not exactly one {attribute}"))),
     }
 }
 
-struct RoleWord(Role);
+struct RoleOu(Role);
 
-impl FromStr for RoleWord {
+impl FromStr for RoleOu {
     type Err = ();
-    fn from_str(s: &str) -> Result<RoleWord, ()> {
+    fn from_str(s: &str) -> Result<RoleOu, ()> {
         match s {
-            MANAGER_WORD => Ok(RoleWord(Role::Manager)),
-            WORKER_WORD => Ok(RoleWord(Role::Worker)),
+            MANAGER_OU => Ok(RoleOu(Role::Manager)),
+            WORKER_OU => Ok(RoleOu(Role::Worker)),
             _ => Err(()),
         }
     }
@@ -85,8 +85,8 @@ impl FromStr for RoleWord {
 // === impl InvalidPeer ===
 
 impl InvalidPeer {
-    pub(crate) fn new(why: &str) -> InvalidPeer {
-        InvalidPeer(why.to_owned())
+    pub(crate) fn new(reason: &str) -> InvalidPeer {
+        InvalidPeer(reason.to_owned())
     }
 }
 
@@ -109,11 +109,11 @@ impl Peer {
     pub fn from_certificate(cert: &CertificateDer<'_>) -> Result<Peer, InvalidPeer> {
         let cert = parse(cert)?;
         let subject: &X509Name<'_> = cert.subject();
-        let RoleWord(role) = only("organisational unit (role)", subject.iter_organizational_unit())?;
+        let RoleOu(role) = single_attribute("organisational unit (role)", subject.iter_organizational_unit())?;
         Ok(Peer {
-            node_id: only("common name (node id)", subject.iter_common_name())?,
+            node_id: single_attribute("common name (node id)", subject.iter_common_name())?,
             role,
-            cluster_id: only("organisation (cluster id)", subject.iter_organization())?,
+            cluster_id: single_attribute("organisation (cluster id)", subject.iter_organization())?,
         })
     }
 }

@@ -17,7 +17,7 @@ pub struct PemFile {
     certificates: Vec<CertificateDer<'static>>,
     key: Option<PrivateKeyDer<'static>>,
     /// There is a key that only a password opens.
-    is_locked: bool,
+    has_encrypted_key: bool,
 }
 
 /// A file that is of no use.
@@ -45,12 +45,12 @@ impl PemFile {
             );
         }
         let text = text::decode(bytes).map_err(|error| InvalidPemFile(error.to_string()))?;
-        let is_locked = text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
+        let has_encrypted_key = text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED");
         let (mut certificates, mut key) = (Vec::new(), None);
-        for (at, block) in <(SectionKind, Vec<u8>)>::pem_slice_iter(in_lines(&text).as_bytes()).enumerate() {
+        for (at, block) in <(SectionKind, Vec<u8>)>::pem_slice_iter(normalize_markers(&text).as_bytes()).enumerate() {
             let (kind, data) = match block {
                 Ok(block) => block,
-                Err(_) if is_locked => break,
+                Err(_) if has_encrypted_key => break,
                 Err(_) => return invalid(format!("its PEM block {} is damaged: is the file whole?", at + 1)),
             };
             if kind == SectionKind::Certificate {
@@ -66,7 +66,7 @@ impl PemFile {
         if certificates.len() > CERTIFICATES_MAX {
             return invalid(format!("it holds more than {CERTIFICATES_MAX} certificates"));
         }
-        Ok(PemFile { certificates, key, is_locked })
+        Ok(PemFile { certificates, key, has_encrypted_key })
     }
 
     /// Its certificates, at least one.
@@ -87,7 +87,7 @@ impl PemFile {
     pub fn with_key(&self, other: &PemFile) -> Result<CertifiedKey, InvalidPemFile> {
         let certificates = self.certificates()?;
         let key = other.key.as_ref().ok_or_else(|| {
-            InvalidPemFile(match other.is_locked {
+            InvalidPemFile(match other.has_encrypted_key {
                 true => "its private key has a password: `openssl pkey -in FILE` writes it without".into(),
                 false => "it holds no private key in PEM (PKCS#8, PKCS#1 or SEC 1)".into(),
             })
@@ -97,7 +97,9 @@ impl PemFile {
             chain[..=at].rotate_right(1);
             match CertifiedKey::from_der(chain, key.clone_key(), &provider()) {
                 Err(rustls::Error::InconsistentKeys(_)) => {}
-                made => return made.map_err(|error| InvalidPemFile(format!("its private key is of no use: {error}"))),
+                result => {
+                    return result.map_err(|error| InvalidPemFile(format!("its private key is of no use: {error}")));
+                }
             }
         }
         Err(InvalidPemFile("private key and certificate do not belong together".into()))
@@ -106,20 +108,20 @@ impl PemFile {
 
 /// Each mark of a block on a line of its own: `cat` glues two files where the first has no last line end, and what went through a
 /// variable has lost its line ends, or has them as `\n`.
-pub(crate) fn in_lines(text: &str) -> String {
-    let is_mark = |part: &str| (part.starts_with("BEGIN ") || part.starts_with("END ")) && !part.contains('\n');
+pub(crate) fn normalize_markers(text: &str) -> String {
+    let is_marker = |part: &str| (part.starts_with("BEGIN ") || part.starts_with("END ")) && !part.contains('\n');
     let text = text.replace("\\n", "\n");
-    let (mut lines, mut after_mark) = (String::with_capacity(text.len() + 64), true);
+    let (mut lines, mut after_marker) = (String::with_capacity(text.len() + 64), true);
     for part in text.split("-----") {
-        if is_mark(part) {
+        if is_marker(part) {
             lines.extend(["\n-----", part, "-----\n"]);
-            after_mark = true;
+            after_marker = true;
         } else {
-            if !after_mark {
+            if !after_marker {
                 lines.push_str("-----");
             }
             lines.push_str(part);
-            after_mark = false;
+            after_marker = false;
         }
     }
     lines
@@ -133,7 +135,7 @@ mod tests {
     use seams::real::OsRand;
     use std::time::Duration;
 
-    fn made(name: &str) -> (String, String) {
+    fn generate_pair(name: &str) -> (String, String) {
         let pem = self_signed(name, Duration::from_secs(1_800_000_000), &OsRand).unwrap();
         let (certificate, key) = pem.split_at(pem.find("-----BEGIN PRIVATE").unwrap());
         (certificate.to_owned(), key.to_owned())
@@ -141,8 +143,8 @@ mod tests {
 
     // Promise: pem-files
     #[test]
-    fn a_file_is_read_however_it_was_saved() {
-        let ((first, key), (second, _)) = (made("a.org"), made("b.org"));
+    fn file_parses_in_any_encoding_or_layout() {
+        let ((first, key), (second, _)) = (generate_pair("a.org"), generate_pair("b.org"));
         let all = format!("{first}{second}{key}");
         let utf16: Vec<u8> = all.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [
@@ -166,10 +168,10 @@ mod tests {
 
     // Promise: pem-files
     #[test]
-    fn what_is_wrong_is_said_without_a_word_of_the_key() {
-        let ((certificate, key), (_, other)) = (made("a.org"), made("b.org"));
+    fn errors_never_quote_the_key() {
+        let ((certificate, key), (_, other)) = (generate_pair("a.org"), generate_pair("b.org"));
         let secret = key.lines().nth(1).unwrap();
-        for (text, says) in [
+        for (text, expected) in [
             ("hello".to_owned(), "it holds no certificate"),
             (key.clone(), "it holds no certificate"),
             (certificate.clone(), "it holds no private key"),
@@ -184,8 +186,8 @@ mod tests {
             ),
         ] {
             let read = PemFile::parse(text.as_bytes()).and_then(|file| file.with_key(&file));
-            let error = read.err().unwrap_or_else(|| panic!("{says}")).to_string();
-            assert!(error.contains(says) && !error.contains(&secret[..8]) && error.len() < 100, "{error}");
+            let error = read.err().unwrap_or_else(|| panic!("{expected}")).to_string();
+            assert!(error.contains(expected) && !error.contains(&secret[..8]) && error.len() < 100, "{error}");
         }
         let binary = PemFile::parse(&[0x30, 0x82, 1, 0]).err().unwrap().to_string();
         assert!(binary.contains("openssl x509 -inform der"), "{binary}");
@@ -194,7 +196,7 @@ mod tests {
     proptest! {
         // Promise: noise-ca
         #[test]
-        fn noise_never_panics(text in "(-----|BEGIN |END |CERTIFICATE|PRIVATE KEY|MII|\\n|\\\\n|\\PC){0,40}") {
+        fn random_input_never_panics(text in "(-----|BEGIN |END |CERTIFICATE|PRIVATE KEY|MII|\\n|\\\\n|\\PC){0,40}") {
             let _ = PemFile::parse(text.as_bytes()).and_then(|file| file.with_key(&file));
         }
     }

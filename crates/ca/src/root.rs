@@ -1,7 +1,7 @@
 //! Root certificates: reading one or several, and what people and clients are shown of them.
 
 use crate::authority::{InvalidRoot, root_from_der};
-use crate::encoding::blocks;
+use crate::encoding::parse_blocks;
 use crate::peer::parse;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::X509Certificate;
@@ -37,7 +37,7 @@ pub fn describe_root(roots_pem: &str) -> Option<RootDescription> {
 
 /// The root certificates of a PEM text, at least one.
 pub(crate) fn root_certificates(roots_pem: &str) -> Result<Vec<CertificateDer<'static>>, InvalidRoot> {
-    let found = blocks(roots_pem, "CERTIFICATE").map_err(|e| InvalidRoot(e.to_string()))?;
+    let found = parse_blocks(roots_pem, "CERTIFICATE").map_err(|e| InvalidRoot(e.to_string()))?;
     if found.is_empty() || found.len() > ROOTS_MAX {
         return Err(InvalidRoot(format!("there are {} root certificates, not 1 to {ROOTS_MAX}", found.len())));
     }
@@ -52,7 +52,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn of_several_roots_the_last_one_signs() {
+    fn last_of_several_roots_is_described() {
         let root = || generate_root(Duration::from_secs(1_800_000_000), &OsRand).unwrap().cert_pem;
         let (old, new) = (root(), root());
         assert_eq!(describe_root(&format!("{old}{new}")), describe_root(&new));

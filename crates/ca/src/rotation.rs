@@ -1,13 +1,13 @@
 //! Changing the root: taking one that a user brings, and making the old root vouch for the new one.
 
-use crate::authority::{Authority, CertificateGrant, InvalidRoot, IssueError, root_certificate, serial};
+use crate::authority::{CertificateGrant, InvalidRoot, IssueError, LocalCa, root_certificate, serial};
 use crate::csr::{Csr, InvalidCsr, KeyError, NodeKey};
-use crate::encoding::{certificates, single};
-use crate::external::{Extension, Sign, read_answer};
+use crate::encoding::{certificates, parse_single_block};
+use crate::external::{CfsslSignRequest, Extension, parse_response};
 use crate::peer::{parse, validity};
 use crate::root::root_certificates;
-use crate::times::clock_text;
-use crate::tls::{TlsError, accepts};
+use crate::times::format_utc;
+use crate::tls::{TlsError, verify_client_chain};
 use model::{ClusterId, NodeId, Role, RootCa};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -33,7 +33,7 @@ const IS_CA: Extension = Extension { id: "2.5.29.19", critical: true, value: "30
 pub enum RejectedRoot {
     /// The text is more than one certificate.
     #[error("the desired CA certificate cannot contain multiple certificates")]
-    Several,
+    MultipleCertificates,
     /// The text is no certificate.
     #[error("could not parse the desired CA certificate: {0}")]
     Certificate(String),
@@ -45,10 +45,10 @@ pub enum RejectedRoot {
     Key,
     /// It ends within a year.
     #[error("CA certificate expires too soon")]
-    Expires,
+    ExpiresTooSoon,
     /// It is not valid yet.
     #[error("the CA certificate is valid from {from} on only; this node's clock shows {now}")]
-    NotYet {
+    NotYetValid {
         /// Its begin.
         from: String,
         /// The clock.
@@ -85,13 +85,13 @@ pub enum RejectedRoot {
 ///
 /// # Errors
 /// [`RejectedRoot`].
-pub fn accept_root(cert_pem: &str, key_pem: &str, now: Duration, rand: &dyn Rand) -> Result<RootCa, RejectedRoot> {
-    let cert_pem = accept_root_certificate(cert_pem, now)?;
-    let key = single(key_pem, "PRIVATE KEY").map_err(|_| RejectedRoot::Key)?;
+pub fn validate_root(cert_pem: &str, key_pem: &str, now: Duration, rand: &dyn Rand) -> Result<RootCa, RejectedRoot> {
+    let cert_pem = validate_root_certificate(cert_pem, now)?;
+    let key = parse_single_block(key_pem, "PRIVATE KEY").map_err(|_| RejectedRoot::Key)?;
     let key_pem = pem_text("PRIVATE KEY", &key);
     KeyPair::from_pem(&key_pem).map_err(|_| RejectedRoot::Key)?;
     let root = RootCa { cert_pem, key_pem };
-    try_out(&root, None, &root.cert_pem, now, rand)?;
+    verify_test_certificate(&root, None, &root.cert_pem, now, rand)?;
     Ok(root)
 }
 
@@ -99,19 +99,19 @@ pub fn accept_root(cert_pem: &str, key_pem: &str, now: Duration, rand: &dyn Rand
 ///
 /// # Errors
 /// [`RejectedRoot`].
-pub fn accept_root_certificate(cert_pem: &str, now: Duration) -> Result<String, RejectedRoot> {
+pub fn validate_root_certificate(cert_pem: &str, now: Duration) -> Result<String, RejectedRoot> {
     let found = certificates(cert_pem).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
     if found.len() > 1 {
-        return Err(RejectedRoot::Several);
+        return Err(RejectedRoot::MultipleCertificates);
     }
     let cert_pem = pem_text("CERTIFICATE", &found[0]);
     let cert = parse(&found[0]).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
     let (from, until) = validity(&cert);
     if until < now.saturating_add(VALIDITY_MIN) {
-        return Err(RejectedRoot::Expires);
+        return Err(RejectedRoot::ExpiresTooSoon);
     }
     if from > now {
-        return Err(RejectedRoot::NotYet { from: clock_text(from), now: clock_text(now) });
+        return Err(RejectedRoot::NotYetValid { from: format_utc(from), now: format_utc(now) });
     }
     root_certificate(&cert_pem)?;
     Ok(cert_pem)
@@ -126,7 +126,7 @@ pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) ->
     let new_der = root_certificate(&new.cert_pem)?;
     let new_cert = parse(&new_der).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
     let mut params = CertificateParams::default();
-    params.distinguished_name = same_name(new_cert.subject()).ok_or(RejectedRoot::Subject)?;
+    params.distinguished_name = copy_name(new_cert.subject()).ok_or(RejectedRoot::Subject)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.serial_number = Some(serial(rand));
@@ -145,7 +145,7 @@ pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) ->
     }
     let crossed_pem = crossed.pem();
     if new.has_key() {
-        try_out(new, Some(&crossed_pem), &old.cert_pem, now, rand)?;
+        verify_test_certificate(new, Some(&crossed_pem), &old.cert_pem, now, rand)?;
     }
     Ok(crossed_pem)
 }
@@ -159,10 +159,10 @@ pub fn cross_sign_request(new: &RootCa) -> Result<String, RejectedRoot> {
     let new_der = root_certificate(&new.cert_pem)?;
     let new_cert = parse(&new_der).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
     let mut params = CertificateParams::default();
-    params.distinguished_name = same_name(new_cert.subject()).ok_or(RejectedRoot::Subject)?;
+    params.distinguished_name = copy_name(new_cert.subject()).ok_or(RejectedRoot::Subject)?;
     let key = KeyPair::from_pem(&new.key_pem).map_err(|_| RejectedRoot::Key)?;
     let csr = params.serialize_request(&key).and_then(|csr| csr.pem()).map_err(IssueError::Signing)?;
-    let request = Sign {
+    let request = CfsslSignRequest {
         hosts: &[],
         certificate_request: &csr,
         // The PKCS#10 request's own.
@@ -177,7 +177,7 @@ pub fn cross_sign_request(new: &RootCa) -> Result<String, RejectedRoot> {
 ///
 /// # Errors
 /// [`RejectedRoot`] when the answer is another one, or the certificate in it does not do what it is for.
-pub fn cross_signed(
+pub fn parse_cross_sign_response(
     new: &RootCa,
     old: &RootCa,
     (status, body): (u16, &[u8]),
@@ -185,10 +185,10 @@ pub fn cross_signed(
     rand: &dyn Rand,
 ) -> Result<String, RejectedRoot> {
     let unusable = |e: &dyn std::fmt::Display| RejectedRoot::Unusable(e.to_string());
-    let sent = certificates(&read_answer(status, body).map_err(|e| unusable(&e))?).map_err(|e| unusable(&e))?;
+    let returned = certificates(&parse_response(status, body).map_err(|e| unusable(&e))?).map_err(|e| unusable(&e))?;
     let new_der = root_certificate(&new.cert_pem)?;
     let new_cert = parse(&new_der).map_err(|e| unusable(&e))?;
-    let crossed = parse(&sent[0]).map_err(|e| unusable(&e))?;
+    let crossed = parse(&returned[0]).map_err(|e| unusable(&e))?;
     let same = crossed.subject().as_raw() == new_cert.subject().as_raw()
         && crossed.public_key().raw == new_cert.public_key().raw;
     if !same {
@@ -202,15 +202,15 @@ pub fn cross_signed(
              {CROSS_SIGN_PROFILE:?} needs `\"ca_constraint\": {{\"is_ca\": true}}`"
         )));
     }
-    let crossed_pem = pem_text("CERTIFICATE", &sent[0]);
-    try_out(new, Some(&crossed_pem), &old.cert_pem, now, rand)?;
+    let crossed_pem = pem_text("CERTIFICATE", &returned[0]);
+    verify_test_certificate(new, Some(&crossed_pem), &old.cert_pem, now, rand)?;
     Ok(crossed_pem)
 }
 
 /// Lets a root sign a certificate and judges it as a node that trusts `trusted_pem` would.
-fn try_out(
+fn verify_test_certificate(
     root: &RootCa,
-    above_pem: Option<&str>,
+    intermediate_pem: Option<&str>,
     trusted_pem: &str,
     now: Duration,
     rand: &dyn Rand,
@@ -222,13 +222,14 @@ fn try_out(
     };
     let csr = Csr::parse(&NodeKey::generate()?.csr_pem()?)?;
     let grant = CertificateGrant { node_id: node, role: Role::Manager, expiry: crate::NODE_CERT_EXPIRY_MIN };
-    let leaf = Authority::new(root, cluster)?.issue(&csr, &grant, now, rand)?;
+    let leaf = LocalCa::new(root, cluster)?.issue(&csr, &grant, now, rand)?;
     let mut chain = certificates(&leaf).map_err(|e| RejectedRoot::Unusable(e.to_string()))?;
     chain.truncate(1);
-    if let Some(above) = above_pem {
-        chain.extend(certificates(above).map_err(|e| RejectedRoot::Unusable(e.to_string()))?);
+    if let Some(intermediate) = intermediate_pem {
+        chain.extend(certificates(intermediate).map_err(|e| RejectedRoot::Unusable(e.to_string()))?);
     }
-    accepts(&root_certificates(trusted_pem)?, &chain, now)?.map_err(|e| RejectedRoot::Unusable(e.to_string()))
+    verify_client_chain(&root_certificates(trusted_pem)?, &chain, now)?
+        .map_err(|e| RejectedRoot::Unusable(e.to_string()))
 }
 
 pub(crate) fn pem_text(tag: &str, der: &[u8]) -> String {
@@ -236,7 +237,7 @@ pub(crate) fn pem_text(tag: &str, der: &[u8]) -> String {
 }
 
 /// A name, to be written again; `None` when it has a form that would come out differently.
-fn same_name(name: &X509Name<'_>) -> Option<DistinguishedName> {
+fn copy_name(name: &X509Name<'_>) -> Option<DistinguishedName> {
     let mut same = DistinguishedName::new();
     for part in name.iter() {
         let mut attributes = part.iter();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 
 /// A time since the Unix epoch as people read it, in UTC: `2026-11-22T03:40:00Z`.
-pub fn clock_text(unix: Duration) -> String {
+pub fn format_utc(unix: Duration) -> String {
     let time = i64::try_from(unix.as_secs()).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
     match time {
         None => format!("{} s after 1970", unix.as_secs()),
@@ -23,60 +23,60 @@ pub fn clock_text(unix: Duration) -> String {
 
 /// A certificate that is not valid at the time that this node's clock shows; `None` when it is. `whose` as in "the certificate
 /// of {whose}".
-pub fn not_valid(whose: &str, validity: (Duration, Duration), now: Duration) -> Option<String> {
+pub fn validity_error(owner: &str, validity: (Duration, Duration), now: Duration) -> Option<String> {
     let (from, until) = validity;
     if now > until {
-        Some(expired(whose, until, now))
+        Some(expired(owner, until, now))
     } else if now < from {
-        Some(not_yet(whose, from, now))
+        Some(not_yet_valid(owner, from, now))
     } else {
         None
     }
 }
 
 /// What rustls says of a certificate's time, in words; `None` when it says something else. `whose` is the other end.
-pub fn time_error(error: &rustls::Error, whose: &str) -> Option<String> {
+pub fn time_error(error: &rustls::Error, owner: &str) -> Option<String> {
     let at = |t: rustls_pki_types::UnixTime| Duration::from_secs(t.as_secs());
     match error {
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after }) => {
-            Some(expired(whose, at(*not_after), at(*time)))
+            Some(expired(owner, at(*not_after), at(*time)))
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => {
-            Some(not_yet(whose, at(*not_before), at(*time)))
+            Some(not_yet_valid(owner, at(*not_before), at(*time)))
         }
         rustls::Error::InvalidCertificate(CertificateError::Expired) => {
-            Some(format!("the certificate of {whose} has expired by this node's clock"))
+            Some(format!("the certificate of {owner} has expired by this node's clock"))
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidYet) => {
-            Some(format!("the certificate of {whose} is not valid yet by this node's clock"))
+            Some(format!("the certificate of {owner} is not valid yet by this node's clock"))
         }
-        rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => Some(refused_for_its_time(whose)),
+        rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => Some(rejected_as_expired(owner)),
         _ => None,
     }
 }
 
 /// The other end refused this node's certificate for its time.
-fn refused_for_its_time(whose: &str) -> String {
+fn rejected_as_expired(owner: &str) -> String {
     format!(
-        "{whose} says that this node's certificate has expired, or is not valid yet; compare the clocks of the two, and if \
+        "{owner} says that this node's certificate has expired, or is not valid yet; compare the clocks of the two, and if \
          they agree, let this node leave the swarm and join again"
     )
 }
 
-fn expired(whose: &str, until: Duration, now: Duration) -> String {
+fn expired(owner: &str, until: Duration, now: Duration) -> String {
     format!(
-        "the certificate of {whose} has expired at {}; this node's clock shows {} (is it right?)",
-        clock_text(until),
-        clock_text(now)
+        "the certificate of {owner} has expired at {}; this node's clock shows {} (is it right?)",
+        format_utc(until),
+        format_utc(now)
     )
 }
 
-fn not_yet(whose: &str, from: Duration, now: Duration) -> String {
+fn not_yet_valid(owner: &str, from: Duration, now: Duration) -> String {
     format!(
-        "the certificate of {whose} is not valid before {}; this node's clock shows {} (is it right? and that of the manager \
+        "the certificate of {owner} is not valid before {}; this node's clock shows {} (is it right? and that of the manager \
          that issued the certificate?)",
-        clock_text(from),
-        clock_text(now)
+        format_utc(from),
+        format_utc(now)
     )
 }
 
@@ -85,11 +85,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_told_in_words() {
-        assert_eq!(clock_text(Duration::from_secs(1_800_000_000)), "2027-01-15T08:00:00Z");
-        assert_eq!(clock_text(Duration::MAX), format!("{} s after 1970", u64::MAX));
+    fn validity_errors_include_formatted_times() {
+        assert_eq!(format_utc(Duration::from_secs(1_800_000_000)), "2027-01-15T08:00:00Z");
+        assert_eq!(format_utc(Duration::MAX), format!("{} s after 1970", u64::MAX));
         let valid = (Duration::from_secs(100), Duration::from_secs(200));
-        let at = |s| not_valid("node x", valid, Duration::from_secs(s));
+        let at = |s| validity_error("node x", valid, Duration::from_secs(s));
         assert_eq!(at(150), None);
         assert_eq!((at(100), at(200)), (None, None));
         assert_eq!(

@@ -1,12 +1,12 @@
 //! TLS settings that follow from an identity. All between nodes: TLS 1.3 only (both ends are ours), *ring*, HTTP/2, validity judged
 //! by [`Clock`], and no session resumption, which would carry an old verdict about a certificate into a new connection.
 
-use crate::encoding::{certificates, single};
-use crate::grant::Issued;
+use crate::attestation::IssuanceClaim;
+use crate::encoding::{certificates, parse_single_block};
 use crate::identity::Identity;
-use crate::peer::{MANAGER_WORD, Peer, parse, validity};
+use crate::peer::{MANAGER_OU, Peer, parse, validity};
 use crate::root::root_certificates;
-use model::{ClusterId, GrantKey, NodeId, Role};
+use model::{AttestationKey, ClusterId, NodeId, Role};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -68,7 +68,7 @@ struct ManagerVerifier {
     cluster: Option<ClusterId>,
     node: Option<NodeId>,
     /// The key of the marks, where this end knows it.
-    marks: Option<GrantKey>,
+    attestation_key: Option<AttestationKey>,
 }
 
 /// Verifies clients as webpki does, those whose certificate's time has not come included ([`begun`]).
@@ -77,12 +77,12 @@ struct MemberVerifier(Arc<dyn ClientCertVerifier>);
 
 /// Verifies nothing about who is there. Only for fetching the root certificate, which is judged by its digest.
 #[derive(Debug)]
-struct Unverified(Arc<CryptoProvider>);
+struct AcceptAnyServer(Arc<CryptoProvider>);
 
 /// The server name that every manager's certificate carries. Pass it to the TLS connector together with these settings.
 pub fn manager_server_name() -> ServerName<'static> {
     // The word is a valid DNS name; the test below holds it to that.
-    ServerName::try_from(MANAGER_WORD).unwrap_or_else(|_| ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()))
+    ServerName::try_from(MANAGER_OU).unwrap_or_else(|_| ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()))
 }
 
 /// Settings of a manager's server. A client may come without a certificate (to join); one that it shows must be the
@@ -116,25 +116,26 @@ pub fn client_config(
     clock: Arc<dyn Clock>,
     expected: &ExpectedServer,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    judging_client_config(identity, clock, expected, None)
+    manager_client_config(identity, clock, expected, None)
 }
 
 /// As [`client_config`], of a manager, which knows the key of the marks that certificates carry (docs/internals/adr/0009) when there is one.
 ///
 /// # Errors
 /// [`TlsError`] when the identity cannot be used.
-pub fn judging_client_config(
+pub fn manager_client_config(
     identity: &Identity,
     clock: Arc<dyn Clock>,
     expected: &ExpectedServer,
-    marks: Option<GrantKey>,
+    attestation_key: Option<AttestationKey>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let node = match expected {
         ExpectedServer::AnyManager => None,
         ExpectedServer::Manager(node) => Some(node.clone()),
     };
     let webpki = server_verifier(&identity.root_pem)?;
-    let verifier = Arc::new(ManagerVerifier { webpki, cluster: Some(identity.cluster_id.clone()), node, marks });
+    let verifier =
+        Arc::new(ManagerVerifier { webpki, cluster: Some(identity.cluster_id.clone()), node, attestation_key });
     let (chain, key) = chain_and_key(identity)?;
     let config = client_builder(clock, verifier)?.with_client_auth_cert(chain, key)?;
     Ok(finish_client(config))
@@ -147,7 +148,7 @@ pub fn judging_client_config(
 /// [`TlsError`] when the root is unreadable.
 pub fn anonymous_client_config(root_pem: &str, clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, TlsError> {
     let webpki = server_verifier(root_pem)?;
-    let verifier = Arc::new(ManagerVerifier { webpki, cluster: None, node: None, marks: None });
+    let verifier = Arc::new(ManagerVerifier { webpki, cluster: None, node: None, attestation_key: None });
     Ok(finish_client(client_builder(clock, verifier)?.with_no_client_auth()))
 }
 
@@ -157,7 +158,7 @@ pub fn anonymous_client_config(root_pem: &str, clock: Arc<dyn Clock>) -> Result<
 /// # Errors
 /// [`TlsError`] when rustls refuses (it does not).
 pub fn unverified_client_config(clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, TlsError> {
-    let verifier = Arc::new(Unverified(provider()));
+    let verifier = Arc::new(AcceptAnyServer(provider()));
     Ok(finish_client(client_builder(clock, verifier)?.with_no_client_auth()))
 }
 
@@ -166,8 +167,8 @@ pub fn unverified_client_config(clock: Arc<dyn Clock>) -> Result<Arc<ClientConfi
 /// # Errors
 /// [`TlsError`] when rustls refuses (it does not).
 pub fn unverified_web_config(clock: Arc<dyn Clock>, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
-    let verifier = Arc::new(Unverified(provider()));
-    let builder = versatile_client(clock)?.dangerous().with_custom_certificate_verifier(verifier);
+    let verifier = Arc::new(AcceptAnyServer(provider()));
+    let builder = tls12_compatible_client(clock)?.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];
     Ok(Arc::new(config))
@@ -207,7 +208,7 @@ fn store_of(certs: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, Tls
 }
 
 /// Whether a node that trusts these roots accepts a chain (leaf first) as a client's.
-pub(crate) fn accepts(
+pub(crate) fn verify_client_chain(
     roots: &[CertificateDer<'static>],
     chain: &[CertificateDer<'static>],
     now: Duration,
@@ -215,14 +216,14 @@ pub(crate) fn accepts(
     let verifier = WebPkiClientVerifier::builder_with_provider(store_of(roots)?, provider())
         .build()
         .map_err(|e| TlsError::Material(e.to_string()))?;
-    let Some((leaf, above)) = chain.split_first() else {
+    let Some((leaf, intermediates)) = chain.split_first() else {
         return Ok(Err(rustls::Error::NoCertificatesPresented));
     };
-    Ok(verifier.verify_client_cert(leaf, above, UnixTime::since_unix_epoch(now)).map(drop))
+    Ok(verifier.verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(now)).map(drop))
 }
 
 /// Whether who trusts this root accepts a certificate as a server's of this name.
-pub(crate) fn serves(
+pub(crate) fn verify_server_certificate(
     root_pem: &str,
     leaf: &CertificateDer<'static>,
     name: &str,
@@ -243,13 +244,13 @@ pub(crate) fn server_verifier(roots_pem: &str) -> Result<Arc<WebPkiServerVerifie
 /// The time at which a chain is judged between members: now, or, while that of one of its certificates has not come yet, when it has.
 /// The clock of who signed it was ahead then, which is no reason to lock anybody out until that day: its end counts all the same, and its
 /// node gets another one as soon as it can.
-fn begun<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
+fn verification_time<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
     let begins = chain.into_iter().filter_map(|cert| parse(cert).ok().map(|cert| validity(&cert).0));
     UnixTime::since_unix_epoch(Duration::from_secs(begins.map(|t| t.as_secs()).fold(now.as_secs(), u64::max)))
 }
 
 /// Settings for a server that is not ours, which may be older than TLS 1.3.
-pub(crate) fn versatile_client(
+pub(crate) fn tls12_compatible_client(
     clock: Arc<dyn Clock>,
 ) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsError> {
     Ok(ClientConfig::builder_with_details(provider(), Arc::new(ClockTime(clock)))
@@ -259,20 +260,20 @@ pub(crate) fn versatile_client(
 /// Judges a client's chain (leaf first) again, which a handshake has accepted before: the roots that this node trusts may have
 /// changed since.
 pub fn still_trusts(identity: &Identity, chain: &[CertificateDer<'static>], now: Duration) -> bool {
-    let now = Duration::from_secs(begun(chain, UnixTime::since_unix_epoch(now)).as_secs());
-    let judged = root_certificates(&identity.root_pem).ok().map(|roots| accepts(&roots, chain, now));
-    matches!(judged, Some(Ok(Ok(()))))
+    let now = Duration::from_secs(verification_time(chain, UnixTime::since_unix_epoch(now)).as_secs());
+    let verified = root_certificates(&identity.root_pem).ok().map(|roots| verify_client_chain(&roots, chain, now));
+    matches!(verified, Some(Ok(Ok(()))))
 }
 
 pub(crate) fn chain_and_key(
     identity: &Identity,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let material = |e: crate::encoding::BadPem| TlsError::Material(e.to_string());
+    let material = |e: crate::encoding::PemError| TlsError::Material(e.to_string());
     let mut chain = certificates(&identity.cert_chain_pem).map_err(material)?;
     // The other end has the roots; sending them proves nothing and costs bytes.
     let roots = root_certificates(&identity.root_pem).map_err(|e| TlsError::Material(e.to_string()))?;
     chain.retain(|cert| !roots.contains(cert));
-    let key = single(&identity.key_pem, "PRIVATE KEY").map_err(material)?;
+    let key = parse_single_block(&identity.key_pem, "PRIVATE KEY").map_err(material)?;
     Ok((chain, PrivatePkcs8KeyDer::from(key).into()))
 }
 
@@ -298,13 +299,13 @@ impl ManagerVerifier {
         if peer.role != Role::Manager {
             return Err(WrongServer::NotManager);
         }
-        if self.cluster.as_ref().is_some_and(|ours| *ours != peer.cluster_id) {
+        if self.cluster.as_ref().is_some_and(|cluster| *cluster != peer.cluster_id) {
             return Err(WrongServer::Cluster(peer.cluster_id));
         }
-        if self.node.as_ref().is_some_and(|wanted| *wanted != peer.node_id) {
+        if self.node.as_ref().is_some_and(|expected| *expected != peer.node_id) {
             return Err(WrongServer::Node(peer.node_id));
         }
-        if Issued::of(cert)?.from_state(self.marks.as_ref()).is_none() {
+        if IssuanceClaim::from_certificate(cert)?.verified_index(self.attestation_key.as_ref()).is_none() {
             return Err(WrongServer::NotGranted);
         }
         Ok(())
@@ -321,7 +322,11 @@ impl ServerCertVerifier for ManagerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         // A joiner is no member yet: a clock that differs is better told before it is one.
-        let now = if self.cluster.is_some() { begun([end_entity].into_iter().chain(intermediates), now) } else { now };
+        let now = if self.cluster.is_some() {
+            verification_time([end_entity].into_iter().chain(intermediates), now)
+        } else {
+            now
+        };
         let verified = self.webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         self.check(end_entity).map_err(|wrong| CertificateError::Other(OtherError(Arc::new(wrong))))?;
         Ok(verified)
@@ -371,7 +376,7 @@ impl ClientCertVerifier for MemberVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let now = begun([end_entity].into_iter().chain(intermediates), now);
+        let now = verification_time([end_entity].into_iter().chain(intermediates), now);
         self.0.verify_client_cert(end_entity, intermediates, now)
     }
 
@@ -398,9 +403,9 @@ impl ClientCertVerifier for MemberVerifier {
     }
 }
 
-// === impl Unverified ===
+// === impl AcceptAnyServer ===
 
-impl ServerCertVerifier for Unverified {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,
@@ -440,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_managers_word_is_a_server_name() {
-        assert!(matches!(manager_server_name(), ServerName::DnsName(name) if name.as_ref() == MANAGER_WORD));
+    fn manager_ou_is_a_valid_server_name() {
+        assert!(matches!(manager_server_name(), ServerName::DnsName(name) if name.as_ref() == MANAGER_OU));
     }
 }

@@ -28,7 +28,7 @@ pub enum InvalidToken {
     #[error(
         "invalid join token: a token has the form SWMTKN-1-<digest>-<secret>; copy it whole from `swarm join-token`"
     )]
-    Shape,
+    Malformed,
     /// A later version.
     #[error("invalid join token: its version is not 1, the only one that this release knows")]
     Version,
@@ -46,7 +46,7 @@ pub enum InvalidToken {
     "remote CA does not match fingerprint. Expected: {expected}, got: {got}. The token belongs to another cluster, or \
      somebody is between this node and the manager; nothing was sent"
 )]
-pub struct WrongRoot {
+pub struct RootMismatch {
     /// The digest in the token.
     pub expected: String,
     /// The digest of the root certificate that was presented.
@@ -74,10 +74,10 @@ pub struct JoinGrant {
 
 /// A token that admits nobody.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotAdmitted {
+pub enum TokenRejection {
     /// It is none of the cluster's, or not any more. (SwarmKit's words.)
     #[error("A valid join token is necessary to join this cluster")]
-    Wrong,
+    Unknown,
     /// Its time is over. Only who knows the whole token learns this.
     #[error("the join token has expired; ask a manager for a new one (`swarm join-token`)")]
     Expired,
@@ -90,26 +90,26 @@ pub enum NotAdmitted {
 /// compared, all of each, and each with every token of the cluster.
 ///
 /// # Errors
-/// [`NotAdmitted`].
-pub fn admit(presented: &str, cluster: &Cluster, now: Timestamp) -> Result<JoinGrant, NotAdmitted> {
-    let standing = admitted_role(presented, &cluster.join_tokens);
+/// [`TokenRejection`].
+pub fn admit(presented: &str, cluster: &Cluster, now: Timestamp) -> Result<JoinGrant, TokenRejection> {
+    let permanent = admitted_role(presented, &cluster.join_tokens);
     let presented = token_digest(presented);
     // To the end, found or not.
-    let made = cluster.security.tokens.iter().fold(None, |found, (id, token)| {
+    let custom = cluster.security.tokens.iter().fold(None, |found, (id, token)| {
         let same = bool::from(presented.ct_eq(&token.digest));
         found.or(same.then_some((id, token)))
     });
-    let (id, token) = match (standing, made) {
-        (None, None) => return Err(NotAdmitted::Wrong),
+    let (id, token) = match (permanent, custom) {
+        (None, None) => return Err(TokenRejection::Unknown),
         // No two tokens are equal; were they, the standing one decides.
         (Some(role), _) => return Ok(JoinGrant { role, token_id: None, labels: BTreeMap::new() }),
-        (None, Some(made)) => made,
+        (None, Some(custom)) => custom,
     };
     if token.expires_at.is_some_and(|end| end <= now) {
-        return Err(NotAdmitted::Expired);
+        return Err(TokenRejection::Expired);
     }
     if token.uses_left == Some(0) {
-        return Err(NotAdmitted::UsedUp);
+        return Err(TokenRejection::UsedUp);
     }
     Ok(JoinGrant { role: token.role, token_id: Some(id.clone()), labels: token.labels.clone() })
 }
@@ -137,13 +137,13 @@ pub fn token_digest(token: &str) -> [u8; 32] {
 
 /// The id of the node that a joiner with this secret becomes: whoever comes again with it becomes the same one. Everybody may know the
 /// id, and learns nothing of the secret from it.
-pub fn joiners_id(secret: &str) -> Option<NodeId> {
+pub fn node_id_from_secret(secret: &str) -> Option<NodeId> {
     // 16 bytes in 25 digits, as every id.
     base36(&Sha256::digest(secret.as_bytes())[..16], SECRET_CHARS).parse().ok()
 }
 
 /// SHA-256 of the root certificate's PEM text, in base 36.
-fn digest_of(root_pem: &str) -> String {
+fn root_digest(root_pem: &str) -> String {
     base36(&Sha256::digest(root_pem.as_bytes()), DIGEST_CHARS)
 }
 
@@ -154,16 +154,16 @@ impl JoinToken {
     pub fn generate(root_pem: &str, rand: &dyn Rand) -> JoinToken {
         let mut secret = [0; 16];
         rand.fill(&mut secret);
-        JoinToken { digest: digest_of(root_pem), secret: base36(&secret, SECRET_CHARS) }
+        JoinToken { digest: root_digest(root_pem), secret: base36(&secret, SECRET_CHARS) }
     }
 
     /// Checks that a root certificate, as presented by a manager, is the one that the token names.
     ///
     /// # Errors
-    /// [`WrongRoot`]: the joiner must stop without sending anything.
-    pub fn check_root(&self, root_pem: &str) -> Result<(), WrongRoot> {
-        let got = digest_of(root_pem);
-        if got == self.digest { Ok(()) } else { Err(WrongRoot { expected: self.digest.clone(), got }) }
+    /// [`RootMismatch`]: the joiner must stop without sending anything.
+    pub fn check_root(&self, root_pem: &str) -> Result<(), RootMismatch> {
+        let got = root_digest(root_pem);
+        if got == self.digest { Ok(()) } else { Err(RootMismatch { expected: self.digest.clone(), got }) }
     }
 }
 
@@ -172,11 +172,11 @@ impl FromStr for JoinToken {
 
     fn from_str(s: &str) -> Result<JoinToken, InvalidToken> {
         let parts: Vec<&str> = s.splitn(6, '-').collect();
-        let ["SWMTKN", version, rest @ ..] = parts.as_slice() else { return Err(InvalidToken::Shape) };
+        let ["SWMTKN", version, rest @ ..] = parts.as_slice() else { return Err(InvalidToken::Malformed) };
         if *version != "1" {
             return Err(InvalidToken::Version);
         }
-        let [digest, secret] = rest else { return Err(InvalidToken::Shape) };
+        let [digest, secret] = rest else { return Err(InvalidToken::Malformed) };
         if digest.len() != DIGEST_CHARS || !is_base36(digest) {
             return Err(InvalidToken::Digest);
         }
@@ -208,7 +208,7 @@ mod tests {
     const ROOT: &str = "a root certificate";
 
     #[test]
-    fn a_token_survives_its_text_and_knows_its_root() {
+    fn token_round_trips_and_verifies_its_root() {
         let token = JoinToken::generate(ROOT, &OsRand);
         let text = token.to_string();
         assert_eq!(text.len(), "SWMTKN-1-".len() + 50 + 1 + 25);
@@ -220,13 +220,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_token_says_why() {
+    fn malformed_token_reports_reason() {
         let good = JoinToken::generate(ROOT, &OsRand).to_string();
         for (bad, expected) in [
-            (String::new(), InvalidToken::Shape),
-            ("SWMTKN-1".into(), InvalidToken::Shape),
-            ("SWMTKN-1-abc".into(), InvalidToken::Shape),
-            (format!("{good}-x"), InvalidToken::Shape),
+            (String::new(), InvalidToken::Malformed),
+            ("SWMTKN-1".into(), InvalidToken::Malformed),
+            ("SWMTKN-1-abc".into(), InvalidToken::Malformed),
+            (format!("{good}-x"), InvalidToken::Malformed),
             (good.replace("SWMTKN-1", "SWMTKN-2"), InvalidToken::Version),
             (format!("SWMTKN-1-{}-{}", "a".repeat(49), "a".repeat(25)), InvalidToken::Digest),
             (format!("SWMTKN-1-{}-{}", "A".repeat(50), "a".repeat(25)), InvalidToken::Digest),
@@ -240,7 +240,7 @@ mod tests {
 
     // Promise: join-token
     #[test]
-    fn only_the_whole_token_admits_and_to_its_own_role() {
+    fn only_exact_token_admits_with_its_role() {
         let tokens = generate_join_tokens(ROOT, &OsRand);
         assert_eq!(admitted_role(&tokens.worker, &tokens), Some(Role::Worker));
         assert_eq!(admitted_role(&tokens.manager, &tokens), Some(Role::Manager));
@@ -254,12 +254,12 @@ mod tests {
     proptest! {
         // Promise: noise-ca
         #[test]
-        fn noise_is_no_token_and_no_panic(text in "\\PC{0,120}") {
+        fn random_input_is_rejected_without_panic(text in "\\PC{0,120}") {
             prop_assert!(text.parse::<JoinToken>().is_err());
         }
 
         #[test]
-        fn a_damaged_token_is_refused_or_another_one(at in 0..84_usize, with in any::<char>()) {
+        fn modified_token_never_parses_as_the_original(at in 0..84_usize, with in any::<char>()) {
             let good = JoinToken::generate(ROOT, &OsRand).to_string();
             let bad: String = good.chars().enumerate().map(|(i, c)| if i == at { with } else { c }).collect();
             if bad != good {

@@ -2,7 +2,7 @@
 
 use crate::authority::{IssueError, serial, validity as validity_from};
 use crate::peer::{parse, validity};
-use crate::pem_file::{PemFile, in_lines};
+use crate::pem_file::{PemFile, normalize_markers};
 use crate::tls::{ClockTime, provider};
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::crypto::CryptoProvider;
@@ -20,7 +20,7 @@ use x509_parser::extensions::GeneralName;
 /// What an authority speaks that looks at port 443 (RFC 8737, 6.2).
 pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 /// What follows a host's name where its answer for that port is kept.
-pub const ACME_PORT: &str = ":443";
+pub const ACME_PORT_SUFFIX: &str = ":443";
 /// How long one is valid that nobody trusts anyway.
 const SELF_SIGNED_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -47,7 +47,7 @@ pub struct WebCertificate {
     /// Since the Unix epoch: when it becomes valid, and when it ends.
     pub validity: (Duration, Duration),
     /// Its authority gives it to try things out: browsers trust it no more than any.
-    pub is_trial: bool,
+    pub is_staging: bool,
 }
 
 /// Text that holds no certificate for a web site.
@@ -58,9 +58,9 @@ pub struct InvalidWebCertificate(String);
 /// Settings of a server for browsers: TLS 1.2 or 1.3, HTTP/2 or 1.1.
 pub struct WebServerConfigs {
     /// Ciphers in the order in which the client has them: a phone may have no hardware for AES.
-    as_asked: Arc<ServerConfig>,
+    client_order: Arc<ServerConfig>,
     /// For clients that want AES: with 128 bits, and the hash that processors know. It is as safe, and a connection begins sooner.
-    with_aes: Arc<ServerConfig>,
+    aes_first: Arc<ServerConfig>,
 }
 
 // === impl WebServerConfigs ===
@@ -87,19 +87,20 @@ impl WebServerConfigs {
             config.send_tls13_tickets = 1;
             Ok(config)
         };
-        let as_asked = with(provider())?;
+        let client_order = with(provider())?;
         let mut short_first = CryptoProvider::clone(&provider());
         short_first.cipher_suites.sort_by_key(|known| !AES_128.contains(&known.suite()));
-        let mut with_aes = with(Arc::new(short_first))?;
-        with_aes.ignore_client_order = true;
-        Ok(WebServerConfigs { as_asked: Arc::new(as_asked), with_aes: Arc::new(with_aes) })
+        let mut aes_first = with(Arc::new(short_first))?;
+        aes_first.ignore_client_order = true;
+        Ok(WebServerConfigs { client_order: Arc::new(client_order), aes_first: Arc::new(aes_first) })
     }
 
     /// Those for a client.
-    pub fn of_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
-        let ours = &self.as_asked.crypto_provider().cipher_suites;
-        let first = hello.cipher_suites().iter().find(|asked| ours.iter().any(|known| known.suite() == **asked));
-        Arc::clone(if first.is_some_and(|first| CHACHA.contains(first)) { &self.as_asked } else { &self.with_aes })
+    pub fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let supported = &self.client_order.crypto_provider().cipher_suites;
+        let first =
+            hello.cipher_suites().iter().find(|offered| supported.iter().any(|known| known.suite() == **offered));
+        Arc::clone(if first.is_some_and(|first| CHACHA.contains(first)) { &self.client_order } else { &self.aes_first })
     }
 }
 
@@ -110,7 +111,7 @@ impl WebServerConfigs {
 /// There is none among them.
 pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut roots = RootCertStore::empty();
-    let roots_pem = in_lines(&String::from_utf8_lossy(roots_pem));
+    let roots_pem = normalize_markers(&String::from_utf8_lossy(roots_pem));
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(roots_pem.as_bytes()).flatten());
     if roots.is_empty() {
         return Err(rustls::Error::General("there is no certificate of an authority to trust".into()));
@@ -126,7 +127,7 @@ pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<
 ///
 /// # Errors
 /// The system gives no randomness.
-pub fn web_key() -> Result<String, IssueError> {
+pub fn generate_web_key() -> Result<String, IssueError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(|key| key.serialize_pem()).map_err(IssueError::Signing)
 }
 
@@ -134,7 +135,7 @@ pub fn web_key() -> Result<String, IssueError> {
 ///
 /// # Errors
 /// The key cannot be read, or the host is no name.
-pub fn web_request(host: &str, key_pem: &str) -> Result<Vec<u8>, IssueError> {
+pub fn web_csr(host: &str, key_pem: &str) -> Result<Vec<u8>, IssueError> {
     let key = KeyPair::from_pem(key_pem).map_err(IssueError::Signing)?;
     let mut params = CertificateParams::new([host.to_owned()]).map_err(IssueError::Signing)?;
     params.distinguished_name = DistinguishedName::new();
@@ -158,10 +159,10 @@ pub fn self_signed(name: &str, now: Duration, rand: &dyn Rand) -> Result<String,
 ///
 /// # Errors
 /// The host's name is none.
-pub fn challenge_certificate(host: &str, answer: &str) -> Result<Arc<CertifiedKey>, IssueError> {
+pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Arc<CertifiedKey>, IssueError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IssueError::Signing)?;
     let mut params = CertificateParams::new([host.to_owned()]).map_err(IssueError::Signing)?;
-    let digest = ring::digest::digest(&ring::digest::SHA256, answer.as_bytes());
+    let digest = ring::digest::digest(&ring::digest::SHA256, key_authorization.as_bytes());
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest.as_ref())];
     let certificate = params.self_signed(&key).map_err(IssueError::Signing)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
@@ -178,7 +179,7 @@ impl WebCertificate {
     /// # Errors
     /// Something is missing, or does not belong together.
     pub fn parse(pem: &[u8]) -> Result<WebCertificate, InvalidWebCertificate> {
-        let invalid = |what: String| InvalidWebCertificate(what);
+        let invalid = |reason: String| InvalidWebCertificate(reason);
         let key = PemFile::parse(pem).and_then(|file| file.with_key(&file));
         let key = key.map_err(|error| invalid(error.to_string()))?;
         let leaf = key.end_entity_cert().map_err(|error| invalid(error.to_string()))?;
@@ -194,9 +195,9 @@ impl WebCertificate {
             return Err(invalid("its first certificate is for no host".into()));
         }
         // As Let's Encrypt calls those of its staging environment.
-        let is_trial = leaf.issuer().to_string().contains("(STAGING)");
+        let is_staging = leaf.issuer().to_string().contains("(STAGING)");
         let validity = validity(&leaf);
-        Ok(WebCertificate { key: Arc::new(key), names, validity, is_trial })
+        Ok(WebCertificate { key: Arc::new(key), names, validity, is_staging })
     }
 }
 
@@ -216,7 +217,7 @@ mod tests {
 
     // Promise: proxy-certificate
     #[test]
-    fn a_certificate_goes_with_its_key_and_names_its_hosts() {
+    fn certificate_must_match_key_and_lists_hosts() {
         let now = Duration::from_secs(1_800_000_000);
         let pem = self_signed("Shop.example.org", now, &OsRand).unwrap();
         let read = WebCertificate::parse(pem.as_bytes()).unwrap();
@@ -225,19 +226,19 @@ mod tests {
         let other = self_signed("b.org", now, &OsRand).unwrap();
         let (certificate, key) = pem.split_at(pem.find("-----BEGIN PRIVATE").unwrap());
         let other_key = &other[other.find("-----BEGIN PRIVATE").unwrap()..];
-        for (text, says) in [
+        for (text, expected) in [
             ("hello", "it holds no certificate"),
             (key, "it holds no certificate"),
             (certificate, "it holds no private key"),
             (&format!("{certificate}{other_key}"), "do not belong together"),
         ] {
             let error = WebCertificate::parse(text.as_bytes()).unwrap_err().to_string();
-            assert!(error.starts_with(says) || error.contains(says), "{error}");
+            assert!(error.starts_with(expected) || error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn a_client_without_hardware_for_aes_needs_none() {
+    fn client_that_prefers_chacha_gets_it() {
         let pem = self_signed("a.org", Duration::from_secs(1_800_000_000), &OsRand).unwrap();
         let key = CertifiedKey::clone(&WebCertificate::parse(pem.as_bytes()).unwrap().key);
         let configs = WebServerConfigs::new(Arc::new(SingleCertAndKey::from(key)), Arc::new(SystemClock)).unwrap();
@@ -252,7 +253,7 @@ mod tests {
             client.write_tls(&mut hello).unwrap();
             acceptor.read_tls(&mut hello.as_slice()).unwrap();
             let Ok(Some(accepted)) = acceptor.accept() else { panic!("a whole hello") };
-            let config = configs.of_client(&accepted.client_hello());
+            let config = configs.for_client(&accepted.client_hello());
             let Ok(connection) = accepted.into_connection(config) else { panic!("a cipher that both know") };
             connection.negotiated_cipher_suite().unwrap().suite()
         };

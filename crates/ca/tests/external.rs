@@ -1,7 +1,7 @@
 //! What an authority elsewhere is asked, and which of its answers are taken.
 
-use crate::common::{At, HOUR, NOW, id, root, shake};
-use model::{Cluster, ClusterSpec, ExternalCa, GrantKey, Role, RootCa, RootRotation, Timestamp, testing};
+use crate::common::{FixedClock, HOUR, NOW, handshake, id, root};
+use model::{AttestationKey, Cluster, ClusterSpec, ExternalCa, Role, RootCa, RootRotation, Timestamp, testing};
 use rcgen::{
     CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, PublicKeyData as _, SanType, SubjectPublicKeyInfo,
@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_ca::{
-    CertificateGrant, Csr, ExternalAuthority, Identity, Issued, NodeKey, NotSigned, Signer, cross_sign,
-    cross_sign_request, cross_signed, generate_grant_key, generate_join_tokens, judging_client_config, server_config,
+    CertificateGrant, Csr, ExternalCaError, ExternalSigner, Identity, IssuanceClaim, NodeKey, Signer, cross_sign,
+    cross_sign_request, generate_attestation_key, generate_join_tokens, manager_client_config,
+    parse_cross_sign_response, server_config,
 };
 
 fn cluster(root_ca: RootCa) -> Cluster {
@@ -22,7 +23,7 @@ fn cluster(root_ca: RootCa) -> Cluster {
         spec: ClusterSpec { external_cas: vec![ca], ..ClusterSpec::default() },
         join_tokens: generate_join_tokens(&root_ca.cert_pem, &OsRand),
         root_ca,
-        security: model::ClusterSecurity { grants: Some(generate_grant_key(&OsRand)), ..Default::default() },
+        security: model::ClusterSecurity { attestation: Some(generate_attestation_key(&OsRand)), ..Default::default() },
         ..testing::cluster()
     }
 }
@@ -61,52 +62,52 @@ fn sign(root: &RootCa, request: &str, change: impl FnOnce(&mut CertificateParams
     params.signed_by(&key, &issuer).unwrap().pem()
 }
 
-fn answer(certificate: &str) -> Vec<u8> {
+fn response(certificate: &str) -> Vec<u8> {
     json!({"success": true, "result": {"certificate": certificate}, "errors": [], "messages": []}).to_string().into()
 }
 
-struct Asked {
+struct NodeRequest {
     key: NodeKey,
     csr_pem: String,
     csr: Csr,
     grant: CertificateGrant,
 }
 
-fn asked(role: Role) -> Asked {
+fn node_request(role: Role) -> NodeRequest {
     let key = NodeKey::generate().unwrap();
     let csr_pem = key.csr_pem().unwrap();
     let csr = Csr::parse(&csr_pem).unwrap();
-    Asked { key, csr_pem, csr, grant: CertificateGrant { node_id: id('n'), role, expiry: 2 * HOUR } }
+    NodeRequest { key, csr_pem, csr, grant: CertificateGrant { node_id: id('n'), role, expiry: 2 * HOUR } }
 }
 
-fn issued(identity: &Identity) -> Issued {
-    identity.issued().clone()
+fn issuance(identity: &Identity) -> IssuanceClaim {
+    identity.issuance().clone()
 }
 
 // Promise: ca-signs
 #[test]
-fn the_request_is_cfssls_and_the_answer_makes_an_identity() {
+fn cfssl_request_and_response_yield_an_identity() {
     let cluster = cluster(root());
-    let Signer::Elsewhere(authority) = Signer::of(&cluster).unwrap() else { panic!("an authority elsewhere") };
+    let Signer::External(ca) = Signer::for_cluster(&cluster).unwrap() else { panic!("an authority elsewhere") };
     for role in [Role::Worker, Role::Manager] {
-        let Asked { key, csr_pem, csr, grant } = asked(role);
-        let request = authority.request(77, &csr, &grant).unwrap();
+        let NodeRequest { key, csr_pem, csr, grant } = node_request(role);
+        let request = ca.request(77, &csr, &grant).unwrap();
         let sent: Value = serde_json::from_str(request.body()).unwrap();
-        let word = if role == Role::Manager { "swarm-manager" } else { "swarm-worker" };
-        let subject = json!({"CN": "n".repeat(25), "names": [{"OU": word, "O": "c".repeat(25)}]});
+        let role_name = if role == Role::Manager { "swarm-manager" } else { "swarm-worker" };
+        let subject = json!({"CN": "n".repeat(25), "names": [{"OU": role_name, "O": "c".repeat(25)}]});
         assert_eq!((&sent["subject"], &sent["profile"]), (&subject, &json!("")));
-        assert_eq!((&sent["hosts"][0], &sent["hosts"][1]), (&json!(word), &json!("n".repeat(25))));
+        assert_eq!((&sent["hosts"][0], &sent["hosts"][1]), (&json!(role_name), &json!("n".repeat(25))));
         assert_eq!(sent["certificate_request"], json!(csr_pem.replace('\r', "")), "the node's own request");
 
         let leaf = sign(&cluster.root_ca, request.body(), |_| {});
-        let chain = request.judge(200, &answer(&leaf), NOW).unwrap();
+        let chain = request.validate_response(200, &response(&leaf), NOW).unwrap();
         let identity = Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).unwrap();
-        assert_eq!((identity.role, identity.state_index(), identity.tls().granted), (role, 77, true));
+        assert_eq!((identity.role, identity.state_index(), identity.tls().attested), (role, 77, true));
         assert_eq!(identity.issuer(), &swarmlite_ca::describe_root(&cluster.root_ca.cert_pem).unwrap());
         // Only who has the key can have made the mark.
-        let right = cluster.security.grants.as_ref();
-        assert_eq!(issued(&identity).from_state(right), Some(77));
-        assert_eq!(issued(&identity).from_state(Some(&generate_grant_key(&OsRand))), None);
+        let attestation_key = cluster.security.attestation.as_ref();
+        assert_eq!(issuance(&identity).verified_index(attestation_key), Some(77));
+        assert_eq!(issuance(&identity).verified_index(Some(&generate_attestation_key(&OsRand))), None);
         // Renewal is due in time, though it was not valid for an hour before.
         let due = identity.renew_at(&OsRand);
         assert!(due > NOW + 11 * HOUR && due < NOW + 20 * HOUR, "{due:?}");
@@ -115,20 +116,21 @@ fn the_request_is_cfssls_and_the_answer_makes_an_identity() {
 
 // Promise: ca-marks
 #[tokio::test]
-async fn attack_09_an_authority_elsewhere_makes_no_manager_by_itself() {
+async fn attack_09_external_ca_cannot_forge_a_manager() {
     let mut cluster = cluster(root());
-    let required = GrantKey { required: true, ..cluster.security.grants.clone().unwrap() };
-    cluster.security.grants = Some(required.clone());
-    let authority = ExternalAuthority::of(&cluster).unwrap().unwrap();
-    let (manager, worker) = (asked(Role::Manager), asked(Role::Worker));
-    let honest = authority.request(77, &manager.csr, &manager.grant).unwrap();
-    let hosts = serde_json::from_str::<Value>(honest.body()).unwrap()["hosts"].clone();
-    let granted = honest.judge(200, &answer(&sign(&cluster.root_ca, honest.body(), |_| {})), NOW).unwrap();
+    let required = AttestationKey { required: true, ..cluster.security.attestation.clone().unwrap() };
+    cluster.security.attestation = Some(required.clone());
+    let ca = ExternalSigner::for_cluster(&cluster).unwrap().unwrap();
+    let (manager, worker) = (node_request(Role::Manager), node_request(Role::Worker));
+    let genuine = ca.request(77, &manager.csr, &manager.grant).unwrap();
+    let hosts = serde_json::from_str::<Value>(genuine.body()).unwrap()["hosts"].clone();
+    let granted =
+        genuine.validate_response(200, &response(&sign(&cluster.root_ca, genuine.body(), |_| {})), NOW).unwrap();
     let caller = Identity::new(granted, manager.key.key_pem(), cluster.trusted_roots_pem()).unwrap();
     // It has seen a manager's request, and has a key of its own.
-    let own = asked(Role::Manager);
+    let own = node_request(Role::Manager);
     let forged = |key: &NodeKey, change: &dyn Fn(&mut Value), also: &dyn Fn(&mut CertificateParams)| {
-        let mut request: Value = serde_json::from_str(honest.body()).unwrap();
+        let mut request: Value = serde_json::from_str(genuine.body()).unwrap();
         request["certificate_request"] = json!(key.csr_pem().unwrap());
         change(&mut request);
         let leaf = sign(&cluster.root_ca, &request.to_string(), |params| also(params));
@@ -143,36 +145,36 @@ async fn attack_09_an_authority_elsewhere_makes_no_manager_by_itself() {
     };
     let nothing = |_: &mut CertificateParams| {};
     let later = |request: &mut Value| {
-        let mark = hosts[2].as_str().unwrap().replace(&format!("{:016x}", 77), &format!("{:016x}", 9999));
-        request["hosts"][2] = json!(mark);
+        let attestation = hosts[2].as_str().unwrap().replace(&format!("{:016x}", 77), &format!("{:016x}", 9999));
+        request["hosts"][2] = json!(attestation);
     };
-    let unmarked = |request: &mut Value| drop(request["hosts"].as_array_mut().unwrap().pop());
-    for (what, identity) in [
+    let unattested = |request: &mut Value| drop(request["hosts"].as_array_mut().unwrap().pop());
+    for (case, identity) in [
         ("another key under a manager's mark", forged(&own.key, &|_| {}, &nothing)),
-        ("no mark", forged(&own.key, &unmarked, &nothing)),
-        ("no mark, and a serial number like ours", forged(&own.key, &unmarked, &serial)),
+        ("no mark", forged(&own.key, &unattested, &nothing)),
+        ("no mark, and a serial number like ours", forged(&own.key, &unattested, &serial)),
         ("a later state", forged(&manager.key, &later, &nothing)),
         ("another node", forged(&manager.key, &|r| r["subject"]["CN"] = json!("m".repeat(25)), &nothing)),
     ] {
-        let identity = identity.unwrap_or_else(|e| panic!("{what}: {e}"));
-        assert_eq!(issued(&identity).from_state(Some(&required)), None, "{what}");
+        let identity = identity.unwrap_or_else(|e| panic!("{case}: {e}"));
+        assert_eq!(issuance(&identity).verified_index(Some(&required)), None, "{case}");
     }
     // A worker's request, of which it makes a manager.
-    let request = authority.request(77, &worker.csr, &worker.grant).unwrap();
+    let request = ca.request(77, &worker.csr, &worker.grant).unwrap();
     let as_manager = sign(&cluster.root_ca, &request.body().replace("swarm-worker", "swarm-manager"), |_| {});
     let chain = format!("{as_manager}{}", cluster.root_ca.cert_pem);
     let identity = Identity::new(chain, worker.key.key_pem(), cluster.trusted_roots_pem()).unwrap();
     assert_eq!(identity.role, Role::Manager);
-    assert_eq!(issued(&identity).from_state(Some(&required)), None);
+    assert_eq!(issuance(&identity).verified_index(Some(&required)), None);
     // Nor does a manager take such a one for the manager that it wants to call.
-    let (at, any) = (|| Arc::new(At(NOW)) as Arc<dyn seams::Clock>, swarmlite_ca::ExpectedServer::AnyManager);
-    let judge = |server: &Identity| {
-        let client = judging_client_config(&caller, at(), &any, Some(required.clone())).unwrap();
-        shake(server_config(server, at()).unwrap(), client)
+    let (at, any) = (|| Arc::new(FixedClock(NOW)) as Arc<dyn seams::Clock>, swarmlite_ca::ExpectedServer::AnyManager);
+    let connect = |server: &Identity| {
+        let client = manager_client_config(&caller, at(), &any, Some(required.clone())).unwrap();
+        handshake(server_config(server, at()).unwrap(), client)
     };
-    assert!(judge(&caller).await.is_ok());
-    let refused = judge(&identity).await.unwrap_err().to_string();
-    assert!(refused.contains("NotGranted"), "{refused}");
+    assert!(connect(&caller).await.is_ok());
+    let rejected = connect(&identity).await.unwrap_err().to_string();
+    assert!(rejected.contains("NotGranted"), "{rejected}");
     // Two marks, one of them right.
     let two = forged(
         &manager.key,
@@ -184,21 +186,21 @@ async fn attack_09_an_authority_elsewhere_makes_no_manager_by_itself() {
 
 // Promise: ca-answers
 #[test]
-fn answers_that_are_not_what_was_asked_for_are_refused() {
+fn responses_that_differ_from_request_are_rejected() {
     let cluster = cluster(root());
-    let authority = ExternalAuthority::of(&cluster).unwrap().unwrap();
-    let Asked { csr, grant, .. } = asked(Role::Worker);
-    let request = authority.request(7, &csr, &grant).unwrap();
+    let ca = ExternalSigner::for_cluster(&cluster).unwrap().unwrap();
+    let NodeRequest { csr, grant, .. } = node_request(Role::Worker);
+    let request = ca.request(7, &csr, &grant).unwrap();
     let signed =
-        |change: &dyn Fn(&mut CertificateParams)| answer(&sign(&cluster.root_ca, request.body(), |p| change(p)));
-    let asked_for = |other: &str| answer(&sign(&cluster.root_ca, other, |_| {}));
-    let other_key = authority.request(7, &self::asked(Role::Worker).csr, &grant).unwrap().body().to_owned();
+        |change: &dyn Fn(&mut CertificateParams)| response(&sign(&cluster.root_ca, request.body(), |p| change(p)));
+    let signed_for = |other: &str| response(&sign(&cluster.root_ca, other, |_| {}));
+    let other_key = ca.request(7, &self::node_request(Role::Worker).csr, &grant).unwrap().body().to_owned();
     let name = |at: usize, to: &str| {
         let mut body: Value = serde_json::from_str(request.body()).unwrap();
         body["hosts"][at] = json!(to);
         body.to_string()
     };
-    for (what, status, body, words) in [
+    for (case, status, body, expected) in [
         ("no JSON", 404, b"<html>".to_vec(), "its answer (HTTP status 404) is none of cfssl's"),
         ("nothing", 200, Vec::new(), "is none of cfssl's signing service"),
         (
@@ -211,23 +213,23 @@ fn answers_that_are_not_what_was_asked_for_are_refused() {
         ),
         ("no reason", 500, b"{}".to_vec(), "it does not say why (HTTP status 500)"),
         ("another status", 500, signed(&|_| {}), "it does not say why (HTTP status 500)"),
-        ("no certificate", 200, answer("junk"), "1 to 4"),
-        ("too many", 200, answer(&cluster.root_ca.cert_pem.repeat(5)), "1 to 4"),
-        ("another key", 200, asked_for(&other_key), "for another key"),
+        ("no certificate", 200, response("junk"), "1 to 4"),
+        ("too many", 200, response(&cluster.root_ca.cert_pem.repeat(5)), "1 to 4"),
+        ("another key", 200, signed_for(&other_key), "for another key"),
         (
             "another role",
             200,
-            asked_for(&request.body().replace("swarm-worker", "swarm-manager")),
+            signed_for(&request.body().replace("swarm-worker", "swarm-manager")),
             "another node, role or swarm",
         ),
         (
             "another swarm",
             200,
-            asked_for(&request.body().replace(&"c".repeat(25), &"d".repeat(25))),
+            signed_for(&request.body().replace(&"c".repeat(25), &"d".repeat(25))),
             "another node, role or swarm",
         ),
-        ("the root itself", 200, answer(&cluster.root_ca.cert_pem), "for another key"),
-        ("no mark", 200, asked_for(&name(2, "swarm-grant")), "its names are not the ones"),
+        ("the root itself", 200, response(&cluster.root_ca.cert_pem), "for another key"),
+        ("no mark", 200, signed_for(&name(2, "swarm-grant")), "its names are not the ones"),
         (
             "one name more",
             200,
@@ -246,7 +248,7 @@ fn answers_that_are_not_what_was_asked_for_are_refused() {
             signed(&|p| p.subject_alt_names[1] = SanType::URI("spiffe://other".try_into().unwrap())),
             "its names are not",
         ),
-        ("another root", 200, answer(&sign(&root(), request.body(), |_| {})), "none that the swarm's root signed"),
+        ("another root", 200, response(&sign(&root(), request.body(), |_| {})), "none that the swarm's root signed"),
         (
             "for clients only",
             200,
@@ -269,50 +271,55 @@ fn answers_that_are_not_what_was_asked_for_are_refused() {
         ("over", 200, signed(&|p| p.not_after = at(NOW - HOUR / 2)), "for less than an hour"),
         ("not yet", 200, signed(&|p| p.not_before = at(NOW + HOUR)), "it is not valid before"),
     ] {
-        let refused = request.judge(status, &body, NOW).expect_err(what).to_string();
-        assert!(refused.contains(words), "{what}: {refused}");
+        let rejected = request.validate_response(status, &body, NOW).expect_err(case).to_string();
+        assert!(rejected.contains(expected), "{case}: {rejected}");
     }
-    assert!(matches!(request.judge(200, &vec![b'['; 100_000], NOW), Err(NotSigned::Answer { .. })));
-    request.judge(200, &signed(&|_| {}), NOW).unwrap();
+    assert!(matches!(
+        request.validate_response(200, &vec![b'['; 100_000], NOW),
+        Err(ExternalCaError::InvalidResponse { .. })
+    ));
+    request.validate_response(200, &signed(&|_| {}), NOW).unwrap();
 }
 
 // Promise: ca-signs
 #[test]
-fn who_signs_follows_from_the_state() {
+fn signer_is_derived_from_cluster_state() {
     let mut cluster = cluster(root());
-    let here = |cluster: &Cluster| matches!(Signer::of(cluster), Ok(Signer::Here(_)));
-    assert!(!here(&cluster));
+    let is_local = |cluster: &Cluster| matches!(Signer::for_cluster(cluster), Ok(Signer::Local(_)));
+    assert!(!is_local(&cluster));
     // A root that is on its way, which nobody elsewhere knows.
     let new = root();
     let cross_signed_pem = cross_sign(&new, &cluster.root_ca, NOW, &OsRand).unwrap();
     cluster.security.root_rotation = Some(RootRotation { new, cross_signed_pem, started_at: Timestamp(1) });
-    assert!(here(&cluster));
+    assert!(is_local(&cluster));
     cluster.security.root_rotation = None;
     cluster.spec.external_cas.clear();
-    assert!(here(&cluster));
+    assert!(is_local(&cluster));
     cluster.root_ca.key_pem.clear();
-    let nobody = Signer::of(&cluster).unwrap_err().to_string();
-    assert!(nobody.contains("an authority elsewhere signs with it"), "{nobody}");
+    let error = Signer::for_cluster(&cluster).unwrap_err().to_string();
+    assert!(error.contains("an authority elsewhere signs with it"), "{error}");
 }
 
 // Promise: ca-moves
 #[test]
-fn an_authority_elsewhere_vouches_for_the_next_root() {
+fn external_ca_cross_signs_the_new_root() {
     let (old, new) = (root(), root());
     let request = cross_sign_request(&new).unwrap();
     let sent: Value = serde_json::from_str(&request).unwrap();
     assert_eq!((&sent["profile"], sent.get("subject")), (&json!("CA"), None));
     assert_eq!(sent["extensions"], json!([{"id": "2.5.29.19", "critical": true, "value": "30030101ff"}]));
-    let crossed = |pem: &str| cross_signed(&new, &old, (200, &answer(pem)), NOW, &OsRand).map_err(|e| e.to_string());
+    let crossed = |pem: &str| {
+        parse_cross_sign_response(&new, &old, (200, &response(pem)), NOW, &OsRand).map_err(|e| e.to_string())
+    };
     let good = sign(&old, &request, |p| p.not_after = at(NOW + 1000 * HOUR));
     assert!(crossed(&good).unwrap().contains("BEGIN CERTIFICATE"));
-    for (what, pem) in [
+    for (case, pem) in [
         ("no authority", sign(&old, &request, |p| p.is_ca = IsCa::ExplicitNoCa)),
         ("another root's", sign(&root(), &request, |_| {})),
         ("another key", sign(&old, &cross_sign_request(&root()).unwrap(), |_| {})),
         ("another name", sign(&old, &request, |p| p.distinguished_name.push(DnType::CountryName, "XX"))),
     ] {
-        assert!(crossed(&pem).is_err(), "{what}");
+        assert!(crossed(&pem).is_err(), "{case}");
     }
     let plain = crossed(&sign(&old, &request, |p| p.is_ca = IsCa::ExplicitNoCa)).unwrap_err();
     assert!(plain.contains("needs `\"ca_constraint\": {\"is_ca\": true}`"), "{plain}");

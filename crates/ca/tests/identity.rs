@@ -1,31 +1,31 @@
 //! Certificates from root to peer, identities on disk, and TLS handshakes between honest and dishonest ends.
 #![allow(clippy::disallowed_methods)] // a test may look at real files
 
-use crate::common::{At, HOUR, NOW, id, issue, root, shake};
+use crate::common::{FixedClock, HOUR, NOW, handshake, id, issue, root};
 use model::{NodeId, Role, RootCa};
 use seams::real::{FileDisk, OsRand};
 use seams::{Clock, Disk};
 use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_ca::{
-    Authority, CertificateGrant, Csr, ExpectedServer, Identity, IdentityError, IssueError, KEY_FILE, NEXT_FILE,
+    CertificateGrant, Csr, ExpectedServer, Identity, IdentityError, IssueError, KEY_FILE, LocalCa, NEXT_FILE,
     NODE_CERT_FILE, NodeKey, Peer, ROOT_CERT_FILE, anonymous_client_config, client_config, describe_root,
     generate_root, server_config, unverified_client_config,
 };
 
 // Promise: cert-granted, cert-renewed
 #[test]
-fn a_certificate_says_what_was_granted_and_nothing_that_was_asked() {
+fn certificate_follows_grant_and_ignores_csr() {
     let root = root();
     // A request that asks for everything.
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    let mut wish = rcgen::CertificateParams::new(vec!["swarm-manager".to_owned()]).unwrap();
-    wish.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, "swarm-manager");
-    wish.distinguished_name.push(rcgen::DnType::CommonName, id::<NodeId>('m').as_str());
-    wish.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let csr = Csr::parse(&wish.serialize_request(&key).unwrap().pem().unwrap()).unwrap();
+    let mut params = rcgen::CertificateParams::new(vec!["swarm-manager".to_owned()]).unwrap();
+    params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, "swarm-manager");
+    params.distinguished_name.push(rcgen::DnType::CommonName, id::<NodeId>('m').as_str());
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let csr = Csr::parse(&params.serialize_request(&key).unwrap().pem().unwrap()).unwrap();
     let grant = CertificateGrant { node_id: id('w'), role: Role::Worker, expiry: 2 * HOUR };
-    let chain = Authority::new(&root, id('c')).unwrap().issue(&csr, &grant, NOW, &OsRand).unwrap();
+    let chain = LocalCa::new(&root, id('c')).unwrap().issue(&csr, &grant, NOW, &OsRand).unwrap();
 
     let identity = Identity::new(chain.clone(), key.serialize_pem(), root.cert_pem.clone()).unwrap();
     assert_eq!(identity.peer(), Peer { node_id: id('w'), role: Role::Worker, cluster_id: id('c') });
@@ -43,14 +43,14 @@ fn a_certificate_says_what_was_granted_and_nothing_that_was_asked() {
 }
 
 #[test]
-fn the_root_lasts_twenty_years_under_its_name() {
+fn root_has_swarmkit_name_and_validity() {
     let pem = root().cert_pem;
     let (_, cert) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).unwrap();
     let cert = cert.parse_x509().unwrap();
     assert_eq!(cert.subject().to_string(), "CN=swarm-ca");
     assert!(cert.is_ca());
-    let lasts = cert.validity().not_after.timestamp() - NOW.as_secs() as i64;
-    assert_eq!(lasts, 630_720_000);
+    let lifetime = cert.validity().not_after.timestamp() - NOW.as_secs() as i64;
+    assert_eq!(lifetime, 630_720_000);
 
     let described = describe_root(&pem).unwrap();
     assert_eq!(described.subject_der, cert.subject().as_raw());
@@ -59,31 +59,31 @@ fn the_root_lasts_twenty_years_under_its_name() {
 }
 
 #[test]
-fn bad_grants_clocks_and_roots_are_refused() {
+fn invalid_grants_clocks_and_roots_are_rejected() {
     let root = root();
-    let authority = Authority::new(&root, id('c')).unwrap();
+    let ca = LocalCa::new(&root, id('c')).unwrap();
     let csr = Csr::parse(&NodeKey::generate().unwrap().csr_pem().unwrap()).unwrap();
     let grant = |expiry| CertificateGrant { node_id: id('w'), role: Role::Worker, expiry };
-    let short = authority.issue(&csr, &grant(HOUR - Duration::from_secs(1)), NOW, &OsRand);
+    let short = ca.issue(&csr, &grant(HOUR - Duration::from_secs(1)), NOW, &OsRand);
     assert!(matches!(short, Err(IssueError::Expiry(_))));
-    let absurd = authority.issue(&csr, &grant(HOUR), Duration::MAX, &OsRand);
+    let absurd = ca.issue(&csr, &grant(HOUR), Duration::MAX, &OsRand);
     assert!(matches!(absurd, Err(IssueError::Clock(_))));
 
     let other = generate_root(NOW, &OsRand).unwrap();
     let mixed = RootCa { cert_pem: root.cert_pem.clone(), key_pem: other.key_pem.clone() };
-    assert!(Authority::new(&mixed, id('c')).unwrap_err().to_string().contains("not the certificate's"));
+    assert!(LocalCa::new(&mixed, id('c')).unwrap_err().to_string().contains("not the certificate's"));
     let leaf = issue(&root, 'c', 'w', Role::Worker);
     for cert_pem in [String::new(), leaf.cert_chain_pem.clone(), format!("{0}{0}", root.cert_pem)] {
-        assert!(Authority::new(&RootCa { cert_pem, key_pem: root.key_pem.clone() }, id('c')).is_err());
+        assert!(LocalCa::new(&RootCa { cert_pem, key_pem: root.key_pem.clone() }, id('c')).is_err());
     }
     assert!(Identity::new(leaf.cert_chain_pem.clone(), leaf.key_pem.clone(), other.cert_pem).is_err(), "other root");
-    let stranger = issue(&root, 'c', 'x', Role::Worker);
-    assert!(Identity::new(leaf.cert_chain_pem, stranger.key_pem, root.cert_pem).is_err(), "other key");
+    let other_node = issue(&root, 'c', 'x', Role::Worker);
+    assert!(Identity::new(leaf.cert_chain_pem, other_node.key_pem, root.cert_pem).is_err(), "other key");
 }
 
 // Promise: cert-crash
 #[tokio::test]
-async fn an_identity_survives_the_disk_and_a_crash_at_any_step_of_a_renewal() {
+async fn identity_survives_a_crash_during_renewal() {
     let dir = tempfile::tempdir().unwrap();
     let root = root();
     assert_eq!(Identity::load(&FileDisk, dir.path()).await.unwrap(), None);
@@ -97,16 +97,16 @@ async fn an_identity_survives_the_disk_and_a_crash_at_any_step_of_a_renewal() {
     // A renewal during a change of the root: all three files are others. Wherever the crash comes, it is one or the other.
     let next_root = generate_root(NOW, &OsRand).unwrap();
     let new = issue(&next_root, 'c', 'w', Role::Manager);
-    let whole = {
-        let log = Writes::default();
+    let writes = {
+        let log = RecordingDisk::default();
         new.save(&log, dir.path()).await.unwrap();
         log.0.into_inner().unwrap()
     };
-    assert_eq!(whole.len(), 5, "four writes, and the last step removes what the first one wrote");
-    for done in 0..=whole.len() {
+    assert_eq!(writes.len(), 5, "four writes, and the last step removes what the first one wrote");
+    for done in 0..=writes.len() {
         let dir = tempfile::tempdir().unwrap();
         old.save(&FileDisk, dir.path()).await.unwrap();
-        for write in &whole[..done] {
+        for write in &writes[..done] {
             let path = dir.path().join("certificates").join(write.path.file_name().unwrap());
             match &write.bytes {
                 Some((bytes, mode)) => FileDisk.write_atomic(&path, bytes.clone(), *mode).await.unwrap(),
@@ -122,24 +122,24 @@ async fn an_identity_survives_the_disk_and_a_crash_at_any_step_of_a_renewal() {
 
 /// Writes nothing, and remembers what would have been written.
 #[derive(Default)]
-struct Writes(std::sync::Mutex<Vec<Write>>);
+struct RecordingDisk(std::sync::Mutex<Vec<RecordedWrite>>);
 
-struct Write {
+struct RecordedWrite {
     path: std::path::PathBuf,
     bytes: Option<(bytes::Bytes, u32)>,
 }
 
 #[async_trait::async_trait]
-impl Disk for Writes {
+impl Disk for RecordingDisk {
     async fn read(&self, _: &std::path::Path) -> std::io::Result<Option<bytes::Bytes>> {
         Ok(None)
     }
     async fn write_atomic(&self, path: &std::path::Path, bytes: bytes::Bytes, mode: u32) -> std::io::Result<()> {
-        self.0.lock().unwrap().push(Write { path: path.into(), bytes: Some((bytes, mode)) });
+        self.0.lock().unwrap().push(RecordedWrite { path: path.into(), bytes: Some((bytes, mode)) });
         Ok(())
     }
     async fn remove(&self, path: &std::path::Path) -> std::io::Result<()> {
-        self.0.lock().unwrap().push(Write { path: path.into(), bytes: None });
+        self.0.lock().unwrap().push(RecordedWrite { path: path.into(), bytes: None });
         Ok(())
     }
     async fn list(&self, _: &std::path::Path) -> std::io::Result<Vec<std::path::PathBuf>> {
@@ -154,7 +154,7 @@ impl Disk for Writes {
 }
 
 #[tokio::test]
-async fn damaged_or_missing_files_are_errors_that_say_which() {
+async fn corrupt_or_missing_files_are_reported() {
     let root = root();
     for (file, damage) in [
         (NODE_CERT_FILE, None),
@@ -180,11 +180,11 @@ async fn damaged_or_missing_files_are_errors_that_say_which() {
 
 // Promise: tls-only
 #[tokio::test]
-async fn handshakes_succeed_for_the_right_ends_only() {
+async fn handshake_succeeds_only_with_expected_peers() {
     let (root, foreign_root) = (root(), root());
-    let now: Arc<dyn Clock> = Arc::new(At(NOW));
-    let later: Arc<dyn Clock> = Arc::new(At(NOW + 3 * HOUR));
-    let earlier: Arc<dyn Clock> = Arc::new(At(NOW - 2 * HOUR));
+    let now: Arc<dyn Clock> = Arc::new(FixedClock(NOW));
+    let later: Arc<dyn Clock> = Arc::new(FixedClock(NOW + 3 * HOUR));
+    let earlier: Arc<dyn Clock> = Arc::new(FixedClock(NOW - 2 * HOUR));
     let manager = issue(&root, 'c', 'm', Role::Manager);
     let worker = issue(&root, 'c', 'w', Role::Worker);
     let foreign = issue(&foreign_root, 'c', 'm', Role::Manager);
@@ -195,16 +195,16 @@ async fn handshakes_succeed_for_the_right_ends_only() {
     let client =
         |identity: &Identity, expected: &ExpectedServer| client_config(identity, now.clone(), expected).unwrap();
 
-    let seen = shake(server(&manager), client(&worker, &any)).await.unwrap();
-    assert_eq!(seen, Some(worker.peer()));
-    let seen = shake(server(&manager), client(&worker, &ExpectedServer::Manager(id('m')))).await.unwrap();
-    assert_eq!(seen, Some(worker.peer()));
+    let peer = handshake(server(&manager), client(&worker, &any)).await.unwrap();
+    assert_eq!(peer, Some(worker.peer()));
+    let peer = handshake(server(&manager), client(&worker, &ExpectedServer::Manager(id('m')))).await.unwrap();
+    assert_eq!(peer, Some(worker.peer()));
     let anonymous = anonymous_client_config(&root.cert_pem, now.clone()).unwrap();
-    assert_eq!(shake(server(&manager), anonymous.clone()).await.unwrap(), None);
+    assert_eq!(handshake(server(&manager), anonymous.clone()).await.unwrap(), None);
     let unverified = unverified_client_config(now.clone()).unwrap();
-    assert_eq!(shake(server(&foreign), unverified).await.unwrap(), None);
+    assert_eq!(handshake(server(&foreign), unverified).await.unwrap(), None);
 
-    for (what, server, client) in [
+    for (case, server, client) in [
         ("another node than wanted", server(&manager), client(&worker, &ExpectedServer::Manager(id('x')))),
         ("a worker as server", server(&worker), client(&manager, &any)),
         ("a server of another root", server(&foreign), client(&worker, &any)),
@@ -215,16 +215,16 @@ async fn handshakes_succeed_for_the_right_ends_only() {
         ("expired at the client", server(&manager), client_config(&worker, later, &any).unwrap()),
         ("not valid yet for a joiner", server(&manager), anonymous_client_config(&root.cert_pem, earlier).unwrap()),
     ] {
-        assert!(shake(server, client).await.is_err(), "{what}");
+        assert!(handshake(server, client).await.is_err(), "{case}");
     }
 }
 
 // Promise: tls-only
 #[tokio::test]
-async fn tls_before_1_3_is_refused() {
+async fn tls_before_1_3_is_rejected() {
     let root = root();
     let manager = issue(&root, 'c', 'm', Role::Manager);
-    let server = server_config(&manager, Arc::new(At(NOW))).unwrap();
+    let server = server_config(&manager, Arc::new(FixedClock(NOW))).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     let der = rustls_pki_types::CertificateDer::from(pem::parse(&root.cert_pem).unwrap().into_contents());
@@ -234,5 +234,5 @@ async fn tls_before_1_3_is_refused() {
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    assert!(shake(server, Arc::new(old)).await.is_err());
+    assert!(handshake(server, Arc::new(old)).await.is_err());
 }

@@ -1,14 +1,14 @@
 //! A change of the root, seen from both ends of a connection, and certificates that must not open one.
 
-use crate::common::{self, At, HOUR, NOW, id, issue, root, shake};
+use crate::common::{self, FixedClock, HOUR, NOW, handshake, id, issue, root};
 use model::{Cluster, Role, RootCa, RootRotation, Timestamp, testing};
 use seams::Clock;
 use seams::real::OsRand;
 use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_ca::{
-    Authority, CertificateGrant, Csr, ExpectedServer, Identity, Issued, NodeKey, accept_root, anonymous_client_config,
-    client_config, cross_sign, generate_join_tokens, server_config, still_trusts, time_error,
+    CertificateGrant, Csr, ExpectedServer, Identity, IssuanceClaim, LocalCa, NodeKey, anonymous_client_config,
+    client_config, cross_sign, generate_join_tokens, server_config, still_trusts, time_error, validate_root,
 };
 
 fn cluster(root_ca: RootCa) -> Cluster {
@@ -30,63 +30,63 @@ fn identity_of(cluster: &Cluster, node: char, role: Role) -> Identity {
     let key = NodeKey::generate().unwrap();
     let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();
     let grant = CertificateGrant { node_id: id(node), role, expiry: 2 * HOUR };
-    let chain = Authority::of(cluster).unwrap().issue_from(77, &csr, &grant, NOW, &OsRand).unwrap();
+    let chain = LocalCa::for_cluster(cluster).unwrap().issue_from(77, &csr, &grant, NOW, &OsRand).unwrap();
     Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).unwrap()
 }
 
 fn clock() -> Arc<dyn Clock> {
-    Arc::new(At(NOW))
+    Arc::new(FixedClock(NOW))
 }
 
-async fn meet(client: &Identity, server: &Identity) -> bool {
+async fn can_connect(client: &Identity, server: &Identity) -> bool {
     let client = client_config(client, clock(), &ExpectedServer::AnyManager).unwrap();
-    shake(server_config(server, clock()).unwrap(), client).await.is_ok()
+    handshake(server_config(server, clock()).unwrap(), client).await.is_ok()
 }
 
 // Promise: root-between
 #[tokio::test]
-async fn before_during_and_after_a_change_of_the_root_neighbours_understand_each_other() {
+async fn nodes_in_adjacent_rotation_phases_can_connect() {
     let before = cluster(root());
     let during = rotating(before.clone(), root());
     let mut after = cluster(during.signing_root().clone());
     after.root_ca = during.signing_root().clone();
 
     let old = identity_of(&before, 'o', Role::Manager);
-    let told = old.with_trust(during.trusted_roots_pem()).unwrap();
-    let moved = identity_of(&during, 'n', Role::Manager);
-    let done = moved.with_trust(after.trusted_roots_pem()).unwrap();
+    let trusts_both = old.with_trust(during.trusted_roots_pem()).unwrap();
+    let renewed = identity_of(&during, 'n', Role::Manager);
+    let done = renewed.with_trust(after.trusted_roots_pem()).unwrap();
     let newcomer = identity_of(&after, 'x', Role::Manager);
-    for (what, a, b, expected) in [
+    for (case, a, b, expected) in [
         ("nobody has heard of it", &old, &old, true),
-        ("one has moved before the other has heard of it", &old, &moved, true),
-        ("one has moved, the other has been told", &told, &moved, true),
-        ("both have moved", &moved, &moved, true),
-        ("one has finished", &moved, &done, true),
+        ("one has moved before the other has heard of it", &old, &renewed, true),
+        ("one has moved, the other has been told", &trusts_both, &renewed, true),
+        ("both have moved", &renewed, &renewed, true),
+        ("one has finished", &renewed, &done, true),
         ("one came after it", &done, &newcomer, true),
-        ("one came after it, the other has not heard of the end", &moved, &newcomer, true),
-        ("the old root is not trusted any more", &done, &told, false),
+        ("one came after it, the other has not heard of the end", &renewed, &newcomer, true),
+        ("the old root is not trusted any more", &done, &trusts_both, false),
     ] {
-        assert_eq!(meet(a, b).await, expected, "{what}");
-        assert_eq!(meet(b, a).await, expected, "{what}, the other way");
+        assert_eq!(can_connect(a, b).await, expected, "{case}");
+        assert_eq!(can_connect(b, a).await, expected, "{case}, the other way");
     }
     // A joiner knows the root of its token only.
-    let joiner = |root: &RootCa| anonymous_client_config(&root.cert_pem, clock()).unwrap();
+    let joining_client = |root: &RootCa| anonymous_client_config(&root.cert_pem, clock()).unwrap();
     let served_by = |identity: &Identity| server_config(identity, clock()).unwrap();
-    assert!(shake(served_by(&moved), joiner(&before.root_ca)).await.is_ok());
-    assert!(shake(served_by(&done), joiner(&after.root_ca)).await.is_ok());
-    assert!(shake(served_by(&newcomer), joiner(&before.root_ca)).await.is_err());
+    assert!(handshake(served_by(&renewed), joining_client(&before.root_ca)).await.is_ok());
+    assert!(handshake(served_by(&done), joining_client(&after.root_ca)).await.is_ok());
+    assert!(handshake(served_by(&newcomer), joining_client(&before.root_ca)).await.is_err());
 
     // What a node says of itself.
-    assert_eq!(moved.issuer(), &swarmlite_ca::describe_root(&during.signing_root().cert_pem).unwrap());
-    assert_eq!(moved.issuer(), done.issuer());
-    assert_ne!(moved.issuer(), told.issuer());
+    assert_eq!(renewed.issuer(), &swarmlite_ca::describe_root(&during.signing_root().cert_pem).unwrap());
+    assert_eq!(renewed.issuer(), done.issuer());
+    assert_ne!(renewed.issuer(), trusts_both.issuer());
     assert_eq!(done.tls().trust_root_pem, after.root_ca.cert_pem);
-    assert_eq!(moved.state_index(), 77);
+    assert_eq!(renewed.state_index(), 77);
 }
 
 // Promise: cert-foreign
 #[tokio::test]
-async fn attack_08_a_certificate_of_the_old_root_opens_nothing_after_the_change() {
+async fn attack_08_old_root_is_rejected_after_rotation() {
     let before = cluster(root());
     let during = rotating(before.clone(), root());
     let after = cluster(during.signing_root().clone());
@@ -95,7 +95,7 @@ async fn attack_08_a_certificate_of_the_old_root_opens_nothing_after_the_change(
     // Its holder may trust whatever it likes.
     let lenient =
         Identity::new(stale.cert_chain_pem.clone(), stale.key_pem.clone(), during.trusted_roots_pem()).unwrap();
-    assert!(!meet(&lenient, &server).await);
+    assert!(!can_connect(&lenient, &server).await);
 
     // A connection that stood is judged again.
     let chain = |identity: &Identity| -> Vec<_> {
@@ -112,33 +112,33 @@ async fn attack_08_a_certificate_of_the_old_root_opens_nothing_after_the_change(
 
 // Promise: cert-foreign
 #[tokio::test]
-async fn attack_08_expired_foreign_and_misplaced_certificates_shake_no_hands() {
+async fn attack_08_expired_or_foreign_certificates_fail() {
     let (root, foreign_root) = (root(), root());
     let server = |identity: &Identity| server_config(identity, clock()).unwrap();
     let client = |identity: &Identity, at: Duration| {
-        client_config(identity, Arc::new(At(at)), &ExpectedServer::AnyManager).unwrap()
+        client_config(identity, Arc::new(FixedClock(at)), &ExpectedServer::AnyManager).unwrap()
     };
     let manager = issue(&root, 'c', 'm', Role::Manager);
     let worker = issue(&root, 'c', 'w', Role::Worker);
-    assert!(shake(server(&manager), client(&worker, NOW)).await.is_ok(), "the control");
-    let late = server_config(&manager, Arc::new(At(NOW + 3 * HOUR))).unwrap();
-    for (what, server, client) in [
+    assert!(handshake(server(&manager), client(&worker, NOW)).await.is_ok(), "the control");
+    let late = server_config(&manager, Arc::new(FixedClock(NOW + 3 * HOUR))).unwrap();
+    for (case, server, client) in [
         ("expired by the server's clock", late, client(&worker, NOW)),
         ("expired by the client's clock", server(&manager), client(&worker, NOW + 3 * HOUR)),
         ("another root's client", server(&manager), client(&issue(&foreign_root, 'c', 'w', Role::Worker), NOW)),
         ("another cluster's server", server(&issue(&root, 'd', 'm', Role::Manager)), client(&worker, NOW)),
         ("a worker as server", server(&worker), client(&manager, NOW)),
     ] {
-        assert!(shake(server, client).await.is_err(), "{what}");
+        assert!(handshake(server, client).await.is_err(), "{case}");
     }
 }
 
 // Promise: cert-clocks
 #[tokio::test]
-async fn clocks_that_differ_are_told_with_both_times() {
+async fn clock_skew_error_shows_both_times() {
     let root = root();
     let manager = issue(&root, 'c', 'm', Role::Manager);
-    for (at, words) in [
+    for (at, expected) in [
         (
             NOW + 3 * HOUR,
             "the certificate of m has expired at 2027-01-15T10:00:00Z; this node's clock shows 2027-01-15T11:00:00Z",
@@ -149,17 +149,17 @@ async fn clocks_that_differ_are_told_with_both_times() {
         ),
     ] {
         let server = server_config(&manager, clock()).unwrap();
-        let client = anonymous_client_config(&root.cert_pem, Arc::new(At(at))).unwrap();
-        let error = shake(server, client).await.unwrap_err();
+        let client = anonymous_client_config(&root.cert_pem, Arc::new(FixedClock(at))).unwrap();
+        let error = handshake(server, client).await.unwrap_err();
         let rustls = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()).expect("rustls said it");
         let text = time_error(rustls, "m").unwrap();
-        assert!(text.starts_with(words), "{text}");
+        assert!(text.starts_with(expected), "{text}");
     }
 }
 
 // Promise: cert-clocks
 #[tokio::test]
-async fn members_understand_each_other_when_the_clock_that_signed_was_ahead() {
+async fn members_accept_not_yet_valid_certificates() {
     let before = cluster(root());
     let during = rotating(before.clone(), root());
     let year = 24 * 365 * HOUR;
@@ -169,13 +169,13 @@ async fn members_understand_each_other_when_the_clock_that_signed_was_ahead() {
         (identity_of(&before, 'o', Role::Manager), identity_of(&during, 'n', Role::Manager)),
         (identity_of(&during, 'n', Role::Manager), identity_of(&before, 'o', Role::Manager)),
     ] {
-        let shaken = async |at: Duration| {
-            let clock: Arc<dyn Clock> = Arc::new(At(at));
+        let connects = async |at: Duration| {
+            let clock: Arc<dyn Clock> = Arc::new(FixedClock(at));
             let client = client_config(&client, clock.clone(), &ExpectedServer::AnyManager).unwrap();
-            shake(server_config(&server, clock).unwrap(), client).await.is_ok()
+            handshake(server_config(&server, clock).unwrap(), client).await.is_ok()
         };
-        assert!(shaken(NOW).await && shaken(NOW - year).await);
-        assert!(!shaken(NOW + 3 * HOUR).await, "its end counts");
+        assert!(connects(NOW).await && connects(NOW - year).await);
+        assert!(!connects(NOW + 3 * HOUR).await, "its end counts");
         let chain = pem::parse_many(&client.cert_chain_pem).unwrap();
         let chain: Vec<_> =
             chain.into_iter().map(|p| rustls_pki_types::CertificateDer::from(p.into_contents())).collect();
@@ -195,9 +195,9 @@ async fn attack_09_self_signed_wrongly_named_and_older_handshakes_fail() {
     // Self-signed, with all the right words in it, at either end.
     let own = RootCa { ..common::root() };
     let forged = issue(&own, 'c', 'm', Role::Manager);
-    assert!(shake(server_config(&forged, clock()).unwrap(), client.clone()).await.is_err());
+    assert!(handshake(server_config(&forged, clock()).unwrap(), client.clone()).await.is_err());
     let forged_client = client_config(&forged, clock(), &any).unwrap();
-    assert!(shake(server_config(&manager, clock()).unwrap(), forged_client).await.is_err());
+    assert!(handshake(server_config(&manager, clock()).unwrap(), forged_client).await.is_err());
 
     // Signed by the root, but for another name: whoever is no manager has not the manager's name.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -209,33 +209,33 @@ async fn attack_09_self_signed_wrongly_named_and_older_handshakes_fail() {
             rustls::ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions).unwrap();
         Arc::new(config.with_root_certificates(roots.clone()).with_no_client_auth())
     };
-    let named = shake(server_config(&worker, clock()).unwrap(), client).await;
+    let named = handshake(server_config(&worker, clock()).unwrap(), client).await;
     let text = named.unwrap_err().to_string();
     assert!(text.contains("not valid for name \"swarm-manager\""), "the name is what was wrong: {text}");
-    let old = shake(server_config(&manager, clock()).unwrap(), plain(&[&rustls::version::TLS12])).await;
+    let old = handshake(server_config(&manager, clock()).unwrap(), plain(&[&rustls::version::TLS12])).await;
     let text = old.unwrap_err().to_string();
     assert!(text.contains("ProtocolVersion") || text.contains("protocol"), "{text}");
 }
 
 // Promise: cert-granted
 #[test]
-fn attack_13_a_request_gets_nothing_into_the_certificate_but_its_key() {
+fn attack_13_only_the_key_is_taken_from_a_csr() {
     let cluster = cluster(root());
-    let authority = Authority::of(&cluster).unwrap();
+    let ca = LocalCa::for_cluster(&cluster).unwrap();
     let grant = CertificateGrant { node_id: id('w'), role: Role::Worker, expiry: 2 * HOUR };
     // A request that wants to be a manager, an authority, and valid for ever.
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    let mut wish = rcgen::CertificateParams::new(vec!["swarm-manager".to_owned()]).unwrap();
+    let mut params = rcgen::CertificateParams::new(vec!["swarm-manager".to_owned()]).unwrap();
     for (kind, value) in [
         (rcgen::DnType::OrganizationalUnitName, "swarm-manager".to_owned()),
         (rcgen::DnType::CommonName, "m".repeat(25)),
         (rcgen::DnType::OrganizationName, "d".repeat(25)),
     ] {
-        wish.distinguished_name.push(kind, value);
+        params.distinguished_name.push(kind, value);
     }
-    wish.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let request = wish.serialize_request(&key).unwrap().pem().unwrap();
-    let chain = authority.issue_from(9, &Csr::parse(&request).unwrap(), &grant, NOW, &OsRand).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let request = params.serialize_request(&key).unwrap().pem().unwrap();
+    let chain = ca.issue_from(9, &Csr::parse(&request).unwrap(), &grant, NOW, &OsRand).unwrap();
     let identity = Identity::new(chain, key.serialize_pem(), cluster.trusted_roots_pem()).unwrap();
     let peer = identity.peer();
     assert_eq!((peer.node_id, peer.role, peer.cluster_id), (id('w'), Role::Worker, id('c')));
@@ -244,35 +244,35 @@ fn attack_13_a_request_gets_nothing_into_the_certificate_but_its_key() {
     let good = NodeKey::generate().unwrap().csr_pem().unwrap();
     let p384 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
     let bigger = rcgen::CertificateParams::default().serialize_request(&p384).unwrap().pem().unwrap();
-    for (what, bad) in [
+    for (case, bad) in [
         ("another kind of key", bigger),
         ("two requests", format!("{good}{good}")),
         ("trailing data", format!("{good}more")),
         ("a huge one", format!("{good}{}", "A".repeat(1 << 20))),
         ("nothing", String::new()),
     ] {
-        assert!(Csr::parse(&bad).is_err(), "{what}");
+        assert!(Csr::parse(&bad).is_err(), "{case}");
     }
 }
 
 #[test]
-fn the_state_that_granted_a_certificate_is_in_it() {
+fn certificate_embeds_the_state_index() {
     let cluster = cluster(root());
     let csr = Csr::parse(&NodeKey::generate().unwrap().csr_pem().unwrap()).unwrap();
     let grant = CertificateGrant { node_id: id('w'), role: Role::Worker, expiry: 2 * HOUR };
     for index in [0, 1, 255, 1 << 40, u64::MAX] {
-        let chain = Authority::of(&cluster).unwrap().issue_from(index, &csr, &grant, NOW, &OsRand).unwrap();
+        let chain = LocalCa::for_cluster(&cluster).unwrap().issue_from(index, &csr, &grant, NOW, &OsRand).unwrap();
         let leaf = pem::parse_many(&chain).unwrap().remove(0).into_contents();
-        let issued = Issued::of(&rustls_pki_types::CertificateDer::from(leaf)).unwrap();
-        assert_eq!((issued.claimed(), issued.is_marked()), (index, false));
+        let issued = IssuanceClaim::from_certificate(&rustls_pki_types::CertificateDer::from(leaf)).unwrap();
+        assert_eq!((issued.claimed_index(), issued.is_attested()), (index, false));
     }
     // A root is no node's certificate.
     let der = rustls_pki_types::CertificateDer::from(pem::parse(&cluster.root_ca.cert_pem).unwrap().into_contents());
-    assert!(Issued::of(&der).is_err());
+    assert!(IssuanceClaim::from_certificate(&der).is_err());
 }
 
 /// Roots as operators make them.
-fn operators_root(key: &rcgen::KeyPair, subject: &[(rcgen::DnType, &str)], years: i32) -> RootCa {
+fn operator_root(key: &rcgen::KeyPair, subject: &[(rcgen::DnType, &str)], years: i32) -> RootCa {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     subject.iter().for_each(|(kind, value)| params.distinguished_name.push(kind.clone(), *value));
@@ -285,29 +285,29 @@ fn operators_root(key: &rcgen::KeyPair, subject: &[(rcgen::DnType, &str)], years
 
 // Promise: root-again
 #[tokio::test]
-async fn operators_roots_of_all_kinds_sign_and_are_vouched_for() {
+async fn operator_roots_sign_and_are_cross_signed() {
     let name = [(rcgen::DnType::OrganizationName, "Example Ltd"), (rcgen::DnType::CommonName, "Example CA")];
     for algorithm in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519] {
         let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
-        let theirs = operators_root(&key, &name, 10);
+        let theirs = operator_root(&key, &name, 10);
         let around = format!("subject=Example\n{}\n", theirs.cert_pem);
-        let taken = accept_root(&around, &format!("\n{}", theirs.key_pem), NOW, &OsRand).unwrap();
+        let taken = validate_root(&around, &format!("\n{}", theirs.key_pem), NOW, &OsRand).unwrap();
         assert!(taken.cert_pem.starts_with("-----BEGIN CERTIFICATE-----\n"), "{}", taken.cert_pem);
         let before = cluster(root());
         let during = rotating(before.clone(), taken);
-        let (old, moved) = (identity_of(&before, 'o', Role::Manager), identity_of(&during, 'n', Role::Manager));
-        assert!(meet(&old, &moved).await && meet(&moved, &old).await);
+        let (old, renewed) = (identity_of(&before, 'o', Role::Manager), identity_of(&during, 'n', Role::Manager));
+        assert!(can_connect(&old, &renewed).await && can_connect(&renewed, &old).await);
     }
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    let short = operators_root(&key, &name, 1);
+    let short = operator_root(&key, &name, 1);
     assert_eq!(
-        accept_root(&short.cert_pem, &short.key_pem, NOW, &OsRand).unwrap_err().to_string(),
+        validate_root(&short.cert_pem, &short.key_pem, NOW, &OsRand).unwrap_err().to_string(),
         "CA certificate expires too soon"
     );
-    let future = operators_root(&key, &name, 10);
-    let early = accept_root(&future.cert_pem, &future.key_pem, Duration::from_secs(1_700_000_000), &OsRand);
+    let future = operator_root(&key, &name, 10);
+    let early = validate_root(&future.cert_pem, &future.key_pem, Duration::from_secs(1_700_000_000), &OsRand);
     assert!(early.unwrap_err().to_string().contains("is valid from 2026-01-01T00:00:00Z on only"));
     let leaf = issue(&root(), 'c', 'w', Role::Worker);
     let pem = pem::encode(&pem::parse_many(&leaf.cert_chain_pem).unwrap()[0]);
-    assert!(accept_root(&pem, &leaf.key_pem, NOW, &OsRand).is_err());
+    assert!(validate_root(&pem, &leaf.key_pem, NOW, &OsRand).is_err());
 }

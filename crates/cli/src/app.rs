@@ -26,13 +26,13 @@ use std::time::Duration;
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
-    global: Global,
+    global: GlobalArgs,
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Args, Debug)]
-struct Global {
+struct GlobalArgs {
     /// Daemon socket to connect to
     #[arg(short = 'H', long = "host", env = "SWARMLITE_HOST", default_value = DEFAULT_HOST, value_name = "HOST")]
     host: String,
@@ -111,16 +111,16 @@ enum Command {
 }
 
 /// For what still runs when a command is done: the last words of a connection.
-const LINGER: Duration = Duration::from_millis(100);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The command tree as everything uses it: parsing, completion scripts and man pages.
 pub(crate) fn command() -> clap::Command {
-    as_go_parses(Cli::command())
+    with_go_flag_rules(Cli::command())
 }
 
 /// Makes flags behave as Docker's users know them: a switch may be given a value (`--detach=false`), and the last of several
 /// wins.
-fn as_go_parses(command: clap::Command) -> clap::Command {
+fn with_go_flag_rules(command: clap::Command) -> clap::Command {
     // One display order for all: the help lists flags by their names, as Docker's.
     let command =
         command.args_override_self(true).mut_args(|arg| arg.display_order(0)).mut_args(|arg| match arg.get_action() {
@@ -136,7 +136,7 @@ fn as_go_parses(command: clap::Command) -> clap::Command {
                 .value_parser(opts::go_bool),
             _ => arg,
         });
-    command.mut_subcommands(as_go_parses)
+    command.mut_subcommands(with_go_flag_rules)
 }
 
 /// Parses the command line and runs the command.
@@ -169,7 +169,7 @@ fn run(cli: Cli) -> ExitCode {
         }
     };
     let result = runtime.block_on(dispatch(cli));
-    runtime.shutdown_timeout(LINGER);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     match result {
         Ok(code) => code,
         Err(CliError::Silent(code)) => ExitCode::from(code),
@@ -193,15 +193,15 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     }
     let files = global.tls.files(|name| std::env::var(name).ok());
     let host = Host::parse(&global.host, files.is_some()).map_err(|e| CliError::text(e.to_string()))?;
-    let seams = seams::real::seams();
+    let env = seams::real::env();
     let tasks = Tasks::new();
     // As with docker, the certificates do not matter to a socket.
     let tls = match (&host, &files) {
-        (Host::Tls { .. }, Some(files)) => Some(Tls::load(files, &*seams.disk).await?),
+        (Host::Tls { .. }, Some(files)) => Some(Tls::load(files, &*env.disk).await?),
         _ => None,
     };
-    let client = Client::new(host, tls, seams.net, tasks.clone());
-    let ctx = Context { client, clock: seams.clock, disk: seams.disk, registry_timeouts: Default::default() };
+    let client = Client::new(host, tls, env.net, tasks.clone());
+    let ctx = Context { client, clock: env.clock, disk: env.disk, registry_timeouts: Default::default() };
     let result = client_command(&ctx, command).await;
     tasks.stop();
     result.map(|()| ExitCode::SUCCESS)
@@ -243,12 +243,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_tree_is_sound() {
+    fn command_tree_is_valid() {
         command().debug_assert();
     }
 
     #[test]
-    fn switches_take_a_value_as_in_go_and_the_last_one_wins() {
+    fn bool_flags_take_values_and_last_wins() {
         let detach = |args: &[&str]| {
             let matches =
                 command().try_get_matches_from([&["swarmlite", "service", "rollback"], args, &["web"]].concat());
@@ -267,7 +267,7 @@ mod tests {
     proptest::proptest! {
         // Promise: noise-cli
         #[test]
-        fn noise_on_the_command_line_never_panics(words in proptest::collection::vec("[-a-z=:,./0-9]{0,12}", 0..6), verb in 0usize..4) {
+        fn random_arguments_never_panic(words in proptest::collection::vec("[-a-z=:,./0-9]{0,12}", 0..6), verb in 0usize..4) {
             let heads = ["swarmlite", "swarmlite service create", "swarmlite service update", "swarmlite node ls"];
             let head = heads[verb].split(' ');
             let args = head.map(str::to_owned).chain(words);

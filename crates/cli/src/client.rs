@@ -23,14 +23,14 @@ pub(crate) const DEFAULT_HOST: &str = "unix:///run/swarmlite.sock";
 /// The API version that we speak.
 pub(crate) const API_VERSION: &str = "1.52";
 /// How long a user waits without a word.
-const SILENCE: Duration = Duration::from_secs(5);
+const SLOW_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// For opening the connection, TLS handshake included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For an answer to begin, and for a whole one that is no stream. The daemon's own longest waits (joining: 20 s; a write
 /// without a leader) end before it, so that it is the one who says what happened.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest answer that we keep in memory.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// Where a daemon listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(crate) enum InvalidHost {
     #[error(
         "invalid host `{0}`: it must be unix:///path/to/socket, or tcp://HOST:PORT (with --tlsverify, unless it is this machine)"
     )]
-    Form(String),
+    Syntax(String),
     /// TCP to another machine would be neither encrypted nor authenticated.
     #[error(
         "invalid host `{0}`: without --tlsverify tcp:// is for this machine only (127.0.0.1, [::1], localhost), as the \
@@ -90,13 +90,13 @@ pub(crate) enum ClientError {
     },
     /// No answer in time.
     #[error(
-        "the Swarmlite daemon at {host} did not answer {what} within {after:?}; the request may or may not have taken effect"
+        "the Swarmlite daemon at {host} did not answer {operation} within {after:?}; the request may or may not have taken effect"
     )]
     Timeout {
         /// Where.
         host: Host,
         /// Method and path.
-        what: String,
+        operation: String,
         /// How long it had.
         after: Duration,
     },
@@ -109,20 +109,20 @@ pub(crate) enum ClientError {
         message: String,
     },
     /// The connection broke, or what came over it was no HTTP.
-    #[error("error during connect to {host}: {what}: {reason}")]
-    Broken {
+    #[error("error during connect to {host}: {operation}: {reason}")]
+    Connection {
         /// Where.
         host: Host,
         /// Method and path.
-        what: String,
+        operation: String,
         /// Why.
         reason: String,
     },
     /// The answer is not what the API says it should be.
-    #[error("the daemon's answer to {what} cannot be read: {reason}")]
-    Answer {
+    #[error("the daemon's answer to {operation} cannot be read: {reason}")]
+    InvalidResponse {
         /// Method and path.
-        what: String,
+        operation: String,
         /// What is wrong with it.
         reason: String,
     },
@@ -141,12 +141,12 @@ pub(crate) struct Client {
 pub(crate) type Query<'a> = &'a [(&'a str, String)];
 
 /// An answer that goes on.
-pub(crate) struct Stream {
+pub(crate) struct ResponseStream {
     /// The `Content-Type`.
     pub(crate) content_type: String,
     body: Incoming,
     host: Host,
-    what: String,
+    operation: String,
 }
 
 // === impl Host ===
@@ -154,7 +154,7 @@ pub(crate) struct Stream {
 impl Host {
     /// Reads a host; `tls` when the connection will be encrypted and both ends authenticated.
     pub(crate) fn parse(text: &str, tls: bool) -> Result<Host, InvalidHost> {
-        let form = || InvalidHost::Form(text.to_owned());
+        let form = || InvalidHost::Syntax(text.to_owned());
         match text.split_once("://") {
             Some(("unix", path)) if path.starts_with('/') => Ok(Host::Unix(path.into())),
             Some(("tcp", address)) => {
@@ -189,10 +189,10 @@ impl fmt::Display for Host {
 }
 
 /// What a TLS server has said against this client; `None` when something else has gone wrong.
-fn refusal(error: &hyper::Error) -> Option<String> {
+fn tls_alert(error: &hyper::Error) -> Option<String> {
     let io = error.source()?.downcast_ref::<std::io::Error>()?;
     match io.get_ref()?.downcast_ref()? {
-        refused @ rustls::Error::AlertReceived(_) => Some(refused.to_string()),
+        alert @ rustls::Error::AlertReceived(_) => Some(alert.to_string()),
         _ => None,
     }
 }
@@ -212,17 +212,17 @@ impl Client {
 
     /// `GET`, as it came.
     pub(crate) async fn get_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
-        self.whole("GET", path, query, Bytes::new(), &[], ANSWER_TIMEOUT).await
+        self.request_buffered("GET", path, query, Bytes::new(), &[], RESPONSE_TIMEOUT).await
     }
 
     /// `GET` with more headers and another patience than usual.
-    pub(crate) async fn get_within<T: DeserializeOwned>(
+    pub(crate) async fn get_with_timeout<T: DeserializeOwned>(
         &self,
         path: &str,
         headers: &[(&str, String)],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<T, ClientError> {
-        decode(&format!("GET {path}"), &self.whole("GET", path, &[], Bytes::new(), headers, patience).await?)
+        decode(&format!("GET {path}"), &self.request_buffered("GET", path, &[], Bytes::new(), headers, timeout).await?)
     }
 
     /// `POST` of JSON; the answer as it came (it may be empty).
@@ -238,9 +238,10 @@ impl Client {
         body: &impl Serialize,
         headers: &[(&str, String)],
     ) -> Result<Bytes, ClientError> {
-        let what = format!("POST {path}");
-        let body = serde_json::to_vec(body).map_err(|e| ClientError::Answer { what, reason: e.to_string() })?;
-        self.whole("POST", path, query, body.into(), headers, ANSWER_TIMEOUT).await
+        let operation = format!("POST {path}");
+        let body =
+            serde_json::to_vec(body).map_err(|e| ClientError::InvalidResponse { operation, reason: e.to_string() })?;
+        self.request_buffered("POST", path, query, body.into(), headers, RESPONSE_TIMEOUT).await
     }
 
     /// `DELETE`.
@@ -250,13 +251,13 @@ impl Client {
 
     /// `DELETE`, with the answer as it came.
     pub(crate) async fn delete_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
-        self.whole("DELETE", path, query, Bytes::new(), &[], ANSWER_TIMEOUT).await
+        self.request_buffered("DELETE", path, query, Bytes::new(), &[], RESPONSE_TIMEOUT).await
     }
 
     /// What the daemon calls itself, such as `Swarmlite/0.1.0 (linux)`; empty when it does not say.
     pub(crate) async fn server_name(&self) -> Result<String, ClientError> {
         let send = self.send("GET", "/_ping", &[], Bytes::new(), &[]);
-        let response = self.within(ANSWER_TIMEOUT, "GET /_ping", send).await?;
+        let response = self.with_timeout(RESPONSE_TIMEOUT, "GET /_ping", send).await?;
         let name = response.headers().get(http::header::SERVER).and_then(|v| v.to_str().ok());
         Ok(name.unwrap_or_default().to_owned())
     }
@@ -267,52 +268,59 @@ impl Client {
     }
 
     /// `GET` whose answer goes on: it is read piece by piece.
-    pub(crate) async fn stream(&self, path: &str, query: Query<'_>) -> Result<Stream, ClientError> {
-        self.streamed("GET", path, query, Bytes::new()).await
+    pub(crate) async fn stream(&self, path: &str, query: Query<'_>) -> Result<ResponseStream, ClientError> {
+        self.request_streamed("GET", path, query, Bytes::new()).await
     }
 
     /// `POST` of JSON whose answer may be long: it is read piece by piece.
-    pub(crate) async fn post_stream(&self, path: &str, body: &impl Serialize) -> Result<Stream, ClientError> {
-        let what = format!("POST {path}");
-        let body = serde_json::to_vec(body).map_err(|e| ClientError::Answer { what, reason: e.to_string() })?;
-        self.streamed("POST", path, &[], body.into()).await
+    pub(crate) async fn post_stream(&self, path: &str, body: &impl Serialize) -> Result<ResponseStream, ClientError> {
+        let operation = format!("POST {path}");
+        let body =
+            serde_json::to_vec(body).map_err(|e| ClientError::InvalidResponse { operation, reason: e.to_string() })?;
+        self.request_streamed("POST", path, &[], body.into()).await
     }
 
-    async fn streamed(&self, method: &str, path: &str, query: Query<'_>, body: Bytes) -> Result<Stream, ClientError> {
-        let what = format!("{method} {path}");
+    async fn request_streamed(
+        &self,
+        method: &str,
+        path: &str,
+        query: Query<'_>,
+        body: Bytes,
+    ) -> Result<ResponseStream, ClientError> {
+        let operation = format!("{method} {path}");
         let send = self.send(method, path, query, body, &[]);
-        let response = self.within(ANSWER_TIMEOUT, &what, send).await?;
+        let response = self.with_timeout(RESPONSE_TIMEOUT, &operation, send).await?;
         let content_type = response.headers().get(http::header::CONTENT_TYPE).and_then(|v| v.to_str().ok());
         let content_type = content_type.unwrap_or_default().to_owned();
-        Ok(Stream { content_type, body: response.into_body(), host: self.host.clone(), what })
+        Ok(ResponseStream { content_type, body: response.into_body(), host: self.host.clone(), operation })
     }
 
-    async fn whole(
+    async fn request_buffered(
         &self,
         method: &str,
         path: &str,
         query: Query<'_>,
         body: Bytes,
         headers: &[(&str, String)],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ClientError> {
-        let what = format!("{method} {path}");
-        self.within(patience, &what, async {
+        let operation = format!("{method} {path}");
+        self.with_timeout(timeout, &operation, async {
             let response = self.send(method, path, query, body, headers).await?;
-            self.collect(response.into_body(), &what).await
+            self.collect(response.into_body(), &operation).await
         })
         .await
     }
 
-    async fn within<T>(
+    async fn with_timeout<T>(
         &self,
-        patience: Duration,
-        what: &str,
+        timeout: Duration,
+        operation: &str,
         work: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
-        let work = tokio::time::timeout(patience, work);
+        let work = tokio::time::timeout(timeout, work);
         tokio::pin!(work);
-        let done = match tokio::time::timeout(SILENCE, &mut work).await {
+        let done = match tokio::time::timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut work).await {
             Ok(done) => done,
             Err(_) => {
                 // A service manager holds the socket open for a daemon that does not start.
@@ -325,7 +333,7 @@ impl Client {
             }
         };
         done.unwrap_or_else(|_| {
-            Err(ClientError::Timeout { host: self.host.clone(), what: what.to_owned(), after: patience })
+            Err(ClientError::Timeout { host: self.host.clone(), operation: operation.to_owned(), after: timeout })
         })
     }
 
@@ -337,8 +345,9 @@ impl Client {
         body: Bytes,
         headers: &[(&str, String)],
     ) -> Result<http::Response<Incoming>, ClientError> {
-        let what = format!("{method} {path}");
-        let broken = |reason: String| ClientError::Broken { host: self.host.clone(), what: what.clone(), reason };
+        let operation = format!("{method} {path}");
+        let broken =
+            |reason: String| ClientError::Connection { host: self.host.clone(), operation: operation.clone(), reason };
         let io = TokioIo::new(self.connect().await?);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(io).await.map_err(|e| broken(e.to_string()))?;
@@ -358,7 +367,7 @@ impl Client {
             request = request.header(*name, value);
         }
         let request = request.body(Full::new(body)).map_err(|e| broken(e.to_string()))?;
-        let response = sender.send_request(request).await.map_err(|e| match (&self.host, refusal(&e)) {
+        let response = sender.send_request(request).await.map_err(|e| match (&self.host, tls_alert(&e)) {
             // What a TLS port says to this is an alert.
             (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port wants TLS, use --tlsverify")),
             // A server looks at the client's certificate when the handshake is over for the client.
@@ -369,7 +378,7 @@ impl Client {
             return Ok(response);
         }
         let status = response.status();
-        let body = self.collect(response.into_body(), &what).await?;
+        let body = self.collect(response.into_body(), &operation).await?;
         let message = error_message(&body).unwrap_or_else(|| status.to_string());
         Err(ClientError::Daemon { status: status.as_u16(), message })
     }
@@ -410,18 +419,18 @@ impl Client {
         Err(last)
     }
 
-    async fn collect(&self, mut body: Incoming, what: &str) -> Result<Bytes, ClientError> {
+    async fn collect(&self, mut body: Incoming, operation: &str) -> Result<Bytes, ClientError> {
         let mut bytes = BytesMut::new();
         while let Some(frame) = body.frame().await {
-            let broken = |e: hyper::Error| ClientError::Broken {
+            let broken = |e: hyper::Error| ClientError::Connection {
                 host: self.host.clone(),
-                what: what.to_owned(),
+                operation: operation.to_owned(),
                 reason: e.to_string(),
             };
             if let Ok(data) = frame.map_err(broken)?.into_data() {
-                if bytes.len() + data.len() > ANSWER_BYTES_MAX {
-                    let reason = format!("it is longer than {} MiB", ANSWER_BYTES_MAX >> 20);
-                    return Err(ClientError::Answer { what: what.to_owned(), reason });
+                if bytes.len() + data.len() > MAX_RESPONSE_BYTES {
+                    let reason = format!("it is longer than {} MiB", MAX_RESPONSE_BYTES >> 20);
+                    return Err(ClientError::InvalidResponse { operation: operation.to_owned(), reason });
                 }
                 bytes.extend_from_slice(&data);
             }
@@ -430,15 +439,15 @@ impl Client {
     }
 }
 
-// === impl Stream ===
+// === impl ResponseStream ===
 
-impl Stream {
+impl ResponseStream {
     /// The next piece; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         while let Some(frame) = self.body.frame().await {
-            let broken = |e: hyper::Error| ClientError::Broken {
+            let broken = |e: hyper::Error| ClientError::Connection {
                 host: self.host.clone(),
-                what: self.what.clone(),
+                operation: self.operation.clone(),
                 reason: e.to_string(),
             };
             if let Ok(data) = frame.map_err(broken)?.into_data() {
@@ -450,8 +459,9 @@ impl Stream {
 }
 
 /// Reads an answer as JSON.
-pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ClientError> {
-    serde_json::from_slice(bytes).map_err(|e| ClientError::Answer { what: what.to_owned(), reason: e.to_string() })
+pub(crate) fn decode<T: DeserializeOwned>(operation: &str, bytes: &[u8]) -> Result<T, ClientError> {
+    serde_json::from_slice(bytes)
+        .map_err(|e| ClientError::InvalidResponse { operation: operation.to_owned(), reason: e.to_string() })
 }
 
 fn error_message(body: &[u8]) -> Option<String> {
@@ -461,12 +471,12 @@ fn error_message(body: &[u8]) -> Option<String> {
         None => String::from_utf8_lossy(body).into_owned(),
     };
     let text = text.trim();
-    (!text.is_empty()).then(|| with_own_commands(text))
+    (!text.is_empty()).then(|| with_swarmlite_commands(text))
 }
 
 /// Replaces the `docker` commands in Docker's error texts with `swarmlite`: by default `docker` talks to the engine, where
 /// `docker swarm init` would start a second swarm. Other messages may quote user input, and stay unchanged.
-fn with_own_commands(message: &str) -> String {
+fn with_swarmlite_commands(message: &str) -> String {
     use docker_api::errors::{ALREADY_IN_SWARM, JOIN_TIMEOUT, LOCKED, NO_SWARM};
     let replace = |message: String, text: &&str| message.replace(text, &text.replace("\"docker ", "\"swarmlite "));
     [NO_SWARM, ALREADY_IN_SWARM, LOCKED, JOIN_TIMEOUT].iter().fold(message.to_owned(), replace)
@@ -493,7 +503,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_a_socket_or_a_port_of_this_machine() {
+    fn remote_hosts_require_tls() {
         let shown = |text: &str, tls| Host::parse(text, tls).map(|h| h.to_string());
         assert_eq!(Host::parse("unix:///run/x.sock", true), Ok(Host::Unix("/run/x.sock".into())));
         for tcp in ["tcp://127.0.0.1:2375", "tcp://localhost:2375/"] {
@@ -502,19 +512,19 @@ mod tests {
         assert_eq!(shown("tcp://[::1]:1", false).as_deref(), Ok("tcp://[::1]:1"));
         for bad in ["", "/run/x.sock", "unix://x.sock", "foo://x", "tcp://127.0.0.1", "tcp://127.0.0.1:x"] {
             for tls in [false, true] {
-                assert!(matches!(Host::parse(bad, tls), Err(InvalidHost::Form(_))), "{bad}");
+                assert!(matches!(Host::parse(bad, tls), Err(InvalidHost::Syntax(_))), "{bad}");
             }
         }
         for remote in ["tcp://10.0.0.1:2376", "tcp://example.com:2376", "tcp://[fd00::1]:2376"] {
             assert!(matches!(Host::parse(remote, false), Err(InvalidHost::Remote(_))), "{remote}");
             assert_eq!(shown(remote, true).as_deref(), Ok(remote));
         }
-        assert!(matches!(Host::parse("tcp://a b:1", true), Err(InvalidHost::Form(_))));
+        assert!(matches!(Host::parse("tcp://a b:1", true), Err(InvalidHost::Syntax(_))));
     }
 
     proptest::proptest! {
         #[test]
-        fn noise_is_no_host_and_what_is_one_is_shown_as_it_was(text in "(unix://|tcp://)?[-a-z0-9.:/\\[\\]@ %]{0,40}", tls: bool) {
+        fn parsed_hosts_round_trip(text in "(unix://|tcp://)?[-a-z0-9.:/\\[\\]@ %]{0,40}", tls: bool) {
             if let Ok(host) = Host::parse(&text, tls) {
                 proptest::prop_assert_eq!(Host::parse(&host.to_string(), tls), Ok(host));
             }
@@ -547,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemons_words_are_found() {
+    fn error_message_is_extracted_from_body() {
         assert_eq!(error_message(br#"{"message":"no such service"}"#).as_deref(), Some("no such service"));
         assert_eq!(error_message(b"plain text\n").as_deref(), Some("plain text"));
         assert_eq!(error_message(b""), None);

@@ -12,9 +12,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The longest file that a flag may name, or a file that it names.
-pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
+pub(crate) const MAX_FILE_BYTES: usize = 4 << 20;
 /// The longest answer to a question.
-const ANSWER_BYTES_MAX: u64 = 256;
+const MAX_ANSWER_BYTES: u64 = 256;
 
 /// The surroundings of a command.
 pub(crate) struct Context {
@@ -39,12 +39,12 @@ impl Context {
     /// Writes bytes to standard output.
     pub(crate) fn out_bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
         let mut out = std::io::stdout().lock();
-        written(out.write_all(bytes).and_then(|()| out.flush()))
+        map_write_error(out.write_all(bytes).and_then(|()| out.flush()))
     }
 
     /// Writes bytes to standard error.
     pub(crate) fn err_bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
-        written(std::io::stderr().lock().write_all(bytes))
+        map_write_error(std::io::stderr().lock().write_all(bytes))
     }
 
     /// Writes a line to standard output.
@@ -65,17 +65,17 @@ impl Context {
         // From before the question is there to be interrupted.
         let mut interrupted = signal(SignalKind::interrupt()).map_err(failed)?;
         self.out(&format!("{question} [y/N] "))?;
-        let mut input = BufReader::new(tokio::io::stdin().take(ANSWER_BYTES_MAX));
-        let mut answer = String::new();
+        let mut input = BufReader::new(tokio::io::stdin().take(MAX_ANSWER_BYTES));
+        let mut input_line = String::new();
         tokio::select! {
             biased;
             _ = interrupted.recv() => {
                 self.line("")?;
                 Err(CliError::Silent(0))
             }
-            read = input.read_line(&mut answer) => {
+            read = input.read_line(&mut input_line) => {
                 read.map_err(failed)?;
-                Ok(answer.trim().eq_ignore_ascii_case("y"))
+                Ok(input_line.trim().eq_ignore_ascii_case("y"))
             }
         }
     }
@@ -100,8 +100,8 @@ impl Context {
     pub(crate) async fn read_file(&self, path: &Path) -> Result<Bytes, String> {
         let bytes = self.disk.read(path).await.map_err(|e| e.to_string())?;
         let bytes = bytes.ok_or("no such file or directory")?;
-        if bytes.len() > FILE_BYTES_MAX {
-            return Err(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20));
+        if bytes.len() > MAX_FILE_BYTES {
+            return Err(format!("it is longer than {} MiB", MAX_FILE_BYTES >> 20));
         }
         Ok(bytes)
     }
@@ -111,7 +111,7 @@ pub(crate) fn cannot_read(path: &Path, reason: impl std::fmt::Display) -> CliErr
     CliError::text(format!("cannot read {}: {reason}", path.display()))
 }
 
-fn written(result: std::io::Result<()>) -> Result<(), CliError> {
+fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
     result.map_err(|e| match e.kind() {
         std::io::ErrorKind::BrokenPipe => CliError::Silent(EXIT_PIPE),
         _ => CliError::text(format!("cannot write the output: {e}")),

@@ -6,8 +6,8 @@ use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use listenfd::ListenFd;
 use node::{
-    ApiAccess, ApiTcp, DaemonConfig, DashboardTcp, DataPathConfig, Ended, EngineChoice, GenericResource,
-    InvalidGenericResource, KeepDataPath, KeepProxy, OpenProxy, ProxyConfig,
+    ApiAccess, ApiTcp, BoundProxy, DaemonConfig, DashboardTcp, DataPathConfig, DataPathExit, DataPathOptions,
+    EngineChoice, GenericResource, InvalidGenericResource, ProxyConfig, ProxyOptions,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use seams::Disk as _;
@@ -21,18 +21,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Where the daemon looks for its file when it is not told.
-const CONFIG_DEFAULT: &str = "/etc/swarmlite/daemon.toml";
+const DEFAULT_CONFIG_PATH: &str = "/etc/swarmlite/daemon.toml";
 /// The exit code of a data path that another program is to take over.
-const REPLACED: u8 = 3;
+const EXIT_REPLACED: u8 = 3;
 /// Where browsers look for web servers.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 /// The longest configuration file.
-const CONFIG_BYTES_MAX: usize = 1 << 20;
+const MAX_CONFIG_BYTES: usize = 1 << 20;
 /// Where Docker listens unless told otherwise.
-const DOCKER_HOST_DEFAULT: &str = "unix:///var/run/docker.sock";
+const DEFAULT_DOCKER_HOST: &str = "unix:///var/run/docker.sock";
 /// Where it looks for the driver that has our name.
-const NETWORK_SOCKET_DEFAULT: &str = "/run/docker/plugins/swarmlite.sock";
+const DEFAULT_NETWORK_SOCKET: &str = "/run/docker/plugins/swarmlite.sock";
 
 /// `daemon`: where the file is, and what is set on the command line or in the environment.
 #[derive(Args, Debug, Default)]
@@ -158,7 +158,7 @@ enum SettingsError {
     #[error("cannot read the configuration file {path}: {reason}")]
     Unreadable { path: PathBuf, reason: String },
     #[error("the configuration file {path} is wrong: {reason}")]
-    Wrong { path: PathBuf, reason: String },
+    InvalidFile { path: PathBuf, reason: String },
     #[error("the log level {level:?} is none: {reason}; give error, warn, info, debug or trace")]
     LogLevel { level: String, reason: String },
     #[error("the hostname {0:?} has blanks or line ends in it")]
@@ -188,17 +188,17 @@ enum SettingsError {
         "the service manager hands over something else than the one unix socket of the API: {0}; compare its socket unit with \
          swarmlite.socket"
     )]
-    HeldSocket(String),
+    SocketActivation(String),
 }
 
 /// Everything, with the defaults filled in.
 #[derive(Debug)]
-struct Plan {
+struct ResolvedSettings {
     node: DaemonConfig,
     /// Where the engine looks for its driver, and where the data path is kept; `None` for a node without networks of the swarm.
     data_path: Option<(PathBuf, PathBuf)>,
     /// Where the machine's HTTP proxy is kept, and its port.
-    proxy: KeepProxy,
+    proxy: ProxyOptions,
     log_level: String,
     log_format: LogFormat,
 }
@@ -236,7 +236,7 @@ impl Settings {
         }
     }
 
-    fn plan(self, debug: bool) -> Result<Plan, SettingsError> {
+    fn resolve(self, debug: bool) -> Result<ResolvedSettings, SettingsError> {
         let gossip_port = self.gossip_port.unwrap_or(node::GOSSIP_PORT);
         let data_path_port = self.data_path_port.unwrap_or(node::DATA_PATH_PORT);
         for (name, port) in [("gossip-port", gossip_port), ("data-path-port", data_path_port)] {
@@ -257,28 +257,28 @@ impl Settings {
         let data_dir = self.data_dir.unwrap_or_else(|| "/var/lib/swarmlite".into());
         let log_level = self.log_level.unwrap_or_else(|| if debug { "debug" } else { "info" }.to_owned());
         let log_format = self.log_format.unwrap_or(LogFormat::Text);
-        let driver_socket = self.network_socket.unwrap_or_else(|| NETWORK_SOCKET_DEFAULT.into());
+        let driver_socket = self.network_socket.unwrap_or_else(|| DEFAULT_NETWORK_SOCKET.into());
         let has_networks = !driver_socket.as_os_str().is_empty();
-        let machine_dir = self.network_dir.unwrap_or_else(|| data_dir.clone());
-        let proxy = KeepProxy {
-            dir: machine_dir.clone(),
+        let host_dir = self.network_dir.unwrap_or_else(|| data_dir.clone());
+        let proxy = ProxyOptions {
+            dir: host_dir.clone(),
             http_port: self.http_port.unwrap_or(HTTP_PORT),
             https_port: self.https_port.unwrap_or(HTTPS_PORT),
         };
-        let data_path = has_networks.then_some((driver_socket, machine_dir));
+        let data_path = has_networks.then_some((driver_socket, host_dir));
         let engine = match self.engine.unwrap_or(EngineName::Docker) {
             EngineName::Docker => EngineChoice::Docker {
-                host: self.docker_host.unwrap_or_else(|| DOCKER_HOST_DEFAULT.to_owned()),
+                host: self.docker_host.unwrap_or_else(|| DEFAULT_DOCKER_HOST.to_owned()),
                 run_dir: self.run_dir.unwrap_or_else(|| "/run/swarmlite".into()),
                 data_path: data_path.as_ref().map(|(socket, dir)| DataPathConfig {
                     dir: dir.clone(),
                     command: data_path_command(socket, dir, &log_level, log_format),
                 }),
-                proxy: ProxyConfig { keep: proxy.clone(), command: proxy_command(&proxy, &log_level, log_format) },
+                proxy: ProxyConfig { options: proxy.clone(), command: proxy_command(&proxy, &log_level, log_format) },
             },
             EngineName::Embedded => EngineChoice::Embedded,
         };
-        Ok(Plan {
+        Ok(ResolvedSettings {
             node: DaemonConfig {
                 data_dir,
                 socket: self.socket.unwrap_or_else(|| "/run/swarmlite.sock".into()),
@@ -353,24 +353,24 @@ fn hostname(given: &str) -> Result<String, SettingsError> {
 /// How a daemon starts its machine's data path, with this program.
 fn data_path_command(socket: &Path, dir: &Path, log_level: &str, log_format: LogFormat) -> Vec<OsString> {
     let settings = ["--data-dir".into(), dir.into(), "--network-socket".into(), socket.into()];
-    own_command("data-path", &settings, log_level, log_format)
+    self_command("data-path", &settings, log_level, log_format)
 }
 
 /// How it starts the HTTP proxy.
-fn proxy_command(proxy: &KeepProxy, log_level: &str, log_format: LogFormat) -> Vec<OsString> {
+fn proxy_command(proxy: &ProxyOptions, log_level: &str, log_format: LogFormat) -> Vec<OsString> {
     let ports = [("--http-port", proxy.http_port), ("--https-port", proxy.https_port)];
     let ports = ports.into_iter().flat_map(|(flag, port)| [flag.into(), port.to_string().into()]);
     let settings: Vec<OsString> = ["--data-dir".into(), proxy.dir.clone().into()].into_iter().chain(ports).collect();
-    own_command("proxy", &settings, log_level, log_format)
+    self_command("proxy", &settings, log_level, log_format)
 }
 
-fn own_command(name: &str, settings: &[OsString], log_level: &str, log_format: LogFormat) -> Vec<OsString> {
-    let program = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
+fn self_command(name: &str, settings: &[OsString], log_level: &str, log_format: LogFormat) -> Vec<OsString> {
+    let binary = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
     let log_format = match log_format {
         LogFormat::Text => "text",
         LogFormat::Json => "json",
     };
-    let mut command = vec![program.into_os_string(), name.into()];
+    let mut command = vec![binary.into_os_string(), name.into()];
     command.extend_from_slice(settings);
     command.extend(["--log-level", log_level, "--log-format", log_format].map(OsString::from));
     command
@@ -383,9 +383,9 @@ pub(crate) async fn run(args: DaemonArgs, debug: bool) -> ExitCode {
 
 /// Keeps the machine's data path until it is told to stop, or nobody needs it any more.
 pub(crate) async fn run_data_path(args: DataPathArgs, debug: bool) -> ExitCode {
-    match start_data_path(args, debug, || tell_systemd(sd_notify::NotifyState::Ready)).await {
+    match start_data_path(args, debug, || notify_systemd(sd_notify::NotifyState::Ready)).await {
         // swarmlite-network.service has systemd start the new program then.
-        Ok(Ended::Replaced) => ExitCode::from(REPLACED),
+        Ok(DataPathExit::Replaced) => ExitCode::from(EXIT_REPLACED),
         ended => exit_code("data-path", ended.map(drop)),
     }
 }
@@ -397,13 +397,13 @@ pub(crate) fn run_proxy(args: ProxyArgs, debug: bool) -> ExitCode {
 
 /// Privileges are a thread's own: they are dropped before there are others.
 fn serve_proxy(args: ProxyArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
-    let alone = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let open = alone.block_on(open_proxy(args, debug))?;
-    drop(alone);
+    let setup_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let open = setup_runtime.block_on(open_proxy(args, debug))?;
+    drop(setup_runtime);
     let Some(open) = open else { return Ok(()) };
     node::drop_privileges()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { Ok(open.serve(told_to_stop()?).await?) })
+    runtime.block_on(async { Ok(open.serve(shutdown_signal()?).await?) })
 }
 
 fn exit_code(command: &str, ended: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
@@ -420,60 +420,60 @@ async fn start_data_path(
     args: DataPathArgs,
     debug: bool,
     ready: impl FnOnce(),
-) -> Result<Ended, Box<dyn std::error::Error>> {
-    let plan = set_up(args.daemon, debug).await?;
-    let Some((driver_socket, dir)) = plan.data_path else {
+) -> Result<DataPathExit, Box<dyn std::error::Error>> {
+    let resolved = set_up(args.daemon, debug).await?;
+    let Some((driver_socket, dir)) = resolved.data_path else {
         // To systemd, a service that ends before it is ready has failed.
         ready();
-        return Ok(Ended::Done);
+        return Ok(DataPathExit::Done);
     };
     if args.retire {
         return match node::retire_data_path(&dir).await? {
-            true => Ok(Ended::Done),
+            true => Ok(DataPathExit::Done),
             false => Err("a daemon or containers still need it".into()),
         };
     }
     let is_supervised = std::env::var_os("INVOCATION_ID").is_some();
-    Ok(node::keep_data_path(KeepDataPath { dir, driver_socket, is_supervised }, ready, told_to_stop()?).await?)
+    Ok(node::run_data_path(DataPathOptions { dir, driver_socket, is_supervised }, ready, shutdown_signal()?).await?)
 }
 
-async fn open_proxy(args: ProxyArgs, debug: bool) -> Result<Option<OpenProxy>, Box<dyn std::error::Error>> {
-    let plan = set_up(args.daemon, debug).await?;
+async fn open_proxy(args: ProxyArgs, debug: bool) -> Result<Option<BoundProxy>, Box<dyn std::error::Error>> {
+    let resolved = set_up(args.daemon, debug).await?;
     if args.retire {
-        node::retire_proxy(&plan.proxy.dir).await;
+        node::retire_proxy(&resolved.proxy.dir).await;
         return Ok(None);
     }
-    Ok(node::open_proxy(&plan.proxy).await?)
+    Ok(node::open_proxy(&resolved.proxy).await?)
 }
 
 async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
-    let held = held_socket()?;
-    let plan = set_up(args, debug).await?;
+    let activated = activated_socket()?;
+    let resolved = set_up(args, debug).await?;
     // Fails only when there is one already, which serves as well.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let stop = told_to_stop()?;
-    let socket = plan.node.socket.clone();
+    let stop = shutdown_signal()?;
+    let socket = resolved.node.socket.clone();
     let ready = move || {
         tracing::info!(socket = %socket.display(), version = env!("CARGO_PKG_VERSION"), "the daemon is ready");
-        tell_systemd(sd_notify::NotifyState::Ready);
+        notify_systemd(sd_notify::NotifyState::Ready);
     };
-    node::daemon::run_on(held, plan.node, ready, stop).await?;
+    node::daemon::run_with_socket(activated, resolved.node, ready, stop).await?;
     Ok(())
 }
 
 /// What the daemon, the data path and the proxy do first.
-async fn set_up(args: DaemonArgs, debug: bool) -> Result<Plan, SettingsError> {
+async fn set_up(args: DaemonArgs, debug: bool) -> Result<ResolvedSettings, SettingsError> {
     let file = read_file(args.config.as_deref()).await?;
-    let plan = args.settings.or(file).plan(debug)?;
-    logging::start(&plan.log_level, plan.log_format)
-        .map_err(|reason| SettingsError::LogLevel { level: plan.log_level.clone(), reason })?;
-    allow_open_files();
-    Ok(plan)
+    let resolved = args.settings.or(file).resolve(debug)?;
+    logging::start(&resolved.log_level, resolved.log_format)
+        .map_err(|reason| SettingsError::LogLevel { level: resolved.log_level.clone(), reason })?;
+    raise_open_file_limit();
+    Ok(resolved)
 }
 
 /// Shells and most service managers allow 1,024 until a program asks for more, for the sake of those that use `select`. Each node
 /// takes one of a manager's, and each client two of a proxy's.
-fn allow_open_files() {
+fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, limit = limit.current, "cannot raise the limit of open files: no more connections are taken than it allows");
@@ -481,7 +481,7 @@ fn allow_open_files() {
 }
 
 /// Resolves with SIGTERM or SIGINT.
-fn told_to_stop() -> io::Result<impl Future<Output = ()>> {
+fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     Ok(async move {
         let signal = tokio::select! {
@@ -490,53 +490,53 @@ fn told_to_stop() -> io::Result<impl Future<Output = ()>> {
             _ = tokio::signal::ctrl_c() => "SIGINT",
         };
         tracing::info!(signal, "asked to stop");
-        tell_systemd(sd_notify::NotifyState::Stopping);
+        notify_systemd(sd_notify::NotifyState::Stopping);
     })
 }
 
 /// The API's socket, when systemd holds it (swarmlite.socket).
-fn held_socket() -> Result<Option<UnixListener>, SettingsError> {
+fn activated_socket() -> Result<Option<UnixListener>, SettingsError> {
     let mut given = ListenFd::from_env();
     match given.len() {
         0 => Ok(None),
-        1 => given.take_unix_listener(0).map_err(|e| SettingsError::HeldSocket(e.to_string())),
-        many => Err(SettingsError::HeldSocket(format!("there are {many} sockets"))),
+        1 => given.take_unix_listener(0).map_err(|e| SettingsError::SocketActivation(e.to_string())),
+        many => Err(SettingsError::SocketActivation(format!("there are {many} sockets"))),
     }
 }
 
-fn tell_systemd(state: sd_notify::NotifyState<'_>) {
-    let told = match std::env::var_os("NOTIFY_SOCKET") {
-        Some(name) if name.as_bytes().starts_with(b"@") => tell_abstractly(&name.as_bytes()[1..], &state),
+fn notify_systemd(state: sd_notify::NotifyState<'_>) {
+    let result = match std::env::var_os("NOTIFY_SOCKET") {
+        Some(name) if name.as_bytes().starts_with(b"@") => notify_abstract_socket(&name.as_bytes()[1..], &state),
         _ => sd_notify::notify(&[state]),
     };
     // Nothing happens without systemd; with it, a lost message shows as a start that never ends.
-    if let Err(error) = told {
+    if let Err(error) = result {
         tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
 /// sd_notify(3): a name that begins with `@` is one of Linux's abstract sockets, which `sd_notify` takes for a file.
-fn tell_abstractly(name: &[u8], state: &sd_notify::NotifyState<'_>) -> io::Result<()> {
+fn notify_abstract_socket(name: &[u8], state: &sd_notify::NotifyState<'_>) -> io::Result<()> {
     let address = SocketAddr::from_abstract_name(name)?;
     UnixDatagram::unbound()?.send_to_addr(state.to_string().as_bytes(), &address).map(drop)
 }
 
 async fn read_file(path: Option<&Path>) -> Result<Settings, SettingsError> {
-    let (path, must_be_there) = match path {
+    let (path, is_required) = match path {
         Some(path) => (path, true),
-        None => (Path::new(CONFIG_DEFAULT), false),
+        None => (Path::new(DEFAULT_CONFIG_PATH), false),
     };
     let unreadable = |reason: String| SettingsError::Unreadable { path: path.to_owned(), reason };
     let Some(bytes) = seams::real::FileDisk.read(path).await.map_err(|e| unreadable(e.to_string()))? else {
-        return if must_be_there { Err(unreadable("no such file".to_owned())) } else { Ok(Settings::default()) };
+        return if is_required { Err(unreadable("no such file".to_owned())) } else { Ok(Settings::default()) };
     };
-    if bytes.len() > CONFIG_BYTES_MAX {
-        return Err(unreadable(format!("it is longer than {} MiB", CONFIG_BYTES_MAX >> 20)));
+    if bytes.len() > MAX_CONFIG_BYTES {
+        return Err(unreadable(format!("it is longer than {} MiB", MAX_CONFIG_BYTES >> 20)));
     }
     let text = text::decode(&bytes).map_err(|e| unreadable(e.to_string()))?;
     toml::from_str(&text).map_err(|e| {
         let reason = e.to_string().replace("expected u16", "expected a port's number, 1 to 65535, without quotes");
-        SettingsError::Wrong { path: path.to_owned(), reason: reason.trim().to_owned() }
+        SettingsError::InvalidFile { path: path.to_owned(), reason: reason.trim().to_owned() }
     })
 }
 
@@ -549,39 +549,42 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_wins_over_the_file_and_the_file_over_the_defaults() {
+    fn flags_override_file_and_defaults() {
         let flags = Settings { gossip_port: Some(7000), ..Settings::default() };
         let file = settings(
             "gossip-port = 7001\nengine = \"embedded\"\ndata-dir = \"/d\"\nhostname = \"\"\ngeneric-resource = [\"ssd=2\"]",
         );
-        let plan = flags.or(file).plan(true).unwrap();
-        assert_eq!((plan.node.gossip_port, plan.node.data_path_port), (7000, 4789));
+        let resolved = flags.or(file).resolve(true).unwrap();
+        assert_eq!((resolved.node.gossip_port, resolved.node.data_path_port), (7000, 4789));
         assert_eq!(
-            (plan.node.data_dir.as_path(), plan.node.socket.as_path()),
+            (resolved.node.data_dir.as_path(), resolved.node.socket.as_path()),
             (Path::new("/d"), Path::new("/run/swarmlite.sock"))
         );
-        assert_eq!((plan.node.engine, plan.node.listen_addr.as_str()), (EngineChoice::Embedded, "0.0.0.0:2377"));
-        assert_eq!((plan.log_level.as_str(), plan.node.hostname), ("debug", None));
-        assert_eq!(plan.node.generic, [GenericResource::Discrete { kind: "ssd".into(), amount: 2 }]);
-        assert_eq!(settings("network-socket = \"\"").plan(false).unwrap().data_path, None);
+        assert_eq!(
+            (resolved.node.engine, resolved.node.listen_addr.as_str()),
+            (EngineChoice::Embedded, "0.0.0.0:2377")
+        );
+        assert_eq!((resolved.log_level.as_str(), resolved.node.hostname), ("debug", None));
+        assert_eq!(resolved.node.generic, [GenericResource::Discrete { kind: "ssd".into(), amount: 2 }]);
+        assert_eq!(settings("network-socket = \"\"").resolve(false).unwrap().data_path, None);
     }
 
     #[test]
-    fn a_hostname_has_nothing_around_it() {
-        let plan = settings("hostname = \"one\u{a0}\\n\"").plan(false).unwrap();
-        assert_eq!(plan.node.hostname.as_deref(), Some("one"));
+    fn hostname_is_trimmed() {
+        let resolved = settings("hostname = \"one\u{a0}\\n\"").resolve(false).unwrap();
+        assert_eq!(resolved.node.hostname.as_deref(), Some("one"));
     }
 
     // Promise: daemon-errors
     #[test]
-    fn wrong_settings_are_told() {
+    fn invalid_settings_are_reported() {
         assert!(toml::from_str::<Settings>("gosip-port = 1").unwrap_err().to_string().contains("unknown field"));
         assert!(toml::from_str::<Settings>("gossip-port = 70000").is_err());
-        let plan = |toml| settings(toml).plan(false).unwrap_err().to_string();
-        assert_eq!(plan("gossip-port = 0"), "gossip-port must be at least 1");
-        assert!(plan("gossip-port = 4789").contains("both 4789"));
-        assert!(plan("hostname = \"one\\ntwo\"").contains("has blanks or line ends"));
-        let generic = plan("generic-resource = [\"gpu\"]");
+        let resolved = |toml| settings(toml).resolve(false).unwrap_err().to_string();
+        assert_eq!(resolved("gossip-port = 0"), "gossip-port must be at least 1");
+        assert!(resolved("gossip-port = 4789").contains("both 4789"));
+        assert!(resolved("hostname = \"one\\ntwo\"").contains("has blanks or line ends"));
+        let generic = resolved("generic-resource = [\"gpu\"]");
         assert!(
             generic.starts_with("generic-resource: could not parse GenericResource: incorrect term gpu"),
             "{generic}"
@@ -590,56 +593,57 @@ mod tests {
 
     // Promise: api-tcp
     #[test]
-    fn attack_29_an_api_over_tcp_without_mutual_tls_is_refused_at_the_start() {
-        let plan = |toml: &str| settings(toml).plan(false).map(|p| p.node.access.tcp.map(|t| t.addr.to_string()));
-        let refused = |toml: &str| plan(toml).unwrap_err().to_string();
-        let text = refused("api-addr = \"0.0.0.0:2376\"");
+    fn attack_29_tcp_api_requires_mutual_tls() {
+        let resolved =
+            |toml: &str| settings(toml).resolve(false).map(|p| p.node.access.tcp.map(|t| t.addr.to_string()));
+        let error = |toml: &str| resolved(toml).unwrap_err().to_string();
+        let text = error("api-addr = \"0.0.0.0:2376\"");
         assert!(text.starts_with("api-addr needs --api-tls-ca and --api-tls-cert and --api-tls-key as well"), "{text}");
         let one_missing = "api-addr = \"0.0.0.0:2376\"\napi-tls-cert = \"/c\"\napi-tls-key = \"/k\"";
-        assert!(refused(one_missing).starts_with("api-addr needs --api-tls-ca as well"), "{}", refused(one_missing));
-        assert!(refused("api-tls-key = \"/k\"").starts_with("--api-tls-key is of no use without --api-addr"));
+        assert!(error(one_missing).starts_with("api-addr needs --api-tls-ca as well"), "{}", error(one_missing));
+        assert!(error("api-tls-key = \"/k\"").starts_with("--api-tls-key is of no use without --api-addr"));
         let all = |addr: &str| {
             let files = "api-tls-ca = \"/a\"\napi-tls-cert = \"/c\"\napi-tls-key = \"/k\"";
             format!("api-addr = \"{addr}\"\n{files}")
         };
         for bad in ["2376", "0.0.0.0", "host:2376", "0.0.0.0:70000"] {
-            assert!(refused(all(bad).as_str()).contains("is no address"), "{bad}");
+            assert!(error(all(bad).as_str()).contains("is no address"), "{bad}");
         }
-        assert_eq!(plan(all("10.0.0.1:2376").as_str()).unwrap().as_deref(), Some("10.0.0.1:2376"));
-        assert_eq!(plan("").unwrap(), None);
+        assert_eq!(resolved(all("10.0.0.1:2376").as_str()).unwrap().as_deref(), Some("10.0.0.1:2376"));
+        assert_eq!(resolved("").unwrap(), None);
     }
 
     // Promise: daemon-errors
     #[test]
-    fn the_health_port_is_off_unless_it_has_an_address() {
-        let plan = |toml: &str| settings(toml).plan(false).map(|p| p.node.health_addr.map(|a| a.to_string()));
-        assert_eq!(plan("").unwrap(), None);
-        assert_eq!(plan("health-addr = \"\"").unwrap(), None);
-        assert_eq!(plan("health-addr = \"[::]:2378\"").unwrap().as_deref(), Some("[::]:2378"));
-        let refused = plan("health-addr = \"2378\"").unwrap_err().to_string();
-        assert_eq!(refused, "health-addr \"2378\" is no address: give <ip>:<port>, such as 0.0.0.0:2378");
+    fn health_port_is_off_by_default() {
+        let resolved = |toml: &str| settings(toml).resolve(false).map(|p| p.node.health_addr.map(|a| a.to_string()));
+        assert_eq!(resolved("").unwrap(), None);
+        assert_eq!(resolved("health-addr = \"\"").unwrap(), None);
+        assert_eq!(resolved("health-addr = \"[::]:2378\"").unwrap().as_deref(), Some("[::]:2378"));
+        let error = resolved("health-addr = \"2378\"").unwrap_err().to_string();
+        assert_eq!(error, "health-addr \"2378\" is no address: give <ip>:<port>, such as 0.0.0.0:2378");
     }
 
     #[test]
-    fn an_abstract_socket_is_notified() {
+    fn abstract_socket_is_notified() {
         let name = format!("swarmlite-test-{}", std::process::id());
         let systemd = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-        tell_abstractly(name.as_bytes(), &sd_notify::NotifyState::Ready).unwrap();
-        let mut heard = [0; 32];
-        let length = systemd.recv(&mut heard).unwrap();
-        assert_eq!(&heard[..length], b"READY=1");
+        notify_abstract_socket(name.as_bytes(), &sd_notify::NotifyState::Ready).unwrap();
+        let mut buffer = [0; 32];
+        let length = systemd.recv(&mut buffer).unwrap();
+        assert_eq!(&buffer[..length], b"READY=1");
     }
 
     #[tokio::test]
-    async fn the_data_path_of_a_node_without_networks_is_ready_before_it_ends() {
+    async fn disabled_data_path_signals_ready_before_exit() {
         let daemon = DaemonArgs { config: Some("/dev/null".into()), settings: settings("network-socket = \"\"") };
         let mut is_ready = false;
         let ended = start_data_path(DataPathArgs { retire: false, daemon }, false, || is_ready = true).await;
-        assert_eq!((ended.unwrap(), is_ready), (Ended::Done, true));
+        assert_eq!((ended.unwrap(), is_ready), (DataPathExit::Done, true));
     }
 
     #[tokio::test]
-    async fn a_file_that_was_asked_for_must_be_there() {
+    async fn explicit_config_file_must_exist() {
         let missing = read_file(Some(Path::new("/nonexistent/daemon.toml"))).await;
         assert_eq!(
             missing.unwrap_err().to_string(),

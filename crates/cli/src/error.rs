@@ -36,7 +36,7 @@ impl CliError {
     }
 
     /// Whether the object was changed by somebody else after it was read: reading it again and going on may help.
-    pub(crate) fn was_overtaken(&self) -> bool {
+    pub(crate) fn is_version_conflict(&self) -> bool {
         matches!(self, CliError::Client(error) if error.to_string().ends_with(docker_api::errors::OUT_OF_SEQUENCE))
     }
 

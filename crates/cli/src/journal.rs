@@ -15,20 +15,20 @@ pub(crate) fn is_stderr() -> bool {
 }
 
 /// Makes the writers of log lines.
-pub(crate) struct ToJournal;
+pub(crate) struct JournalWriter;
 
 /// Writes one line, with its priority in front (sd-daemon(3)).
-pub(crate) struct Line(&'static str);
+pub(crate) struct JournalLine(&'static str);
 
-impl<'a> MakeWriter<'a> for ToJournal {
-    type Writer = Line;
+impl<'a> MakeWriter<'a> for JournalWriter {
+    type Writer = JournalLine;
 
-    fn make_writer(&'a self) -> Line {
-        Line("")
+    fn make_writer(&'a self) -> JournalLine {
+        JournalLine("")
     }
 
-    fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Line {
-        Line(match *meta.level() {
+    fn make_writer_for(&'a self, meta: &Metadata<'_>) -> JournalLine {
+        JournalLine(match *meta.level() {
             Level::ERROR => "<3>",
             Level::WARN => "<4>",
             Level::INFO => "<6>",
@@ -37,7 +37,7 @@ impl<'a> MakeWriter<'a> for ToJournal {
     }
 }
 
-impl Write for Line {
+impl Write for JournalLine {
     /// The library gives a line as a whole.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         io::stderr().write_all(&[self.0.as_bytes(), line].concat())?;

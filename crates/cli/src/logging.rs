@@ -1,6 +1,6 @@
 //! What the daemon, the data path and the proxy log, how, and where.
 
-use crate::journal::{self, ToJournal};
+use crate::journal::{self, JournalWriter};
 use clap::ValueEnum;
 use serde::Deserialize;
 use std::io::IsTerminal as _;
@@ -9,9 +9,9 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// What libraries log with `info`: only what goes wrong. To openraft a manager that is down is worth a warning with every try, several
 /// times a second.
-const LIBRARIES: &str = "openraft=error,chitchat=warn,sled=warn";
+const LIBRARY_FILTER: &str = "openraft=error,chitchat=warn,sled=warn";
 /// The same with `debug`: their every frame and lock would bury our own words.
-const LIBRARIES_DEBUG: &str = "openraft=info,chitchat=info,sled=info,h2=info,\
+const LIBRARY_FILTER_DEBUG: &str = "openraft=info,chitchat=info,sled=info,h2=info,\
     hyper=info,hyper_util=info,tonic=info,tower=info,rustls=info,bollard=info";
 
 /// How it is logged.
@@ -23,15 +23,15 @@ pub(crate) enum LogFormat {
 }
 
 /// What the user wants logged, and less of the libraries unless they are named.
-fn with_libraries(wanted: &str) -> String {
-    let level = wanted.split(',').find_map(|word| word.trim().parse::<LevelFilter>().ok());
+fn with_libraries(filter: &str) -> String {
+    let level = filter.split(',').find_map(|word| word.trim().parse::<LevelFilter>().ok());
     let libraries = match level {
-        Some(LevelFilter::DEBUG | LevelFilter::TRACE) => LIBRARIES_DEBUG,
-        Some(LevelFilter::INFO) => LIBRARIES,
+        Some(LevelFilter::DEBUG | LevelFilter::TRACE) => LIBRARY_FILTER_DEBUG,
+        Some(LevelFilter::INFO) => LIBRARY_FILTER,
         Some(LevelFilter::WARN) => "openraft=error",
-        _ => return wanted.to_owned(),
+        _ => return filter.to_owned(),
     };
-    format!("{libraries},{wanted}")
+    format!("{libraries},{filter}")
 }
 
 /// Logs from now on; the error says what is wrong with the level.
@@ -43,7 +43,8 @@ pub(crate) fn start(level: &str, format: LogFormat) -> Result<(), String> {
     }
     let filter = tracing_subscriber::EnvFilter::builder().parse(with_libraries(level));
     let filter = filter.map_err(|e| e.to_string())?;
-    let writer = if journal::is_stderr() { BoxMakeWriter::new(ToJournal) } else { BoxMakeWriter::new(std::io::stderr) };
+    let writer =
+        if journal::is_stderr() { BoxMakeWriter::new(JournalWriter) } else { BoxMakeWriter::new(std::io::stderr) };
     let logging = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     // What cannot be logged, as the terminal is gone, must not end anything.
     let logging = logging.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
@@ -59,12 +60,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libraries_log_less_unless_they_are_named() {
-        assert_eq!(with_libraries("info"), format!("{LIBRARIES},info"));
-        assert_eq!(with_libraries("info,openraft=info"), format!("{LIBRARIES},info,openraft=info"));
+    fn libraries_are_quieter_by_default() {
+        assert_eq!(with_libraries("info"), format!("{LIBRARY_FILTER},info"));
+        assert_eq!(with_libraries("info,openraft=info"), format!("{LIBRARY_FILTER},info,openraft=info"));
         assert_eq!(
             with_libraries("swarmlite_raft=debug, TRACE"),
-            format!("{LIBRARIES_DEBUG},swarmlite_raft=debug, TRACE")
+            format!("{LIBRARY_FILTER_DEBUG},swarmlite_raft=debug, TRACE")
         );
         assert_eq!(with_libraries("error"), "error");
     }

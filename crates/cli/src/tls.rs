@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_dockers_environment_and_without_either_there_is_no_tls() {
+    fn flags_override_docker_environment() {
         let none = TlsArgs::default();
         let on = TlsArgs { tlsverify: true, tlscert: Some("/x/me.pem".into()), ..TlsArgs::default() };
         let paths = |f: Option<TlsFiles>| f.map(|f| [f.ca, f.cert, f.key].map(|p| p.display().to_string()));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_that_are_of_no_use_are_named() {
+    async fn error_names_the_unusable_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ca.pem");
         let files = TlsFiles { ca: file.clone(), cert: file.clone(), key: file.clone() };

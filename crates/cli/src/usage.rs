@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 /// A message and an exit code.
 #[derive(Debug, PartialEq, Eq)]
-struct Verdict {
+struct UsageError {
     message: String,
     code: u8,
 }
@@ -28,9 +28,9 @@ pub(crate) fn report(error: &clap::Error, command: &mut Command, args: &[OsStrin
         }
         ErrorKind::MissingSubcommand => print_help(&locate(command, args).1.render_help().to_string()),
         _ => {
-            let verdict = judge(error, command, args);
-            eprintln!("{}\n\n{}", verdict.message, usage_of(command, args));
-            ExitCode::from(verdict.code)
+            let usage_error = classify(error, command, args);
+            eprintln!("{}\n\n{}", usage_error.message, usage_of(command, args));
+            ExitCode::from(usage_error.code)
         }
     }
 }
@@ -38,7 +38,7 @@ pub(crate) fn report(error: &clap::Error, command: &mut Command, args: &[OsStrin
 /// What is wrong with a command line, without the usage.
 #[cfg(test)]
 pub(crate) fn message(error: &clap::Error, command: &mut Command, args: &[OsString]) -> String {
-    judge(error, command, args).message
+    classify(error, command, args).message
 }
 
 fn print_help(text: &str) -> ExitCode {
@@ -50,11 +50,11 @@ fn print_help(text: &str) -> ExitCode {
 
 /// `Usage: …` of the command that was meant, and where to read on.
 fn usage_of(command: &mut Command, args: &[OsString]) -> String {
-    let (path, meant) = locate(command, args);
-    let usage = meant.render_usage().to_string();
+    let (path, target) = locate(command, args);
+    let usage = target.render_usage().to_string();
     let usage = usage.trim().trim_start_matches("Usage:").trim();
     // The usage of a command that was not reached by parsing has no parents in it.
-    let name = meant.get_name().to_owned();
+    let name = target.get_name().to_owned();
     let rest = usage.strip_prefix(&path).or_else(|| usage.strip_prefix(&name)).unwrap_or(usage);
     format!("Usage:  {path}{rest}\n\nRun '{path} --help' for more information")
 }
@@ -62,23 +62,23 @@ fn usage_of(command: &mut Command, args: &[OsString]) -> String {
 /// The deepest command that the arguments name, and its full name.
 fn locate<'a>(command: &'a mut Command, args: &[OsString]) -> (String, &'a mut Command) {
     let mut path = command.get_name().to_owned();
-    let mut meant = command;
+    let mut target = command;
     for arg in args.iter().skip(1).filter_map(|a| a.to_str()) {
-        let Some(name) = meant.find_subcommand(arg).map(|c| c.get_name().to_owned()) else {
+        let Some(name) = target.find_subcommand(arg).map(|c| c.get_name().to_owned()) else {
             // A flag or its value may stand before the verb at the top level only; below it, anything else ends the path.
             if path.contains(' ') { break } else { continue }
         };
         path = format!("{path} {name}");
-        meant = match meant.find_subcommand_mut(&name) {
+        target = match target.find_subcommand_mut(&name) {
             Some(deeper) => deeper,
             None => unreachable!("found a moment ago"),
         };
     }
-    (path, meant)
+    (path, target)
 }
 
-fn judge(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Verdict {
-    let (path, meant) = locate(command, args);
+fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> UsageError {
+    let (path, target) = locate(command, args);
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(s)) => Some(s.clone()),
         // The nearest is the last.
@@ -87,8 +87,8 @@ fn judge(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Verdi
     };
     let flag = text(ContextKind::InvalidArg).unwrap_or_default();
     let value = text(ContextKind::InvalidValue).unwrap_or_default();
-    let general = |message: String| Verdict { message: format!("swarmlite: {message}"), code: 1 };
-    let usage = |message: String| Verdict { message, code: EXIT_USAGE };
+    let general = |message: String| UsageError { message: format!("swarmlite: {message}"), code: 1 };
+    let usage = |message: String| UsageError { message, code: EXIT_USAGE };
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
             let wrong = text(ContextKind::InvalidSubcommand).unwrap_or_default();
@@ -101,7 +101,7 @@ fn judge(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Verdi
             usage(format!("unknown shorthand flag: '{0}' in -{0}", flag.trim_start_matches('-')))
         }
         ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument | ErrorKind::TooManyValues => {
-            general(format!("'{path}' {}", arguments_wanted(meant)))
+            general(format!("'{path}' {}", expected_arguments(target)))
         }
         // A value that is missing, not one that is empty: nothing has looked at it.
         ErrorKind::InvalidValue | ErrorKind::NoEquals
@@ -118,7 +118,7 @@ fn judge(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Verdi
             if flag.starts_with('-') {
                 usage(format!(
                     "invalid argument {value:?} for \"{}\" flag: {reason}",
-                    both_names(meant, name_of(&flag))
+                    both_names(target, name_of(&flag))
                 ))
             } else {
                 general(format!("invalid argument {value:?}: {reason}"))
@@ -146,20 +146,20 @@ fn name_of(flag: &str) -> &str {
     flag.split([' ', '[', '=']).next().unwrap_or(flag)
 }
 
-fn arguments_wanted(command: &Command) -> String {
-    let (mut least, mut most) = (0, Some(0));
+fn expected_arguments(command: &Command) -> String {
+    let (mut min, mut max) = (0, Some(0));
     for positional in command.get_positionals() {
         let range = positional.get_num_args().unwrap_or_else(|| 1.into());
-        least += if positional.is_required_set() { range.min_values().max(1) } else { 0 };
-        most = most.filter(|_| range.max_values() < usize::MAX).map(|m| m + range.max_values());
+        min += if positional.is_required_set() { range.min_values().max(1) } else { 0 };
+        max = max.filter(|_| range.max_values() < usize::MAX).map(|m| m + range.max_values());
     }
     let arguments = |n: usize| if n == 1 { "argument" } else { "arguments" };
-    match (least, most) {
+    match (min, max) {
         (_, Some(0)) => "accepts no arguments".to_owned(),
-        (least, Some(most)) if least == most => format!("requires {least} {}", arguments(least)),
-        (least @ 1.., Some(most)) => format!("requires at least {least} and at most {most} arguments"),
-        (0, Some(most)) => format!("requires at most {most} {}", arguments(most)),
-        (least, _) => format!("requires at least {least} {}", arguments(least)),
+        (min, Some(max)) if min == max => format!("requires {min} {}", arguments(min)),
+        (min @ 1.., Some(max)) => format!("requires at least {min} and at most {max} arguments"),
+        (0, Some(max)) => format!("requires at most {max} {}", arguments(max)),
+        (min, _) => format!("requires at least {min} {}", arguments(min)),
     }
 }
 
@@ -167,16 +167,16 @@ fn arguments_wanted(command: &Command) -> String {
 mod tests {
     use super::*;
 
-    fn verdict(line: &str) -> Verdict {
+    fn usage_error(line: &str) -> UsageError {
         let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let mut command = crate::app::command();
         let error = command.try_get_matches_from_mut(&args).expect_err(line);
-        judge(&error, &mut command, &args)
+        classify(&error, &mut command, &args)
     }
 
     // Promise: cli-words
     #[test]
-    fn wrong_command_lines_get_dockers_words_and_codes() {
+    fn usage_errors_match_docker() {
         for (line, code, message) in [
             ("swarmlite bogus", 1, "swarmlite: unknown command: swarmlite bogus"),
             (
@@ -202,17 +202,17 @@ mod tests {
                 "invalid argument \"foo\" for \"-d, --detach\" flag: strconv.ParseBool: parsing \"foo\": invalid syntax",
             ),
         ] {
-            assert_eq!(verdict(line), Verdict { message: message.to_owned(), code }, "{line}");
+            assert_eq!(usage_error(line), UsageError { message: message.to_owned(), code }, "{line}");
         }
         assert!(
-            verdict("swarmlite service create --nam x y")
+            usage_error("swarmlite service create --nam x y")
                 .message
                 .starts_with("unknown flag: --nam\nDid you mean: --name")
         );
     }
 
     #[test]
-    fn the_usage_names_the_whole_command() {
+    fn usage_shows_full_command_path() {
         let args: Vec<OsString> = ["swarmlite", "-D", "service", "rm"].map(OsString::from).into();
         let usage = usage_of(&mut crate::app::command(), &args);
         assert!(usage.starts_with("Usage:  swarmlite service rm"), "{usage}");

@@ -35,7 +35,7 @@ fn task(slot: u64, state: &str, error: &str) -> Value {
 }
 
 #[tokio::test]
-async fn node_ls_keeps_its_advice_out_of_standard_output() {
+async fn node_ls_prints_quorum_summary_to_stderr() {
     let other = node("mmmmmmmmmmmmmmmmmmmmmmmmm", "host10", json!({"Reachability": "reachable"}));
     let third = node("ooooooooooooooooooooooooo", "host2", json!({"Reachability": "reachable"}));
     let daemon =
@@ -57,7 +57,7 @@ mmmmmmmmmmmmmmmmmmmmmmmmm     host10     Ready     Active         Reachable     
 }
 
 #[tokio::test]
-async fn what_the_daemon_says_is_passed_on() {
+async fn daemon_errors_are_printed() {
     let daemon = FakeDaemon::start()
         .on("GET /nodes", Reply::error(503, "This node is not a swarm manager."))
         .on("GET /services", Reply::raw(200, "application/json", "{not json"))
@@ -73,7 +73,7 @@ async fn what_the_daemon_says_is_passed_on() {
 }
 
 #[tokio::test]
-async fn without_a_daemon_it_says_what_to_do() {
+async fn unreachable_daemon_gives_actionable_error() {
     let run = finish(swarmlite(&["-H", "unix:///nonexistent/x.sock", "service", "ls"])).await;
     let want =
         "Cannot connect to the Swarmlite daemon at unix:///nonexistent/x.sock. Is the swarmlite daemon running?\n";
@@ -84,7 +84,7 @@ async fn without_a_daemon_it_says_what_to_do() {
 
 // Promise: cli-words
 #[tokio::test]
-async fn exit_codes_are_dockers() {
+async fn exit_codes_match_docker() {
     let daemon = FakeDaemon::start().on("GET /services", Reply::json(json!([])));
     for (args, code) in [
         (&[] as &[&str], 0),
@@ -120,7 +120,7 @@ async fn exit_codes_are_dockers() {
 
 // Promise: cli-progress
 #[tokio::test]
-async fn a_new_service_is_watched_until_it_has_converged() {
+async fn create_waits_for_convergence() {
     let daemon = FakeDaemon::start()
         .on(
             "POST /services/create",
@@ -143,13 +143,13 @@ async fn a_new_service_is_watched_until_it_has_converged() {
     let sent = daemon.body_of("POST /v1.52/services/create");
     assert_eq!(sent["TaskTemplate"]["ContainerSpec"]["Args"], json!(["sleep", "-x"]));
     assert_eq!(sent["Mode"], json!({"Replicated": {"Replicas": 2}}));
-    let asked = daemon.requests().into_iter().map(|(line, _)| line).find(|l| l.contains("/tasks")).unwrap();
-    assert!(asked.contains("_up-to-date") && asked.contains(SERVICE), "{asked}");
+    let request = daemon.requests().into_iter().map(|(line, _)| line).find(|l| l.contains("/tasks")).unwrap();
+    assert!(request.contains("_up-to-date") && request.contains(SERVICE), "{request}");
 }
 
 // Promise: cli-progress
 #[tokio::test]
-async fn ctrl_c_leaves_the_service_alone() {
+async fn ctrl_c_detaches_from_progress() {
     let daemon = FakeDaemon::start()
         .on(&format!("GET /services/{SERVICE}"), Reply::json(service(1)))
         .on("GET /services/web", Reply::json(service(1)))
@@ -176,7 +176,7 @@ async fn ctrl_c_leaves_the_service_alone() {
 }
 
 #[tokio::test]
-async fn an_image_is_pinned_to_its_digest_when_the_registry_answers() {
+async fn image_is_pinned_if_registry_responds() {
     let created = || Reply::raw(201, "application/json", json!({"ID": SERVICE}).to_string());
     let found = json!({"Descriptor": {"digest": "sha256:aa"}, "Platforms": [{"architecture": "amd64", "os": "linux"}, {"architecture": "arm", "os": "linux"}]});
     let daemon = FakeDaemon::start()
@@ -198,7 +198,7 @@ async fn an_image_is_pinned_to_its_digest_when_the_registry_answers() {
 }
 
 #[tokio::test]
-async fn a_single_oci_manifest_is_pinned_without_platforms() {
+async fn single_oci_manifest_is_pinned_without_platforms() {
     let found = json!({"Descriptor": {"digest": "sha256:aa"}, "Platforms": null});
     let daemon = FakeDaemon::start()
         .on("POST /services/create", Reply::raw(201, "application/json", json!({"ID": SERVICE}).to_string()))
@@ -210,30 +210,30 @@ async fn a_single_oci_manifest_is_pinned_without_platforms() {
 }
 
 #[tokio::test]
-async fn an_update_to_the_same_tag_keeps_its_version_while_the_registry_is_away() {
+async fn same_tag_keeps_digest_if_registry_is_down() {
     let mut web = service(1);
     web["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = json!("nginx:1@sha256:aa");
     let route = format!("/services/{SERVICE}/update");
-    let away = || Reply::error(500, "connection refused");
-    for (image, answer, sent, says) in [
-        ("nginx:1", away(), "nginx:1@sha256:aa", "service web keeps the version that it has\n"),
-        ("nginx:2", away(), "nginx:2", "versions of the image.\n\n"),
+    let unreachable = || Reply::error(500, "connection refused");
+    for (image, response, sent, expected) in [
+        ("nginx:1", unreachable(), "nginx:1@sha256:aa", "service web keeps the version that it has\n"),
+        ("nginx:2", unreachable(), "nginx:2", "versions of the image.\n\n"),
         // Nodes may find a newer version with their login.
         ("nginx:1", Reply::error(401, "unauthorized"), "nginx:1", "versions of the image.\n\n"),
     ] {
         let daemon = FakeDaemon::start()
             .on("GET /services/web", Reply::json(web.clone()))
-            .on(&format!("GET /distribution/{image}/json"), answer)
+            .on(&format!("GET /distribution/{image}/json"), response)
             .on(&format!("POST {route}"), Reply::json(json!({"Warnings": null})));
         let run = daemon.run(&["service", "update", "-d", "--image", image, "web"]).await;
-        assert!(run.stderr.ends_with(says) && run.code == Some(0), "{run:?}");
+        assert!(run.stderr.ends_with(expected) && run.code == Some(0), "{run:?}");
         let task = &daemon.body_of(&format!("POST /v1.52{route}"))["TaskTemplate"];
         assert_eq!(task["ContainerSpec"]["Image"], sent);
     }
 }
 
 #[tokio::test]
-async fn a_stored_login_travels_only_when_asked_for() {
+async fn registry_auth_is_sent_only_with_flag() {
     let config = tempfile::tempdir().unwrap();
     let daemon = FakeDaemon::start()
         .on("POST /services/create", Reply::raw(201, "application/json", json!({"ID": SERVICE}).to_string()));
@@ -257,7 +257,7 @@ async fn a_stored_login_travels_only_when_asked_for() {
 }
 
 #[tokio::test]
-async fn logs_say_which_task_they_are_from() {
+async fn log_lines_are_prefixed_with_task() {
     let task_id = "ttttttttttttttttttttttttt";
     let details = format!(
         "com.docker.swarm.node.id={NODE},com.docker.swarm.service.id={SERVICE},com.docker.swarm.task.id={task_id}"
@@ -276,14 +276,14 @@ async fn logs_say_which_task_they_are_from() {
     let run = daemon.run(&["service", "logs", "--tail", "5", "web"]).await;
     assert_eq!(run.stdout, "web.1.tttttttttttt@host1     | hello world\n");
     assert_eq!((run.stderr.as_str(), run.code), ("web.1.tttttttttttt@host1     | oops\n", Some(0)));
-    let asked = daemon.requests().into_iter().map(|(line, _)| line).find(|l| l.contains("/logs")).unwrap();
-    assert!(asked.contains("stdout=1&stderr=1&follow=0&timestamps=0&tail=5&details=1"), "{asked}");
+    let request = daemon.requests().into_iter().map(|(line, _)| line).find(|l| l.contains("/logs")).unwrap();
+    assert!(request.contains("stdout=1&stderr=1&follow=0&timestamps=0&tail=5&details=1"), "{request}");
     let run = daemon.run(&["service", "logs", "nope"]).await;
     assert_eq!((run.stderr.as_str(), run.code), ("no such task or service: nope\n", Some(1)));
 }
 
 #[tokio::test]
-async fn what_a_terminal_shows_is_passed_on_as_it_is() {
+async fn tty_logs_are_passed_through() {
     let mut with_terminal = service(1);
     with_terminal["Spec"]["TaskTemplate"]["ContainerSpec"]["TTY"] = json!(true);
     let daemon = FakeDaemon::start()
@@ -295,7 +295,7 @@ async fn what_a_terminal_shows_is_passed_on_as_it_is() {
 }
 
 #[tokio::test]
-async fn events_are_told_one_by_one() {
+async fn events_are_printed_one_per_line() {
     let event = |action: &str| json!({"Type": "service", "Action": action, "Actor": {"ID": "abc", "Attributes": {"name": "web"}}, "scope": "swarm", "time": 1_700_000_000, "timeNano": 1_700_000_000_000_000_000_i64});
     let body = format!("{}\n{}", event("create"), event("remove"));
     let daemon = FakeDaemon::start().on("GET /events", Reply::raw(200, "application/json", body));
@@ -307,7 +307,7 @@ async fn events_are_told_one_by_one() {
 }
 
 #[tokio::test]
-async fn init_prints_a_join_command_to_paste() {
+async fn init_prints_join_command() {
     let daemon = FakeDaemon::start()
         .on("POST /swarm/init", Reply::json(json!(NODE)))
         .on(&format!("GET /nodes/{NODE}"), Reply::json(leader()))
@@ -327,7 +327,7 @@ async fn init_prints_a_join_command_to_paste() {
 }
 
 #[tokio::test]
-async fn join_says_as_what_and_leave_needs_force_only_when_told() {
+async fn join_prints_role_and_leave_sends_force() {
     let daemon = FakeDaemon::start()
         .on("POST /swarm/join", Reply::raw(200, "text/plain", ""))
         .on("POST /swarm/leave", Reply::raw(200, "text/plain", ""))
@@ -342,7 +342,7 @@ async fn join_says_as_what_and_leave_needs_force_only_when_told() {
 }
 
 #[tokio::test]
-async fn one_bad_name_does_not_keep_the_others_from_their_turn() {
+async fn rm_continues_after_unknown_name() {
     let daemon = FakeDaemon::start()
         .on("DELETE /services/web", Reply::raw(200, "text/plain", ""))
         .on("DELETE /services/nope", Reply::error(404, "service nope not found"));
@@ -352,7 +352,7 @@ async fn one_bad_name_does_not_keep_the_others_from_their_turn() {
 }
 
 #[tokio::test]
-async fn inspect_shows_what_the_daemon_said_unknown_fields_included() {
+async fn inspect_preserves_unknown_fields() {
     let raw = r#"{"ID":"x","Zebra":{"b":1,"a":[]},"Spec":{"Name":"web"}}"#;
     let daemon = FakeDaemon::start().on("GET /services/web", Reply::raw(200, "application/json", raw));
     let run = daemon.run(&["service", "inspect", "web", "nope"]).await;
@@ -365,7 +365,7 @@ async fn inspect_shows_what_the_daemon_said_unknown_fields_included() {
 }
 
 #[tokio::test]
-async fn templates_can_ask_for_what_an_object_has_not() {
+async fn templates_can_test_absent_fields() {
     let daemon = FakeDaemon::start()
         .on("GET /services/web", Reply::json(json!({"ID": "x"})))
         .on("GET /nodes/worker", Reply::json(json!({"ID": "y"})));
@@ -382,7 +382,7 @@ async fn templates_can_ask_for_what_an_object_has_not() {
 }
 
 #[tokio::test]
-async fn an_update_names_the_version_that_it_read() {
+async fn update_sends_the_version_it_read() {
     let daemon = FakeDaemon::start()
         .on("GET /services/web", Reply::json(service(1)))
         .on(
@@ -406,7 +406,7 @@ async fn an_update_names_the_version_that_it_read() {
 }
 
 #[tokio::test]
-async fn completion_scripts_know_the_commands() {
+async fn completion_scripts_include_commands() {
     for shell in ["bash", "zsh", "fish"] {
         let run = finish(swarmlite(&["completion", shell])).await;
         assert!(run.stdout.contains("join-token") && run.code == Some(0), "{shell}");
@@ -414,7 +414,7 @@ async fn completion_scripts_know_the_commands() {
 }
 
 #[tokio::test]
-async fn the_number_of_old_snapshots_is_a_flag_and_what_is_set_of_raft_is_shown() {
+async fn raft_settings_are_shown_and_updated() {
     let raft = json!({"SnapshotInterval": 5000, "KeepOldSnapshots": 2, "LogEntriesForSlowFollowers": 20, "ElectionTick": 40, "HeartbeatTick": 4});
     let swarm = json!({"ID": "c", "Version": {"Index": 9}, "Spec": {"Name": "default", "Raft": raft}});
     let info =
@@ -438,7 +438,7 @@ async fn the_number_of_old_snapshots_is_a_flag_and_what_is_set_of_raft_is_shown(
 
 // Promise: cli-env-file
 #[tokio::test]
-async fn files_are_read_as_people_save_them() {
+async fn env_files_support_bom_and_utf16() {
     let directory = tempfile::tempdir().unwrap();
     let text = "FIRST=1\r\nÜ=ü";
     let utf16: Vec<u8> = [0xff, 0xfe].into_iter().chain(text.encode_utf16().flat_map(u16::to_le_bytes)).collect();
@@ -468,7 +468,7 @@ async fn files_are_read_as_people_save_them() {
 }
 
 #[tokio::test]
-async fn a_time_without_a_zone_is_this_machines() {
+async fn time_without_zone_is_local() {
     for (zone, want) in [("UTC", "1767323045"), ("Etc/GMT-2", "1767315845"), ("EST5", "1767341045")] {
         let daemon = FakeDaemon::start().on("GET /events", Reply::raw(200, "application/json", ""));
         let mut command =
@@ -478,24 +478,24 @@ async fn a_time_without_a_zone_is_this_machines() {
             command
         });
         assert_eq!(run.await.code, Some(0));
-        let asked = daemon.requests().into_iter().map(|(line, _)| line).find(|l| l.contains("/events")).unwrap();
-        assert!(asked.contains(&format!("since={want}.000000000&until={want}.000000000")), "{zone}: {asked}");
+        let request = daemon.requests().into_iter().map(|(line, _)| line).find(|l| l.contains("/events")).unwrap();
+        assert!(request.contains(&format!("since={want}.000000000&until={want}.000000000")), "{zone}: {request}");
     }
 }
 
 #[tokio::test]
-async fn what_an_update_did_not_remove_is_told_and_no_failure() {
+async fn unmatched_removal_warns_and_succeeds() {
     let route = format!("POST /services/{SERVICE}/update");
     let daemon = FakeDaemon::start()
         .on("GET /services/web", Reply::json(service(1)))
         .on(&route, Reply::json(json!({"Warnings": null})));
     let run = daemon.run(&["service", "update", "-d", "--label-rm", "a=b", "web"]).await;
-    let told = "--label-rm a=b: service web has no such thing; nothing was removed\n";
-    assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("web\n", told, Some(0)));
+    let message = "--label-rm a=b: service web has no such thing; nothing was removed\n";
+    assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("web\n", message, Some(0)));
 }
 
 #[tokio::test]
-async fn a_job_that_failed_for_good_is_not_waited_for() {
+async fn permanently_failed_job_ends_the_wait() {
     let mut job = service(1);
     job["Spec"]["Mode"] = json!({"ReplicatedJob": {"TotalCompletions": 1}});
     job["JobStatus"] = json!({"JobIteration": {"Index": 1}, "LastExecution": "2026-01-01T00:00:00Z"});
@@ -515,7 +515,7 @@ async fn a_job_that_failed_for_good_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn a_global_service_that_no_node_may_run_is_not_waited_for() {
+async fn global_service_without_nodes_ends_the_wait() {
     for (mode, waits) in
         [("Global", "overall progress: waiting for new tasks"), ("GlobalJob", "job progress: waiting for tasks")]
     {
@@ -529,13 +529,13 @@ async fn a_global_service_that_no_node_may_run_is_not_waited_for() {
             .on(&format!("GET /swarmlite/services/{SERVICE}/why"), Reply::json(why))
             .on("GET /tasks", Reply::json(json!([])))
             .on("GET /nodes", Reply::json(json!([leader()])));
-        let says = format!("{SERVICE}\n{waits}\nno node may run it; left out: host1: label disk=ssd missing\n");
-        for (flag, says) in [(None, says), (Some("--quiet"), format!("{SERVICE}\n"))] {
+        let expected = format!("{SERVICE}\n{waits}\nno node may run it; left out: host1: label disk=ssd missing\n");
+        for (flag, expected) in [(None, expected), (Some("--quiet"), format!("{SERVICE}\n"))] {
             let mut args = vec!["service", "create", "--no-resolve-image", "--mode", "global"];
             args.extend(flag);
             args.push("nginx");
             let run = daemon.run(&args).await;
-            assert_eq!((run.stdout, run.stderr.as_str(), run.code), (says, "", Some(0)));
+            assert_eq!((run.stdout, run.stderr.as_str(), run.code), (expected, "", Some(0)));
         }
     }
 }

@@ -9,10 +9,10 @@ use std::sync::{Mutex, MutexGuard};
 /// Two clusters that come up at once may both find the same addresses free.
 static ADDRESSES: Mutex<()> = Mutex::new(());
 
-struct Dev {
+struct DevCluster {
     dir: tempdir::Dir,
     /// Held to the end, after the cluster is down.
-    _alone: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
 }
 
 /// A directory that is gone afterwards.
@@ -36,11 +36,11 @@ mod tempdir {
     }
 }
 
-impl Dev {
-    fn new(name: &str) -> Dev {
+impl DevCluster {
+    fn new(name: &str) -> DevCluster {
         // A test that failed leaves nothing behind that another one could not do with.
-        let alone = ADDRESSES.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        Dev { dir: tempdir::Dir::new(name), _alone: alone }
+        let guard = ADDRESSES.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        DevCluster { dir: tempdir::Dir::new(name), _guard: guard }
     }
 
     fn run(&self, args: &[&str]) -> Output {
@@ -56,20 +56,20 @@ impl Dev {
         stdout
     }
 
-    fn refused(&self, args: &[&str], says: &str) {
+    fn fails_with(&self, args: &[&str], expected: &str) {
         let output = self.run(args);
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "dev {args:?}: {stderr}");
-        assert!(stderr.contains(says), "dev {args:?}: {stderr}");
+        assert!(stderr.contains(expected), "dev {args:?}: {stderr}");
     }
 }
 
 /// What a command gave: its output, what it said besides, and its exit code.
-type Said = (String, String, Option<i32>);
+type CommandOutput = (String, String, Option<i32>);
 
-impl Dev {
+impl DevCluster {
     /// Runs a command against the first manager.
-    fn swarmlite(&self, args: &[&str]) -> Said {
+    fn swarmlite(&self, args: &[&str]) -> CommandOutput {
         let socket = self.dir.0.join("manager1/swarmlite.sock");
         let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
         command.arg("-H").arg(format!("unix://{}", socket.display())).args(args);
@@ -78,7 +78,7 @@ impl Dev {
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         let _ = self.run(&["down"]);
     }
@@ -94,48 +94,48 @@ fn status_of(table: &str, node: &str) -> String {
 
 // Promise: cli-dev
 #[test]
-fn the_life_of_a_cluster() {
-    let dev = Dev::new("dev-life");
-    dev.refused(&["ls"], "there is no cluster in");
+fn cluster_lifecycle() {
+    let dev = DevCluster::new("dev-life");
+    dev.fails_with(&["ls"], "there is no cluster in");
     let printed = dev.ok(&["up", "--managers", "3", "--workers", "1", "--engine", "embedded"]);
     for part in ["manager1", "manager3", "worker1", "Leader", "Reachable", "SWARMLITE_HOST=unix://", "EMBEDDED"] {
         assert!(printed.contains(part), "{part} is missing in:\n{printed}");
     }
-    dev.refused(&["up"], "a cluster is in");
-    dev.refused(&["kill", "manager9"], "its nodes are manager1, manager2, manager3, worker1");
+    dev.fails_with(&["up"], "a cluster is in");
+    dev.fails_with(&["kill", "manager9"], "its nodes are manager1, manager2, manager3, worker1");
     assert_eq!(dev.ok(&["ls", "--quiet"]), "manager1\nmanager2\nmanager3\nworker1\n");
 
     let killed = dev.ok(&["kill", "leader"]).trim().to_string();
     assert!(killed.starts_with("manager"), "{killed}");
-    dev.refused(&["kill", &killed], "is not running");
+    dev.fails_with(&["kill", &killed], "is not running");
     dev.ok(&["stop", "worker1"]);
     let table = dev.ok(&["ls"]);
     assert!(status_of(&table, &killed).contains("stopped"), "{table}");
     assert!(status_of(&table, "worker1").contains("stopped"), "{table}");
 
     assert_eq!(dev.ok(&["start", "worker1"]), "worker1\n");
-    dev.refused(&["start", "worker1"], "is running already");
+    dev.fails_with(&["start", "worker1"], "is running already");
     assert_eq!(dev.ok(&["start"]), format!("{killed}\n"));
     let table = dev.ok(&["ls"]);
     assert!(!table.contains("stopped"), "{table}");
 
     dev.ok(&["down"]);
-    dev.refused(&["down"], "there is no cluster in");
+    dev.fails_with(&["down"], "there is no cluster in");
     assert!(!Path::new(&dev.dir.0).join("manager1").exists(), "its files are gone");
 }
 
 #[test]
-fn without_an_engine_nothing_is_started() {
-    let dev = Dev::new("dev-engine");
-    dev.refused(&["up", "--docker-host", "unix:///nonexistent/docker.sock"], "--engine embedded");
-    dev.refused(&["ls"], "there is no cluster in");
+fn up_fails_without_an_engine() {
+    let dev = DevCluster::new("dev-engine");
+    dev.fails_with(&["up", "--docker-host", "unix:///nonexistent/docker.sock"], "--engine embedded");
+    dev.fails_with(&["ls"], "there is no cluster in");
     let output = dev.run(&["up", "--managers", "0"]);
     assert_eq!(output.status.code(), Some(125), "{}", text(&output.stderr));
 }
 
 #[test]
-fn the_settings_of_the_machine_are_not_those_of_its_nodes() {
-    let dev = Dev::new("dev-settings");
+fn nodes_ignore_host_configuration() {
+    let dev = DevCluster::new("dev-settings");
     // It takes the place of /etc/swarmlite/daemon.toml, and a daemon that looked for it would not start.
     let settings = dev.dir.0.join("missing.toml");
     let mut up = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
@@ -146,8 +146,8 @@ fn the_settings_of_the_machine_are_not_those_of_its_nodes() {
 
 // Promise: plan-true
 #[test]
-fn what_swarm_never_had() {
-    let dev = Dev::new("dev-beyond");
+fn extension_commands_work_on_real_cluster() {
+    let dev = DevCluster::new("dev-beyond");
     dev.ok(&["up", "--managers", "1", "--workers", "2", "--engine", "embedded"]);
     let create = ["service", "create", "--no-resolve-image", "--quiet", "--name"];
     let created = dev.swarmlite(&[&create[..], &["web", "--replicas", "3", "nginx:1"]].concat());
@@ -191,8 +191,8 @@ fn what_swarm_never_had() {
 
 // Promise: network-check, network-way
 #[test]
-fn networks_say_why_they_do_not_work() {
-    let dev = Dev::new("dev-networks");
+fn network_check_and_why_diagnose_problems() {
+    let dev = DevCluster::new("dev-networks");
     dev.ok(&["up", "--managers", "1", "--workers", "2", "--engine", "embedded"]);
     let (table, err, code) = dev.swarmlite(&["network", "check"]);
     assert!(table.ends_with("\nAll ways are open.\n") && code == Some(0), "{table}{err}");
@@ -206,10 +206,10 @@ fn networks_say_why_they_do_not_work() {
         let created = dev.swarmlite(&[&create[..], &[name, "--network", network, "nginx:1"]].concat());
         assert_eq!(created.2, Some(0), "{created:?}");
     }
-    let (way, err, code) = dev.swarmlite(&["network", "why", "shop", "store"]);
-    assert!(way.ends_with("\na connection ends at db.1\n") && code == Some(0), "{way}{err}");
-    let (way, _, code) = dev.swarmlite(&["network", "why", "shop", "alone"]);
-    assert!(way.contains("`swarmlite service update --network-add front alone`") && code == Some(1), "{way}");
+    let (trace, err, code) = dev.swarmlite(&["network", "why", "shop", "store"]);
+    assert!(trace.ends_with("\na connection ends at db.1\n") && code == Some(0), "{trace}{err}");
+    let (trace, _, code) = dev.swarmlite(&["network", "why", "shop", "alone"]);
+    assert!(trace.contains("`swarmlite service update --network-add front alone`") && code == Some(1), "{trace}");
     let names = ["network", "ls", "--format", "{{.Name}} {{.Driver}}"];
     assert_eq!(dev.swarmlite(&names).0, "front overlay\ningress overlay\n");
 

@@ -1,15 +1,15 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
-mod beyond;
 mod commands;
 mod daemon;
 mod dev;
 mod disaster;
-mod farewell;
+mod extensions;
 mod networks;
 mod secrets;
 mod stack_validation;
 mod stacks;
 mod support;
 mod tls;
+mod uninstall;
 mod unlock;

@@ -31,7 +31,7 @@ fn done() -> Reply {
 }
 
 #[tokio::test]
-async fn create_asks_for_what_docker_asks_for() {
+async fn create_request_matches_docker() {
     let created = |warning: &str| Reply::json(json!({"Id": OVERLAY, "Warning": warning}));
     let daemon = FakeDaemon::start()
         .on("POST /networks/create", created(""))
@@ -60,9 +60,9 @@ async fn create_asks_for_what_docker_asks_for() {
 
 // Promise: cli-words
 #[tokio::test]
-async fn what_is_wrong_is_told_with_dockers_words_and_codes() {
+async fn errors_and_exit_codes_match_docker() {
     let daemon = FakeDaemon::start();
-    for (line, code, says) in [
+    for (line, code, expected) in [
         ("network create", 1, "swarmlite: 'swarmlite network create' requires 1 argument\n"),
         ("network create --gateway 10.9.0.1 a", 1, "every ip-range or gateway must have a corresponding subnet\n"),
         (
@@ -87,7 +87,7 @@ async fn what_is_wrong_is_told_with_dockers_words_and_codes() {
         ),
     ] {
         let run = daemon.run(&line.split(' ').collect::<Vec<_>>()).await;
-        assert!(run.stderr.starts_with(says) && run.stdout.is_empty(), "{line}: {run:?}");
+        assert!(run.stderr.starts_with(expected) && run.stdout.is_empty(), "{line}: {run:?}");
         assert_eq!(run.code, Some(code), "{line}");
     }
     assert!(daemon.requests().is_empty());
@@ -95,7 +95,7 @@ async fn what_is_wrong_is_told_with_dockers_words_and_codes() {
 
 // Promise: cli-format
 #[tokio::test]
-async fn networks_are_listed_as_docker_lists_them() {
+async fn list_matches_docker() {
     let bridge = network("bridge", BRIDGE, "bridge", &json!({}));
     let daemon = FakeDaemon::start().on("GET /networks", Reply::json(json!([overlay(), bridge])));
     for (flags, want) in [
@@ -126,12 +126,12 @@ async fn networks_are_listed_as_docker_lists_them() {
         "IPv6": "false", "Internal": "false", "Labels": "com.docker.stack.namespace=portainer",
         "CreatedAt": "2026-12-18 15:08:54.162815849 +0000 UTC"});
     assert_eq!(serde_json::from_str::<Value>(run.stdout.lines().last().unwrap()).unwrap(), row);
-    let asked = "%7B%22driver%22%3A%7B%22overlay%22%3Atrue%7D%2C%22label%22%3A%7B%22a%3Db%22%3Atrue%7D%7D";
-    assert_eq!(daemon.requests().last().unwrap().0, format!("GET /v1.52/networks?filters={asked}"));
+    let request = "%7B%22driver%22%3A%7B%22overlay%22%3Atrue%7D%2C%22label%22%3A%7B%22a%3Db%22%3Atrue%7D%7D";
+    assert_eq!(daemon.requests().last().unwrap().0, format!("GET /v1.52/networks?filters={request}"));
 }
 
 #[tokio::test]
-async fn inspect_shows_all_that_are_there() {
+async fn inspect_continues_after_unknown_network() {
     let daemon = FakeDaemon::start()
         .on("GET /networks/private", Reply::json(overlay()))
         .on("GET /networks/bridge", Reply::json(network("bridge", BRIDGE, "bridge", &json!({}))));
@@ -148,7 +148,7 @@ async fn inspect_shows_all_that_are_there() {
 }
 
 #[tokio::test]
-async fn one_that_cannot_be_removed_does_not_keep_the_others() {
+async fn rm_continues_after_failure() {
     let in_use = "error while removing network: network used has active endpoints";
     let daemon = FakeDaemon::start()
         .on("GET /networks/private", Reply::json(overlay()))
@@ -165,7 +165,7 @@ async fn one_that_cannot_be_removed_does_not_keep_the_others() {
 }
 
 #[tokio::test]
-async fn the_routing_mesh_is_removed_only_after_a_yes() {
+async fn ingress_removal_requires_confirmation() {
     let daemon = FakeDaemon::start().on("GET /networks/ingress", ingress()).on("DELETE /networks/ingress", done());
     let removals = || daemon.requests().iter().filter(|(line, _)| line.starts_with("DELETE")).count();
     for no in ["", "\n", "n\n", "yes\n"] {
@@ -180,7 +180,7 @@ async fn the_routing_mesh_is_removed_only_after_a_yes() {
 }
 
 #[tokio::test]
-async fn prune_asks_first_and_tells_what_is_gone() {
+async fn prune_confirms_and_lists_deleted_networks() {
     let daemon = FakeDaemon::start()
         .on("POST /networks/prune", Reply::json(json!({"NetworksDeleted": ["a", "b"]})))
         .on("POST /networks/prune", Reply::json(json!({"NetworksDeleted": null})));
@@ -193,12 +193,12 @@ async fn prune_asks_first_and_tells_what_is_gone() {
     assert_eq!((run.stdout, run.code), (format!("{question}Deleted Networks:\na\nb\n\n"), Some(0)));
     let run = daemon.run(&["network", "prune", "-f", "--filter", "until=24h"]).await;
     assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("", "", Some(0)));
-    let asked = "POST /v1.52/networks/prune?filters=%7B%22until%22%3A%7B%2224h%22%3Atrue%7D%7D";
-    assert_eq!(daemon.requests().last().unwrap().0, asked);
+    let request = "POST /v1.52/networks/prune?filters=%7B%22until%22%3A%7B%2224h%22%3Atrue%7D%7D";
+    assert_eq!(daemon.requests().last().unwrap().0, request);
 }
 
 #[tokio::test]
-async fn ctrl_c_at_a_question_changes_nothing() {
+async fn ctrl_c_at_prompt_changes_nothing() {
     let daemon = FakeDaemon::start();
     let mut command = daemon.command(&["network", "prune"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -237,7 +237,7 @@ async fn containers_are_connected_and_disconnected() {
 }
 
 #[tokio::test]
-async fn completion_scripts_know_networks() {
+async fn completion_includes_network_commands() {
     let run = finish(swarmlite(&["completion", "bash"])).await;
     for word in ["network__subcmd__connect", "network__subcmd__prune", "--ipam-driver"] {
         assert!(run.stdout.contains(word), "{word}");

@@ -29,7 +29,7 @@ async fn file(bytes: &[u8]) -> (tempfile::TempDir, String) {
 
 // Promise: secret-content
 #[tokio::test]
-async fn content_comes_from_a_file_or_standard_input_byte_for_byte() {
+async fn content_is_read_verbatim_from_file_or_stdin() {
     let daemon = FakeDaemon::start().on("POST /secrets/create", created()).on("POST /configs/create", created());
     let (_directory, path) = file(&[0, 159, 146, 150, b'\n']).await;
     let run = daemon.run(&["secret", "create", "-l", "a=1", "--label", "b", "db", &path]).await;
@@ -48,9 +48,9 @@ async fn content_comes_from_a_file_or_standard_input_byte_for_byte() {
 
 // Promise: secret-content
 #[tokio::test]
-async fn what_cannot_be_read_is_told_and_nothing_is_sent() {
+async fn unreadable_content_fails_before_any_request() {
     let daemon = FakeDaemon::start();
-    for (args, says) in [
+    for (args, expected) in [
         (&["secret", "create", "db"][..], "secret file is required\n"),
         (
             &["secret", "create", "db", "/nonexistent"],
@@ -64,7 +64,7 @@ async fn what_cannot_be_read_is_told_and_nothing_is_sent() {
         ),
     ] {
         let run = with_input(&daemon, args, b"").await;
-        assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("", says, Some(1)), "{args:?}");
+        assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("", expected, Some(1)), "{args:?}");
     }
     let run = daemon.run(&["secret", "create"]).await;
     assert!(
@@ -79,10 +79,10 @@ async fn what_cannot_be_read_is_told_and_nothing_is_sent() {
 
 // Promise: secret-hidden
 #[tokio::test]
-async fn content_is_never_shown_again() {
-    let refused = Reply::error(409, "rpc error: code = AlreadyExists desc = secret db already exists");
+async fn secret_content_is_never_printed() {
+    let error = Reply::error(409, "rpc error: code = AlreadyExists desc = secret db already exists");
     let daemon = FakeDaemon::start()
-        .on("POST /secrets/create", refused)
+        .on("POST /secrets/create", error)
         .on("GET /secrets/db", Reply::json(object("db", &json!({}))))
         .on(&format!("POST /secrets/{ID}/update"), Reply::raw(200, "text/plain", ""));
     for args in [&["-D", "secret", "create", "db", "-"][..], &["-D", "secret", "update", "db", "-"]] {
@@ -93,7 +93,7 @@ async fn content_is_never_shown_again() {
 }
 
 #[tokio::test]
-async fn an_update_sends_labels_and_content_only_where_it_is_new() {
+async fn update_sends_content_only_if_given() {
     let now = object("site", &json!({"Data": "aGVsbG8K", "Templating": {"Name": "golang"}}));
     let daemon = FakeDaemon::start()
         .on("GET /configs/site", Reply::json(now))
@@ -111,7 +111,7 @@ async fn an_update_sends_labels_and_content_only_where_it_is_new() {
 }
 
 #[tokio::test]
-async fn they_are_listed_and_inspected_as_docker_does() {
+async fn list_and_inspect_match_docker() {
     let daemon = FakeDaemon::start()
         .on("GET /secrets", Reply::json(json!([object("db10", &json!({})), object("db2", &json!({}))])))
         .on("GET /configs", Reply::json(json!([object("site", &json!({"Data": "aGVsbG8K"}))])))
@@ -149,7 +149,7 @@ async fn they_are_listed_and_inspected_as_docker_does() {
 }
 
 #[tokio::test]
-async fn one_that_cannot_be_removed_does_not_keep_the_others() {
+async fn rm_continues_after_failure() {
     let in_use = "rpc error: code = InvalidArgument desc = secret 'db' is in use by the following service: web";
     let daemon = FakeDaemon::start()
         .on("DELETE /secrets/db", Reply::error(400, in_use))
@@ -170,7 +170,7 @@ fn service() -> Value {
 
 // Promise: secret-content
 #[tokio::test]
-async fn a_service_names_what_it_uses_by_id() {
+async fn service_references_resolve_to_ids() {
     let daemon = FakeDaemon::start()
         .on("POST /services/create", created())
         // The filter is a prefix: more may come than was asked for.
@@ -196,13 +196,13 @@ async fn a_service_names_what_it_uses_by_id() {
         container["Configs"],
         json!([{"File": {"Name": "/etc/site.conf", "UID": "0", "GID": "0", "Mode": 292}, "ConfigID": ID, "ConfigName": "site"}])
     );
-    for (flags, says) in [
+    for (flags, expected) in [
         (["--secret", "none", "--config", "site"], "secret not found: none\n"),
         (["--secret", "db", "--config", "none"], "config not found: none\n"),
         (["--secret", "db", "--secret", "source=x,target=db"], "duplicate secret target for x not allowed\n"),
     ] {
         let run = daemon.run(&[&create[..], &flags, &["nginx"]].concat()).await;
-        assert_eq!((run.stderr.as_str(), run.code), (says, Some(1)));
+        assert_eq!((run.stderr.as_str(), run.code), (expected, Some(1)));
     }
     let update = ["service", "update", "-d", "--secret-rm", "old", "--secret-add", "source=db,target=pw"];
     let run = daemon.run(&[&update[..], &["--config-add", "site", "web"]].concat()).await;
@@ -220,7 +220,7 @@ async fn a_service_names_what_it_uses_by_id() {
 }
 
 #[tokio::test]
-async fn completion_scripts_know_secrets_and_configs() {
+async fn completion_includes_secrets_and_configs() {
     let run = support::finish(swarmlite(&["completion", "bash"])).await;
     for word in ["secret__subcmd__create", "config__subcmd__update", "--secret-add", "--template-driver"] {
         assert!(run.stdout.contains(word), "{word}");

@@ -1,6 +1,6 @@
 //! `stack config`, `--plan` and `stack deploy` reject the same files, and a rejected deployment leaves nothing behind.
 
-use crate::support::{FakeDaemon, Reply, Run, finish, with_input};
+use crate::support::{FakeDaemon, Reply, RunOutput, finish, with_input};
 use serde_json::json;
 
 const FILE: &str = "services:\n  a: {image: a}\n  b:\n    image: b\n";
@@ -14,7 +14,7 @@ fn empty_swarm() -> FakeDaemon {
         .on("POST /services/create", created)
 }
 
-async fn deploy(daemon: &FakeDaemon, flags: &[&str], file: &str) -> Run {
+async fn deploy(daemon: &FakeDaemon, flags: &[&str], file: &str) -> RunOutput {
     let args = [&["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], flags].concat();
     with_input(daemon, &args, file.as_bytes()).await
 }
@@ -106,7 +106,7 @@ async fn config_follows_compose_file_and_prints_notes() {
 }
 
 #[tokio::test]
-async fn newer_daemon_may_accept_what_the_client_would_not() {
+async fn newer_daemon_overrides_client_validation() {
     let daemon = empty_swarm().on("POST /swarmlite/validate", Reply::json(json!({"Errors": []})));
     let run = deploy(&daemon, &[], &format!("{FILE}    deploy: {{labels: {{swarmlite.future: x}}}}\n")).await;
     assert_eq!((run.stderr.as_str(), run.code), ("", Some(0)));

@@ -1,10 +1,10 @@
 //! `stack deploy`: the real binary against a scripted daemon.
 
-use crate::support::{FakeDaemon, Reply, fed, with_input};
+use crate::support::{FakeDaemon, Reply, finish_with_input, with_input};
 use serde_json::{Value, json};
 
 const FILE: &[u8] = b"services:\n  web:\n    image: nginx:1\n    deploy:\n      replicas: 3\n";
-const OVERTAKEN: &str = "rpc error: code = Unknown desc = update out of sequence";
+const OUT_OF_SEQUENCE: &str = "rpc error: code = Unknown desc = update out of sequence";
 
 /// A service of the stack, as somebody else has just left it.
 fn service(version: u64, replicas: u64) -> Value {
@@ -23,13 +23,13 @@ fn daemon() -> FakeDaemon {
 }
 
 fn daemon_of(service: Value) -> FakeDaemon {
-    let made = Reply::raw(201, "application/json", json!({"ID": "n".repeat(25)}).to_string());
+    let created = Reply::raw(201, "application/json", json!({"ID": "n".repeat(25)}).to_string());
     FakeDaemon::start()
         .on("GET /services", Reply::json(json!([service])))
         .on("GET /networks", Reply::json(json!([])))
         .on("GET /configs", Reply::json(json!([])))
-        .on("POST /networks/create", made.clone())
-        .on("POST /configs/create", made)
+        .on("POST /networks/create", created.clone())
+        .on("POST /configs/create", created)
 }
 
 async fn deploy(daemon: &FakeDaemon) -> (String, Option<i32>, Vec<String>) {
@@ -40,12 +40,12 @@ async fn deploy(daemon: &FakeDaemon) -> (String, Option<i32>, Vec<String>) {
 }
 
 #[tokio::test]
-async fn a_change_that_another_one_overtook_is_made_on_top_of_it() {
+async fn update_is_retried_after_version_conflict() {
     let (path, id) = ("POST /services", "w".repeat(25));
     let daemon = daemon()
         .on(&format!("GET /services/{id}"), Reply::json(service(8, 1)))
         .on(&format!("GET /services/{id}"), Reply::json(service(9, 2)))
-        .on(&format!("{path}/{id}/update"), Reply::error(500, OVERTAKEN))
+        .on(&format!("{path}/{id}/update"), Reply::error(500, OUT_OF_SEQUENCE))
         .on(&format!("{path}/{id}/update"), Reply::json(json!({})));
     let (stderr, code, versions) = deploy(&daemon).await;
     assert_eq!((stderr.as_str(), code), ("", Some(0)));
@@ -57,20 +57,20 @@ async fn a_change_that_another_one_overtook_is_made_on_top_of_it() {
 }
 
 #[tokio::test]
-async fn any_other_refusal_and_one_that_does_not_end_are_told() {
+async fn other_errors_and_endless_conflicts_fail() {
     let (update, id) = (format!("POST /services/{}/update", "w".repeat(25)), "w".repeat(25));
-    for (refusal, times) in [("no such network", 1), (OVERTAKEN, 11)] {
+    for (rejection, times) in [("no such network", 1), (OUT_OF_SEQUENCE, 11)] {
         let daemon = daemon()
             .on(&format!("GET /services/{id}"), Reply::json(service(8, 1)))
-            .on(&update, Reply::error(500, refusal));
+            .on(&update, Reply::error(500, rejection));
         let (stderr, code, versions) = deploy(&daemon).await;
-        assert!(stderr.contains("failed to update service shop_web: ") && stderr.contains(refusal), "{stderr}");
-        assert_eq!((code, versions.len()), (Some(1), times), "{refusal}");
+        assert!(stderr.contains("failed to update service shop_web: ") && stderr.contains(rejection), "{stderr}");
+        assert_eq!((code, versions.len()), (Some(1), times), "{rejection}");
     }
 }
 
 #[tokio::test]
-async fn name_that_no_config_can_have_skips_the_record() {
+async fn invalid_config_name_skips_the_record() {
     let daemon = daemon().on("POST /services/create", Reply::json(json!({"ID": "n".repeat(25)})));
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop-"], FILE).await;
     assert!(run.code == Some(0) && run.stderr.contains("must end with a letter or a digit"), "{}", run.stderr);
@@ -78,14 +78,14 @@ async fn name_that_no_config_can_have_skips_the_record() {
 }
 
 #[tokio::test]
-async fn a_name_that_is_too_long_for_the_record_keeps_no_stack_from_being_deployed() {
-    let made = Reply::raw(201, "application/json", json!({"ID": "n".repeat(25)}).to_string());
+async fn long_stack_name_deploys_without_record() {
+    let created = Reply::raw(201, "application/json", json!({"ID": "n".repeat(25)}).to_string());
     let daemon = FakeDaemon::start()
         .on("GET /services", Reply::json(json!([])))
         .on("GET /networks", Reply::json(json!([])))
         .on("GET /configs", Reply::json(json!([])))
-        .on("POST /networks/create", made.clone())
-        .on("POST /services/create", made);
+        .on("POST /networks/create", created.clone())
+        .on("POST /services/create", created);
     let name = "s".repeat(49);
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", &name], FILE).await;
     assert_eq!(run.code, Some(0), "{}", run.stderr);
@@ -94,7 +94,7 @@ async fn a_name_that_is_too_long_for_the_record_keeps_no_stack_from_being_deploy
 }
 
 #[tokio::test]
-async fn newer_data_that_another_change_overtook_is_sent_again() {
+async fn config_update_is_retried_after_conflict() {
     let id = "c".repeat(25);
     let config = |version: u64| {
         let labels = json!({"com.docker.stack.namespace": "shop"});
@@ -105,7 +105,7 @@ async fn newer_data_that_another_change_overtook_is_sent_again() {
         .on(&format!("GET /configs/{id}"), Reply::json(config(5)))
         .on(&format!("GET /services/{}", "w".repeat(25)), Reply::json(service(8, 1)))
         .on(&format!("POST /services/{}/update", "w".repeat(25)), Reply::json(json!({})))
-        .on(&format!("POST /configs/{id}/update"), Reply::error(500, OVERTAKEN))
+        .on(&format!("POST /configs/{id}/update"), Reply::error(500, OUT_OF_SEQUENCE))
         .on(&format!("POST /configs/{id}/update"), Reply::json(json!({})));
     let file = [FILE, b"configs: {page: {content: two}}\n"].concat();
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], &file).await;
@@ -135,7 +135,7 @@ fn daemon_with(web: &Value) -> FakeDaemon {
 }
 
 #[tokio::test]
-async fn a_volume_that_is_to_be_made_otherwise_is_told() {
+async fn changed_volume_options_print_a_note() {
     let options = json!({
         "Labels": {"com.docker.stack.namespace": "shop"}, "DriverConfig": {"Name": "local", "Options": {"o": "size=1m"}},
     });
@@ -144,7 +144,7 @@ async fn a_volume_that_is_to_be_made_otherwise_is_told() {
         json!([{"Type": "volume", "Source": "shop_data", "Target": "/data", "VolumeOptions": options}]);
     let note = "Note: volume shop_data stays as it is on nodes that have it, and the file wants it otherwise: remove it there first, \
                 or give it another name\n";
-    for (volume, says) in [
+    for (volume, expected) in [
         ("{driver_opts: {o: size=2m}}", note),
         ("{}", note),
         ("{driver_opts: {o: size=1m}}", ""),
@@ -155,7 +155,7 @@ async fn a_volume_that_is_to_be_made_otherwise_is_told() {
         let file = format!("{services}\nvolumes: {{data: {volume}}}\n");
         let args = ["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"];
         let run = with_input(&daemon, &args, file.as_bytes()).await;
-        assert_eq!((run.stderr.as_str(), run.code), (says, Some(0)), "{volume}");
+        assert_eq!((run.stderr.as_str(), run.code), (expected, Some(0)), "{volume}");
     }
 }
 
@@ -163,7 +163,7 @@ const MOVED: &[u8] =
     b"services:\n  proxy: {image: 'nginx:1', ports: ['8001:80']}\n  web: {image: 'nginx:1', deploy: {replicas: 1}}\n";
 
 #[tokio::test]
-async fn a_port_moves_to_a_service_that_stands_before_the_one_that_has_it() {
+async fn port_moves_to_an_earlier_service() {
     let daemon = daemon_with_port();
     let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], MOVED).await;
     assert_eq!((run.stderr.as_str(), run.code), ("", Some(0)));
@@ -174,7 +174,7 @@ async fn a_port_moves_to_a_service_that_stands_before_the_one_that_has_it() {
 }
 
 #[tokio::test]
-async fn a_plan_takes_a_port_for_free_that_another_service_gives_up() {
+async fn plan_treats_released_port_as_free() {
     let proxy_alone = b"services: {proxy: {image: 'nginx:1', ports: ['8001:80']}}".as_slice();
     for (file, prune, is_free) in [(MOVED, false, true), (proxy_alone, true, true), (proxy_alone, false, false)] {
         let daemon = daemon_with_port();
@@ -182,17 +182,17 @@ async fn a_plan_takes_a_port_for_free_that_another_service_gives_up() {
         args.extend(prune.then_some("--prune"));
         // What a plan says is not the matter here.
         with_input(&daemon, &args, file).await;
-        let asked = daemon.body_of("POST /v1.52/services/create?plan=1");
-        let port = &asked["EndpointSpec"]["Ports"][0];
-        assert_eq!((port["TargetPort"].as_u64(), port["PublishedPort"].is_null()), (Some(80), is_free), "{asked}");
+        let request = daemon.body_of("POST /v1.52/services/create?plan=1");
+        let port = &request["EndpointSpec"]["Ports"][0];
+        assert_eq!((port["TargetPort"].as_u64(), port["PublishedPort"].is_null()), (Some(80), is_free), "{request}");
     }
 }
 
 #[tokio::test]
-async fn an_external_network_of_the_node_alone_is_refused_in_dockers_words() {
+async fn local_or_missing_external_network_is_rejected() {
     let file =
         b"services: {web: {image: 'nginx:1', networks: [front]}}\nnetworks: {front: {external: true}}".as_slice();
-    for (found, words) in [
+    for (found, message) in [
         (
             Reply::json(json!({"Name": "front", "Scope": "local"})),
             "it is not in the right scope: \"local\" instead of \"swarm\"\n",
@@ -205,7 +205,7 @@ async fn an_external_network_of_the_node_alone_is_refused_in_dockers_words() {
         let daemon = FakeDaemon::start().on("GET /networks/front", found);
         let run = with_input(&daemon, &["stack", "deploy", "-c", "-", "shop"], file).await;
         assert_eq!(run.code, Some(1));
-        let expected = format!("network \"front\" is declared as external, but {words}");
+        let expected = format!("network \"front\" is declared as external, but {message}");
         assert!(run.stderr.ends_with(&expected), "{}", run.stderr);
     }
 }
@@ -219,17 +219,17 @@ volumes: {old: {external: true}}
 ";
 
 #[tokio::test]
-async fn a_job_runs_once_for_a_file_that_stays_as_it_is() {
+async fn unchanged_job_is_not_rerun() {
     let id = "j".repeat(25);
-    let made = Reply::raw(201, "application/json", json!({"ID": id}).to_string());
+    let created = Reply::raw(201, "application/json", json!({"ID": id}).to_string());
     let with = |services: Value| {
         FakeDaemon::start()
             .on("GET /services", Reply::json(services))
             .on("GET /networks", Reply::json(json!([])))
             .on("GET /configs", Reply::json(json!([])))
-            .on("POST /networks/create", made.clone())
-            .on("POST /configs/create", made.clone())
-            .on("POST /services/create", made.clone())
+            .on("POST /networks/create", created.clone())
+            .on("POST /configs/create", created.clone())
+            .on("POST /services/create", created.clone())
     };
     let daemon = with(json!([]));
     with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], JOB).await;
@@ -242,72 +242,72 @@ async fn a_job_runs_once_for_a_file_that_stays_as_it_is() {
     task["Placement"]["Platforms"] = json!([{"Architecture": "amd64", "OS": "linux"}]);
     let job = json!({"ID": id, "Version": {"Index": 7}, "Spec": spec});
     let kept = "image nginx:1 could not be accessed on a registry: service shop_setup keeps the version that it has\n";
-    for (resolve, says) in [("always", kept), ("changed", ""), ("never", "")] {
+    for (resolve, expected) in [("always", kept), ("changed", ""), ("never", "")] {
         let daemon = with(json!([job])).on(&format!("GET /services/{id}"), Reply::json(job.clone()));
         let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", resolve, "-c", "-", "shop"], JOB).await;
-        assert_eq!((run.stderr.as_str(), run.code), (says, Some(0)), "{resolve}");
+        assert_eq!((run.stderr.as_str(), run.code), (expected, Some(0)), "{resolve}");
         let requests = daemon.requests();
         assert!(!requests.iter().any(|(line, _)| line.contains("/update?")), "{resolve}: {requests:?}");
     }
 }
 
 #[tokio::test]
-async fn a_version_is_kept_unless_nodes_may_find_a_newer_one_with_their_login() {
+async fn digest_is_kept_unless_nodes_can_pull_newer() {
     let (id, mut web) = ("w".repeat(25), service(7, 1));
     web["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = json!("nginx:1@sha256:aa");
     let config = tempfile::tempdir().unwrap();
     let login = json!({"auths": {"https://index.docker.io/v1/": {"auth": "dXNlcjpwYXNz"}}}).to_string();
     let mut file = tokio::fs::File::create(config.path().join("config.json")).await.unwrap();
     tokio::io::copy(&mut login.as_bytes(), &mut file).await.unwrap();
-    let away = || Reply::error(500, "connection refused");
-    let refuses = || Reply::error(401, "unauthorized: authentication required");
+    let unreachable = || Reply::error(500, "connection refused");
+    let unauthorized = || Reply::error(401, "unauthorized: authentication required");
     let pinned = "nginx:1@sha256:aa";
-    let (nobody, with_login) = (tempfile::tempdir().unwrap(), Some("--with-registry-auth"));
-    for (answer, flag, config, says, image) in [
-        (away(), None, &config, "keeps the version that it has", pinned),
-        (refuses(), None, &config, "deploy with --with-registry-auth", "nginx:1"),
-        (away(), with_login, &config, "keeps the version that it has", pinned),
+    let (no_login, with_login) = (tempfile::tempdir().unwrap(), Some("--with-registry-auth"));
+    for (response, flag, config, expected, image) in [
+        (unreachable(), None, &config, "keeps the version that it has", pinned),
+        (unauthorized(), None, &config, "deploy with --with-registry-auth", "nginx:1"),
+        (unreachable(), with_login, &config, "keeps the version that it has", pinned),
         // The login has expired, say.
-        (refuses(), with_login, &config, "keeps the version that it has; run `docker login`", pinned),
+        (unauthorized(), with_login, &config, "keeps the version that it has; run `docker login`", pinned),
         // As with sudo: root has never logged in.
-        (refuses(), with_login, &nobody, "nginx:1", "nginx:1"),
+        (unauthorized(), with_login, &no_login, "nginx:1", "nginx:1"),
     ] {
-        let made = Reply::json(json!({"ID": "n".repeat(25)}));
+        let created = Reply::json(json!({"ID": "n".repeat(25)}));
         let daemon = FakeDaemon::start()
             .on("GET /services", Reply::json(json!([web])))
             .on("GET /networks", Reply::json(json!([])))
             .on("GET /configs", Reply::json(json!([])))
-            .on("GET /distribution/nginx:1/json", answer)
+            .on("GET /distribution/nginx:1/json", response)
             .on(&format!("GET /services/{id}"), Reply::json(web.clone()))
             .on(&format!("POST /services/{id}/update"), Reply::json(json!({})))
-            .on("POST /networks/create", made.clone())
-            .on("POST /configs/create", made);
+            .on("POST /networks/create", created.clone())
+            .on("POST /configs/create", created);
         let mut args = vec!["stack", "deploy", "-c", "-", "shop"];
         args.extend(flag);
         let mut command = daemon.command(&args);
         command.env("DOCKER_CONFIG", config.path());
-        let run = fed(command, FILE).await;
-        assert!(run.stderr.contains(says) && run.code == Some(0), "{}", run.stderr);
+        let run = finish_with_input(command, FILE).await;
+        assert!(run.stderr.contains(expected) && run.code == Some(0), "{}", run.stderr);
         let sent = daemon.body_of(&format!("POST /v1.52/services/{id}/update"));
-        assert_eq!(sent["TaskTemplate"]["ContainerSpec"]["Image"], image, "{flag:?}: {says}");
+        assert_eq!(sent["TaskTemplate"]["ContainerSpec"]["Image"], image, "{flag:?}: {expected}");
     }
 }
 
 #[tokio::test]
-async fn a_stack_without_services_is_a_failure_where_docker_makes_it_one() {
+async fn empty_stack_exit_codes_match_docker() {
     let none = || Reply::json(json!([]));
     let daemon = FakeDaemon::start().on("GET /services", none()).on("GET /tasks", none());
-    for (args, says, code) in [
+    for (args, expected, code) in [
         (&["stack", "services", "shop"][..], "Nothing found in stack: shop\n", 0),
         (&["stack", "ps", "shop"], "nothing found in stack: shop\n", 1),
     ] {
         let run = daemon.run(args).await;
-        assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("", says, Some(code)), "{args:?}");
+        assert_eq!((run.stdout.as_str(), run.stderr.as_str(), run.code), ("", expected, Some(code)), "{args:?}");
     }
 }
 
 #[tokio::test]
-async fn who_waits_for_a_deployment_hears_of_its_rollback_and_not_of_an_earlier_one() {
+async fn wait_reports_only_new_rollbacks() {
     let id = "w".repeat(25);
     let rolled_back = |day: u8| {
         let mut web = service(7, 0);
@@ -323,8 +323,8 @@ async fn who_waits_for_a_deployment_hears_of_its_rollback_and_not_of_an_earlier_
             .on("GET /nodes", Reply::json(json!([])));
         let args = ["stack", "deploy", "--wait", "--resolve-image", "never", "-c", "-", "shop"];
         let run = with_input(&daemon, &args, FILE).await;
-        let is_told = run.stderr.contains("service shop_web was rolled back");
-        assert_eq!((run.code, is_told), (Some(code), code == 1), "{}", run.stderr);
+        let is_reported = run.stderr.contains("service shop_web was rolled back");
+        assert_eq!((run.code, is_reported), (Some(code), code == 1), "{}", run.stderr);
     }
 }
 
@@ -353,7 +353,7 @@ async fn wait_fails_on_a_lasting_route_fault() {
 }
 
 #[tokio::test]
-async fn nothing_is_pruned_for_a_file_that_names_what_is_not_there() {
+async fn missing_secret_prevents_pruning() {
     let file = b"services: {front: {image: 'nginx:1', secrets: [key]}}\nsecrets: {key: {external: true}}".as_slice();
     let daemon = daemon().on("GET /secrets", Reply::json(json!([])));
     let args = ["stack", "deploy", "--prune", "--resolve-image", "never", "-c", "-", "shop"];
@@ -363,7 +363,7 @@ async fn nothing_is_pruned_for_a_file_that_names_what_is_not_there() {
 }
 
 #[tokio::test]
-async fn nothing_is_deployed_on_a_network_of_another_stack() {
+async fn network_of_another_stack_blocks_deploy() {
     let network = json!({"Name": "shop_default", "Labels": {"com.docker.stack.namespace": "blog"}});
     let daemon = daemon_with(&service(7, 1)).on("GET /networks/shop_default", Reply::json(network));
     let (stderr, code, _) = deploy(&daemon).await;
@@ -373,18 +373,18 @@ async fn nothing_is_deployed_on_a_network_of_another_stack() {
 }
 
 #[tokio::test]
-async fn no_service_is_changed_where_a_secret_or_config_of_another_stack_would_be_overwritten() {
+async fn secret_of_another_stack_blocks_deploy() {
     let id = "c".repeat(25);
     let spec = json!({"Name": "shop_key", "Labels": {"com.docker.stack.namespace": "blog"}});
-    let there = json!({"ID": id, "Version": {"Index": 3}, "Spec": spec});
+    let existing = json!({"ID": id, "Version": {"Index": 3}, "Spec": spec});
     for kind in ["secret", "config"] {
         let daemon = daemon_with(&service(7, 1))
-            .on(&format!("GET /{kind}s/shop_key"), Reply::json(there.clone()))
+            .on(&format!("GET /{kind}s/shop_key"), Reply::json(existing.clone()))
             .on(&format!("POST /{kind}s/{id}/update"), Reply::error(409, "it belongs to stack blog"));
         let file = [FILE, kind.as_bytes(), b"s: {key: {content: two}}\n"].concat();
         let run = with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], &file).await;
-        let is_told = run.stderr.contains(&format!("failed to update {kind} shop_key: "));
-        assert!(run.code == Some(1) && is_told, "{}", run.stderr);
+        let is_reported = run.stderr.contains(&format!("failed to update {kind} shop_key: "));
+        assert!(run.code == Some(1) && is_reported, "{}", run.stderr);
         let requests = daemon.requests();
         let mut updates = requests.iter().filter(|(line, _)| line.contains("/update?"));
         assert!(updates.all(|(line, _)| line.contains("plan=1")), "{requests:?}");
@@ -392,26 +392,26 @@ async fn no_service_is_changed_where_a_secret_or_config_of_another_stack_would_b
 }
 
 #[tokio::test]
-async fn the_paths_that_stack_config_prints_hold_in_any_directory() {
+async fn config_prints_absolute_paths() {
     let directory = tempfile::tempdir().unwrap();
-    let here = directory.path().canonicalize().unwrap();
-    let mut page = tokio::fs::File::create(here.join("page.html")).await.unwrap();
+    let cwd = directory.path().canonicalize().unwrap();
+    let mut page = tokio::fs::File::create(cwd.join("page.html")).await.unwrap();
     tokio::io::copy(&mut b"hello".as_slice(), &mut page).await.unwrap();
     let daemon = FakeDaemon::start();
     let mut command = daemon.command(&["stack", "config", "-c", "-"]);
-    command.current_dir(&here);
+    command.current_dir(&cwd);
     let file = b"services: {web: {image: 'nginx:1', volumes: ['./site:/srv']}}\nconfigs: {page: {file: page.html}}\n";
-    let run = fed(command, file).await;
+    let run = finish_with_input(command, file).await;
     assert_eq!(run.code, Some(0), "{}", run.stderr);
     for name in ["site", "page.html"] {
-        assert!(run.stdout.contains(here.join(name).to_str().unwrap()), "{name}: {}", run.stdout);
+        assert!(run.stdout.contains(cwd.join(name).to_str().unwrap()), "{name}: {}", run.stdout);
     }
 }
 
 #[tokio::test]
-async fn a_plan_says_of_networks_what_the_deployment_will() {
+async fn plan_reports_network_mismatches() {
     let own = json!({"com.docker.stack.namespace": "shop"});
-    for (mut network, says) in [
+    for (mut network, expected) in [
         (json!({"Labels": own, "Internal": true}), "network shop_default stays as it is"),
         (json!({"Labels": own, "Options": {"encrypted": ""}}), "network shop_default stays as it is"),
         (json!({}), "network with name shop_default already exists"),
@@ -422,6 +422,6 @@ async fn a_plan_says_of_networks_what_the_deployment_will() {
             .on("GET /networks/shop_default", Reply::json(network.clone()));
         let args = ["stack", "deploy", "--plan", "--resolve-image", "never", "-c", "-", "shop"];
         let run = with_input(&daemon, &args, FILE).await;
-        assert!(run.stderr.contains(says), "{network}: {}", run.stderr);
+        assert!(run.stderr.contains(expected), "{network}: {}", run.stderr);
     }
 }

@@ -1,6 +1,6 @@
 //! The real daemon and the real command line over TCP with mutual TLS, and join tokens with an end.
 
-use crate::support::{FakeDaemon, Reply, Run, finish, started, swarmlite};
+use crate::support::{FakeDaemon, Reply, RunOutput, finish, start_daemon, swarmlite};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use seams::Disk as _;
 use serde_json::json;
@@ -48,16 +48,16 @@ impl Daemon {
             .args(["--data-dir", &file("data"), "--socket", &file("api.sock"), "--listen-addr", &format!("{IP}:2377")])
             .args(["--api-addr", &format!("{IP}:2376"), "--api-tls-ca", &file("ca.pem")])
             .args(["--api-tls-cert", &file("server/cert.pem"), "--api-tls-key", &file("server/key.pem")]);
-        Daemon { dir, _process: started(command).await }
+        Daemon { dir, _process: start_daemon(command).await }
     }
 
-    fn certificates(&self, who: &str) -> PathBuf {
-        self.dir.path().join(who)
+    fn certificates(&self, user: &str) -> PathBuf {
+        self.dir.path().join(user)
     }
 
     /// The command line as somebody: with flags, or with docker's environment.
-    async fn run(&self, who: &str, args: &[&str]) -> Run {
-        let (host, dir) = (format!("tcp://{IP}:2376"), self.certificates(who));
+    async fn run(&self, user: &str, args: &[&str]) -> RunOutput {
+        let (host, dir) = (format!("tcp://{IP}:2376"), self.certificates(user));
         let file = |name: &str| dir.join(name).display().to_string();
         let mut command = swarmlite(&["-H", &host, "--tlsverify", "--tlscacert", &file("ca.pem")]);
         command.args(["--tlscert", &file("cert.pem"), "--tlskey", &file("key.pem")]).args(args);
@@ -67,38 +67,44 @@ impl Daemon {
 
 // Promise: api-tcp
 #[tokio::test]
-async fn the_command_line_speaks_mutual_tls_with_dockers_flags_and_environment() {
+async fn cli_uses_mutual_tls_with_docker_settings() {
     let daemon = Daemon::start().await;
-    let good = |run: Run| {
+    let expect_success = |run: RunOutput| {
         assert_eq!(run.code, Some(0), "{run:?}");
         run.stdout
     };
-    let init = good(daemon.run("admin", &["swarm", "init", "--advertise-addr", IP]).await);
+    let init = expect_success(daemon.run("admin", &["swarm", "init", "--advertise-addr", IP]).await);
     assert!(init.contains("Swarm initialized"), "{init}");
     let (host, dir) = (format!("tcp://{IP}:2376"), daemon.certificates("admin"));
     let mut by_env = swarmlite(&["node", "ls", "-q"]);
     by_env.env("SWARMLITE_HOST", &host).env("DOCKER_TLS_VERIFY", "1").env("DOCKER_CERT_PATH", &dir);
-    assert_eq!(good(finish(by_env).await).trim().len(), 25);
+    assert_eq!(expect_success(finish(by_env).await).trim().len(), 25);
 
     // A token with an end, from making to revoking.
     let create = ["swarm", "join-token", "create", "--ttl", "1h", "--uses", "1", "--label", "zone=a", "worker"];
-    let made = good(daemon.run("admin", &create).await);
-    assert!(made.contains("swarmlite swarm join --token SWMTKN-1-") && made.contains(&format!("{IP}:2377")), "{made}");
+    let created = expect_success(daemon.run("admin", &create).await);
     assert!(
-        made.contains("The token is good for 1 node within about an hour. It is not shown again; its id is "),
-        "{made}"
+        created.contains("swarmlite swarm join --token SWMTKN-1-") && created.contains(&format!("{IP}:2377")),
+        "{created}"
     );
-    let list = good(daemon.run("viewer", &["swarm", "join-token", "ls"]).await);
+    assert!(
+        created.contains("The token is good for 1 node within about an hour. It is not shown again; its id is "),
+        "{created}"
+    );
+    let list = expect_success(daemon.run("viewer", &["swarm", "join-token", "ls"]).await);
     assert!(list.contains("zone=a") && list.contains("worker") && !list.contains("SWMTKN"), "{list}");
-    let id = good(daemon.run("admin", &["swarm", "join-token", "ls", "-q"]).await);
-    let quiet = good(daemon.run("admin", &["swarm", "join-token", "create", "-q", "manager"]).await);
+    let id = expect_success(daemon.run("admin", &["swarm", "join-token", "ls", "-q"]).await);
+    let quiet = expect_success(daemon.run("admin", &["swarm", "join-token", "create", "-q", "manager"]).await);
     assert!(quiet.starts_with("SWMTKN-1-") && quiet.trim().len() == 85, "{quiet}");
-    good(daemon.run("admin", &["swarm", "join-token", "revoke", id.trim()]).await);
+    expect_success(daemon.run("admin", &["swarm", "join-token", "revoke", id.trim()]).await);
     let again = daemon.run("admin", &["swarm", "join-token", "revoke", id.trim()]).await;
     assert!(again.code == Some(1) && again.stderr.contains(&format!("token {} not found", id.trim())), "{again:?}");
     // And Docker's own, beside.
-    let standing = good(daemon.run("admin", &["swarm", "join-token", "-q", "worker"]).await);
-    assert_ne!(standing, good(daemon.run("admin", &["swarm", "join-token", "--rotate", "-q", "worker"]).await));
+    let permanent = expect_success(daemon.run("admin", &["swarm", "join-token", "-q", "worker"]).await);
+    assert_ne!(
+        permanent,
+        expect_success(daemon.run("admin", &["swarm", "join-token", "--rotate", "-q", "worker"]).await)
+    );
 
     for args in [&["swarm", "join-token", "worker"] as &[&str], &["swarm", "join-token", "-q", "manager"]] {
         let unseen = daemon.run("viewer", args).await;
@@ -120,14 +126,14 @@ async fn the_command_line_speaks_mutual_tls_with_dockers_flags_and_environment()
 }
 
 #[tokio::test]
-async fn attack_29_the_daemon_refuses_a_tcp_port_without_certificates_and_says_what_to_do() {
+async fn attack_29_daemon_rejects_tcp_without_tls() {
     let run = finish(swarmlite(&["daemon", "--engine", "embedded", "--api-addr", "127.67.29.2:2376"])).await;
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains("mutual TLS or not at all") && run.stderr.contains("--api-tls-ca"), "{run:?}");
 }
 
 #[tokio::test]
-async fn what_join_token_asks_for_is_what_was_said() {
+async fn join_token_request_matches_flags() {
     let node = json!({"ID": "n".repeat(25), "ManagerStatus": {"Leader": true, "Reachability": "reachable", "Addr": "10.0.0.1:2377"}});
     let daemon = FakeDaemon::start()
         .on("POST /swarmlite/tokens", Reply::json(json!({"ID": "t".repeat(25), "Token": "SWMTKN-1-d-s"})))

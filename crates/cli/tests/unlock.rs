@@ -1,6 +1,6 @@
 //! `swarm unlock`, `swarm unlock-key` and `--autolock`, with the real binary against a scripted daemon.
 
-use crate::support::{FakeDaemon, Reply, Run};
+use crate::support::{FakeDaemon, Reply, RunOutput};
 use serde_json::{Value, json};
 use std::process::Stdio;
 use tokio::io::AsyncWriteExt as _;
@@ -28,7 +28,7 @@ fn done() -> Reply {
 }
 
 /// Runs `swarm unlock` with a key on its standard input.
-async fn unlock(daemon: &FakeDaemon, input: &str) -> Run {
+async fn unlock(daemon: &FakeDaemon, input: &str) -> RunOutput {
     let mut command = daemon.command(&["swarm", "unlock"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -38,7 +38,7 @@ async fn unlock(daemon: &FakeDaemon, input: &str) -> Run {
     drop(stdin);
     let output = child.wait_with_output().await.unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    Run { stdout: text(output.stdout), stderr: text(output.stderr), code: output.status.code() }
+    RunOutput { stdout: text(output.stdout), stderr: text(output.stderr), code: output.status.code() }
 }
 
 #[tokio::test]
@@ -50,13 +50,13 @@ async fn unlock_reads_the_key_from_a_pipe() {
 }
 
 #[tokio::test]
-async fn unlock_asks_for_no_key_where_none_is_needed_and_shows_what_the_daemon_says() {
-    for (state, said) in
+async fn unlock_reports_state_and_daemon_errors() {
+    for (state, expected) in
         [("inactive", "Error: This node is not part of a swarm"), ("active", "Error: swarm is not locked")]
     {
         let daemon = FakeDaemon::start().on("GET /info", info(state));
         let run = unlock(&daemon, KEY).await;
-        assert_eq!((run.code, run.stderr.trim()), (Some(1), said));
+        assert_eq!((run.code, run.stderr.trim()), (Some(1), expected));
     }
     let text = "swarm could not be unlocked: invalid key provided";
     let daemon = FakeDaemon::start().on("GET /info", info("locked")).on("POST /swarm/unlock", Reply::error(401, text));
@@ -73,21 +73,22 @@ async fn unlock_key_is_shown_and_rotated() {
         .on("POST /swarm/update", done());
     let quiet = daemon.run(&["swarm", "unlock-key", "-q"]).await;
     assert_eq!((quiet.code, quiet.stdout), (Some(0), format!("{KEY}\n")));
-    let told = daemon.run(&["swarm", "unlock-key"]).await;
+    let verbose = daemon.run(&["swarm", "unlock-key"]).await;
     assert!(
-        told.stdout.contains("run the `swarmlite swarm unlock`") && told.stdout.contains(&format!("\n    {KEY}\n"))
+        verbose.stdout.contains("run the `swarmlite swarm unlock`")
+            && verbose.stdout.contains(&format!("\n    {KEY}\n"))
     );
     assert!(daemon.requests().iter().all(|(line, _)| !line.starts_with("POST")));
 
     let rotated = daemon.run(&["swarm", "unlock-key", "--rotate"]).await;
     assert!(rotated.stdout.starts_with("Successfully rotated manager unlock key.\n"), "{rotated:?}");
-    let asked = daemon.requests();
-    let (line, _) = asked.iter().find(|(line, _)| line.starts_with("POST")).expect("an update");
+    let requests = daemon.requests();
+    let (line, _) = requests.iter().find(|(line, _)| line.starts_with("POST")).expect("an update");
     assert!(line.contains("version=9") && line.contains("rotateManagerUnlockKey=true"), "{line}");
 }
 
 #[tokio::test]
-async fn without_autolock_there_is_no_key_to_show_or_rotate() {
+async fn unlock_key_requires_autolock() {
     let daemon = FakeDaemon::start()
         .on("GET /swarm", swarm(false))
         .on("GET /swarm/unlockkey", Reply::json(json!({"UnlockKey": ""})));
@@ -100,7 +101,7 @@ async fn without_autolock_there_is_no_key_to_show_or_rotate() {
 #[tokio::test]
 async fn autolock_is_a_flag_of_update_and_init() {
     let autolock = |body: &Value| body["EncryptionConfig"]["AutoLockManagers"].clone();
-    for (args, before, wanted, shows) in [
+    for (args, before, expected, shows) in [
         (&["swarm", "update", "--autolock"] as &[&str], false, json!(true), true),
         (&["swarm", "update", "--autolock=true"], true, json!(true), false),
         (&["swarm", "update", "--autolock=false"], true, json!(false), false),
@@ -113,7 +114,7 @@ async fn autolock_is_a_flag_of_update_and_init() {
         let run = daemon.run(args).await;
         assert_eq!((run.code, run.stdout.contains(KEY)), (Some(0), shows), "{args:?}: {run:?}");
         assert!(run.stdout.starts_with("Swarm updated.\n"));
-        assert_eq!(autolock(&daemon.body_of("POST /v1.52/swarm/update")), wanted, "{args:?}");
+        assert_eq!(autolock(&daemon.body_of("POST /v1.52/swarm/update")), expected, "{args:?}");
     }
     let node = json!({"ID": NODE, "Spec": {}, "ManagerStatus": {"Addr": "10.0.0.1:2377"}});
     let daemon = FakeDaemon::start()

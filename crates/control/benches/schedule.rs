@@ -8,8 +8,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use store::{Event, Snapshot, Store, Transaction};
-use swarmlite_control::scheduler::{ClusterView, Request, Spread};
-use swarmlite_control::{Budget, Key, affected, expand, reconcile_services};
+use swarmlite_control::scheduler::{ClusterView, TaskDistribution, TaskRequirements};
+use swarmlite_control::{Budget, ReconcileKey, affected, expand, reconcile_services};
 
 fn main() {
     println!("{:<58} {:>12} {:>14}", "what", "time", "tasks/s");
@@ -23,7 +23,8 @@ fn main() {
     let snapshot = orchestrate(&cluster(1_000, 10_000)).1;
     report("look at a settled service of 10000 tasks", 10_000, || {
         let start = Instant::now();
-        let batch = reconcile_services(&snapshot, expand(&snapshot, [&Key::All]), Timestamp(1), Budget::default());
+        let batch =
+            reconcile_services(&snapshot, expand(&snapshot, [&ReconcileKey::All]), Timestamp(1), Budget::default());
         assert!(batch.transaction.is_empty());
         start.elapsed()
     });
@@ -88,7 +89,7 @@ fn lost(running: &Snapshot, nodes: usize) -> Duration {
     }
     let time = commit(&store, &transaction);
     let snapshot = store.snapshot();
-    let placed = snapshot.tasks().filter(|t| t.is_wanted()).filter(|t| {
+    let placed = snapshot.tasks().filter(|t| t.should_run()).filter(|t| {
         let node = t.node_id.as_ref().and_then(|id| snapshot.node(id));
         node.is_some_and(|n| n.status.state == NodeState::Ready)
     });
@@ -172,9 +173,9 @@ fn place(nodes: usize, tasks: usize) -> Duration {
     let (snapshot, spec) = (store.snapshot(), spec());
     let start = Instant::now();
     let mut view = ClusterView::new(&snapshot);
-    let placed = view.place(&Request::new(&spec, &[]), &mut Spread::default(), tasks);
+    let placed = view.place(&TaskRequirements::new(&spec, &[]), &mut TaskDistribution::default(), tasks);
     let time = start.elapsed();
-    assert_eq!(placed.seats.len(), tasks);
+    assert_eq!(placed.assignments.len(), tasks);
     time
 }
 
@@ -184,7 +185,8 @@ fn orchestrate(empty: &Store) -> (Duration, Snapshot) {
     let start = Instant::now();
     loop {
         let snapshot: Snapshot = store.snapshot();
-        let batch = reconcile_services(&snapshot, expand(&snapshot, [&Key::All]), Timestamp(1), Budget::default());
+        let batch =
+            reconcile_services(&snapshot, expand(&snapshot, [&ReconcileKey::All]), Timestamp(1), Budget::default());
         if batch.transaction.is_empty() {
             return (start.elapsed(), snapshot);
         }

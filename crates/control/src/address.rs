@@ -5,7 +5,7 @@ use model::Subnet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The first subnet of this prefix length in the pools that overlaps nothing that is taken. `None` when the pools have no such one.
-pub(crate) fn subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
+pub(crate) fn first_free_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     pools.iter().find_map(|pool| subnet_in(pool, prefix, taken))
 }
 
@@ -16,9 +16,9 @@ fn subnet_in(pool: &IpNet, prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     let (mut start, end) = span(pool);
     loop {
         let candidate = IpNet::new(address(start, pool), prefix).ok()?;
-        let Some(in_the_way) = taken.iter().find(|t| overlap(t, &candidate)) else { return Some(candidate) };
+        let Some(conflict) = taken.iter().find(|t| overlap(t, &candidate)) else { return Some(candidate) };
         // On behind the larger of the two: both are aligned to their sizes, and so is what follows.
-        let next = span(in_the_way).1.max(span(&candidate).1).checked_add(1)?;
+        let next = span(conflict).1.max(span(&candidate).1).checked_add(1)?;
         if next > end {
             return None;
         }
@@ -27,7 +27,7 @@ fn subnet_in(pool: &IpNet, prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
 }
 
 /// Like [`subnet`], but searches from the end of the last pool.
-pub(crate) fn last_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
+pub(crate) fn last_free_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     pools.iter().rev().filter(|pool| prefix >= pool.prefix_len()).find_map(|pool| {
         let (start, mut end) = span(pool);
         loop {
@@ -39,20 +39,20 @@ pub(crate) fn last_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Optio
 }
 
 /// Like [`next`], but treats several subnets as one range, so that a freed address rests until all of them have had their turn.
-pub(crate) fn next_across(
+pub(crate) fn next_free_across(
     mut subnets: Vec<&Subnet>,
     last: Option<IpAddr>,
     is_held: impl Fn(&IpAddr) -> bool,
 ) -> Option<(&Subnet, IpAddr)> {
     subnets.sort_by_key(|s| s.subnet);
     let mut ahead = subnets.iter().filter(|s| Some(s.subnet.broadcast()) > last);
-    let found = ahead.find_map(|s| Some((*s, next(s, last, &is_held).filter(|found| Some(*found) > last)?)));
-    found.or_else(|| subnets.iter().find_map(|s| Some((*s, next(s, None, &is_held)?))))
+    let found = ahead.find_map(|s| Some((*s, next_free(s, last, &is_held).filter(|found| Some(*found) > last)?)));
+    found.or_else(|| subnets.iter().find_map(|s| Some((*s, next_free(s, None, &is_held)?))))
 }
 
 /// The next address behind `last` that may be given and is not held, and from the beginning again at the end: one that was just
 /// freed rests, for somebody may still remember whose it was. `None` when there is none.
-pub(crate) fn next(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(&IpAddr) -> bool) -> Option<IpAddr> {
+pub(crate) fn next_free(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(&IpAddr) -> bool) -> Option<IpAddr> {
     let (first, end) = assignable(subnet)?;
     let after = last.map(bits).filter(|last| (first..end).contains(last)).map_or(first, |last| last + 1);
     let free = |bits: &u128| {
@@ -63,9 +63,9 @@ pub(crate) fn next(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(&IpAd
 }
 
 /// An address anywhere in the subnet: behind it one is looked for that need not follow those which the control loops give.
-pub(crate) fn anywhere(subnet: &Subnet, dice: u64) -> Option<IpAddr> {
+pub(crate) fn random_address(subnet: &Subnet, random: u64) -> Option<IpAddr> {
     let (first, last) = assignable(subnet)?;
-    Some(address(first + u128::from(dice) % (last - first + 1), &subnet.subnet))
+    Some(address(first + u128::from(random) % (last - first + 1), &subnet.subnet))
 }
 
 /// The first and the last address that may be given, in numbers: not the subnet's own, nor, of IPv4, the one that is everybody's.
@@ -116,80 +116,81 @@ mod tests {
         texts.iter().map(|t| net(t)).collect()
     }
 
-    fn given(subnet: &str) -> Subnet {
+    fn test_subnet(subnet: &str) -> Subnet {
         let subnet = net(subnet);
         Subnet { subnet, range: None, gateway: subnet.hosts().next().unwrap(), reserved: Vec::new() }
     }
 
     #[test]
-    fn a_subnet_avoids_what_is_taken_and_goes_on_in_the_next_pool() {
+    fn subnet_skips_used_ranges_and_tries_next_pool() {
         let pools = nets(&["10.0.0.0/8"]);
-        assert_eq!(subnet(&pools, 24, &[]), Some(net("10.0.0.0/24")));
-        assert_eq!(subnet(&pools, 24, &nets(&["10.0.0.0/24", "10.0.1.0/25"])), Some(net("10.0.2.0/24")));
-        assert_eq!(subnet(&pools, 24, &nets(&["0.0.0.0/0"])), None);
+        assert_eq!(first_free_subnet(&pools, 24, &[]), Some(net("10.0.0.0/24")));
+        assert_eq!(first_free_subnet(&pools, 24, &nets(&["10.0.0.0/24", "10.0.1.0/25"])), Some(net("10.0.2.0/24")));
+        assert_eq!(first_free_subnet(&pools, 24, &nets(&["0.0.0.0/0"])), None);
         // A network of the user's own that covers half of the pool.
-        assert_eq!(subnet(&pools, 24, &nets(&["10.0.0.0/9"])), Some(net("10.128.0.0/24")));
+        assert_eq!(first_free_subnet(&pools, 24, &nets(&["10.0.0.0/9"])), Some(net("10.128.0.0/24")));
         let small = nets(&["192.168.1.0/25", "192.168.9.0/24", "fd00::/48"]);
-        assert_eq!(subnet(&small, 25, &nets(&["192.168.1.0/25"])), Some(net("192.168.9.0/25")));
-        assert_eq!(subnet(&small, 24, &nets(&["192.168.0.0/16"])), None, "a subnet wider than its pool");
-        assert_eq!(subnet(&small, 64, &nets(&["fd00::/64"])), Some(net("fd00:0:0:1::/64")));
+        assert_eq!(first_free_subnet(&small, 25, &nets(&["192.168.1.0/25"])), Some(net("192.168.9.0/25")));
+        assert_eq!(first_free_subnet(&small, 24, &nets(&["192.168.0.0/16"])), None, "a subnet wider than its pool");
+        assert_eq!(first_free_subnet(&small, 64, &nets(&["fd00::/64"])), Some(net("fd00:0:0:1::/64")));
     }
 
     #[test]
     fn last_subnet_searches_from_the_end_of_the_pool() {
         let pools = nets(&["10.0.0.0/8"]);
-        assert_eq!(last_subnet(&pools, 22, &[]), Some(net("10.255.252.0/22")));
-        assert_eq!(last_subnet(&pools, 22, &nets(&["10.255.253.0/24"])), Some(net("10.255.248.0/22")));
-        assert_eq!(last_subnet(&pools, 22, &nets(&["10.128.0.0/9"])), Some(net("10.127.252.0/22")));
-        assert_eq!(last_subnet(&pools, 22, &nets(&["0.0.0.0/0"])), None);
-        assert_eq!(last_subnet(&pools, 7, &[]), None);
+        assert_eq!(last_free_subnet(&pools, 22, &[]), Some(net("10.255.252.0/22")));
+        assert_eq!(last_free_subnet(&pools, 22, &nets(&["10.255.253.0/24"])), Some(net("10.255.248.0/22")));
+        assert_eq!(last_free_subnet(&pools, 22, &nets(&["10.128.0.0/9"])), Some(net("10.127.252.0/22")));
+        assert_eq!(last_free_subnet(&pools, 22, &nets(&["0.0.0.0/0"])), None);
+        assert_eq!(last_free_subnet(&pools, 7, &[]), None);
     }
 
     #[test]
     fn next_across_visits_every_subnet_before_it_wraps() {
-        let (high, low) = (given("10.0.9.0/30"), given("10.0.1.0/29"));
-        let after = |last: &str| next_across(vec![&high, &low], last.parse().ok(), |_| false).unwrap().1.to_string();
+        let (high, low) = (test_subnet("10.0.9.0/30"), test_subnet("10.0.1.0/29"));
+        let after =
+            |last: &str| next_free_across(vec![&high, &low], last.parse().ok(), |_| false).unwrap().1.to_string();
         assert_eq!(
             ["", "10.0.1.2", "10.0.1.6", "10.0.9.2"].map(after),
             ["10.0.1.2", "10.0.1.3", "10.0.9.2", "10.0.1.2"]
         );
-        assert_eq!(next_across(vec![&high, &low], None, |_| true), None);
+        assert_eq!(next_free_across(vec![&high, &low], None, |_| true), None);
     }
 
     #[test]
-    fn addresses_follow_each_other_and_rest_when_they_are_freed() {
-        let subnet = given("10.0.1.0/29");
+    fn addresses_are_sequential_with_delayed_reuse() {
+        let subnet = test_subnet("10.0.1.0/29");
         let mut last = None;
-        let mut give = |held: &[&str]| {
+        let mut allocate = |held: &[&str]| {
             let held: BTreeSet<IpAddr> = held.iter().map(|a| a.parse().unwrap()).collect();
-            last = next(&subnet, last, |a| held.contains(a)).or(last);
+            last = next_free(&subnet, last, |a| held.contains(a)).or(last);
             last.unwrap().to_string()
         };
-        assert_eq!([give(&[]), give(&[]), give(&[])], ["10.0.1.2", "10.0.1.3", "10.0.1.4"]);
-        assert_eq!([give(&[]), give(&[]), give(&["10.0.1.2"])], ["10.0.1.5", "10.0.1.6", "10.0.1.3"]);
-        assert_eq!(next(&subnet, None, |_| true), None, "all are held");
+        assert_eq!([allocate(&[]), allocate(&[]), allocate(&[])], ["10.0.1.2", "10.0.1.3", "10.0.1.4"]);
+        assert_eq!([allocate(&[]), allocate(&[]), allocate(&["10.0.1.2"])], ["10.0.1.5", "10.0.1.6", "10.0.1.3"]);
+        assert_eq!(next_free(&subnet, None, |_| true), None, "all are held");
     }
 
     #[test]
-    fn an_address_lies_in_the_range_and_is_nobodys() {
-        let mut subnet = given("10.0.1.0/24");
+    fn address_respects_range_and_reservations() {
+        let mut subnet = test_subnet("10.0.1.0/24");
         subnet.range = Some(net("10.0.1.128/30"));
         subnet.gateway = "10.0.1.128".parse().unwrap();
         subnet.reserved = vec!["10.0.1.129".parse().unwrap()];
-        assert_eq!(next(&subnet, None, |_| false), "10.0.1.130".parse().ok());
-        let tiny = Subnet { subnet: net("10.0.1.0/32"), range: None, ..given("10.0.1.0/24") };
-        assert_eq!(next(&tiny, None, |_| false), None);
+        assert_eq!(next_free(&subnet, None, |_| false), "10.0.1.130".parse().ok());
+        let tiny = Subnet { subnet: net("10.0.1.0/32"), range: None, ..test_subnet("10.0.1.0/24") };
+        assert_eq!(next_free(&tiny, None, |_| false), None);
     }
 
     proptest! {
         #[test]
-        fn nobody_gets_what_another_holds(prefix in 24u8..=31, steps in prop::collection::vec(any::<Option<u8>>(), 1..600)) {
-            let subnet = given(&format!("10.9.8.0/{prefix}"));
+        fn held_address_is_never_reallocated(prefix in 24u8..=31, steps in prop::collection::vec(any::<Option<u8>>(), 1..600)) {
+            let subnet = test_subnet(&format!("10.9.8.0/{prefix}"));
             let (mut held, mut last) = (Vec::new(), None);
             for step in steps {
                 match step {
                     Some(free) if !held.is_empty() => { held.remove(usize::from(free) % held.len()); }
-                    _ => match next(&subnet, last, |a| held.contains(a)) {
+                    _ => match next_free(&subnet, last, |a| held.contains(a)) {
                         Some(new) => {
                             prop_assert!(!held.contains(&new) && subnet.subnet.contains(&new) && new != subnet.gateway);
                             held.push(new);

@@ -1,12 +1,12 @@
 //! Which loops a change concerns.
 
-use model::{Node, OnNodeLoss, RebalancePolicy, Role, ServiceId, Task, TaskState, VirtualAddress};
+use model::{Node, OnNodeLoss, RebalancePolicy, Role, ServiceId, Task, TaskState, VirtualIp};
 use std::collections::BTreeSet;
 use store::{Delta, Object, ObjectId, Snapshot};
 
 /// What a control loop is run for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+pub enum ReconcileKey {
     /// A service, or the tasks of one that is gone; and the services that wait for it.
     Service(model::ServiceId),
     /// The tasks on a node, which may be gone.
@@ -16,75 +16,82 @@ pub enum Key {
     /// The services with a task for each node.
     Global,
     /// The services that the cluster's policy spreads anew when a node comes to take tasks.
-    Joined,
+    NodeJoined,
     /// The services that name a secret or config, which may be gone.
-    Named(ObjectId),
+    Dependency(ObjectId),
     /// Everything: at the start, and when changes were missed.
     All,
 }
 
 /// The keys whose outcome the change may affect.
-pub fn affected(delta: &Delta) -> BTreeSet<Key> {
+pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
     let mut keys = affected_by_kind(delta);
     keys.extend(affected_by_volumes(delta));
     keys
 }
 
 /// The key for a change that adds evidence of a volume's location, or that may end the wait for a volume's node.
-fn affected_by_volumes(delta: &Delta) -> Option<Key> {
-    let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.knows_volumes();
-    let policy = |cluster| OnNodeLoss::chosen(None, Some(cluster));
+fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
+    let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
+    let policy = |cluster| OnNodeLoss::from_labels(None, Some(cluster));
     match (delta.before.as_ref()?, &delta.after) {
         (Object::Task(b), Some(Object::Task(a))) => (!b.has_started() && a.has_started() && a.spec.has_local_volumes())
-            .then(|| Key::Service(a.service_id.clone())),
+            .then(|| ReconcileKey::Service(a.service_id.clone())),
         (Object::Service(b), Some(Object::Service(a))) if b.spec_version == a.spec_version => None,
-        (Object::Service(b), _) => b.spec.task.has_local_volumes().then_some(Key::Unplaced),
-        (Object::Cluster(b), Some(Object::Cluster(a))) => (policy(b) != policy(a)).then_some(Key::Unplaced),
-        (Object::Node(b), Some(Object::Node(a))) => (blocks_records(b) && !blocks_records(a)).then_some(Key::All),
-        (Object::Node(b), None) => blocks_records(b).then_some(Key::All),
+        (Object::Service(b), _) => b.spec.task.has_local_volumes().then_some(ReconcileKey::Unplaced),
+        (Object::Cluster(b), Some(Object::Cluster(a))) => (policy(b) != policy(a)).then_some(ReconcileKey::Unplaced),
+        (Object::Node(b), Some(Object::Node(a))) => {
+            (blocks_records(b) && !blocks_records(a)).then_some(ReconcileKey::All)
+        }
+        (Object::Node(b), None) => blocks_records(b).then_some(ReconcileKey::All),
         _ => None,
     }
 }
 
-fn affected_by_kind(delta: &Delta) -> BTreeSet<Key> {
+fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
     match (&delta.before, &delta.after) {
         (Some(Object::Task(b)), Some(Object::Task(a))) => task_changed(b, a),
         (Some(Object::Task(t)), _) | (_, Some(Object::Task(t))) => {
             let freed = delta.after.is_none() && holds_resources(t);
-            service_and(&t.service_id, freed)
+            service_keys(&t.service_id, freed)
         }
         (Some(Object::Node(b)), Some(Object::Node(a))) => node_changed(b, a),
         (Some(Object::Node(n)), _) | (_, Some(Object::Node(n))) => {
-            [Key::Node(n.id.clone()), Key::Unplaced, Key::Global, Key::Joined].into()
+            [ReconcileKey::Node(n.id.clone()), ReconcileKey::Unplaced, ReconcileKey::Global, ReconcileKey::NodeJoined]
+                .into()
         }
         (before, Some(Object::Service(a))) => {
-            let is_gone = |held: &VirtualAddress| !a.endpoint.addresses.contains(held);
+            let is_gone = |held: &VirtualIp| !a.endpoint.addresses.contains(held);
             let freed = matches!(before, Some(Object::Service(b)) if b.endpoint.addresses.iter().any(is_gone));
-            service_and(&a.id, freed)
+            service_keys(&a.id, freed)
         }
-        (Some(Object::Service(s)), None) => service_and(&s.id, !s.endpoint.addresses.is_empty()),
+        (Some(Object::Service(s)), None) => service_keys(&s.id, !s.endpoint.addresses.is_empty()),
         // Who is to be on a network comes after it, and goes before it. Only of the ingress network nobody says that.
         (_, Some(Object::Network(n))) | (Some(Object::Network(n)), None) if !n.spec.ingress => BTreeSet::new(),
         (_, Some(Object::Secret(_) | Object::Config(_))) | (Some(Object::Secret(_) | Object::Config(_)), None) => {
-            [Key::Named(delta.id())].into()
+            [ReconcileKey::Dependency(delta.id())].into()
         }
         // Its address may be what a task waits for.
-        (Some(Object::NetworkAttachment(_)), None) => [Key::Unplaced].into(),
+        (Some(Object::NetworkAttachment(_)), None) => [ReconcileKey::Unplaced].into(),
         (_, Some(Object::NetworkAttachment(_))) => BTreeSet::new(),
-        (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => [Key::Unplaced].into(),
+        (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => [ReconcileKey::Unplaced].into(),
         // Data comes with its secret or config, and goes when it concerns nobody.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
             if b.spec.task_history_retention_limit == a.spec.task_history_retention_limit =>
         {
-            if b.spec.policy.rebalance == a.spec.policy.rebalance { BTreeSet::new() } else { [Key::Joined].into() }
+            if b.spec.policy.rebalance == a.spec.policy.rebalance {
+                BTreeSet::new()
+            } else {
+                [ReconcileKey::NodeJoined].into()
+            }
         }
-        _ => [Key::All].into(),
+        _ => [ReconcileKey::All].into(),
     }
 }
 
 /// The services that the keys stand for in this snapshot.
-pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Key>) -> BTreeSet<ServiceId> {
+pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a ReconcileKey>) -> BTreeSet<ServiceId> {
     let mut services = BTreeSet::new();
     let and_waiting = |id: &ServiceId| {
         let waiting = snapshot.service(id).into_iter().flat_map(|s| snapshot.waiting_for(&s.spec.name));
@@ -92,16 +99,18 @@ pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a Key>) 
     };
     for key in keys {
         match key {
-            Key::Service(id) => services.extend(and_waiting(id)),
-            Key::Node(id) => services.extend(snapshot.tasks_on_node(id).map(|t| t.service_id.clone())),
-            Key::Unplaced => services.extend(snapshot.unplaced_tasks().map(|t| t.service_id.clone())),
-            Key::Global => services.extend(snapshot.global_services().flat_map(and_waiting)),
-            Key::Joined if snapshot.cluster().is_some_and(|c| c.spec.policy.rebalance == RebalancePolicy::OnJoin) => {
+            ReconcileKey::Service(id) => services.extend(and_waiting(id)),
+            ReconcileKey::Node(id) => services.extend(snapshot.tasks_on_node(id).map(|t| t.service_id.clone())),
+            ReconcileKey::Unplaced => services.extend(snapshot.unplaced_tasks().map(|t| t.service_id.clone())),
+            ReconcileKey::Global => services.extend(snapshot.global_services().flat_map(and_waiting)),
+            ReconcileKey::NodeJoined
+                if snapshot.cluster().is_some_and(|c| c.spec.policy.rebalance == RebalancePolicy::OnJoin) =>
+            {
                 services.extend(snapshot.services().filter(|s| s.spec.replicas().is_some()).map(|s| s.id.clone()));
             }
-            Key::Joined => {}
-            Key::Named(id) => services.extend(snapshot.services_naming(id).map(|s| s.id.clone())),
-            Key::All => {
+            ReconcileKey::NodeJoined => {}
+            ReconcileKey::Dependency(id) => services.extend(snapshot.services_referencing(id).map(|s| s.id.clone())),
+            ReconcileKey::All => {
                 services.extend(snapshot.services().map(|s| s.id.clone()));
                 services.extend(snapshot.services_with_tasks().cloned());
             }
@@ -115,41 +124,41 @@ fn holds_resources(task: &Task) -> bool {
 }
 
 /// `freed`: something that others may wait for.
-fn service_and(service: &ServiceId, freed: bool) -> BTreeSet<Key> {
-    let mut keys = BTreeSet::from([Key::Service(service.clone())]);
+fn service_keys(service: &ServiceId, freed: bool) -> BTreeSet<ReconcileKey> {
+    let mut keys = BTreeSet::from([ReconcileKey::Service(service.clone())]);
     if freed {
-        keys.insert(Key::Unplaced);
+        keys.insert(ReconcileKey::Unplaced);
     }
     keys
 }
 
-fn task_changed(before: &Task, after: &Task) -> BTreeSet<Key> {
+fn task_changed(before: &Task, after: &Task) -> BTreeSet<ReconcileKey> {
     let (b, a) = (before.status.state, after.status.state);
     // The steps between are the agent's own business, except that an old task waits for its standby to be ready.
     let is_prepared = a == TaskState::Ready && after.is_held_back();
-    let telling = a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
-    if telling || before.desired != after.desired || before.node_id != after.node_id {
-        service_and(&after.service_id, holds_resources(before) && !holds_resources(after))
+    let is_significant = a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
+    if is_significant || before.desired != after.desired || before.node_id != after.node_id {
+        service_keys(&after.service_id, holds_resources(before) && !holds_resources(after))
     } else {
         BTreeSet::new()
     }
 }
 
-fn node_changed(before: &Node, after: &Node) -> BTreeSet<Key> {
-    if decisive(before) == decisive(after) {
+fn node_changed(before: &Node, after: &Node) -> BTreeSet<ReconcileKey> {
+    if scheduling_properties(before) == scheduling_properties(after) {
         return BTreeSet::new();
     }
-    let mut keys = BTreeSet::from([Key::Node(after.id.clone()), Key::Unplaced, Key::Global]);
+    let mut keys = BTreeSet::from([ReconcileKey::Node(after.id.clone()), ReconcileKey::Unplaced, ReconcileKey::Global]);
     if before.status.takes_tasks_since != after.status.takes_tasks_since {
-        keys.insert(Key::Joined);
+        keys.insert(ReconcileKey::NodeJoined);
     }
     keys
 }
 
 /// All of a node that a filter or a constraint may ask for. What else changes (its certificate, its part in the Raft group)
 /// moves no task.
-fn decisive(node: &Node) -> impl PartialEq + '_ {
-    let facts = node.description.as_ref().map(|d| {
+fn scheduling_properties(node: &Node) -> impl PartialEq + '_ {
+    let description = node.description.as_ref().map(|d| {
         let (engine, platform) = (&d.engine, &d.platform);
         (
             &d.hostname,
@@ -164,5 +173,5 @@ fn decisive(node: &Node) -> impl PartialEq + '_ {
         )
     });
     let spec = &node.spec;
-    (node.status.state, &node.status.addr, spec.availability, spec.role, &spec.labels, facts)
+    (node.status.state, &node.status.addr, spec.availability, spec.role, &spec.labels, description)
 }

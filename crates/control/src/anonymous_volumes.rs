@@ -1,6 +1,6 @@
 //! The warning for updates that discard data in anonymous volumes.
 
-use crate::dirty::Meanings;
+use crate::dirty::SpecMatchCache;
 use model::{Service, TaskState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
@@ -12,11 +12,11 @@ pub fn warning(snapshot: &Snapshot, service: &Service) -> Option<String> {
     if service.spec.mode.is_job() {
         return None;
     }
-    let meanings = Meanings::default();
+    let spec_cache = SpecMatchCache::default();
     let started = snapshot
         .tasks_of_service(&service.id)
         .filter(|t| matches!(t.status.state, TaskState::Starting | TaskState::Running));
-    let replaced = started.filter(|t| !meanings.is_up_to_date(snapshot, service, t));
+    let replaced = started.filter(|t| !spec_cache.is_up_to_date(snapshot, service, t));
     let containers = replaced.filter_map(|t| t.status.container.as_ref());
     let paths: BTreeSet<&str> = containers.flat_map(|c| &c.anonymous_volumes).map(String::as_str).collect();
     let paths: Vec<&str> = paths.into_iter().take(limits::STATUS_ANONYMOUS_VOLUMES_MAX).collect();

@@ -30,8 +30,9 @@ pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
 
 /// An update or rollback that is waiting, running or paused finishes first.
 fn needs_new_tasks(snapshot: &Snapshot, service: &Service) -> bool {
-    let is_over = |state| matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
-    let is_idle = service.earlier().is_none() && service.current_update().is_none_or(|update| is_over(update.state));
+    let is_finished = |state| matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
+    let is_idle = service.revision_before_pending_change().is_none()
+        && service.current_update().is_none_or(|update| is_finished(update.state));
     let mut current = snapshot.tasks_of_service(&service.id).filter(|task| task.spec_version == service.spec_version);
-    is_idle && current.any(|task| task.is_wanted() && !is_in_mesh(snapshot, service, task))
+    is_idle && current.any(|task| task.should_run() && !is_in_mesh(snapshot, service, task))
 }

@@ -1,6 +1,6 @@
 //! Certificates that the swarm fails to order or renew, for `info`, `service why` and the metrics.
 
-use crate::words::several;
+use crate::plural::pluralize;
 use model::{CertificateOrder, Timestamp};
 use store::Snapshot;
 
@@ -22,7 +22,10 @@ pub fn warnings(snapshot: &Snapshot, now: Timestamp) -> Vec<String> {
     let named =
         failing.iter().take(WARNINGS_MAX).map(|(host, order)| format!("WARNING: {}", describe(host, order, now)));
     let more = failing.len().checked_sub(WARNINGS_MAX).filter(|more| *more > 0).map(|more| {
-        format!("WARNING: certificate orders fail for {}: see `service why`", several(more, "more host", "more hosts"))
+        format!(
+            "WARNING: certificate orders fail for {}: see `service why`",
+            pluralize(more, "more host", "more hosts")
+        )
     });
     named.chain(more).collect()
 }
@@ -34,8 +37,8 @@ pub(crate) fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> 
         Some(at) if at <= now => format!("failed to renew the certificate for {host}, which has expired"),
         Some(at) => {
             let left = match at.since(now).as_secs().div_ceil(3600) {
-                hours @ ..48 => several(hours, "hour", "hours"),
-                hours => several(hours / 24, "day", "days"),
+                hours @ ..48 => pluralize(hours, "hour", "hours"),
+                hours => pluralize(hours / 24, "day", "days"),
             };
             format!("failed to renew the certificate for {host}, which expires in {left}")
         }
@@ -47,7 +50,7 @@ pub(crate) fn describe(host: &str, order: &CertificateOrder, now: Timestamp) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::failed;
+    use crate::certificates::record_failure;
     use model::testing;
     use std::time::Duration;
     use store::{Store, Transaction};
@@ -56,8 +59,9 @@ mod tests {
     #[test]
     fn warnings_name_the_most_urgent_renewals_first() {
         let day = |n: u64| Timestamp::from_unix(Duration::from_secs(n * 24 * 3600));
-        let order =
-            |expires_at| failed(&CertificateOrder::default(), "refused".into(), true, None, expires_at, day(10));
+        let order = |expires_at| {
+            record_failure(&CertificateOrder::default(), "refused".into(), true, None, expires_at, day(10))
+        };
         let mut cluster = testing::cluster();
         let orders = [
             ("a.org", order(None)),

@@ -37,7 +37,7 @@ impl CertificateScope {
     /// Returns true if this certificate can serve `host` in place of `old`.
     fn replaces(&self, old: &CertificateScope, host: &Host) -> bool {
         let name = host.to_string();
-        (old.is_staging || !self.is_staging) && self.hosts.iter().any(|own| own.is(&name))
+        (old.is_staging || !self.is_staging) && self.hosts.iter().any(|own| own.matches(&name))
     }
 }
 
@@ -47,8 +47,10 @@ impl<'a> HttpsHosts<'a> {
     /// Collects the hosts from the labels of all services.
     pub fn new(state: &'a Snapshot) -> Self {
         let mut hosts: BTreeMap<Host, Vec<_>> = BTreeMap::new();
-        for (service, reading) in routing::readings(state) {
-            for host in reading.routes.iter().filter(|route| route.doors.https).flat_map(|route| route.rule.hosts()) {
+        for (service, parsed) in routing::parsed_labels(state) {
+            for host in
+                parsed.routes.iter().filter(|route| route.entry_points.https).flat_map(|route| route.rule.hosts())
+            {
                 hosts.entry(host.clone()).or_default().push(service);
             }
         }
@@ -61,7 +63,7 @@ impl<'a> HttpsHosts<'a> {
             // Wildcards sort first, so a certificate for one host needs no scan of all routes.
             let scanned = self.0.iter().take_while(move |(host, _)| own.is_wildcard() || host.is_wildcard());
             let exact = self.0.get_key_value(own).filter(|_| !own.is_wildcard());
-            scanned.filter(move |(host, _)| host.meets(own)).chain(exact).flat_map(move |(host, services)| {
+            scanned.filter(move |(host, _)| host.overlaps(own)).chain(exact).flat_map(move |(host, services)| {
                 services.iter().map(move |service| (if host.is_wildcard() { own } else { host }, *service))
             })
         })

@@ -1,8 +1,8 @@
 //! What the loops of one service see and ask for.
 
-use crate::dirty::Meanings;
-use crate::eligible::{Standing, standing};
-use crate::{Canary, inherit};
+use crate::dirty::SpecMatchCache;
+use crate::eligibility::{Eligibility, eligibility};
+use crate::{InjectedBugs, inherit};
 use model::{Inherited, Service, SlotKey, Task, Timestamp};
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -11,28 +11,28 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// What the loops of one service see and ask for.
-pub(crate) struct Context<'a> {
+pub(crate) struct ServiceContext<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Timestamp,
     pub(crate) service: &'a Service,
     /// Slots that may be opened, closed or updated: more would not fit the transaction.
-    pub(crate) room: usize,
+    pub(crate) slot_budget: usize,
     pub(crate) wakes: Vec<Timestamp>,
     /// Of a job: the runs that go on.
     pub(crate) runs: BTreeSet<u64>,
     /// Simulation only: all off unless it turns one on.
-    pub(crate) canary: Canary,
+    pub(crate) bugs: InjectedBugs,
     /// What the specs of its tasks mean.
-    pub(crate) meanings: Meanings,
+    pub(crate) spec_cache: SpecMatchCache,
     /// Why no task gets a node: the service is new, and comes after others.
-    pub(crate) held: Option<&'a str>,
+    pub(crate) blocked_reason: Option<&'a str>,
     /// What new tasks take from the service and the cluster besides the task's spec.
     pub(crate) inherited: OnceCell<Option<Arc<Inherited>>>,
 }
 
-// === impl Context ===
+// === impl ServiceContext ===
 
-impl Context<'_> {
+impl ServiceContext<'_> {
     /// What a new task takes over besides the spec.
     pub(crate) fn inherited(&self) -> Option<Arc<Inherited>> {
         // Most looks make no task.
@@ -41,7 +41,7 @@ impl Context<'_> {
 
     /// True when `span` has passed since `start`; otherwise asks to be woken then. A clock that went back by more than the
     /// span counts as passed: better early than never.
-    pub(crate) fn passed(&mut self, start: Timestamp, span: Duration) -> bool {
+    pub(crate) fn has_elapsed(&mut self, start: Timestamp, span: Duration) -> bool {
         self.is_due(start.plus(span), span)
     }
 
@@ -57,12 +57,15 @@ impl Context<'_> {
 
     /// The task need not be replaced: it is what the service says.
     pub(crate) fn is_up_to_date(&self, task: &Task) -> bool {
-        self.meanings.is_up_to_date(self.snapshot, self.service, task)
+        self.spec_cache.is_up_to_date(self.snapshot, self.service, task)
     }
 
     /// Another task may come to this place: it is of a run that goes on, and not of a node that gets none.
-    pub(crate) fn is_open(&self, key: &SlotKey) -> bool {
+    pub(crate) fn accepts_tasks(&self, key: &SlotKey) -> bool {
         let of_run = key.run.is_none_or(|run| self.runs.contains(&run));
-        of_run && key.node().is_none_or(|id| standing(self.snapshot, id, &self.service.spec.task) == Standing::Open)
+        of_run
+            && key
+                .node()
+                .is_none_or(|id| eligibility(self.snapshot, id, &self.service.spec.task) == Eligibility::Eligible)
     }
 }

@@ -29,7 +29,7 @@ impl<'a> AuthenticatorResolver<'a> {
         if policy.is_none_or(|policy| policy.route_nodes.is_none() || policy.routes.ignores_traefik) {
             return Vec::new();
         }
-        let hosts = routes::authenticator_hosts(&service.present_spec().labels);
+        let hosts = routes::authenticator_hosts(&service.effective_spec().labels);
         hosts.into_iter().map(|host| (host.clone(), self.resolve(service, &host))).collect()
     }
 
@@ -39,7 +39,7 @@ impl<'a> AuthenticatorResolver<'a> {
         let names = self.names.get_or_init(|| names(self.snapshot));
         let on_network = |network: &NetworkId| names.get(&(network, host.to_ascii_lowercase())).cloned();
         let found: Vec<Vec<&Arc<Service>>> =
-            client.present_spec().task.swarm_networks().filter_map(on_network).collect();
+            client.effective_spec().task.swarm_networks().filter_map(on_network).collect();
         let only = |services: &[&'a Arc<Service>]| if let [one] = services { Some(*one) } else { None };
         if let Some(own) = stack(client) {
             let is_own = |service: &&Arc<Service>| stack(service) == Some(own);
@@ -56,7 +56,7 @@ impl<'a> AuthenticatorResolver<'a> {
         }
         // The full name of a service with a route needs no shared network. Within a stack, a name without a stack is a short name.
         let is_full_name = |service: &Service| stack(client).is_none() || stack(service).is_some();
-        self.named(host).filter(|service| service.present_spec().has_routes() && is_full_name(service))
+        self.named(host).filter(|service| service.effective_spec().has_routes() && is_full_name(service))
     }
 
     fn named(&self, name: &str) -> Option<&'a Arc<Service>> {
@@ -70,16 +70,16 @@ fn stack(service: &Service) -> Option<&String> {
 
 /// Jobs, plugins and services on the networks `host` and `none` cannot join the ingress network.
 fn can_authenticate(service: &Service) -> bool {
-    let spec = service.present_spec();
+    let spec = service.effective_spec();
     !spec.mode.is_job()
         && spec.task.plugin().is_none()
-        && spec.task.networks.iter().all(|request| request.network.is_own())
+        && spec.task.networks.iter().all(|request| request.network.has_own_interface())
 }
 
 fn names(snapshot: &Snapshot) -> Names<'_> {
     let mut names = Names::new();
     for service in snapshot.services().filter(|service| can_authenticate(service)) {
-        for request in &service.present_spec().task.networks {
+        for request in &service.effective_spec().task.networks {
             let NetworkTarget::Swarm(network) = &request.network else { continue };
             let all = request.aliases.iter().map(String::as_str).chain([service.spec.name.as_str()]);
             for name in all.map(str::to_ascii_lowercase).collect::<BTreeSet<_>>() {

@@ -1,55 +1,61 @@
 //! The keys that seal gossip: which step of their [rotation](crate::key_ring) the leader takes next.
 
-use crate::key_ring::{Held, Ring, SEALS_FOR, Step, newest, passed, take};
+use crate::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed, newest_id};
 use model::{Cluster, NodeId, NodeState, SharedKey, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
 
 /// No member can wear out keys faster than this by saying that it has.
-const WORN_NOT_BEFORE: Duration = Duration::from_secs(600);
+const MIN_AGE_IF_EXHAUSTED: Duration = Duration::from_secs(600);
 
 /// The next step, if it is time for one. Its progress is in the order of the keys. `held` is what a node says; `None` for one that
 /// takes no part in gossip, which cannot say what it has, and needs no key.
-pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> Option<Held>, now: Timestamp) -> Option<Step> {
+pub fn next_step(
+    state: &Snapshot,
+    held: impl Fn(&NodeId) -> Option<KeyReport>,
+    now: Timestamp,
+) -> Option<RotationStep> {
     let cluster = state.cluster()?;
     let first = cluster.gossip_keys.first()?;
     let ready = || state.nodes().filter(|n| n.status.state == NodeState::Ready).filter_map(|n| held(&n.id));
     let rotation = &cluster.security.gossip_rotation;
-    let (staged, age) = (passed(rotation.staged_at, now), passed(since(cluster), now));
-    let is_worn = || ready().any(|node| node.worn == Some(first.id));
-    let is_due = rotation.asked || age >= SEALS_FOR || (age >= WORN_NOT_BEFORE && is_worn());
-    Ring { keys: &cluster.gossip_keys, staged, age }.next_step(ready(), is_due)
+    let (staged, age) = (elapsed(rotation.staged_at, now), elapsed(primary_since(cluster), now));
+    let is_exhausted = || ready().any(|node| node.exhausted == Some(first.id));
+    let is_due = rotation.asked || age >= ROTATION_INTERVAL || (age >= MIN_AGE_IF_EXHAUSTED && is_exhausted());
+    KeyRing { keys: &cluster.gossip_keys, staged, age }.next_step(ready(), is_due)
 }
 
-/// The cluster after a step; `key` is the new key of [`Step::Make`].
-pub fn after(cluster: &Cluster, step: Step, key: [u8; 32], now: Timestamp) -> Cluster {
+/// The cluster after a step; `key` is the new key of [`RotationStep::Stage`].
+pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Timestamp) -> Cluster {
     let mut next = cluster.clone();
-    next.security.forget_old_tokens(now);
-    take(&mut next.gossip_keys, step, key);
+    next.security.prune_tokens(now);
+    apply_to_keys(&mut next.gossip_keys, step, key);
     match step {
-        Step::Make => (next.security.gossip_rotation.asked, next.security.gossip_rotation.staged_at) = (false, now),
-        Step::Seal => next.security.gossip_key_since = now,
-        Step::Forget => {}
+        RotationStep::Stage => {
+            (next.security.gossip_rotation.asked, next.security.gossip_rotation.staged_at) = (false, now)
+        }
+        RotationStep::Activate => next.security.gossip_key_since = now,
+        RotationStep::Retire => {}
     }
     next
 }
 
 /// Since when the first key seals.
-fn since(cluster: &Cluster) -> Timestamp {
+fn primary_since(cluster: &Cluster) -> Timestamp {
     cluster.security.gossip_key_since.max(cluster.meta.created_at)
 }
 
 /// Whether keys that a manager sent may replace those that a node has. A manager that is behind knows older ones; taking
 /// them would cut the node off from those who have moved on.
 pub fn may_replace(have: &[SharedKey], sent: &[SharedKey]) -> bool {
-    let age = |keys: &[SharedKey]| (newest(keys), keys.first().map_or(0, |k| k.id));
+    let age = |keys: &[SharedKey]| (newest_id(keys), keys.first().map_or(0, |k| k.id));
     !sent.is_empty() && age(sent) >= age(have)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key_ring::{KEYS_MAX, WAIT_MAX};
+    use crate::key_ring::{ACK_TIMEOUT, MAX_KEYS};
     use model::testing::{self, id};
     use model::{Node, NodeStatus};
     use store::{Store, Transaction};
@@ -57,7 +63,7 @@ mod tests {
     const T0: Timestamp = Timestamp(1_700_000_000_000_000_000);
 
     /// What the node of a number says.
-    type Said<'a> = &'a [(u64, Held)];
+    type Reports<'a> = &'a [(u64, KeyReport)];
 
     fn key(id: u32) -> SharedKey {
         SharedKey { id, key: [id as u8; 32] }
@@ -84,72 +90,81 @@ mod tests {
     }
 
     /// A node that has these keys, and seals with the first.
-    fn has(keys: &[u32]) -> Held {
-        Held { opens: keys.to_vec(), seals: keys.first().copied(), worn: None }
+    fn has(keys: &[u32]) -> KeyReport {
+        KeyReport { installed: keys.to_vec(), primary: keys.first().copied(), exhausted: None }
     }
 
     /// The next step when these say something, and all others nothing.
-    fn step(state: &Snapshot, said: Said<'_>, now: Timestamp) -> Option<Step> {
-        let held = |node: &NodeId| said.iter().find(|(n, _)| id::<NodeId>(*n) == *node).map(|(_, held)| held.clone());
+    fn step(state: &Snapshot, reports: Reports<'_>, now: Timestamp) -> Option<RotationStep> {
+        let held =
+            |node: &NodeId| reports.iter().find(|(n, _)| id::<NodeId>(*n) == *node).map(|(_, held)| held.clone());
         next_step(state, |node| Some(held(node).unwrap_or_default()), now)
     }
 
     // Promise: gossip-keys
     #[test]
-    fn a_step_is_taken_when_everybody_has_the_one_before() {
+    fn step_waits_for_all_nodes_or_timeout() {
         use NodeState::{Down, Ready};
         let two = [node(1, Ready), node(2, Ready), node(3, Down)];
         let minute = Duration::from_secs(60);
-        type Case<'a> = (&'a str, &'a [u32], Said<'a>, Duration, Option<Step>);
+        type Case<'a> = (&'a str, &'a [u32], Reports<'a>, Duration, Option<RotationStep>);
         let cases: [Case<'_>; 9] = [
             ("young and alone", &[1], &[], minute, None),
-            ("time is over", &[1], &[], SEALS_FOR, Some(Step::Make)),
+            ("time is over", &[1], &[], ROTATION_INTERVAL, Some(RotationStep::Stage)),
             ("handed out, not there yet", &[1, 2], &[(1, has(&[1, 2])), (2, has(&[1]))], minute, None),
             ("one that says nothing is waited for", &[1, 2], &[(1, has(&[1, 2]))], minute, None),
-            ("everybody ready has it", &[1, 2], &[(1, has(&[1, 2])), (2, has(&[1, 2]))], minute, Some(Step::Seal)),
-            ("or has had time enough", &[1, 2], &[], WAIT_MAX, Some(Step::Seal)),
+            (
+                "everybody ready has it",
+                &[1, 2],
+                &[(1, has(&[1, 2])), (2, has(&[1, 2]))],
+                minute,
+                Some(RotationStep::Activate),
+            ),
+            ("or has had time enough", &[1, 2], &[], ACK_TIMEOUT, Some(RotationStep::Activate)),
             ("in front, one seals with the old", &[2, 1], &[(1, has(&[2, 1])), (2, has(&[1, 2]))], minute, None),
-            ("all seal with it", &[2, 1], &[(1, has(&[2, 1])), (2, has(&[2]))], minute, Some(Step::Forget)),
-            ("or have had time enough", &[2, 1], &[], WAIT_MAX, Some(Step::Forget)),
+            ("all seal with it", &[2, 1], &[(1, has(&[2, 1])), (2, has(&[2]))], minute, Some(RotationStep::Retire)),
+            ("or have had time enough", &[2, 1], &[], ACK_TIMEOUT, Some(RotationStep::Retire)),
         ];
-        for (what, held, said, later, expected) in cases {
+        for (case, held, reports, later, expected) in cases {
             let mut cluster = cluster(held);
             cluster.security.gossip_rotation.staged_at = T0;
-            assert_eq!(step(&state(&cluster, &two), said, T0.plus(later)), expected, "{what}");
+            assert_eq!(step(&state(&cluster, &two), reports, T0.plus(later)), expected, "{case}");
         }
         let mut cluster = cluster(&[1, 2]);
         cluster.security.gossip_rotation.staged_at = T0;
         let one = |node: &NodeId| (*node == id(1)).then(|| has(&[1, 2]));
         let found = next_step(&state(&cluster, &two), one, T0.plus(minute));
-        assert_eq!(found, Some(Step::Seal), "who takes no part in gossip is not waited for");
+        assert_eq!(found, Some(RotationStep::Activate), "who takes no part in gossip is not waited for");
     }
 
     // Promise: gossip-back
     #[test]
-    fn a_time_noted_by_a_clock_that_was_wrong_holds_nothing_up() {
+    fn future_timestamp_does_not_block_rotation() {
         let year = Duration::from_secs(365 * 86_400);
         let nodes = [node(1, NodeState::Ready)];
-        for (held, expected) in [(&[1][..], Step::Make), (&[1, 2], Step::Seal), (&[2, 1], Step::Forget)] {
+        for (held, expected) in
+            [(&[1][..], RotationStep::Stage), (&[1, 2], RotationStep::Activate), (&[2, 1], RotationStep::Retire)]
+        {
             let mut cluster = cluster(held);
             cluster.security.gossip_key_since = T0.plus(year);
             cluster.security.gossip_rotation.staged_at = T0.plus(year);
-            let now = T0.plus(SEALS_FOR);
+            let now = T0.plus(ROTATION_INTERVAL);
             assert_eq!(step(&state(&cluster, &nodes), &[], now), Some(expected), "{held:?}");
-            cluster.security.gossip_key_since = now.plus(WAIT_MAX);
-            cluster.security.gossip_rotation.staged_at = now.plus(WAIT_MAX);
+            cluster.security.gossip_key_since = now.plus(ACK_TIMEOUT);
+            cluster.security.gossip_rotation.staged_at = now.plus(ACK_TIMEOUT);
             assert_eq!(step(&state(&cluster, &nodes), &[], now), None, "clocks differ a little: {held:?}");
         }
     }
 
     // Promise: gossip-worn
     #[test]
-    fn a_worn_key_is_changed_but_not_at_a_members_whim() {
+    fn exhausted_key_rotation_is_rate_limited() {
         let nodes = [node(1, NodeState::Ready), node(2, NodeState::Down)];
         let state = state(&cluster(&[4]), &nodes);
-        let worn = |n, id| [(n, Held { worn: Some(id), ..Held::default() })];
+        let worn = |n, id| [(n, KeyReport { exhausted: Some(id), ..KeyReport::default() })];
         let soon = T0.plus(Duration::from_secs(60));
-        let later = T0.plus(WORN_NOT_BEFORE);
-        assert_eq!(step(&state, &worn(1, 4), later), Some(Step::Make));
+        let later = T0.plus(MIN_AGE_IF_EXHAUSTED);
+        assert_eq!(step(&state, &worn(1, 4), later), Some(RotationStep::Stage));
         assert_eq!(step(&state, &worn(1, 4), soon), None, "too soon after the last");
         assert_eq!(step(&state, &worn(1, 3), later), None, "another key");
         assert_eq!(step(&state, &worn(2, 4), later), None, "a node that is down");
@@ -157,15 +172,15 @@ mod tests {
 
     // Promise: gossip-keys
     #[test]
-    fn a_rotation_that_was_asked_for_runs_from_end_to_end_once() {
+    fn requested_rotation_runs_exactly_once() {
         let nodes = [node(1, NodeState::Ready)];
         let mut cluster = cluster(&[1]);
         cluster.security.gossip_rotation.asked = true;
         let mut orders = Vec::new();
         for _ in 0..10 {
             let Some(step) = step(&state(&cluster, &nodes), &[(1, has(&ids(&cluster)))], T0) else { break };
-            cluster = after(&cluster, step, [9; 32], T0);
-            assert!(cluster.gossip_keys.len() <= KEYS_MAX);
+            cluster = apply_step(&cluster, step, [9; 32], T0);
+            assert!(cluster.gossip_keys.len() <= MAX_KEYS);
             orders.push(ids(&cluster));
         }
         assert_eq!(orders, [vec![1, 2], vec![2, 1], vec![2]]);
@@ -179,7 +194,7 @@ mod tests {
 
     // Promise: gossip-back
     #[test]
-    fn a_manager_that_is_behind_does_not_take_a_node_back() {
+    fn stale_keys_never_replace_newer_ones() {
         let keys = |ids: &[u32]| ids.iter().map(|n| key(*n)).collect::<Vec<_>>();
         // In the order in which the leader writes them: each may follow each before it, and none may go back.
         let order = [keys(&[1]), keys(&[1, 2]), keys(&[2, 1]), keys(&[2, 3]), keys(&[3, 2]), keys(&[70_000, 3])];
@@ -196,19 +211,19 @@ mod tests {
         /// Whatever nodes say and however long it takes, there is always a key to seal with, and never more than three.
         // Promise: gossip-keys
         #[test]
-        fn there_is_always_a_key(rounds in proptest::collection::vec((0_u64..50_000, 0_u8..4, proptest::bool::ANY), 1..40)) {
+        fn key_ring_is_never_empty_or_oversized(rounds in proptest::collection::vec((0_u64..50_000, 0_u8..4, proptest::bool::ANY), 1..40)) {
             let nodes = [node(1, NodeState::Ready), node(2, NodeState::Ready)];
             let (mut cluster, mut now) = (cluster(&[1]), T0);
-            for (seconds, who, asked) in rounds {
+            for (seconds, reporters, asked) in rounds {
                 now = now.plus(Duration::from_secs(seconds));
                 cluster.security.gossip_rotation.asked |= asked;
-                let said: Vec<_> = (1..=2).filter(|n| who & n != 0).map(|n| (u64::from(n), has(&ids(&cluster)))).collect();
+                let reports: Vec<_> = (1..=2).filter(|n| reporters & n != 0).map(|n| (u64::from(n), has(&ids(&cluster)))).collect();
                 let before = cluster.clone();
-                if let Some(step) = step(&state(&cluster, &nodes), &said, now) {
-                    cluster = after(&cluster, step, [7; 32], now);
+                if let Some(step) = step(&state(&cluster, &nodes), &reports, now) {
+                    cluster = apply_step(&cluster, step, [7; 32], now);
                 }
                 let keys = &cluster.gossip_keys;
-                proptest::prop_assert!((1..=KEYS_MAX).contains(&keys.len()));
+                proptest::prop_assert!((1..=MAX_KEYS).contains(&keys.len()));
                 proptest::prop_assert!(may_replace(&before.gossip_keys, keys));
                 // Who has the keys of before opens what is sealed with the first of now, but for the one handed out for long.
                 let known = before.gossip_keys.iter().any(|k| k.id == keys[0].id);

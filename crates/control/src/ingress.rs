@@ -54,7 +54,7 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
     let routes = snapshot.nodes().filter_map(|node| node.description.as_ref()).flat_map(|d| &d.routes);
     let avoided: Vec<IpNet> = routes.chain(&taken).copied().collect::<BTreeSet<_>>().into_iter().collect();
     prefixes.into_iter().find_map(|prefix| {
-        let block = |taken: &[IpNet]| address::last_subnet(&pools, prefix.checked_sub(1)?, taken);
+        let block = |taken: &[IpNet]| address::last_free_subnet(&pools, prefix.checked_sub(1)?, taken);
         block(&avoided).or_else(|| block(&taken))?.subnets(prefix).ok()?.last()
     })
 }
@@ -72,7 +72,7 @@ pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectI
     let is_updated = |service: &Service| {
         let state = service.current_update().map(|update| update.state);
         let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
-        !is_paused && !service.spec.mode.is_job() && service.earlier().is_none()
+        !is_paused && !service.spec.mode.is_job() && service.revision_before_pending_change().is_none()
     };
     network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && is_updated(s))
 }
@@ -80,7 +80,8 @@ pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectI
 /// The services that still have a virtual IP on a network that is being removed, without that address.
 pub(crate) fn without_virtual_ips(snapshot: &Snapshot, network: &Network) -> Vec<Service> {
     let id = ObjectId::from(&network.id);
-    let mut services: Vec<Service> = snapshot.services_naming(&id).map(|service| Service::clone(service)).collect();
+    let mut services: Vec<Service> =
+        snapshot.services_referencing(&id).map(|service| Service::clone(service)).collect();
     services.iter_mut().for_each(|service| service.endpoint.addresses.retain(|a| a.network != network.id));
     services
 }

@@ -20,5 +20,5 @@ fn labels(spec: &ServiceSpec) -> BTreeMap<String, String> {
 }
 
 fn is_templated(container: &ContainerSpec) -> bool {
-    container.grants().any(|g| g.given.templating.is_some()) || container.has_templates()
+    container.dependency_refs().any(|g| g.selection.templating.is_some()) || container.has_templates()
 }

@@ -4,44 +4,44 @@
 //! Nothing is written down of a run but its number and its tasks: a place of it is done when a task there has ended well and
 //! none goes on, given up when its restart policy lets none follow, and goes on otherwise.
 
-use crate::context::Context;
-use crate::eligible::{Standing, standing};
+use crate::context::ServiceContext;
+use crate::eligibility::{Eligibility, eligibility};
 use crate::global;
-use crate::restart::may_follow;
-use crate::slot::{self, Item, Next, Slot, Slots, Stop};
-use model::{Concurrency, Mode, Place, Service, SlotKey, TaskState, limits};
+use crate::restart::may_restart;
+use crate::slot::{self, RestartState, Slot, SlotTask, Slots, StopMode};
+use model::{Concurrency, Mode, Service, SlotId, SlotKey, TaskState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
 /// How a place of a run stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Done,
-    GivenUp,
-    Goes,
+enum SlotState {
+    Complete,
+    Failed,
+    InProgress,
 }
 
 /// Opens places of the runs that go on, stops those that do not, forgets those that nobody asks for any more; true when there is
 /// more to do than fits.
-pub(crate) fn follow(context: &Context<'_>, slots: &mut Slots) -> bool {
-    stop_others(context, slots);
+pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
+    stop_other_runs(context, slots);
     let mut more = false;
     for run in &context.runs {
         let fresh = slots.values().filter(|s| s.items.iter().any(|i| i.is_new())).count();
-        let room = context.room.saturating_sub(fresh);
+        let budget = context.slot_budget.saturating_sub(fresh);
         more |= match context.service.spec.mode {
             Mode::ReplicatedJob { max_concurrent, .. } => {
-                fill(context, slots, *run, max_concurrent, context.service.completions_of(*run), room)
+                fill_slots(context, slots, *run, max_concurrent, context.service.completions_of(*run), budget)
             }
-            _ => global::follow_run(context, slots, *run, may_begin(context, *run)),
+            _ => global::reconcile_iteration(context, slots, *run, may_start(context, *run)),
         };
     }
-    forget_runs(context, slots);
+    prune_runs(context, slots);
     more
 }
 
 /// The runs that go on, oldest first: of a plain job the last one that was asked for.
-pub(crate) fn runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeSet<u64> {
+pub(crate) fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeSet<u64> {
     if !service.spec.mode.is_job() {
         return BTreeSet::new();
     }
@@ -55,8 +55,9 @@ pub(crate) fn runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTr
     if cron.concurrency != Concurrency::Replace {
         // What was over when a later run began stays so, whatever becomes of nodes and of the service.
         let was_open = |r: &u64| state.open.contains_key(r);
-        let goes_on = |r: &u64| was_open(r) && !is_over(snapshot, service, slots, *r) && !is_being_forgotten(slots, *r);
-        runs.extend(runs_of(slots).filter(|r| *r < last && goes_on(r)));
+        let is_active =
+            |r: &u64| was_open(r) && !is_finished(snapshot, service, slots, *r) && !is_being_pruned(slots, *r);
+        runs.extend(runs_of(slots).filter(|r| *r < last && is_active(r)));
     }
     runs
 }
@@ -67,93 +68,103 @@ pub(crate) fn runs_of(slots: &Slots) -> impl Iterator<Item = u64> {
 }
 
 /// Nothing of the run is left to do.
-pub(crate) fn is_over(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) -> bool {
-    let mut stages = stages(snapshot, service, slots, run);
+pub(crate) fn is_finished(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) -> bool {
+    let mut states = slot_states(snapshot, service, slots, run);
     match service.spec.mode {
         Mode::ReplicatedJob { .. } => {
-            let ended = stages.filter(|s| *s != Stage::Goes).count();
+            let ended = states.filter(|s| *s != SlotState::InProgress).count();
             ended as u64 >= service.completions_of(run)
         }
-        _ => stages.all(|s| s != Stage::Goes),
+        _ => states.all(|s| s != SlotState::InProgress),
     }
 }
 
 /// Some of the run's tasks are history that was given up, and others are yet to be: it was too much for one transaction. The
 /// lowest places are opened first, and forgotten first.
-fn is_being_forgotten(slots: &Slots, run: u64) -> bool {
+fn is_being_pruned(slots: &Slots, run: u64) -> bool {
     let numbers =
-        slots.values().filter(|s| s.key.run == Some(run) && s.is_occupied()).filter_map(|s| match s.key.place {
-            Place::Number(n) => Some(n),
-            Place::Node(_) => None,
+        slots.values().filter(|s| s.key.run == Some(run) && s.is_occupied()).filter_map(|s| match s.key.slot {
+            SlotId::Number(n) => Some(n),
+            SlotId::Node(_) => None,
         });
     numbers.min().is_some_and(|lowest| lowest > 0)
 }
 
 /// The tasks of a global job's run begin together; with a schedule, a node that joins or comes back later waits for the next one.
-fn may_begin(context: &Context<'_>, run: u64) -> bool {
+fn may_start(context: &ServiceContext<'_>, run: u64) -> bool {
     let (Some(cron), Some(job)) = (&context.service.spec.cron, context.service.progress.job) else { return true };
     run == job.iteration && context.now.since(job.last_execution) <= cron.missed_run_window
 }
 
-fn stages(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) -> impl Iterator<Item = Stage> {
+fn slot_states(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) -> impl Iterator<Item = SlotState> {
     let of_run = slots.values().filter(move |s| s.key.run == Some(run) && s.is_occupied());
-    of_run.map(move |s| stage(snapshot, service, s))
+    of_run.map(move |s| slot_state(snapshot, service, s))
 }
 
-fn stage(snapshot: &Snapshot, service: &Service, slot: &Slot) -> Stage {
-    let open = || slot.key.node().is_none_or(|id| standing(snapshot, id, &service.spec.task) == Standing::Open);
-    let ended_well = |i: &Item| i.task.status.state == TaskState::Complete;
+fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState {
+    let open =
+        || slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible);
+    let succeeded = |i: &SlotTask| i.task.status.state == TaskState::Complete;
     // First, as a task that was given up with its node may turn out to have ended well: those in its place go on all the same.
-    let goes_on = match slot.is_wanted() {
-        true => slot.present().any(|i| i.is_wanted() && !ended_well(i)),
-        false => slot.newest().is_some_and(|newest| may_follow(slot, newest) && open()),
+    let is_active = match slot.is_wanted() {
+        true => slot.present().any(|i| i.is_wanted() && !succeeded(i)),
+        false => slot.newest().is_some_and(|newest| may_restart(slot, newest) && open()),
     };
-    if goes_on {
-        Stage::Goes
-    } else if slot.present().any(ended_well) {
-        Stage::Done
+    if is_active {
+        SlotState::InProgress
+    } else if slot.present().any(succeeded) {
+        SlotState::Complete
     } else {
-        Stage::GivenUp
+        SlotState::Failed
     }
 }
 
 /// Opens the lowest free places of a replicated job's run: as many as may run at once, and no more than are still needed.
-fn fill(context: &Context<'_>, slots: &mut Slots, run: u64, at_once: u64, total: u64, room: usize) -> bool {
-    let (mut goes, mut ended) = (0_u64, 0_u64);
-    stages(context.snapshot, context.service, slots, run)
-        .for_each(|s| *if s == Stage::Goes { &mut goes } else { &mut ended } += 1);
-    let at_once = if at_once == 0 { total } else { at_once };
-    let missing = at_once.saturating_sub(goes).min(total.saturating_sub(ended).saturating_sub(goes));
-    let key = |n| SlotKey { run: Some(run), place: Place::Number(n) };
+fn fill_slots(
+    context: &ServiceContext<'_>,
+    slots: &mut Slots,
+    run: u64,
+    max_concurrent: u64,
+    total: u64,
+    budget: usize,
+) -> bool {
+    let (mut in_progress, mut ended) = (0_u64, 0_u64);
+    slot_states(context.snapshot, context.service, slots, run)
+        .for_each(|s| *if s == SlotState::InProgress { &mut in_progress } else { &mut ended } += 1);
+    let max_concurrent = if max_concurrent == 0 { total } else { max_concurrent };
+    let missing =
+        max_concurrent.saturating_sub(in_progress).min(total.saturating_sub(ended).saturating_sub(in_progress));
+    let key = |n| SlotKey { run: Some(run), slot: SlotId::Number(n) };
     let is_free = |n: &u64| slots.get(&key(*n)).is_none_or(|s| !s.is_occupied());
-    let opening = usize::try_from(missing).unwrap_or(usize::MAX).min(room);
-    let free: Vec<u64> = (0..total).filter(is_free).take(opening).collect();
+    let to_create = usize::try_from(missing).unwrap_or(usize::MAX).min(budget);
+    let free: Vec<u64> = (0..total).filter(is_free).take(to_create).collect();
     for n in free {
-        slot::at(slots, key(n)).add(context, Next::default());
+        slot::get_or_insert(slots, key(n)).add(context, RestartState::default());
     }
-    missing > opening as u64
+    missing > to_create as u64
 }
 
 /// Stops what goes on of other runs. Docker forgets such tasks; in the history of a schedule they stay.
-fn stop_others(context: &Context<'_>, slots: &mut Slots) {
-    let how = if context.service.spec.cron.is_some() { Stop::Shutdown } else { Stop::Remove };
+fn stop_other_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
+    let stop = if context.service.spec.cron.is_some() { StopMode::Shutdown } else { StopMode::Remove };
     for slot in slots.values_mut().filter(|s| s.key.run.is_none_or(|run| !context.runs.contains(&run))) {
-        let goes_on = |i: &&mut Item| i.is_wanted() && !i.task.status.state.is_terminal();
-        slot.present_mut().filter(goes_on).for_each(|i| i.stop(how));
+        let is_active = |i: &&mut SlotTask| i.is_wanted() && !i.task.status.state.is_terminal();
+        slot.present_mut().filter(is_active).for_each(|i| i.stop(stop));
     }
 }
 
 /// Gives up the tasks of runs of a job beyond what is kept of those that are over.
-fn forget_runs(context: &Context<'_>, slots: &mut Slots) {
+fn prune_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let Some(keep) = runs_kept(context.snapshot, context.service) else { return };
     let runs: BTreeSet<u64> = runs_of(slots).collect();
-    let is_over = |run: &u64| !context.runs.contains(run) || is_over(context.snapshot, context.service, slots, *run);
-    let over = runs.into_iter().rev().filter(is_over);
+    let is_done =
+        |run: &u64| !context.runs.contains(run) || is_finished(context.snapshot, context.service, slots, *run);
+    let finished = runs.into_iter().rev().filter(is_done);
     // The last run says that it was: without its tasks it would begin again.
     let last = context.runs.last().copied();
-    let gone: Vec<u64> = over.skip(keep).filter(|r| Some(*r) != last).collect();
+    let gone: Vec<u64> = finished.skip(keep).filter(|r| Some(*r) != last).collect();
     for slot in slots.values_mut().filter(|s| s.key.run.is_some_and(|run| gone.contains(&run))) {
-        slot.present_mut().for_each(|i| i.stop(Stop::Remove));
+        slot.present_mut().for_each(|i| i.stop(StopMode::Remove));
     }
 }
 

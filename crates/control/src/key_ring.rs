@@ -9,36 +9,36 @@ use model::{SharedKey, Timestamp};
 use std::time::Duration;
 
 /// A key seals for so long (SwarmKit manager/keymanager `DefaultKeyRotationInterval`).
-pub(crate) const SEALS_FOR: Duration = Duration::from_secs(12 * 3600);
+pub(crate) const ROTATION_INTERVAL: Duration = Duration::from_secs(12 * 3600);
 /// A ready node that says nothing holds a step up for so long at most. A manager has brought it the keys long before.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(600);
+pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Keys in a ring (SwarmKit's `keyringSize`).
-pub const KEYS_MAX: usize = 3;
+pub const MAX_KEYS: usize = 3;
 
 /// What a node says of its keys, by their ids.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct KeyReport {
     /// Those that it can open.
-    pub opens: Vec<u32>,
+    pub installed: Vec<u32>,
     /// The one that it seals with.
-    pub seals: Option<u32>,
+    pub primary: Option<u32>,
     /// One under which it has sealed so much that another is due.
-    pub worn: Option<u32>,
+    pub exhausted: Option<u32>,
 }
 
 /// A step of the rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub enum RotationStep {
     /// Put a new key behind the first.
-    Make,
+    Stage,
     /// Move the newest key to the front.
-    Seal,
+    Activate,
     /// Drop all but the first.
-    Forget,
+    Retire,
 }
 
 /// How far the rotation of a ring has come.
-pub(crate) struct Ring<'a> {
+pub(crate) struct KeyRing<'a> {
     pub(crate) keys: &'a [SharedKey],
     /// How long ago the newest key was put behind the first.
     pub(crate) staged: Duration,
@@ -46,48 +46,48 @@ pub(crate) struct Ring<'a> {
     pub(crate) age: Duration,
 }
 
-// === impl Ring ===
+// === impl KeyRing ===
 
-impl Ring<'_> {
+impl KeyRing<'_> {
     /// The next step, if it is time for one. `ready` is what the nodes say that have the keys; another key is made when it `is_due`.
-    pub(crate) fn next_step(&self, mut ready: impl Iterator<Item = Held>, is_due: bool) -> Option<Step> {
-        let newest = newest(self.keys);
-        let Some(first) = self.keys.first() else { return is_due.then_some(Step::Make) };
+    pub(crate) fn next_step(&self, mut ready: impl Iterator<Item = KeyReport>, is_due: bool) -> Option<RotationStep> {
+        let newest = newest_id(self.keys);
+        let Some(first) = self.keys.first() else { return is_due.then_some(RotationStep::Stage) };
         if newest != first.id {
-            let all = ready.all(|node| node.opens.contains(&newest));
-            return (all || self.staged >= WAIT_MAX).then_some(Step::Seal);
+            let all = ready.all(|node| node.installed.contains(&newest));
+            return (all || self.staged >= ACK_TIMEOUT).then_some(RotationStep::Activate);
         }
         if self.keys.len() > 1 {
-            let all = ready.all(|node| node.seals == Some(first.id));
-            return (all || self.age >= WAIT_MAX).then_some(Step::Forget);
+            let all = ready.all(|node| node.primary == Some(first.id));
+            return (all || self.age >= ACK_TIMEOUT).then_some(RotationStep::Retire);
         }
         // Ids never repeat; four thousand million rotations are enough.
-        (is_due && newest < u32::MAX).then_some(Step::Make)
+        (is_due && newest < u32::MAX).then_some(RotationStep::Stage)
     }
 }
 
-/// Takes a step; `key` is the new key of [`Step::Make`].
-pub(crate) fn take(keys: &mut Vec<SharedKey>, step: Step, key: [u8; 32]) {
+/// Takes a step; `key` is the new key of [`RotationStep::Stage`].
+pub(crate) fn apply_to_keys(keys: &mut Vec<SharedKey>, step: RotationStep, key: [u8; 32]) {
     match step {
-        Step::Make => {
-            let id = newest(keys).saturating_add(1);
+        RotationStep::Stage => {
+            let id = newest_id(keys).saturating_add(1);
             keys.insert(keys.len().min(1), SharedKey { id, key });
-            keys.truncate(KEYS_MAX);
+            keys.truncate(MAX_KEYS);
         }
-        Step::Seal => {
-            let newest = newest(keys);
+        RotationStep::Activate => {
+            let newest = newest_id(keys);
             keys.sort_by_key(|k| k.id != newest);
         }
-        Step::Forget => keys.truncate(1),
+        RotationStep::Retire => keys.truncate(1),
     }
 }
 
-pub(crate) fn newest(keys: &[SharedKey]) -> u32 {
+pub(crate) fn newest_id(keys: &[SharedKey]) -> u32 {
     keys.iter().map(|k| k.id).max().unwrap_or_default()
 }
 
 /// How long ago that was. What lies further ahead than clocks differ was noted by one that was wrong, and is long over: it would
 /// hold everything up until its time comes.
-pub(crate) fn passed(at: Timestamp, now: Timestamp) -> Duration {
-    if at > now.plus(SEALS_FOR) { Duration::MAX } else { now.since(at) }
+pub(crate) fn elapsed(at: Timestamp, now: Timestamp) -> Duration {
+    if at > now.plus(ROTATION_INTERVAL) { Duration::MAX } else { now.since(at) }
 }

@@ -25,10 +25,10 @@ pub mod certificate_health;
 pub mod certificate_use;
 pub mod certificates;
 pub mod change;
+pub mod data_versions;
 pub mod driver;
-pub mod forecast;
+pub mod dry_run;
 pub mod gossip_keys;
-pub mod grants;
 pub mod key_ring;
 pub mod membership;
 pub mod renewal;
@@ -40,50 +40,50 @@ pub mod why;
 
 mod address;
 mod affected;
-mod after;
-mod canary;
 mod context;
 mod cron;
+mod depends_on;
 mod dirty;
-mod eligible;
+mod eligibility;
 mod endpoint;
 mod enforce;
 mod forward_auth;
 mod global;
-mod group;
-mod ids;
 mod ingress;
 mod inherit;
+mod injected_bugs;
 mod job;
-mod place;
+mod placement;
 mod plan;
+mod plural;
+mod quorum;
+mod quota;
 mod reaper;
 mod rebalance;
+mod reconciler;
 mod replicated;
 mod restart;
-mod room;
-mod service;
 mod slot;
 mod standby;
+mod task_id;
 mod update;
 mod volume_location;
-mod words;
 
-pub use affected::{Key, affected, expand};
-pub use after::lacks;
-pub use canary::Canary;
+pub use affected::{ReconcileKey, affected, expand};
+pub use depends_on::unmet_dependency;
 pub use dirty::is_up_to_date;
-pub use group::Group;
-pub use ids::{Follows, next_task_id};
+pub use injected_bugs::InjectedBugs;
 pub use plan::{Batch, Budget, Plan};
-pub use room::check_room;
+pub use quorum::RaftGroup;
+pub use quota::check_state_quota;
+pub use task_id::{TaskIdSeed, next_task_id};
 
 use model::{ServiceId, Timestamp};
 use store::Snapshot;
 
 /// Brings what `key` names closer to what is wanted: as much as fits one transaction. Once the transaction is applied,
 /// or when it is empty, nothing is left to do before [`Plan::wake_at`] unless something changes.
-pub fn reconcile(snapshot: &Snapshot, key: &Key, now: Timestamp) -> Plan {
+pub fn reconcile(snapshot: &Snapshot, key: &ReconcileKey, now: Timestamp) -> Plan {
     let batch = reconcile_services(snapshot, expand(snapshot, [key]), now, Budget::default());
     Plan { wake_at: batch.wakes.values().copied().min(), transaction: batch.transaction }
 }
@@ -96,26 +96,26 @@ pub fn reconcile_services(
     now: Timestamp,
     budget: Budget,
 ) -> Batch {
-    reconcile_with(snapshot, services, now, budget, Canary::default())
+    reconcile_with_bugs(snapshot, services, now, budget, InjectedBugs::default())
 }
 
 /// As [`reconcile_services`], with deliberate bugs.
-pub fn reconcile_with(
+pub fn reconcile_with_bugs(
     snapshot: &Snapshot,
     services: impl IntoIterator<Item = ServiceId>,
     now: Timestamp,
     budget: Budget,
-    canary: Canary,
+    bugs: InjectedBugs,
 ) -> Batch {
     let services: Vec<ServiceId> = services.into_iter().collect();
     if let Some(transaction) = ingress::grow(snapshot, &services, now) {
         return Batch { transaction, wakes: services.into_iter().map(|id| (id, now)).collect() };
     }
-    let mut planner = plan::Planner::new(snapshot, now, budget, canary);
+    let mut planner = plan::Planner::new(snapshot, now, budget, bugs);
     for id in services {
-        service::reconcile(&mut planner, &id);
+        reconciler::reconcile(&mut planner, &id);
     }
-    grants::prune(&mut planner);
+    data_versions::prune(&mut planner);
     volumes::prune(&mut planner);
     planner.finish()
 }

@@ -7,9 +7,9 @@ use store::{Snapshot, Transaction};
 
 /// Who is in the Raft group, as the leader sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct RaftMembers {
     /// This node's Raft id.
-    pub me: u64,
+    pub own_id: u64,
     /// Members that vote.
     pub voters: BTreeSet<u64>,
     /// Members that only follow.
@@ -18,9 +18,9 @@ pub struct Members {
 
 /// One change of the Raft group (or of the store, when the group is as it should be).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum MembershipChange {
     /// Give leadership away: this node should leave the group.
-    HandOver,
+    TransferLeadership,
     /// Take a member out.
     Remove {
         /// Which.
@@ -49,34 +49,40 @@ pub enum Step {
 
 /// The next step, if anything is to be done. Removals go first: a group that is about to shrink should not wait for a
 /// newcomer that cannot catch up. `not_now` are learners that could not be promoted a moment ago; others go first.
-pub fn next_step(state: &Snapshot, group: &Members, not_now: &BTreeSet<u64>) -> Option<Step> {
+pub fn next_step(state: &Snapshot, group: &RaftMembers, deferred: &BTreeSet<u64>) -> Option<MembershipChange> {
     // It is asked after every commit: nothing here goes through all nodes.
-    let wanted: BTreeMap<u64, (&NodeId, &str)> = state
+    let desired: BTreeMap<u64, (&NodeId, &str)> = state
         .managers()
         .filter(|(n, _)| n.spec.role == Role::Manager)
         .map(|(n, m)| (m.raft_id, (&n.id, m.addr.as_str())))
         .collect();
     let member = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
     // A group whose members the store does not know at all is one that is being made: nothing may be removed yet.
-    if !wanted.is_empty() {
-        let extra = group.voters.iter().chain(&group.learners).find(|id| !wanted.contains_key(id));
+    if !desired.is_empty() {
+        let extra = group.voters.iter().chain(&group.learners).find(|id| !desired.contains_key(id));
         match extra {
-            Some(id) if *id == group.me && group.voters.len() > 1 => return Some(Step::HandOver),
-            Some(id) if *id != group.me => return Some(Step::Remove { raft_id: *id }),
+            Some(id) if *id == group.own_id && group.voters.len() > 1 => {
+                return Some(MembershipChange::TransferLeadership);
+            }
+            Some(id) if *id != group.own_id => return Some(MembershipChange::Remove { raft_id: *id }),
             _ => {}
         }
     }
     if let Some((node, _)) = state.managers().find(|(n, m)| n.spec.role == Role::Worker && !member(&m.raft_id)) {
-        return Some(Step::ClearManager { node_id: node.id.clone() });
+        return Some(MembershipChange::ClearManager { node_id: node.id.clone() });
     }
-    if let Some((id, (node_id, addr))) = wanted.iter().find(|(id, _)| !member(id)) {
-        return Some(Step::AddLearner { raft_id: *id, addr: (*addr).to_owned(), node_id: (*node_id).clone() });
+    if let Some((id, (node_id, addr))) = desired.iter().find(|(id, _)| !member(id)) {
+        return Some(MembershipChange::AddLearner {
+            raft_id: *id,
+            addr: (*addr).to_owned(),
+            node_id: (*node_id).clone(),
+        });
     }
-    let ready = |id: &&u64| group.learners.contains(*id) && !not_now.contains(*id);
-    wanted.keys().find(ready).map(|id| Step::Promote { raft_id: *id })
+    let ready = |id: &&u64| group.learners.contains(*id) && !deferred.contains(*id);
+    desired.keys().find(ready).map(|id| MembershipChange::Promote { raft_id: *id })
 }
 
-/// The transaction of [`Step::ClearManager`]; `None` when the node is gone. Its Raft id is never used again.
+/// The transaction of [`MembershipChange::ClearManager`]; `None` when the node is gone. Its Raft id is never used again.
 pub fn clear_manager(state: &Snapshot, node_id: &NodeId, now: Timestamp) -> Option<Transaction> {
     let mut node = Node::clone(state.node(node_id)?);
     let mut tx = Transaction::new(now);
@@ -113,28 +119,28 @@ mod tests {
         store.snapshot()
     }
 
-    fn group(me: u64, voters: &[u64], learners: &[u64]) -> Members {
-        Members { me, voters: voters.iter().copied().collect(), learners: learners.iter().copied().collect() }
+    fn group(own_id: u64, voters: &[u64], learners: &[u64]) -> RaftMembers {
+        RaftMembers { own_id, voters: voters.iter().copied().collect(), learners: learners.iter().copied().collect() }
     }
 
     // Promise: manager-learner
     #[test]
-    fn each_difference_has_its_step() {
+    fn each_membership_difference_yields_its_change() {
         use Role::{Manager, Worker};
-        let cases: Vec<(&str, Vec<Node>, Members, Option<Step>)> = vec![
+        let cases: Vec<(&str, Vec<Node>, RaftMembers, Option<MembershipChange>)> = vec![
             ("nothing to do", vec![node(1, Manager, Some(1))], group(1, &[1], &[]), None),
             ("a group in the making", vec![], group(1, &[1], &[]), None),
             (
                 "a promoted node is taken in without a vote",
                 vec![node(1, Manager, Some(1)), node(2, Manager, Some(2))],
                 group(1, &[1], &[]),
-                Some(Step::AddLearner { raft_id: 2, addr: "127.0.0.2:2377".into(), node_id: id(2) }),
+                Some(MembershipChange::AddLearner { raft_id: 2, addr: "127.0.0.2:2377".into(), node_id: id(2) }),
             ),
             (
                 "and then gets one",
                 vec![node(1, Manager, Some(1)), node(2, Manager, Some(2))],
                 group(1, &[1], &[2]),
-                Some(Step::Promote { raft_id: 2 }),
+                Some(MembershipChange::Promote { raft_id: 2 }),
             ),
             (
                 "a manager that has not asked to join yet is waited for",
@@ -146,35 +152,35 @@ mod tests {
                 "a demoted follower is removed",
                 vec![node(1, Manager, Some(1)), node(2, Worker, Some(2))],
                 group(1, &[1, 2], &[]),
-                Some(Step::Remove { raft_id: 2 }),
+                Some(MembershipChange::Remove { raft_id: 2 }),
             ),
             (
                 "a demoted leader hands over first",
                 vec![node(1, Worker, Some(1)), node(2, Manager, Some(2))],
                 group(1, &[1, 2], &[]),
-                Some(Step::HandOver),
+                Some(MembershipChange::TransferLeadership),
             ),
             (
                 "a removed node is removed from the group",
                 vec![node(1, Manager, Some(1))],
                 group(1, &[1, 9], &[]),
-                Some(Step::Remove { raft_id: 9 }),
+                Some(MembershipChange::Remove { raft_id: 9 }),
             ),
             (
                 "once out, the store says so",
                 vec![node(1, Manager, Some(1)), node(2, Worker, Some(2))],
                 group(1, &[1], &[]),
-                Some(Step::ClearManager { node_id: id(2) }),
+                Some(MembershipChange::ClearManager { node_id: id(2) }),
             ),
             (
                 "removal goes before admission",
                 vec![node(1, Manager, Some(1)), node(2, Worker, Some(2)), node(3, Manager, Some(3))],
                 group(1, &[1, 2], &[]),
-                Some(Step::Remove { raft_id: 2 }),
+                Some(MembershipChange::Remove { raft_id: 2 }),
             ),
         ];
-        for (what, nodes, group, expected) in cases {
-            assert_eq!(next_step(&state(&nodes), &group, &BTreeSet::new()), expected, "{what}");
+        for (case, nodes, group, expected) in cases {
+            assert_eq!(next_step(&state(&nodes), &group, &BTreeSet::new()), expected, "{case}");
         }
     }
 }

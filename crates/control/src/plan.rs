@@ -1,13 +1,13 @@
 //! Plans, and the budget of one transaction.
 
-use crate::Canary;
-use crate::eligible::is_away;
-use crate::endpoint::{Given, Lack};
+use crate::InjectedBugs;
+use crate::eligibility::is_down;
+use crate::endpoint::{AllocationError, Allocations};
 use crate::scheduler::ClusterView;
-use crate::volume_location::Locator;
+use crate::volume_location::VolumeLocator;
 use model::{
-    Attachment, Availability, Move, NodeId, RebalancePolicy, Service, ServiceId, StopReason, Task, TaskSpec, TaskState,
-    Timestamp, Volume, limits,
+    Attachment, Availability, NodeId, RebalancePolicy, Service, ServiceId, StopReason, Task, TaskMove, TaskSpec,
+    TaskState, Timestamp, Volume, limits,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Timestamp,
     /// Simulation only: all off unless it turns one on.
-    pub(crate) canary: Canary,
+    pub(crate) bugs: InjectedBugs,
     budget: Budget,
     transaction: Transaction,
     /// A group was added.
@@ -55,29 +55,29 @@ pub(crate) struct Planner<'a> {
     wakes: BTreeMap<ServiceId, Timestamp>,
     view: Option<ClusterView>,
     /// Nodes that run a task less by this plan; for the view, once there is one.
-    relieved: Vec<NodeId>,
+    vacated: Vec<NodeId>,
     /// The view is without the tasks that are being moved away.
     moves_counted: bool,
     /// The node that came to take tasks last, if that is a reason to spread services anew; looked for once.
     joined: Option<Option<(NodeId, Timestamp)>>,
     /// The addresses and ports that this plan gives.
-    pub(crate) given: Given,
+    pub(crate) allocations: Allocations,
     /// The locations of volumes, including this plan's placements.
-    pub(crate) volumes: Locator<'a>,
+    pub(crate) volumes: VolumeLocator<'a>,
     /// The last task spec that was measured, and the size of a task that has it.
     measured: Option<(Arc<TaskSpec>, usize)>,
 }
 
 /// Changes that are made together or not at all.
 #[derive(Default)]
-pub(crate) struct Group {
+pub(crate) struct ChangeGroup {
     pub(crate) create: Vec<Arc<Task>>,
     pub(crate) update: Vec<Arc<Task>>,
     pub(crate) remove: Vec<Arc<Task>>,
     /// Nodes on which something of the slot may run: that they are away may be why the changes are made.
     pub(crate) nodes: BTreeSet<NodeId>,
     /// The node whose place it is: what the node is like is why the changes are made.
-    pub(crate) of_node: Option<NodeId>,
+    pub(crate) owner_node: Option<NodeId>,
 }
 
 /// A node that came to take tasks is a reason to spread services anew for so long. It bounds what a join can set off, without
@@ -103,15 +103,15 @@ impl Budget {
     }
 }
 
-// === impl Group ===
+// === impl ChangeGroup ===
 
-impl Group {
+impl ChangeGroup {
     /// 0: something ends, and nothing begins. 1: both. 2: something begins, or gets a node, and nothing ends.
     pub(crate) fn order(&self, snapshot: &Snapshot) -> u8 {
         let had_node = |t: &Arc<Task>| snapshot.task(&t.id).is_some_and(|b| b.node_id.is_some());
-        let begins = !self.create.is_empty() || self.update.iter().any(|t| t.node_id.is_some() && !had_node(t));
-        let ends = !self.remove.is_empty() || self.update.iter().any(|t| !t.is_wanted());
-        match (ends, begins) {
+        let starts = !self.create.is_empty() || self.update.iter().any(|t| t.node_id.is_some() && !had_node(t));
+        let stops = !self.remove.is_empty() || self.update.iter().any(|t| !t.should_run());
+        match (stops, starts) {
             (_, false) => 0,
             (true, true) => 1,
             (false, true) => 2,
@@ -122,22 +122,22 @@ impl Group {
 // === impl Planner ===
 
 impl<'a> Planner<'a> {
-    pub(crate) fn new(snapshot: &'a Snapshot, now: Timestamp, budget: Budget, canary: Canary) -> Self {
+    pub(crate) fn new(snapshot: &'a Snapshot, now: Timestamp, budget: Budget, bugs: InjectedBugs) -> Self {
         Planner {
             snapshot,
             now,
-            canary,
+            bugs,
             budget,
             transaction: Transaction::new(now),
             has_groups: false,
             checked: BTreeSet::new(),
             wakes: BTreeMap::new(),
             view: None,
-            relieved: Vec::new(),
+            vacated: Vec::new(),
             moves_counted: false,
             joined: None,
-            given: Given::new(canary),
-            volumes: Locator::new(snapshot),
+            allocations: Allocations::new(bugs),
+            volumes: VolumeLocator::new(snapshot),
             measured: None,
         }
     }
@@ -147,13 +147,13 @@ impl<'a> Planner<'a> {
     }
 
     /// Changes that still fit: a loop need not plan more than this.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn remaining_changes(&self) -> usize {
         self.budget.changes.saturating_sub(self.transaction.changes.len())
     }
 
     /// True when nothing fits any more.
     pub(crate) fn is_full(&self) -> bool {
-        self.room() == 0 || self.budget.bytes == 0
+        self.remaining_changes() == 0 || self.budget.bytes == 0
     }
 
     /// Asks to look at the service again at `at`, or before.
@@ -164,16 +164,16 @@ impl<'a> Planner<'a> {
     /// The scheduler's view of the nodes, with what this plan has placed.
     pub(crate) fn view(&mut self) -> &mut ClusterView {
         let view = self.view.get_or_insert_with(|| ClusterView::new(self.snapshot));
-        for node in self.relieved.drain(..) {
-            view.relieve(&node);
+        for node in self.vacated.drain(..) {
+            view.discount_task(&node);
         }
         view
     }
 
     /// The same, for spreading tasks anew: as it will be when the moves are through that are under way.
-    pub(crate) fn relieved_view(&mut self) -> &mut ClusterView {
+    pub(crate) fn view_after_moves(&mut self) -> &mut ClusterView {
         if !std::mem::replace(&mut self.moves_counted, true) {
-            self.relieved.extend(leaving(self.snapshot));
+            self.vacated.extend(move_sources(self.snapshot));
         }
         self.view()
     }
@@ -184,13 +184,13 @@ impl<'a> Planner<'a> {
     }
 
     /// Addresses for one more task of the service.
-    pub(crate) fn attach(&mut self, service: &Service) -> Result<Vec<Attachment>, Lack> {
-        self.given.attach(self.snapshot, service)
+    pub(crate) fn attach(&mut self, service: &Service) -> Result<Vec<Attachment>, AllocationError> {
+        self.allocations.attach(self.snapshot, service)
     }
 
     /// Notes that a task on the node is no longer wanted.
-    pub(crate) fn relieve(&mut self, node: &NodeId) {
-        self.relieved.push(node.clone());
+    pub(crate) fn discount_task(&mut self, node: &NodeId) {
+        self.vacated.push(node.clone());
     }
 
     /// Checks something, once.
@@ -247,11 +247,11 @@ impl<'a> Planner<'a> {
 
     /// Adds the group if it fits; false when it does not. The first group always fits, also beside a change of its service:
     /// what is noted there may be about the group, and would be taken back if that never came.
-    pub(crate) fn add(&mut self, group: Group) -> bool {
+    pub(crate) fn add(&mut self, group: ChangeGroup) -> bool {
         let changes = group.create.len() + group.update.len() + group.remove.len();
         let puts: Vec<Arc<Task>> = group.create.iter().chain(&group.update).cloned().collect();
         let bytes = puts.iter().map(|t| self.measure(t)).sum::<usize>() + changes * CHANGE_OVERHEAD_BYTES;
-        if self.has_groups && (changes > self.room() || bytes > self.budget.bytes) {
+        if self.has_groups && (changes > self.remaining_changes() || bytes > self.budget.bytes) {
             // What might still fit is not worth a look at all the other services.
             self.budget.bytes = 0;
             return false;
@@ -261,7 +261,7 @@ impl<'a> Planner<'a> {
         puts.iter().for_each(|t| self.check_placement(t));
         puts.iter().for_each(|t| self.check_addresses(&Object::Task(Arc::clone(t))));
         group.nodes.iter().for_each(|n| self.check_absence(n));
-        group.of_node.iter().for_each(|n| self.check_node(n));
+        group.owner_node.iter().for_each(|n| self.check_node(n));
         group.create.into_iter().for_each(|t| _ = self.transaction.create(t));
         group.update.into_iter().for_each(|t| _ = self.transaction.update(t));
         for task in group.remove {
@@ -272,8 +272,8 @@ impl<'a> Planner<'a> {
 
     /// Containers that are no tasks get addresses at any time: nobody must have been given one that this plan gives.
     fn check_addresses(&mut self, to: &Object) {
-        let had = self.snapshot.get(&to.id()).map(|before| before.holds()).unwrap_or_default();
-        for (network, address) in to.holds().into_iter().filter(|held| !had.contains(held)) {
+        let had = self.snapshot.get(&to.id()).map(|before| before.addresses()).unwrap_or_default();
+        for (network, address) in to.addresses().into_iter().filter(|held| !had.contains(held)) {
             self.check(Check::AddressFree { network, address });
         }
     }
@@ -282,8 +282,8 @@ impl<'a> Planner<'a> {
     fn check_placement(&mut self, task: &Task) {
         let placed_before = self.snapshot.task(&task.id).is_some_and(|t| t.node_id.is_some());
         let node = task.node_id.as_ref().and_then(|n| self.snapshot.node(n));
-        let is_told_to_leave = !task.is_wanted() && task.status.stop_reason() == Some(StopReason::NodeUnsuited);
-        if let (true, Some(node)) = (!placed_before || is_told_to_leave, node) {
+        let is_evicted = !task.should_run() && task.status.stop_reason() == Some(StopReason::NodeUnsuitable);
+        if let (true, Some(node)) = (!placed_before || is_evicted, node) {
             self.check(Check::Unchanged { id: (&node.id).into(), version: node.meta.version });
         }
         if !placed_before {
@@ -296,7 +296,7 @@ impl<'a> Planner<'a> {
         let node = self.snapshot.node(id);
         match node {
             None => self.check(Check::Absent { id: id.into() }),
-            Some(n) if is_away(node) || n.spec.availability == Availability::Drain => {
+            Some(n) if is_down(node) || n.spec.availability == Availability::Drain => {
                 self.check(Check::Unchanged { id: id.into(), version: n.meta.version });
             }
             Some(_) => {}
@@ -334,18 +334,18 @@ impl<'a> Planner<'a> {
 // === What the loops of all services have in common of spreading tasks anew ===
 
 /// The nodes that are relieved as soon as the moves are through that are under way.
-fn leaving(snapshot: &Snapshot) -> Vec<NodeId> {
+fn move_sources(snapshot: &Snapshot) -> Vec<NodeId> {
     let moves = snapshot.moving_services().filter_map(|s| s.progress.rebalance.as_ref()?.moving.as_ref());
     // Once the new task runs, the old one is not wanted any more.
-    let under_way =
-        |m: &&Move| snapshot.task(&m.task).is_some_and(|t| t.is_active() && t.status.state < TaskState::Running);
-    moves.filter(under_way).map(|m| m.from.clone()).collect()
+    let in_progress =
+        |m: &&TaskMove| snapshot.task(&m.task).is_some_and(|t| t.is_active() && t.status.state < TaskState::Running);
+    moves.filter(in_progress).map(|m| m.from.clone()).collect()
 }
 
 /// The node that came to take tasks last, if that was lately and the cluster's policy is to make use of it.
 fn recent_join(snapshot: &Snapshot, now: Timestamp) -> Option<(NodeId, Timestamp)> {
     snapshot.cluster().filter(|c| c.spec.policy.rebalance == RebalancePolicy::OnJoin)?;
-    let last = snapshot.newest_taker()?;
+    let last = snapshot.newest_schedulable_node()?;
     let at = last.status.takes_tasks_since;
     (at != Timestamp::default() && now.since(at) <= JOIN_WINDOW).then(|| (last.id.clone(), at))
 }

@@ -1,7 +1,7 @@
 //! Spreading a service's tasks anew, one move at a time.
 //!
 //! Somebody asks for it, or the cluster's policy does when a node comes to take tasks; the wish stands in the service's
-//! [`Progress::rebalance`](model::Progress) until it is fulfilled. A move starts a task's successor on the node where the
+//! [`ServiceProgress::rebalance`](model::Progress) until it is fulfilled. A move starts a task's successor on the node where the
 //! scheduler would put it today, and stops the task when the successor runs, whatever the order of the service's updates is:
 //! nothing is missing meanwhile. The successor is watched as one of an update, and the next move waits for that, and for the
 //! delay between two batches of an update. A move that fails is the last one.
@@ -13,32 +13,34 @@
 //!
 //! Tasks that are tied to the node of a volume are never moved.
 
-use crate::context::Context;
-use crate::place::assign;
+use crate::context::ServiceContext;
+use crate::placement::assign;
 use crate::plan::Planner;
-use crate::scheduler::{ClusterView, Request, Seat, Spread};
-use crate::slot::{self, Item, Next, Slot, Slots};
-use crate::volume_location::pinned;
-use model::{Mode, Move, NodeId, Preference, Progress, Rebalance, Service, SlotKey, Task, TaskState, limits};
+use crate::scheduler::{ClusterView, NodeAssignment, TaskDistribution, TaskRequirements};
+use crate::slot::{self, RestartState, Slot, SlotTask, Slots};
+use crate::volume_location::pinned_volumes;
+use model::{
+    Mode, NodeId, Preference, Rebalance, Service, ServiceProgress, SlotKey, Task, TaskMove, TaskState, limits,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
 /// True when the service's tasks are to be spread anew, and that was not given up.
-pub(crate) fn is_asked(progress: &Progress) -> bool {
+pub(crate) fn is_requested(progress: &ServiceProgress) -> bool {
     progress.rebalance.as_ref().is_some_and(|r| r.given_up.is_none())
 }
 
 /// How far it has come, for people; `None` when nobody asked.
-pub(crate) fn line(service: &Service) -> Option<String> {
+pub(crate) fn status_line(service: &Service) -> Option<String> {
     let rebalance = service.progress.rebalance.as_ref()?;
     Some(match (&rebalance.given_up, &rebalance.moving) {
         (Some(task), _) => format!(
             "its tasks are not spread anew any further: task {task}, which was to take the place of another, failed; ask for \
              it again when that is mended"
         ),
-        (None, Some(step)) => {
-            format!("its tasks are being spread anew, one at a time; task {} is on its way, or watched", step.task)
+        (None, Some(candidate)) => {
+            format!("its tasks are being spread anew, one at a time; task {} is on its way, or watched", candidate.task)
         }
         (None, None) => {
             "its tasks are to be spread anew; that waits until all of them run and no update goes on".to_owned()
@@ -49,60 +51,66 @@ pub(crate) fn line(service: &Service) -> Option<String> {
 /// The task of the slot that is to stay when two are wanted: the newest, or the one that a move has made, whatever the clocks
 /// said when it did. One that an update has made since is newer still: otherwise the two would put an end to each other's for
 /// as long as the move is watched.
-pub(crate) fn newest<'s>(service: &Service, slot: &'s Slot) -> Option<&'s Item> {
-    let made = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref()).map(|m| &m.task);
+pub(crate) fn task_to_keep<'s>(service: &Service, slot: &'s Slot) -> Option<&'s SlotTask> {
+    let current_move = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref()).map(|m| &m.task);
     let newest = slot.newest();
-    let is_latest = |i: &&Item| newest.is_none_or(|n| n.task.spec_version <= i.task.spec_version);
-    slot.present().filter(is_latest).find(|i| i.is_wanted() && Some(&i.task.id) == made).or(newest)
+    let is_latest = |i: &&SlotTask| newest.is_none_or(|n| n.task.spec_version <= i.task.spec_version);
+    slot.present().filter(is_latest).find(|i| i.is_wanted() && Some(&i.task.id) == current_move).or(newest)
 }
 
 /// Takes spreading one step on. The service is returned when what is noted of it changes.
-pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots, planner: &mut Planner<'_>) -> Option<Service> {
+pub(crate) fn advance(
+    context: &mut ServiceContext<'_>,
+    slots: &mut Slots,
+    planner: &mut Planner<'_>,
+) -> Option<Service> {
     let service = context.service;
     if !matches!(service.spec.mode, Mode::Replicated { .. }) {
         return None;
     }
     let mut progress = service.progress.clone();
     if let Some(rebalance) = progress.rebalance.as_mut().filter(|r| r.moving.is_some()) {
-        watch(context, slots, rebalance)?;
+        monitor_move(context, slots, rebalance)?;
     }
     // What was made later was placed with that node in view.
     let known = progress.joins_considered.max(service.meta.created_at);
     let join = planner.recent_join().filter(|(_, at)| *at > known);
-    let mut helps = || !is_at_rest(context, slots) || best(context, slots, planner).is_some();
-    if let Some((node, at)) = join.filter(|_| !is_asked(&progress) && helps()) {
+    let mut helps = || !is_converged(context, slots) || best_move(context, slots, planner).is_some();
+    if let Some((node, at)) = join.filter(|_| !is_requested(&progress) && helps()) {
         progress.rebalance = Some(Rebalance { asked_at: context.now, because_of: Some(node), ..Rebalance::default() });
         progress.joins_considered = at;
     }
-    if is_asked(&progress) && is_at_rest(context, slots) {
-        let moving = best(context, slots, planner).and_then(|step| make(context, slots, planner, step));
+    if is_requested(&progress) && is_converged(context, slots) {
+        let moving =
+            best_move(context, slots, planner).and_then(|candidate| start_move(context, slots, planner, candidate));
         progress.rebalance = progress.rebalance.filter(|_| moving.is_some()).map(|r| Rebalance { moving, ..r });
     }
     (progress != service.progress).then(|| Service { progress, ..service.clone() })
 }
 
 /// Looks after the move that was made. `None` while it is under way or watched; otherwise it is noted how it ended.
-fn watch(context: &mut Context<'_>, slots: &Slots, rebalance: &mut Rebalance) -> Option<()> {
-    let made = rebalance.moving.as_ref()?;
+fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut Rebalance) -> Option<()> {
+    let current_move = rebalance.moving.as_ref()?;
     let config = context.service.spec.update.clone().unwrap_or_default();
     let monitor = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
-    let slot = slots.values().find(|s| s.items.iter().any(|i| i.task.id == made.task));
-    let was_wanted = |i: &&Item| context.snapshot.task(&i.task.id).is_some_and(|t| t.is_wanted());
+    let slot = slots.values().find(|s| s.items.iter().any(|i| i.task.id == current_move.task));
+    let was_wanted = |i: &&SlotTask| context.snapshot.task(&i.task.id).is_some_and(|t| t.should_run());
     // What this plan does to the two tasks may not fit its transaction. Until it is done, the move is why there are two.
     if slot.is_some_and(|s| s.items.iter().filter(was_wanted).count() > 1) {
         return None;
     }
-    let item = slot.into_iter().flat_map(Slot::present).find(|i| i.task.id == made.task);
+    let item = slot.into_iter().flat_map(Slot::present).find(|i| i.task.id == current_move.task);
     if let Some(item) = item {
         let status = &item.task.status;
-        if item.ended_by_itself() {
+        if item.ended_on_its_own() {
             let soon = status.running_at.is_none_or(|ran| status.at.since(ran) <= monitor);
-            rebalance.given_up = soon.then(|| made.task.clone());
+            rebalance.given_up = soon.then(|| current_move.task.clone());
         } else if item.is_wanted() {
             let since = status.running_at.filter(|_| status.state == TaskState::Running).map(|_| item.since())?;
             // Both are asked, so that a wake-up is set for each.
-            let (rested, watched) = (context.passed(since, config.delay), context.passed(since, monitor));
-            if !(rested && watched) {
+            let (delay_elapsed, monitored) =
+                (context.has_elapsed(since, config.delay), context.has_elapsed(since, monitor));
+            if !(delay_elapsed && monitored) {
                 return None;
             }
         }
@@ -112,40 +120,40 @@ fn watch(context: &mut Context<'_>, slots: &Slots, rebalance: &mut Rebalance) ->
 }
 
 /// All is as it is wanted: no update goes on, and in each slot one task runs, or none is to follow.
-fn is_at_rest(context: &Context<'_>, slots: &Slots) -> bool {
+fn is_converged(context: &ServiceContext<'_>, slots: &Slots) -> bool {
     let updating = context.service.current_update().is_some_and(|u| u.state.is_in_progress());
-    let runs = |i: &Item| {
+    let runs = |i: &SlotTask| {
         let is_good = i.task.status.state == TaskState::Running && i.task.desired == TaskState::Running;
         is_good && !i.is_dirty(context)
     };
-    let rests = |slot: &Slot| {
+    let is_stable = |slot: &Slot| {
         let mut wanted = slot.present().filter(|i| i.is_wanted());
         let first = wanted.next();
         first.is_none_or(runs) && wanted.next().is_none()
     };
-    !updating && slots.values().filter(|s| s.is_occupied()).all(rests)
+    !updating && slots.values().filter(|s| s.is_occupied()).all(is_stable)
 }
 
 /// A move that makes things more even.
-struct Step {
+struct CandidateMove {
     slot: SlotKey,
     from: NodeId,
 }
 
 /// The first move that helps, those from the fullest nodes first.
-fn best(context: &Context<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<Step> {
-    let tasks = active(slots);
-    if tasks.iter().any(|task| pinned(task, &context.service.spec.mode).next().is_some()) {
+fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<CandidateMove> {
+    let tasks = active_tasks(slots);
+    if tasks.iter().any(|task| pinned_volumes(task, &context.service.spec.mode).next().is_some()) {
         return None;
     }
-    let view = planner.relieved_view();
-    let levels = Levels::of(context.snapshot, context.service, &tasks);
+    let view = planner.view_after_moves();
+    let counts = BranchCounts::of(context.snapshot, context.service, &tasks);
     // In each branch only the fullest: if no move from there helps, none does.
     let mut fullest: BTreeMap<Vec<&str>, (usize, usize, &NodeId)> = BTreeMap::new();
     let nodes: BTreeSet<&NodeId> = tasks.iter().filter_map(|t| t.node_id.as_ref()).collect();
     for node in nodes {
-        let Some(path) = levels.path(node) else { continue };
-        let fill = (levels.on(node), view.active_on(node), node);
+        let Some(path) = counts.path(node) else { continue };
+        let fill = (counts.tasks_on(node), view.active_on(node), node);
         let most = fullest.entry(path).or_insert(fill);
         *most = (*most).max(fill);
     }
@@ -156,50 +164,60 @@ fn best(context: &Context<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Opti
             continue;
         };
         let mut trial = view.clone();
-        let Some(seat) = seat(context, slots, &mut trial, task) else { continue };
+        let Some(assignment) = best_node(context, slots, &mut trial, task) else { continue };
         // As it would be without the task, on either side.
         let mut without = view.clone();
-        without.relieve(from);
-        if seat.node != *from && levels.helps(&without, from, &seat.node) {
-            return Some(Step { slot: task.slot_key(), from: from.clone() });
+        without.discount_task(from);
+        if assignment.node != *from && counts.improves_balance(&without, from, &assignment.node) {
+            return Some(CandidateMove { slot: task.slot_key(), from: from.clone() });
         }
     }
     None
 }
 
 /// Starts the successor; its predecessor goes on until it runs. Without addresses for both, nothing moves.
-fn make(context: &Context<'_>, slots: &mut Slots, planner: &mut Planner<'_>, step: Step) -> Option<Move> {
+fn start_move(
+    context: &ServiceContext<'_>,
+    slots: &mut Slots,
+    planner: &mut Planner<'_>,
+    candidate: CandidateMove,
+) -> Option<TaskMove> {
     let attachments = planner.attach(context.service).ok()?;
-    let old = slots.get(&step.slot).and_then(|s| s.newest()).map(|i| i.task.clone());
-    let seat = old.and_then(|task| seat(context, slots, planner.relieved_view(), &task));
-    let slot = slot::at(slots, step.slot);
-    slot.add(context, Next::default());
+    let old = slots.get(&candidate.slot).and_then(|s| s.newest()).map(|i| i.task.clone());
+    let assignment = old.and_then(|task| best_node(context, slots, planner.view_after_moves(), &task));
+    let slot = slot::get_or_insert(slots, candidate.slot);
+    slot.add(context, RestartState::default());
     let new = slot.items.last_mut().expect("it was just added");
-    assign(new, seat.map(|seat| (seat, attachments)), None, context.now);
+    assign(new, assignment.map(|assignment| (assignment, attachments)), None, context.now);
     new.edit().desired = TaskState::Running;
-    Some(Move { task: new.task.id.clone(), from: step.from })
+    Some(TaskMove { task: new.task.id.clone(), from: candidate.from })
 }
 
 /// Where the scheduler would put the task today, if it were not there yet.
-fn seat(context: &Context<'_>, slots: &Slots, view: &mut ClusterView, task: &Task) -> Option<Seat> {
-    task.node_id.iter().for_each(|from| view.relieve(from));
+fn best_node(
+    context: &ServiceContext<'_>,
+    slots: &Slots,
+    view: &mut ClusterView,
+    task: &Task,
+) -> Option<NodeAssignment> {
+    task.node_id.iter().for_each(|from| view.discount_task(from));
     let others = slots.values().flat_map(Slot::present).map(|i| i.task.as_ref()).filter(|t| t.id != task.id);
     // A new request gives nodes another chance that failed to start a task before it.
     let asked_at = context.service.progress.rebalance.as_ref().map(|r| r.asked_at);
     let never_ran = |t: &Task| t.status.state.is_terminal() && t.status.running_at.is_none();
     let others = others.filter(|t| !(never_ran(t) && Some(t.status.at) <= asked_at));
-    let mut spread = Spread::of(others, context.service.spec_version, context.now);
+    let mut spread = TaskDistribution::of(others, context.service.spec_version, context.now);
     let (spec, ports) = (&context.service.spec.task, context.service.host_ports());
-    view.place(&Request::new(spec, &ports), &mut spread, 1).seats.into_iter().next()
+    view.place(&TaskRequirements::new(spec, &ports), &mut spread, 1).assignments.into_iter().next()
 }
 
-fn active(slots: &Slots) -> Vec<&Arc<Task>> {
+fn active_tasks(slots: &Slots) -> Vec<&Arc<Task>> {
     let items = slots.values().flat_map(Slot::present);
     items.map(|i| &i.task).filter(|t| t.is_active() && t.node_id.is_some()).collect()
 }
 
 /// How the tasks of a service lie, from the outermost preference down to the nodes.
-struct Levels<'a> {
+struct BranchCounts<'a> {
     snapshot: &'a Snapshot,
     preferences: &'a [Preference],
     /// Tasks in each branch, by the way to it.
@@ -208,20 +226,20 @@ struct Levels<'a> {
     nodes: BTreeMap<NodeId, usize>,
 }
 
-// === impl Levels ===
+// === impl BranchCounts ===
 
-impl<'a> Levels<'a> {
-    fn of(snapshot: &'a Snapshot, service: &'a Service, tasks: &[&Arc<Task>]) -> Levels<'a> {
+impl<'a> BranchCounts<'a> {
+    fn of(snapshot: &'a Snapshot, service: &'a Service, tasks: &[&Arc<Task>]) -> BranchCounts<'a> {
         let preferences = service.spec.task.placement.as_ref().map_or(&[][..], |p| &p.preferences);
-        let mut levels = Levels { snapshot, preferences, branches: BTreeMap::new(), nodes: BTreeMap::new() };
+        let mut counts = BranchCounts { snapshot, preferences, branches: BTreeMap::new(), nodes: BTreeMap::new() };
         for node in tasks.iter().filter_map(|t| t.node_id.as_ref()) {
-            *levels.nodes.entry(node.clone()).or_default() += 1;
-            let Some(path) = levels.path(node) else { continue };
+            *counts.nodes.entry(node.clone()).or_default() += 1;
+            let Some(path) = counts.path(node) else { continue };
             for depth in 1..=path.len() {
-                *levels.branches.entry(path[..depth].to_vec()).or_default() += 1;
+                *counts.branches.entry(path[..depth].to_vec()).or_default() += 1;
             }
         }
-        levels
+        counts
     }
 
     /// What the node has of what the tasks are spread over.
@@ -230,12 +248,12 @@ impl<'a> Levels<'a> {
         Some(self.preferences.iter().filter_map(|p| p.value_on(node)).collect())
     }
 
-    fn on(&self, node: &NodeId) -> usize {
+    fn tasks_on(&self, node: &NodeId) -> usize {
         self.nodes.get(node).copied().unwrap_or(0)
     }
 
     /// A task less on `from` and one more on `to` is more even. `view` is without the task.
-    fn helps(&self, view: &ClusterView, from: &NodeId, to: &NodeId) -> bool {
+    fn improves_balance(&self, view: &ClusterView, from: &NodeId, to: &NodeId) -> bool {
         let (Some(old), Some(new)) = (self.path(from), self.path(to)) else { return false };
         let count = |path: &[&str]| self.branches.get(path).copied().unwrap_or(0);
         for depth in 1..=old.len().min(new.len()) {
@@ -245,7 +263,7 @@ impl<'a> Levels<'a> {
                 return count(a).saturating_sub(1) > count(b);
             }
         }
-        let (here, there) = (self.on(from).saturating_sub(1), self.on(to));
+        let (here, there) = (self.tasks_on(from).saturating_sub(1), self.tasks_on(to));
         if here == there { view.active_on(from) > view.active_on(to) } else { here > there }
     }
 }

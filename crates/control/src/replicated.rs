@@ -1,33 +1,33 @@
 //! The replicated orchestrator: as many slots as the service wants.
 
-use crate::context::Context;
-use crate::slot::{self, Next, Slot, Slots, Stop};
-use crate::volume_location::Locator;
-use model::{Place, SlotKey, TaskState};
+use crate::context::ServiceContext;
+use crate::slot::{self, RestartState, Slot, Slots, StopMode};
+use crate::volume_location::VolumeLocator;
+use model::{SlotId, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Opens the lowest free slots, or closes those that are missed least; true when there is more to do than fits.
-pub(crate) fn scale(context: &Context<'_>, slots: &mut Slots) -> bool {
-    let wanted = usize::try_from(context.service.spec.replicas().unwrap_or(0)).unwrap_or(usize::MAX);
+pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
+    let desired = usize::try_from(context.service.spec.replicas().unwrap_or(0)).unwrap_or(usize::MAX);
     let occupied = slots.values().filter(|s| s.is_occupied()).count();
-    if occupied < wanted {
-        let opening = (wanted - occupied).min(context.room);
-        open(context, slots, opening);
-        opening < wanted - occupied
+    if occupied < desired {
+        let to_create = (desired - occupied).min(context.slot_budget);
+        scale_up(context, slots, to_create);
+        to_create < desired - occupied
     } else {
-        if occupied > wanted {
-            close(context, slots, wanted);
+        if occupied > desired {
+            scale_down(context, slots, desired);
         }
         false
     }
 }
 
-fn open(context: &Context<'_>, slots: &mut Slots, count: usize) {
+fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
     let taken: BTreeSet<&SlotKey> = slots.values().filter(|s| s.is_occupied()).map(|s| &s.key).collect();
-    let keys = (1..).map(|n| SlotKey { run: None, place: Place::Number(n) });
+    let keys = (1..).map(|n| SlotKey { run: None, slot: SlotId::Number(n) });
     let free: Vec<SlotKey> = keys.filter(|k| !taken.contains(k)).take(count).collect();
     for key in free {
-        slot::at(slots, key).add(context, Next::default());
+        slot::get_or_insert(slots, key).add(context, RestartState::default());
     }
 }
 
@@ -35,9 +35,9 @@ fn open(context: &Context<'_>, slots: &mut Slots, count: usize) {
 /// any; so the nodes with most copies lose one first.
 ///
 /// Data comes first: with a volume for each slot the lowest slots stay, and a last replica stays on the node of its volume.
-fn close(context: &Context<'_>, slots: &mut Slots, keep: usize) {
+fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
     let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
-    let home = (keep == 1).then(|| Locator::new(context.snapshot).home(context.service)).flatten();
+    let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();
     let is_home = |slot: &Slot| home.is_some() && slot.present().any(|i| i.is_wanted() && i.task.node_id == home);
     let mut copies: BTreeMap<_, usize> = BTreeMap::new();
     let mut order: Vec<(bool, usize, SlotKey)> = Vec::new();
@@ -54,11 +54,11 @@ fn close(context: &Context<'_>, slots: &mut Slots, keep: usize) {
     order.sort_unstable();
     for (_, _, key) in order.into_iter().skip(keep) {
         let items = slots.get_mut(&key).map(|s| &mut s.items);
-        items.into_iter().flatten().for_each(|i| i.stop(Stop::Remove));
+        items.into_iter().flatten().for_each(|i| i.stop(StopMode::Remove));
     }
 }
 
 fn running_on(slot: &Slot) -> Option<model::NodeId> {
-    let running = |i: &&crate::slot::Item| i.is_wanted() && i.task.status.state == TaskState::Running;
+    let running = |i: &&crate::slot::SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
     slot.present().find(running).and_then(|i| i.task.node_id.clone())
 }

@@ -1,9 +1,9 @@
 //! The restart supervisor: replaces what ended or lost its node, and lets replacements run when it is their turn.
 
-use crate::context::Context;
-use crate::eligible::{away_since, is_away};
+use crate::context::ServiceContext;
+use crate::eligibility::{down_since, is_down};
 use crate::enforce;
-use crate::slot::{Item, Next, Slot, Slots, Stop};
+use crate::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
 use model::{
     Availability, Concurrency, RestartCondition, Service, SlotKey, StopReason, Task, TaskState, Timestamp, limits,
 };
@@ -12,10 +12,10 @@ use std::time::Duration;
 use store::Snapshot;
 
 /// By how much the clocks of nodes may differ.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// Replaces tasks that ended (after the policy's delay) and tasks whose node is away or drained (at once).
-pub(crate) fn replace(context: &mut Context<'_>, slots: &mut Slots) {
+pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut().filter(|s| s.is_occupied()) {
         retire(context, slot);
         // In a start-first update the old task goes on alone; the updater decides about another new one.
@@ -23,50 +23,50 @@ pub(crate) fn replace(context: &mut Context<'_>, slots: &mut Slots) {
             slot.sort();
             continue;
         }
-        let Some(newest) = slot.newest().filter(|_| context.is_open(&slot.key)) else { continue };
-        if !may_follow(slot, newest) {
+        let Some(newest) = slot.newest().filter(|_| context.accepts_tasks(&slot.key)) else { continue };
+        if !may_restart(slot, newest) {
             continue;
         }
-        let next = next(context, newest);
-        slot.add(context, next);
+        let carry = carryover(context, newest);
+        slot.add(context, carry);
     }
 }
 
 /// Asks for the end of tasks that ended by themselves or cannot go on where they are.
-fn retire(context: &mut Context<'_>, slot: &mut Slot) {
+fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
     // A job's task that ended well is what was wanted.
     for item in slot.present_mut().filter(|i| i.is_wanted() && !is_done(i)) {
-        let over = item.task.status.state.is_terminal() && !is_resting(context, item);
-        if over || lost_its_node(context, item) {
-            item.stop(Stop::Shutdown);
+        let ended = item.task.status.state.is_terminal() && !is_in_restart_delay(context, item);
+        if ended || lost_its_node(context, item) {
+            item.stop(StopMode::Shutdown);
         } else if enforce::must_leave(context.snapshot, context.service, &item.task) {
-            item.stop(Stop::Because(StopReason::NodeUnsuited));
+            item.stop(StopMode::Because(StopReason::NodeUnsuitable));
         }
     }
 }
 
-fn is_done(item: &Item) -> bool {
+fn is_done(item: &SlotTask) -> bool {
     item.task.job_iteration.is_some() && item.task.status.state == TaskState::Complete
 }
 
 /// It ended while it was still waiting for its restart delay (its image cannot be pulled, say). The delay goes on, or such
 /// a task would be replaced as fast as it fails.
-fn is_resting(context: &mut Context<'_>, item: &Item) -> bool {
-    let pause = pause(context.service, item.task.failures);
-    item.task.run_after.is_some_and(|at| !context.is_due(at, pause))
+fn is_in_restart_delay(context: &mut ServiceContext<'_>, item: &SlotTask) -> bool {
+    let wait = restart_delay(context.service, item.task.failures);
+    item.task.run_after.is_some_and(|at| !context.is_due(at, wait))
 }
 
-fn lost_its_node(context: &Context<'_>, item: &Item) -> bool {
+fn lost_its_node(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
     item.task.node_id.as_ref().is_some_and(|id| {
         let node = context.snapshot.node(id);
-        is_away(node)
-            || !context.canary.keep_drained.is_on() && node.is_some_and(|n| n.spec.availability == Availability::Drain)
+        is_down(node)
+            || !context.bugs.keep_drained.is_on() && node.is_some_and(|n| n.spec.availability == Availability::Drain)
     })
 }
 
 /// True when the policy lets another task follow the newest one of the slot. A task that was moved away from its node
 /// uses up none of the attempts; the condition `none` means that nothing follows, as in Docker.
-pub(crate) fn may_follow(slot: &Slot, newest: &Item) -> bool {
+pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
     let policy = newest.task.spec.restart_policy();
     match policy.condition() {
         RestartCondition::None => return false,
@@ -75,27 +75,27 @@ pub(crate) fn may_follow(slot: &Slot, newest: &Item) -> bool {
         RestartCondition::OnFailure | RestartCondition::Any => {}
     }
     let max_attempts = policy.max_attempts.unwrap_or(0);
-    if max_attempts == 0 || !newest.ended_by_itself() {
+    if max_attempts == 0 || !newest.ended_on_its_own() {
         return true;
     }
     let window = policy.window.filter(|w| !w.is_zero());
     let end = newest.task.status.at;
-    let counts = |i: &&Item| {
+    let counts = |i: &&SlotTask| {
         let recent = window.is_none_or(|w| end.since(i.task.status.at) <= w);
-        i.ended_by_itself() && i.task.spec_version == newest.task.spec_version && recent
+        i.ended_on_its_own() && i.task.spec_version == newest.task.spec_version && recent
     };
     // The first one was no restart.
     slot.present().filter(counts).count() as u64 <= max_attempts
 }
 
 /// How many tasks of the slot the restart policy has to see: the dead ones that it may still count, and the one that is to follow them.
-pub(crate) fn counted(context: &Context<'_>, slot: &Slot) -> usize {
+pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize {
     let policy = context.service.spec.task.restart_policy();
     let Some(attempts) = policy.max_attempts.filter(|n| *n > 0) else { return 0 };
-    let window = policy.window.filter(|w| !w.is_zero()).map(|w| w.saturating_add(CLOCKS_DIFFER));
-    let counts = |i: &&Item| {
+    let window = policy.window.filter(|w| !w.is_zero()).map(|w| w.saturating_add(MAX_CLOCK_SKEW));
+    let counts = |i: &&SlotTask| {
         let recent = window.is_none_or(|w| context.now.since(i.task.status.at) <= w);
-        i.ended_by_itself() && recent
+        i.ended_on_its_own() && recent
     };
     let counted = slot.present().filter(counts).count();
     counted.min(usize::try_from(attempts).unwrap_or(usize::MAX)).saturating_add(1)
@@ -103,23 +103,23 @@ pub(crate) fn counted(context: &Context<'_>, slot: &Slot) -> usize {
 
 /// What the task that follows takes over: when it may run (`None`: as soon as the slot is free), and how many before it failed
 /// in a row.
-fn next(context: &Context<'_>, newest: &Item) -> Next {
-    if !newest.ended_by_itself() {
+fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
+    if !newest.ended_on_its_own() {
         // It had not begun yet: its own delay is not cut short by a move to another node.
-        return Next { run_after: newest.task.run_after, failures: newest.task.failures };
+        return RestartState { run_after: newest.task.run_after, failures: newest.task.failures };
     }
     // What the user has changed since may be the cure.
     let failures = if newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
-    let pause = pause(context.service, failures);
-    Next { run_after: (!pause.is_zero()).then(|| context.now.plus(pause)), failures }
+    let wait = restart_delay(context.service, failures);
+    RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }
 
 /// How many tasks of a slot have failed in a row once this one has ended. One that ran for long (a minute, and as long as the
 /// pause before it) is the first again.
-fn failures_with(service: &Service, item: &Item) -> u32 {
+fn failures_with(service: &Service, item: &SlotTask) -> u32 {
     let (task, status) = (&item.task, &item.task.status);
     let ran = status.running_at.map_or(Duration::ZERO, |since| status.at.since(since));
-    let long = limits::RESTART_RAN_WELL.max(pause(service, task.failures));
+    let long = limits::RESTART_BACKOFF_RESET_AFTER.max(restart_delay(service, task.failures));
     match status.state {
         TaskState::Failed | TaskState::Rejected if ran >= long => 1,
         TaskState::Failed | TaskState::Rejected => task.failures.saturating_add(1),
@@ -130,7 +130,7 @@ fn failures_with(service: &Service, item: &Item) -> u32 {
 /// The pause before the task that follows so many failures in a row. After the first it is the policy's, as in Docker; it
 /// doubles with each further one, up to the service's bound (or the policy's delay, if that is longer). A policy that counts
 /// attempts within a window is kept to the letter: with longer pauses it would never count enough of them.
-pub(crate) fn pause(service: &Service, failures: u32) -> Duration {
+pub(crate) fn restart_delay(service: &Service, failures: u32) -> Duration {
     let policy = service.spec.task.restart_policy();
     let (delay, backoff) = (policy.delay(), &service.spec.backoff);
     let counts = policy.max_attempts.is_some_and(|n| n > 0) && policy.window.is_some_and(|w| !w.is_zero());
@@ -141,17 +141,18 @@ pub(crate) fn pause(service: &Service, failures: u32) -> Duration {
 }
 
 /// Lets replacements run that have waited for their delay and for the end of what they replace.
-pub(crate) fn promote(context: &mut Context<'_>, slots: &mut Slots) {
+pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     let of_runs = stopping_runs(context, slots);
     for slot in slots.values_mut().filter(|s| s.handover().is_none()) {
         let Some(i) = slot.items.iter().rposition(|i| i.is_wanted() && i.task.desired == TaskState::Ready) else {
             continue;
         };
         let waiting = slot.items[i].task.clone();
-        let pause = pause(context.service, waiting.failures);
-        let rested = waiting.run_after.is_none_or(|at| context.is_due(at, pause));
-        let is_free = is_free(context, slot) && !of_runs.iter().any(|old| goes_before(context.service, old, &slot.key));
-        if rested && is_free {
+        let wait = restart_delay(context.service, waiting.failures);
+        let delay_elapsed = waiting.run_after.is_none_or(|at| context.is_due(at, wait));
+        let is_free =
+            is_free(context, slot) && !of_runs.iter().any(|old| must_precede(context.service, old, &slot.key));
+        if delay_elapsed && is_free {
             let task = slot.items[i].edit();
             task.desired = if task.job_iteration.is_some() { TaskState::Complete } else { TaskState::Running };
             task.run_after = None;
@@ -164,63 +165,63 @@ pub(crate) fn promote(context: &mut Context<'_>, slots: &mut Slots) {
 /// Whether a task that is not wanted any more still runs. Two tasks of one place write to one volume, so that the next one runs
 /// only when this one is known to have stopped, however long that takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum ShutdownState {
     /// It has stopped; or its node is gone, or went down before the task was told to stop, and no waiting would tell.
-    Over,
+    Ended,
     /// Its node will say when it has stopped.
-    Goes,
+    Stopping,
     /// Its node went down while it was stopping it. Nobody can know more, but so long after that time it was killed.
-    Unheard(Timestamp, Duration),
+    Unconfirmed(Timestamp, Duration),
 }
 
 /// How the end of a task goes that is not wanted any more.
-pub(crate) fn ending(snapshot: &Snapshot, task: &Task) -> Ending {
+pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState {
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
-    let Some(node) = node.filter(|_| !task.status.state.is_terminal()) else { return Ending::Over };
-    if !is_away(Some(node)) {
-        return Ending::Goes;
+    let Some(node) = node.filter(|_| !task.status.state.is_terminal()) else { return ShutdownState::Ended };
+    if !is_down(Some(node)) {
+        return ShutdownState::Stopping;
     }
     // A node that is down may be edited at any time: only when it went down says what it can have heard.
-    let was_told = |t: &&Arc<Task>| !t.is_wanted() && t.meta.updated_at < away_since(node);
-    match snapshot.task(&task.id).filter(was_told) {
-        Some(told) => {
-            let time = told.spec.stop_grace_period().saturating_add(limits::KILL_TAKES);
-            Ending::Unheard(told.meta.updated_at, time.saturating_add(shutdown_delay(snapshot, told)))
+    let was_notified = |t: &&Arc<Task>| !t.should_run() && t.meta.updated_at < down_since(node);
+    match snapshot.task(&task.id).filter(was_notified) {
+        Some(stored) => {
+            let time = stored.spec.stop_grace_period().saturating_add(limits::KILL_MARGIN);
+            ShutdownState::Unconfirmed(stored.meta.updated_at, time.saturating_add(shutdown_delay(snapshot, stored)))
         }
-        None => Ending::Over,
+        None => ShutdownState::Ended,
     }
 }
 
 /// For how long its agent may let the task go on before it stops it.
 fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
     let service = snapshot.service(&task.service_id).filter(|_| !task.attachments.is_empty());
-    service.map_or(Duration::ZERO, |s| s.present_spec().shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT))
+    service.map_or(Duration::ZERO, |s| s.effective_spec().shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT))
 }
 
 /// The same, for loops that look again when it may be over.
-pub(crate) fn has_ended(context: &mut Context<'_>, task: &Task) -> bool {
-    match ending(context.snapshot, task) {
-        Ending::Over => true,
-        Ending::Goes => false,
-        Ending::Unheard(since, time) => context.passed(since, time),
+pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
+    match shutdown_state(context.snapshot, task) {
+        ShutdownState::Ended => true,
+        ShutdownState::Stopping => false,
+        ShutdownState::Unconfirmed(since, time) => context.has_elapsed(since, time),
     }
 }
 
 /// Nothing runs any more of what was in the slot before.
-pub(crate) fn is_free(context: &mut Context<'_>, slot: &Slot) -> bool {
+pub(crate) fn is_free(context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
     slot.present().filter(|i| !i.is_wanted()).all(|i| has_ended(context, &i.task))
 }
 
 /// Places of a job's runs in which something is still being stopped.
-fn stopping_runs(context: &mut Context<'_>, slots: &Slots) -> Vec<SlotKey> {
+fn stopping_runs(context: &mut ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey> {
     if !context.service.spec.mode.is_job() {
         return Vec::new();
     }
     let mut stopping: Vec<SlotKey> = Vec::new();
     for slot in slots.values() {
         // Of a run with numbers, one says it for all.
-        let is_said = stopping.last().is_some_and(|k| k.run == slot.key.run && k.node().is_none());
-        if !is_said && !is_free(context, slot) {
+        let is_covered = stopping.last().is_some_and(|k| k.run == slot.key.run && k.node().is_none());
+        if !is_covered && !is_free(context, slot) {
             stopping.push(slot.key.clone());
         }
     }
@@ -229,7 +230,7 @@ fn stopping_runs(context: &mut Context<'_>, slots: &Slots) -> Vec<SlotKey> {
 
 /// What is being stopped in one place must have stopped before something runs in the other: they are the same, or of two runs of
 /// a job that may not overlap.
-pub(crate) fn goes_before(service: &Service, old: &SlotKey, new: &SlotKey) -> bool {
+pub(crate) fn must_precede(service: &Service, old: &SlotKey, new: &SlotKey) -> bool {
     let may_overlap = service.spec.cron.as_ref().is_some_and(|c| c.concurrency == Concurrency::Allow);
     old == new || old.run != new.run && old.node() == new.node() && !may_overlap
 }

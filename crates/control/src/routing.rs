@@ -2,7 +2,7 @@
 
 use crate::forward_auth::AuthenticatorResolver;
 use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
-use routes::{AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ROUTE_LABEL, Reading, Table};
+use routes::{AUTHENTICATOR_PREFIX, Host, Labels, Override, PORT_LABEL, ParsedLabels, ROUTE_LABEL, RouteTable};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
@@ -16,7 +16,7 @@ const OVERRIDES_MAX: usize = 10;
 
 /// The services whose labels say something of requests, for themselves or for others, and those labels. The oldest comes first: of two
 /// services that want the same, it has it. There are none where no node takes requests.
-pub fn labelled(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
+pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
     let Some(policy) = policy else { return Vec::new() };
     let resolver = AuthenticatorResolver::new(snapshot);
@@ -30,7 +30,7 @@ pub fn labelled(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
 
 /// What a service's labels say of requests.
 pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
-    labels_of(service.present_spec(), policy)
+    labels_of(service.effective_spec(), policy)
 }
 
 /// Returns [`labels`], and the services that the addresses of its `forwardauth` middlewares resolve to.
@@ -44,21 +44,21 @@ pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Se
 }
 
 /// Those services, and what their labels ask for, without inactive routes.
-pub(crate) fn readings(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Reading)> {
-    let (services, labels): (Vec<_>, Vec<_>) = labelled(snapshot).into_iter().unzip();
+pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> {
+    let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let mut readings = routes::read(&labels);
-    readings.iter_mut().for_each(|reading| reading.routes.retain(|route| route.is_active));
+    readings.iter_mut().for_each(|parsed| parsed.routes.retain(|route| route.is_active));
     services.into_iter().zip(readings).collect()
 }
 
 /// Describes where a service's routes block or redirect requests that Traefik might serve, or lose requests in that way.
 pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let (services, labels): (Vec<_>, Vec<_>) = labelled(snapshot).into_iter().unzip();
+    let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let Some(at) = services.iter().position(|service| service.id == *id) else { return Vec::new() };
     if !labels.iter().flat_map(Labels::keys).any(|label| label.to_ascii_lowercase().contains("traefik.")) {
         return Vec::new();
     }
-    let (table, _) = Table::new(routes::read(&labels));
+    let (table, _) = RouteTable::new(routes::read(&labels));
     let describe = |Override { route, by, is_redirect }: Override<'_>| {
         let (own, other) = (&services.get(route.0)?.spec.name, &services.get(by.0)?.spec.name);
         let (loser, winner) =
@@ -86,48 +86,49 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
 /// What keeps requests from where they should go, and is a service's own doing, a sentence each: labels that let nobody in, as they are
 /// read beside those of all others, and ports that it takes from all routes.
 pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
-    let (own, others): (Vec<_>, Vec<_>) = readings(snapshot).into_iter().partition(|(service, _)| service.id == *id);
-    let troubles = own.into_iter().flat_map(|(_, reading)| reading.troubles).map(|trouble| trouble.to_string());
-    let ports = others.iter().find(|(_, reading)| !reading.routes.is_empty()).into_iter().flat_map(|(other, _)| {
+    let (own, others): (Vec<_>, Vec<_>) =
+        parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
+    let errors = own.into_iter().flat_map(|(_, parsed)| parsed.errors).map(|error| error.to_string());
+    let ports = others.iter().find(|(_, parsed)| !parsed.routes.is_empty()).into_iter().flat_map(|(other, _)| {
         let taken = WEB_PORTS.into_iter().filter(|port| snapshot.service(id).is_some_and(|service| publishes(service, *port)));
         taken.map(|port| {
             let name = &other.spec.name;
             format!("it gets all requests that come to port {port}, also those for the routes of other services, such as {name}")
         })
     });
-    troubles.chain(override_warnings(snapshot, id)).chain(ports).collect()
+    errors.chain(override_warnings(snapshot, id)).chain(ports).collect()
 }
 
 /// Whether a service has a port of all nodes: what comes there is its own, before anybody looks at routes.
 pub(crate) fn publishes(service: &Service, port: u16) -> bool {
-    let stated = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let is_it = |p: &PortConfig| p.protocol == Protocol::Tcp && p.published_port == port;
-    service.endpoint.ports.iter().chain(stated).any(is_it)
+    let specified = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let is_match = |p: &PortConfig| p.protocol == Protocol::Tcp && p.published_port == port;
+    service.endpoint.ports.iter().chain(specified).any(is_match)
 }
 
 /// A host that such a service wants requests for, and that is reserved for others.
-pub(crate) fn reserved<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> Option<&'a ReservedHost> {
+pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> Option<&'a ReservedHost> {
     if policy.reserved.is_empty() || !spec.has_routes() {
         return None;
     }
     let hosts = hosts(spec, policy);
-    let is_for_it = |reserved: &&ReservedHost| spec.labels.get(&reserved.label) == Some(&reserved.value);
+    let is_entitled = |reserved: &&ReservedHost| spec.labels.get(&reserved.label) == Some(&reserved.value);
     policy
         .reserved
         .iter()
-        .filter(|r| !is_for_it(r))
-        .find(|reserved| hosts.iter().any(|host| host.meets(&reserved.host)))
+        .filter(|r| !is_entitled(r))
+        .find(|reserved| hosts.iter().any(|host| host.overlaps(&reserved.host)))
 }
 
 /// The hosts that a service's own labels name.
 pub(crate) fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
-    let readings = routes::read([&labels_of(spec, policy)]);
-    let active = readings.iter().flat_map(|r| &r.routes).filter(|route| route.is_active);
+    let parsed = routes::read([&labels_of(spec, policy)]);
+    let active = parsed.iter().flat_map(|r| &r.routes).filter(|route| route.is_active);
     active.flat_map(|route| route.rule.hosts()).cloned().collect()
 }
 
 /// Where HTTP is spoken, as far as published ports say it: at 80 if that is one of them, and else at the first. `None` for none.
-pub(crate) fn port(spec: &ServiceSpec) -> Option<u16> {
+pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
     let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let mut ports = ports.filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target_port);
     let first = ports.next()?;
@@ -137,7 +138,7 @@ pub(crate) fn port(spec: &ServiceSpec) -> Option<u16> {
 fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
     let mut labels = match policy.ignores_traefik {
         true => Labels::new(),
-        false => routes::of_traefik(&spec.labels, spec.has_traefik_routes),
+        false => routes::traefik_labels(&spec.labels, spec.has_traefik_routes),
     };
     if !policy.ignores_traefik && !spec.has_traefik_routes && !spec.mode.is_job() {
         labels.extend(routes::inactive_labels(&spec.labels));
@@ -147,7 +148,7 @@ fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
         labels.insert(ROUTE_LABEL.to_owned(), routes.join(","));
     }
     if spec.has_routes() {
-        labels.extend(port(spec).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
+        labels.extend(http_port(spec).map(|port| (PORT_LABEL.to_owned(), port.to_string())));
         labels.extend(spec.route_limits.labels());
     }
     labels
@@ -155,13 +156,13 @@ fn labels_of(spec: &ServiceSpec, policy: &RoutePolicy) -> Labels {
 
 #[cfg(test)]
 mod tests {
-    use super::{labels, reserved, warnings};
+    use super::{labels, reserved_host, warnings};
     use model::{EndpointMode, EndpointSpec, PortConfig, PublishMode, ReservedHost, RoutePolicy, Timestamp, testing};
     use routes::PORT_LABEL;
     use store::{Store, Transaction};
 
     #[test]
-    fn a_port_in_host_mode_says_where_the_requests_of_a_route_go() {
+    fn host_mode_port_sets_route_target() {
         let mut web = testing::service("web");
         web.spec.routes = vec!["a.org".parse().unwrap()];
         let ports = vec![PortConfig { target_port: 3000, mode: PublishMode::Host, ..testing::port(8080) }];
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_the_port_of_all_routes_is_told() {
+    fn publishing_a_route_port_warns() {
         let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
         let (mut cluster, mut web, mut alone) =
             (testing::cluster(), testing::service("web"), testing::service("alone"));
@@ -182,28 +183,29 @@ mod tests {
         tx.create(web);
         tx.create(alone);
         store.apply(1, &tx).unwrap();
-        let says =
+        let warning =
             "it gets all requests that come to port 443, also those for the routes of other services, such as web";
-        assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [vec![], vec![says.to_owned()]]);
+        assert_eq!(ids.map(|id| warnings(&store.snapshot(), &id)), [vec![], vec![warning.to_owned()]]);
     }
 
     // Promise: route-reserved
     #[test]
-    fn a_host_can_be_kept_for_services_with_a_label() {
-        let kept = ReservedHost { host: "pay.a.org".parse().unwrap(), label: "team".into(), value: "pay".into() };
-        let policy = RoutePolicy { reserved: vec![kept], ..RoutePolicy::default() };
+    fn reserved_host_requires_label() {
+        let reservation =
+            ReservedHost { host: "pay.a.org".parse().unwrap(), label: "team".into(), value: "pay".into() };
+        let policy = RoutePolicy { reserved: vec![reservation], ..RoutePolicy::default() };
         let mut spec = testing::service("web").spec;
-        for (route, team, is_refused) in
+        for (route, team, is_rejected) in
             [("pay.a.org/x", "", true), ("pay.a.org", "pay", false), ("*.a.org", "shop", true), ("b.a.org", "", false)]
         {
             spec.routes = vec![route.parse().unwrap()];
             spec.labels = [("team".to_owned(), team.to_owned())].into();
-            assert_eq!(reserved(&spec, &policy).is_some(), is_refused, "{route} {team}");
+            assert_eq!(reserved_host(&spec, &policy).is_some(), is_rejected, "{route} {team}");
             let rule = format!("Host(`{route}`)");
             if !route.contains('/') {
                 (spec.routes, spec.has_traefik_routes) = (Vec::new(), true);
                 spec.labels.insert("traefik.http.routers.a.rule".into(), rule);
-                assert_eq!(reserved(&spec, &policy).is_some(), is_refused, "{route} {team}");
+                assert_eq!(reserved_host(&spec, &policy).is_some(), is_rejected, "{route} {team}");
                 spec.has_traefik_routes = false;
             }
         }

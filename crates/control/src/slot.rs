@@ -1,15 +1,15 @@
 //! The tasks of one service, slot by slot, as a working copy: the loops edit it, then it becomes a transaction.
 
-use crate::context::Context;
-use crate::ids::{Follows, next_task_id};
-use crate::plan::Group;
-use model::{Meta, Place, ServiceId, SlotKey, StopReason, Task, TaskId, TaskState, TaskStatus, Timestamp};
+use crate::context::ServiceContext;
+use crate::plan::ChangeGroup;
+use crate::task_id::{TaskIdSeed, next_task_id};
+use model::{Meta, ServiceId, SlotId, SlotKey, StopReason, Task, TaskId, TaskState, TaskStatus, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
 /// Dead tasks of a slot that are forgotten in one transaction, at most: it has room for more.
-const FORGOTTEN_AT_ONCE: usize = 1000;
+const MAX_PRUNED_PER_GROUP: usize = 1000;
 
 /// The slots of a service that have tasks.
 pub(crate) type Slots = BTreeMap<SlotKey, Slot>;
@@ -18,12 +18,12 @@ pub(crate) type Slots = BTreeMap<SlotKey, Slot>;
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) key: SlotKey,
-    pub(crate) items: Vec<Item>,
+    pub(crate) items: Vec<SlotTask>,
 }
 
 /// A task, and what is done to it.
 #[derive(Debug)]
-pub(crate) struct Item {
+pub(crate) struct SlotTask {
     pub(crate) task: Arc<Task>,
     edit: Edit,
 }
@@ -42,20 +42,20 @@ enum Edit {
 pub(crate) fn load(snapshot: &Snapshot, id: &ServiceId) -> Slots {
     let mut slots = Slots::new();
     for task in snapshot.tasks_of_service(id) {
-        at(&mut slots, task.slot_key()).items.push(Item { task: task.clone(), edit: Edit::None });
+        get_or_insert(&mut slots, task.slot_key()).items.push(SlotTask { task: task.clone(), edit: Edit::None });
     }
     slots.values_mut().for_each(Slot::sort);
     slots
 }
 
 /// The slot of this name, which is made if there is none.
-pub(crate) fn at(slots: &mut Slots, key: SlotKey) -> &mut Slot {
+pub(crate) fn get_or_insert(slots: &mut Slots, key: SlotKey) -> &mut Slot {
     slots.entry(key.clone()).or_insert_with(|| Slot { key, items: Vec::new() })
 }
 
 /// Why a task is stopped, and what the agent is asked to do with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum StopMode {
     /// Another takes its place; it stays as history.
     Shutdown,
     /// The same, and it says why.
@@ -66,7 +66,7 @@ pub(crate) enum Stop {
 
 /// What a new task takes over from those before it in its slot.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Next {
+pub(crate) struct RestartState {
     /// It waits until then.
     pub(crate) run_after: Option<Timestamp>,
     /// So many failed in a row.
@@ -79,9 +79,9 @@ pub(crate) struct Handover<'a> {
     pub(crate) standby: &'a Task,
 }
 
-// === impl Item ===
+// === impl SlotTask ===
 
-impl Item {
+impl SlotTask {
     pub(crate) fn edit(&mut self) -> &mut Task {
         if self.edit == Edit::None {
             self.edit = Edit::Changed;
@@ -100,11 +100,11 @@ impl Item {
 
     /// It should run, or did until it ended.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.is_present() && self.task.is_wanted()
+        self.is_present() && self.task.should_run()
     }
 
     /// It is not what the service says.
-    pub(crate) fn is_dirty(&self, context: &Context<'_>) -> bool {
+    pub(crate) fn is_dirty(&self, context: &ServiceContext<'_>) -> bool {
         !context.is_up_to_date(&self.task)
     }
 
@@ -118,14 +118,14 @@ impl Item {
     }
 
     /// Asks for its end. What never had a node just goes.
-    pub(crate) fn stop(&mut self, how: Stop) {
-        let desired = if how == Stop::Remove { TaskState::Remove } else { TaskState::Shutdown };
+    pub(crate) fn stop(&mut self, mode: StopMode) {
+        let desired = if mode == StopMode::Remove { TaskState::Remove } else { TaskState::Shutdown };
         if self.task.node_id.is_none() && !self.task.status.state.is_terminal() {
             self.remove();
         } else if self.task.desired < desired {
             let task = self.edit();
             task.desired = desired;
-            if let Stop::Because(reason) = how {
+            if let StopMode::Because(reason) = mode {
                 task.status.set_stop_reason(reason);
             }
         }
@@ -139,7 +139,7 @@ impl Item {
     }
 
     /// It ended without being asked to.
-    pub(crate) fn ended_by_itself(&self) -> bool {
+    pub(crate) fn ended_on_its_own(&self) -> bool {
         matches!(self.task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
     }
 }
@@ -150,16 +150,16 @@ impl Slot {
     /// By age; clocks may have jumped, so what is still wanted is newest whatever its time says.
     pub(crate) fn sort(&mut self) {
         self.items.sort_by(|a, b| {
-            let age = |i: &Item| (i.task.is_wanted(), i.task.spec_version, i.task.meta.created_at);
+            let age = |i: &SlotTask| (i.task.should_run(), i.task.spec_version, i.task.meta.created_at);
             age(a).cmp(&age(b)).then_with(|| a.task.id.cmp(&b.task.id))
         });
     }
 
-    pub(crate) fn present(&self) -> impl DoubleEndedIterator<Item = &Item> {
+    pub(crate) fn present(&self) -> impl DoubleEndedIterator<Item = &SlotTask> {
         self.items.iter().filter(|i| i.is_present())
     }
 
-    pub(crate) fn present_mut(&mut self) -> impl Iterator<Item = &mut Item> {
+    pub(crate) fn present_mut(&mut self) -> impl Iterator<Item = &mut SlotTask> {
         self.items.iter_mut().filter(|i| i.is_present())
     }
 
@@ -170,11 +170,11 @@ impl Slot {
 
     /// A task of it should run, or did until it ended.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.present().any(Item::is_wanted)
+        self.present().any(SlotTask::is_wanted)
     }
 
     /// The newest task, whatever it does; it speaks for the slot.
-    pub(crate) fn newest(&self) -> Option<&Item> {
+    pub(crate) fn newest(&self) -> Option<&SlotTask> {
         self.present().next_back()
     }
 
@@ -187,12 +187,12 @@ impl Slot {
     }
 
     /// Adds the task that follows, not placed yet, with desired state `Ready`.
-    pub(crate) fn add(&mut self, context: &Context<'_>, next: Next) {
+    pub(crate) fn add(&mut self, context: &ServiceContext<'_>, next: RestartState) {
         let service = context.service;
         let id = self.next_id(context);
-        let (slot, for_node) = match &self.key.place {
-            Place::Number(n) => (*n, None),
-            Place::Node(id) => (0, Some(id.clone())),
+        let (slot, for_node) = match &self.key.slot {
+            SlotId::Number(n) => (*n, None),
+            SlotId::Node(id) => (0, Some(id.clone())),
         };
         let task = Task {
             id,
@@ -219,30 +219,30 @@ impl Slot {
                 ..TaskStatus::default()
             },
         };
-        self.items.push(Item { task: Arc::new(task), edit: Edit::Created });
+        self.items.push(SlotTask { task: Arc::new(task), edit: Edit::Created });
     }
 
     /// Clocks that jumped may have hidden which one was last; an id that is taken is followed in its turn.
-    fn next_id(&self, context: &Context<'_>) -> TaskId {
+    fn next_id(&self, context: &ServiceContext<'_>) -> TaskId {
         let node = self.key.node().and_then(|id| context.snapshot.node(id));
-        let follows = Follows {
+        let seed = TaskIdSeed {
             service: &context.service.id,
             service_version: context.service.meta.version,
             slot: &self.key,
             node_version: node.map_or(0, |n| n.meta.version),
             predecessor: self.predecessor().map(|i| &i.task.id),
         };
-        let mut id = next_task_id(follows);
+        let mut id = next_task_id(seed);
         while self.items.iter().any(|i| i.task.id == id) {
-            id = next_task_id(Follows { predecessor: Some(&id), ..follows });
+            id = next_task_id(TaskIdSeed { predecessor: Some(&id), ..seed });
         }
         id
     }
 
     /// The task that the next one follows: the newest. Where that one goes on (start-first), others may have followed it and
     /// failed, and then it is the last of those: followed twice, a task would give the same id twice.
-    fn predecessor(&self) -> Option<&Item> {
-        let age = |i: &&Item| (i.task.spec_version, i.task.meta.created_at);
+    fn predecessor(&self) -> Option<&SlotTask> {
+        let age = |i: &&SlotTask| (i.task.spec_version, i.task.meta.created_at);
         match self.items.last() {
             Some(last) if last.is_wanted() => self.items.iter().max_by_key(age),
             last => last,
@@ -250,10 +250,10 @@ impl Slot {
     }
 
     /// What was done to it, if anything was. What is forgotten of a long history may take several transactions.
-    pub(crate) fn into_groups(self) -> Vec<Group> {
+    pub(crate) fn into_groups(self) -> Vec<ChangeGroup> {
         let in_doubt = self.items.iter().filter(|i| !i.task.status.state.is_terminal() || i.edit == Edit::Changed);
         let nodes = in_doubt.filter_map(|i| i.task.node_id.clone()).collect();
-        let mut group = Group { nodes, of_node: self.key.node().cloned(), ..Group::default() };
+        let mut group = ChangeGroup { nodes, owner_node: self.key.node().cloned(), ..ChangeGroup::default() };
         let mut dead = Vec::new();
         for item in self.items {
             match item.edit {
@@ -264,10 +264,12 @@ impl Slot {
                 Edit::Removed => group.remove.push(item.task),
             }
         }
-        let rest = dead.split_off(dead.len().min(FORGOTTEN_AT_ONCE));
+        let rest = dead.split_off(dead.len().min(MAX_PRUNED_PER_GROUP));
         group.remove.append(&mut dead);
         let any = !(group.create.is_empty() && group.update.is_empty() && group.remove.is_empty());
-        let rest = rest.chunks(FORGOTTEN_AT_ONCE).map(|some| Group { remove: some.to_vec(), ..Group::default() });
+        let rest = rest
+            .chunks(MAX_PRUNED_PER_GROUP)
+            .map(|chunk| ChangeGroup { remove: chunk.to_vec(), ..ChangeGroup::default() });
         any.then_some(group).into_iter().chain(rest).collect()
     }
 }

@@ -5,12 +5,12 @@
 //! starts the standby when that has ended. The two never run together, so they share reservations, host ports and one place of
 //! `--replicas-max-per-node`. A standby that is rejected counts as a failure of the update and leaves the old task running.
 
-use crate::context::Context;
+use crate::context::ServiceContext;
 use crate::plan::Planner;
 use crate::restart;
-use crate::scheduler::{Held, Request, Spread};
-use crate::slot::{Handover, Item, Slot, Slots, Stop};
-use crate::volume_location::Target;
+use crate::scheduler::{HeldResources, TaskDistribution, TaskRequirements};
+use crate::slot::{Handover, Slot, SlotTask, Slots, StopMode};
+use crate::volume_location::PlacementTarget;
 use model::{
     NodeId, NodeState, PortConfig, Service, ServiceId, Task, TaskId, TaskSpec, TaskState, UpdateState, limits,
 };
@@ -27,19 +27,19 @@ pub(crate) fn doubled_node(slot: &Slot) -> Option<&NodeId> {
 }
 
 /// Removes the tasks that standbys replace from the count, so that new tasks are spread as they will be after the update.
-pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut Spread) {
+pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut TaskDistribution) {
     slots.values().filter_map(|slot| slot.handover()?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
 }
 
 /// True when the service's updates can use standby tasks. Preparing a plugin already replaces the installed one.
-pub(crate) fn is_supported(context: &Context<'_>) -> bool {
+pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
     let mut managers = context.snapshot.nodes().filter(|n| n.manager.is_some());
-    context.service.spec.task.container().is_some() && managers.all(|n| n.knows_standby_tasks())
+    context.service.spec.task.container().is_some() && managers.all(|n| n.supports_standby_tasks())
 }
 
 /// Stops the old tasks whose standby is ready; a paused update drops its standbys instead. `service` is the service as this pass
 /// of the updater leaves it.
-pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots, service: &Service) {
+pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots, service: &Service) {
     // A rollback has just begun: the next pass finds the standbys outdated.
     if service.spec_version != context.service.spec_version {
         return;
@@ -56,17 +56,17 @@ pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots, service: &Se
     }
 }
 
-fn can_start(context: &Context<'_>, standby: &Task) -> bool {
+fn can_start(context: &ServiceContext<'_>, standby: &Task) -> bool {
     let node = standby.node_id.as_ref().and_then(|id| context.snapshot.node(id));
     standby.status.state == TaskState::Ready && node.is_some_and(|n| n.status.state == NodeState::Ready)
 }
 
 /// Stops old tasks whose standby cannot be placed while they run. Otherwise an old task outlasts a standby that fits nowhere.
 pub(crate) fn resolve_deadlocks(
-    context: &mut Context<'_>,
+    context: &mut ServiceContext<'_>,
     slots: &mut Slots,
     planner: &mut Planner<'_>,
-    spread: &Spread,
+    spread: &TaskDistribution,
 ) {
     if !context.service.current_update().is_none_or(|u| u.state.is_in_progress()) {
         return;
@@ -78,15 +78,16 @@ pub(crate) fn resolve_deadlocks(
         let Some(node) = allowed_node(planner, context.service, standby) else { continue };
         let must_stop = match planner.attach(context.service) {
             // The subnet is full: the standby can only get the old task's address.
-            Err(lack) => lack.is_held_by(old),
+            Err(error) => error.is_held_by(old),
             Ok(attachments) => {
-                planner.given.take_back(&attachments);
-                if !reserves(old) || !context.passed(standby.meta.created_at, limits::ROOM_PATIENCE) {
+                planner.allocations.release(&attachments);
+                if !reserves(old) || !context.has_elapsed(standby.meta.created_at, limits::START_FIRST_CAPACITY_TIMEOUT)
+                {
                     continue;
                 }
                 let others = others.get_or_insert_with(|| old_tasks_of_waiting_updates(planner, context.service));
-                let request = Request::new(&standby.spec, &standby.host_ports);
-                let held = Held::by(others.iter().copied().chain([old]));
+                let request = TaskRequirements::new(&standby.spec, &standby.host_ports);
+                let held = HeldResources::by(others.iter().copied().chain([old]));
                 !others.is_empty() && planner.view().would_fit(&request, spread, node.as_ref(), &held)
             }
         };
@@ -99,9 +100,9 @@ pub(crate) fn resolve_deadlocks(
 /// The nodes that a task's volumes or its global service allow: one, or any for `Some(None)`. `None` if they allow no node.
 fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Option<Option<NodeId>> {
     match planner.volumes.decide_task(service, task).target {
-        Target::Blocked(_) => None,
-        Target::Node(location) => Some(Some(location.copy.node)),
-        Target::Any => Some(task.for_node.clone()),
+        PlacementTarget::Blocked(_) => None,
+        PlacementTarget::Node(location) => Some(Some(location.copy.node)),
+        PlacementTarget::Any => Some(task.for_node.clone()),
     }
 }
 
@@ -111,7 +112,7 @@ fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) ->
     let snapshot = planner.snapshot;
     let old_tasks = |service: &ServiceId, spec: &TaskSpec, ports: &[PortConfig]| -> Vec<&'a Task> {
         let tasks = snapshot.tasks_of_service(service).map(AsRef::as_ref);
-        let is_old = |t: &Task| !t.spec.means_the_same_as(spec) || t.host_ports != ports;
+        let is_old = |t: &Task| !t.spec.is_equivalent_to(spec) || t.host_ports != ports;
         tasks.filter(|t| t.is_active() && t.node_id.is_some() && is_old(t)).collect()
     };
     let others = snapshot.unplaced_tasks().filter(|t| t.service_id != own.id && reserves(t));
@@ -119,31 +120,37 @@ fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) ->
     let mut updates: Vec<(&Task, Vec<&Task>)> =
         waiting.into_values().map(|new| (new, old_tasks(&new.service_id, &new.spec, &new.host_ports))).collect();
     let all_old = updates.iter().flat_map(|(_, old)| old.iter().copied());
-    let held = Held::by(all_old.chain(old_tasks(&own.id, &own.spec.task, &own.host_ports())));
+    let held = HeldResources::by(all_old.chain(old_tasks(&own.id, &own.spec.task, &own.host_ports())));
     updates.retain(|(new, old)| {
         let service = snapshot.service(&new.service_id).filter(|_| !old.is_empty());
         let Some(node) = service.and_then(|service| allowed_node(planner, service, new)) else { return false };
-        planner.view().would_fit(&Request::new(&new.spec, &new.host_ports), &Spread::default(), node.as_ref(), &held)
+        planner.view().would_fit(
+            &TaskRequirements::new(&new.spec, &new.host_ports),
+            &TaskDistribution::default(),
+            node.as_ref(),
+            &held,
+        )
     });
     updates.into_iter().flat_map(|(_, old)| old).collect()
 }
 
 fn reserves(task: &Task) -> bool {
-    Request::new(&task.spec, &task.host_ports).reserves()
+    TaskRequirements::new(&task.spec, &task.host_ports).reserves()
 }
 
 /// True when the slot's newest task is a standby, or was one and has not started yet. `failed` selects the update's failed tasks.
-pub(crate) fn is_taking_over(context: &Context<'_>, slot: &Slot, failed: impl Fn(&Item) -> bool) -> bool {
+pub(crate) fn is_taking_over(context: &ServiceContext<'_>, slot: &Slot, failed: impl Fn(&SlotTask) -> bool) -> bool {
     if slot.handover().is_some() {
         return true;
     }
     let is_starting = slot.newest().is_some_and(|i| i.is_wanted() && i.task.status.state < TaskState::Running);
     let last_failure = slot.present().filter(|i| failed(i)).map(|i| i.task.meta.version).max();
-    let stopped_since = |i: &Item| !i.is_wanted() && Some(i.task.meta.version) > last_failure && i.is_dirty(context);
+    let stopped_since =
+        |i: &SlotTask| !i.is_wanted() && Some(i.task.meta.version) > last_failure && i.is_dirty(context);
     is_starting && slot.present().any(stopped_since)
 }
 
 fn stop(slot: &mut Slot, task: &TaskId) {
-    slot.present_mut().filter(|i| i.task.id == *task).for_each(|i| i.stop(Stop::Shutdown));
+    slot.present_mut().filter(|i| i.task.id == *task).for_each(|i| i.stop(StopMode::Shutdown));
     slot.sort();
 }

@@ -2,30 +2,30 @@
 //!
 //! There is one ring for all of them. Nodes never see it: each network's own keys follow from it, and go to the nodes that are on it.
 
-use crate::key_ring::{Held, Ring, SEALS_FOR, Step, passed, take};
+use crate::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed};
 use model::{Cluster, Network, NodeId, NodeState, Timestamp};
 use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot};
 
 /// The next step, if it is time for one. `held` is what a node says; nothing, where it takes no part in gossip, which is waited for
 /// as long as for any that says nothing.
-pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> Held, now: Timestamp) -> Option<Step> {
+pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Timestamp) -> Option<RotationStep> {
     let cluster = state.cluster()?;
     // A manager of a release without networks would forget them.
     cluster.newest_vni?;
     let ring = &cluster.tunnel_keys;
-    let (staged, age) = (passed(ring.staged_at, now), passed(ring.since, now));
+    let (staged, age) = (elapsed(ring.staged_at, now), elapsed(ring.since, now));
     let is_used = || state.networks().any(|network| network.spec.is_encrypted());
     // The first one is there before it is needed, so that no container waits for it.
-    let is_due = ring.keys.is_empty() || (ring.asked || age >= SEALS_FOR) && is_used();
-    let ring = Ring { keys: &ring.keys, staged, age };
+    let is_due = ring.keys.is_empty() || (ring.asked || age >= ROTATION_INTERVAL) && is_used();
+    let ring = KeyRing { keys: &ring.keys, staged, age };
     // Whom that concerns is looked up only where it matters.
-    let said = std::iter::once_with(|| nodes(state)).flatten().map(|node| held(&node));
-    ring.next_step(said, is_due)
+    let reported = std::iter::once_with(|| nodes_with_keys(state)).flatten().map(|node| held(&node));
+    ring.next_step(reported, is_due)
 }
 
 /// The ready nodes that have encrypted networks: those with a task there, and all where any container may join at any time.
-fn nodes(state: &Snapshot) -> BTreeSet<NodeId> {
+fn nodes_with_keys(state: &Snapshot) -> BTreeSet<NodeId> {
     let on = |network: &Network| -> Vec<NodeId> {
         if network.spec.attachable {
             return state.nodes().map(|node| node.id.clone()).collect();
@@ -40,18 +40,18 @@ fn nodes(state: &Snapshot) -> BTreeSet<NodeId> {
     nodes.filter(is_ready).collect()
 }
 
-/// The cluster after a step; `key` is the new key of [`Step::Make`].
-pub fn after(cluster: &Cluster, step: Step, key: [u8; 32], now: Timestamp) -> Cluster {
+/// The cluster after a step; `key` is the new key of [`RotationStep::Stage`].
+pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Timestamp) -> Cluster {
     let mut next = cluster.clone();
-    next.security.forget_old_tokens(now);
+    next.security.prune_tokens(now);
     let ring = &mut next.tunnel_keys;
     let is_first = ring.keys.is_empty();
-    take(&mut ring.keys, step, key);
+    apply_to_keys(&mut ring.keys, step, key);
     match step {
-        Step::Make => (ring.asked, ring.staged_at) = (false, now),
-        Step::Seal | Step::Forget => {}
+        RotationStep::Stage => (ring.asked, ring.staged_at) = (false, now),
+        RotationStep::Activate | RotationStep::Retire => {}
     }
-    if is_first || step == Step::Seal {
+    if is_first || step == RotationStep::Activate {
         ring.since = now;
     }
     next
@@ -60,7 +60,7 @@ pub fn after(cluster: &Cluster, step: Step, key: [u8; 32], now: Timestamp) -> Cl
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key_ring::{KEYS_MAX, WAIT_MAX};
+    use crate::key_ring::{ACK_TIMEOUT, MAX_KEYS};
     use model::testing::{self, id};
     use model::{Attachment, NetworkSpec, Node, NodeStatus, SharedKey, Task, TunnelKeys, Vni};
     use std::time::Duration;
@@ -103,58 +103,62 @@ mod tests {
     }
 
     /// The next step when everybody on the network has said so much.
-    fn step(cluster: &Cluster, network: Network, said: &[u32], later: Duration) -> Option<Step> {
+    fn step(cluster: &Cluster, network: Network, reported: &[u32], later: Duration) -> Option<RotationStep> {
         let state = state([cluster.clone().into(), network.into()].into_iter().chain(nodes()));
         let held = |node: &NodeId| {
             assert_eq!(*node, id(1), "the others need no keys, or cannot say that they have them");
-            Held { opens: said.to_vec(), seals: said.first().copied(), worn: None }
+            KeyReport { installed: reported.to_vec(), primary: reported.first().copied(), exhausted: None }
         };
         next_step(&state, held, T0.plus(later))
     }
 
     // Promise: network-keys
     #[test]
-    fn the_first_key_is_there_before_the_first_network() {
+    fn first_key_is_created_in_advance() {
         let minute = Duration::from_secs(60);
         let old = Cluster { newest_vni: None, ..cluster(&[]) };
         assert_eq!(step(&old, network(false), &[], minute), None, "a manager that knows no networks would forget it");
-        assert_eq!(step(&cluster(&[]), network(false), &[], minute), Some(Step::Make));
-        let first = after(&cluster(&[]), Step::Make, [9; 32], T0.plus(minute)).tunnel_keys;
+        assert_eq!(step(&cluster(&[]), network(false), &[], minute), Some(RotationStep::Stage));
+        let first = apply_step(&cluster(&[]), RotationStep::Stage, [9; 32], T0.plus(minute)).tunnel_keys;
         assert_eq!((first.keys.len(), first.since), (1, T0.plus(minute)));
-        assert_eq!(step(&cluster(&[1]), network(false), &[], SEALS_FOR), None, "nobody uses it");
-        assert_eq!(step(&cluster(&[1]), network(true), &[], SEALS_FOR), Some(Step::Make));
+        assert_eq!(step(&cluster(&[1]), network(false), &[], ROTATION_INTERVAL), None, "nobody uses it");
+        assert_eq!(step(&cluster(&[1]), network(true), &[], ROTATION_INTERVAL), Some(RotationStep::Stage));
     }
 
     // Promise: network-keys
     #[test]
-    fn a_step_is_taken_when_everybody_on_the_networks_has_the_one_before() {
+    fn step_waits_for_network_members_or_timeout() {
         let minute = Duration::from_secs(60);
-        type Case<'a> = (&'a [u32], &'a [u32], Duration, Option<Step>);
+        type Case<'a> = (&'a [u32], &'a [u32], Duration, Option<RotationStep>);
         let cases: [Case<'_>; 8] = [
             (&[1], &[1], minute, None),
             (&[1, 2], &[1], minute, None),
-            (&[1, 2], &[], WAIT_MAX, Some(Step::Seal)),
-            (&[1, 2], &[1, 2], minute, Some(Step::Seal)),
+            (&[1, 2], &[], ACK_TIMEOUT, Some(RotationStep::Activate)),
+            (&[1, 2], &[1, 2], minute, Some(RotationStep::Activate)),
             (&[2, 1], &[1, 2], minute, None),
-            (&[2, 1], &[1, 2], WAIT_MAX, Some(Step::Forget)),
-            (&[2, 1], &[2, 1], minute, Some(Step::Forget)),
+            (&[2, 1], &[1, 2], ACK_TIMEOUT, Some(RotationStep::Retire)),
+            (&[2, 1], &[2, 1], minute, Some(RotationStep::Retire)),
             (&[2], &[2], minute, None),
         ];
-        for (keys, said, later, expected) in cases {
-            assert_eq!(step(&cluster(keys), network(true), said, later), expected, "{keys:?} {said:?} {later:?}");
+        for (keys, reported, later, expected) in cases {
+            assert_eq!(
+                step(&cluster(keys), network(true), reported, later),
+                expected,
+                "{keys:?} {reported:?} {later:?}"
+            );
         }
     }
 
     // Promise: network-keys
     #[test]
-    fn a_rotation_that_was_asked_for_runs_from_end_to_end_once() {
+    fn requested_rotation_runs_exactly_once() {
         let mut cluster = cluster(&[1]);
         cluster.tunnel_keys.asked = true;
         let ids = |cluster: &Cluster| cluster.tunnel_keys.keys.iter().map(|key| key.id).collect::<Vec<_>>();
         let mut orders = Vec::new();
         while let Some(step) = step(&cluster, network(true), &ids(&cluster), Duration::ZERO) {
-            cluster = after(&cluster, step, [9; 32], T0);
-            assert!(cluster.tunnel_keys.keys.len() <= KEYS_MAX);
+            cluster = apply_step(&cluster, step, [9; 32], T0);
+            assert!(cluster.tunnel_keys.keys.len() <= MAX_KEYS);
             orders.push(ids(&cluster));
         }
         assert_eq!(orders, [vec![1, 2], vec![2, 1], vec![2]]);

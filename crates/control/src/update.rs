@@ -2,10 +2,10 @@
 //! tasks; only its outcome (paused, completed, rolled back) is written down, in the service's update status.
 
 use crate::change::service::{begin_rollback, check_host_access, with_spec};
-use crate::context::Context;
-use crate::restart::{may_follow, pause};
-use crate::slot::{Item, Next, Slot, Slots, Stop};
-use crate::{grants, rebalance, standby};
+use crate::context::ServiceContext;
+use crate::restart::{may_restart, restart_delay};
+use crate::slot::{RestartState, Slot, SlotTask, Slots, StopMode};
+use crate::{data_versions, rebalance, standby};
 use model::{
     DependencyId, FailureAction, NetworkId, Service, SlotKey, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder,
     UpdateState, UpdateStatus, limits,
@@ -13,7 +13,7 @@ use model::{
 use std::time::Duration;
 
 /// What an update has come to.
-struct Progress {
+struct UpdateProgress {
     /// Slots that the update has not come to; those whose old task runs last.
     outdated: Vec<SlotKey>,
     /// Slots that were updated and do not run (and rest) yet.
@@ -23,18 +23,18 @@ struct Progress {
     retrying: usize,
     /// Slots whose old task goes on, as the new one failed before it could take over, and that have waited for the next try like
     /// for any restart.
-    tried: Vec<SlotKey>,
+    due_for_retry: Vec<SlotKey>,
     /// All slots that the update is about.
     slots: usize,
     /// A task that failed while it was watched, for each slot that has one.
     failed: Vec<TaskId>,
     /// All tasks that were updated are watched no longer.
-    watched: bool,
+    monitoring_done: bool,
 }
 
 /// For how long new tasks are watched for failure.
 #[derive(Debug, Clone, Copy)]
-struct Watch {
+struct MonitorPeriod {
     /// Each, from when it runs.
     each: Duration,
     /// Once the last one has begun to run: since when, and how long each is watched then. As in Docker, that is longer than the
@@ -43,7 +43,7 @@ struct Watch {
 }
 
 /// Takes the update one step on. The service is returned when its update status (or, in a rollback, its spec) changes.
-pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots) -> Option<Service> {
+pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<Service> {
     let service = context.service;
     let changed = replace_next(context, slots);
     standby::advance(context, slots, changed.as_ref().unwrap_or(service));
@@ -51,45 +51,51 @@ pub(crate) fn advance(context: &mut Context<'_>, slots: &mut Slots) -> Option<Se
 }
 
 /// Evaluates the update's failures, and creates replacements for as many outdated tasks as its parallelism allows.
-fn replace_next(context: &mut Context<'_>, slots: &mut Slots) -> Option<Service> {
+fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<Service> {
     finish_start_first(context, slots);
     let service = context.service;
     let status = service.current_update();
     let state = status.map(|u| u.state);
-    let any_outdated = slots.values().any(|s| is_outdated(context, s) && context.is_open(&s.key));
+    let any_outdated = slots.values().any(|s| is_outdated(context, s) && context.accepts_tasks(&s.key));
     match state {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => return None,
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) if !any_outdated => return None,
         _ => {}
     }
-    let config = config(service);
-    let progress = look(context, slots, &config);
-    if !progress.failed.is_empty() && state.is_some_and(UpdateState::is_in_progress) && too_many(&progress, &config) {
+    let config = effective_config(service);
+    let progress = measure_progress(context, slots, &config);
+    if !progress.failed.is_empty()
+        && state.is_some_and(UpdateState::is_in_progress)
+        && exceeds_failure_ratio(&progress, &config)
+    {
         match config.failure_action {
             FailureAction::Pause => return Some(paused(context, &progress.failed[0])),
             FailureAction::Rollback if rolling_back(service) => return Some(paused(context, &progress.failed[0])),
             FailureAction::Rollback => {
-                let back = roll_back(context, &progress.failed[0]);
-                return Some(back.unwrap_or_else(|| paused(context, &progress.failed[0])));
+                let rolled_back = roll_back(context, &progress.failed[0]);
+                return Some(rolled_back.unwrap_or_else(|| paused(context, &progress.failed[0])));
             }
             FailureAction::Continue => {}
         }
     }
-    let all_at_once = config.parallelism == 0 || context.canary.ignore_parallelism.is_on();
-    let width = if all_at_once { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
-    let free = width.saturating_sub(progress.busy + progress.retrying).min(context.room);
+    let is_unlimited = config.parallelism == 0 || context.bugs.ignore_parallelism.is_on();
+    let width = if is_unlimited { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
+    let free = width.saturating_sub(progress.busy + progress.retrying).min(context.slot_budget);
     let keeps_running = free > 0 && (config.order == UpdateOrder::StartFirst || standby::is_supported(context));
     // What a new task has failed to take over comes last, or it would hold up all others.
-    for key in progress.outdated.iter().chain(&progress.tried).take(free) {
+    for key in progress.outdated.iter().chain(&progress.due_for_retry).take(free) {
         if let Some(slot) = slots.get_mut(key) {
             replace(context, slot, config.order, keeps_running);
         }
     }
     // As in Docker, an update is over when each slot was tried: a failure that is borne is a matter of restarts from then on.
-    let done = progress.outdated.is_empty() && progress.busy == 0 && progress.watched && !begins_to_run(context, slots);
-    let goes_on = state.is_some_and(UpdateState::is_in_progress);
+    let done = progress.outdated.is_empty()
+        && progress.busy == 0
+        && progress.monitoring_done
+        && !awaits_first_start(context, slots);
+    let in_progress = state.is_some_and(UpdateState::is_in_progress);
     match state {
-        Some(_) if goes_on => done.then(|| complete(context, slots)),
+        Some(_) if in_progress => done.then(|| complete(context, slots)),
         Some(_) if progress.outdated.is_empty() => None,
         _ => Some(with_status(context, UpdateState::Updating, "update in progress".into())),
     }
@@ -97,14 +103,17 @@ fn replace_next(context: &mut Context<'_>, slots: &mut Slots) -> Option<Service>
 
 /// What never had a node leaves no trace, so the update is not about the slots where it has replaced that. Whoever made it waits for their
 /// tasks all the same, but not for ever for a node: newer secrets and moves to other nodes wait for the update, too.
-fn begins_to_run(context: &mut Context<'_>, slots: &Slots) -> bool {
+fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
     let Some(since) = context.service.current_update().map(|u| u.started_at) else { return false };
     let mut any = false;
     for slot in slots.values().filter(|s| s.present().count() == 1) {
-        let Some(Item { task, .. }) = slot.newest().filter(|i| i.is_wanted() && !i.is_dirty(context)) else { continue };
+        let Some(SlotTask { task, .. }) = slot.newest().filter(|i| i.is_wanted() && !i.is_dirty(context)) else {
+            continue;
+        };
         let began = task.status.running_at.is_some() || task.status.state >= TaskState::Running;
-        if context.is_open(&slot.key) && !began && task.meta.created_at >= since {
-            any |= task.node_id.is_some() || !context.passed(task.meta.created_at, limits::UPDATE_PLACED_WITHIN);
+        if context.accepts_tasks(&slot.key) && !began && task.meta.created_at >= since {
+            any |=
+                task.node_id.is_some() || !context.has_elapsed(task.meta.created_at, limits::UPDATE_SCHEDULING_TIMEOUT);
         }
     }
     any
@@ -112,11 +121,11 @@ fn begins_to_run(context: &mut Context<'_>, slots: &Slots) -> bool {
 
 /// A rollback is never rolled back, and has a configuration of its own. That still counts for what is tried again when it is over:
 /// with another order the old task would be stopped for a new one that has failed, with another watch nobody would know of that.
-fn config(service: &Service) -> UpdateConfig {
+fn effective_config(service: &Service) -> UpdateConfig {
     let state = service.current_update().map(|u| u.state);
-    let back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
-    let given = if back { &service.spec.rollback } else { &service.spec.update };
-    given.clone().unwrap_or_default()
+    let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
+    let configured = if rolled_back { &service.spec.rollback } else { &service.spec.update };
+    configured.clone().unwrap_or_default()
 }
 
 fn rolling_back(service: &Service) -> bool {
@@ -124,25 +133,33 @@ fn rolling_back(service: &Service) -> bool {
 }
 
 /// The slot's present task is not what the service says.
-fn is_outdated(context: &Context<'_>, slot: &Slot) -> bool {
+fn is_outdated(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     slot.is_occupied() && slot.newest().is_some_and(|i| i.is_dirty(context))
 }
 
 /// A task that is not what the service says goes on in the slot, whatever else is tried there.
-pub(crate) fn keeps_old(context: &Context<'_>, slot: &Slot) -> bool {
+pub(crate) fn keeps_old(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     slot.present().any(|i| i.is_wanted() && i.is_dirty(context))
 }
 
-fn look(context: &mut Context<'_>, slots: &Slots, config: &UpdateConfig) -> Progress {
+fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &UpdateConfig) -> UpdateProgress {
     let service = context.service;
-    let watch = watch(context, slots, config);
+    let monitor = monitor_period(context, slots, config);
     let (outdated, failed) = (Vec::new(), Vec::new());
-    let mut progress = Progress { outdated, busy: 0, retrying: 0, tried: Vec::new(), slots: 0, failed, watched: true };
+    let mut progress = UpdateProgress {
+        outdated,
+        busy: 0,
+        retrying: 0,
+        due_for_retry: Vec::new(),
+        slots: 0,
+        failed,
+        monitoring_done: true,
+    };
     let mut running_outdated = Vec::new();
     for slot in slots.values() {
-        let Some(newest) = slot.newest().filter(|_| is_concerned(context, slot)) else { continue };
+        let Some(newest) = slot.newest().filter(|_| is_in_update(context, slot)) else { continue };
         progress.slots += 1;
-        let failed = failure(service, slot, watch, newest.is_dirty(context));
+        let failed = failure(service, slot, monitor, newest.is_dirty(context));
         progress.failed.extend(failed.map(|i| i.task.id.clone()));
         if newest.is_dirty(context) {
             let Some(failed) = failed else {
@@ -150,21 +167,24 @@ fn look(context: &mut Context<'_>, slots: &Slots, config: &UpdateConfig) -> Prog
                 if runs { &mut running_outdated } else { &mut progress.outdated }.push(slot.key.clone());
                 continue;
             };
-            let pause = pause(service, failures(context, slot));
+            let retry_delay = restart_delay(service, failures(context, slot));
             // Both are asked, so that a wake-up is set for each.
-            match (has_rested(context, slot, newest, config.delay), context.passed(failed.task.status.at, pause)) {
+            match (
+                has_delay_elapsed(context, slot, newest, config.delay),
+                context.has_elapsed(failed.task.status.at, retry_delay),
+            ) {
                 (false, _) => progress.busy += 1,
                 (true, false) => {}
-                (true, true) => progress.tried.push(slot.key.clone()),
+                (true, true) => progress.due_for_retry.push(slot.key.clone()),
             }
             continue;
         }
         // A failure that is borne, or that came when nobody watched any more, is a matter of restarts from then on, as in Docker:
         // the update does not wait for those.
-        let over = !newest.is_wanted() && !may_follow(slot, newest);
-        if over || failures(context, slot) > 0 {
-            let failed = |i: &Item| i.ended_by_itself() && i.task.spec_version == service.spec_version;
-            if has_rested(context, slot, newest, config.delay) {
+        let is_final = !newest.is_wanted() && !may_restart(slot, newest);
+        if is_final || failures(context, slot) > 0 {
+            let failed = |i: &SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
+            if has_delay_elapsed(context, slot, newest, config.delay) {
                 progress.retrying += usize::from(standby::is_taking_over(context, slot, failed));
             } else {
                 progress.busy += 1;
@@ -172,10 +192,10 @@ fn look(context: &mut Context<'_>, slots: &Slots, config: &UpdateConfig) -> Prog
             continue;
         }
         let since = newest.since();
-        if newest.task.status.state != TaskState::Running || !context.passed(since, config.delay) {
+        if newest.task.status.state != TaskState::Running || !context.has_elapsed(since, config.delay) {
             progress.busy += 1;
-        } else if !context.passed(since, watch.last.map_or(watch.each, |(_, longer)| longer)) {
-            progress.watched = false;
+        } else if !context.has_elapsed(since, monitor.last.map_or(monitor.each, |(_, longer)| longer)) {
+            progress.monitoring_done = false;
         }
     }
     progress.outdated.append(&mut running_outdated);
@@ -184,76 +204,81 @@ fn look(context: &mut Context<'_>, slots: &Slots, config: &UpdateConfig) -> Prog
 
 /// The delay has passed since the update was in the slot: since its first new task there ran, or failed before. Those that
 /// follow a failed one are restarts, and begin no delay of their own.
-fn has_rested(context: &mut Context<'_>, slot: &Slot, newest: &Item, delay: Duration) -> bool {
-    let of_update = |i: &&Item| i.ended_by_itself() && i.task.spec_version == context.service.spec_version;
-    context.passed(slot.present().find(of_update).unwrap_or(newest).since(), delay)
+fn has_delay_elapsed(context: &mut ServiceContext<'_>, slot: &Slot, newest: &SlotTask, delay: Duration) -> bool {
+    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
+    context.has_elapsed(slot.present().find(of_update).unwrap_or(newest).since(), delay)
 }
 
 /// The update is about this slot, which had a task that was not what the service says: either it takes another, or the update
 /// has been here. (A node may have been paused meanwhile; what has come to it goes on.)
-fn is_concerned(context: &Context<'_>, slot: &Slot) -> bool {
-    let goes_on = || slot.newest().is_some_and(|i| i.is_wanted() && !i.is_dirty(context));
+fn is_in_update(context: &ServiceContext<'_>, slot: &Slot) -> bool {
+    let in_progress = || slot.newest().is_some_and(|i| i.is_wanted() && !i.is_dirty(context));
     let dirty = slot.is_occupied() && slot.present().any(|i| i.is_dirty(context));
-    dirty && (context.is_open(&slot.key) || goes_on())
+    dirty && (context.accepts_tasks(&slot.key) || in_progress())
 }
 
-fn watch(context: &Context<'_>, slots: &Slots, config: &UpdateConfig) -> Watch {
+fn monitor_period(context: &ServiceContext<'_>, slots: &Slots, config: &UpdateConfig) -> MonitorPeriod {
     let each = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
     let longer = if config.delay >= each { config.delay + limits::UPDATE_MONITOR_BEYOND_DELAY } else { each };
-    let is_new = |i: &&Item| i.task.spec_version == context.service.spec_version;
+    let is_new = |i: &&SlotTask| i.task.spec_version == context.service.spec_version;
     let began = |slot: &Slot| {
-        let began = |i: &&Item| i.task.status.running_at.is_some() || i.task.status.state.is_terminal();
-        slot.present().filter(is_new).filter(began).map(Item::since).min()
+        let began = |i: &&SlotTask| i.task.status.running_at.is_some() || i.task.status.state.is_terminal();
+        slot.present().filter(is_new).filter(began).map(SlotTask::since).min()
     };
     let mut last = Some(Timestamp::default());
-    for slot in slots.values().filter(|s| is_concerned(context, s)) {
+    for slot in slots.values().filter(|s| is_in_update(context, s)) {
         last = last.and_then(|at| Some(began(slot)?.max(at)));
     }
-    Watch { each, last: last.map(|at| (at, longer)) }
+    MonitorPeriod { each, last: last.map(|at| (at, longer)) }
 }
 
 /// The last task of this update that failed in the slot while it was watched. What follows one that has outlived that is a restart, whose
 /// failure says nothing of the update, unless the old task goes on: then each is a try of the update.
-fn failure<'a>(service: &Service, slot: &'a Slot, watch: Watch, old_goes_on: bool) -> Option<&'a Item> {
-    let ended = |i: &&Item| i.ended_by_itself() && i.task.spec_version == service.spec_version;
-    slot.present().find(ended).filter(|first| old_goes_on || failed_while_watched(service, first, watch))?;
-    slot.present().rev().find(|i| failed_while_watched(service, i, watch))
+fn failure<'a>(
+    service: &Service,
+    slot: &'a Slot,
+    monitor: MonitorPeriod,
+    old_is_running: bool,
+) -> Option<&'a SlotTask> {
+    let ended = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
+    slot.present().find(ended).filter(|first| old_is_running || failed_while_monitored(service, first, monitor))?;
+    slot.present().rev().find(|i| failed_while_monitored(service, i, monitor))
 }
 
 /// A task of this very update that ended before it ran, or soon after.
-fn failed_while_watched(service: &Service, item: &Item, watch: Watch) -> bool {
+fn failed_while_monitored(service: &Service, item: &SlotTask, monitor: MonitorPeriod) -> bool {
     let status = &item.task.status;
     let soon = |ran: Timestamp| {
         let age = status.at.since(ran);
-        age <= watch.each || watch.last.is_some_and(|(began, longer)| status.at >= began && age <= longer)
+        age <= monitor.each || monitor.last.is_some_and(|(began, longer)| status.at >= began && age <= longer)
     };
-    item.ended_by_itself() && item.task.spec_version == service.spec_version && status.running_at.is_none_or(soon)
+    item.ended_on_its_own() && item.task.spec_version == service.spec_version && status.running_at.is_none_or(soon)
 }
 
 /// How many tasks of this update have failed in the slot.
-fn failures(context: &Context<'_>, slot: &Slot) -> u32 {
-    let of_update = |i: &&Item| i.ended_by_itself() && i.task.spec_version == context.service.spec_version;
+fn failures(context: &ServiceContext<'_>, slot: &Slot) -> u32 {
+    let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
     u32::try_from(slot.present().filter(of_update).count()).unwrap_or(u32::MAX)
 }
 
-fn too_many(progress: &Progress, config: &UpdateConfig) -> bool {
+fn exceeds_failure_ratio(progress: &UpdateProgress, config: &UpdateConfig) -> bool {
     progress.failed.len() as u128 * 1_000_000 > progress.slots as u128 * u128::from(config.max_failure_ratio_ppm)
 }
 
 /// Adds the slot's new task. With `keeps_running` a running task stays: until the new one runs (start-first) or is ready (stop-first).
-fn replace(context: &Context<'_>, slot: &mut Slot, order: UpdateOrder, keeps_running: bool) {
-    let running = |i: &Item| i.is_wanted() && i.task.status.state == TaskState::Running;
+fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, keeps_running: bool) {
+    let running = |i: &SlotTask| i.is_wanted() && i.task.status.state == TaskState::Running;
     let keep = keeps_running && slot.present().any(running);
     let mut kept = false;
     for item in slot.present_mut().filter(|i| i.is_wanted()) {
         if keep && !kept && running(item) {
             kept = true;
         } else {
-            item.stop(Stop::Shutdown);
+            item.stop(StopMode::Shutdown);
         }
     }
     let failures = failures(context, slot);
-    slot.add(context, Next { failures, ..Next::default() });
+    slot.add(context, RestartState { failures, ..RestartState::default() });
     if kept
         && order == UpdateOrder::StartFirst
         && let Some(new) = slot.items.last_mut()
@@ -263,13 +288,13 @@ fn replace(context: &Context<'_>, slot: &mut Slot, order: UpdateOrder, keeps_run
 }
 
 /// In a start-first update, and when a task is moved: the old task goes once the new one runs. A slot never has more than two.
-fn finish_start_first(context: &Context<'_>, slots: &mut Slots) {
+fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut() {
         let wanted = slot.present().filter(|i| i.is_wanted()).count();
         if wanted < 2 {
             continue;
         }
-        let newest = rebalance::newest(context.service, slot);
+        let newest = rebalance::task_to_keep(context.service, slot);
         let newest_is_good = newest.is_some_and(|i| i.task.status.state == TaskState::Running);
         let newest = newest.map(|i| i.task.id.clone());
         let outdated = is_outdated(context, slot);
@@ -277,14 +302,14 @@ fn finish_start_first(context: &Context<'_>, slots: &mut Slots) {
             let is_newest = Some(&item.task.id) == newest.as_ref();
             // Either the new one has made it, or it is outdated itself before it did.
             if newest_is_good && !is_newest || !newest_is_good && outdated && is_newest {
-                item.stop(Stop::Shutdown);
+                item.stop(StopMode::Shutdown);
             }
         }
         slot.sort();
     }
 }
 
-fn with_status(context: &Context<'_>, state: UpdateState, message: String) -> Service {
+fn with_status(context: &ServiceContext<'_>, state: UpdateState, message: String) -> Service {
     let mut service = context.service.clone();
     let started_at = service.current_update().map_or(context.now, |u| u.started_at);
     let spec_version = service.spec_version;
@@ -292,15 +317,15 @@ fn with_status(context: &Context<'_>, state: UpdateState, message: String) -> Se
     service
 }
 
-fn complete(context: &Context<'_>, slots: &Slots) -> Service {
+fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     let (state, message) = if rolling_back(context.service) {
         (UpdateState::RollbackCompleted, "rollback completed")
     } else {
         (UpdateState::Completed, "update completed")
     };
     // A node that takes no tasks keeps what it has, and nothing has failed there.
-    let borne = slots.values().filter(|s| is_concerned(context, s) && keeps_old(context, s));
-    let message = match borne.count() {
+    let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
+    let message = match tolerated.count() {
         0 => message.to_owned(),
         1 => format!("{message}, but for 1 old task that goes on, as what was to replace it failed"),
         n => format!("{message}, but for {n} old tasks that go on, as what was to replace them failed"),
@@ -312,18 +337,18 @@ fn complete(context: &Context<'_>, slots: &Slots) -> Service {
     service
 }
 
-fn paused(context: &Context<'_>, failed: &TaskId) -> Service {
-    let (state, what) = if rolling_back(context.service) {
+fn paused(context: &ServiceContext<'_>, failed: &TaskId) -> Service {
+    let (state, operation) = if rolling_back(context.service) {
         (UpdateState::RollbackPaused, "rollback")
     } else {
         (UpdateState::Paused, "update")
     };
-    with_status(context, state, format!("{what} paused due to failure or early termination of task {failed}"))
+    with_status(context, state, format!("{operation} paused due to failure or early termination of task {failed}"))
 }
 
 /// The service as it was before; `None` when there is no before, when a secret, config or network that it used is gone, or when the
 /// cluster's policy allows no more what it had of its nodes.
-fn roll_back(context: &Context<'_>, failed: &TaskId) -> Option<Service> {
+fn roll_back(context: &ServiceContext<'_>, failed: &TaskId) -> Option<Service> {
     let service = context.service;
     let mut previous = service.previous_spec.clone()?;
     let is_gone = |of: &DependencyId| context.snapshot.get(&of.into()).is_none();
@@ -333,16 +358,16 @@ fn roll_back(context: &Context<'_>, failed: &TaskId) -> Option<Service> {
     }
     // What the cluster's policy allowed then it may not allow now.
     check_host_access(context.snapshot, &previous).ok()?;
-    grants::replace_forgotten(context.snapshot, &mut previous);
-    let mut back = with_spec(service, previous);
-    if service.spec.task.payloads().eq(back.spec.task.payloads()) {
+    data_versions::replace_pruned_versions(context.snapshot, &mut previous);
+    let mut rolled_back = with_spec(service, previous);
+    if service.spec.task.payloads().eq(rolled_back.spec.task.payloads()) {
         // Otherwise it says which data was taken back, so that it is not rolled out again.
-        back.previous_spec = None;
+        rolled_back.previous_spec = None;
     }
     begin_rollback(
-        &mut back,
+        &mut rolled_back,
         format!("update rolled back due to failure or early termination of task {failed}"),
         context.now,
     );
-    Some(back)
+    Some(rolled_back)
 }

@@ -3,7 +3,7 @@
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
-use swarmlite_control::forecast::{Options, forecast};
+use swarmlite_control::dry_run::{DryRunOptions, simulate};
 
 /// Plans a change of a service whose task reports these anonymous volumes, and returns the plan's warnings.
 fn warnings(paths: &[&str], change: impl FnOnce(&mut ServiceSpec)) -> Vec<String> {
@@ -16,7 +16,8 @@ fn warnings(paths: &[&str], change: impl FnOnce(&mut ServiceSpec)) -> Vec<String
     });
     world.planned = Some(Vec::new());
     world.change_service(&id, change);
-    let plan = forecast(&world.snapshot(), &world.planned.take().unwrap(), world.now, &Options::default()).unwrap();
+    let plan =
+        simulate(&world.snapshot(), &world.planned.take().unwrap(), world.now, &DryRunOptions::default()).unwrap();
     plan.warnings
 }
 

@@ -15,7 +15,7 @@ fn world() -> World {
         let given = Subnet { subnet, range: None, gateway: subnet.hosts().next().unwrap(), reserved: Vec::new() };
         let mut network = Network { id: world.id().parse().unwrap(), subnets: vec![given], ..testing::network(name) };
         network.spec.ingress = name == "ingress";
-        world.must(|t| _ = t.create(network));
+        world.commit(|t| _ = t.create(network));
     }
     world
 }
@@ -67,7 +67,7 @@ fn forwardauth_resolves_as_a_container_would() {
         }
         let id = define(&mut world, client, "b a", host);
         let state = world.snapshot();
-        let (_, labels) = routing::labelled(&state).into_iter().find(|(service, _)| service.id == id).unwrap();
+        let (_, labels) = routing::labeled_services(&state).into_iter().find(|(service, _)| service.id == id).unwrap();
         assert_eq!(labels[&format!("swarmlite.route.authenticator.{host}")], expected, "{host} among {others:?}");
     }
 }
@@ -78,7 +78,8 @@ fn authenticator_without_route_joins_the_ingress_network() {
     let (gate, other) = (deploy(&mut world, "shop_gate", "a", |_| {}), deploy(&mut world, "shop_db", "a", |_| {}));
     settle(&mut world);
     let networks = |world: &World, id| world.running(id).iter().map(|task| task.attachments.len()).collect::<Vec<_>>();
-    let is_listed = |world: &World| routing::labelled(&world.snapshot()).iter().any(|(service, _)| service.id == gate);
+    let is_listed =
+        |world: &World| routing::labeled_services(&world.snapshot()).iter().any(|(service, _)| service.id == gate);
     assert_eq!((networks(&world, &gate), is_listed(&world)), (vec![1], false));
 
     let web = define(&mut world, "shop_web", "a", "gate");
@@ -113,8 +114,8 @@ fn both_services_are_warned_of_an_overriding_router() {
             router("guard", is_active, &[("rule", "Host(`a.org`) && Path(`/x`)"), ("tls", "true"), (option, value)]);
         for id in [site, guard] {
             let warnings = routing::warnings(&world.snapshot(), &id);
-            let is_it = |text: &String| text.contains("route site of service site") && text.contains(expected);
-            assert!(warnings.iter().any(is_it), "{expected}: {warnings:?}");
+            let is_match = |text: &String| text.contains("route site of service site") && text.contains(expected);
+            assert!(warnings.iter().any(is_match), "{expected}: {warnings:?}");
         }
     }
 }

@@ -3,8 +3,8 @@ use crate::common::{SECOND, World};
 use model::*;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use swarmlite_control::Group;
-use swarmlite_control::autopilot::{Advice, Step, advise, transaction};
+use swarmlite_control::RaftGroup;
+use swarmlite_control::autopilot::{AutopilotAction, AutopilotAdvice, advise, transaction};
 
 const AFTER: Duration = Duration::from_secs(600);
 
@@ -38,7 +38,7 @@ impl Swarm {
         Swarm { world, nodes, voters }
     }
 
-    fn spare(&mut self, node: usize) {
+    fn label_spare(&mut self, node: usize) {
         let id = self.nodes[node].clone();
         self.world.change_node(&id, |n| drop(n.spec.labels.insert(SPARE_MANAGER_LABEL.into(), "true".into())));
     }
@@ -48,20 +48,20 @@ impl Swarm {
         self.world.change_node(&id, |n| (n.status.state, n.status.since) = (state, now));
     }
 
-    fn group(&self) -> Group {
+    fn group(&self) -> RaftGroup {
         let snapshot = self.world.snapshot();
         let up = |v: &&NodeId| snapshot.node(v).is_some_and(|n| n.status.state == NodeState::Ready);
-        Group { voters: self.voters.clone(), reachable: self.voters.iter().filter(up).cloned().collect() }
+        RaftGroup { voters: self.voters.clone(), reachable: self.voters.iter().filter(up).cloned().collect() }
     }
 
-    fn advise(&self) -> Advice {
+    fn advise(&self) -> AutopilotAdvice {
         let advice = advise(&self.world.snapshot(), &self.group(), self.world.now);
         assert_eq!(advice, advise(&self.world.snapshot(), &self.group(), self.world.now));
         advice
     }
 
     /// Takes the step that is advised.
-    fn take(&mut self) -> Option<Step> {
+    fn apply_advice(&mut self) -> Option<AutopilotAction> {
         let step = self.advise().step?;
         let tx = transaction(&self.world.snapshot(), &step, self.world.now).unwrap();
         self.world.apply(&tx).unwrap();
@@ -69,7 +69,7 @@ impl Swarm {
     }
 
     /// The Raft group becomes what the roles say.
-    fn regroup(&mut self) {
+    fn sync_raft_group(&mut self) {
         for id in self.nodes.clone() {
             let node = self.world.snapshot().node(&id).unwrap().clone();
             if node.spec.role == Role::Manager {
@@ -94,9 +94,9 @@ impl Swarm {
 
 // Promise: autopilot-spare
 #[test]
-fn a_spare_takes_the_place_of_a_manager_that_is_lost_for_long_enough() {
+fn spare_replaces_manager_after_timeout() {
     let mut swarm = Swarm::new(true);
-    swarm.spare(4);
+    swarm.label_spare(4);
     assert_eq!(swarm.advise().lines, ["no manager is lost; spare managers: w4"]);
     swarm.set(1, NodeState::Down);
     let advice = swarm.advise();
@@ -104,38 +104,38 @@ fn a_spare_takes_the_place_of_a_manager_that_is_lost_for_long_enough() {
     assert_eq!(advice.wake_at, Some(swarm.world.now.plus(AFTER)));
     assert_eq!(advice.lines, ["manager m1 is down for 0 s; it counts as lost after 10 min"]);
     swarm.world.pass(AFTER - SECOND);
-    assert_eq!(swarm.take(), None);
+    assert_eq!(swarm.apply_advice(), None);
     // Another leads, whose clock is behind.
     let now = swarm.world.now;
     swarm.world.now = Timestamp(now.0 - 660 * 1_000_000_000);
-    assert_eq!(swarm.take(), None);
+    assert_eq!(swarm.apply_advice(), None);
     swarm.world.now = now.plus(SECOND);
     assert_eq!(swarm.advise().lines, ["manager m1 is lost; promotes w4, and demotes m1 then"]);
-    assert!(matches!(swarm.take(), Some(Step::Promote { .. })));
+    assert!(matches!(swarm.apply_advice(), Some(AutopilotAction::Promote { .. })));
     assert_eq!(swarm.managers(), ["m0", "m1", "m2", "w4"]);
     let cluster = swarm.world.snapshot().cluster().unwrap().clone();
     assert!(cluster.security.certificates.promoted_after.contains_key(&swarm.nodes[4]), "old certificates are void");
-    assert_eq!(swarm.take(), None, "it has not joined yet");
+    assert_eq!(swarm.apply_advice(), None, "it has not joined yet");
     assert_eq!(
         swarm.advise().lines,
         ["w4 was promoted in the place of manager m1; waits until it has joined the managers"]
     );
-    swarm.regroup();
-    assert!(matches!(swarm.take(), Some(Step::Demote { .. })));
+    swarm.sync_raft_group();
+    assert!(matches!(swarm.apply_advice(), Some(AutopilotAction::Demote { .. })));
     assert_eq!(swarm.managers(), ["m0", "m2", "w4"]);
-    swarm.regroup();
-    assert_eq!(swarm.take(), None);
+    swarm.sync_raft_group();
+    assert_eq!(swarm.apply_advice(), None);
     assert!(swarm.world.snapshot().nodes().all(|n| n.status.stands_in_for.is_none()));
     // Back again, it is a worker.
     swarm.set(1, NodeState::Ready);
-    assert_eq!(swarm.take(), None);
+    assert_eq!(swarm.apply_advice(), None);
 }
 
 // Promise: autopilot-spare
 #[test]
-fn one_at_a_time_the_longest_lost_first() {
+fn replaces_one_at_a_time_longest_lost_first() {
     let mut swarm = Swarm::new(true);
-    (3..5).for_each(|n| swarm.spare(n));
+    (3..5).for_each(|n| swarm.label_spare(n));
     // Five managers, of which two are lost, and one more spare.
     (0..2).for_each(|_| drop(swarm.world.add_node()));
     swarm.nodes = swarm.world.node_ids();
@@ -146,28 +146,28 @@ fn one_at_a_time_the_longest_lost_first() {
             n.spec.role = Role::Manager;
         });
     }
-    swarm.regroup();
+    swarm.sync_raft_group();
     swarm.set(6, NodeState::Down);
     swarm.world.pass(SECOND);
     swarm.set(0, NodeState::Down);
     swarm.world.pass(AFTER * 2);
     let mut taken = Vec::new();
     for _ in 0..10 {
-        let step = swarm.take();
+        let step = swarm.apply_advice();
         taken.extend(step);
         let waiting = swarm.world.snapshot().nodes().filter(|n| n.status.stands_in_for.is_some()).count();
         assert!(waiting <= 1, "one at a time");
-        swarm.regroup();
+        swarm.sync_raft_group();
         assert!(swarm.group().reachable.len() * 2 > swarm.group().voters.len(), "there is always a quorum");
     }
     let n = |i: usize| swarm.nodes[i].clone();
     assert_eq!(
         taken,
         [
-            Step::Promote { spare: n(3), lost: n(6) },
-            Step::Demote { lost: n(6), spare: n(3) },
-            Step::Promote { spare: n(4), lost: n(0) },
-            Step::Demote { lost: n(0), spare: n(4) },
+            AutopilotAction::Promote { spare: n(3), lost: n(6) },
+            AutopilotAction::Demote { lost: n(6), spare: n(3) },
+            AutopilotAction::Promote { spare: n(4), lost: n(0) },
+            AutopilotAction::Demote { lost: n(0), spare: n(4) },
         ]
     );
     assert_eq!(swarm.managers(), ["m1", "m2", "w3", "w4", "m5"]);
@@ -175,20 +175,20 @@ fn one_at_a_time_the_longest_lost_first() {
 
 // Promise: autopilot-spare
 #[test]
-fn what_it_does_when_things_change_on_the_way() {
+fn replacement_adapts_to_concurrent_events() {
     /// What happens, the step that is taken then, and who is a manager after it.
-    type Case = (&'static str, fn(&mut Swarm), Option<fn(&Swarm) -> Step>, &'static [&'static str]);
+    type Case = (&'static str, fn(&mut Swarm), Option<fn(&Swarm) -> AutopilotAction>, &'static [&'static str]);
     let cases: [Case; 6] = [
         (
             "the lost manager is back: its stand-in is a worker again",
             |s| s.set(1, NodeState::Ready),
-            Some(|s| Step::StandDown { spare: s.nodes[4].clone() }),
+            Some(|s| AutopilotAction::Revert { spare: s.nodes[4].clone() }),
             &["m0", "m1", "m2"],
         ),
         (
             "the stand-in is lost before it joined",
             |s| s.set(4, NodeState::Down),
-            Some(|s| Step::StandDown { spare: s.nodes[4].clone() }),
+            Some(|s| AutopilotAction::Revert { spare: s.nodes[4].clone() }),
             &["m0", "m1", "m2"],
         ),
         (
@@ -197,7 +197,7 @@ fn what_it_does_when_things_change_on_the_way() {
                 let id = s.nodes[1].clone();
                 s.world.change_node(&id, |n| n.spec.role = Role::Worker);
             },
-            Some(|s| Step::Settle { spare: s.nodes[4].clone() }),
+            Some(|s| AutopilotAction::Finish { spare: s.nodes[4].clone() }),
             &["m0", "m2", "w4"],
         ),
         (
@@ -206,13 +206,13 @@ fn what_it_does_when_things_change_on_the_way() {
                 let id = s.nodes[4].clone();
                 s.world.change_node(&id, |n| n.spec.role = Role::Worker);
             },
-            Some(|s| Step::Settle { spare: s.nodes[4].clone() }),
+            Some(|s| AutopilotAction::Finish { spare: s.nodes[4].clone() }),
             &["m0", "m1", "m2"],
         ),
         (
             "too few are left without the lost one",
             |s| {
-                s.regroup();
+                s.sync_raft_group();
                 s.set(2, NodeState::Down);
                 // Of m0, m2 and w4 two would be left, so it goes; not when w4 cannot be reached as well.
                 s.set(4, NodeState::Disconnected);
@@ -222,21 +222,21 @@ fn what_it_does_when_things_change_on_the_way() {
         ),
         ("nothing", |_| {}, None, &["m0", "m1", "m2", "w4"]),
     ];
-    for (what, happens, step, managers) in cases {
+    for (case, event, step, managers) in cases {
         let mut swarm = Swarm::new(true);
-        swarm.spare(4);
+        swarm.label_spare(4);
         swarm.set(1, NodeState::Down);
         swarm.world.pass(AFTER);
-        assert!(swarm.take().is_some());
-        happens(&mut swarm);
+        assert!(swarm.apply_advice().is_some());
+        event(&mut swarm);
         let expected = step.map(|f| f(&swarm));
-        assert_eq!(swarm.take(), expected, "{what}");
-        assert_eq!(swarm.managers(), managers, "{what}");
+        assert_eq!(swarm.apply_advice(), expected, "{case}");
+        assert_eq!(swarm.managers(), managers, "{case}");
     }
 }
 
 #[test]
-fn who_is_no_spare_is_not_promoted() {
+fn only_eligible_spares_are_promoted() {
     type Prepare = fn(&mut Swarm);
     let cases: [(&str, Prepare); 4] = [
         ("no label", |_| {}),
@@ -245,31 +245,31 @@ fn who_is_no_spare_is_not_promoted() {
             s.world.change_node(&id, |n| drop(n.spec.labels.insert(SPARE_MANAGER_LABEL.into(), "no".into())));
         }),
         ("down", |s| {
-            s.spare(3);
+            s.label_spare(3);
             s.set(3, NodeState::Down);
         }),
         ("still in the Raft group from before", |s| {
-            s.spare(3);
+            s.label_spare(3);
             let id = s.nodes[3].clone();
             let manager = Some(ManagerStatus { raft_id: 9, addr: "10.0.0.3:2377".into() });
             s.world.change_node(&id, |n| n.manager = manager);
         }),
     ];
-    for (what, prepare) in cases {
+    for (case, prepare) in cases {
         let mut swarm = Swarm::new(true);
         prepare(&mut swarm);
         swarm.set(0, NodeState::Down);
         swarm.world.pass(AFTER);
         let advice = swarm.advise();
-        assert_eq!(advice.step, None, "{what}");
-        assert!(advice.lines[0].contains("m0 is lost, and no ready worker is a spare"), "{what}: {:?}", advice.lines);
+        assert_eq!(advice.step, None, "{case}");
+        assert!(advice.lines[0].contains("m0 is lost, and no ready worker is a spare"), "{case}: {:?}", advice.lines);
     }
 }
 
 #[test]
-fn without_a_quorum_nobody_is_promoted() {
+fn no_promotion_without_quorum() {
     let mut swarm = Swarm::new(true);
-    swarm.spare(3);
+    swarm.label_spare(3);
     swarm.set(0, NodeState::Down);
     swarm.set(1, NodeState::Down);
     swarm.world.pass(AFTER);
@@ -280,9 +280,9 @@ fn without_a_quorum_nobody_is_promoted() {
 
 // Promise: autopilot-spare
 #[test]
-fn off_it_says_what_it_would_do() {
+fn disabled_autopilot_only_reports() {
     let mut swarm = Swarm::new(false);
-    swarm.spare(3);
+    swarm.label_spare(3);
     assert!(swarm.advise().lines.is_empty(), "nothing to say");
     swarm.set(2, NodeState::Down);
     swarm.world.pass(AFTER);
@@ -296,9 +296,9 @@ fn off_it_says_what_it_would_do() {
 }
 
 #[test]
-fn two_changes_of_managers_at_once_do_not_both_pass() {
+fn concurrent_manager_changes_conflict() {
     let mut swarm = Swarm::new(true);
-    swarm.spare(3);
+    swarm.label_spare(3);
     swarm.set(0, NodeState::Down);
     swarm.world.pass(AFTER);
     let step = swarm.advise().step.unwrap();

@@ -41,7 +41,7 @@ fn state(world: &World, id: &ServiceId) -> CronState {
 }
 
 #[test]
-fn it_does_not_run_when_it_is_made_and_then_at_each_time() {
+fn runs_on_schedule_and_not_at_creation() {
     let mut world = World::with_nodes(1);
     let id = create(&mut world, image("done/5s"), cron("*/5 * * * *"));
     world.settle();
@@ -56,7 +56,7 @@ fn it_does_not_run_when_it_is_made_and_then_at_each_time() {
 }
 
 #[test]
-fn the_zone_is_that_of_the_schedule() {
+fn schedule_uses_its_time_zone() {
     let mut world = World::with_nodes(1);
     let spec = CronSpec { timezone: "Asia/Kolkata".parse().unwrap(), ..cron("20 19 * * *") };
     let id = create(&mut world, image("done"), spec);
@@ -66,10 +66,10 @@ fn the_zone_is_that_of_the_schedule() {
 
 // Promise: cron-once
 #[test]
-fn a_run_that_is_due_while_the_last_one_goes_on() {
+fn concurrency_policy_handles_overlapping_runs() {
     let every = vec![20, 80, 140, 200, 260, 320, 380, 440, 500, 560, 620];
     // (what happens then, when runs begin, runs that were left out, tasks that ended well, that were stopped, that go on)
-    for (concurrency, expected, left_out, counts) in [
+    for (concurrency, expected, skipped, counts) in [
         (Concurrency::Forbid, vec![20, 140, 260, 380, 500, 620], 5, (5, 0, 1)),
         (Concurrency::Allow, every.clone(), 0, (10, 0, 1)),
         (Concurrency::Replace, every, 0, (0, 10, 1)),
@@ -77,7 +77,7 @@ fn a_run_that_is_due_while_the_last_one_goes_on() {
         let mut world = World::with_nodes(1);
         let id = create(&mut world, image("done/70s"), CronSpec { concurrency, ..cron("* * * * *") });
         world.run_for(SECOND * 630);
-        assert_eq!((runs(&world, &id), state(&world, &id).left_out), (expected, left_out), "{concurrency:?}");
+        assert_eq!((runs(&world, &id), state(&world, &id).left_out), (expected, skipped), "{concurrency:?}");
         let tasks = world.tasks(&id);
         let count = |f: fn(&Task) -> bool| tasks.iter().filter(|t| f(t)).count();
         let ended = count(|t| t.status.state == TaskState::Complete);
@@ -92,7 +92,7 @@ fn a_run_that_is_due_while_the_last_one_goes_on() {
 
 // Promise: cron-once
 #[test]
-fn runs_that_overlap_have_an_end() {
+fn overlapping_runs_are_limited() {
     let mut world = World::with_nodes(1);
     let spec = CronSpec { concurrency: Concurrency::Allow, ..cron("* * * * *") };
     let id = create(&mut world, image("done/100000s"), spec);
@@ -104,9 +104,9 @@ fn runs_that_overlap_have_an_end() {
 
 // Promise: cron-once
 #[test]
-fn a_time_that_was_missed_is_run_within_its_window_and_left_out_beyond() {
+fn missed_run_starts_only_within_its_window() {
     // (window, for how long nobody leads, when a run begins, runs left out); the time is 200 s after the beginning
-    for (window, away, expected, left_out) in [
+    for (window, leaderless, expected, skipped) in [
         (60, 199, vec![200], 0),
         (60, 230, vec![230], 0),
         (60, 260, vec![260], 0),
@@ -119,10 +119,10 @@ fn a_time_that_was_missed_is_run_within_its_window_and_left_out_beyond() {
         let spec = CronSpec { missed_run_window: Duration::from_secs(window), ..cron("50 13 * * *") };
         let id = create(&mut world, image("done"), spec);
         world.control();
-        world.pass(Duration::from_secs(away));
+        world.pass(Duration::from_secs(leaderless));
         world.change_leader();
         world.run_for(SECOND * 300);
-        assert_eq!((runs(&world, &id), state(&world, &id).left_out), (expected, left_out), "{window} {away}");
+        assert_eq!((runs(&world, &id), state(&world, &id).left_out), (expected, skipped), "{window} {leaderless}");
     }
     // Many times are missed, and one is within its window.
     let mut world = World::with_nodes(1);
@@ -136,18 +136,18 @@ fn a_time_that_was_missed_is_run_within_its_window_and_left_out_beyond() {
 
 // Promise: cron-once
 #[test]
-fn leaders_and_clocks_change_and_no_time_is_run_twice() {
+fn no_duplicate_runs_across_leaders_and_clocks() {
     let mut world = World::with_nodes(2);
     let id = create(&mut world, image("done/2s"), cron("* * * * *"));
-    let mut belated = None;
+    let mut stale_plan = None;
     for step in 0..2_000_u64 {
         world.change_leader();
         if step % 7 == 0 {
-            belated = Some(world.plan());
+            stale_plan = Some(world.plan());
         }
         world.control();
         world.agents();
-        if let Some(plan) = belated.take().filter(|p| step % 7 == 3 && !p.is_empty()) {
+        if let Some(plan) = stale_plan.take().filter(|p| step % 7 == 3 && !p.is_empty()) {
             assert!(world.apply(&plan).is_err(), "what an old leader still proposes changes nothing");
         }
         match step % 100 {
@@ -170,7 +170,7 @@ fn leaders_and_clocks_change_and_no_time_is_run_twice() {
 
 // Promise: cron-once
 #[test]
-fn an_update_changes_the_runs_to_come_and_not_the_one_that_goes_on() {
+fn update_affects_only_future_runs() {
     let mut world = World::with_nodes(1);
     let id = create(&mut world, image("done/30s"), cron("*/5 * * * *"));
     world.set_image(&id, "done/31s");
@@ -184,7 +184,7 @@ fn an_update_changes_the_runs_to_come_and_not_the_one_that_goes_on() {
     assert_eq!(world.snapshot().task(&first.id).unwrap().status.state, TaskState::Complete);
     assert_eq!(world.tasks(&id).len(), 1);
     world.run_for(SECOND * 300);
-    let images: Vec<_> = world.tasks(&id).iter().map(|t| t.spec.origin().to_owned()).collect();
+    let images: Vec<_> = world.tasks(&id).iter().map(|t| t.spec.image_reference().to_owned()).collect();
     assert_eq!(images, ["done/31s", "done/32s"]);
     // By force it runs now, and the schedule goes on as before.
     world.change_service(&id, |s| Arc::make_mut(&mut s.task).force_update += 1);
@@ -196,7 +196,7 @@ fn an_update_changes_the_runs_to_come_and_not_the_one_that_goes_on() {
 }
 
 #[test]
-fn another_schedule_begins_when_it_is_set() {
+fn new_schedule_starts_when_it_is_set() {
     let mut world = World::with_nodes(1);
     let id = create(&mut world, image("done"), CronSpec { missed_run_window: SECOND * 86_400, ..cron("0 0 1 1 *") });
     world.run_for(SECOND * 3600);
@@ -214,7 +214,7 @@ fn another_schedule_begins_when_it_is_set() {
 }
 
 #[test]
-fn as_many_runs_are_remembered_as_the_history_says() {
+fn history_limit_bounds_kept_runs() {
     for (history, kept) in [(0, 1), (1, 1), (3, 3)] {
         let mut world = World::with_nodes(2);
         let id = create(&mut world, image("done/1s"), CronSpec { history, ..cron("* * * * *") });
@@ -226,7 +226,7 @@ fn as_many_runs_are_remembered_as_the_history_says() {
 }
 
 #[test]
-fn a_global_job_runs_on_the_nodes_that_are_there_when_it_is_time() {
+fn global_job_runs_on_nodes_present_when_due() {
     let mut world = World::with_nodes(3);
     let id = world.create_service_with("sweep", 0, image("done/1s"), |s| {
         s.mode = Mode::GlobalJob;
@@ -252,7 +252,7 @@ fn a_global_job_runs_on_the_nodes_that_are_there_when_it_is_time() {
 }
 
 #[test]
-fn a_new_constraint_is_for_the_runs_to_come_whatever_is_written_of_the_node() {
+fn new_constraint_does_not_evict_current_run() {
     let mut world = World::with_nodes(1);
     let id = create(&mut world, image("done/50s"), cron("* * * * *"));
     world.run_for(SECOND * 25);
@@ -264,5 +264,5 @@ fn a_new_constraint_is_for_the_runs_to_come_whatever_is_written_of_the_node() {
     let node = world.node_ids().remove(0);
     world.change_node(&node, |n| _ = n.spec.labels.insert("rack".into(), "7".into()));
     world.run();
-    assert_eq!(world.wanted(&id), running);
+    assert_eq!(world.active(&id), running);
 }

@@ -29,38 +29,38 @@ impl Clock for TestClock {
 }
 
 /// A store whose proposals can be made to fail.
-struct Flaky {
+struct FlakyStore {
     inner: LocalStore,
     proposals: AtomicU32,
     /// Outcomes for the next proposals; `Unknown` ones are applied, as it may happen.
     script: Mutex<Vec<ProposeError>>,
-    reads_refused: AtomicU32,
+    reads_to_reject: AtomicU32,
     largest: AtomicU64,
-    looks: AtomicU32,
+    passes: AtomicU32,
 }
 
-impl Flaky {
-    fn new() -> Arc<Flaky> {
-        Arc::new(Flaky {
+impl FlakyStore {
+    fn new() -> Arc<FlakyStore> {
+        Arc::new(FlakyStore {
             inner: LocalStore::default(),
             proposals: AtomicU32::new(0),
             script: Mutex::new(Vec::new()),
-            reads_refused: AtomicU32::new(0),
+            reads_to_reject: AtomicU32::new(0),
             largest: AtomicU64::new(0),
-            looks: AtomicU32::new(0),
+            passes: AtomicU32::new(0),
         })
     }
 }
 
 #[async_trait]
-impl StoreClient for Flaky {
+impl StoreClient for FlakyStore {
     fn local(&self) -> Snapshot {
-        self.looks.fetch_add(1, Ordering::Relaxed);
+        self.passes.fetch_add(1, Ordering::Relaxed);
         self.inner.local()
     }
     async fn current(&self) -> Result<Snapshot, ReadError> {
-        let refused = self.reads_refused.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
-        match refused {
+        let rejected = self.reads_to_reject.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
+        match rejected {
             Ok(_) => Err(ReadError::NoLeader { waited: Duration::ZERO }),
             Err(_) => self.inner.current().await,
         }
@@ -73,7 +73,7 @@ impl StoreClient for Flaky {
         match planned {
             None => self.inner.propose(transaction).await,
             Some(error @ ProposeError::Unknown { .. }) => {
-                let _applied_all_the_same = self.inner.propose(transaction).await;
+                let _applied_anyway = self.inner.propose(transaction).await;
                 Err(error)
             }
             Some(error) => Err(error),
@@ -85,26 +85,26 @@ impl StoreClient for Flaky {
 }
 
 struct Cluster {
-    client: Arc<Flaky>,
+    client: Arc<FlakyStore>,
     clock: Arc<TestClock>,
     tasks: Tasks,
 }
 
 impl Cluster {
     async fn start(nodes: usize) -> Cluster {
-        let client = Flaky::new();
+        let client = FlakyStore::new();
         for i in 0..nodes {
             let node = Node { id: testing::id(i as u64), ..testing::node("h1") };
             client.inner.propose(Transaction::new(Timestamp(1)).create(node).clone()).await.unwrap();
         }
         let cluster = Cluster { client, clock: TestClock::new(), tasks: Tasks::new() };
-        cluster.lead();
+        cluster.start_driver();
         cluster
     }
 
-    fn lead(&self) {
+    fn start_driver(&self) {
         let (client, clock, tasks) = (self.client.clone(), self.clock.clone(), self.tasks.clone());
-        self.tasks.spawn_to_end("driver", async move {
+        self.tasks.spawn_graceful("driver", async move {
             let stopped = async move { tasks.stopped().await };
             swarmlite_control::driver::run(client, clock, stopped).await;
         });
@@ -142,7 +142,7 @@ impl Cluster {
 
 // Promise: loops-commit
 #[tokio::test(start_paused = true)]
-async fn from_a_service_to_its_assignments_nothing_waits_for_a_timer() {
+async fn new_service_is_assigned_in_one_proposal() {
     let cluster = Cluster::start(3).await;
     sleep(Duration::from_secs(1)).await;
     let start = tokio::time::Instant::now();
@@ -156,21 +156,21 @@ async fn from_a_service_to_its_assignments_nothing_waits_for_a_timer() {
 
 // Promise: loops-rest
 #[tokio::test(start_paused = true)]
-async fn long_looks_that_find_nothing_are_not_repeated_for_each_task_that_starts() {
-    for (work_ms, looks) in [(0, 100..=101), (100, 3..=5), (60_000, 2..=3)] {
+async fn slow_idle_passes_are_throttled() {
+    for (work_ms, passes) in [(0, 100..=101), (100, 3..=5), (60_000, 2..=3)] {
         let cluster = Cluster::start(3).await;
         let id = cluster.create("web", 100).await;
         cluster.until("100 assignments", |c| c.assigned(&id) == 100).await;
         cluster.clock.work_ms.store(work_ms, Ordering::Relaxed);
-        cluster.client.looks.store(0, Ordering::Relaxed);
+        cluster.client.passes.store(0, Ordering::Relaxed);
         for task in cluster.client.inner.local().tasks_of_service(&id) {
             let mut task = Task::clone(task);
             task.status.state = TaskState::Running;
             cluster.client.inner.propose(Transaction::new(Timestamp(1)).update(task).clone()).await.unwrap();
             sleep(Duration::from_millis(10)).await;
         }
-        let looked = cluster.client.looks.load(Ordering::Relaxed);
-        assert!(looks.contains(&looked), "{looked} looks of {work_ms} ms each in a second");
+        let pass_count = cluster.client.passes.load(Ordering::Relaxed);
+        assert!(passes.contains(&pass_count), "{pass_count} looks of {work_ms} ms each in a second");
         let start = tokio::time::Instant::now();
         let other = cluster.create("other", 1).await;
         cluster.until("its assignment", |c| c.assigned(&other) == 1).await;
@@ -179,7 +179,7 @@ async fn long_looks_that_find_nothing_are_not_repeated_for_each_task_that_starts
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_plan_that_is_overtaken_again_and_again_gets_smaller() {
+async fn repeated_conflicts_shrink_the_budget() {
     let cluster = Cluster::start(3).await;
     let changed = Conflict::Changed { id: testing::task().id.into(), expected: 1, actual: 2 };
     cluster.fail_next(&ProposeError::Conflict(changed), 6);
@@ -190,7 +190,7 @@ async fn a_plan_that_is_overtaken_again_and_again_gets_smaller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn services_that_come_together_share_commits() {
+async fn concurrent_services_share_commits() {
     let cluster = Cluster::start(3).await;
     let mut ids = Vec::new();
     for i in 0..50 {
@@ -202,7 +202,7 @@ async fn services_that_come_together_share_commits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_and_unknown_proposals_are_looked_at_again_and_nothing_is_made_twice() {
+async fn failed_proposals_retry_without_duplicates() {
     let conflict = ProposeError::Conflict(Conflict::Missing(ObjectId::Service("x".repeat(25).parse().unwrap())));
     let unknown = ProposeError::Unknown { reason: "the leader was lost".into() };
     let no_leader = ProposeError::NoLeader { waited: Duration::from_secs(10) };
@@ -221,23 +221,23 @@ async fn refused_and_unknown_proposals_are_looked_at_again_and_nothing_is_made_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_waits_for_a_leader_to_read_from_and_takes_up_what_was_there_before() {
+async fn driver_catches_up_then_resumes_pending_work() {
     let cluster = Cluster::start(3).await;
     assert!(cluster.tasks.shutdown(Duration::from_secs(1)).await);
     let id = cluster.create("web", 4).await;
     sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.assigned(&id), 0, "nobody leads");
-    cluster.client.reads_refused.store(5, Ordering::Relaxed);
+    cluster.client.reads_to_reject.store(5, Ordering::Relaxed);
     let next = Cluster { client: cluster.client.clone(), clock: cluster.clock.clone(), tasks: Tasks::new() };
-    next.lead();
+    next.start_driver();
     next.until("4 assignments", |c| c.assigned(&id) == 4).await;
 }
 
 // Promise: loops-stateless
 #[tokio::test(start_paused = true)]
-async fn two_drivers_at_once_make_nothing_twice() {
+async fn concurrent_drivers_create_no_duplicates() {
     let cluster = Cluster::start(3).await;
-    cluster.lead();
+    cluster.start_driver();
     let mut ids = Vec::new();
     for i in 0..20 {
         ids.push(cluster.create(&format!("s{i}"), 5).await);
@@ -249,7 +249,7 @@ async fn two_drivers_at_once_make_nothing_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_delay_is_kept_by_a_timer() {
+async fn timer_fires_after_restart_delay() {
     let cluster = Cluster::start(1).await;
     let id = cluster.create("web", 1).await;
     cluster.until("an assignment", |c| c.assigned(&id) == 1).await;
@@ -265,7 +265,7 @@ async fn a_restart_delay_is_kept_by_a_timer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_ends_when_the_node_is_no_manager_any_more() {
+async fn driver_stops_when_node_is_demoted() {
     let cluster = Cluster::start(1).await;
     cluster.fail_next(&ProposeError::NotManager, 1);
     let client = cluster.client.clone();
@@ -278,7 +278,7 @@ async fn it_ends_when_the_node_is_no_manager_any_more() {
 
 // Promise: S31
 #[tokio::test(start_paused = true)]
-async fn it_ends_with_the_term_in_which_it_was_started() {
+async fn driver_stops_when_its_term_ends() {
     let cluster = Cluster::start(1).await;
     cluster.tasks.stop();
     for unknown_first in [false, true] {

@@ -15,7 +15,7 @@ fn set_label(world: &mut World, node: &NodeId, key: &str, value: &str) {
 
 // Promise: place-leave
 #[test]
-fn a_task_leaves_a_node_that_is_no_longer_what_it_needs() {
+fn task_is_evicted_when_node_violates_constraint() {
     // (what is done to the node, what the task asks of it)
     type Change = fn(&mut Node);
     let table: [(&str, Change, Change); 5] = [
@@ -47,10 +47,10 @@ fn a_task_leaves_a_node_that_is_no_longer_what_it_needs() {
         let old = world.running(&id).into_iter().find(|t| t.node_id.as_ref() == Some(&nodes[0])).unwrap();
         world.change_node(&nodes[0], unfit);
         world.control();
-        let told = world.snapshot().task(&old.id).unwrap().clone();
-        assert_eq!((told.desired, told.status.state), (TaskState::Shutdown, TaskState::Running), "{constraint}");
-        assert_eq!(told.status.err, "assigned node no longer meets constraints");
-        let new = world.wanted(&id).into_iter().find(|t| t.slot == old.slot).unwrap();
+        let evicted = world.snapshot().task(&old.id).unwrap().clone();
+        assert_eq!((evicted.desired, evicted.status.state), (TaskState::Shutdown, TaskState::Running), "{constraint}");
+        assert_eq!(evicted.status.err, "assigned node no longer meets constraints");
+        let new = world.active(&id).into_iter().find(|t| t.slot == old.slot).unwrap();
         assert_eq!((new.desired, new.run_after), (TaskState::Ready, None), "it runs once the old one has stopped");
         world.settle();
         assert!(world.running(&id).iter().all(|t| t.node_id.as_ref() == Some(&nodes[1])), "{constraint}");
@@ -60,7 +60,7 @@ fn a_task_leaves_a_node_that_is_no_longer_what_it_needs() {
 }
 
 #[test]
-fn when_no_other_node_will_do_the_task_waits_and_comes_back() {
+fn evicted_task_is_pending_until_a_node_fits() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     set_label(&mut world, &nodes[0], "disk", "ssd");
@@ -69,7 +69,7 @@ fn when_no_other_node_will_do_the_task_waits_and_comes_back() {
     set_label(&mut world, &nodes[0], "disk", "hdd");
     world.settle();
     assert_eq!(world.running(&id).len(), 0);
-    let waiting = world.wanted(&id);
+    let waiting = world.active(&id);
     assert_eq!(waiting[0].status.err, "no suitable node (scheduling constraints not satisfied on 2 nodes)");
     set_label(&mut world, &nodes[1], "disk", "ssd");
     world.settle();
@@ -78,7 +78,7 @@ fn when_no_other_node_will_do_the_task_waits_and_comes_back() {
 
 // Promise: place-leave
 #[test]
-fn a_paused_node_keeps_what_it_has_until_it_is_active() {
+fn paused_node_keeps_tasks_until_active() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     nodes.iter().for_each(|n| set_label(&mut world, n, "disk", "ssd"));
@@ -95,7 +95,7 @@ fn a_paused_node_keeps_what_it_has_until_it_is_active() {
 }
 
 #[test]
-fn a_new_leader_enforces_what_the_old_one_did_not_see() {
+fn new_leader_enforces_missed_node_change() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     nodes.iter().for_each(|n| set_label(&mut world, n, "disk", "ssd"));
@@ -109,7 +109,7 @@ fn a_new_leader_enforces_what_the_old_one_did_not_see() {
 
 // Promise: place-leave
 #[test]
-fn what_came_last_leaves_a_node_that_has_shrunk() {
+fn newest_tasks_leave_a_shrunken_node() {
     let mut world = World::with_nodes(1);
     let node = world.node_ids()[0].clone();
     world.change_node(&node, |n| {
@@ -144,7 +144,7 @@ fn what_came_last_leaves_a_node_that_has_shrunk() {
 /// enforced at once, also on tasks that were made before the service asked for what the node had.
 // Promise: update-placement
 #[test]
-fn a_constraint_that_came_later_is_held_against_the_node_too() {
+fn later_constraint_is_enforced_on_old_tasks() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     nodes.iter().for_each(|n| set_label(&mut world, n, "disk", "ssd"));
@@ -166,7 +166,7 @@ fn a_constraint_that_came_later_is_held_against_the_node_too() {
 /// that was dropped, and then holds it against nobody.
 // Promise: update-placement
 #[test]
-fn a_constraint_that_the_service_has_dropped_drives_nobody_away() {
+fn removed_constraint_evicts_no_task() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     nodes.iter().for_each(|n| set_label(&mut world, n, "disk", "ssd"));
@@ -184,7 +184,7 @@ fn a_constraint_that_the_service_has_dropped_drives_nobody_away() {
 
 // Promise: update-placement
 #[test]
-fn a_constraint_that_the_nodes_do_not_meet_is_rolled_out_a_few_tasks_at_a_time() {
+fn unmet_new_constraint_rolls_out_gradually() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     let id = world.create_service("web", 4, image("web"));
@@ -200,7 +200,7 @@ fn a_constraint_that_the_nodes_do_not_meet_is_rolled_out_a_few_tasks_at_a_time()
 }
 
 #[test]
-fn a_global_service_leaves_a_node_that_its_constraints_leave_out_and_returns() {
+fn global_task_follows_node_labels() {
     let mut world = World::with_nodes(3);
     let nodes = world.node_ids();
     nodes.iter().for_each(|n| set_label(&mut world, n, "disk", "ssd"));
@@ -220,14 +220,14 @@ fn a_global_service_leaves_a_node_that_its_constraints_leave_out_and_returns() {
 
 // Promise: place-global
 #[test]
-fn a_global_task_that_does_not_fit_its_node_waits_there_and_says_why() {
+fn unfit_global_task_is_pending_with_reason() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     world.change_node(&nodes[0], |n| n.description.as_mut().unwrap().resources.nano_cpus = CPU / 2);
     let spec = with_reservation(image("agent"), CPU, 0);
     let id = world.create_service_with("agent", 0, spec, |s| s.mode = Mode::Global);
     world.settle();
-    let tasks = world.wanted(&id);
+    let tasks = world.active(&id);
     let waiting: Vec<_> = tasks.iter().filter(|t| t.node_id.is_none()).collect();
     assert_eq!((waiting.len(), waiting[0].for_node.as_ref()), (1, Some(&nodes[0])));
     assert_eq!(waiting[0].status.err, "insufficient resources on 1 node");
@@ -235,7 +235,7 @@ fn a_global_task_that_does_not_fit_its_node_waits_there_and_says_why() {
     assert_eq!(running.len(), 1);
     world.change_node(&nodes[0], |n| n.description.as_mut().unwrap().resources.nano_cpus = CPU);
     world.control();
-    let placed = world.wanted(&id).into_iter().find(|t| t.node_id.as_ref() == Some(&nodes[0])).unwrap();
+    let placed = world.active(&id).into_iter().find(|t| t.node_id.as_ref() == Some(&nodes[0])).unwrap();
     assert_eq!(placed.status.message, "scheduler confirmed task can run on preassigned node");
     world.settle();
     assert_eq!(world.running(&id).len(), 2);

@@ -9,16 +9,16 @@ type OnNode = fn(&mut Node);
 type OnService = fn(&mut TaskSpec);
 
 struct Case {
-    what: &'static str,
+    name: &'static str,
     /// What is done to the three nodes before.
     nodes: [OnNode; 3],
     replicas: u64,
-    asks: OnService,
+    requires: OnService,
     /// How many tasks each node runs, and what those say that wait.
     expected: ([usize; 3], &'static str),
 }
 
-fn as_it_is(_: &mut Node) {}
+fn unchanged(_: &mut Node) {}
 
 fn describe(node: &mut Node) -> &mut NodeDescription {
     node.description.as_mut().unwrap()
@@ -64,77 +64,77 @@ fn label(node: &mut Node, key: &str, value: &str) {
 fn cases() -> Vec<Case> {
     vec![
         Case {
-            what: "a node that is paused, drained or away takes nothing",
-            nodes: [|n| n.spec.availability = Availability::Pause, |n| n.status.state = NodeState::Unknown, as_it_is],
+            name: "a node that is paused, drained or away takes nothing",
+            nodes: [|n| n.spec.availability = Availability::Pause, |n| n.status.state = NodeState::Unknown, unchanged],
             replicas: 2,
-            asks: |_| {},
+            requires: |_| {},
             expected: ([0, 0, 2], ""),
         },
         Case {
-            what: "memory is reserved on each node until there is none",
-            nodes: [as_it_is, |n| describe(n).resources.memory_bytes = GIB, |n| n.description = None],
+            name: "memory is reserved on each node until there is none",
+            nodes: [unchanged, |n| describe(n).resources.memory_bytes = GIB, |n| n.description = None],
             replicas: 4,
-            asks: |t| *t = with_reservation(t.clone(), 0, 4 * GIB),
+            requires: |t| *t = with_reservation(t.clone(), 0, 4 * GIB),
             expected: ([2, 0, 0], "no suitable node (insufficient resources on 3 nodes)"),
         },
         Case {
-            what: "generic resources with names are given one by one",
-            nodes: [|n| names(n, "gpu", &["a", "b", "c"]), |n| names(n, "gpu", &["x", "y"]), as_it_is],
+            name: "generic resources with names are given one by one",
+            nodes: [|n| names(n, "gpu", &["a", "b", "c"]), |n| names(n, "gpu", &["x", "y"]), unchanged],
             replicas: 3,
-            asks: |t| generic(t, "gpu", 2),
+            requires: |t| generic(t, "gpu", 2),
             expected: ([1, 1, 0], "no suitable node (insufficient resources on 3 nodes)"),
         },
         Case {
-            what: "generic resources without names are counted",
+            name: "generic resources without names are counted",
             nodes: [|n| amount(n, "ssd", 5), |n| amount(n, "ssd", 1), |n| amount(n, "gpu", 9)],
             replicas: 3,
-            asks: |t| generic(t, "ssd", 2),
+            requires: |t| generic(t, "ssd", 2),
             expected: ([2, 0, 0], "no suitable node (insufficient resources on 3 nodes)"),
         },
         Case {
-            what: "a volume driver has to be there, under its name or its name with a tag",
+            name: "a volume driver has to be there, under its name or its name with a tag",
             nodes: [
                 |n| plugin(n, "Volume", "nfs:latest"),
                 |n| plugin(n, "Network", "nfs"),
                 |n| plugin(n, "Volume", "nfs"),
             ],
             replicas: 4,
-            asks: |t| volume(t, "nfs"),
+            requires: |t| volume(t, "nfs"),
             expected: ([2, 0, 2], ""),
         },
         Case {
-            what: "nobody has the driver",
-            nodes: [as_it_is, as_it_is, |n| plugin(n, "Volume", "nfs:v2")],
+            name: "nobody has the driver",
+            nodes: [unchanged, unchanged, |n| plugin(n, "Volume", "nfs:v2")],
             replicas: 1,
-            asks: |t| volume(t, "nfs"),
+            requires: |t| volume(t, "nfs"),
             expected: ([0, 0, 0], "no suitable node (missing plugin on 3 nodes)"),
         },
         Case {
-            what: "local volumes and those without a driver need no plugin",
-            nodes: [as_it_is, as_it_is, as_it_is],
+            name: "local volumes and those without a driver need no plugin",
+            nodes: [unchanged, unchanged, unchanged],
             replicas: 3,
-            asks: |t| {
+            requires: |t| {
                 volume(t, "local");
                 volume(t, "");
             },
             expected: ([1, 1, 1], ""),
         },
         Case {
-            what: "a log driver has to be there where the engine says which it has",
-            nodes: [|n| plugin(n, "Log", "json-file"), |n| plugin(n, "Log", "syslog"), as_it_is],
+            name: "a log driver has to be there where the engine says which it has",
+            nodes: [|n| plugin(n, "Log", "json-file"), |n| plugin(n, "Log", "syslog"), unchanged],
             replicas: 4,
-            asks: |t| t.log_driver = Some(LogDriver { name: "syslog".into(), ..LogDriver::default() }),
+            requires: |t| t.log_driver = Some(LogDriver { name: "syslog".into(), ..LogDriver::default() }),
             expected: ([0, 2, 2], ""),
         },
         Case {
-            what: "no log driver is one that every engine has",
-            nodes: [|n| plugin(n, "Log", "json-file"), as_it_is, as_it_is],
+            name: "no log driver is one that every engine has",
+            nodes: [|n| plugin(n, "Log", "json-file"), unchanged, unchanged],
             replicas: 3,
-            asks: |t| t.log_driver = Some(LogDriver { name: "none".into(), ..LogDriver::default() }),
+            requires: |t| t.log_driver = Some(LogDriver { name: "none".into(), ..LogDriver::default() }),
             expected: ([1, 1, 1], ""),
         },
         Case {
-            what: "all constraints have to be met",
+            name: "all constraints have to be met",
             nodes: [
                 |n| label(n, "disk", "ssd"),
                 |n| {
@@ -144,48 +144,48 @@ fn cases() -> Vec<Case> {
                 |n| n.spec.role = Role::Manager,
             ],
             replicas: 1,
-            asks: |t| constraints(t, &["node.labels.disk == ssd", "node.role != worker"]),
+            requires: |t| constraints(t, &["node.labels.disk == ssd", "node.role != worker"]),
             expected: ([0, 1, 0], ""),
         },
         Case {
-            what: "a key that nobody knows is met by no node",
-            nodes: [as_it_is, as_it_is, |n| n.spec.availability = Availability::Drain],
+            name: "a key that nobody knows is met by no node",
+            nodes: [unchanged, unchanged, |n| n.spec.availability = Availability::Drain],
             replicas: 1,
-            asks: |t| constraints(t, &["node.color != red"]),
+            requires: |t| constraints(t, &["node.color != red"]),
             expected: (
                 [0, 0, 0],
                 "no suitable node (scheduling constraints not satisfied on 2 nodes; 1 node not available for new tasks)",
             ),
         },
         Case {
-            what: "platforms",
-            nodes: [|n| describe(n).platform.architecture = "aarch64".into(), as_it_is, |n| n.description = None],
+            name: "platforms",
+            nodes: [|n| describe(n).platform.architecture = "aarch64".into(), unchanged, |n| n.description = None],
             replicas: 1,
-            asks: |t| {
+            requires: |t| {
                 let arm = Platform { architecture: "arm64".into(), os: "linux".into() };
                 t.placement = placed_by(Placement { platforms: vec![arm], ..Placement::default() });
             },
             expected: ([1, 0, 0], ""),
         },
         Case {
-            what: "at most so many on a node",
-            nodes: [as_it_is, as_it_is, |n| n.spec.availability = Availability::Pause],
+            name: "at most so many on a node",
+            nodes: [unchanged, unchanged, |n| n.spec.availability = Availability::Pause],
             replicas: 6,
-            asks: |t| t.placement = placed_by(Placement { max_replicas: 2, ..Placement::default() }),
+            requires: |t| t.placement = placed_by(Placement { max_replicas: 2, ..Placement::default() }),
             expected: (
                 [2, 2, 0],
                 "no suitable node (max replicas per node limit exceed; 1 node not available for new tasks)",
             ),
         },
         Case {
-            what: "each node counts for the first filter that turns it away",
+            name: "each node counts for the first filter that turns it away",
             nodes: [
                 |n| describe(n).resources.memory_bytes = 0,
                 |n| plugin(n, "Log", "json-file"),
                 |n| n.spec.availability = Availability::Drain,
             ],
             replicas: 1,
-            asks: |t| {
+            requires: |t| {
                 *t = with_reservation(t.clone(), 0, GIB);
                 t.log_driver = Some(LogDriver { name: "syslog".into(), ..LogDriver::default() });
                 constraints(t, &["node.labels.none == x"]);
@@ -200,7 +200,7 @@ fn cases() -> Vec<Case> {
 
 // Promise: place-filters
 #[test]
-fn where_tasks_land_and_what_those_say_that_do_not() {
+fn filters_place_tasks_or_explain_why_not() {
     for case in cases() {
         let mut world = World::with_nodes(3);
         let nodes = world.node_ids();
@@ -208,35 +208,35 @@ fn where_tasks_land_and_what_those_say_that_do_not() {
             world.change_node(id, change);
         }
         let mut task = image("nginx");
-        (case.asks)(&mut task);
+        (case.requires)(&mut task);
         let id = world.create_service("web", case.replicas, task);
         world.run();
-        let tasks = world.wanted(&id);
+        let tasks = world.active(&id);
         let on = |node: &NodeId| tasks.iter().filter(|t| t.node_id.as_ref() == Some(node)).count();
         let waiting: Vec<&Arc<Task>> = tasks.iter().filter(|t| t.node_id.is_none()).collect();
-        let says = waiting.first().map_or("", |t| t.status.err.as_str());
-        assert_eq!(([on(&nodes[0]), on(&nodes[1]), on(&nodes[2])], says), case.expected, "{}", case.what);
-        assert!(waiting.iter().all(|t| t.status.err == says && t.status.state == TaskState::Pending), "{}", case.what);
+        let error = waiting.first().map_or("", |t| t.status.err.as_str());
+        assert_eq!(([on(&nodes[0]), on(&nodes[1]), on(&nodes[2])], error), case.expected, "{}", case.name);
+        assert!(waiting.iter().all(|t| t.status.err == error && t.status.state == TaskState::Pending), "{}", case.name);
     }
 }
 
 /// The names that the tasks of a service were given, by node.
-fn given(world: &World, id: &ServiceId) -> Vec<String> {
-    let mut given: Vec<String> = Vec::new();
-    for task in world.wanted(id) {
+fn assigned_resources(world: &World, id: &ServiceId) -> Vec<String> {
+    let mut assigned: Vec<String> = Vec::new();
+    for task in world.active(id) {
         let names = task.generic.iter().map(|g| match g {
             GenericResource::Named { kind, value } => format!("{kind} {value}"),
             GenericResource::Discrete { kind, amount } => format!("{amount} {kind}"),
         });
-        given.push(names.collect::<Vec<_>>().join(", "));
+        assigned.push(names.collect::<Vec<_>>().join(", "));
     }
-    given.sort();
-    given
+    assigned.sort();
+    assigned
 }
 
 // Promise: S19
 #[test]
-fn a_task_says_which_generic_resources_it_was_given_and_they_are_given_again_when_it_is_over() {
+fn generic_resources_are_assigned_and_reused() {
     let mut world = World::with_nodes(1);
     let node = world.node_ids()[0].clone();
     world.change_node(&node, |n| {
@@ -249,14 +249,14 @@ fn a_task_says_which_generic_resources_it_was_given_and_they_are_given_again_whe
     spec.resources = Some(ResourceRequirements { generic, ..ResourceRequirements::default() });
     let id = world.create_service("train", 3, spec);
     world.run();
-    assert_eq!(given(&world, &id), ["", "gpu a, 2 ssd", "gpu b, 2 ssd"], "the third finds no disk");
+    assert_eq!(assigned_resources(&world, &id), ["", "gpu a, 2 ssd", "gpu b, 2 ssd"], "the third finds no disk");
     // An update takes over what the task before it held.
     world.scale(&id, 2);
     world.settle();
     world.set_image(&id, "v2");
     world.settle();
     assert_eq!(world.images(&id), ["v2", "v2"]);
-    assert_eq!(given(&world, &id), ["gpu a, 2 ssd", "gpu b, 2 ssd"]);
+    assert_eq!(assigned_resources(&world, &id), ["gpu a, 2 ssd", "gpu b, 2 ssd"]);
     // What another one gives back goes to whoever waits.
     let other = world.create_service("other", 1, {
         let mut spec = image("other");
@@ -267,7 +267,7 @@ fn a_task_says_which_generic_resources_it_was_given_and_they_are_given_again_whe
         spec
     });
     world.run();
-    assert_eq!(given(&world, &other), [""]);
+    assert_eq!(assigned_resources(&world, &other), [""]);
     world.scale(&id, 1);
     world.settle();
     assert_eq!(world.running(&other).len(), 1);

@@ -5,9 +5,9 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Conflict, Snapshot, Transaction};
-use swarmlite_control::change::secret::{self, Update};
-use swarmlite_control::change::{self, Refusal};
-use swarmlite_control::{Budget, grants};
+use swarmlite_control::change::secret::{self, SecretUpdate};
+use swarmlite_control::change::{self, Rejection};
+use swarmlite_control::{Budget, data_versions};
 
 fn labels(update: &str) -> BTreeMap<String, String> {
     if update.is_empty() { BTreeMap::new() } else { [(UpdateBy::LABEL.to_owned(), update.to_owned())].into() }
@@ -32,11 +32,16 @@ fn create(world: &mut World, n: u8, update: &str) -> SecretId {
 }
 
 /// What a user's change of the secret comes to.
-fn changed(world: &World, id: &SecretId, labels: BTreeMap<String, String>, text: &str) -> Result<Transaction, Refusal> {
+fn changed(
+    world: &World,
+    id: &SecretId,
+    labels: BTreeMap<String, String>,
+    text: &str,
+) -> Result<Transaction, Rejection> {
     let snapshot = world.snapshot();
     let old = snapshot.dependency(&id.clone().into()).unwrap();
-    let wanted = Update { version: old.meta.version, labels, data: Some(data(text)) };
-    secret::update(&snapshot, &old, wanted, world.now)
+    let request = SecretUpdate { version: old.meta.version, labels, data: Some(data(text)) };
+    secret::update(&snapshot, &old, request, world.now)
 }
 
 /// New data; false when it is refused.
@@ -48,7 +53,7 @@ fn update(world: &mut World, id: &SecretId, text: &str) -> bool {
     true
 }
 
-fn removal(world: &World, id: &SecretId) -> Result<Transaction, Refusal> {
+fn removal(world: &World, id: &SecretId) -> Result<Transaction, Rejection> {
     let snapshot = world.snapshot();
     secret::remove(&snapshot, &snapshot.dependency(&id.clone().into()).unwrap(), world.now)
 }
@@ -56,7 +61,7 @@ fn removal(world: &World, id: &SecretId) -> Result<Transaction, Refusal> {
 fn remove(world: &mut World, id: &SecretId) -> Result<(), String> {
     match removal(world, id) {
         Ok(tx) => world.apply(&tx).map_err(|e| e.to_string()),
-        Err(Refusal::InUse(by)) => Err(by.to_string()),
+        Err(Rejection::InUse(by)) => Err(by.to_string()),
         Err(other) => Err(format!("{other:?}")),
     }
 }
@@ -66,7 +71,7 @@ fn reference(id: &SecretId) -> SecretReference {
         secret_id: id.clone(),
         secret_name: "s".parse().unwrap(),
         target: FileTarget { path: id.as_str().parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
-        given: Given::default(),
+        given: DataSelection::default(),
     }
 }
 
@@ -82,7 +87,7 @@ fn versions(world: &World, id: &ServiceId) -> Vec<u64> {
     world.running(id).iter().map(version).collect()
 }
 
-fn kept(world: &World, id: &SecretId) -> Vec<u64> {
+fn stored_versions(world: &World, id: &SecretId) -> Vec<u64> {
     world.snapshot().payloads_of(&DependencyId::Secret(id.clone())).map(|p| p.id.version).collect()
 }
 
@@ -91,12 +96,12 @@ fn force(world: &mut World, id: &ServiceId) {
         let task = Arc::make_mut(&mut s.task);
         task.force_update += 1;
         // What comes from outside says nothing of versions.
-        task.container_mut().unwrap().secrets.iter_mut().for_each(|r| r.given = Given::default());
+        task.container_mut().unwrap().secrets.iter_mut().for_each(|r| r.given = DataSelection::default());
     });
 }
 
 #[test]
-fn newer_data_goes_back_with_the_change_that_it_came_with() {
+fn rollback_reverts_data_merged_into_update() {
     let mut world = World::with_nodes(2);
     let secret = create(&mut world, 1, "");
     let mut task = using(&[&secret]);
@@ -121,17 +126,17 @@ fn change_by_user(world: &mut World, id: &ServiceId, image: Option<&str>) {
     let container = Arc::make_mut(&mut spec.task).container_mut().unwrap();
     container.image = image.unwrap_or_default().into();
     container.secrets[0].secret_name = "s1".parse().unwrap();
-    let wanted = change::service::Update { version: service.meta.version, spec, rollback: image.is_none() };
-    let tx = change::service::update(&world.snapshot(), &service, wanted, world.now).unwrap();
+    let request = change::service::ServiceUpdate { version: service.meta.version, spec, rollback: image.is_none() };
+    let tx = change::service::update(&world.snapshot(), &service, request, world.now).unwrap();
     world.apply(&tx).unwrap();
 }
 
 #[test]
-fn newer_data_waits_with_a_change_and_what_runs_keeps_the_older() {
+fn deferred_update_also_defers_new_data() {
     let mut world = World::with_nodes(2);
     let secret = create(&mut world, 1, "");
     let id = world.create_service_with("web", 1, using(&[&secret]), |s| {
-        s.after = [("db".parse().unwrap(), Until::Running)].into();
+        s.after = [("db".parse().unwrap(), DependencyCondition::Running)].into();
     });
     world.settle();
     assert!(update(&mut world, &secret, "two"));
@@ -144,7 +149,7 @@ fn newer_data_waits_with_a_change_and_what_runs_keeps_the_older() {
     let node = world.running(&id)[0].node_id.clone().unwrap();
     world.change_node(&node, |n| n.spec.availability = Availability::Drain);
     world.settle();
-    assert_eq!((versions(&world, &id), kept(&world, &secret)), (vec![2], vec![1, 2, 3]));
+    assert_eq!((versions(&world, &id), stored_versions(&world, &secret)), (vec![2], vec![1, 2, 3]));
     assert_eq!(world.running(&id)[0].spec.container().unwrap().image, "v1");
 
     world.create_service("db", 1, image("db"));
@@ -159,7 +164,7 @@ fn ids(tasks: &[Arc<Task>]) -> Vec<TaskId> {
 
 // Promise: secret-wait
 #[test]
-fn tasks_are_made_with_the_version_of_their_time_and_new_data_rolls_out_like_any_update() {
+fn new_data_rolls_out_like_any_update() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "");
     let id = world.create_service("web", 3, using(&[&secret]));
@@ -172,7 +177,7 @@ fn tasks_are_made_with_the_version_of_their_time_and_new_data_rolls_out_like_any
     let old = world.service(&id).spec;
     world.change_service(&id, |s| {
         s.mode = Mode::Replicated { replicas: 4 };
-        Arc::make_mut(&mut s.task).container_mut().unwrap().secrets[0].given = Given::default();
+        Arc::make_mut(&mut s.task).container_mut().unwrap().secrets[0].given = DataSelection::default();
         s.keep_data_versions(&old);
     });
     world.settle();
@@ -182,20 +187,20 @@ fn tasks_are_made_with_the_version_of_their_time_and_new_data_rolls_out_like_any
     assert!(update(&mut world, &secret, "two"));
     world.control();
     assert_eq!(world.update_state(&id), Some((UpdateState::Updating, "update in progress".into())));
-    assert_eq!(world.wanted(&id).iter().filter(|t| t.status.state != TaskState::Running).count(), 1, "one at a time");
-    assert_eq!(kept(&world, &secret), [1, 2], "the old version is kept while it is in use");
+    assert_eq!(world.active(&id).iter().filter(|t| t.status.state != TaskState::Running).count(), 1, "one at a time");
+    assert_eq!(stored_versions(&world, &secret), [1, 2], "the old version is kept while it is in use");
     world.settle();
     assert_eq!(versions(&world, &id), [2; 4]);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed);
-    assert_eq!(kept(&world, &secret), [1, 2], "the user may want to roll back");
+    assert_eq!(stored_versions(&world, &secret), [1, 2], "the user may want to roll back");
     assert!(update(&mut world, &secret, "three"));
     world.settle();
-    assert_eq!((versions(&world, &id), kept(&world, &secret)), (vec![3; 4], vec![2, 3]));
+    assert_eq!((versions(&world, &id), stored_versions(&world, &secret)), (vec![3; 4], vec![2, 3]));
 }
 
 // Promise: secret-wait
 #[test]
-fn equal_data_is_no_new_version_and_labels_alone_replace_nothing() {
+fn identical_data_creates_no_version() {
     let mut world = World::with_nodes(1);
     let secret = create(&mut world, 1, "");
     let id = world.create_service("web", 1, using(&[&secret]));
@@ -211,7 +216,7 @@ fn equal_data_is_no_new_version_and_labels_alone_replace_nothing() {
 
 // Promise: secret-roll
 #[test]
-fn keep_keeps_until_the_service_itself_is_changed() {
+fn keep_policy_pins_data_until_service_update() {
     let mut world = World::with_nodes(2);
     let secret = create(&mut world, 1, "keep");
     let id = world.create_service("web", 2, using(&[&secret]));
@@ -235,7 +240,7 @@ fn keep_keeps_until_the_service_itself_is_changed() {
 
 // Promise: secret-roll
 #[test]
-fn signal_gives_new_data_to_the_tasks_that_run() {
+fn signal_policy_updates_running_tasks() {
     let mut world = World::with_nodes(2);
     let secret = create(&mut world, 1, "signal:SIGUSR1");
     let id = world.create_service("web", 3, using(&[&secret]));
@@ -247,7 +252,7 @@ fn signal_gives_new_data_to_the_tasks_that_run() {
     let usr1 = Signal::parse("SIGUSR1");
     assert!(world.running(&id).iter().all(|t| t.spec.container().unwrap().secrets[0].given.signal == usr1));
     assert_eq!((world.service(&id).spec_version, world.update_state(&id)), (1, None), "no update");
-    assert_eq!(kept(&world, &secret), [2]);
+    assert_eq!(stored_versions(&world, &secret), [2]);
     // Beside one that rolls, all is rolled.
     let other = create(&mut world, 2, "roll");
     let both = world.create_service("both", 1, using(&[&secret, &other]));
@@ -264,7 +269,7 @@ fn signal_gives_new_data_to_the_tasks_that_run() {
 
 // Promise: secret-wait
 #[test]
-fn other_credentials_for_the_registry_replace_no_task_that_was_updated_in_place() {
+fn new_registry_auth_keeps_signaled_tasks() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "signal");
     let id = world.create_service("web", 2, using(&[&secret]));
@@ -278,7 +283,7 @@ fn other_credentials_for_the_registry_replace_no_task_that_was_updated_in_place(
         s.mode = Mode::Replicated { replicas: 3 };
         let container = Arc::make_mut(&mut s.task).container_mut().unwrap();
         container.registry_auth = Some(RegistryAuth("new".into()));
-        container.secrets[0].given = Given::default();
+        container.secrets[0].given = DataSelection::default();
         s.keep_data_versions(&old);
     });
     world.settle();
@@ -295,14 +300,14 @@ fn other_credentials_for_the_registry_replace_no_task_that_was_updated_in_place(
 
 // Promise: secret-roll
 #[test]
-fn data_that_makes_tasks_fail_pauses_the_update_until_the_user_acts() {
+fn bad_data_pauses_update_until_user_acts() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "");
     let id = world.create_service("web", 3, using(&[&secret]));
     world.settle();
     assert!(update(&mut world, &secret, "bad"));
     world.control();
-    let new = world.wanted(&id).into_iter().find(|t| t.spec_version == 2).unwrap();
+    let new = world.active(&id).into_iter().find(|t| t.spec_version == 2).unwrap();
     world.set_status(&new.id, TaskState::Rejected);
     world.run_for(SECOND);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
@@ -319,7 +324,7 @@ fn data_that_makes_tasks_fail_pauses_the_update_until_the_user_acts() {
     // Any change of the service takes it up, with the data of now.
     world.change_service(&id, |s| _ = s.labels.insert("seen".into(), "to".into()));
     world.control();
-    let new = world.wanted(&id).into_iter().filter(|t| t.spec_version > 2);
+    let new = world.active(&id).into_iter().filter(|t| t.spec_version > 2);
     assert!(new.flat_map(|t| t.spec.payloads().map(|p| p.version).collect::<Vec<_>>()).all(|v| v == 3));
     world.settle();
     assert_eq!(versions(&world, &id), [3, 3, 3]);
@@ -328,7 +333,7 @@ fn data_that_makes_tasks_fail_pauses_the_update_until_the_user_acts() {
 
 // Promise: secret-roll
 #[test]
-fn data_that_was_rolled_back_is_not_rolled_out_again_and_newer_data_is() {
+fn rolled_back_data_is_not_retried() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "");
     let id = world.create_service_with("web", 3, using(&[&secret]), |s| {
@@ -337,11 +342,11 @@ fn data_that_was_rolled_back_is_not_rolled_out_again_and_newer_data_is() {
     world.settle();
     assert!(update(&mut world, &secret, "bad"));
     world.control();
-    let new = world.wanted(&id).into_iter().find(|t| t.spec_version == 2).unwrap();
+    let new = world.active(&id).into_iter().find(|t| t.spec_version == 2).unwrap();
     world.set_status(&new.id, TaskState::Rejected);
     world.settle();
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::RollbackCompleted);
-    assert_eq!((versions(&world, &id), kept(&world, &secret)), (vec![1, 1, 1], vec![1, 2]));
+    assert_eq!((versions(&world, &id), stored_versions(&world, &secret)), (vec![1, 1, 1], vec![1, 2]));
     world.change_leader();
     world.run_for(SECOND * 600);
     assert_eq!(versions(&world, &id), [1, 1, 1]);
@@ -351,7 +356,7 @@ fn data_that_was_rolled_back_is_not_rolled_out_again_and_newer_data_is() {
 }
 
 #[test]
-fn a_rollback_to_what_is_not_there_any_more_pauses() {
+fn rollback_to_removed_secret_pauses() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "");
     let id = world.create_service_with("web", 3, using(&[&secret]), |s| {
@@ -363,15 +368,15 @@ fn a_rollback_to_what_is_not_there_any_more_pauses() {
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
     // The tasks that run with it still have it.
-    assert!(!versions_left(&world, &id).is_empty() && kept(&world, &secret) == [1]);
+    assert!(!versions_left(&world, &id).is_empty() && stored_versions(&world, &secret) == [1]);
     world.set_image(&id, "v2");
     world.settle();
-    assert!(kept(&world, &secret).is_empty());
+    assert!(stored_versions(&world, &secret).is_empty());
 }
 
 // Promise: secret-roll
 #[test]
-fn an_update_that_drops_a_secret_is_rolled_back_though_the_secret_was_updated_meanwhile() {
+fn rollback_uses_current_data_if_old_is_pruned() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "keep");
     let id = world.create_service_with("web", 1, using(&[&secret]), |s| {
@@ -383,12 +388,16 @@ fn an_update_that_drops_a_secret_is_rolled_back_though_the_secret_was_updated_me
     // The only task with the first version is stopped for the one that will fail.
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::RollbackCompleted);
-    assert_eq!((versions(&world, &id), kept(&world, &secret)), (vec![2], vec![2]), "what there is has to do");
+    assert_eq!(
+        (versions(&world, &id), stored_versions(&world, &secret)),
+        (vec![2], vec![2]),
+        "what there is has to do"
+    );
 }
 
 // Promise: secret-largest
 #[test]
-fn new_data_of_a_secret_that_many_large_services_use_fits_the_log() {
+fn rollout_to_many_services_fits_log_entries() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "");
     let mut task = using(&[&secret]);
@@ -402,8 +411,8 @@ fn new_data_of_a_secret_that_many_large_services_use_fits_the_log() {
     // What did not fit is not forgotten.
     assert!(!batch.transaction.is_empty() && batch.wakes.values().any(|at| *at == world.now));
     world.control();
-    let given = |id| world.service(id).spec.task.container().unwrap().secrets[0].given.version;
-    assert!(services.iter().all(|id| given(id) == Some(2)));
+    let version_of = |id| world.service(id).spec.task.container().unwrap().secrets[0].given.version;
+    assert!(services.iter().all(|id| version_of(id) == Some(2)));
 }
 
 fn versions_left(world: &World, id: &ServiceId) -> Vec<PayloadId> {
@@ -412,7 +421,7 @@ fn versions_left(world: &World, id: &ServiceId) -> Vec<PayloadId> {
 
 // Promise: S23
 #[test]
-fn what_is_in_use_is_not_removed_and_says_who_uses_it() {
+fn removing_used_secret_fails_and_names_users() {
     let mut world = World::with_nodes(1);
     let secret = create(&mut world, 1, "");
     let web = world.create_service("web", 1, using(&[&secret]));
@@ -430,26 +439,26 @@ fn what_is_in_use_is_not_removed_and_says_who_uses_it() {
     world.remove_service(&between);
     assert_eq!(remove(&mut world, &secret), Ok(()));
     let mut late = Transaction::new(world.now);
-    grants::check_granted(&mut late, &spec);
+    data_versions::check_references(&mut late, &spec);
     assert!(matches!(world.apply(&late), Err(Conflict::Missing(_))));
     world.settle();
-    assert!(kept(&world, &secret).is_empty(), "no bytes are left");
+    assert!(stored_versions(&world, &secret).is_empty(), "no bytes are left");
 }
 
 // Promise: S22
 #[test]
-fn a_removed_secret_that_nobody_used_leaves_nothing() {
+fn removed_unused_secret_leaves_no_data() {
     let mut world = World::with_nodes(1);
     let secret = create(&mut world, 1, "");
     world.settle();
-    assert_eq!(kept(&world, &secret), [1]);
+    assert_eq!(stored_versions(&world, &secret), [1]);
     assert_eq!(remove(&mut world, &secret), Ok(()));
     world.control();
-    assert!(kept(&world, &secret).is_empty());
+    assert!(stored_versions(&world, &secret).is_empty());
 }
 
 #[test]
-fn so_many_versions_can_be_in_use_and_not_more() {
+fn versions_in_use_are_limited() {
     let mut world = World::with_nodes(1);
     let secret = create(&mut world, 1, "keep");
     for n in 1..limits::DATA_VERSIONS_MAX {
@@ -458,9 +467,9 @@ fn so_many_versions_can_be_in_use_and_not_more() {
         assert!(update(&mut world, &secret, &format!("version {n}")));
     }
     world.settle();
-    assert_eq!(kept(&world, &secret).len(), limits::DATA_VERSIONS_MAX);
+    assert_eq!(stored_versions(&world, &secret).len(), limits::DATA_VERSIONS_MAX);
     assert!(!update(&mut world, &secret, "one too many"));
-    let Err(Refusal::TooManyVersions(error)) = changed(&world, &secret, BTreeMap::new(), "x") else {
+    let Err(Rejection::TooManyVersions(error)) = changed(&world, &secret, BTreeMap::new(), "x") else {
         panic!("there is no room for another version");
     };
     assert!(error.to_string().starts_with("secret s1 has 16 versions of its data in use"), "{error}");
@@ -486,9 +495,9 @@ enum Op {
 
 fn op() -> impl Strategy<Value = Op> {
     let some = || prop::collection::vec(0..3_u8, 0..3);
-    let how = prop::sample::select(vec!["", "roll", "keep", "signal", "nonsense"]);
+    let policy = prop::sample::select(vec!["", "roll", "keep", "signal", "nonsense"]);
     prop_oneof![
-        3 => (0..3_u8, how).prop_map(|(n, how)| Op::Create(n, how)),
+        3 => (0..3_u8, policy).prop_map(|(n, policy)| Op::Create(n, policy)),
         4 => (0..3_u8, any::<u8>()).prop_map(|(n, v)| Op::Update(n, v)),
         2 => (0..3_u8).prop_map(Op::Remove),
         3 => (0..3_u8, some()).prop_map(|(n, s)| Op::Service(n, s)),
@@ -512,7 +521,7 @@ fn do_op(world: &mut World, op: Op) {
         using(&once)
     };
     match op {
-        Op::Create(n, how) if existing(&snapshot, n).is_none() => _ = create(world, n, how),
+        Op::Create(n, policy) if existing(&snapshot, n).is_none() => _ = create(world, n, policy),
         Op::Update(n, v) => {
             if let Some(id) = existing(&snapshot, n) {
                 let text = format!("{v} {}", snapshot.index());
@@ -521,7 +530,7 @@ fn do_op(world: &mut World, op: Op) {
         }
         Op::Remove(n) => {
             if let Some(id) = existing(&snapshot, n) {
-                let _refused_when_it_is_in_use = remove(world, &id);
+                let _rejected_if_in_use = remove(world, &id);
             }
         }
         Op::Service(n, which) if service(n).is_none() => _ = world.create_service(&format!("web{n}"), 2, spec(&which)),
@@ -559,7 +568,7 @@ proptest! {
     /// nothing is kept that nobody has.
     // Promise: S22
     #[test]
-    fn it_comes_to_rest_and_nothing_is_left_over(ops in prop::collection::vec(op(), 1..40)) {
+    fn random_operations_converge_without_leaks(ops in prop::collection::vec(op(), 1..40)) {
         let mut world = World::with_nodes(2);
         for op in ops {
             do_op(&mut world, op);
@@ -583,7 +592,7 @@ proptest! {
 
 // Promise: secret-wait
 #[test]
-fn new_data_waits_for_an_update_of_something_else_and_takes_up_none_that_is_paused() {
+fn new_data_waits_for_running_or_paused_update() {
     let mut world = World::with_nodes(3);
     let secret = create(&mut world, 1, "");
     let id = world.create_service("web", 3, using(&[&secret]));

@@ -3,7 +3,7 @@
 use crate::common::{SECOND, World};
 use model::*;
 use store::Store;
-use swarmlite_control::change::{Refusal, network};
+use swarmlite_control::change::{Rejection, network};
 use swarmlite_control::{Budget, reconcile_services};
 
 /// Two nodes of the current release, and an ingress network with these configured subnets.
@@ -33,7 +33,7 @@ fn subnets(state: &store::Snapshot) -> Vec<String> {
     state.networks().flat_map(|n| &n.subnets).map(|s| s.subnet.to_string()).collect()
 }
 
-fn remove_ingress(world: &mut World) -> Result<(), Refusal> {
+fn remove_ingress(world: &mut World) -> Result<(), Rejection> {
     let state = world.snapshot();
     let removal = network::remove(&state, state.networks().next().unwrap(), world.now)?;
     world.apply(&removal).unwrap();
@@ -108,7 +108,7 @@ fn ingress_is_removable_after_the_last_route_is_removed() {
         let mut world = swarm("10.0.0.0/8", 24, &[]);
         let web = routed(&mut world, "web", 2);
         world.run();
-        assert_eq!(remove_ingress(&mut world), Err(Refusal::IngressInUse(web.clone())));
+        assert_eq!(remove_ingress(&mut world), Err(Rejection::IngressInUse(web.clone())));
         world.change_service(&web, |s| s.routes.clear());
         if has_reconciled {
             world.run();
@@ -132,5 +132,5 @@ fn paused_update_keeps_ingress_in_use() {
         let (message, spec_version) = (String::new(), s.spec_version);
         s.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message, spec_version });
     });
-    assert!(matches!(remove_ingress(&mut world), Err(Refusal::NetworkInUse { .. })));
+    assert!(matches!(remove_ingress(&mut world), Err(Rejection::NetworkInUse { .. })));
 }

@@ -31,7 +31,7 @@ fn constraint(text: &str) -> Placement {
 
 // Promise: global-one
 #[test]
-fn a_global_task_is_confirmed_on_its_node_in_the_commit_that_makes_it() {
+fn global_task_is_assigned_when_created() {
     let mut world = World::with_nodes(3);
     let id = global(&mut world, "agent", image("v1"));
     world.control();
@@ -48,7 +48,7 @@ fn a_global_task_is_confirmed_on_its_node_in_the_commit_that_makes_it() {
 }
 
 #[test]
-fn a_global_task_that_does_not_fit_waits_on_its_node_and_leaves_no_trace_when_that_is_drained() {
+fn pending_global_task_is_deleted_on_drain() {
     let mut world = World::with_nodes(1);
     let small = global(&mut world, "small", with_reservation(image("v1"), 3_000_000_000, 0));
     world.settle();
@@ -65,7 +65,7 @@ fn a_global_task_that_does_not_fit_waits_on_its_node_and_leaves_no_trace_when_th
         assert!(world.tasks(&large).is_empty());
         world.set_availability(&node, Availability::Active);
         world.run();
-        assert_eq!(world.wanted(&small).len() + world.wanted(&large).len(), 2);
+        assert_eq!(world.active(&small).len() + world.active(&large).len(), 2);
     }
     world.remove_service(&small);
     world.settle();
@@ -74,7 +74,7 @@ fn a_global_task_that_does_not_fit_waits_on_its_node_and_leaves_no_trace_when_th
 
 // Promise: global-one
 #[test]
-fn a_global_service_never_has_two_tasks_on_a_node_whatever_happens_to_nodes_and_leaders() {
+fn global_service_never_has_two_tasks_per_node() {
     let mut world = World::with_nodes(4);
     let id = global(&mut world, "agent", image("v1"));
     world.settle();
@@ -94,7 +94,7 @@ fn a_global_service_never_has_two_tasks_on_a_node_whatever_happens_to_nodes_and_
         world.change_leader();
         world.control();
         world.agents();
-        let wanted = world.wanted(&id);
+        let wanted = world.active(&id);
         // An update's standby waits beside the task that it replaces.
         let (held_back, may_run): (Vec<_>, Vec<_>) = wanted.iter().cloned().partition(|t| t.is_held_back());
         for tasks in [held_back, may_run] {
@@ -112,7 +112,7 @@ fn a_global_service_never_has_two_tasks_on_a_node_whatever_happens_to_nodes_and_
 
 // Promise: global-one
 #[test]
-fn an_update_of_a_global_service_goes_from_node_to_node_under_any_leader() {
+fn global_update_survives_leader_changes() {
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut world = World::with_nodes(5);
         let id = world.create_service_with("agent", 0, image("v1"), |s| {
@@ -138,7 +138,7 @@ fn an_update_of_a_global_service_goes_from_node_to_node_under_any_leader() {
 
 // Promise: global-one
 #[test]
-fn an_update_does_not_wait_for_nodes_that_are_paused_drained_or_away() {
+fn global_update_skips_unavailable_nodes() {
     let mut world = World::with_nodes(4);
     let id = global(&mut world, "agent", image("v1"));
     world.settle();
@@ -150,7 +150,8 @@ fn an_update_does_not_wait_for_nodes_that_are_paused_drained_or_away() {
     world.set_image(&id, "v2");
     world.settle();
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed);
-    let running: Vec<_> = world.running(&id).iter().map(|t| (t.node_id.clone(), t.spec.origin().to_owned())).collect();
+    let running: Vec<_> =
+        world.running(&id).iter().map(|t| (t.node_id.clone(), t.spec.image_reference().to_owned())).collect();
     assert!(running.contains(&(Some(nodes[0].clone()), "v1".into())), "a paused node keeps what it has");
     assert!(running.contains(&(Some(nodes[3].clone()), "v2".into())));
     assert_eq!(running.len(), 2);
@@ -162,19 +163,19 @@ fn an_update_does_not_wait_for_nodes_that_are_paused_drained_or_away() {
 }
 
 #[test]
-fn a_plan_for_a_node_that_has_changed_is_refused() {
+fn plan_for_changed_node_conflicts() {
     let mut world = World::with_nodes(2);
     let id = global(&mut world, "agent", with_reservation(image("v1"), 64_000_000_000, 0));
-    let belated = world.plan();
+    let stale_plan = world.plan();
     let node = world.node_ids()[0].clone();
     world.set_availability(&node, Availability::Drain);
-    assert!(world.apply(&belated).is_err());
+    assert!(world.apply(&stale_plan).is_err());
     world.settle();
-    assert_eq!(world.wanted(&id).len(), 1);
+    assert_eq!(world.active(&id).len(), 1);
 }
 
 #[test]
-fn tasks_go_with_their_node_and_a_history_is_kept_for_each() {
+fn history_is_per_node_and_removed_with_it() {
     let mut world = World::with_nodes(2);
     world.set_history_limit(3);
     let id = global(&mut world, "agent", image("v0"));
@@ -194,7 +195,7 @@ fn tasks_go_with_their_node_and_a_history_is_kept_for_each() {
 
 // Promise: update-placement
 #[test]
-fn other_constraints_replace_only_tasks_on_nodes_that_do_not_meet_them() {
+fn new_constraint_replaces_only_violating_tasks() {
     for mode in [Mode::Replicated { replicas: 2 }, Mode::Global] {
         let mut world = World::with_nodes(2);
         let id = world.create_service_with("web", 2, image("v1"), |s| s.mode = mode.clone());
@@ -218,7 +219,7 @@ fn other_constraints_replace_only_tasks_on_nodes_that_do_not_meet_them() {
 
 // Promise: job-runs
 #[test]
-fn a_job_runs_so_many_at_once_until_so_many_are_done_under_any_leader() {
+fn job_respects_concurrency_and_completions() {
     for (max_concurrent, total, peak) in [(1, 3, 1), (2, 5, 2), (0, 4, 4), (9, 4, 4)] {
         let mut world = World::with_nodes(3);
         let id = job(&mut world, image("done/3s"), max_concurrent, total);
@@ -251,7 +252,7 @@ fn a_job_runs_so_many_at_once_until_so_many_are_done_under_any_leader() {
 
 // Promise: job-runs
 #[test]
-fn each_update_is_another_run_and_what_goes_on_of_the_last_is_removed() {
+fn job_update_starts_new_run_and_stops_old() {
     let mut world = World::with_nodes(2);
     let id = job(&mut world, image("done/100s"), 2, 4);
     world.run_for(SECOND * 150); // two are done, two go on
@@ -275,7 +276,7 @@ fn each_update_is_another_run_and_what_goes_on_of_the_last_is_removed() {
 
 // Promise: job-runs
 #[test]
-fn a_job_is_tried_again_as_its_policy_says_and_then_given_up() {
+fn job_retries_follow_restart_policy() {
     let policy = |condition, attempts| RestartPolicy {
         condition,
         delay: Some(SECOND),
@@ -283,7 +284,7 @@ fn a_job_is_tried_again_as_its_policy_says_and_then_given_up() {
         window: None,
     };
     use RestartCondition::{Any, None as Never, OnFailure};
-    for (condition, attempts, what, made, done) in [
+    for (condition, attempts, image_name, created, done) in [
         (None, 0, "done", 1, 1),
         (Some(Any), 0, "done", 1, 1), // to run it again when it ended well is no job's wish
         (Some(OnFailure), 2, "crash", 3, 0),
@@ -291,13 +292,13 @@ fn a_job_is_tried_again_as_its_policy_says_and_then_given_up() {
         (Some(Never), 0, "crash", 1, 0),
     ] {
         let mut world = World::with_nodes(2);
-        let id = job(&mut world, with_policy(image(what), policy(condition, attempts)), 1, 1);
+        let id = job(&mut world, with_policy(image(image_name), policy(condition, attempts)), 1, 1);
         world.run_for(SECOND * 100);
         world.settle();
-        assert_eq!((world.tasks(&id).len(), complete(&world, &id)), (made, done), "{condition:?} {what}");
+        assert_eq!((world.tasks(&id).len(), complete(&world, &id)), (created, done), "{condition:?} {image_name}");
         world.change_leader();
         world.run_for(SECOND * 100);
-        assert_eq!(world.tasks(&id).len(), made);
+        assert_eq!(world.tasks(&id).len(), created);
     }
     // A place that is given up does not hold up the others.
     let mut world = World::with_nodes(2);
@@ -312,7 +313,7 @@ fn a_job_is_tried_again_as_its_policy_says_and_then_given_up() {
 
 // Promise: job-runs
 #[test]
-fn the_tasks_of_a_job_move_away_from_nodes_that_die_or_are_drained() {
+fn job_tasks_leave_down_or_drained_nodes() {
     for down in [true, false] {
         let mut world = World::with_nodes(2);
         let id = job(&mut world, image("done/20s"), 4, 4);
@@ -332,7 +333,7 @@ fn the_tasks_of_a_job_move_away_from_nodes_that_die_or_are_drained() {
 
 // Promise: job-runs
 #[test]
-fn a_global_job_runs_once_on_each_node_also_on_those_that_come_later() {
+fn global_job_runs_once_per_node_including_new() {
     let mut world = World::with_nodes(2);
     let id = world.create_service_with("job", 0, image("done"), |s| s.mode = Mode::GlobalJob);
     world.settle();

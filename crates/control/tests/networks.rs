@@ -10,11 +10,11 @@ use swarmlite_control::why;
 /// A network with this subnet.
 fn network(world: &mut World, name: &str, subnet: &str) -> NetworkId {
     let subnet: ipnet::IpNet = subnet.parse().unwrap();
-    let given = Subnet { subnet, range: None, gateway: subnet.hosts().next().unwrap(), reserved: Vec::new() };
-    let mut network = Network { id: world.id().parse().unwrap(), subnets: vec![given], ..testing::network(name) };
+    let allocated = Subnet { subnet, range: None, gateway: subnet.hosts().next().unwrap(), reserved: Vec::new() };
+    let mut network = Network { id: world.id().parse().unwrap(), subnets: vec![allocated], ..testing::network(name) };
     network.spec.ingress = name == "ingress";
     let id = network.id.clone();
-    world.must(|t| _ = t.create(network));
+    world.commit(|t| _ = t.create(network));
     id
 }
 
@@ -39,7 +39,7 @@ fn publish(ports: &[(u16, u16)]) -> Option<EndpointSpec> {
     Some(EndpointSpec { mode: EndpointMode::Vip, ports })
 }
 
-fn virtual_addresses(world: &World, id: &ServiceId) -> Vec<String> {
+fn vips(world: &World, id: &ServiceId) -> Vec<String> {
     world.service(id).endpoint.addresses.iter().map(|a| a.address.to_string()).collect()
 }
 
@@ -56,50 +56,47 @@ fn published(world: &World, id: &ServiceId) -> Vec<u16> {
 }
 
 #[test]
-fn a_service_gets_its_address_and_then_its_tasks_theirs_in_one_commit() {
+fn vip_and_task_addresses_come_in_one_commit() {
     let mut world = World::with_nodes(2);
     let (a, b) = (network(&mut world, "a", "10.0.5.0/24"), network(&mut world, "b", "10.0.6.0/24"));
     let web = world.create_service("web", 1, on(&[&a, &b]));
     world.control();
     assert_eq!(world.commits, 1);
-    assert_eq!(virtual_addresses(&world, &web), ["10.0.5.2/24", "10.0.6.2/24"]);
+    assert_eq!(vips(&world, &web), ["10.0.5.2/24", "10.0.6.2/24"]);
     assert_eq!(addresses(&world.tasks(&web)[0]), ["10.0.5.3/24", "10.0.6.3/24"]);
-    let plain = world.create_service("plain", 1, TaskSpec::default());
+    let unattached = world.create_service("plain", 1, TaskSpec::default());
     world.run();
-    assert_eq!((virtual_addresses(&world, &plain), all_addresses(&world, &plain)), (vec![], vec![]));
+    assert_eq!((vips(&world, &unattached), all_addresses(&world, &unattached)), (vec![], vec![]));
     let named = EndpointSpec { mode: EndpointMode::DnsRr, ports: Vec::new() };
     let named = world.create_service_with("named", 1, on(&[&a]), |s| s.endpoint = Some(named));
     world.run();
-    assert_eq!(
-        (virtual_addresses(&world, &named), all_addresses(&world, &named)),
-        (vec![], vec!["10.0.5.4/24".into()])
-    );
+    assert_eq!((vips(&world, &named), all_addresses(&world, &named)), (vec![], vec!["10.0.5.4/24".into()]));
     assert!(world.plan().is_empty());
 }
 
 #[test]
-fn a_task_without_an_address_waits_and_says_so_until_one_is_free() {
+fn task_is_pending_until_an_address_is_free() {
     let mut world = World::with_nodes(3);
     // Besides the gateway there are five addresses: the service's, and those of four tasks.
     let small = network(&mut world, "small", "10.0.5.0/29");
     let web = world.create_service("web", 6, on(&[&small]));
     world.run();
-    let waiting: Vec<Arc<Task>> = world.wanted(&web).into_iter().filter(|t| t.node_id.is_none()).collect();
-    let words = "no address left on network small (10.0.5.0/29): remove tasks or services from it, or use a network with a larger subnet";
+    let waiting: Vec<Arc<Task>> = world.active(&web).into_iter().filter(|t| t.node_id.is_none()).collect();
+    let message = "no address left on network small (10.0.5.0/29): remove tasks or services from it, or use a network with a larger subnet";
     assert_eq!((world.running(&web).len(), waiting.len()), (4, 2));
-    assert!(waiting.iter().all(|t| t.status.err == words), "{waiting:#?}");
+    assert!(waiting.iter().all(|t| t.status.err == message), "{waiting:#?}");
     let snapshot = world.snapshot();
-    assert_eq!(why::task(&snapshot, &waiting[0], world.now).unwrap().tasks[0].line, words);
+    assert_eq!(why::explain_task(&snapshot, &waiting[0], world.now).unwrap().tasks[0].line, message);
     let late = world.create_service("late", 1, on(&[&small]));
     world.run();
-    assert_eq!(world.tasks(&late)[0].status.err, words);
+    assert_eq!(world.tasks(&late)[0].status.err, message);
     world.remove_service(&web);
     world.run();
-    assert_eq!((world.running(&late).len(), virtual_addresses(&world, &late).len()), (1, 1));
+    assert_eq!((world.running(&late).len(), vips(&world, &late).len()), (1, 1));
 }
 
 #[test]
-fn an_update_comes_through_on_a_network_that_is_full() {
+fn update_completes_on_a_full_network() {
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut world = World::with_nodes(3);
         let small = network(&mut world, "small", "10.0.5.0/29");
@@ -113,7 +110,7 @@ fn an_update_comes_through_on_a_network_that_is_full() {
 }
 
 #[test]
-fn other_networks_and_aliases_replace_tasks() {
+fn network_or_alias_change_replaces_tasks() {
     let mut world = World::with_nodes(2);
     let (a, b) = (network(&mut world, "a", "10.0.5.0/24"), network(&mut world, "b", "10.0.6.0/24"));
     let web = world.create_service("web", 2, on(&[&a]));
@@ -124,13 +121,13 @@ fn other_networks_and_aliases_replace_tasks() {
         world.change_service(&web, |s| Arc::make_mut(&mut s.task).networks.clone_from(&networks));
         world.run_for(SECOND * 60);
         assert!(world.running(&web).iter().all(|t| !before.contains(&t.id) && t.attachments.len() == networks.len()));
-        assert_eq!(virtual_addresses(&world, &web).len(), networks.len());
+        assert_eq!(vips(&world, &web).len(), networks.len());
     }
     assert_eq!(world.snapshot().users_of(&(&a).into()).count(), 0, "nobody is on the network any more");
 }
 
 #[test]
-fn published_ports_are_given_once_and_change_without_new_tasks() {
+fn port_changes_keep_numbers_and_tasks() {
     let mut world = World::with_nodes(2);
     let ingress = network(&mut world, "ingress", "10.0.0.0/24");
     let a = network(&mut world, "a", "10.0.5.0/24");
@@ -141,37 +138,37 @@ fn published_ports_are_given_once_and_change_without_new_tasks() {
     world.run_for(SECOND * 60);
     let now = world.running(&web);
     assert!(now.iter().all(|t| t.attachments[0].network == ingress && before.iter().all(|b| b.id != t.id)));
-    assert_eq!(virtual_addresses(&world, &web)[0], "10.0.0.2/24");
+    assert_eq!(vips(&world, &web)[0], "10.0.0.2/24");
     assert_eq!(published(&world, &web), [8080, 30000]);
-    for (ports, given) in [
+    for (ports, expected) in [
         (vec![(81, 0), (80, 9090)], vec![30000, 9090]),
         (vec![(82, 30000), (81, 0)], vec![30000, 30001]),
         (vec![], vec![]),
     ] {
         world.change_service(&web, |s| s.endpoint = publish(&ports));
         world.run_for(SECOND * 60);
-        assert_eq!(published(&world, &web), given);
+        assert_eq!(published(&world, &web), expected);
         assert_eq!(world.running(&web), now, "who is on the ingress network stays");
     }
 }
 
 #[test]
-fn no_task_has_the_address_of_a_node_on_the_ingress_network() {
+fn ingress_allocation_skips_node_addresses() {
     let mut world = World::with_nodes(2);
     network(&mut world, "ingress", "10.0.0.0/24");
     let mut node = Node::clone(world.snapshot().nodes().next().unwrap());
     node.status.addr = "10.0.0.3".into();
-    world.must(|t| _ = t.update(node));
+    world.commit(|t| _ = t.update(node));
     let web = world.create_service_with("web", 1, TaskSpec::default(), |s| s.endpoint = publish(&[(80, 8080)]));
     world.run();
     assert_eq!(
-        (&virtual_addresses(&world, &web)[..], &all_addresses(&world, &web)[..]),
+        (&vips(&world, &web)[..], &all_addresses(&world, &web)[..]),
         (&["10.0.0.2/24".into()][..], &["10.0.0.4/24".into()][..])
     );
 }
 
 #[test]
-fn of_two_services_that_name_one_port_the_second_has_it_when_the_first_is_gone() {
+fn contested_port_passes_to_second_service() {
     let mut world = World::with_nodes(1);
     network(&mut world, "ingress", "10.0.0.0/24");
     let [first, second] =
@@ -181,7 +178,7 @@ fn of_two_services_that_name_one_port_the_second_has_it_when_the_first_is_gone()
     assert_eq!((published(&world, &has), published(&world, &lacks)), (vec![8080], vec![]));
     assert_eq!((world.running(&has).len(), world.running(&lacks).len()), (1, 1));
     let snapshot = world.snapshot();
-    let why = why::service(&snapshot, snapshot.service(&lacks).unwrap(), world.now);
+    let why = why::explain_service(&snapshot, snapshot.service(&lacks).unwrap(), world.now);
     assert!(why.lines.contains(&"port 8080 is not published yet: another service has it".to_owned()), "{why:#?}");
     world.remove_service(&has);
     world.run_for(SECOND * 11);
@@ -190,23 +187,23 @@ fn of_two_services_that_name_one_port_the_second_has_it_when_the_first_is_gone()
 
 /// What happens to a few services on one small network.
 #[derive(Debug, Clone)]
-enum Step {
+enum Op {
     Scale(usize, u64),
     Update(usize),
     Fail(usize),
     Remove(usize),
     Pass(u64),
-    Lead,
+    ChangeLeader,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = Op> {
     prop_oneof![
-        3 => (0..3_usize, 0..9_u64).prop_map(|(s, n)| Step::Scale(s, n)),
-        2 => (0..3_usize).prop_map(Step::Update),
-        2 => (0..30_usize).prop_map(Step::Fail),
-        1 => (0..3_usize).prop_map(Step::Remove),
-        3 => (0..20_u64).prop_map(Step::Pass),
-        1 => Just(Step::Lead),
+        3 => (0..3_usize, 0..9_u64).prop_map(|(s, n)| Op::Scale(s, n)),
+        2 => (0..3_usize).prop_map(Op::Update),
+        2 => (0..30_usize).prop_map(Op::Fail),
+        1 => (0..3_usize).prop_map(Op::Remove),
+        3 => (0..20_u64).prop_map(Op::Pass),
+        1 => Just(Op::ChangeLeader),
     ]
 }
 
@@ -216,29 +213,29 @@ proptest! {
     /// The world looks at every commit (S32); here, that whoever runs has an address, and whoever waits has none.
     // Promise: S32
     #[test]
-    fn no_address_is_two_tasks(steps in prop::collection::vec(step(), 1..40), prefix in 28..=29_u8) {
+    fn addresses_are_never_shared(steps in prop::collection::vec(step(), 1..40), prefix in 28..=29_u8) {
         let mut world = World::with_nodes(3);
         let small = network(&mut world, "small", &format!("10.0.5.0/{prefix}"));
         let mut services: Vec<Option<ServiceId>> = vec![None; 3];
         for step in steps {
             match step {
-                Step::Scale(s, n) => match &services[s] {
+                Op::Scale(s, n) => match &services[s] {
                     Some(service) => world.scale(service, n),
                     None => services[s] = Some(world.create_service(&format!("s{s}"), n, on(&[&small]))),
                 },
-                Step::Update(s) => {
+                Op::Update(s) => {
                     let image = format!("image{}", world.now.0);
                     services[s].iter().for_each(|id| world.set_image(id, &image));
                 }
-                Step::Fail(n) => {
+                Op::Fail(n) => {
                     let running: Vec<_> = services.iter().flatten().flat_map(|s| world.running(s)).collect();
                     if let Some(task) = running.get(n) {
                         world.set_status(&task.id, TaskState::Failed);
                     }
                 }
-                Step::Remove(s) => services[s].take().iter().for_each(|id| world.remove_service(id)),
-                Step::Pass(seconds) => world.run_for(SECOND * u32::try_from(seconds).unwrap()),
-                Step::Lead => world.change_leader(),
+                Op::Remove(s) => services[s].take().iter().for_each(|id| world.remove_service(id)),
+                Op::Pass(seconds) => world.run_for(SECOND * u32::try_from(seconds).unwrap()),
+                Op::ChangeLeader => world.change_leader(),
             }
             world.control();
             for task in services.iter().flatten().flat_map(|s| world.tasks(s)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 // Promise: node-lost
 #[test]
-fn tasks_of_a_node_that_is_down_run_elsewhere_at_once() {
+fn down_node_tasks_are_replaced_immediately() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 3, image("nginx"));
     world.settle();
@@ -26,7 +26,7 @@ fn tasks_of_a_node_that_is_down_run_elsewhere_at_once() {
 
 // Promise: node-lost
 #[test]
-fn tasks_of_a_node_that_stays_down_are_orphaned_after_a_day() {
+fn down_node_tasks_are_orphaned_after_a_day() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 1, image("nginx"));
     world.settle();
@@ -45,7 +45,7 @@ fn tasks_of_a_node_that_stays_down_are_orphaned_after_a_day() {
 
 // Promise: node-drained
 #[test]
-fn a_drained_node_is_left_and_its_tasks_stop_before_their_successors_run() {
+fn drain_stops_tasks_before_replacements_run() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 2, image("nginx"));
     world.settle();
@@ -53,7 +53,7 @@ fn a_drained_node_is_left_and_its_tasks_stop_before_their_successors_run() {
     let node = old.node_id.clone().unwrap();
     world.set_availability(&node, Availability::Drain);
     world.control();
-    let new = world.wanted(&id).into_iter().find(|t| t.slot == old.slot).unwrap();
+    let new = world.active(&id).into_iter().find(|t| t.slot == old.slot).unwrap();
     assert_eq!((new.desired, new.run_after), (TaskState::Ready, None));
     assert_ne!(new.node_id.as_ref(), Some(&node));
     world.settle();
@@ -70,7 +70,7 @@ fn a_drained_node_is_left_and_its_tasks_stop_before_their_successors_run() {
 
 // Promise: restart-waits
 #[test]
-fn a_successor_waits_until_a_node_that_went_down_has_surely_killed_the_old_task() {
+fn replacement_waits_out_grace_on_down_node() {
     let mut world = World::with_nodes(2);
     let mut spec = image("db");
     spec.container_mut().unwrap().stop_grace_period = Some(SECOND * 90);
@@ -78,7 +78,7 @@ fn a_successor_waits_until_a_node_that_went_down_has_surely_killed_the_old_task(
     world.settle();
     let node = world.running(&id)[0].node_id.clone().unwrap();
     // Its agent does not answer: as long as the node is there, it will say when the task has stopped.
-    world.off.insert(node.clone());
+    world.offline.insert(node.clone());
     world.set_availability(&node, Availability::Drain);
     world.run_for(SECOND * 600);
     assert!(world.running(&id).is_empty());
@@ -90,7 +90,7 @@ fn a_successor_waits_until_a_node_that_went_down_has_surely_killed_the_old_task(
     // Another one goes down just after it was told.
     let node = world.running(&id)[0].node_id.clone().unwrap();
     world.add_node();
-    world.off.insert(node.clone());
+    world.offline.insert(node.clone());
     world.set_availability(&node, Availability::Drain);
     world.run_for(SECOND * 5);
     world.node_down(&node);
@@ -103,7 +103,7 @@ fn a_successor_waits_until_a_node_that_went_down_has_surely_killed_the_old_task(
 
 // Promise: node-drained
 #[test]
-fn a_paused_node_keeps_its_tasks_and_takes_no_new_ones() {
+fn paused_node_keeps_tasks_and_gets_no_more() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 2, image("nginx"));
     world.settle();
@@ -116,7 +116,7 @@ fn a_paused_node_keeps_its_tasks_and_takes_no_new_ones() {
 }
 
 #[test]
-fn tasks_of_a_removed_node_are_orphaned_and_replaced() {
+fn removed_node_tasks_are_orphaned_and_replaced() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 1, image("nginx"));
     world.settle();
@@ -129,14 +129,14 @@ fn tasks_of_a_removed_node_are_orphaned_and_replaced() {
 
 // Promise: restart-policy
 #[test]
-fn a_failed_task_is_restarted_after_the_default_delay() {
+fn failed_task_restarts_after_default_delay() {
     let mut world = World::with_nodes(1);
     let id = world.create_service("web", 1, image("nginx"));
     world.settle();
     let old = world.running(&id)[0].clone();
     world.set_status(&old.id, TaskState::Failed);
     world.run();
-    let new = world.wanted(&id)[0].clone();
+    let new = world.active(&id)[0].clone();
     assert_eq!((new.desired, new.status.state), (TaskState::Ready, TaskState::Ready), "prepared meanwhile");
     assert_eq!(new.run_after, Some(world.now.plus(SECOND * 5)));
     assert_eq!(world.snapshot().task(&old.id).unwrap().desired, TaskState::Shutdown);
@@ -148,7 +148,7 @@ fn a_failed_task_is_restarted_after_the_default_delay() {
 
 // Promise: restart-policy
 #[test]
-fn restart_policies() {
+fn restart_policies_limit_restarts() {
     let policy = |condition, max_attempts, window: u64| RestartPolicy {
         condition: Some(condition),
         delay: Some(SECOND * 10),
@@ -168,17 +168,17 @@ fn restart_policies() {
         (policy(Any, 3, 15), "crash", usize::MAX, true),
         (policy(Any, 0, 0), "crash", usize::MAX, true),
     ];
-    for (policy, what, made, wanted) in table {
+    for (policy, image_name, created, is_active) in table {
         let mut world = World::with_nodes(1);
-        let task = with_policy(image(what), policy.clone());
+        let task = with_policy(image(image_name), policy.clone());
         let id = world.create_service_with("web", 1, task, |s| s.backoff.on = false); // as in Docker
         world.run_for(SECOND * 600);
         let tasks = world.tasks(&id);
-        assert_eq!(tasks.iter().any(|t| t.is_wanted()), wanted, "{policy:?} {what}");
-        if made == usize::MAX {
-            assert!(tasks.iter().all(|t| world.now.since(t.meta.created_at) < SECOND * 100), "{policy:?} {what}");
+        assert_eq!(tasks.iter().any(|t| t.should_run()), is_active, "{policy:?} {image_name}");
+        if created == usize::MAX {
+            assert!(tasks.iter().all(|t| world.now.since(t.meta.created_at) < SECOND * 100), "{policy:?} {image_name}");
         } else {
-            assert_eq!(tasks.len(), made, "{policy:?} {what}");
+            assert_eq!(tasks.len(), created, "{policy:?} {image_name}");
         }
         // And a new leader sees no reason to begin again.
         world.change_leader();
@@ -189,7 +189,7 @@ fn restart_policies() {
 
 // Promise: restart-policy
 #[test]
-fn a_delay_survives_a_leader_change_and_a_clock_that_was_set_back() {
+fn restart_delay_handles_leader_and_clock_change() {
     let mut world = World::with_nodes(1);
     let id = world.create_service("web", 1, image("nginx"));
     world.settle();
@@ -207,35 +207,35 @@ fn a_delay_survives_a_leader_change_and_a_clock_that_was_set_back() {
 }
 
 #[test]
-fn a_policy_that_is_changed_brings_a_finished_slot_back() {
+fn update_revives_finished_slot() {
     let mut world = World::with_nodes(1);
     let none = RestartPolicy { condition: Some(RestartCondition::None), ..RestartPolicy::default() };
     let id = world.create_service("job", 2, with_policy(image("done"), none));
     world.settle();
-    assert!(world.wanted(&id).is_empty());
+    assert!(world.active(&id).is_empty());
     world.set_image(&id, "nginx");
     world.settle();
     assert_eq!(world.running(&id).len(), 2);
 }
 
 /// The pauses before so many restarts of a task that fails each time, in seconds.
-fn pauses(world: &mut World, id: &ServiceId, count: usize) -> Vec<u64> {
-    let mut pauses: Vec<(TaskId, u64)> = Vec::new();
-    while pauses.len() < count {
+fn restart_delays(world: &mut World, id: &ServiceId, count: usize) -> Vec<u64> {
+    let mut delays: Vec<(TaskId, u64)> = Vec::new();
+    while delays.len() < count {
         world.change_leader();
         world.run();
-        let waiting = world.wanted(id)[0].clone();
-        if let Some(at) = waiting.run_after.filter(|_| pauses.iter().all(|(seen, _)| *seen != waiting.id)) {
-            pauses.push((waiting.id.clone(), at.since(waiting.meta.created_at).as_secs()));
+        let waiting = world.active(id)[0].clone();
+        if let Some(at) = waiting.run_after.filter(|_| delays.iter().all(|(seen, _)| *seen != waiting.id)) {
+            delays.push((waiting.id.clone(), at.since(waiting.meta.created_at).as_secs()));
         }
         world.now = world.next_event().expect("it is restarted at some time").max(world.now);
     }
-    pauses.into_iter().map(|(_, pause)| pause).collect()
+    delays.into_iter().map(|(_, delay)| delay).collect()
 }
 
 // Promise: restart-pause
 #[test]
-fn the_pause_before_a_restart_grows_while_a_task_keeps_failing() {
+fn restart_delay_grows_with_failures() {
     let seconds = Duration::from_secs;
     let on = |max| Backoff { on: true, max: seconds(max) };
     let off = Backoff { on: false, ..Backoff::default() };
@@ -245,19 +245,20 @@ fn the_pause_before_a_restart_grows_while_a_task_keeps_failing() {
         (5, off, [5; 8]),
         (600, Backoff::default(), [600; 8]), // longer than the bound: as the policy says
     ] {
-        for what in ["crash", "reject"] {
+        for image_name in ["crash", "reject"] {
             let mut world = World::with_nodes(2);
             world.set_history_limit(1); // what is forgotten is counted all the same
             let policy = RestartPolicy { delay: Some(seconds(delay)), ..RestartPolicy::default() };
-            let id = world.create_service_with("web", 1, with_policy(image(what), policy), |s| s.backoff = backoff);
-            assert_eq!(pauses(&mut world, &id, 8), expected, "{delay} {backoff:?} {what}");
+            let id =
+                world.create_service_with("web", 1, with_policy(image(image_name), policy), |s| s.backoff = backoff);
+            assert_eq!(restart_delays(&mut world, &id, 8), expected, "{delay} {backoff:?} {image_name}");
         }
     }
 }
 
 // Promise: restart-pause
 #[test]
-fn the_pause_is_short_again_once_a_task_ran_well_or_the_user_changed_something() {
+fn backoff_resets_after_long_run_or_update() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 1, image("nginx"));
     let fail_after = |world: &mut World, ran: Duration| {
@@ -266,7 +267,7 @@ fn the_pause_is_short_again_once_a_task_ran_well_or_the_user_changed_something()
         let task = world.running(&id)[0].id.clone();
         world.set_status(&task, TaskState::Failed);
         world.control();
-        let next = world.wanted(&id)[0].clone();
+        let next = world.active(&id)[0].clone();
         (next.run_after.map_or(0, |at| at.since(world.now).as_secs()), next.failures)
     };
     assert_eq!(fail_after(&mut world, SECOND * 3600), (5, 1));
@@ -275,10 +276,10 @@ fn the_pause_is_short_again_once_a_task_ran_well_or_the_user_changed_something()
     assert_eq!(fail_after(&mut world, SECOND * 61), (5, 1));
     assert_eq!(fail_after(&mut world, SECOND), (10, 2));
     // A node that goes is no failure, and no cure.
-    let node = world.wanted(&id)[0].node_id.clone().unwrap();
+    let node = world.active(&id)[0].node_id.clone().unwrap();
     world.set_availability(&node, Availability::Drain);
     world.control();
-    assert_eq!(world.wanted(&id)[0].failures, 2);
+    assert_eq!(world.active(&id)[0].failures, 2);
     world.settle();
     assert_eq!(fail_after(&mut world, SECOND), (20, 3));
     world.set_image(&id, "v2");
@@ -286,5 +287,5 @@ fn the_pause_is_short_again_once_a_task_ran_well_or_the_user_changed_something()
     // What ends well does not fail: it is run again as its policy says.
     world.set_image(&id, "done");
     world.run_for(SECOND * 300);
-    assert!(world.tasks(&id).iter().all(|t| t.failures == 0 || t.spec.origin() != "done"));
+    assert!(world.tasks(&id).iter().all(|t| t.failures == 0 || t.spec.image_reference() != "done"));
 }

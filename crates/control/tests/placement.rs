@@ -6,7 +6,7 @@ const CPU: i64 = 1_000_000_000;
 const GIB: i64 = 1 << 30;
 
 fn err(world: &World, id: &ServiceId) -> String {
-    let pending: Vec<_> = world.wanted(id).into_iter().filter(|t| t.node_id.is_none()).collect();
+    let pending: Vec<_> = world.active(id).into_iter().filter(|t| t.node_id.is_none()).collect();
     assert!(!pending.is_empty(), "everything was placed");
     assert!(pending.iter().all(|t| t.status.state == TaskState::Pending));
     pending[0].status.err.clone()
@@ -14,7 +14,7 @@ fn err(world: &World, id: &ServiceId) -> String {
 
 // Promise: S19
 #[test]
-fn reservations_bound_what_a_node_takes_and_the_rest_says_why_it_waits() {
+fn reservations_limit_tasks_per_node() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("db", 6, with_reservation(image("postgres"), 2 * CPU, GIB));
     world.run();
@@ -33,7 +33,7 @@ fn reservations_bound_what_a_node_takes_and_the_rest_says_why_it_waits() {
 
 // Promise: place-freed
 #[test]
-fn what_is_freed_goes_to_whoever_waits() {
+fn freed_resources_go_to_pending_tasks() {
     let mut world = World::with_nodes(1);
     let a = world.create_service("a", 4, with_reservation(image("a"), CPU, 0));
     let b = world.create_service("b", 2, with_reservation(image("b"), 2 * CPU, 0));
@@ -41,7 +41,7 @@ fn what_is_freed_goes_to_whoever_waits() {
     assert_eq!((world.running(&a).len(), world.running(&b).len()), (4, 0));
     world.scale(&a, 2);
     world.control();
-    assert!(world.wanted(&b).iter().all(|t| t.node_id.is_none()), "what is being stopped still holds its share");
+    assert!(world.active(&b).iter().all(|t| t.node_id.is_none()), "what is being stopped still holds its share");
     world.run();
     assert_eq!((world.running(&a).len(), world.running(&b).len()), (2, 1));
     world.remove_service(&a);
@@ -50,7 +50,7 @@ fn what_is_freed_goes_to_whoever_waits() {
 }
 
 #[test]
-fn an_update_fits_where_the_old_task_was() {
+fn update_reuses_old_task_reservations() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("db", 4, with_reservation(image("v1"), 2 * CPU, 4 * GIB));
     world.settle();
@@ -60,7 +60,7 @@ fn an_update_fits_where_the_old_task_was() {
 }
 
 #[test]
-fn a_node_that_shrinks_keeps_what_still_fits_and_takes_nothing() {
+fn shrunken_node_keeps_only_tasks_that_fit() {
     let mut world = World::with_nodes(1);
     let id = world.create_service("db", 2, with_reservation(image("v1"), 2 * CPU, 0));
     world.settle();
@@ -77,7 +77,7 @@ fn a_node_that_shrinks_keeps_what_still_fits_and_takes_nothing() {
 
 // Promise: S20
 #[test]
-fn host_ports_are_published_once_on_a_node() {
+fn host_port_is_exclusive_per_node() {
     let mut world = World::with_nodes(2);
     let id = world.create_service_with("lb", 3, image("v1"), |s| s.endpoint = Some(host_port(8080)));
     world.run();
@@ -116,7 +116,7 @@ fn images_run_on_their_platforms_only() {
 
 // Promise: place-spread
 #[test]
-fn a_service_is_spread_before_nodes_are_evened_out() {
+fn service_spread_outranks_total_load() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     world.set_availability(&nodes[1], Availability::Pause);
@@ -132,7 +132,7 @@ fn a_service_is_spread_before_nodes_are_evened_out() {
 
 // Promise: place-spread
 #[test]
-fn a_node_on_which_a_version_keeps_failing_is_avoided() {
+fn node_with_repeated_failures_is_avoided() {
     let mut world = World::with_nodes(2);
     let nodes = world.node_ids();
     // The second node is busy, so the first one is preferred.
@@ -154,7 +154,7 @@ fn a_node_on_which_a_version_keeps_failing_is_avoided() {
 
 // Promise: L9
 #[test]
-fn a_reason_is_written_once() {
+fn pending_reason_is_written_once() {
     let mut world = World::with_nodes(1);
     let id = world.create_service("db", 3, with_reservation(image("db"), 64 * CPU, 0));
     world.run();
@@ -169,16 +169,16 @@ fn a_reason_is_written_once() {
 }
 
 #[test]
-fn why_a_task_finds_no_node_is_not_written_down_again_with_all_that_runs_elsewhere() {
+fn unrelated_tasks_do_not_rewrite_pending_reason() {
     let mut world = World::with_nodes(1);
     let placement = Placement { constraints: vec!["node.labels.disk==ssd".parse().unwrap()], ..Placement::default() };
     let big = with_reservation(image("db"), 1_500_000_000, 0);
     let db = world.create_service("db", 1, TaskSpec { placement: Some(placement), ..big.clone() });
     world.settle();
-    let said = world.tasks(&db)[0].status.err.clone();
-    assert_eq!(said, "no suitable node (scheduling constraints not satisfied on 1 node)");
+    let reason = world.tasks(&db)[0].status.err.clone();
+    assert_eq!(reason, "no suitable node (scheduling constraints not satisfied on 1 node)");
     world.create_service("web", 2, big);
-    world.control_to_the_end();
+    world.control_and_verify();
     world.settle();
-    assert_eq!(world.tasks(&db)[0].status.err, said);
+    assert_eq!(world.tasks(&db)[0].status.err, reason);
 }

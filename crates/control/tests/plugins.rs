@@ -19,7 +19,7 @@ fn running(world: &World, id: &ServiceId) -> BTreeSet<TaskId> {
 
 // Promise: plugin-update
 #[test]
-fn whatever_differs_of_a_plugin_replaces_it_but_for_credentials() {
+fn any_change_but_credentials_replaces_plugin() {
     let mut world = World::with_nodes(2);
     let id = world.create_service_with("net", 0, plugin(), |s| s.mode = Mode::Global);
     world.settle();
@@ -31,13 +31,13 @@ fn whatever_differs_of_a_plugin_replaces_it_but_for_credentials() {
         ("its settings", |p| p.env.push("A=1".into()), true),
         ("whether it is enabled", |p| p.disabled = true, true),
     ];
-    for (what, change, replaces) in changes {
+    for (case, change, replaces) in changes {
         let before = running(&world, &id);
-        assert_eq!(before.len(), 2, "{what}");
+        assert_eq!(before.len(), 2, "{case}");
         world.change_service(&id, |s| change(Arc::make_mut(&mut s.task).plugin_mut().expect("a plugin")));
         world.settle();
         let now = running(&world, &id);
-        assert_eq!(now.len(), 2, "{what}");
-        assert_eq!(now.is_disjoint(&before), replaces, "{what}");
+        assert_eq!(now.len(), 2, "{case}");
+        assert_eq!(now.is_disjoint(&before), replaces, "{case}");
     }
 }

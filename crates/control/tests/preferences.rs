@@ -25,14 +25,14 @@ fn world(nodes: &[&str]) -> (World, Vec<NodeId>) {
     (world, ids)
 }
 
-fn on_each(world: &World, service: &ServiceId, nodes: &[NodeId]) -> Vec<usize> {
-    let wanted = world.wanted(service);
+fn tasks_per_node(world: &World, service: &ServiceId, nodes: &[NodeId]) -> Vec<usize> {
+    let wanted = world.active(service);
     nodes.iter().map(|n| wanted.iter().filter(|t| t.node_id.as_ref() == Some(n)).count()).collect()
 }
 
 // Promise: place-preferences
 #[test]
-fn where_tasks_land() {
+fn preferences_spread_tasks_by_level() {
     const ZONES: &[&str] = &["zone=a", "zone=b", "zone=b", "zone=b"];
     const RACKS: &[&str] = &["zone=a rack=1", "zone=a rack=2", "zone=a rack=2", "zone=b rack=1"];
     // (nodes, preferences, replicas, tasks on each node)
@@ -53,22 +53,22 @@ fn where_tasks_land() {
         let (mut world, ids) = world(nodes);
         let id = world.create_service("web", *replicas, spread(image("nginx"), over));
         world.settle();
-        assert_eq!(on_each(&world, &id, &ids), *expected, "{nodes:?} {over:?}");
+        assert_eq!(tasks_per_node(&world, &id, &ids), *expected, "{nodes:?} {over:?}");
     }
 }
 
 #[test]
-fn a_branch_that_is_full_leaves_the_rest_to_the_others() {
+fn full_branch_overflows_to_others() {
     let (mut world, ids) = world(&["zone=a", "zone=b"]);
     world.change_node(&ids[0], |n| n.description.as_mut().unwrap().resources.nano_cpus = 1_000_000_000);
-    let asks = with_reservation(image("nginx"), 1_000_000_000, 0);
-    let id = world.create_service("web", 4, spread(asks, &["node.labels.zone"]));
+    let reserving = with_reservation(image("nginx"), 1_000_000_000, 0);
+    let id = world.create_service("web", 4, spread(reserving, &["node.labels.zone"]));
     world.settle();
-    assert_eq!(on_each(&world, &id, &ids), [1, 3]);
+    assert_eq!(tasks_per_node(&world, &id, &ids), [1, 3]);
 }
 
 #[test]
-fn what_runs_on_nodes_that_take_nothing_counts_in_its_branch() {
+fn tasks_on_paused_nodes_count_in_their_branch() {
     let (mut world, ids) = world(&["zone=a", "zone=b"]);
     world.set_availability(&ids[1], Availability::Pause);
     let id = world.create_service("web", 3, spread(image("nginx"), &["node.labels.zone"]));
@@ -80,12 +80,12 @@ fn what_runs_on_nodes_that_take_nothing_counts_in_its_branch() {
     world.scale(&id, 6);
     world.settle();
     let ids = [ids[0].clone(), ids[1].clone(), more];
-    assert_eq!(on_each(&world, &id, &ids), [3, 3, 0], "zone a has three already");
+    assert_eq!(tasks_per_node(&world, &id, &ids), [3, 3, 0], "zone a has three already");
 }
 
 // Promise: place-preferences
 #[test]
-fn engine_labels_and_successors_too() {
+fn engine_label_spread_survives_update() {
     let mut world = World::with_nodes(3);
     let ids = world.node_ids();
     for (id, disk) in ids.iter().zip(["ssd", "hdd", "hdd"]) {
@@ -96,11 +96,11 @@ fn engine_labels_and_successors_too() {
     }
     let id = world.create_service("web", 4, spread(image("v1"), &["engine.labels.disk"]));
     world.settle();
-    assert_eq!(on_each(&world, &id, &ids), [2, 1, 1]);
+    assert_eq!(tasks_per_node(&world, &id, &ids), [2, 1, 1]);
     world.set_image(&id, "v2");
     world.settle();
     assert_eq!(world.images(&id), ["v2"; 4]);
-    assert_eq!(on_each(&world, &id, &ids), [2, 1, 1], "an update spreads them as well");
+    assert_eq!(tasks_per_node(&world, &id, &ids), [2, 1, 1], "an update spreads them as well");
 }
 
 /// The tasks of a service by what their nodes have of these labels.
@@ -109,7 +109,7 @@ fn by_values(world: &World, service: &ServiceId, keys: &[&str]) -> BTreeMap<Vec<
     let value = |node: &Arc<Node>, key: &str| node.spec.labels.get(key).cloned().unwrap_or_default();
     let path = |node: &Arc<Node>| keys.iter().map(|k| value(node, k)).collect::<Vec<_>>();
     let mut counts: BTreeMap<Vec<String>, usize> = snapshot.nodes().map(|n| (path(n), 0)).collect();
-    for task in world.wanted(service) {
+    for task in world.active(service) {
         let node = task.node_id.as_ref().and_then(|id| snapshot.node(id)).unwrap();
         *counts.get_mut(&path(node)).unwrap() += 1;
     }
@@ -123,7 +123,7 @@ proptest! {
     /// was scaled; and so do nodes with equal labels.
     // Promise: place-preferences
     #[test]
-    fn every_level_is_even(
+    fn every_level_is_balanced(
         labels in prop::collection::vec((0..3_u8, 0..3_u8), 1..9),
         scales in prop::collection::vec(0..30_u64, 1..4),
         two_levels in any::<bool>(),
@@ -162,7 +162,7 @@ proptest! {
             let mut nodes: BTreeMap<Vec<Option<&String>>, Vec<usize>> = BTreeMap::new();
             for node in snapshot.nodes() {
                 let path = keys.iter().map(|k| node.spec.labels.get(*k)).collect();
-                nodes.entry(path).or_default().push(on_each(&world, &id, std::slice::from_ref(&node.id))[0]);
+                nodes.entry(path).or_default().push(tasks_per_node(&world, &id, std::slice::from_ref(&node.id))[0]);
             }
             for counts in nodes.values() {
                 prop_assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{nodes:?}");

@@ -19,8 +19,8 @@ enum Op {
     /// A node joins, and the service is spread anew.
     Join,
     /// A plan is made, and made again later: it must be refused, or do no harm.
-    Overhear,
-    Belated,
+    SavePlan,
+    ApplyStalePlan,
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -32,8 +32,8 @@ fn op() -> impl Strategy<Value = Op> {
         5 => (1..8_u64).prop_map(Op::Pass),
         2 => Just(Op::ChangeLeader),
         1 => Just(Op::Join),
-        2 => Just(Op::Overhear),
-        2 => Just(Op::Belated),
+        2 => Just(Op::SavePlan),
+        2 => Just(Op::ApplyStalePlan),
     ]
 }
 
@@ -52,7 +52,7 @@ fn force(world: &mut World, id: &ServiceId) {
     world.change_service(id, |s| std::sync::Arc::make_mut(&mut s.task).force_update += 1);
 }
 
-fn spread_anew(world: &mut World, id: &ServiceId) {
+fn rebalance(world: &mut World, id: &ServiceId) {
     let asked_at = world.now;
     world.edit_service(id, |s| {
         let moving = s.progress.rebalance.take().and_then(|r| r.moving);
@@ -61,7 +61,7 @@ fn spread_anew(world: &mut World, id: &ServiceId) {
 }
 
 /// Tasks of the service on each ready node.
-fn lie(world: &World, id: &ServiceId) -> BTreeMap<NodeId, usize> {
+fn distribution(world: &World, id: &ServiceId) -> BTreeMap<NodeId, usize> {
     let mut on: BTreeMap<NodeId, usize> = world.node_ids().into_iter().map(|n| (n, 0)).collect();
     for task in world.running(id) {
         *on.entry(task.node_id.clone().expect("what runs has a node")).or_default() += 1;
@@ -70,7 +70,7 @@ fn lie(world: &World, id: &ServiceId) -> BTreeMap<NodeId, usize> {
 }
 
 fn is_even(world: &World, id: &ServiceId) -> bool {
-    let on = lie(world, id);
+    let on = distribution(world, id);
     on.values().max().unwrap_or(&0) - on.values().min().unwrap_or(&0) <= 1
 }
 
@@ -80,7 +80,7 @@ proptest! {
     /// A stop-first update takes away no more than its parallelism, a start-first one and a move to another node nothing.
     // Promise: sim-replicas
     #[test]
-    fn replicas_are_there_while_they_are_replaced(
+    fn replicas_stay_available_during_updates(
         nodes in 1..4_usize,
         replicas in 1..8_u64,
         config in config(),
@@ -98,34 +98,34 @@ proptest! {
         };
         let id = world.create_service_with("web", replicas, image("v1"), |s| s.update = Some(config));
         world.settle();
-        let mut belated = None;
+        let mut stale_plan = None;
         for op in ops {
             match &op {
                 Op::Image(n) => world.set_image(&id, ["v1", "v2", "slow/3s", "reject"][usize::from(*n)]),
                 Op::Force => force(&mut world, &id),
                 Op::Agents => _ = world.agents(),
-                Op::Control => world.control_to_the_end(),
+                Op::Control => world.control_and_verify(),
                 Op::Pass(n) => world.pass(SECOND * u32::try_from(*n).unwrap()),
                 Op::ChangeLeader => world.change_leader(),
                 Op::Join if world.node_ids().len() < 6 => {
                     world.add_node();
-                    spread_anew(&mut world, &id);
+                    rebalance(&mut world, &id);
                 }
                 Op::Join => {}
-                Op::Overhear => belated = Some(world.plan()),
-                Op::Belated => {
-                    if let Some(transaction) = belated.take().filter(|t| !t.is_empty()) {
-                        let _refused_or_harmless = world.apply(&transaction);
+                Op::SavePlan => stale_plan = Some(world.plan()),
+                Op::ApplyStalePlan => {
+                    if let Some(transaction) = stale_plan.take().filter(|t| !t.is_empty()) {
+                        let _rejected_or_harmless = world.apply(&transaction);
                     }
                 }
             }
-            let there = world.running(&id).len() as u64;
-            prop_assert!(there + missing >= replicas, "{there} of {replicas} are there after {op:?}");
+            let running = world.running(&id).len() as u64;
+            prop_assert!(running + missing >= replicas, "{running} of {replicas} are there after {op:?}");
             // No more than one for each that is being replaced.
-            let wanted = world.wanted(&id).len() as u64;
-            prop_assert!(wanted <= 2 * replicas, "{wanted} tasks are wanted for {replicas} replicas");
+            let active = world.active(&id).len() as u64;
+            prop_assert!(active <= 2 * replicas, "{active} tasks are wanted for {replicas} replicas");
         }
-        world.all_is_well = true;
+        world.all_images_succeed = true;
         world.settle();
     }
 
@@ -139,7 +139,7 @@ proptest! {
     /// nodes have joined, after it was spread anew.
     // Promise: sim-spread
     #[test]
-    fn tasks_lie_evenly_on_equal_nodes(
+    fn tasks_spread_evenly_on_identical_nodes(
         nodes in 1..6_usize,
         first in 0..8_u64,
         config in config(),
@@ -150,28 +150,28 @@ proptest! {
             world.create_service_with(name, first, image("v1"), |s| s.update = Some(config.clone()))
         });
         world.settle();
-        for (what, n, service) in steps {
+        for (action, n, service) in steps {
             let id = &ids[service];
-            match what {
+            match action {
                 0 | 1 => world.scale(id, n),
                 2 => world.set_image(id, if n % 2 == 0 { "v2" } else { "v3" }),
                 3 => force(&mut world, id),
                 _ if world.node_ids().len() < 8 => {
                     world.add_node();
-                    ids.iter().for_each(|id| spread_anew(&mut world, id));
+                    ids.iter().for_each(|id| rebalance(&mut world, id));
                 }
                 _ => {}
             }
             // In a start-first update the old task counts, as in Docker, though it goes: the new one may lie unevenly.
             if config.order == UpdateOrder::StartFirst {
                 world.settle();
-                ids.iter().for_each(|id| spread_anew(&mut world, id));
+                ids.iter().for_each(|id| rebalance(&mut world, id));
             }
             world.settle();
             // What is spread anew is not a matter of the state alone: it comes to an end.
             world.run_for(SECOND * 600);
             for id in &ids {
-                prop_assert!(is_even(&world, id), "{what}: {:?}", lie(&world, id));
+                prop_assert!(is_even(&world, id), "{action}: {:?}", distribution(&world, id));
             }
         }
     }

@@ -9,7 +9,7 @@ fn slots(world: &World, id: &ServiceId) -> Vec<u64> {
 
 // Promise: loops-commit
 #[test]
-fn a_hundred_replicas_are_placed_in_one_commit() {
+fn hundred_replicas_are_placed_in_one_commit() {
     let mut world = World::with_nodes(10);
     let id = world.create_service("web", 100, image("nginx"));
     world.control();
@@ -29,7 +29,7 @@ fn a_hundred_replicas_are_placed_in_one_commit() {
 
 // Promise: limit-transaction
 #[test]
-fn a_plan_that_does_not_fit_one_transaction_is_split() {
+fn large_plan_is_split_into_transactions() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 3_000, image("nginx"));
     world.control();
@@ -54,7 +54,7 @@ fn new_tasks_take_the_lowest_free_slots() {
 }
 
 #[test]
-fn scaling_down_prefers_what_does_not_run() {
+fn scale_down_removes_stopped_slots_first() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 3, image("nginx"));
     world.settle();
@@ -67,7 +67,7 @@ fn scaling_down_prefers_what_does_not_run() {
 }
 
 #[test]
-fn scaling_down_takes_from_the_node_with_most_copies() {
+fn scale_down_removes_from_fullest_node() {
     let mut world = World::with_nodes(1);
     let id = world.create_service("web", 3, image("nginx"));
     world.settle();
@@ -83,7 +83,7 @@ fn scaling_down_takes_from_the_node_with_most_copies() {
 
 // Promise: L5
 #[test]
-fn a_removed_service_leaves_nothing() {
+fn removed_service_leaves_no_tasks() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 5, image("nginx"));
     world.settle();
@@ -96,7 +96,7 @@ fn a_removed_service_leaves_nothing() {
 }
 
 #[test]
-fn tasks_that_wait_for_a_node_go_with_their_service_at_once() {
+fn pending_tasks_are_deleted_with_their_service() {
     let mut world = World::with_nodes(0);
     let id = world.create_service("web", 2, image("nginx"));
     world.control();
@@ -107,7 +107,7 @@ fn tasks_that_wait_for_a_node_go_with_their_service_at_once() {
 }
 
 #[test]
-fn a_removed_service_does_not_wait_for_a_node_that_is_down() {
+fn service_removal_does_not_wait_for_down_node() {
     let mut world = World::with_nodes(1);
     let id = world.create_service("web", 1, image("nginx"));
     world.settle();
@@ -131,7 +131,7 @@ fn history_is_bounded_per_slot() {
 }
 
 #[test]
-fn scaling_to_nothing_and_back_uses_no_id_twice() {
+fn scaling_to_zero_and_back_reuses_no_id() {
     let mut world = World::with_nodes(2); // the world's witness looks at the ids
     let id = world.create_service("web", 3, image("nginx"));
     for replicas in [0, 3, 0, 2, 0, 3] {
@@ -143,7 +143,7 @@ fn scaling_to_nothing_and_back_uses_no_id_twice() {
 }
 
 #[test]
-fn a_plan_of_an_old_leader_is_refused_once_anything_it_saw_has_changed() {
+fn stale_plan_conflicts_after_any_input_change() {
     type Change = fn(&mut World, &ServiceId);
     let table: [(&str, Change, Change); 6] = [
         ("the same was done already", |_, _| {}, |w, _| w.control()),
@@ -178,19 +178,19 @@ fn a_plan_of_an_old_leader_is_refused_once_anything_it_saw_has_changed() {
             },
         ),
     ];
-    for (what, before, between) in table {
+    for (case, before, between) in table {
         let mut world = World::with_nodes(2);
         let id = world.create_service("web", 2, image("v1"));
         before(&mut world, &id);
-        let belated = world.plan();
-        assert!(!belated.is_empty(), "{what}");
+        let stale_plan = world.plan();
+        assert!(!stale_plan.is_empty(), "{case}");
         between(&mut world, &id);
-        assert!(world.apply(&belated).is_err(), "{what}");
+        assert!(world.apply(&stale_plan).is_err(), "{case}");
     }
 }
 
 #[test]
-fn what_was_stopped_with_its_engine_is_started_again() {
+fn task_stopped_with_its_engine_is_restarted() {
     let policy = RestartPolicy {
         condition: Some(RestartCondition::OnFailure),
         max_attempts: Some(1),

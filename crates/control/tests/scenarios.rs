@@ -22,21 +22,21 @@ fn files() -> Vec<PathBuf> {
 
 // Promise: loops-stories
 #[test]
-fn every_scenario_goes_as_it_is_written() {
+fn all_scenarios_match_expected_output() {
     let record = std::env::var_os("SWARMLITE_RECORD_SCENARIOS").is_some();
     let only = std::env::var("SWARMLITE_SCENARIO").unwrap_or_default();
     let (mut count, mut wrong) = (0, Vec::new());
     for file in files() {
         let text = std::fs::read_to_string(&file).expect("a scenario file is text");
         let scenarios = script::parse(&text).unwrap_or_else(|e| panic!("{}: {e}", file.display()));
-        let mut seen = text.clone();
+        let mut actual = text.clone();
         for scenario in scenarios.iter().filter(|s| s.title.contains(&only)) {
             count += 1;
-            let differences = run(scenario, &mut seen);
+            let differences = run(scenario, &mut actual);
             wrong.extend(differences.into_iter().map(|d| format!("{}: {}\n{d}", file.display(), scenario.title)));
         }
-        if record && seen != text {
-            std::fs::write(&file, seen).expect("the file can be written");
+        if record && actual != text {
+            std::fs::write(&file, actual).expect("the file can be written");
         }
     }
     assert!(record || wrong.is_empty(), "{} differences\n\n{}", wrong.len(), wrong.join("\n"));
@@ -48,16 +48,16 @@ fn run(scenario: &Scenario, file: &mut String) -> Vec<String> {
     let mut script = Script::default();
     let mut differences = Vec::new();
     for step in &scenario.steps {
-        let seen = script.command(&step.command).unwrap_or_else(|e| format!("error: {e}\n"));
-        if seen != step.expected {
+        let actual = script.command(&step.command).unwrap_or_else(|e| format!("error: {e}\n"));
+        if actual != step.expected {
             let (command, expected) = (&step.command, &step.expected);
-            differences.push(format!("$ {command}\nexpected:\n{expected}seen:\n{seen}"));
+            differences.push(format!("$ {command}\nexpected:\n{expected}seen:\n{actual}"));
             // Steps are found by what stands in the file: commands with the same words may come again.
             let before = format!("== {}\n", scenario.title);
             let start = file.find(&before).expect("the scenario is in its file");
             let at = start + position(&file[start..], step.number);
             let end = at + command.len() + "$ \n".len();
-            file.replace_range(end..end + expected.len(), &seen);
+            file.replace_range(end..end + expected.len(), &actual);
         }
     }
     differences

@@ -50,7 +50,7 @@ fn state(world: &World, id: &ServiceId) -> UpdateState {
 }
 
 fn standbys(world: &World, id: &ServiceId) -> Vec<Arc<Task>> {
-    world.wanted(id).into_iter().filter(|t| t.is_held_back()).collect()
+    world.active(id).into_iter().filter(|t| t.is_held_back()).collect()
 }
 
 // Promise: update-pull-first
@@ -100,7 +100,7 @@ fn reverting_during_the_pull_restarts_nothing() {
         world.run_for(SECOND * 30);
         world.set_image(id, "v1");
         world.settle();
-        assert_eq!(world.wanted(id), old, "{name}");
+        assert_eq!(world.active(id), old, "{name}");
     });
 }
 
@@ -127,7 +127,7 @@ fn old_task_stays_when_the_standbys_node_is_lost() {
     world.set_image(&id, "v2");
     world.control();
     world.set_status(&standbys(&world, &id)[0].id, TaskState::Ready);
-    world.node_stops(&second);
+    world.stop_daemon(&second);
     world.run();
     assert_eq!(world.images(&id), ["v1"]);
     world.node_down(&second);
@@ -153,19 +153,19 @@ fn old_task_stays_when_the_new_one_fits_nowhere() {
 fn old_task_stays_when_stopping_it_would_not_end_the_wait() {
     let reserving = |gib| Arc::new(with_reservation(image("v1"), 0, gib * GIB));
     // The other service is scaled beyond the node, is updated beyond it, or could use the old task's memory.
-    for (wanted, other_replicas, other_wanted) in [(7, 9, 2), (7, 1, 100), (100, 1, 7)] {
+    for (new_gib, other_replicas, other_gib) in [(7, 9, 2), (7, 1, 100), (100, 1, 7)] {
         let mut world = World::with_nodes(1);
         let db = world.create_service_with("db", 1, image("v1"), |s| s.task = reserving(2));
         let other = world.create_service_with("other", 1, image("v1"), |s| s.task = reserving(2));
         world.settle();
         let before = (world.running(&db), world.running(&other)[0].clone());
-        world.change_service(&db, |s| s.task = reserving(wanted));
+        world.change_service(&db, |s| s.task = reserving(new_gib));
         world.change_service(&other, |s| {
-            (s.mode, s.task) = (Mode::Replicated { replicas: other_replicas }, reserving(other_wanted));
+            (s.mode, s.task) = (Mode::Replicated { replicas: other_replicas }, reserving(other_gib));
         });
         world.run_for(SECOND * 60);
-        assert_eq!(world.running(&db), before.0, "{wanted} {other_replicas} {other_wanted}");
-        assert!(world.running(&other).contains(&before.1), "{wanted} {other_replicas} {other_wanted}");
+        assert_eq!(world.running(&db), before.0, "{new_gib} {other_replicas} {other_gib}");
+        assert!(world.running(&other).contains(&before.1), "{new_gib} {other_replicas} {other_gib}");
     }
 }
 
@@ -196,7 +196,7 @@ fn old_task_keeps_its_place_under_max_replicas_per_node() {
     assert_eq!(standbys(&world, &id)[0].node_id, Some(second));
     world.scale(&id, 2);
     world.run();
-    assert_eq!(world.wanted(&id).iter().filter(|t| t.node_id.is_none()).count(), 1);
+    assert_eq!(world.active(&id).iter().filter(|t| t.node_id.is_none()).count(), 1);
     world.run_for(SECOND * 200);
     assert_eq!(world.images(&id), ["slow/60s"; 2]);
 }
@@ -211,7 +211,7 @@ fn retries_after_a_registry_outage_respect_the_parallelism() {
     world.set_image(&id, "reject");
     world.run_for(SECOND * 60);
     assert_eq!(world.images(&id), ["v1"; 4]);
-    world.all_is_well = true;
+    world.all_images_succeed = true;
     world.pass(SECOND * 600);
     for _ in 0..100 {
         world.control();

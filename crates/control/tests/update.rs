@@ -22,7 +22,7 @@ fn watch(world: &mut World, id: &ServiceId, until: Duration) -> (usize, usize, u
         world.control();
         world.agents();
         let running = world.running(id).len();
-        let waiting = world.wanted(id).iter().filter(|t| t.status.state != TaskState::Running).count();
+        let waiting = world.active(id).iter().filter(|t| t.status.state != TaskState::Running).count();
         (fewest, most, in_flight) = (fewest.min(running), most.max(running), in_flight.max(waiting));
         world.pass(Duration::from_millis(100));
     }
@@ -31,7 +31,7 @@ fn watch(world: &mut World, id: &ServiceId, until: Duration) -> (usize, usize, u
 
 // Promise: update-policy
 #[test]
-fn an_update_replaces_one_task_at_a_time_and_says_when_it_is_done() {
+fn update_replaces_one_task_at_a_time() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 4, image("v1"));
     world.settle();
@@ -49,7 +49,7 @@ fn an_update_replaces_one_task_at_a_time_and_says_when_it_is_done() {
 }
 
 #[test]
-fn parallelism_and_delay_are_honoured() {
+fn parallelism_and_delay_are_honored() {
     let mut world = World::with_nodes(3);
     let id = world.create_service_with("web", 6, image("v1"), |s| {
         s.update = config(|c| (c.parallelism, c.delay) = (2, SECOND * 20));
@@ -72,7 +72,7 @@ fn parallelism_and_delay_are_honoured() {
 }
 
 #[test]
-fn an_equal_spec_is_no_update_but_force_is() {
+fn only_force_replaces_unchanged_tasks() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 2, image("v1"));
     world.settle();
@@ -87,7 +87,7 @@ fn an_equal_spec_is_no_update_but_force_is() {
 }
 
 #[test]
-fn published_host_ports_are_part_of_what_is_updated() {
+fn host_port_change_replaces_tasks() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 2, image("v1"));
     world.settle();
@@ -97,7 +97,7 @@ fn published_host_ports_are_part_of_what_is_updated() {
 }
 
 #[test]
-fn a_failing_update_pauses() {
+fn failing_update_pauses() {
     // A rejected task replaces nothing. One that fails after it ran pauses the update while the next is still being prepared.
     for (bad, left) in [("crash", 3), ("reject", 4), ("done", 3)] {
         let mut world = World::with_nodes(3);
@@ -122,13 +122,13 @@ fn a_failing_update_pauses() {
 }
 
 #[test]
-fn a_task_that_fails_when_it_is_no_longer_watched_does_not_pause_the_update() {
+fn failure_after_monitor_period_does_not_pause() {
     let mut world = World::with_nodes(3);
     let id = world.create_service_with("web", 3, image("v1"), |s| s.update = config(|c| c.delay = SECOND * 30));
     world.settle();
     world.set_image(&id, "v2");
     world.run_for(SECOND * 20);
-    let new = world.running(&id).into_iter().find(|t| t.spec.origin() == "v2").unwrap();
+    let new = world.running(&id).into_iter().find(|t| t.spec.image_reference() == "v2").unwrap();
     world.set_status(&new.id, TaskState::Failed);
     world.run_for(SECOND * 6);
     // What follows it is a restart: what it needs may not be there yet.
@@ -140,7 +140,7 @@ fn a_task_that_fails_when_it_is_no_longer_watched_does_not_pause_the_update() {
 }
 
 #[test]
-fn a_task_is_watched_for_as_long_on_a_node_whose_clock_is_ahead() {
+fn monitor_period_ignores_node_clock_skew() {
     for ahead in [Duration::from_millis(50), SECOND * 30] {
         let mut world = World::with_nodes(1);
         let id = world.create_service("web", 1, image("v1"));
@@ -157,7 +157,7 @@ fn a_task_is_watched_for_as_long_on_a_node_whose_clock_is_ahead() {
 }
 
 #[test]
-fn failures_up_to_the_ratio_are_borne_and_continue_goes_on() {
+fn failure_ratio_and_continue_tolerate_failures() {
     let mut world = World::with_nodes(3);
     let id = world.create_service_with("web", 3, image("v1"), |s| {
         s.update = config(|c| c.failure_action = FailureAction::Continue);
@@ -165,7 +165,7 @@ fn failures_up_to_the_ratio_are_borne_and_continue_goes_on() {
     world.settle();
     world.set_image(&id, "crash");
     world.run_for(SECOND * 60);
-    assert!(world.wanted(&id).iter().all(|t| t.spec.origin() == "crash"));
+    assert!(world.active(&id).iter().all(|t| t.spec.image_reference() == "crash"));
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed);
 
     let mut world = World::with_nodes(3);
@@ -175,14 +175,14 @@ fn failures_up_to_the_ratio_are_borne_and_continue_goes_on() {
     world.settle();
     world.set_image(&id, "v2");
     world.run();
-    let new = world.running(&id).into_iter().find(|t| t.spec.origin() == "v2").unwrap();
+    let new = world.running(&id).into_iter().find(|t| t.spec.image_reference() == "v2").unwrap();
     world.set_status(&new.id, TaskState::Failed);
     world.settle();
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed, "one of four is borne");
 }
 
 #[test]
-fn a_failing_update_rolls_back_where_that_is_asked_for() {
+fn failing_update_rolls_back_if_configured() {
     let mut world = World::with_nodes(3);
     let id = world.create_service_with("web", 4, image("v1"), |s| {
         s.update = config(|c| c.failure_action = FailureAction::Rollback);
@@ -196,11 +196,11 @@ fn a_failing_update_rolls_back_where_that_is_asked_for() {
     world.settle();
     assert_eq!(world.update_state(&id), Some((UpdateState::RollbackCompleted, "rollback completed".into())));
     assert_eq!(world.images(&id), ["v1"; 4]);
-    assert_eq!(world.service(&id).spec.task.origin(), "v1");
+    assert_eq!(world.service(&id).spec.task.image_reference(), "v1");
 }
 
 #[test]
-fn a_rollback_does_not_bring_back_what_the_policy_forbids_by_now() {
+fn rollback_respects_current_host_policy() {
     let mut world = World::with_nodes(2);
     let mut spec = image("v1");
     spec.container_mut().unwrap().host_access.privileged = true;
@@ -220,17 +220,17 @@ fn a_rollback_does_not_bring_back_what_the_policy_forbids_by_now() {
 
 // Promise: loops-stateless
 #[test]
-fn an_update_survives_a_new_leader_at_every_step() {
+fn update_survives_leader_change_at_every_step() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 5, image("v1"));
     world.settle();
     world.set_image(&id, "v2");
-    let mut made = 0;
+    let mut created = 0;
     for _ in 0..200 {
         world.change_leader();
         world.control();
         world.agents();
-        made = made.max(world.tasks(&id).len());
+        created = created.max(world.tasks(&id).len());
         assert!(world.running(&id).len() >= 4);
     }
     assert_eq!(world.images(&id), ["v2"; 5]);
@@ -239,7 +239,7 @@ fn an_update_survives_a_new_leader_at_every_step() {
 }
 
 #[test]
-fn a_change_on_the_way_is_taken_up() {
+fn update_follows_concurrent_spec_changes() {
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 4, image("v1"));
     world.settle();
@@ -259,7 +259,7 @@ fn a_change_on_the_way_is_taken_up() {
 }
 
 #[test]
-fn tasks_that_found_no_node_are_replaced_by_ones_that_do() {
+fn update_replaces_unschedulable_tasks() {
     let mut world = World::with_nodes(1);
     let id = world.create_service("web", 3, with_reservation(image("v1"), 64_000_000_000, 0));
     world.run();
@@ -268,7 +268,7 @@ fn tasks_that_found_no_node_are_replaced_by_ones_that_do() {
     world.change_service(&id, |s| Arc::make_mut(&mut s.task).force_update += 1);
     world.run();
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Updating);
-    world.run_for(limits::UPDATE_PLACED_WITHIN);
+    world.run_for(limits::UPDATE_SCHEDULING_TIMEOUT);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Completed);
     world.change_service(&id, |s| Arc::make_mut(&mut s.task).resources = None);
     world.settle();
@@ -278,7 +278,7 @@ fn tasks_that_found_no_node_are_replaced_by_ones_that_do() {
 }
 
 #[test]
-fn start_first_never_runs_fewer() {
+fn start_first_keeps_all_replicas_running() {
     let mut world = World::with_nodes(2);
     let start_first = |s: &mut ServiceSpec| s.update = config(|c| c.order = UpdateOrder::StartFirst);
     let id = world.create_service_with("web", 3, image("v1"), start_first);
@@ -302,7 +302,7 @@ fn start_first_never_runs_fewer() {
 }
 
 #[test]
-fn start_first_waits_between_its_tries_also_when_the_first_one_failed_late() {
+fn start_first_backs_off_after_late_failure() {
     let mut world = World::with_nodes(1);
     let id = world.create_service_with("web", 1, image("v1"), |s| {
         s.update = config(|c| (c.order, c.failure_action) = (UpdateOrder::StartFirst, FailureAction::Continue));
@@ -311,20 +311,20 @@ fn start_first_waits_between_its_tries_also_when_the_first_one_failed_late() {
     world.set_image(&id, "reject");
     world.control();
     // It outlives its watch, and the loops never see it run: the old task goes on.
-    let first = world.wanted(&id).into_iter().find(|t| t.spec.origin() == "reject").unwrap();
+    let first = world.active(&id).into_iter().find(|t| t.spec.image_reference() == "reject").unwrap();
     world.set_status(&first.id, TaskState::Running);
     world.pass(SECOND * 10);
     world.set_status(&first.id, TaskState::Failed);
-    let tries = |world: &World| world.tasks(&id).iter().filter(|t| t.spec.origin() == "reject").count();
+    let attempts = |world: &World| world.tasks(&id).iter().filter(|t| t.spec.image_reference() == "reject").count();
     world.run_for(SECOND * 9);
-    assert_eq!(tries(&world), 2, "after two failures the pause is 10 s");
+    assert_eq!(attempts(&world), 2, "after two failures the pause is 10 s");
     world.run_for(SECOND * 2);
-    assert_eq!(tries(&world), 3);
+    assert_eq!(attempts(&world), 3);
     assert_eq!(world.images(&id), ["v1"]);
 }
 
 #[test]
-fn a_node_that_dies_on_the_way_does_not_stop_an_update() {
+fn node_failure_does_not_stop_update() {
     let mut world = World::with_nodes(3);
     let id = world.create_service("web", 6, image("v1"));
     world.settle();
@@ -341,7 +341,7 @@ fn a_node_that_dies_on_the_way_does_not_stop_an_update() {
 
 // Promise: loops-stateless
 #[test]
-fn a_history_of_nothing_hides_no_failure() {
+fn zero_history_still_detects_failures() {
     // Two of four may fail; with no history the reaper could take the tasks that say so.
     for history in [0, 1, 5] {
         let mut world = World::with_nodes(3);
@@ -359,7 +359,7 @@ fn a_history_of_nothing_hides_no_failure() {
 
 // Promise: update-watch
 #[test]
-fn the_last_tasks_are_watched_for_longer_than_a_long_delay() {
+fn last_task_is_monitored_beyond_the_delay() {
     // (delay, monitor, how long after the last task runs it fails, whether that counts)
     for (delay, monitor, age, counts) in [
         (0, 5, 4, true),
@@ -385,7 +385,7 @@ fn the_last_tasks_are_watched_for_longer_than_a_long_delay() {
 
 // Promise: loops-stateless
 #[test]
-fn every_way_that_an_update_ends_is_the_same_whenever_the_leader_changes() {
+fn update_outcome_ignores_leader_changes() {
     let outcome = |image_after: &str, action, order, change_at: usize| {
         let mut world = World::with_nodes(3);
         let id = world.create_service_with("web", 4, image("v1"), |s| {
@@ -403,10 +403,15 @@ fn every_way_that_an_update_ends_is_the_same_whenever_the_leader_changes() {
             world.agents();
             world.pass(Duration::from_millis(200));
         }
-        let left = |t: &Task| (t.slot, t.spec.origin().to_owned(), t.spec_version);
-        let wanted: Vec<_> = world.wanted(&id).iter().map(|t| left(t)).collect();
+        let left = |t: &Task| (t.slot, t.spec.image_reference().to_owned(), t.spec_version);
+        let active: Vec<_> = world.active(&id).iter().map(|t| left(t)).collect();
         let service = world.service(&id);
-        (world.update_state(&id).unwrap().0, wanted, service.spec.task.origin().to_owned(), service.spec_version)
+        (
+            world.update_state(&id).unwrap().0,
+            active,
+            service.spec.task.image_reference().to_owned(),
+            service.spec_version,
+        )
     };
     for image_after in ["v2", "reject"] {
         for action in [FailureAction::Pause, FailureAction::Rollback] {
@@ -423,7 +428,7 @@ fn every_way_that_an_update_ends_is_the_same_whenever_the_leader_changes() {
 
 // Promise: update-same
 #[test]
-fn what_means_the_same_replaces_nothing() {
+fn equivalent_spec_replaces_no_task() {
     let mut world = World::with_nodes(2);
     let two_ports = |first: u16, second: u16| {
         let ports = [first, second].into_iter().flat_map(|port| host_port(port).ports).collect();
@@ -433,22 +438,22 @@ fn what_means_the_same_replaces_nothing() {
     world.settle();
     let tasks = |world: &World| -> Vec<TaskId> { world.tasks(&id).iter().map(|t| t.id.clone()).collect() };
     let before = tasks(&world);
-    let aloud: [fn(&mut TaskSpec); 4] = [
+    let explicit_defaults: [fn(&mut TaskSpec); 4] = [
         |t| t.container_mut().unwrap().stop_grace_period = Some(SECOND * 10),
         |t| t.resources = Some(ResourceRequirements::default()),
         |t| t.restart = Some(RestartPolicy { delay: Some(SECOND * 5), ..RestartPolicy::default() }),
         |t| t.container_mut().unwrap().image = "nginx:latest".into(),
     ];
-    for say in aloud {
-        world.change_service(&id, |s| say(Arc::make_mut(&mut s.task)));
+    for set_default in explicit_defaults {
+        world.change_service(&id, |s| set_default(Arc::make_mut(&mut s.task)));
         world.settle();
         assert_eq!((tasks(&world), world.update_state(&id)), (before.clone(), None));
     }
     world.change_service(&id, |s| s.endpoint = two_ports(81, 80));
     world.settle();
     assert_eq!(tasks(&world), before);
-    let said = world.service(&id).spec.task.container().unwrap().stop_grace_period;
-    assert_eq!(said, Some(SECOND * 10), "users see what they have said");
+    let stored = world.service(&id).spec.task.container().unwrap().stop_grace_period;
+    assert_eq!(stored, Some(SECOND * 10), "users see what they have said");
     world.change_service(&id, |s| s.endpoint = two_ports(81, 82));
     world.settle();
     assert!(world.running(&id).iter().all(|t| !before.contains(&t.id)), "another port is another task");

@@ -76,7 +76,7 @@ fn tasks_stay_with_their_volumes_under_random_faults() {
             waited += world.snapshot().unplaced_tasks().filter(|t| t.status.err.contains("which is down")).count();
         }
         failed_over += world.snapshot().volumes().filter(|volume| volume.copies.len() > 1).count();
-        world.all_is_well = true;
+        world.all_images_succeed = true;
         for node in &nodes {
             world.node_up(node);
             world.set_availability(node, Availability::Active);

@@ -3,9 +3,9 @@ use crate::common::*;
 use model::{BugSwitch, *};
 use std::sync::Arc;
 use store::{Change, Object, Transaction};
-use swarmlite_control::change::{self, Refusal};
-use swarmlite_control::forecast::{Options, forecast, what_if};
-use swarmlite_control::{Budget, Canary, reconcile_with, volumes, why};
+use swarmlite_control::change::{self, Rejection};
+use swarmlite_control::dry_run::{DryRunOptions, simulate, what_if};
+use swarmlite_control::{Budget, InjectedBugs, reconcile_with_bugs, volumes, why};
 
 /// A world with a cluster object and the nodes `a`, `b` and `c`.
 fn world() -> World {
@@ -67,7 +67,7 @@ fn hosts(world: &World, service: &ServiceId) -> String {
 /// Asserts that one task of the service is pending, with this text in its status and in `service why`.
 #[track_caller]
 fn assert_pending(world: &World, service: &ServiceId, text: &str) {
-    let pending: Vec<_> = world.wanted(service).into_iter().filter(|t| t.node_id.is_none()).collect();
+    let pending: Vec<_> = world.active(service).into_iter().filter(|t| t.node_id.is_none()).collect();
     let [task] = &pending[..] else { panic!("{} tasks are pending", pending.len()) };
     assert!(task.status.err.contains(text), "{}", task.status.err);
     let lines = explain(world, service);
@@ -75,7 +75,7 @@ fn assert_pending(world: &World, service: &ServiceId, text: &str) {
 }
 
 fn explain(world: &World, service: &ServiceId) -> Vec<String> {
-    why::service(&world.snapshot(), &world.service(service), world.now).lines
+    why::explain_service(&world.snapshot(), &world.service(service), world.now).lines
 }
 
 fn set_label(world: &mut World, service: &ServiceId, value: &str) {
@@ -157,7 +157,7 @@ fn volume_that_the_node_reports_as_non_local_does_not_pin() {
     let mut world = world();
     let db = world.create_service("db", 1, mounting(&["share"]));
     world.control();
-    let task = world.wanted(&db)[0].clone();
+    let task = world.active(&db)[0].clone();
     world.set_status_with(&task.id, TaskState::Running, |status| {
         status.container = Some(ContainerStatus { non_local_volumes: vec!["share".into()], ..Default::default() });
     });
@@ -191,7 +191,7 @@ fn blocked_update_does_not_stop_the_old_task_to_free_capacity() {
     set_task(&mut world, &db, reserving(1 << 30));
     world.create_service("large", 1, with_reservation(image("large"), 0, 9 << 30));
     set_task(&mut world, &db, only_on("b", reserving(9 << 30)));
-    world.run_for(2 * limits::ROOM_PATIENCE);
+    world.run_for(2 * limits::START_FIRST_CAPACITY_TIMEOUT);
     assert_eq!(hosts(&world, &db), "a");
 }
 
@@ -256,7 +256,7 @@ fn task_that_never_started_ties_nothing_to_its_node() {
     let mut world = world();
     let db = world.create_service("db", 1, mounting(&["rows"]));
     world.control();
-    world.node_down(&world.wanted(&db)[0].node_id.clone().unwrap());
+    world.node_down(&world.active(&db)[0].node_id.clone().unwrap());
     world.settle();
     assert_eq!(hosts(&world, &db), "b");
 }
@@ -264,10 +264,10 @@ fn task_that_never_started_ties_nothing_to_its_node() {
 #[test]
 fn failed_start_leaves_the_node_only_if_the_volume_is_new() {
     let fail_start = |world: &mut World, db: &ServiceId, error: &str| {
-        world.control_to_the_end();
-        let task = world.wanted(db)[0].id.clone();
+        world.control_and_verify();
+        let task = world.active(db)[0].id.clone();
         world.set_status(&task, TaskState::Starting);
-        world.control_to_the_end();
+        world.control_and_verify();
         world.set_status_with(&task, TaskState::Failed, |status| {
             (status.err, status.container) = (error.into(), Some(ContainerStatus::default()));
         });
@@ -427,7 +427,7 @@ fn exempt_volumes_fail_over_and_replicas_prefer_their_node() {
 #[test]
 fn job_runs_where_its_last_run_did() {
     let mut world = world();
-    world.all_is_well = true;
+    world.all_images_succeed = true;
     let mode = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
     let job = world.create_service_with("dump", 0, mounting(&["dumps"]), |spec| spec.mode = mode);
     world.settle();
@@ -466,7 +466,7 @@ fn host_that_rejoins_before_it_is_down_is_recognized_but_a_clone_is_not() {
         world.run_for(both_ready_for);
         world.node_down(&a);
         world.settle();
-        assert_eq!(world.wanted(&db)[0].node_id, is_recognized.then_some(again));
+        assert_eq!(world.active(&db)[0].node_id, is_recognized.then_some(again));
     }
 }
 
@@ -494,8 +494,8 @@ fn records_wait_for_all_managers_and_history_fills_the_gap() {
     let snapshot = world.snapshot();
     let old = snapshot.node(&a).unwrap();
     let spec = NodeSpec { role: Role::Manager, ..old.spec.clone() };
-    let wanted = change::node::Update { version: old.meta.version, spec };
-    assert_eq!(change::node::update(&snapshot, old, wanted, None, world.now), Err(Refusal::TooOldToManage(a)));
+    let request = change::node::NodeUpdate { version: old.meta.version, spec };
+    assert_eq!(change::node::update(&snapshot, old, request, None, world.now), Err(Rejection::TooOldToManage(a)));
 }
 
 // Promise: volume-record
@@ -569,7 +569,7 @@ fn settings_that_cause_concurrent_writers_get_a_warning() {
 #[test]
 fn plans_name_the_volume_and_its_node() {
     let (mut world, db, a) = database();
-    let plan = |world: &World, tx| forecast(&world.snapshot(), &[tx], world.now, &Options::default()).unwrap();
+    let plan = |world: &World, tx| simulate(&world.snapshot(), &[tx], world.now, &DryRunOptions::default()).unwrap();
     let kill =
         |world: &World| what_if(&world.snapshot(), std::slice::from_ref(&a), &[], &[].into(), world.now).unwrap();
     let waiting = plan(&world, kill(&world));
@@ -587,9 +587,9 @@ fn plans_name_the_volume_that_a_task_already_waits_for() {
     world.node_down(&a);
     world.settle();
     let rebalance = change::service::rebalance(world.snapshot().service(&db), world.now);
-    let simulate = Options { land_all: true, ..Options::default() };
-    for (transactions, options) in [(vec![rebalance], Options::default()), (Vec::new(), simulate)] {
-        let plan = forecast(&world.snapshot(), &transactions, world.now, &options).unwrap();
+    let all_placements = DryRunOptions { show_all_placements: true, ..DryRunOptions::default() };
+    for (transactions, options) in [(vec![rebalance], DryRunOptions::default()), (Vec::new(), all_placements)] {
+        let plan = simulate(&world.snapshot(), &transactions, world.now, &options).unwrap();
         let [warning] = &plan.warnings[..] else { panic!("{plan:?}") };
         assert!(warning.starts_with("db.1 stays pending: volume rows is on node a, which is down; bring"), "{warning}");
     }
@@ -629,7 +629,7 @@ fn failover_plan_is_rejected_if_the_label_changes_first() {
 fn invariant_catches_the_injected_bug() {
     let (mut world, db, a) = database();
     world.node_down(&a);
-    let canary = Canary { abandon_volumes: BugSwitch::ON, ..Canary::default() };
-    let batch = reconcile_with(&world.snapshot(), [db], world.now, Budget::default(), canary);
+    let bugs = InjectedBugs { abandon_volumes: BugSwitch::ON, ..InjectedBugs::default() };
+    let batch = reconcile_with_bugs(&world.snapshot(), [db], world.now, Budget::default(), bugs);
     world.apply(&batch.transaction).unwrap();
 }

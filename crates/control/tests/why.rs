@@ -3,7 +3,7 @@ use crate::common::*;
 use model::*;
 use std::sync::Arc;
 use swarmlite_control::scheduler::Filter;
-use swarmlite_control::why::{self, Why};
+use swarmlite_control::why::{self, ServiceExplanation};
 
 const CPU: i64 = 1_000_000_000;
 const MIB: i64 = 1 << 20;
@@ -18,53 +18,53 @@ fn world(names: &[&str]) -> (World, Vec<NodeId>) {
     (world, ids)
 }
 
-fn ask(world: &World, id: &ServiceId) -> Why {
-    let why = why::service(&world.snapshot(), &world.service(id), world.now);
+fn explain(world: &World, id: &ServiceId) -> ServiceExplanation {
+    let why = why::explain_service(&world.snapshot(), &world.service(id), world.now);
     assert_eq!(&why.service, id);
     for task in &why.tasks {
         assert!(!task.line.is_empty());
-        let one = why::task(&world.snapshot(), world.snapshot().task(&task.id).unwrap(), world.now).unwrap();
+        let one = why::explain_task(&world.snapshot(), world.snapshot().task(&task.id).unwrap(), world.now).unwrap();
         assert_eq!(one.tasks, std::slice::from_ref(task), "a task says the same when it is asked alone");
     }
     why
 }
 
 /// `web.1: line`, of each task.
-fn lines(why: &Why) -> Vec<String> {
+fn lines(why: &ServiceExplanation) -> Vec<String> {
     why.tasks.iter().map(|t| format!("{}: {}", t.name, t.line)).collect()
 }
 
 /// Ids are random to a reader: `(0000abc…)` becomes `(..)`.
-fn anonymous(text: &str) -> String {
-    let mut said = String::new();
+fn mask_ids(text: &str) -> String {
+    let mut output = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('(') {
-        said.push_str(before);
+        output.push_str(before);
         let id =
             after.split_once(')').filter(|(id, _)| id.len() == 12 && id.bytes().all(|b| b.is_ascii_alphanumeric()));
         rest = id.map_or(after, |(_, after)| after);
-        said.push_str(if id.is_some() { "(..)" } else { "(" });
+        output.push_str(if id.is_some() { "(..)" } else { "(" });
     }
-    said + rest
+    output + rest
 }
 
 #[test]
-fn a_service_that_is_as_it_should_be_says_so() {
+fn converged_service_reports_summary_only() {
     let (mut world, _) = world(&["a", "b"]);
     let id = world.create_service("web", 3, image("nginx"));
     let agent = world.create_service_with("agent", 0, image("agent"), |s| s.mode = Mode::Global);
     world.settle();
-    assert_eq!((ask(&world, &id).lines, ask(&world, &id).tasks), (vec!["all 3 tasks run".to_owned()], vec![]));
-    assert_eq!(ask(&world, &agent).lines, ["it runs on 2 of 2 nodes"]);
+    assert_eq!((explain(&world, &id).lines, explain(&world, &id).tasks), (vec!["all 3 tasks run".to_owned()], vec![]));
+    assert_eq!(explain(&world, &agent).lines, ["it runs on 2 of 2 nodes"]);
     let task = world.running(&id)[0].clone();
-    let why = why::task(&world.snapshot(), &task, world.now).unwrap();
+    let why = why::explain_task(&world.snapshot(), &task, world.now).unwrap();
     assert_eq!((why.tasks[0].state, why.tasks[0].line.as_str()), (TaskState::Running, "runs on node a, as it should"));
     assert_eq!(why.lines, ["web.1: runs on node a, as it should"]);
 }
 
 // Promise: place-why
 #[test]
-fn each_filter_says_what_is_missing_with_the_numbers() {
+fn each_filter_explains_its_rejection() {
     type OnNode = fn(&mut Node);
     type OnTask = fn(&mut TaskSpec);
     fn constrained(t: &mut TaskSpec, text: &str) {
@@ -168,7 +168,7 @@ fn each_filter_says_what_is_missing_with_the_numbers() {
         let id = world.create_service("web", 2, task);
         world.change_node(&nodes[0], on_node);
         world.run();
-        let why = ask(&world, &id);
+        let why = explain(&world, &id);
         let waiting = why.tasks.last().unwrap();
         assert_eq!(waiting.rejected.len(), 1, "{reason}");
         let rejected = &waiting.rejected[0];
@@ -179,20 +179,20 @@ fn each_filter_says_what_is_missing_with_the_numbers() {
 }
 
 #[test]
-fn nodes_with_one_reason_stand_together_and_those_that_lack_room_come_first() {
+fn rejections_are_grouped_with_capacity_first() {
     let (mut world, nodes) = world(&["a", "b", "c", "d"]);
     let id = world.create_service_with("lb", 3, image("lb"), |s| s.endpoint = Some(host_port(8080)));
     world.set_availability(&nodes[0], Availability::Pause);
     world.set_availability(&nodes[1], Availability::Pause);
     world.run();
-    let why = ask(&world, &id);
+    let why = explain(&world, &id);
     assert_eq!(lines(&why), ["lb.3: no node fits: c, d: port 8080/tcp in use; a, b: paused"]);
     assert_eq!(why.lines, ["2 of 3 tasks run; lb.3: no node fits: c, d: port 8080/tcp in use; a, b: paused"]);
 }
 
 // Promise: place-why
 #[test]
-fn a_restart_says_how_long_it_waits_and_what_for() {
+fn restart_reports_delay_and_last_error() {
     let (mut world, _) = world(&["a"]);
     let id = world.create_service_with("web", 1, image("nginx"), |s| s.backoff.on = false);
     world.settle();
@@ -201,13 +201,13 @@ fn a_restart_says_how_long_it_waits_and_what_for() {
         world.set_status_with(&task.id, TaskState::Failed, |s| s.err = "oops".into());
         world.run();
         world.pass(SECOND);
-        assert_eq!(lines(&ask(&world, &id)), [format!("web.1: restarts in 4 s: {failures}")]);
+        assert_eq!(lines(&explain(&world, &id)), [format!("web.1: restarts in 4 s: {failures}")]);
         world.run_for(SECOND * 4);
     }
 }
 
 #[test]
-fn a_task_that_was_killed_for_its_memory_says_so() {
+fn oom_kill_is_reported() {
     let (mut world, _) = world(&["a"]);
     let none = RestartPolicy { condition: Some(RestartCondition::None), ..RestartPolicy::default() };
     let id = world.create_service("web", 1, with_policy(image("nginx"), none));
@@ -220,12 +220,12 @@ fn a_task_that_was_killed_for_its_memory_says_so() {
         s.container = Some(ContainerStatus { exit_code: Some(137), ..ContainerStatus::default() });
     });
     world.run();
-    let why = ask(&world, &id);
+    let why = explain(&world, &id);
     assert_eq!(why.lines, [format!("0 of 1 task runs; web.1: failed: {err}; its restart condition is none")]);
 }
 
 #[test]
-fn a_slot_that_ended_for_good_says_why_nothing_follows() {
+fn finished_slot_explains_restart_policy() {
     let policy = |condition, max_attempts| RestartPolicy {
         condition: Some(condition),
         delay: Some(SECOND),
@@ -242,19 +242,19 @@ fn a_slot_that_ended_for_good_says_why_nothing_follows() {
         let (mut world, _) = world(&["a"]);
         let id = world.create_service("web", 1, with_policy(image(image_name), policy));
         world.run_for(SECOND * 600);
-        assert_eq!(lines(&ask(&world, &id)), [format!("web.1: {line}")]);
-        assert_eq!(ask(&world, &id).lines, [format!("0 of 1 task runs; web.1: {line}")]);
+        assert_eq!(lines(&explain(&world, &id)), [format!("web.1: {line}")]);
+        assert_eq!(explain(&world, &id).lines, [format!("0 of 1 task runs; web.1: {line}")]);
     }
 }
 
 #[test]
-fn a_task_on_its_way_says_where_it_is_since_when() {
+fn starting_task_reports_state_and_duration() {
     let (mut world, nodes) = world(&["a"]);
     let mut task = image("nginx:1");
     task.container_mut().unwrap().healthcheck = Some(Healthcheck::default());
     let id = world.create_service("web", 1, task);
     world.control();
-    let task = world.wanted(&id)[0].clone();
+    let task = world.active(&id)[0].clone();
     for (state, line) in [
         (TaskState::Assigned, "(meanwhile assigned on a)"),
         (TaskState::Preparing, "node a prepares it, since 3 s: it pulls nginx:1 or makes the container"),
@@ -265,16 +265,16 @@ fn a_task_on_its_way_says_where_it_is_since_when() {
             world.control();
         }
         world.pass(SECOND * 3);
-        let said = lines(&ask(&world, &id));
-        assert!(said[0].ends_with(line) || state == TaskState::Assigned, "{said:?}");
+        let output = lines(&explain(&world, &id));
+        assert!(output[0].ends_with(line) || state == TaskState::Assigned, "{output:?}");
     }
     world.change_node(&nodes[0], |n| n.status.state = NodeState::Unknown);
-    let said = lines(&ask(&world, &id));
-    assert_eq!(said, ["web.1: node a has not been heard of since a manager took over (starting there)"]);
+    let output = lines(&explain(&world, &id));
+    assert_eq!(output, ["web.1: node a has not been heard of since a manager took over (starting there)"]);
 }
 
 #[test]
-fn a_node_that_is_down_and_one_that_no_longer_meets_constraints() {
+fn eviction_and_down_node_are_explained() {
     let (mut world, nodes) = world(&["a", "b"]);
     for id in &nodes {
         world.change_node(id, |n| _ = n.spec.labels.insert("disk".into(), "ssd".into()));
@@ -284,14 +284,14 @@ fn a_node_that_is_down_and_one_that_no_longer_meets_constraints() {
     world.settle();
     world.change_node(&nodes[0], |n| _ = n.spec.labels.remove("disk"));
     world.control();
-    let said: Vec<String> = lines(&ask(&world, &id)).iter().map(|l| anonymous(l)).collect();
-    assert!(said.iter().any(|l| l.ends_with("leaves node a, which no longer meets its constraints")), "{said:?}");
-    assert!(said.iter().any(|l| l.contains("(..) on node a to stop (meanwhile assigned on b)")), "{said:?}");
+    let output: Vec<String> = lines(&explain(&world, &id)).iter().map(|l| mask_ids(l)).collect();
+    assert!(output.iter().any(|l| l.ends_with("leaves node a, which no longer meets its constraints")), "{output:?}");
+    assert!(output.iter().any(|l| l.contains("(..) on node a to stop (meanwhile assigned on b)")), "{output:?}");
     world.settle();
     world.node_down(&nodes[1]);
     world.run();
     world.pass(SECOND * 3600);
-    let why = ask(&world, &id);
+    let why = explain(&world, &id);
     let down = why.tasks.iter().filter(|t| t.line.starts_with("node b is down")).count();
     assert_eq!(down, 2);
     assert!(why.tasks[0].line.ends_with("it is given up in 23 h"), "{}", why.tasks[0].line);
@@ -300,35 +300,35 @@ fn a_node_that_is_down_and_one_that_no_longer_meets_constraints() {
 
 // Promise: place-why
 #[test]
-fn an_update_says_what_it_waits_for() {
+fn update_reports_what_it_waits_for() {
     let (mut world, nodes) = world(&["a", "b"]);
     let id = world.create_service_with("web", 3, image("v1"), |s| {
         let delay = SECOND * 20;
         s.update = Some(UpdateConfig { delay, monitor: Some(SECOND * 5), ..UpdateConfig::default() });
     });
     world.settle();
-    assert_eq!(ask(&world, &id).update, "");
+    assert_eq!(explain(&world, &id).update, "");
     world.set_image(&id, "v2");
     world.control();
-    let why = ask(&world, &id);
-    assert_eq!(anonymous(&why.update), "update: 1 of 3 tasks updated; waits for web.1 (..) to start (assigned)");
+    let why = explain(&world, &id);
+    assert_eq!(mask_ids(&why.update), "update: 1 of 3 tasks updated; waits for web.1 (..) to start (assigned)");
     assert!(why.tasks.iter().any(|t| t.line.ends_with("waits for its turn in the update")), "{:?}", lines(&why));
     world.run();
     world.pass(SECOND * 8);
-    assert_eq!(ask(&world, &id).update, "update: 1 of 3 tasks updated; 12 s left of the delay between two tasks");
+    assert_eq!(explain(&world, &id).update, "update: 1 of 3 tasks updated; 12 s left of the delay between two tasks");
     // A task that does not come up.
-    nodes.iter().for_each(|n| _ = world.off.insert(n.clone()));
+    nodes.iter().for_each(|n| _ = world.offline.insert(n.clone()));
     world.run_for(SECOND * 12);
     world.run_for(SECOND * 61);
     assert_eq!(
-        anonymous(&ask(&world, &id).update),
+        mask_ids(&explain(&world, &id).update),
         "update: 2 of 3 tasks updated; waits for web.2 (..) to start (assigned)"
     );
 }
 
 // Promise: place-why
 #[test]
-fn a_paused_update_says_why_and_what_to_do() {
+fn paused_update_reports_cause_and_remedy() {
     let (mut world, _) = world(&["a"]);
     let id = world.create_service_with("web", 2, image("v1"), |s| {
         s.update = Some(UpdateConfig { delay: SECOND, ..UpdateConfig::default() });
@@ -336,7 +336,7 @@ fn a_paused_update_says_why_and_what_to_do() {
     world.settle();
     world.set_image(&id, "crash");
     world.run_for(SECOND * 60);
-    let why = ask(&world, &id);
+    let why = explain(&world, &id);
     assert!(why.update.starts_with("update paused due to failure or early termination of task "), "{}", why.update);
     assert!(why.update.ends_with("; it goes on with the next change of the service"), "{}", why.update);
     assert!(lines(&why).iter().any(|l| l.ends_with("as the service was before; the update is paused")), "{why:?}");
@@ -344,23 +344,23 @@ fn a_paused_update_says_why_and_what_to_do() {
 }
 
 #[test]
-fn a_start_first_update_says_what_goes_on_until_then() {
+fn start_first_names_the_running_old_task() {
     let (mut world, nodes) = world(&["a"]);
     let id = world.create_service_with("web", 1, image("v1"), |s| {
         s.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
     });
     world.settle();
-    world.off.insert(nodes[0].clone());
+    world.offline.insert(nodes[0].clone());
     world.set_image(&id, "v2");
     world.control();
-    let said: Vec<String> = lines(&ask(&world, &id)).iter().map(|l| anonymous(l)).collect();
+    let output: Vec<String> = lines(&explain(&world, &id)).iter().map(|l| mask_ids(l)).collect();
     let waits = "web.1: waits for node a to take it, since 0 ms; web.1 (..) on node a goes on until then";
-    assert!(said.contains(&waits.to_owned()), "{said:?}");
+    assert!(output.contains(&waits.to_owned()), "{output:?}");
 }
 
 // Promise: place-why
 #[test]
-fn a_global_service_says_which_nodes_are_left_out() {
+fn global_service_lists_excluded_nodes() {
     let (mut world, nodes) = world(&["a", "b", "c"]);
     world.change_node(&nodes[0], |n| _ = n.spec.labels.insert("disk".into(), "ssd".into()));
     world.change_node(&nodes[1], |n| n.spec.availability = Availability::Drain);
@@ -368,7 +368,7 @@ fn a_global_service_says_which_nodes_are_left_out() {
     let spec = with_reservation(TaskSpec { placement: Some(placement), ..image("agent") }, 8 * CPU, 0);
     let id = world.create_service_with("agent", 0, spec, |s| s.mode = Mode::Global);
     world.settle();
-    let why = ask(&world, &id);
+    let why = explain(&world, &id);
     assert_eq!(
         why.lines,
         [
@@ -381,7 +381,7 @@ fn a_global_service_says_which_nodes_are_left_out() {
 
 // Promise: place-why
 #[test]
-fn of_many_nodes_that_a_global_service_leaves_out_those_come_first_that_it_waits_for() {
+fn excluded_nodes_list_eligible_down_nodes_first() {
     let (mut world, nodes) = world(&["a", "b", "c", "d", "e", "f", "db"]);
     world.node_down(&nodes[0]);
     world.node_down(&nodes[6]);
@@ -389,35 +389,35 @@ fn of_many_nodes_that_a_global_service_leaves_out_those_come_first_that_it_waits
     let spec = TaskSpec { placement: Some(placement), ..image("agent") };
     let id = world.create_service_with("agent", 0, spec, |s| s.mode = Mode::Global);
     world.settle();
-    let line = &ask(&world, &id).lines[1];
+    let line = &explain(&world, &id).lines[1];
     assert!(line.starts_with("left out: db: down") && line.ends_with("and 2 other reasons"), "{line}");
     assert!(line.contains("; a: node.hostname is a, not db; "), "it is left out also when it is back: {line}");
 }
 
 #[test]
-fn a_job_says_how_far_it_is() {
+fn job_reports_its_progress() {
     let (mut world, nodes) = world(&["a"]);
     let id = world.create_service_with("job", 0, image("done"), |s| {
         s.mode = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 3 };
     });
     world.settle();
-    assert_eq!(ask(&world, &id).lines, ["3 of 3 completions, 0 running"]);
-    assert_eq!(ask(&world, &id).tasks, []);
+    assert_eq!(explain(&world, &id).lines, ["3 of 3 completions, 0 running"]);
+    assert_eq!(explain(&world, &id).tasks, []);
     // Another run of it has failed, and one is well.
     for image in ["reject", "done"] {
         world.set_image(&id, image);
         world.run_for(SECOND * 2);
     }
-    assert_eq!(ask(&world, &id).lines, ["3 of 3 completions, 0 running"]);
-    world.off.insert(nodes[0].clone());
+    assert_eq!(explain(&world, &id).lines, ["3 of 3 completions, 0 running"]);
+    world.offline.insert(nodes[0].clone());
     let other = world.create_service_with("other", 0, image("done"), |s| s.mode = Mode::GlobalJob);
     world.control();
-    let why = ask(&world, &other);
+    let why = explain(&world, &other);
     assert!(why.lines[0].starts_with("done on 0 of 1 node, 0 running; other.a: "), "{:?}", why.lines);
 }
 
 #[test]
-fn a_job_with_a_schedule_says_when_it_runs_next() {
+fn scheduled_job_reports_next_run() {
     let (mut world, _) = world(&["a"]);
     let id = world.create_service_with("backup", 0, image("done"), |s| {
         s.mode = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
@@ -431,13 +431,13 @@ fn a_job_with_a_schedule_says_when_it_runs_next() {
     });
     // The world begins at 19:16:40 there.
     world.run();
-    assert_eq!(ask(&world, &id).lines[1], "next run: 1970-01-12 19:20 Asia/Kolkata");
+    assert_eq!(explain(&world, &id).lines[1], "next run: 1970-01-12 19:20 Asia/Kolkata");
     world.run_for(SECOND * 600);
-    assert_eq!(ask(&world, &id).lines[1], "next run: 1970-01-13 19:20 Asia/Kolkata");
+    assert_eq!(explain(&world, &id).lines[1], "next run: 1970-01-13 19:20 Asia/Kolkata");
 }
 
 #[test]
-fn on_a_paused_node_no_task_is_about_to_follow() {
+fn replacement_on_paused_node_is_reported_as_waiting() {
     let (mut world, nodes) = world(&["a"]);
     let id = world.create_service_with("agent", 0, image("agent"), |s| s.mode = Mode::Global);
     world.settle();
@@ -445,11 +445,11 @@ fn on_a_paused_node_no_task_is_about_to_follow() {
     world.set_availability(&nodes[0], Availability::Pause);
     world.set_status(&task.id, TaskState::Failed);
     world.run();
-    assert_eq!(lines(&ask(&world, &id)), ["agent.a: failed; another follows when node a takes tasks again"]);
+    assert_eq!(lines(&explain(&world, &id)), ["agent.a: failed; another follows when node a takes tasks again"]);
 }
 
 #[test]
-fn a_task_of_a_run_that_is_over_is_promised_no_successor() {
+fn task_of_finished_run_reports_no_restart() {
     let (mut world, _) = world(&["a"]);
     let id = world.create_service_with("job", 0, image("crash"), |s| {
         s.mode = Mode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
@@ -458,18 +458,18 @@ fn a_task_of_a_run_that_is_over_is_promised_no_successor() {
     world.set_image(&id, "done");
     world.run();
     let failed = world.tasks(&id).into_iter().find(|t| t.status.state == TaskState::Failed).unwrap();
-    let why = why::task(&world.snapshot(), &failed, world.now).unwrap();
+    let why = why::explain_task(&world.snapshot(), &failed, world.now).unwrap();
     assert_eq!(why.tasks[0].line, "failed; its run is over");
 }
 
 #[test]
-fn a_task_of_a_service_that_is_gone_has_no_reason() {
+fn task_of_removed_service_has_no_explanation() {
     let (mut world, nodes) = world(&["a"]);
     let id = world.create_service("web", 1, image("nginx"));
     world.settle();
-    world.off.insert(nodes[0].clone());
+    world.offline.insert(nodes[0].clone());
     world.remove_service(&id);
     world.control();
     let task: Arc<Task> = world.tasks(&id)[0].clone();
-    assert_eq!(why::task(&world.snapshot(), &task, world.now), None);
+    assert_eq!(why::explain_task(&world.snapshot(), &task, world.now), None);
 }

@@ -21,18 +21,18 @@ enum Op {
     CreateOther {
         mode: u8,
         schedule: u8,
-        at_once: u64,
+        concurrent: u64,
     },
     /// Another image, and the same once more.
     Force {
         service: usize,
     },
     /// `service rollback`.
-    Back {
+    Rollback {
         service: usize,
     },
     /// Where its tasks may be.
-    Place {
+    SetPlacement {
         service: usize,
         kind: u8,
     },
@@ -78,7 +78,7 @@ enum Op {
     },
     EndTask {
         task: usize,
-        badly: bool,
+        failed: bool,
     },
     History {
         limit: i64,
@@ -93,20 +93,20 @@ enum Op {
     },
     ChangeLeader,
     /// An old leader makes a plan of what it sees...
-    Overhear,
+    SavePlan,
     /// ...and it reaches the log only now.
-    Belated,
+    ApplyStalePlan,
 }
 
 fn op() -> impl Strategy<Value = Op> {
     let i = 0..8_usize;
     prop_oneof![
         2 => (0..6_u64, 0..7_u8).prop_map(|(replicas, kind)| Op::Create { replicas, kind }),
-        2 => (0..3_u8, 0..5_u8, 0..4_u64).prop_map(|(mode, schedule, at_once)| Op::CreateOther { mode, schedule, at_once }),
+        2 => (0..3_u8, 0..5_u8, 0..4_u64).prop_map(|(mode, schedule, concurrent)| Op::CreateOther { mode, schedule, concurrent }),
         3 => (i.clone(), 0..8_u64).prop_map(|(service, replicas)| Op::Scale { service, replicas }),
         1 => i.clone().prop_map(|service| Op::Force { service }),
-        1 => i.clone().prop_map(|service| Op::Back { service }),
-        1 => (i.clone(), 0..5_u8).prop_map(|(service, kind)| Op::Place { service, kind }),
+        1 => i.clone().prop_map(|service| Op::Rollback { service }),
+        1 => (i.clone(), 0..5_u8).prop_map(|(service, kind)| Op::SetPlacement { service, kind }),
         2 => (i.clone(), any::<bool>()).prop_map(|(node, ssd)| Op::Label { node, ssd }),
         1 => Just(Op::Rebalance),
         1 => any::<bool>().prop_map(|on_join| Op::Policy { on_join }),
@@ -121,22 +121,22 @@ fn op() -> impl Strategy<Value = Op> {
         1 => i.clone().prop_map(|node| Op::Hang { node }),
         2 => (i.clone(), 0..3_u8).prop_map(|(node, to)| Op::Availability { node, to }),
         1 => i.prop_map(|node| Op::RemoveNode { node }),
-        4 => (0..64_usize, any::<bool>()).prop_map(|(task, badly)| Op::EndTask { task, badly }),
+        4 => (0..64_usize, any::<bool>()).prop_map(|(task, failed)| Op::EndTask { task, failed }),
         1 => (-1..6_i64).prop_map(|limit| Op::History { limit }),
         12 => Just(Op::Agents),
         12 => Just(Op::Control),
         6 => (0..90_u64).prop_map(|seconds| Op::Pass { seconds }),
         1 => any::<bool>().prop_map(|back| Op::ClockJump { back }),
         3 => Just(Op::ChangeLeader),
-        4 => Just(Op::Overhear),
-        4 => Just(Op::Belated),
+        4 => Just(Op::SavePlan),
+        4 => Just(Op::ApplyStalePlan),
     ]
 }
 
 #[derive(Default)]
 struct Run {
     services: usize,
-    belated: Option<Transaction>,
+    stale_plan: Option<Transaction>,
 }
 
 fn pick<T>(all: Vec<T>, i: usize) -> Option<T> {
@@ -180,7 +180,7 @@ fn resize(world: &mut World, id: &ServiceId, n: u64) {
 }
 
 /// What the API does with `node rebalance`.
-fn ask_to_rebalance(world: &mut World, id: &ServiceId) {
+fn request_rebalance(world: &mut World, id: &ServiceId) {
     let asked_at = world.now;
     if !matches!(world.service(id).spec.mode, Mode::Replicated { .. }) {
         return;
@@ -192,7 +192,7 @@ fn ask_to_rebalance(world: &mut World, id: &ServiceId) {
 }
 
 /// What the API does with `service rollback`.
-fn back(world: &mut World, id: &ServiceId) {
+fn roll_back(world: &mut World, id: &ServiceId) {
     let Some(previous) = world.service(id).previous_spec.filter(|p| !p.mode.is_job()) else { return };
     let now = world.now;
     world.edit_service(id, |s| {
@@ -209,12 +209,12 @@ fn back(world: &mut World, id: &ServiceId) {
 }
 
 impl Run {
-    fn create_other(&mut self, world: &mut World, mode: u8, schedule: u8, at_once: u64) {
+    fn create_other(&mut self, world: &mut World, mode: u8, schedule: u8, concurrent: u64) {
         self.services += 1;
         let mode = match mode {
             0 => Mode::Global,
             1 => Mode::GlobalJob,
-            _ => Mode::ReplicatedJob { max_concurrent: at_once, total_completions: 3 },
+            _ => Mode::ReplicatedJob { max_concurrent: concurrent, total_completions: 3 },
         };
         let concurrency = [Concurrency::Forbid, Concurrency::Allow, Concurrency::Replace].get(usize::from(schedule));
         let cron = concurrency.filter(|_| mode.is_job()).map(|concurrency| CronSpec {
@@ -239,14 +239,14 @@ impl Run {
                     s.endpoint = (kind == 4).then(|| host_port(8080));
                 });
             }
-            Op::CreateOther { mode, schedule, at_once } => self.create_other(world, mode, schedule, at_once),
+            Op::CreateOther { mode, schedule, concurrent } => self.create_other(world, mode, schedule, concurrent),
             Op::Scale { service, replicas } => _ = pick(services, service).map(|s| resize(world, &s, replicas)),
             Op::Force { service } => {
                 _ = pick(services, service)
                     .map(|s| world.change_service(&s, |s| Arc::make_mut(&mut s.task).force_update += 1));
             }
-            Op::Back { service } => _ = pick(services, service).map(|s| back(world, &s)),
-            Op::Place { service, kind } => {
+            Op::Rollback { service } => _ = pick(services, service).map(|s| roll_back(world, &s)),
+            Op::SetPlacement { service, kind } => {
                 let placement = placement(kind);
                 _ = pick(services, service)
                     .map(|s| world.change_service(&s, |s| Arc::make_mut(&mut s.task).placement = placement));
@@ -256,7 +256,7 @@ impl Run {
                 _ = pick(nodes, node)
                     .map(|n| world.change_node(&n, |n| _ = n.spec.labels.insert("disk".into(), value.into())));
             }
-            Op::Rebalance => services.iter().for_each(|s| ask_to_rebalance(world, s)),
+            Op::Rebalance => services.iter().for_each(|s| request_rebalance(world, s)),
             Op::Policy { on_join } => {
                 world.change_cluster(|c| {
                     c.spec.policy.rebalance = if on_join { RebalancePolicy::OnJoin } else { RebalancePolicy::Off };
@@ -278,22 +278,22 @@ impl Run {
             Op::AddNode if nodes.len() < 8 => _ = world.add_node(),
             Op::NodeDown { node } => _ = pick(nodes, node).map(|n| world.node_down(&n)),
             Op::NodeUp { node } => _ = pick(nodes, node).map(|n| world.node_up(&n)),
-            Op::Hang { node } => _ = pick(nodes, node).map(|n| world.off.insert(n)),
+            Op::Hang { node } => _ = pick(nodes, node).map(|n| world.offline.insert(n)),
             Op::Availability { node, to } => {
                 let to = [Availability::Active, Availability::Pause, Availability::Drain][usize::from(to)];
                 _ = pick(nodes, node).map(|n| world.set_availability(&n, to));
             }
             Op::RemoveNode { node } if nodes.len() > 1 => _ = pick(nodes, node).map(|n| world.remove_node(&n)),
             Op::AddNode | Op::RemoveNode { .. } => {}
-            Op::EndTask { task, badly } => {
-                let to = if badly { TaskState::Failed } else { TaskState::Complete };
+            Op::EndTask { task, failed } => {
+                let to = if failed { TaskState::Failed } else { TaskState::Complete };
                 let running =
                     world.snapshot().tasks().filter(|t| t.status.state == TaskState::Running).cloned().collect();
                 _ = pick(running, task).map(|t: Arc<Task>| world.set_status(&t.id, to));
             }
             Op::History { limit } => world.set_history_limit(limit),
             Op::Agents => _ = world.agents(),
-            Op::Control => world.control_to_the_end(),
+            Op::Control => world.control_and_verify(),
             Op::Pass { seconds } => world.pass(SECOND * u32::try_from(seconds).unwrap()),
             Op::ClockJump { back: false } => world.pass(SECOND * 3600),
             Op::ClockJump { back: true } => {
@@ -302,26 +302,26 @@ impl Run {
                 world.change_leader();
             }
             Op::ChangeLeader => world.change_leader(),
-            Op::Overhear => self.belated = Some(world.plan()),
-            Op::Belated => self.belated(world),
+            Op::SavePlan => self.stale_plan = Some(world.plan()),
+            Op::ApplyStalePlan => self.apply_stale_plan(world),
         }
     }
 
     /// A plan that is out of date is refused, or harmless. (Two plans for *different* services could together overbook a
     /// node; that the log refuses proposals of a leader that is none any more is not the loops' business.)
-    fn belated(&mut self, world: &mut World) {
-        let Some(transaction) = self.belated.take() else { return };
+    fn apply_stale_plan(&mut self, world: &mut World) {
+        let Some(transaction) = self.stale_plan.take() else { return };
         let reserves =
             world.snapshot().services().any(|s| s.spec.task.resources.is_some() || s.spec.endpoint.is_some());
         if !transaction.is_empty() && !reserves {
-            let _refused_or_harmless = world.apply(&transaction);
+            let _rejected_or_harmless = world.apply(&transaction);
         }
     }
 }
 
-fn calm_down(world: &mut World) {
-    world.all_is_well = true;
-    world.off.clear();
+fn heal_all(world: &mut World) {
+    world.all_images_succeed = true;
+    world.offline.clear();
     for node in world.node_ids() {
         world.node_up(&node);
         world.set_availability(&node, Availability::Active);
@@ -338,28 +338,28 @@ proptest! {
 
     // Promise: L4
     #[test]
-    fn everything_holds_and_comes_to_rest(nodes in 1..5_usize, ops in prop::collection::vec(op(), 1..80)) {
+    fn invariants_hold_and_cluster_converges(nodes in 1..5_usize, ops in prop::collection::vec(op(), 1..80)) {
         let mut world = World::with_nodes(nodes);
         world.set_history_limit(5);
         let mut run = Run::default();
         for op in ops {
             run.step(&mut world, op);
         }
-        calm_down(&mut world);
+        heal_all(&mut world);
         world.settle();
     }
 
     /// A small budget splits every plan, and changes nothing else.
     // Promise: L4
     #[test]
-    fn it_comes_to_rest_in_small_steps(nodes in 1..4_usize, ops in prop::collection::vec(op(), 1..40)) {
+    fn cluster_converges_with_small_budget(nodes in 1..4_usize, ops in prop::collection::vec(op(), 1..40)) {
         let mut world = World::with_nodes(nodes);
         world.budget = swarmlite_control::Budget { changes: 3, bytes: 100_000 };
         let mut run = Run::default();
         for op in ops {
             run.step(&mut world, op);
         }
-        calm_down(&mut world);
+        heal_all(&mut world);
         world.settle();
     }
 }
@@ -367,28 +367,28 @@ proptest! {
 /// Found by the properties: history that was given up in several steps was taken for a run that goes on.
 // Promise: sim-history
 #[test]
-fn a_run_that_is_half_forgotten_does_not_begin_again() {
+fn partly_pruned_run_does_not_restart() {
     let mut world = World::with_nodes(1);
     world.budget = swarmlite_control::Budget { changes: 3, bytes: 100_000 };
     let mut run = Run::default();
     run.create_other(&mut world, 2, 0, 0);
     let id = world.snapshot().services().next().unwrap().id.clone();
     resize(&mut world, &id, 4);
-    let mut made = std::collections::BTreeSet::new();
+    let mut iterations = std::collections::BTreeSet::new();
     for _ in 0..6 {
         world.run_for(SECOND * 120);
-        made.extend(world.tasks(&id).into_iter().filter_map(|t| t.job_iteration));
+        iterations.extend(world.tasks(&id).into_iter().filter_map(|t| t.job_iteration));
         let runs: std::collections::BTreeSet<_> = world.tasks(&id).iter().map(|t| t.job_iteration).collect();
         assert!(runs.len() <= 3, "{runs:?}");
     }
-    assert!(made.len() >= 5, "{made:?}");
+    assert!(iterations.len() >= 5, "{iterations:?}");
 }
 
 /// Of two slots that changed places in one plan only the first fitted the transaction, and its node had a task too many.
 // Promise: S18
 #[test]
-fn a_plan_that_is_cut_short_keeps_to_the_tasks_that_a_node_may_have() {
-    for (nodes, changes, parallelism) in every_cut() {
+fn truncated_plan_respects_max_replicas() {
+    for (nodes, changes, parallelism) in budget_cases() {
         let mut world = World::with_nodes(nodes);
         world.budget = swarmlite_control::Budget { changes, bytes: 100_000 };
         let mut run = Run::default();
@@ -396,7 +396,7 @@ fn a_plan_that_is_cut_short_keeps_to_the_tasks_that_a_node_may_have() {
             Op::Create { replicas: 2 * nodes as u64, kind: 1 },
             Op::Control,
             Op::Configure { service: 0, parallelism, action: 0, start_first: false },
-            Op::Place { service: 0, kind: 3 },
+            Op::SetPlacement { service: 0, kind: 3 },
             Op::Image { service: 0, image: 1 },
         ];
         ops.into_iter().for_each(|op| run.step(&mut world, op));
@@ -408,13 +408,13 @@ fn a_plan_that_is_cut_short_keeps_to_the_tasks_that_a_node_may_have() {
 }
 
 /// Nodes, changes in a transaction, and slots that are updated at a time.
-fn every_cut() -> impl Iterator<Item = (usize, usize, u64)> {
-    (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |at_once| (nodes, changes, at_once))))
+fn budget_cases() -> impl Iterator<Item = (usize, usize, u64)> {
+    (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |concurrent| (nodes, changes, concurrent))))
 }
 
 /// The place counted as done, and another one was opened beside the successor.
 #[test]
-fn a_job_runs_no_more_at_once_when_a_task_that_was_given_up_turns_out_to_have_ended_well() {
+fn late_success_does_not_exceed_job_concurrency() {
     let mut world = World::with_nodes(2);
     let id = world.create_service_with("job", 0, image("done/20s"), |s| {
         s.mode = Mode::ReplicatedJob { max_concurrent: 2, total_completions: 3 };

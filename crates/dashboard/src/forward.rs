@@ -1,7 +1,7 @@
 //! The way from the page to the swarm's API.
 
-use crate::door::{Body, refused, word};
-use crate::{API, Swarm};
+use crate::auth::{Body, bearer_token, error_response};
+use crate::{API_PREFIX, DashboardBackend};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, USER_AGENT, WWW_AUTHENTICATE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Either;
@@ -11,36 +11,40 @@ use hyper_util::rt::TokioIo;
 use seams::Tasks;
 
 /// What of a browser's request concerns the API. The rest is about the browser.
-const PASSED_ON: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, TRANSFER_ENCODING];
+const FORWARDED_HEADERS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, TRANSFER_ENCODING];
 
 /// Passes a request on, with the rights of whoever sends it.
-pub(crate) async fn forward(request: Request<Incoming>, swarm: &dyn Swarm, tasks: &Tasks) -> Response<Body> {
-    let mut sender = match open(word(request.headers()), swarm, tasks).await {
+pub(crate) async fn forward(
+    request: Request<Incoming>,
+    backend: &dyn DashboardBackend,
+    tasks: &Tasks,
+) -> Response<Body> {
+    let mut sender = match open(bearer_token(request.headers()), backend, tasks).await {
         Ok(sender) => sender,
-        Err(no) => return no,
+        Err(rejection) => return rejection,
     };
     let (mut parts, body) = request.into_parts();
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
     // The slash at its end begins the API's own path.
-    let Some(Ok(target)) = target.strip_prefix(API.trim_end_matches('/')).map(str::parse) else {
-        return refused(StatusCode::BAD_REQUEST, "this is no path of the API");
+    let Some(Ok(target)) = target.strip_prefix(API_PREFIX.trim_end_matches('/')).map(str::parse) else {
+        return error_response(StatusCode::BAD_REQUEST, "this is no path of the API");
     };
     parts.uri = target;
-    let mut passed: http::HeaderMap =
-        PASSED_ON.iter().filter_map(|name| Some((name.clone(), parts.headers.remove(name)?))).collect();
-    passed.insert(HOST, HeaderValue::from_static("swarmlite"));
-    passed.insert(USER_AGENT, HeaderValue::from_static("swarmlite-dashboard"));
-    parts.headers = passed;
+    let mut headers: http::HeaderMap =
+        FORWARDED_HEADERS.iter().filter_map(|name| Some((name.clone(), parts.headers.remove(name)?))).collect();
+    headers.insert(HOST, HeaderValue::from_static("swarmlite"));
+    headers.insert(USER_AGENT, HeaderValue::from_static("swarmlite-dashboard"));
+    parts.headers = headers;
     match sender.try_send_request(Request::from_parts(parts, body)).await {
-        Ok(answer) => {
-            let (mut parts, body) = answer.into_parts();
+        Ok(response) => {
+            let (mut parts, body) = response.into_parts();
             parts.headers.remove(TRANSFER_ENCODING);
             Response::from_parts(parts, Either::Left(body))
         }
         // It is not known to have failed once it has left.
         Err(mut error) => match error.take_message() {
-            Some(_unsent) => lost(error.error()),
-            None => refused(
+            Some(_unsent) => daemon_unreachable(error.error()),
+            None => error_response(
                 StatusCode::BAD_GATEWAY,
                 &format!(
                     "the connection to the swarm's daemon has ended, and what was asked for may or may not have been done: {}",
@@ -53,8 +57,8 @@ pub(crate) async fn forward(request: Request<Incoming>, swarm: &dyn Swarm, tasks
 
 /// A connection to the API for one request.
 pub(crate) async fn open<B>(
-    word: Option<&str>,
-    swarm: &dyn Swarm,
+    token: Option<&str>,
+    backend: &dyn DashboardBackend,
     tasks: &Tasks,
 ) -> Result<SendRequest<B>, Response<Body>>
 where
@@ -62,14 +66,14 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let connected = match word {
-        Some(word) => swarm.connect(word).await,
+    let connected = match token {
+        Some(token) => backend.connect(token).await,
         None => Ok(None),
     };
-    let stream = connected.map_err(|error| lost(&error))?;
-    let stream = stream.ok_or_else(log_in)?;
-    let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| lost(&error))?;
-    tasks.spawn_to_end("dashboard's connection to the API", async move {
+    let stream = connected.map_err(|error| daemon_unreachable(&error))?;
+    let stream = stream.ok_or_else(sign_in_required)?;
+    let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|error| daemon_unreachable(&error))?;
+    tasks.spawn_graceful("dashboard's connection to the API", async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to the API ended");
         }
@@ -79,13 +83,13 @@ where
 
 /// The page forgets its login when it sees this header. A registry that wants one of its own says 401, too, and the API
 /// passes that on.
-fn log_in() -> Response<Body> {
-    let mut no = refused(StatusCode::UNAUTHORIZED, "log in: this page is not, or no longer");
-    no.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-    no
+fn sign_in_required() -> Response<Body> {
+    let mut rejection = error_response(StatusCode::UNAUTHORIZED, "log in: this page is not, or no longer");
+    rejection.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    rejection
 }
 
 /// Nobody is there to ask.
-pub(crate) fn lost(error: &dyn std::fmt::Display) -> Response<Body> {
-    refused(StatusCode::BAD_GATEWAY, &format!("the swarm's daemon does not answer: {error}"))
+pub(crate) fn daemon_unreachable(error: &dyn std::fmt::Display) -> Response<Body> {
+    error_response(StatusCode::BAD_GATEWAY, &format!("the swarm's daemon does not answer: {error}"))
 }

@@ -7,13 +7,13 @@
 
 #![forbid(unsafe_code)]
 
-mod door;
+mod auth;
 mod forward;
 mod pages;
 mod shell;
 
 use async_trait::async_trait;
-use door::Body;
+use auth::Body;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -26,30 +26,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// For the head of a request, and between two of them.
-const HEAD_LIMIT: Duration = Duration::from_secs(60);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest head, and what is read at once.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Below this path, requests are the API's.
-const API: &str = "/api/";
+const API_PREFIX: &str = "/api/";
 /// Below this one stands the id of a command in a container, whose input and output go through a WebSocket.
-const SHELL: &str = "/shell/";
+const SHELL_PREFIX: &str = "/shell/";
 
 /// Where the swarm is, and who may use it.
 #[async_trait]
-pub trait Swarm: Send + Sync + 'static {
+pub trait DashboardBackend: Send + Sync + 'static {
     /// Lets somebody in who has this word: a link's, or a login. Who shows who he is in another way has none.
-    fn enter(&self, word: &str) -> Option<Visit>;
+    fn sign_in(&self, token: &str) -> Option<DashboardSession>;
 
-    /// A connection to the swarm's API with the rights that go with the word of a [`Visit`]; `None` when it is worth nothing (any more).
+    /// A connection to the swarm's API with the rights that go with the word of a [`DashboardSession`]; `None` when it is worth nothing (any more).
     /// The page forgets it then, so where that cannot be found out it is an error.
-    async fn connect(&self, word: &str) -> io::Result<Option<BoxStream>>;
+    async fn connect(&self, token: &str) -> io::Result<Option<BoxStream>>;
 }
 
 /// Somebody who is in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Visit {
+pub struct DashboardSession {
     /// What each of his requests has to say.
-    pub word: String,
+    pub token: String,
     /// Who it is.
     pub name: String,
     /// He may look at things, and change nothing.
@@ -57,14 +57,14 @@ pub struct Visit {
 }
 
 /// Serves one connection of a browser until it ends, or until `tasks` stop.
-pub async fn serve(stream: BoxStream, swarm: Arc<dyn Swarm>, tasks: &Tasks) {
+pub async fn serve(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks: &Tasks) {
     let connections = tasks.clone();
     let service = service_fn(move |request| {
-        let (swarm, tasks) = (Arc::clone(&swarm), connections.clone());
-        async move { Ok::<_, Infallible>(pages::guarded(answer(request, &*swarm, &tasks).await)) }
+        let (backend, tasks) = (Arc::clone(&backend), connections.clone());
+        async move { Ok::<_, Infallible>(pages::with_security_headers(handle(request, &*backend, &tasks).await)) }
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_LIMIT).max_buf_size(HEAD_BYTES_MAX);
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
     let ended = tokio::select! {
         biased;
@@ -80,20 +80,20 @@ pub async fn serve(stream: BoxStream, swarm: Arc<dyn Swarm>, tasks: &Tasks) {
     }
 }
 
-async fn answer(request: Request<Incoming>, swarm: &dyn Swarm, tasks: &Tasks) -> Response<Body> {
-    if door::is_from_elsewhere(request.headers()) {
-        return door::refused(StatusCode::FORBIDDEN, "this comes from another site's page");
+async fn handle(request: Request<Incoming>, backend: &dyn DashboardBackend, tasks: &Tasks) -> Response<Body> {
+    if auth::is_cross_origin(request.headers()) {
+        return auth::error_response(StatusCode::FORBIDDEN, "this comes from another site's page");
     }
     let path = request.uri().path();
     if request.method() == Method::POST && path == "/enter" {
-        return door::enter(request.headers(), swarm);
+        return auth::sign_in(request.headers(), backend);
     }
-    if let Some(id) = path.strip_prefix(SHELL) {
+    if let Some(id) = path.strip_prefix(SHELL_PREFIX) {
         let id = id.to_owned();
-        return shell::open(request, &id, swarm, tasks).await;
+        return shell::open(request, &id, backend, tasks).await;
     }
-    if path.starts_with(API) {
-        return forward::forward(request, swarm, tasks).await;
+    if path.starts_with(API_PREFIX) {
+        return forward::forward(request, backend, tasks).await;
     }
-    pages::page(request.method(), path)
+    pages::serve_file(request.method(), path)
 }

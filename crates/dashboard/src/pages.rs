@@ -1,6 +1,6 @@
 //! The page's files, and what a browser may do with them.
 
-use crate::door::{Body, refused};
+use crate::auth::{Body, error_response};
 use bytes::Bytes;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName};
 use http::{HeaderValue, Method, Response, StatusCode};
@@ -46,24 +46,24 @@ const HEADERS: [(HeaderName, &str); 6] = [
 ];
 
 /// One of the files.
-pub(crate) fn page(method: &Method, path: &str) -> Response<Body> {
-    let Some((_, kind, bytes)) = FILES.iter().find(|(known, ..)| *known == path) else {
-        return refused(StatusCode::NOT_FOUND, "there is no such page");
+pub(crate) fn serve_file(method: &Method, path: &str) -> Response<Body> {
+    let Some((_, content_type, bytes)) = FILES.iter().find(|(known, ..)| *known == path) else {
+        return error_response(StatusCode::NOT_FOUND, "there is no such page");
     };
     if !matches!(*method, Method::GET | Method::HEAD) {
-        let mut response = refused(StatusCode::METHOD_NOT_ALLOWED, "this can only be read");
+        let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "this can only be read");
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return response;
     }
     let mut response = Response::new(Either::Right(Full::new(Bytes::from_static(bytes))));
-    if let Ok(kind) = HeaderValue::from_str(&format!("{kind}; charset=utf-8")) {
-        response.headers_mut().insert(CONTENT_TYPE, kind);
+    if let Ok(content_type) = HeaderValue::from_str(&format!("{content_type}; charset=utf-8")) {
+        response.headers_mut().insert(CONTENT_TYPE, content_type);
     }
     response
 }
 
 /// The answer, with what a browser has to know of it.
-pub(crate) fn guarded(mut response: Response<Body>) -> Response<Body> {
+pub(crate) fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }

@@ -1,8 +1,8 @@
 //! Input and output of a command in a container, through a WebSocket (RFC 6455).
 
-use crate::Swarm;
-use crate::door::{Body, refused};
-use crate::forward::{lost, open as connect};
+use crate::DashboardBackend;
+use crate::auth::{Body, error_response};
+use crate::forward::{daemon_unreachable, open as connect};
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE};
@@ -25,24 +25,29 @@ const PROTOCOL: &str = "swarmlite";
 /// The longest message: a line that somebody has typed, or pasted.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Of output that goes on at once.
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// `GET /shell/{id}`: starts the command, and becomes the way to it.
-pub(crate) async fn open(mut request: Request<Incoming>, id: &str, swarm: &dyn Swarm, tasks: &Tasks) -> Response<Body> {
+pub(crate) async fn open(
+    mut request: Request<Incoming>,
+    id: &str,
+    backend: &dyn DashboardBackend,
+    tasks: &Tasks,
+) -> Response<Body> {
     let Ok(mut response) = create_response_with_body(&request, || Either::Right(Full::default())) else {
-        let mut response = refused(StatusCode::UPGRADE_REQUIRED, "this is for the page's own WebSocket");
+        let mut response = error_response(StatusCode::UPGRADE_REQUIRED, "this is for the page's own WebSocket");
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         return response;
     };
     let protocols = request.headers().get(SEC_WEBSOCKET_PROTOCOL).and_then(|all| all.to_str().ok()?.split_once(','));
-    let word = protocols.filter(|(first, _)| first.trim() == PROTOCOL).map(|(_, word)| word.trim().to_owned());
+    let token = protocols.filter(|(first, _)| first.trim() == PROTOCOL).map(|(_, token)| token.trim().to_owned());
     let is_id = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    let Some(word) = word.filter(|_| is_id) else {
-        return refused(StatusCode::BAD_REQUEST, "this is for the page's own WebSocket");
+    let Some(token) = token.filter(|_| is_id) else {
+        return error_response(StatusCode::BAD_REQUEST, "this is for the page's own WebSocket");
     };
-    let mut sender = match connect(Some(&word), swarm, tasks).await {
+    let mut sender = match connect(Some(&token), backend, tasks).await {
         Ok(sender) => sender,
-        Err(no) => return no,
+        Err(rejection) => return rejection,
     };
     let start = Request::post(format!("/exec/{id}/start"))
         .header(HOST, "swarmlite")
@@ -52,16 +57,16 @@ pub(crate) async fn open(mut request: Request<Incoming>, id: &str, swarm: &dyn S
         .body(Full::new(Bytes::from_static(br#"{"Detach":false,"Tty":false}"#)));
     let started = match start {
         Ok(start) => sender.send_request(start).await,
-        Err(error) => return lost(&error),
+        Err(error) => return daemon_unreachable(&error),
     };
     let command = match started {
-        Ok(answer) if answer.status() == StatusCode::SWITCHING_PROTOCOLS => upgrade::on(answer),
-        Ok(answer) => return answer.map(Either::Left),
-        Err(error) => return lost(&error),
+        Ok(api_response) if api_response.status() == StatusCode::SWITCHING_PROTOCOLS => upgrade::on(api_response),
+        Ok(api_response) => return api_response.map(Either::Left),
+        Err(error) => return daemon_unreachable(&error),
     };
     let browser = upgrade::on(&mut request);
     tasks.spawn("shell", async move {
-        if let Err(error) = join(browser, command).await {
+        if let Err(error) = relay(browser, command).await {
             tracing::debug!(%error, "a shell ended");
         }
     });
@@ -70,14 +75,14 @@ pub(crate) async fn open(mut request: Request<Incoming>, id: &str, swarm: &dyn S
 }
 
 /// Passes on what both say, until one of them ends.
-async fn join(browser: OnUpgrade, command: OnUpgrade) -> io::Result<()> {
+async fn relay(browser: OnUpgrade, command: OnUpgrade) -> io::Result<()> {
     let (browser, command) = tokio::try_join!(browser, command).map_err(io::Error::other)?;
     let config = WebSocketConfig::default().max_message_size(Some(MESSAGE_BYTES_MAX));
     let socket = WebSocketStream::from_raw_socket(TokioIo::new(browser), Role::Server, Some(config)).await;
-    let (mut to_browser, mut of_browser) = socket.split();
+    let (mut to_browser, mut from_browser) = socket.split();
     let (mut output, mut input) = split(TokioIo::new(command));
-    let typed = async {
-        while let Some(message) = of_browser.next().await {
+    let relay_input = async {
+        while let Some(message) = from_browser.next().await {
             match message.map_err(io::Error::other)? {
                 Message::Text(text) => input.write_all(text.as_bytes()).await?,
                 Message::Binary(bytes) => input.write_all(&bytes).await?,
@@ -88,20 +93,20 @@ async fn join(browser: OnUpgrade, command: OnUpgrade) -> io::Result<()> {
         }
         input.shutdown().await
     };
-    let printed = async {
-        let mut piece = vec![0; PIECE_BYTES];
+    let relay_output = async {
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            let length = output.read(&mut piece).await?;
+            let length = output.read(&mut chunk).await?;
             if length == 0 {
                 return to_browser.close().await.map_err(io::Error::other);
             }
-            let piece = Bytes::copy_from_slice(piece.get(..length).unwrap_or_default());
-            to_browser.send(Message::Binary(piece)).await.map_err(io::Error::other)?;
+            let chunk = Bytes::copy_from_slice(chunk.get(..length).unwrap_or_default());
+            to_browser.send(Message::Binary(chunk)).await.map_err(io::Error::other)?;
         }
     };
     tokio::select! {
         biased;
-        ended = printed => ended,
-        ended = typed => ended,
+        ended = relay_output => ended,
+        ended = relay_input => ended,
     }
 }

@@ -1,63 +1,69 @@
 //! The addresses of containers that are no tasks: their nodes ask for them, and say who has them.
 
-use control::change::attachment::{give, report};
-use model::{AddressWish, AttachmentId, NodeId, ReportedPlace, Timestamp};
+use control::change::attachment::{allocate, sync_reported};
+use model::{AddressRequest, AttachmentId, NodeId, ReportedAttachment, Timestamp};
 use rpc::proto::dispatcher::{GiveAddressRequest, GiveAddressResponse, ReportPlacesRequest, ReportPlacesResponse};
 use seams::{Clock, Rand, RandExt as _};
 use store::{ProposeError, ReadError, StoreClient};
 use tonic::Status;
 
 /// How often a request is judged: others change the state at the same time.
-const ATTEMPTS: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 /// Containers of one node on networks, and names of one of them. More is a mistake.
-const PLACES_MAX: usize = 10_000;
-const NAMES_MAX: usize = 64;
+const MAX_ATTACHMENTS: usize = 10_000;
+const MAX_ALIASES: usize = 64;
 /// The longest name that a container can be found by.
-const NAME_BYTES_MAX: usize = 253;
+const MAX_NAME_BYTES: usize = 253;
 
 /// What a manager does with such requests. It judges them itself and proposes what comes of it, as it does for users.
-pub(crate) struct Attachments<'a> {
+pub(crate) struct AttachmentHandler<'a> {
     pub(crate) store: &'a dyn StoreClient,
     pub(crate) rand: &'a dyn Rand,
     pub(crate) clock: &'a dyn Clock,
 }
 
-// === impl Attachments ===
+// === impl AttachmentHandler ===
 
-impl Attachments<'_> {
-    pub(crate) async fn give(&self, node: &NodeId, asked: &GiveAddressRequest) -> Result<GiveAddressResponse, Status> {
-        let wish = wish(asked).ok_or_else(|| Status::invalid_argument("no network or address is written so"))?;
-        for attempt in 0..ATTEMPTS {
+impl AttachmentHandler<'_> {
+    pub(crate) async fn allocate(
+        &self,
+        node: &NodeId,
+        request: &GiveAddressRequest,
+    ) -> Result<GiveAddressResponse, Status> {
+        let address_request = parse_address_request(request)
+            .ok_or_else(|| Status::invalid_argument("no network or address is written so"))?;
+        for attempt in 0..MAX_ATTEMPTS {
             // What is here may be behind: nothing is refused for that.
             let state = if attempt == 0 { self.store.local() } else { self.current().await? };
-            let (transaction, address) = match give(&state, node, &wish, self.new_id(), self.now()) {
+            let (transaction, address) = match allocate(&state, node, &address_request, self.new_id(), self.now()) {
                 Err(_) if attempt == 0 => continue,
-                Err(why) => return Ok(GiveAddressResponse { refusal: why.to_string(), ..Default::default() }),
-                Ok(given) => given,
+                Err(reason) => return Ok(GiveAddressResponse { refusal: reason.to_string(), ..Default::default() }),
+                Ok(allocated) => allocated,
             };
             if self.propose(transaction).await? {
                 return Ok(GiveAddressResponse { address: address.to_string(), ..Default::default() });
             }
         }
-        Err(busy())
+        Err(too_many_conflicts())
     }
 
     pub(crate) async fn report(
         &self,
         node: &NodeId,
-        said: &ReportPlacesRequest,
+        request: &ReportPlacesRequest,
     ) -> Result<ReportPlacesResponse, Status> {
-        let places = places(said).ok_or_else(|| Status::invalid_argument("no container can be on networks so"))?;
+        let attachments =
+            parse_attachments(request).ok_or_else(|| Status::invalid_argument("no container can be on networks so"))?;
         let mut state = self.store.local();
-        for _ in 0..ATTEMPTS {
-            let transaction = report(&state, node, &places, || self.new_id(), self.now());
+        for _ in 0..MAX_ATTEMPTS {
+            let transaction = sync_reported(&state, node, &attachments, || self.new_id(), self.now());
             if transaction.is_empty() {
                 return Ok(ReportPlacesResponse {});
             }
             self.propose(Some(transaction)).await?;
             state = self.current().await?;
         }
-        Err(busy())
+        Err(too_many_conflicts())
     }
 
     /// False when the state is another one by now.
@@ -83,24 +89,25 @@ impl Attachments<'_> {
     }
 }
 
-fn busy() -> Status {
+fn too_many_conflicts() -> Status {
     Status::aborted("the state changes all the time; ask again")
 }
 
-fn wish(asked: &GiveAddressRequest) -> Option<AddressWish> {
-    let address = if asked.address.is_empty() { None } else { Some(asked.address.parse().ok()?) };
-    Some(AddressWish { network: asked.network_id.parse().ok()?, address, is_ipv6: asked.ipv6 })
+fn parse_address_request(request: &GiveAddressRequest) -> Option<AddressRequest> {
+    let address = if request.address.is_empty() { None } else { Some(request.address.parse().ok()?) };
+    Some(AddressRequest { network: request.network_id.parse().ok()?, address, is_ipv6: request.ipv6 })
 }
 
 /// What the node says, if it can be: it is kept by every manager, and told to other nodes.
-fn places(said: &ReportPlacesRequest) -> Option<Vec<ReportedPlace>> {
-    let read = |bytes: &Vec<u8>| model::persisted::decode::<ReportedPlace>(bytes).ok();
-    let is_name = |name: &String| name.len() <= NAME_BYTES_MAX && !name.chars().any(char::is_control);
-    let can_be = |place: &ReportedPlace| {
-        let names = place.aliases.iter().chain(place.container.iter().flat_map(|c| [&c.id, &c.name]));
-        place.addresses.len() <= 2 && place.aliases.len() <= NAMES_MAX && names.into_iter().all(is_name)
+fn parse_attachments(request: &ReportPlacesRequest) -> Option<Vec<ReportedAttachment>> {
+    let read = |bytes: &Vec<u8>| model::persisted::decode::<ReportedAttachment>(bytes).ok();
+    let is_name = |name: &String| name.len() <= MAX_NAME_BYTES && !name.chars().any(char::is_control);
+    let is_valid = |attachment: &ReportedAttachment| {
+        let names = attachment.aliases.iter().chain(attachment.container.iter().flat_map(|c| [&c.id, &c.name]));
+        attachment.addresses.len() <= 2 && attachment.aliases.len() <= MAX_ALIASES && names.into_iter().all(is_name)
     };
-    let few = said.places.len() <= PLACES_MAX;
-    let places: Vec<ReportedPlace> = few.then(|| said.places.iter().map(read).collect::<Option<_>>()).flatten()?;
-    places.iter().all(can_be).then_some(places)
+    let is_within_limit = request.places.len() <= MAX_ATTACHMENTS;
+    let attachments: Vec<ReportedAttachment> =
+        is_within_limit.then(|| request.places.iter().map(read).collect::<Option<_>>()).flatten()?;
+    attachments.iter().all(is_valid).then_some(attachments)
 }

@@ -16,13 +16,13 @@ pub(crate) struct Encoder {
 impl Encoder {
     pub(crate) fn encode(&self, assignment: &Assignment) -> Bytes {
         match assignment {
-            Assignment::Payload(payload) => self.once(assignment.id(), || encode(&**payload)),
+            Assignment::Payload(payload) => self.cached(assignment.id(), || encode(&**payload)),
             // No other node needs it.
             Assignment::Task(task) => encode(&**task),
         }
     }
 
-    fn once(&self, id: AssignmentId, encode: impl FnOnce() -> Bytes) -> Bytes {
+    fn cached(&self, id: AssignmentId, encode: impl FnOnce() -> Bytes) -> Bytes {
         let mut shared = self.shared.lock();
         if let Some(bytes) = shared.get(&id) {
             return bytes.clone();
@@ -45,21 +45,21 @@ mod tests {
     use model::{DependencyId, PayloadId, testing};
     use std::sync::Arc;
 
-    fn data(n: u64) -> Assignment {
+    fn payload(n: u64) -> Assignment {
         let id = PayloadId { of: DependencyId::Secret(testing::id(n)), version: 1 };
         Assignment::Payload(Arc::new(testing::payload(id, [b'x'; 100])))
     }
 
     #[test]
-    fn what_many_nodes_need_is_encoded_once_and_forgotten_when_it_is_sent() {
+    fn payload_is_encoded_once_and_evicted_when_unused() {
         let encoder = Encoder::default();
-        let first = encoder.encode(&data(1));
-        assert_eq!(first.as_ptr(), encoder.encode(&data(1)).as_ptr());
-        let second = encoder.encode(&data(2));
+        let first = encoder.encode(&payload(1));
+        assert_eq!(first.as_ptr(), encoder.encode(&payload(1)).as_ptr());
+        let second = encoder.encode(&payload(2));
         assert_ne!(first, second);
         drop(first);
-        encoder.encode(&data(3));
+        encoder.encode(&payload(3));
         let kept: Vec<AssignmentId> = encoder.shared.lock().keys().cloned().collect();
-        assert_eq!(kept, [data(2).id(), data(3).id()]);
+        assert_eq!(kept, [payload(2).id(), payload(3).id()]);
     }
 }

@@ -6,45 +6,45 @@
 use std::collections::VecDeque;
 
 /// Changes remembered for each thing that there is: one comes, gets ready, stops and goes.
-const CHANGES_EACH: usize = 4;
+const CHANGES_PER_OBJECT: usize = 4;
 /// However few things there are, and however many.
-const CHANGES_MIN: usize = 256;
-const CHANGES_MAX: usize = 10_000;
+const MIN_CHANGES: usize = 256;
+const MAX_CHANGES: usize = 10_000;
 
 /// The last changes, in the order of the log.
 #[derive(Debug)]
-pub(crate) struct History<T> {
+pub(crate) struct ChangeHistory<T> {
     changes: VecDeque<(u64, T)>,
     /// Nothing is remembered of what changed up to this log index.
-    forgotten: u64,
+    discarded_up_to: u64,
 }
 
-// === impl History ===
+// === impl ChangeHistory ===
 
-impl<T> Default for History<T> {
+impl<T> Default for ChangeHistory<T> {
     fn default() -> Self {
-        History { changes: VecDeque::new(), forgotten: 0 }
+        ChangeHistory { changes: VecDeque::new(), discarded_up_to: 0 }
     }
 }
 
-impl<T> History<T> {
+impl<T> ChangeHistory<T> {
     /// Takes note of a change at log index `at`, after which there are so many `things`.
-    pub(crate) fn remember(&mut self, at: u64, change: T, things: usize) {
+    pub(crate) fn record(&mut self, at: u64, change: T, objects: usize) {
         self.changes.push_back((at, change));
-        let most = things.saturating_mul(CHANGES_EACH).clamp(CHANGES_MIN, CHANGES_MAX);
-        let too_many = self.changes.len().saturating_sub(most);
-        self.forgotten = self.changes.drain(..too_many).map(|(at, _)| at).fold(self.forgotten, u64::max);
+        let limit = objects.saturating_mul(CHANGES_PER_OBJECT).clamp(MIN_CHANGES, MAX_CHANGES);
+        let excess = self.changes.len().saturating_sub(limit);
+        self.discarded_up_to = self.changes.drain(..excess).map(|(at, _)| at).fold(self.discarded_up_to, u64::max);
     }
 
     /// Forgets everything, also what was not seen up to a log index.
-    pub(crate) fn forget(&mut self, up_to: u64) {
-        self.forgotten = self.changes.drain(..).map(|(at, _)| at).fold(self.forgotten.max(up_to), u64::max);
+    pub(crate) fn clear(&mut self, up_to: u64) {
+        self.discarded_up_to = self.changes.drain(..).map(|(at, _)| at).fold(self.discarded_up_to.max(up_to), u64::max);
     }
 
     /// What has changed after a log index; `None` when that is too long ago.
     pub(crate) fn after(&self, index: u64) -> Option<impl Iterator<Item = &T>> {
         let from = self.changes.partition_point(|(at, _)| *at <= index);
-        (index >= self.forgotten).then(|| self.changes.range(from..).map(|(_, change)| change))
+        (index >= self.discarded_up_to).then(|| self.changes.range(from..).map(|(_, change)| change))
     }
 }
 
@@ -52,37 +52,37 @@ impl<T> History<T> {
 mod tests {
     use super::*;
 
-    fn after(history: &History<u64>, index: u64) -> Option<Vec<u64>> {
+    fn after(history: &ChangeHistory<u64>, index: u64) -> Option<Vec<u64>> {
         history.after(index).map(|changes| changes.copied().collect())
     }
 
     #[test]
-    fn what_is_remembered_follows_how_much_there_is() {
-        let (mut history, mut at) = (History::default(), 0);
-        for (things, remembered) in [(3, 256), (100_000, 10_000), (1_000, 4_000), (0, 256)] {
+    fn history_size_scales_with_object_count() {
+        let (mut history, mut at) = (ChangeHistory::default(), 0);
+        for (objects, kept) in [(3, 256), (100_000, 10_000), (1_000, 4_000), (0, 256)] {
             for _ in 0..20_000 {
                 at += 1;
-                history.remember(at, at, things);
+                history.record(at, at, objects);
             }
-            assert_eq!(after(&history, at - remembered), Some((at - remembered + 1..=at).collect()));
-            assert_eq!(after(&history, at - remembered - 1), None);
+            assert_eq!(after(&history, at - kept), Some((at - kept + 1..=at).collect()));
+            assert_eq!(after(&history, at - kept - 1), None);
         }
     }
 
     #[test]
-    fn a_commit_is_told_whole_or_not_at_all() {
-        let mut history = History::default();
-        (0..=CHANGES_MIN as u64).for_each(|change| history.remember(7, change, 0));
+    fn partly_discarded_commit_is_not_returned() {
+        let mut history = ChangeHistory::default();
+        (0..=MIN_CHANGES as u64).for_each(|change| history.record(7, change, 0));
         assert_eq!((after(&history, 6), after(&history, 7)), (None, Some(vec![])));
     }
 
     #[test]
-    fn what_is_forgotten_stays_so() {
-        let mut history = History::default();
-        history.remember(7, 1, 0);
-        history.forget(5);
+    fn clear_never_lowers_the_discarded_index() {
+        let mut history = ChangeHistory::default();
+        history.record(7, 1, 0);
+        history.clear(5);
         assert_eq!((after(&history, 6), after(&history, 7)), (None, Some(vec![])));
-        history.forget(9);
+        history.clear(9);
         assert_eq!((after(&history, 8), after(&history, 9)), (None, Some(vec![])));
     }
 }

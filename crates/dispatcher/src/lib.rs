@@ -8,31 +8,34 @@
 //! node id is that of the caller's certificate. Anything that a follower serves comes from its own applied state, so the
 //! leader's load does not grow with the number of nodes and a leader change disturbs none of them.
 //!
-//! Composition: every manager runs a [`Dispatcher`] and a [`Relay`] each for [`TaskLogs`] and [`Calls`]; they are tonic services. The
+//! Composition: every manager runs a [`Dispatcher`] and a [`Relay`] each for [`TaskLogs`] and [`ExecCalls`]; they are tonic services. The
 //! leader, while it is one, also runs [`LeaderReports::lead`], and answers `Cluster.Report` with [`LeaderReports::report`].
 #![forbid(unsafe_code)]
 
 mod assign;
 mod attachments;
-mod briefing;
 mod encoder;
 mod history;
-mod hub;
 mod leader;
 mod liveness;
 mod needs;
 mod networks;
+mod notifier;
 mod pace;
 mod peer;
 mod relay;
 mod report;
 mod server;
+mod session_update;
 mod sessions;
 mod status;
 
 pub use leader::LeaderReports;
-pub use liveness::{Brake, GOSSIPING_MAX, Judgement, Seen, SessionsSeen, World, gossips, judge};
-pub use relay::{Calls, Conversation, OtherManagers, Relay, RelayError, TaskLogs};
+pub use liveness::{
+    LivenessDecision, LivenessInputs, MAX_GOSSIP_NODES, MassFailureGuard, SessionRecord, SessionRecords,
+    evaluate_liveness, gossips,
+};
+pub use relay::{ExecCalls, OtherManagers, Relay, RelayError, RelayedRequest, TaskLogs};
 pub use server::{Dispatcher, DispatcherParts};
 
 use async_trait::async_trait;
@@ -43,7 +46,7 @@ use std::time::Duration;
 /// The way to the leader, wherever it is. The node implements it: [`LeaderReports::report`] when this manager leads,
 /// `Cluster.Report` over gRPC otherwise.
 #[async_trait]
-pub trait Leader: Send + Sync + 'static {
+pub trait LeaderClient: Send + Sync + 'static {
     /// Hands a report over. When it has statuses, returns once they are committed. May be repeated: reports are idempotent.
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError>;
 }
@@ -73,11 +76,11 @@ pub enum ReportError {
 
 /// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Canary {
+pub struct DispatcherBugs {
     /// Never finds a node down.
     pub count_down_as_ready: BugSwitch,
     /// Puts any number of nodes down at once.
-    pub forget_brake: BugSwitch,
+    pub disable_mass_failure_guard: BugSwitch,
     /// Serves an agent the whole set from this manager's past, whatever it has seen elsewhere.
     pub serve_from_behind: BugSwitch,
     /// Sends every secret and config to every node.
@@ -95,13 +98,13 @@ pub const LONG_GRACE_PERIODS: u32 = 6;
 /// to be heard there before [`LONG_GRACE_PERIODS`] are over, and late enough for an ordinary election.
 pub const CUT_OFF_PERIODS: u32 = 3;
 /// While more than half of the nodes are silent, none is put down before so many periods.
-pub const BRAKE_PERIODS: u32 = 30;
+pub const MASS_FAILURE_PERIODS: u32 = 30;
 /// How long a node that never had a session may take for its first one before it counts as down.
-pub const FIRST_SESSION_PATIENCE: Duration = Duration::from_secs(30);
+pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Sessions that one node may open in [`REGISTRATION_WINDOW`] on one manager. SwarmKit allows 3 in 8 s; an agent that looks
 /// for a manager during a fail-over tries with 100 ms doubling, which is 7 in that time, and must not be locked out by it.
-pub const REGISTRATIONS_MAX: usize = 8;
-/// The window of [`REGISTRATIONS_MAX`] (SwarmKit manager/dispatcher/nodes.go).
+pub const MAX_REGISTRATIONS: usize = 8;
+/// The window of [`MAX_REGISTRATIONS`] (SwarmKit manager/dispatcher/nodes.go).
 pub const REGISTRATION_WINDOW: Duration = Duration::from_secs(8);
 /// Assignment changes are gathered for so long after a message; the first change after a quiet time goes out at once
 /// (SwarmKit's batching interval).
@@ -109,14 +112,14 @@ pub const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// So many gathered changes go out before the interval is over (SwarmKit).
 pub const BATCH_CHANGES: usize = 100;
 /// Statuses that wait for the leader on one manager (SwarmKit's `maxBatchItems`).
-pub const STATUSES_PENDING_MAX: usize = 10_000;
+pub const MAX_PENDING_STATUSES: usize = 10_000;
 /// How long a status report waits for a leader before the agent is told to try again. Below the agent's RPC timeout (5 s).
-pub const STATUS_PATIENCE: Duration = Duration::from_secs(4);
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a manager that is behind what the agent has seen waits to catch up before it sends the agent elsewhere.
-pub const CATCH_UP_PATIENCE: Duration = Duration::from_secs(3);
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bytes of a node description.
-pub const DESCRIPTION_BYTES_MAX: usize = 64 << 10;
+pub const MAX_DESCRIPTION_BYTES: usize = 64 << 10;
 /// Assignment bytes in one message; a quarter of the gRPC limit leaves room for one large task, or the largest config.
 pub const ASSIGNMENT_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 4;
 /// Secrets and configs that an agent may say it has: as many as its tasks can use.
-pub const GRANTED_MAX: usize = 65_536;
+pub const MAX_PAYLOAD_IDS: usize = 65_536;

@@ -38,21 +38,21 @@ pub(crate) enum AssignmentId {
 }
 
 /// All that a node needs.
-pub(crate) type Needs = BTreeMap<AssignmentId, Assignment>;
+pub(crate) type NodeAssignments = BTreeMap<AssignmentId, Assignment>;
 
 /// What the node needs: its tasks, and the data of those that run there or may come to.
-pub(crate) fn needs(snapshot: &Snapshot, node: &NodeId) -> Needs {
+pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAssignments {
     let tasks = || snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
     // What a task is asked to stop with it does not need again.
-    let data = tasks().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
-    let data = data.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
-    let data = data.filter_map(|id| snapshot.payload(&id)).cloned().map(Assignment::Payload);
-    data.chain(tasks().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect()
+    let payloads = tasks().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
+    let payloads = payloads.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
+    let payloads = payloads.filter_map(|id| snapshot.payload(&id)).cloned().map(Assignment::Payload);
+    payloads.chain(tasks().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect()
 }
 
 /// The secrets that are certificates for hosts, where the node takes requests for them.
 pub(crate) fn certificates<'a>(snapshot: &'a Snapshot, node: &NodeId) -> impl Iterator<Item = Arc<Secret>> + 'a {
-    let secrets = takes_routes(snapshot, node).then(|| snapshot.objects_of(Kind::Secret));
+    let secrets = serves_routes(snapshot, node).then(|| snapshot.objects_of(Kind::Secret));
     secrets.into_iter().flatten().filter_map(|object| match object {
         Object::Secret(secret) if secret.spec.is_certificate() => Some(secret),
         _ => None,
@@ -60,26 +60,30 @@ pub(crate) fn certificates<'a>(snapshot: &'a Snapshot, node: &NodeId) -> impl It
 }
 
 /// Whether the node takes HTTP requests for services' routes.
-pub(crate) fn takes_routes(snapshot: &Snapshot, node: &NodeId) -> bool {
+pub(crate) fn serves_routes(snapshot: &Snapshot, node: &NodeId) -> bool {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy);
-    policy.zip(snapshot.node(node)).is_some_and(|(policy, node)| policy.has_routes_on(node))
+    policy.zip(snapshot.node(node)).is_some_and(|(policy, node)| policy.is_route_node(node))
 }
 
 /// The networks that a node needs: those that its tasks' containers are on, and those that every node is on.
-pub(crate) fn networks(snapshot: &Snapshot, node: &NodeId, everywhere: &BTreeSet<NetworkId>) -> BTreeSet<NetworkId> {
+pub(crate) fn required_networks(
+    snapshot: &Snapshot,
+    node: &NodeId,
+    everywhere: &BTreeSet<NetworkId>,
+) -> BTreeSet<NetworkId> {
     let tasks = snapshot.tasks_on_node(node).filter(|t| !t.status.state.is_terminal());
     tasks.flat_map(|t| &t.attachments).map(|a| &a.network).chain(everywhere).cloned().collect()
 }
 
 /// Every node is on the ingress network, and on each that any container may join at any time.
-pub(crate) fn is_everywhere(network: &Network) -> bool {
+pub(crate) fn is_on_all_nodes(network: &Network) -> bool {
     network.spec.ingress || network.spec.attachable
 }
 
 /// The nodes whose needs a change may touch: their streams look again. (Those that are on a network with whoever changed,
 /// `networks` names.) Data is written before the first task that has it, and
 /// forgotten after the last, so that it concerns nobody by itself.
-pub(crate) fn concerned(delta: &Delta) -> impl Iterator<Item = &NodeId> {
+pub(crate) fn affected_nodes(delta: &Delta) -> impl Iterator<Item = &NodeId> {
     [&delta.before, &delta.after].into_iter().flatten().filter_map(|object| match object {
         // What it is like decides whether it takes requests.
         Object::Node(node) => Some(&node.id),
@@ -88,7 +92,7 @@ pub(crate) fn concerned(delta: &Delta) -> impl Iterator<Item = &NodeId> {
 }
 
 /// Whether a change may touch the needs of all nodes: a certificate, or which of them take requests for hosts.
-pub(crate) fn concerns_all(delta: &Delta) -> bool {
+pub(crate) fn affects_all(delta: &Delta) -> bool {
     let is_certificate = |object: &Option<Object>| matches!(object, Some(Object::Secret(s)) if s.spec.is_certificate());
     match (&delta.before, &delta.after) {
         (Some(Object::Cluster(before)), Some(Object::Cluster(after))) => {
@@ -108,28 +112,28 @@ pub(crate) fn task_node(object: Option<&Object>) -> Option<(&NodeId, &TaskId)> {
 
 /// True when the agent that was sent a task must hear of what it is now. Every field counts that is not named here, also one that
 /// is yet to be added.
-pub(crate) fn is_news(sent: &Arc<Task>, now: &Arc<Task>) -> bool {
+pub(crate) fn needs_resend(sent: &Arc<Task>, now: &Arc<Task>) -> bool {
     if Arc::ptr_eq(sent, now) {
         return false;
     }
     // What the agent itself reported, it knows; that its task was given up, it does not.
-    let given_up = |task: &Task| task.status.state == TaskState::Orphaned;
+    let is_orphaned = |task: &Task| task.status.state == TaskState::Orphaned;
     let unchanged = Task { meta: now.meta.clone(), status: now.status.clone(), ..Task::clone(sent) };
-    given_up(sent) != given_up(now) || unchanged != **now
+    is_orphaned(sent) != is_orphaned(now) || unchanged != **now
 }
 
 // === what nodes are told of networks ===
 
 /// Of a service; `None` when it is not on the network.
 pub(crate) fn service_record(service: &Service, network: &Network) -> Option<ServiceRecord> {
-    let spec = service.present_spec();
-    let asked = spec.task.networks.iter().find(|n| n.network == NetworkTarget::Swarm(network.id.clone()));
+    let spec = service.effective_spec();
+    let requested = spec.task.networks.iter().find(|n| n.network == NetworkTarget::Swarm(network.id.clone()));
     let addresses = service.endpoint.addresses.iter().filter(|a| a.network == network.id);
     let record = ServiceRecord {
         network: network.id.clone(),
         service: service.id.clone(),
         name: service.spec.name.clone(),
-        aliases: asked.map(|n| n.aliases.clone()).unwrap_or_default(),
+        aliases: requested.map(|n| n.aliases.clone()).unwrap_or_default(),
         mode: spec.endpoint.as_ref().map(|e| e.mode).unwrap_or_default(),
         addresses: addresses.map(|a| a.address.addr()).collect(),
         ports: match network.spec.ingress {
@@ -141,19 +145,19 @@ pub(crate) fn service_record(service: &Service, network: &Network) -> Option<Ser
         has_routes: network.spec.ingress && spec.has_routes(),
         stack: service.spec.labels.get(STACK_LABEL).filter(|_| !network.spec.ingress).cloned(),
     };
-    let is_there = !record.addresses.is_empty() || !record.ports.is_empty() || record.has_routes;
-    (asked.is_some() || is_there).then_some(record)
+    let is_present = !record.addresses.is_empty() || !record.ports.is_empty() || record.has_routes;
+    (requested.is_some() || is_present).then_some(record)
 }
 
 /// Characters of a container's id by which engines call it.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LEN: usize = 12;
 
 /// Of a container, from when its task has a node until it has ended, or its node is down: whoever is connected to it waits for nobody
 /// then. `None` when it is not on the network. It takes new connections when it runs, which it does only when it is healthy, and no more
 /// from the commit on that asks it to stop.
 pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Option<EndpointRecord> {
-    let place = task.attachments.iter().find(|a| a.network == network.id)?;
-    let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID));
+    let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
+    let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID_LEN));
     // What the container takes for its own name, and tells others: members of a cluster find each other by it.
     let own = short_id.map(str::to_owned).into_iter().chain(task.hostname_on(node));
     let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
@@ -161,46 +165,46 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
         network: network.id.clone(),
         task: task.id.clone(),
         service: task.service_id.clone(),
-        is_plain: false,
+        is_standalone: false,
         default_route_port: listeners.and_then(|listeners| listeners.default_route_port()),
         name: task.name(),
-        aliases: place.aliases.iter().cloned().chain(own).collect(),
-        addresses: place.addresses.iter().map(|a| a.addr()).collect(),
+        aliases: attachment.aliases.iter().cloned().chain(own).collect(),
+        addresses: attachment.addresses.iter().map(|a| a.addr()).collect(),
         node: node.id.clone(),
-        data_path: way_to_containers(node)?,
-        is_ready: task.status.state == TaskState::Running && task.is_wanted(),
+        data_path: reachable_data_path(node)?,
+        is_ready: task.status.state == TaskState::Running && task.should_run(),
         is_yet_to_start: task.status.state < TaskState::Starting,
-        is_starting: task.status.state == TaskState::Starting && task.is_wanted(),
+        is_starting: task.status.state == TaskState::Starting && task.should_run(),
         network_order: task.spec.swarm_networks().position(|id| *id == network.id).unwrap_or_default(),
     })
 }
 
 /// Of a container that is no task; `None` when it is not on the network.
 pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &Network) -> Option<EndpointRecord> {
-    let (id, place) = (at.id.as_str(), &at.place);
+    let (id, attachment) = (at.id.as_str(), &at.attachment);
     // All ids look alike, and an engine's is long enough for one.
-    let of_container = at.container.as_ref().and_then(|container| container.id.get(..id.len())?.parse().ok());
+    let container_id = at.container.as_ref().and_then(|container| container.id.get(..id.len())?.parse().ok());
     Some(EndpointRecord {
         network: network.id.clone(),
         task: id.parse().ok()?,
-        service: of_container.or_else(|| id.parse().ok())?,
-        is_plain: true,
+        service: container_id.or_else(|| id.parse().ok())?,
+        is_standalone: true,
         default_route_port: None,
         name: at.container.as_ref().map_or(id, |container| &container.name).to_owned(),
-        aliases: place.aliases.clone(),
-        addresses: place.addresses.iter().map(|a| a.addr()).collect(),
+        aliases: attachment.aliases.clone(),
+        addresses: attachment.addresses.iter().map(|a| a.addr()).collect(),
         node: node.id.clone(),
-        data_path: way_to_containers(node)?,
+        data_path: reachable_data_path(node)?,
         is_ready: at.container.is_some(),
         is_yet_to_start: at.container.is_none(),
         is_starting: false,
         network_order: 0,
     })
-    .filter(|_| place.network == network.id)
+    .filter(|_| attachment.network == network.id)
 }
 
 /// Where packets to a node's containers go; `None` when it is down.
-pub(crate) fn way_to_containers(node: &Node) -> Option<IpAddr> {
+pub(crate) fn reachable_data_path(node: &Node) -> Option<IpAddr> {
     node.data_path().filter(|_| node.status.state != NodeState::Down)
 }
 
@@ -235,7 +239,7 @@ impl Assignment {
 mod tests {
     use super::*;
     use model::testing::{self, id};
-    use model::{DependencyId, FileMode, FileTarget, Given, SecretReference, TaskSpec, TaskStatus, Timestamp};
+    use model::{DataSelection, DependencyId, FileMode, FileTarget, SecretReference, TaskSpec, TaskStatus, Timestamp};
     use store::{Change, Event, Store, Transaction};
 
     /// A task with the first version of this secret.
@@ -245,7 +249,7 @@ mod tests {
             secret_id: id(secret),
             secret_name: "s".parse().unwrap(),
             target: FileTarget { path: "s".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
-            given: Given { version: Some(1), signal: None, templating: None },
+            given: DataSelection { version: Some(1), signal: None, templating: None },
         });
         Task {
             id: id(n),
@@ -257,19 +261,19 @@ mod tests {
         }
     }
 
-    fn data(secret: u64) -> Change {
+    fn put_payload(secret: u64) -> Change {
         let id = PayloadId { of: DependencyId::Secret(id(secret)), version: 1 };
         Change::Put(testing::payload(id, *b"x").into())
     }
 
     #[test]
-    fn a_change_of_what_a_node_needs_concerns_it() {
+    fn changed_assignments_mark_the_node_affected() {
         use TaskState::{Assigned, Failed, Pending, Running, Shutdown};
         let store = Store::new();
         let mut changes = store.changes();
         let put = |task: Task| Change::Put(task.into());
         let steps = [
-            vec![data(50), data(51)],
+            vec![put_payload(50), put_payload(51)],
             vec![put(task(10, None, Pending, 50)), put(task(11, Some(2), Assigned, 50))],
             vec![put(task(10, Some(1), Assigned, 50))],
             vec![put(task(10, Some(1), Running, 50))],
@@ -282,10 +286,10 @@ mod tests {
             let before = store.snapshot();
             store.apply(index, &Transaction { changes: step, ..Transaction::new(Timestamp(index)) }).unwrap();
             let Some(Event::Commit(commit)) = changes.try_next() else { panic!("a commit is told") };
-            let concerned: Vec<&NodeId> = commit.deltas.iter().flat_map(concerned).collect();
+            let affected: Vec<&NodeId> = commit.deltas.iter().flat_map(affected_nodes).collect();
             for node in [id(1), id(2)] {
-                let now = needs(&store.snapshot(), &node);
-                assert!(now == needs(&before, &node) || concerned.contains(&&node), "{index}: {node}");
+                let now = required_assignments(&store.snapshot(), &node);
+                assert!(now == required_assignments(&before, &node) || affected.contains(&&node), "{index}: {node}");
                 sizes.push(now.len());
             }
         }
@@ -293,21 +297,21 @@ mod tests {
     }
 
     #[test]
-    fn every_change_of_a_task_is_news_but_for_what_its_agent_reported() {
+    fn task_is_resent_except_for_status_changes() {
         let sent = Arc::new(task(10, Some(1), TaskState::Assigned, 50));
-        let is_news = |change: fn(&mut Task)| {
+        let is_resent = |change: fn(&mut Task)| {
             let mut now = Task::clone(&sent);
             now.meta.version += 1;
             change(&mut now);
-            is_news(&sent, &Arc::new(now))
+            needs_resend(&sent, &Arc::new(now))
         };
-        assert!(!is_news(|_| {}));
-        assert!(
-            !is_news(|t| t.status = TaskStatus { state: TaskState::Failed, err: "1".into(), ..Default::default() })
-        );
-        assert!(is_news(|t| t.status.state = TaskState::Orphaned));
-        assert!(is_news(|t| t.desired = TaskState::Shutdown));
-        assert!(is_news(|t| t.spec = Arc::default()));
-        assert!(is_news(|t| t.failures += 1), "a field that nobody thought of");
+        assert!(!is_resent(|_| {}));
+        assert!(!is_resent(
+            |t| t.status = TaskStatus { state: TaskState::Failed, err: "1".into(), ..Default::default() }
+        ));
+        assert!(is_resent(|t| t.status.state = TaskState::Orphaned));
+        assert!(is_resent(|t| t.desired = TaskState::Shutdown));
+        assert!(is_resent(|t| t.spec = Arc::default()));
+        assert!(is_resent(|t| t.failures += 1), "a field that nobody thought of");
     }
 }

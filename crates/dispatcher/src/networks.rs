@@ -4,47 +4,47 @@
 //! A manager remembers what has changed last on a network, by log index, so that an agent can go on from where it was, and with which
 //! digest it ends. Whoever names that digest lacks nothing, however long ago it was told, and by whichever manager.
 
-use crate::Canary;
+use crate::DispatcherBugs;
 use crate::encoder::encode;
-use crate::history::History;
+use crate::history::ChangeHistory;
 use crate::needs::{
-    attachment_record, endpoint_record, is_everywhere, keys_record, node_record, service_record, way_to_containers,
+    attachment_record, endpoint_record, is_on_all_nodes, keys_record, node_record, reachable_data_path, service_record,
 };
 use bytes::Bytes;
-use model::{Network, NetworkId, Node, NodeFacts, NodeId};
+use model::{Network, NetworkId, Node, NodeId, TemplateContext};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use store::{Commit, Delta, Object, ObjectId, Snapshot};
 
 /// All networks.
 #[derive(Debug, Default)]
-pub(crate) struct Networks {
-    by_id: BTreeMap<NetworkId, Roster>,
+pub(crate) struct NetworkMembership {
+    by_id: BTreeMap<NetworkId, NetworkMembers>,
     /// The one that published ports are reached through.
     ingress: Option<NetworkId>,
     /// Those that every node is on.
-    everywhere: BTreeSet<NetworkId>,
-    canary: Canary,
+    on_all_nodes: BTreeSet<NetworkId>,
+    injected_bugs: DispatcherBugs,
 }
 
 /// One network, and everybody there.
 #[derive(Debug, Default)]
-struct Roster {
+struct NetworkMembers {
     /// Of the network itself, services, tasks and nodes; of the cluster its keys.
-    records: BTreeMap<ObjectId, Record>,
+    records: BTreeMap<ObjectId, MemberRecord>,
     /// Of all records, in any order.
     digest: u64,
     /// Whose record changed, came or went. An agent that was away for longer is told everything.
-    changes: History<ObjectId>,
+    changes: ChangeHistory<ObjectId>,
     /// Up to this log index others may have been told things of which this manager knows nothing.
-    missed: u64,
+    incomplete_up_to: u64,
     /// The nodes that are to be told, and how many records are theirs.
     nodes: BTreeMap<NodeId, usize>,
 }
 
 /// What nodes are told of an object on a network.
 #[derive(Debug, PartialEq, Eq)]
-struct Record {
+struct MemberRecord {
     bytes: Bytes,
     /// The node that it is of.
     node: Option<NodeId>,
@@ -52,32 +52,32 @@ struct Record {
 
 /// What an agent knows of a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct NetworkVersion {
     /// The log index that it reflects.
     pub(crate) index: u64,
     /// Names it all.
     pub(crate) digest: u64,
     /// This manager told it, and has missed nothing of what it told.
-    pub(crate) is_from_here: bool,
+    pub(crate) is_from_this_manager: bool,
 }
 
 /// What an agent lacks of a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct NetworkDelta {
     pub(crate) network: NetworkId,
     /// It is all there is.
-    pub(crate) whole: bool,
+    pub(crate) complete: bool,
     pub(crate) put: Vec<(ObjectId, Bytes)>,
-    pub(crate) gone: Vec<ObjectId>,
+    pub(crate) removed: Vec<ObjectId>,
     /// Names all that is there now.
     pub(crate) digest: u64,
 }
 
-// === impl Networks ===
+// === impl NetworkMembership ===
 
-impl Networks {
-    pub(crate) fn new(canary: Canary) -> Networks {
-        Networks { canary, ..Networks::default() }
+impl NetworkMembership {
+    pub(crate) fn new(injected_bugs: DispatcherBugs) -> NetworkMembership {
+        NetworkMembership { injected_bugs, ..NetworkMembership::default() }
     }
 
     /// Takes the changes of a commit. `snapshot` is at least as new. Returns the nodes that are to be told of them.
@@ -86,142 +86,151 @@ impl Networks {
         // which others have told their agents.
         let at = snapshot.index();
         let is_late = at > commit.index;
-        let (mut changed, mut concerns_all) = (BTreeSet::new(), false);
+        let (mut changed, mut affects_all) = (BTreeSet::new(), false);
         for delta in &commit.deltas {
             if let ObjectId::Network(id) = delta.id() {
-                let is_everywhere = |o: &Object| matches!(o, Object::Network(network) if is_everywhere(network));
-                concerns_all |= [&delta.before, &delta.after].into_iter().flatten().any(is_everywhere);
-                self.note_networks(snapshot);
-                self.renew(&id, at, snapshot);
+                let is_global = |o: &Object| matches!(o, Object::Network(network) if is_on_all_nodes(network));
+                affects_all |= [&delta.before, &delta.after].into_iter().flatten().any(is_global);
+                self.refresh_special_networks(snapshot);
+                self.rebuild(&id, at, snapshot);
                 changed.insert(id);
                 continue;
             }
             for (network, object) in self.touched(delta, snapshot) {
-                let Some(roster) = self.by_id.get_mut(&network) else { continue };
-                let record = snapshot.network(&network).and_then(|n| Record::of(snapshot, n, &object, self.canary));
-                if roster.put(at, &object, record) {
+                let Some(members) = self.by_id.get_mut(&network) else { continue };
+                let record = snapshot
+                    .network(&network)
+                    .and_then(|n| MemberRecord::build(snapshot, n, &object, self.injected_bugs));
+                if members.put(at, &object, record) {
                     changed.insert(network);
                 } else if is_late {
-                    roster.remember(at, object);
+                    members.record_change(at, object);
                 }
             }
         }
-        concerns_all |= !changed.is_disjoint(&self.everywhere);
-        if concerns_all {
+        affects_all |= !changed.is_disjoint(&self.on_all_nodes);
+        if affects_all {
             return snapshot.nodes().map(|node| node.id.clone()).collect();
         }
-        let rosters = changed.iter().filter_map(|id| self.by_id.get(id));
-        rosters.flat_map(|roster| roster.nodes.keys()).cloned().collect()
+        let changed_networks = changed.iter().filter_map(|id| self.by_id.get(id));
+        changed_networks.flat_map(|members| members.nodes.keys()).cloned().collect()
     }
 
     /// Makes everything as it is in a snapshot: at the start, and when commits were missed.
-    pub(crate) fn start_over(&mut self, snapshot: &Snapshot) {
-        self.note_networks(snapshot);
+    pub(crate) fn resync(&mut self, snapshot: &Snapshot) {
+        self.refresh_special_networks(snapshot);
         let ids: BTreeSet<NetworkId> = self.by_id.keys().chain(snapshot.networks().map(|n| &n.id)).cloned().collect();
-        ids.iter().for_each(|id| self.renew(id, snapshot.index(), snapshot));
+        ids.iter().for_each(|id| self.rebuild(id, snapshot.index(), snapshot));
     }
 
     /// The networks that every node is on, whatever runs there.
-    pub(crate) fn everywhere(&self) -> &BTreeSet<NetworkId> {
-        &self.everywhere
+    pub(crate) fn on_all_nodes(&self) -> &BTreeSet<NetworkId> {
+        &self.on_all_nodes
     }
 
-    fn note_networks(&mut self, snapshot: &Snapshot) {
+    fn refresh_special_networks(&mut self, snapshot: &Snapshot) {
         self.ingress = snapshot.networks().find(|n| n.spec.ingress).map(|n| n.id.clone());
-        self.everywhere = snapshot.networks().filter(|n| is_everywhere(n)).map(|n| n.id.clone()).collect();
+        self.on_all_nodes = snapshot.networks().filter(|n| is_on_all_nodes(n)).map(|n| n.id.clone()).collect();
     }
 
     /// What an agent lacks that knows so much of a network; `None` for nothing. Then what it knows counts as of `index`, up to which
     /// all commits were taken.
-    pub(crate) fn news(&self, network: &NetworkId, known: Option<&mut Known>, index: u64) -> Option<News> {
-        let roster = self.by_id.get(network)?;
+    pub(crate) fn delta_for(
+        &self,
+        network: &NetworkId,
+        known: Option<&mut NetworkVersion>,
+        index: u64,
+    ) -> Option<NetworkDelta> {
+        let members = self.by_id.get(network)?;
         let changed = match known {
-            Some(known) if known.digest == roster.digest => {
-                (known.index, known.is_from_here) = (index, true);
+            Some(known) if known.digest == members.digest => {
+                (known.index, known.is_from_this_manager) = (index, true);
                 return None;
             }
             // This manager has yet to see what the agent was told elsewhere.
             Some(known) if known.index > index => return None,
-            Some(known) if known.is_from_here || known.index >= roster.missed => roster.changes.after(known.index),
+            Some(known) if known.is_from_this_manager || known.index >= members.incomplete_up_to => {
+                members.changes.after(known.index)
+            }
             _ => None,
         };
-        let (whole, mut put, mut gone) = (changed.is_none(), Vec::new(), Vec::new());
+        let (complete, mut put, mut removed) = (changed.is_none(), Vec::new(), Vec::new());
         match changed {
-            None => put.extend(roster.records.iter().map(|(id, record)| (id.clone(), record.bytes.clone()))),
+            None => put.extend(members.records.iter().map(|(id, record)| (id.clone(), record.bytes.clone()))),
             Some(ids) => {
                 for id in ids.collect::<BTreeSet<_>>() {
-                    match roster.records.get(id) {
+                    match members.records.get(id) {
                         Some(record) => put.push((id.clone(), record.bytes.clone())),
-                        None => gone.push(id.clone()),
+                        None => removed.push(id.clone()),
                     }
                 }
             }
         }
-        Some(News { network: network.clone(), whole, put, gone, digest: roster.digest })
+        Some(NetworkDelta { network: network.clone(), complete, put, removed, digest: members.digest })
     }
 
     /// Whose records the change of an object may touch, and on which networks.
     fn touched(&self, delta: &Delta, snapshot: &Snapshot) -> BTreeSet<(NetworkId, ObjectId)> {
         let mut found = BTreeSet::new();
         for object in [&delta.before, &delta.after].into_iter().flatten() {
-            found.extend(self.places(object).into_iter().map(|network| (network, object.id())));
+            found.extend(self.networks_of(object).into_iter().map(|network| (network, object.id())));
         }
         if let ObjectId::Cluster(_) = delta.id() {
             let encrypted = snapshot.networks().filter(|network| network.spec.is_encrypted());
             found.extend(encrypted.map(|network| (network.id.clone(), delta.id())));
         }
         // What is said of a container says where its node is, and its host name may say which.
-        let said = |node: &Node| (way_to_containers(node), NodeFacts::from(node));
+        let record_inputs = |node: &Node| (reachable_data_path(node), TemplateContext::from(node));
         if let (Some(Object::Node(before)), Some(Object::Node(after))) = (&delta.before, &delta.after)
-            && said(before) != said(after)
+            && record_inputs(before) != record_inputs(after)
         {
             for task in snapshot.tasks_on_node(&after.id) {
                 found.extend(task.attachments.iter().map(|a| (a.network.clone(), ObjectId::from(&task.id))));
             }
             let node = ObjectId::from(&after.id);
             for user in snapshot.users_of(&node).filter_map(|id| snapshot.get(id)) {
-                found.extend(self.places(&user).into_iter().map(|network| (network, user.id())));
+                found.extend(self.networks_of(&user).into_iter().map(|network| (network, user.id())));
             }
         }
         found
     }
 
     /// The networks that an object may be on.
-    fn places(&self, object: &Object) -> Vec<NetworkId> {
+    fn networks_of(&self, object: &Object) -> Vec<NetworkId> {
         let ingress = self.ingress.iter().cloned();
         match object {
             Object::Node(_) => ingress.collect(),
             Object::Service(service) => {
                 let addresses = service.endpoint.addresses.iter().map(|a| &a.network);
-                let named = service.present_spec().task.swarm_networks().chain(addresses).cloned();
-                let is_open = !service.endpoint.ports.is_empty() || service.present_spec().has_routes();
-                named.chain(ingress.filter(|_| is_open)).collect()
+                let named = service.effective_spec().task.swarm_networks().chain(addresses).cloned();
+                let uses_ingress = !service.endpoint.ports.is_empty() || service.effective_spec().has_routes();
+                named.chain(ingress.filter(|_| uses_ingress)).collect()
             }
             Object::Task(task) => task.attachments.iter().map(|a| a.network.clone()).collect(),
-            Object::NetworkAttachment(at) => vec![at.place.network.clone()],
+            Object::NetworkAttachment(at) => vec![at.attachment.network.clone()],
             _ => Vec::new(),
         }
     }
 
     /// Looks at everybody on a network, which may be new, or gone.
-    fn renew(&mut self, id: &NetworkId, at: u64, snapshot: &Snapshot) {
+    fn rebuild(&mut self, id: &NetworkId, at: u64, snapshot: &Snapshot) {
         let Some(network) = snapshot.network(id) else {
             self.by_id.remove(id);
             return;
         };
-        let roster = self.by_id.entry(id.clone()).or_default();
-        let mut ids = everybody(snapshot, network);
-        ids.extend(roster.records.keys().cloned());
+        let members = self.by_id.entry(id.clone()).or_default();
+        let mut ids = possible_members(snapshot, network);
+        ids.extend(members.records.keys().cloned());
         for id in ids {
-            let record = Record::of(snapshot, network, &id, self.canary);
-            roster.put(at, &id, record);
+            let record = MemberRecord::build(snapshot, network, &id, self.injected_bugs);
+            members.put(at, &id, record);
         }
-        roster.missed = at;
+        members.incomplete_up_to = at;
     }
 }
 
 /// Whoever may have a record on the network.
-fn everybody(snapshot: &Snapshot, network: &Network) -> BTreeSet<ObjectId> {
+fn possible_members(snapshot: &Snapshot, network: &Network) -> BTreeSet<ObjectId> {
     let id = ObjectId::from(&network.id);
     let mut found: BTreeSet<ObjectId> = snapshot.users_of(&id).cloned().collect();
     // A service that is leaving the network has tasks there for a while.
@@ -239,11 +248,11 @@ fn everybody(snapshot: &Snapshot, network: &Network) -> BTreeSet<ObjectId> {
     found
 }
 
-// === impl Roster ===
+// === impl NetworkMembers ===
 
-impl Roster {
+impl NetworkMembers {
     /// Puts a record in the place of the one that there was, or takes it away. False when it was so already.
-    fn put(&mut self, at: u64, id: &ObjectId, record: Option<Record>) -> bool {
+    fn put(&mut self, at: u64, id: &ObjectId, record: Option<MemberRecord>) -> bool {
         if self.records.get(id) == record.as_ref() {
             return false;
         }
@@ -265,28 +274,33 @@ impl Roster {
             }
             self.records.insert(id.clone(), new);
         }
-        self.remember(at, id.clone());
+        self.record_change(at, id.clone());
         true
     }
 
     /// Whoever knows the network as it was before that is told of this object again.
-    fn remember(&mut self, at: u64, id: ObjectId) {
-        self.changes.remember(at, id, self.records.len());
+    fn record_change(&mut self, at: u64, id: ObjectId) {
+        self.changes.record(at, id, self.records.len());
     }
 }
 
-// === impl Record ===
+// === impl MemberRecord ===
 
-impl Record {
+impl MemberRecord {
     /// What nodes are told of an object on a network; `None` when it is not there.
-    fn of(snapshot: &Snapshot, network: &Network, id: &ObjectId, canary: Canary) -> Option<Record> {
+    fn build(
+        snapshot: &Snapshot,
+        network: &Network,
+        id: &ObjectId,
+        injected_bugs: DispatcherBugs,
+    ) -> Option<MemberRecord> {
         let (bytes, node) = match snapshot.get(id)? {
             Object::Network(network) => (encode(&*network), None),
             Object::Cluster(cluster) => (encode(&keys_record(&cluster, network)?), None),
             Object::Service(service) => (encode(&service_record(&service, network)?), None),
             Object::Task(task) => {
                 let mut endpoint = endpoint_record(&task, snapshot.node(task.node_id.as_ref()?)?, network)?;
-                endpoint.is_ready |= canary.offer_early.is_on();
+                endpoint.is_ready |= injected_bugs.offer_early.is_on();
                 (encode(&endpoint), Some(endpoint.node))
             }
             Object::NetworkAttachment(at) => {
@@ -296,7 +310,7 @@ impl Record {
             Object::Node(node) => (encode(&node_record(&node, network)?), Some(node.id.clone())),
             _ => return None,
         };
-        Some(Record { bytes, node })
+        Some(MemberRecord { bytes, node })
     }
 
     /// The same on every manager of a release. Another one may count otherwise: then an agent is told everything once.

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 /// Some ten times what a look at one node takes.
-const FOR_EACH_NODE: Duration = Duration::from_micros(20);
+const DELAY_PER_NODE: Duration = Duration::from_micros(20);
 /// A look at fewer nodes is over before the next reason comes.
-const MANY_NODES: usize = 100;
+const MIN_THROTTLED_NODES: usize = 100;
 
 /// Rests after a look at so many nodes.
-pub(crate) async fn rest_after(nodes: usize) {
-    if nodes >= MANY_NODES {
-        tokio::time::sleep(FOR_EACH_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX))).await;
+pub(crate) async fn throttle(nodes: usize) {
+    if nodes >= MIN_THROTTLED_NODES {
+        tokio::time::sleep(DELAY_PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX))).await;
     }
 }
 
@@ -20,10 +20,10 @@ mod tests {
     use tokio::time::Instant;
 
     #[tokio::test(start_paused = true)]
-    async fn a_small_swarm_waits_for_nothing_and_the_largest_for_a_fifth_of_a_heartbeat() {
+    async fn throttle_delay_scales_with_node_count() {
         for (nodes, ms) in [(99, 0), (1_000, 20), (model::limits::NODES_MAX, 200)] {
             let start = Instant::now();
-            rest_after(nodes).await;
+            throttle(nodes).await;
             assert_eq!(start.elapsed().as_millis(), ms, "{nodes} nodes");
         }
     }

@@ -15,7 +15,7 @@ pub(crate) struct Caller {
 impl Caller {
     /// Reads what the transport has verified. A request without it never came through the transport.
     #[allow(clippy::result_large_err)] // tonic's own error type
-    pub(crate) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
+    pub(crate) fn from_request<T>(request: &Request<T>) -> Result<Caller, Status> {
         let addr = rpc::remote_addr(request).map(|a| a.ip().to_string()).unwrap_or_default();
         Ok(Caller { node: rpc::caller(request)?.node_id, addr })
     }

@@ -2,8 +2,8 @@
 
 use crate::pace;
 use crate::sessions::Sessions;
-use crate::status::Reported;
-use crate::{CUT_OFF_PERIODS, GRACE_PERIODS, Leader, ReportError, STATUS_PATIENCE, STATUSES_PENDING_MAX};
+use crate::status::ReportedStatus;
+use crate::{CUT_OFF_PERIODS, GRACE_PERIODS, LeaderClient, MAX_PENDING_STATUSES, ReportError, STATUS_TIMEOUT};
 use parking_lot::Mutex;
 use rpc::proto::cluster::ReportRequest;
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use tonic::Status;
 /// One report at most takes so long; then it is sent again.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between two tries.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Statuses in one report: some hundred bytes each, far below the gRPC limit.
-const REPORT_STATUSES_MAX: usize = 2_000;
+const MAX_REPORT_STATUSES: usize = 2_000;
 /// Bytes of statuses in one report.
-const REPORT_BYTES_MAX: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 2;
+const MAX_REPORT_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 2;
 /// Requests of agents that wait.
-const QUEUE: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 
 /// The agents' side of the status queue.
 #[derive(Clone)]
 pub(crate) struct StatusQueue {
-    sender: mpsc::Sender<Waiting>,
+    sender: mpsc::Sender<PendingStatuses>,
     pending: Arc<AtomicUsize>,
 }
 
-struct Waiting {
-    reports: Vec<Reported>,
+struct PendingStatuses {
+    reports: Vec<ReportedStatus>,
     deadline: Instant,
     done: oneshot::Sender<Result<(), ReportError>>,
 }
@@ -41,24 +41,24 @@ struct Waiting {
 
 impl StatusQueue {
     /// A queue, and the loop that empties it.
-    pub(crate) fn new(leader: Arc<dyn Leader>) -> (StatusQueue, impl Future<Output = ()> + Send) {
-        let (sender, receiver) = mpsc::channel(QUEUE);
+    pub(crate) fn new(leader: Arc<dyn LeaderClient>) -> (StatusQueue, impl Future<Output = ()> + Send) {
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let pending = Arc::new(AtomicUsize::new(0));
         let queue = StatusQueue { sender, pending: pending.clone() };
         (queue, send_statuses(leader, receiver, pending))
     }
 
     /// Hands statuses to the leader; returns once they are committed.
-    pub(crate) async fn commit(&self, reports: Vec<Reported>) -> Result<(), Status> {
+    pub(crate) async fn commit(&self, reports: Vec<ReportedStatus>) -> Result<(), Status> {
         let full = || {
-            Status::resource_exhausted(format!("{STATUSES_PENDING_MAX} task statuses wait for the leader; try again"))
+            Status::resource_exhausted(format!("{MAX_PENDING_STATUSES} task statuses wait for the leader; try again"))
         };
-        if self.pending.load(Ordering::Relaxed) + reports.len() > STATUSES_PENDING_MAX {
+        if self.pending.load(Ordering::Relaxed) + reports.len() > MAX_PENDING_STATUSES {
             return Err(full());
         }
         let (done, outcome) = oneshot::channel();
         self.pending.fetch_add(reports.len(), Ordering::Relaxed);
-        let waiting = Waiting { deadline: Instant::now() + STATUS_PATIENCE, done, reports };
+        let waiting = PendingStatuses { deadline: Instant::now() + STATUS_TIMEOUT, done, reports };
         if let Err(error) = self.sender.try_send(waiting) {
             self.pending.fetch_sub(error.into_inner().reports.len(), Ordering::Relaxed);
             return Err(full());
@@ -71,7 +71,11 @@ impl StatusQueue {
     }
 }
 
-async fn send_statuses(leader: Arc<dyn Leader>, mut queue: mpsc::Receiver<Waiting>, pending: Arc<AtomicUsize>) {
+async fn send_statuses(
+    leader: Arc<dyn LeaderClient>,
+    mut queue: mpsc::Receiver<PendingStatuses>,
+    pending: Arc<AtomicUsize>,
+) {
     let mut held = None;
     loop {
         let first = match held.take() {
@@ -81,14 +85,14 @@ async fn send_statuses(leader: Arc<dyn Leader>, mut queue: mpsc::Receiver<Waitin
                 None => return,
             },
         };
-        let mut statuses: Vec<_> = first.reports.iter().map(Reported::to_report).collect();
+        let mut statuses: Vec<_> = first.reports.iter().map(ReportedStatus::to_report).collect();
         let mut bytes: usize = statuses.iter().map(|s| s.status.len()).sum();
         let mut batch = vec![first];
-        while statuses.len() < REPORT_STATUSES_MAX && bytes < REPORT_BYTES_MAX {
+        while statuses.len() < MAX_REPORT_STATUSES && bytes < MAX_REPORT_BYTES {
             let Ok(next) = queue.try_recv() else { break };
-            let more: Vec<_> = next.reports.iter().map(Reported::to_report).collect();
+            let more: Vec<_> = next.reports.iter().map(ReportedStatus::to_report).collect();
             let more_bytes: usize = more.iter().map(|s| s.status.len()).sum();
-            if bytes + more_bytes > REPORT_BYTES_MAX {
+            if bytes + more_bytes > MAX_REPORT_BYTES {
                 held = Some(next);
                 break;
             }
@@ -99,13 +103,13 @@ async fn send_statuses(leader: Arc<dyn Leader>, mut queue: mpsc::Receiver<Waitin
         let outcome = send(&*leader, ReportRequest { statuses, sessions: Vec::new() }, batch[0].deadline).await;
         for waiting in batch {
             pending.fetch_sub(waiting.reports.len(), Ordering::Relaxed);
-            let _nobody_waits_any_more = waiting.done.send(outcome.clone());
+            let _receiver_dropped = waiting.done.send(outcome.clone());
         }
     }
 }
 
 /// Sends until it is taken or the deadline has passed.
-async fn send(leader: &dyn Leader, request: ReportRequest, deadline: Instant) -> Result<(), ReportError> {
+async fn send(leader: &dyn LeaderClient, request: ReportRequest, deadline: Instant) -> Result<(), ReportError> {
     loop {
         let outcome = tokio::time::timeout(REPORT_TIMEOUT, leader.report(request.clone())).await;
         let error = match outcome {
@@ -113,10 +117,10 @@ async fn send(leader: &dyn Leader, request: ReportRequest, deadline: Instant) ->
             Ok(Err(error)) => error,
             Err(_elapsed) => ReportError::Unavailable { reason: format!("no answer within {REPORT_TIMEOUT:?}") },
         };
-        if Instant::now() + RETRY >= deadline {
+        if Instant::now() + RETRY_DELAY >= deadline {
             return Err(error);
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -124,44 +128,44 @@ async fn send(leader: &dyn Leader, request: ReportRequest, deadline: Instant) ->
 /// another leader took over it is told everything. While it cannot be reached for long, agents are sent elsewhere, and an
 /// empty report asks whether it is back; when it will not hear this manager, they are sent elsewhere at once.
 pub(crate) async fn send_sessions(
-    leader: Arc<dyn Leader>,
+    leader: Arc<dyn LeaderClient>,
     sessions: Arc<Mutex<Sessions>>,
-    news: Arc<Notify>,
+    sessions_changed: Arc<Notify>,
     mut term: watch::Receiver<u64>,
     period: impl Fn() -> Duration + Send,
 ) {
     let mut term_open = true;
-    let mut reached = Instant::now();
+    let mut last_contact = Instant::now();
     let mut denied = false;
     loop {
         let due = Instant::now() + period() / 4;
         let open = sessions.lock().count();
-        pace::rest_after(open).await;
+        pace::throttle(open).await;
         tokio::select! {
             biased;
             changed = term.changed(), if term_open => {
                 term_open = changed.is_ok();
-                sessions.lock().forget_told();
+                sessions.lock().mark_unreported();
             }
-            () = news.notified() => {}
+            () = sessions_changed.notified() => {}
             () = tokio::time::sleep_until(due) => {}
         }
-        let told = sessions.lock().report(Instant::now(), period() * GRACE_PERIODS);
-        let in_vain = reached.elapsed();
-        if denied || in_vain >= period() * CUT_OFF_PERIODS {
+        let batch = sessions.lock().report(Instant::now(), period() * GRACE_PERIODS);
+        let unreachable_for = last_contact.elapsed();
+        if denied || unreachable_for >= period() * CUT_OFF_PERIODS {
             sessions.lock().cut_off();
-        } else if told.reports.is_empty() {
-            reached = Instant::now();
+        } else if batch.reports.is_empty() {
+            last_contact = Instant::now();
             continue;
         }
-        let request = ReportRequest { statuses: Vec::new(), sessions: told.reports.clone() };
+        let request = ReportRequest { statuses: Vec::new(), sessions: batch.reports.clone() };
         match tokio::time::timeout(REPORT_TIMEOUT, leader.report(request)).await {
             Ok(Ok(accepted)) => {
-                reached = Instant::now();
+                last_contact = Instant::now();
                 denied = false;
                 let mut sessions = sessions.lock();
                 sessions.reconnected();
-                sessions.told(&told, &accepted.untold);
+                sessions.acknowledge(&batch, &accepted.untold);
             }
             Ok(Err(error)) => {
                 tracing::debug!(%error, "the leader was not told of the sessions");
@@ -169,7 +173,7 @@ pub(crate) async fn send_sessions(
                     denied = true;
                     sessions.lock().cut_off();
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(_elapsed) => tracing::debug!("the leader did not answer a session report"),
         }

@@ -1,15 +1,17 @@
 //! The gRPC service that agents call.
 
 use crate::assign::Assignments;
-use crate::attachments::Attachments;
-use crate::briefing::{self, heartbeat_period};
+use crate::attachments::AttachmentHandler;
 use crate::encoder::Encoder;
-use crate::hub::Hub;
+use crate::notifier::ChangeNotifier;
 use crate::peer::Caller;
 use crate::report::{StatusQueue, send_sessions};
-use crate::sessions::{NotOpened, Sessions};
-use crate::status::{Refused, Reported};
-use crate::{BATCH_CHANGES, BATCH_INTERVAL, CATCH_UP_PATIENCE, Canary, DESCRIPTION_BYTES_MAX, GRACE_PERIODS, Leader};
+use crate::session_update::{self, heartbeat_period};
+use crate::sessions::{OpenSessionError, Sessions};
+use crate::status::{InvalidStatus, ReportedStatus};
+use crate::{
+    BATCH_CHANGES, BATCH_INTERVAL, CATCH_UP_TIMEOUT, DispatcherBugs, GRACE_PERIODS, LeaderClient, MAX_DESCRIPTION_BYTES,
+};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use model::{NodeDescription, NodeId};
@@ -34,12 +36,12 @@ use tonic::{Request, Response, Status, Streaming};
 /// Messages that wait for a slow agent; then the stream waits too.
 const STREAM_BUFFER: usize = 16;
 /// How long an agent may take to send its description after it opened a session.
-const DESCRIPTION_PATIENCE: Duration = Duration::from_secs(5);
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a caller that this manager does not know waits for a linearizable answer whether it is a member.
-const MEMBER_PATIENCE: Duration = Duration::from_secs(3);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a call is answered with, or any other stream that may end early.
-pub(crate) type Reply<T> = BoxStream<'static, Result<T, Status>>;
+pub(crate) type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// Serves the agents whose sessions are with this manager. Cheap to clone; the clones are one.
@@ -53,7 +55,7 @@ pub struct DispatcherParts {
     /// The replicated state; sets are served from [`StoreClient::local`].
     pub store: Arc<dyn StoreClient>,
     /// The way to the leader.
-    pub leader: Arc<dyn Leader>,
+    pub leader: Arc<dyn LeaderClient>,
     /// The Raft term for [`Position`]s: that of the newest leader that this manager knows. It never falls. A change of it
     /// also means that there is a new leader to be told of all sessions.
     pub term: watch::Receiver<u64>,
@@ -62,7 +64,7 @@ pub struct DispatcherParts {
     /// For the times of what it writes.
     pub clock: Arc<dyn Clock>,
     /// Deliberate bugs.
-    pub canary: Canary,
+    pub injected_bugs: DispatcherBugs,
 }
 
 pub(crate) struct Shared {
@@ -70,11 +72,11 @@ pub(crate) struct Shared {
     term: watch::Receiver<u64>,
     rand: Arc<dyn Rand>,
     clock: Arc<dyn Clock>,
-    canary: Canary,
+    injected_bugs: DispatcherBugs,
     pub(crate) sessions: Arc<Mutex<Sessions>>,
     /// Somebody came, left or changed.
-    news: Arc<Notify>,
-    hub: Arc<Hub>,
+    sessions_changed: Arc<Notify>,
+    notifier: Arc<ChangeNotifier>,
     encoder: Encoder,
     statuses: StatusQueue,
     pub(crate) tasks: Tasks,
@@ -85,19 +87,34 @@ pub(crate) struct Shared {
 impl Dispatcher {
     /// Starts to serve; its loops and streams stop with `tasks`.
     pub fn start(parts: DispatcherParts, tasks: &Tasks) -> Dispatcher {
-        let DispatcherParts { store, leader, term, rand, clock, canary } = parts;
+        let DispatcherParts { store, leader, term, rand, clock, injected_bugs } = parts;
         let tasks = tasks.child();
-        let (hub, changes) = Hub::new(store.clone(), canary);
-        tasks.spawn("dispatcher changes", hub.clone().run(changes));
+        let (notifier, changes) = ChangeNotifier::new(store.clone(), injected_bugs);
+        tasks.spawn("dispatcher changes", notifier.clone().run(changes));
         let (statuses, send_statuses) = StatusQueue::new(leader.clone());
         tasks.spawn("dispatcher statuses", send_statuses);
         let sessions: Arc<Mutex<Sessions>> = Arc::default();
-        let news: Arc<Notify> = Arc::default();
-        let (for_period, of_sessions) = (store.clone(), sessions.clone());
+        let sessions_changed: Arc<Notify> = Arc::default();
+        let (for_period, for_reports) = (store.clone(), sessions.clone());
         let period = move || heartbeat_period(&for_period.local());
-        tasks.spawn("dispatcher sessions", send_sessions(leader, of_sessions, news.clone(), term.clone(), period));
+        tasks.spawn(
+            "dispatcher sessions",
+            send_sessions(leader, for_reports, sessions_changed.clone(), term.clone(), period),
+        );
         let encoder = Encoder::default();
-        let shared = Shared { store, term, rand, clock, canary, sessions, news, hub, encoder, statuses, tasks };
+        let shared = Shared {
+            store,
+            term,
+            rand,
+            clock,
+            injected_bugs,
+            sessions,
+            sessions_changed,
+            notifier,
+            encoder,
+            statuses,
+            tasks,
+        };
         Dispatcher { shared: Arc::new(shared) }
     }
 
@@ -108,17 +125,17 @@ impl Dispatcher {
 
 /// The address at which others reach a node. Of a manager the state has it. A worker's is the one that it comes from, which it cannot
 /// make up; only where that is this very machine, and so says nothing, its own word counts.
-fn address(state: &Snapshot, node: &NodeId, seen: String, said: &str) -> String {
+fn node_address(state: &Snapshot, node: &NodeId, source: String, advertised: &str) -> String {
     let manager = state.node(node).and_then(|n| n.manager.as_ref()?.addr.parse::<SocketAddr>().ok());
-    let is_here = seen.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
-    match (manager, said.parse::<IpAddr>()) {
+    let is_loopback = source.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
+    match (manager, advertised.parse::<IpAddr>()) {
         (Some(addr), _) => addr.ip().to_string(),
-        (None, Ok(ip)) if is_here && !ip.is_unspecified() => ip.to_string(),
-        (None, _) => seen,
+        (None, Ok(ip)) if is_loopback && !ip.is_unspecified() => ip.to_string(),
+        (None, _) => source,
     }
 }
 
-fn removed(node: &NodeId) -> Status {
+fn not_a_member(node: &NodeId) -> Status {
     Status::permission_denied(format!("node {node} is not (or no longer) a member of this swarm"))
 }
 
@@ -128,20 +145,20 @@ pub(crate) fn session_invalid() -> Status {
 
 #[tonic::async_trait]
 impl Service for Dispatcher {
-    type SessionStream = Reply<SessionMessage>;
-    type AssignmentsStream = Reply<AssignmentsMessage>;
+    type SessionStream = ResponseStream<SessionMessage>;
+    type AssignmentsStream = ResponseStream<AssignmentsMessage>;
 
     async fn session(
         &self,
         request: Request<Streaming<SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let caller = Caller::of(&request)?;
+        let caller = Caller::from_request(&request)?;
         self.shared.check_member(&caller.node).await?;
         let (sender, receiver) = mpsc::channel(STREAM_BUFFER);
         let shared = self.shared.clone();
         self.shared.tasks.spawn("session", async move {
             if let Err(status) = shared.serve_session(caller, request.into_inner(), &sender).await {
-                let _the_agent_is_gone = sender.try_send(Err(status));
+                let _agent_disconnected = sender.try_send(Err(status));
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -151,15 +168,15 @@ impl Service for Dispatcher {
         &self,
         request: Request<AssignmentsRequest>,
     ) -> Result<Response<Self::AssignmentsStream>, Status> {
-        let node = Caller::of(&request)?.node;
+        let node = Caller::from_request(&request)?.node;
         self.shared.check_member(&node).await?;
         let request = request.into_inner();
-        let ended = self.shared.sessions.lock().ended(&node, &request.session_id).ok_or_else(session_invalid)?;
+        let ended = self.shared.sessions.lock().end_token(&node, &request.session_id).ok_or_else(session_invalid)?;
         let (sender, receiver) = mpsc::channel(STREAM_BUFFER);
         let shared = self.shared.clone();
         self.shared.tasks.spawn("assignments", async move {
             let status = shared.serve_assignments(node, request, ended, &sender).await;
-            let _the_agent_is_gone = sender.try_send(Err(status));
+            let _agent_disconnected = sender.try_send(Err(status));
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
@@ -168,14 +185,14 @@ impl Service for Dispatcher {
         &self,
         request: Request<UpdateTaskStatusRequest>,
     ) -> Result<Response<UpdateTaskStatusResponse>, Status> {
-        let node = Caller::of(&request)?.node;
+        let node = Caller::from_request(&request)?.node;
         let request = request.into_inner();
         self.shared.check_session(&node, &request.session_id).await?;
         let local = self.shared.store.local();
-        let reports: Result<Vec<Reported>, Refused> =
-            request.updates.iter().map(|u| Reported::from_agent(u, &node, &local)).collect();
+        let reports: Result<Vec<ReportedStatus>, InvalidStatus> =
+            request.updates.iter().map(|u| ReportedStatus::from_agent(u, &node, &local)).collect();
         let reports = reports.map_err(|refused| match refused {
-            Refused::Foreign { .. } => Status::permission_denied(refused.to_string()),
+            InvalidStatus::Foreign { .. } => Status::permission_denied(refused.to_string()),
             _ => Status::invalid_argument(refused.to_string()),
         })?;
         if !reports.is_empty() {
@@ -188,17 +205,17 @@ impl Service for Dispatcher {
         &self,
         request: Request<GiveAddressRequest>,
     ) -> Result<Response<GiveAddressResponse>, Status> {
-        let node = Caller::of(&request)?.node;
+        let node = Caller::from_request(&request)?.node;
         let request = request.into_inner();
         self.shared.check_session(&node, &request.session_id).await?;
-        self.shared.attachments().give(&node, &request).await.map(Response::new)
+        self.shared.attachments().allocate(&node, &request).await.map(Response::new)
     }
 
     async fn report_places(
         &self,
         request: Request<ReportPlacesRequest>,
     ) -> Result<Response<ReportPlacesResponse>, Status> {
-        let node = Caller::of(&request)?.node;
+        let node = Caller::from_request(&request)?.node;
         let request = request.into_inner();
         self.shared.check_session(&node, &request.session_id).await?;
         self.shared.attachments().report(&node, &request).await.map(Response::new)
@@ -214,9 +231,9 @@ impl Shared {
         if self.store.local().node(node).is_some() {
             return Ok(());
         }
-        match tokio::time::timeout(MEMBER_PATIENCE, self.store.current()).await {
+        match tokio::time::timeout(MEMBERSHIP_TIMEOUT, self.store.current()).await {
             Ok(Ok(snapshot)) if snapshot.node(node).is_some() => Ok(()),
-            Ok(Ok(_)) => Err(removed(node)),
+            Ok(Ok(_)) => Err(not_a_member(node)),
             Ok(Err(error)) => Err(Status::unavailable(error.to_string())),
             Err(_elapsed) => {
                 Err(Status::unavailable("cannot tell whether this node is a member: the leader does not answer"))
@@ -231,8 +248,8 @@ impl Shared {
         if is_open { Ok(()) } else { Err(session_invalid()) }
     }
 
-    fn attachments(&self) -> Attachments<'_> {
-        Attachments { store: &*self.store, rand: &*self.rand, clock: &*self.clock }
+    fn attachments(&self) -> AttachmentHandler<'_> {
+        AttachmentHandler { store: &*self.store, rand: &*self.rand, clock: &*self.clock }
     }
 
     // --- sessions ---
@@ -243,32 +260,32 @@ impl Shared {
         mut requests: Streaming<SessionRequest>,
         sender: &Sender<SessionMessage>,
     ) -> Result<(), Status> {
-        let first = tokio::time::timeout(DESCRIPTION_PATIENCE, requests.message()).await;
+        let first = tokio::time::timeout(DESCRIPTION_TIMEOUT, requests.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no node description came"))??;
-        let SessionRequest { body, addr: said } = first.unwrap_or_default();
+        let SessionRequest { body, addr: advertised } = first.unwrap_or_default();
         let Some(Body::Description(bytes)) = body else {
             return Err(Status::invalid_argument("a session begins with the node's description"));
         };
-        let description = description(&bytes)?;
+        let description = decode_description(&bytes)?;
         let id = self.rand.id25();
         let node = caller.node;
-        let addr = address(&self.store.local(), &node, caller.addr, &said);
+        let addr = node_address(&self.store.local(), &node, caller.addr, &advertised);
         let ended = self.sessions.lock().open(&node, id.clone(), addr, description, Instant::now());
         let ended = ended.map_err(|e| match e {
-            NotOpened::TooMany(_) => Status::resource_exhausted(e.to_string()),
-            NotOpened::CutOff => Status::unavailable(e.to_string()),
+            OpenSessionError::RateLimited(_) => Status::resource_exhausted(e.to_string()),
+            OpenSessionError::CutOff => Status::unavailable(e.to_string()),
         })?;
-        self.news.notify_one();
+        self.sessions_changed.notify_one();
         let mut goodbye = false;
-        let outcome = self.keep_session(&node, &id, &mut requests, sender, &ended, &mut goodbye).await;
+        let outcome = self.run_session(&node, &id, &mut requests, sender, &ended, &mut goodbye).await;
         self.sessions.lock().close(&node, &id, goodbye, Instant::now());
         if goodbye {
-            self.news.notify_one();
+            self.sessions_changed.notify_one();
         }
         outcome
     }
 
-    async fn keep_session(
+    async fn run_session(
         &self,
         node: &NodeId,
         id: &str,
@@ -277,25 +294,25 @@ impl Shared {
         ended: &CancellationToken,
         goodbye: &mut bool,
     ) -> Result<(), Status> {
-        let mut wake = self.hub.session(node);
-        let mut told = None;
+        let mut wake = self.notifier.session(node);
+        let mut last_sent = None;
         let mut is_woken = true;
         loop {
             let snapshot = self.store.local();
             // A heartbeat alone changes nothing of what the node should know.
             if std::mem::take(&mut is_woken) || snapshot.node(node).is_none() {
-                let message = match briefing::for_member(&snapshot, node, id) {
+                let message = match session_update::for_member(&snapshot, node, id) {
                     Some(message) => message,
                     // Opened by a node that this manager does not know yet: `check_member` has asked the leader.
-                    None if told.is_none() => briefing::for_any(&snapshot, node, id),
-                    None => return Err(removed(node)),
+                    None if last_sent.is_none() => session_update::common_message(&snapshot, node, id),
+                    None => return Err(not_a_member(node)),
                 };
-                if told.as_ref() != Some(&message) {
+                if last_sent.as_ref() != Some(&message) {
                     sender.send(Ok(message.clone())).await.map_err(|_| Status::cancelled("the agent is gone"))?;
-                    told = Some(message);
+                    last_sent = Some(message);
                 }
             }
-            let last = self.sessions.lock().last(node, id).ok_or_else(session_invalid)?;
+            let last = self.sessions.lock().last_heartbeat(node, id).ok_or_else(session_invalid)?;
             let grace = heartbeat_period(&snapshot) * GRACE_PERIODS;
             tokio::select! {
                 biased;
@@ -303,7 +320,7 @@ impl Shared {
                 () = sender.closed() => return Ok(()),
                 request = requests.message() => match request? {
                     None => return Ok(()),
-                    Some(request) => if self.heard(node, id, request)? {
+                    Some(request) => if self.handle_request(node, id, request)? {
                         *goodbye = true;
                         return Ok(());
                     },
@@ -318,18 +335,18 @@ impl Shared {
     }
 
     /// Takes one message of the agent; true when it says goodbye.
-    fn heard(&self, node: &NodeId, id: &str, request: SessionRequest) -> Result<bool, Status> {
+    fn handle_request(&self, node: &NodeId, id: &str, request: SessionRequest) -> Result<bool, Status> {
         let now = Instant::now();
         match request.body {
             Some(Body::Heartbeat(_)) => {
                 self.sessions.lock().heartbeat(node, id, now);
             }
             Some(Body::Description(bytes)) => {
-                let description = description(&bytes)?;
+                let description = decode_description(&bytes)?;
                 let mut sessions = self.sessions.lock();
                 sessions.describe(node, id, description, now);
-                if sessions.has_news() {
-                    self.news.notify_one();
+                if sessions.has_urgent_changes() {
+                    self.sessions_changed.notify_one();
                 }
             }
             Some(Body::Goodbye(_)) => return Ok(true),
@@ -348,14 +365,14 @@ impl Shared {
         ended: CancellationToken,
         sender: &Sender<AssignmentsMessage>,
     ) -> Status {
-        let have = request.have.filter(|_| !self.canary.serve_from_behind.is_on());
+        let have = request.have.filter(|_| !self.injected_bugs.serve_from_behind.is_on());
         if let Some(have) = &have
             && let Err(status) = self.catch_up(have).await
         {
             return status;
         }
-        let mut wake = self.hub.assignments(&node);
-        let mut assignments = Assignments::new(node.clone(), have, &request, self.canary);
+        let mut wake = self.notifier.assignments(&node);
+        let mut assignments = Assignments::new(node.clone(), have, &request, self.injected_bugs);
         let mut last_sent: Option<Instant> = None;
         loop {
             wake.borrow_and_update();
@@ -386,12 +403,12 @@ impl Shared {
         sender: &Sender<AssignmentsMessage>,
     ) -> Option<Result<Instant, Status>> {
         // In this order each is at most as new as the next, so that a position never promises what was not looked at.
-        let position = Position { term: *self.term.borrow(), index: *self.hub.seen().borrow() };
-        let removals = self.hub.removals(node, assignments.since());
+        let position = Position { term: *self.term.borrow(), index: *self.notifier.processed_index().borrow() };
+        let removals = self.notifier.removals(node, assignments.since());
         let snapshot = self.store.local();
-        let batch = assignments.diff(&snapshot, removals, &self.hub.networks(), position)?;
+        let batch = assignments.diff(&snapshot, removals, &self.notifier.networks(), position)?;
         let quiet = last_sent.is_none_or(|at| at.elapsed() >= BATCH_INTERVAL);
-        if !quiet && !batch.is_first() && batch.changes() < BATCH_CHANGES {
+        if !quiet && !batch.is_complete() && batch.changes() < BATCH_CHANGES {
             return None;
         }
         for message in assignments.send(batch, &self.encoder) {
@@ -410,25 +427,27 @@ impl Shared {
 
     /// Waits until this manager has applied what the agent has seen elsewhere; sends it elsewhere again if that takes long.
     async fn catch_up(&self, have: &Position) -> Result<(), Status> {
-        let mut seen = self.hub.seen();
+        let mut processed = self.notifier.processed_index();
         let mut term = self.term.clone();
         let caught_up = async {
-            while *seen.borrow_and_update() < have.index || *term.borrow_and_update() < have.term {
-                self.hub.poke();
+            while *processed.borrow_and_update() < have.index || *term.borrow_and_update() < have.term {
+                self.notifier.request_catch_up();
                 tokio::select! {
                     biased;
-                    changed = seen.changed() => if changed.is_err() { return },
+                    changed = processed.changed() => if changed.is_err() { return },
                     changed = term.changed() => if changed.is_err() { return },
                     () = tokio::time::sleep(BATCH_INTERVAL) => {}
                 }
             }
         };
-        if tokio::time::timeout(CATCH_UP_PATIENCE, caught_up).await.is_ok() && *self.hub.seen().borrow() >= have.index {
+        if tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.is_ok()
+            && *self.notifier.processed_index().borrow() >= have.index
+        {
             return Ok(());
         }
         Err(Status::unavailable(format!(
             "this manager is behind: it has applied the log up to {}, the agent has seen {}; ask another one",
-            *self.hub.seen().borrow(),
+            *self.notifier.processed_index().borrow(),
             have.index
         )))
     }
@@ -441,10 +460,10 @@ async fn sleep_until(at: Option<Instant>) {
     }
 }
 
-fn description(bytes: &[u8]) -> Result<NodeDescription, Status> {
-    if bytes.len() > DESCRIPTION_BYTES_MAX {
+fn decode_description(bytes: &[u8]) -> Result<NodeDescription, Status> {
+    if bytes.len() > MAX_DESCRIPTION_BYTES {
         return Err(Status::invalid_argument(format!(
-            "a node description of {} bytes is too large: at most {DESCRIPTION_BYTES_MAX}",
+            "a node description of {} bytes is too large: at most {MAX_DESCRIPTION_BYTES}",
             bytes.len()
         )));
     }
@@ -465,7 +484,7 @@ mod tests {
 
     // Promise: join-address
     #[test]
-    fn a_nodes_address_is_the_one_that_others_reach_it_at() {
+    fn node_address_is_the_reachable_one() {
         let store = Store::new();
         let mut tx = Transaction::new(Timestamp(1));
         let manager = Some(ManagerStatus { raft_id: 1, addr: "203.0.113.9:2377".into() });
@@ -473,7 +492,7 @@ mod tests {
             tx.create(Node { id: id(n), manager, ..testing::node("h1") });
         }
         store.apply(1, &tx).unwrap();
-        for (what, node, seen, said, expected) in [
+        for (case, node, source, advertised, expected) in [
             ("a manager behind a router, by its own session", 1, "127.0.0.1", "10.0.0.5", "203.0.113.9"),
             ("a worker", 2, "10.0.0.2", "", "10.0.0.2"),
             ("a worker that would like to be another", 2, "10.0.0.2", "10.0.0.3", "10.0.0.2"),
@@ -482,7 +501,7 @@ mod tests {
             ("one that says nothing, or nonsense", 2, "127.0.0.1", "0.0.0.0", "127.0.0.1"),
             ("one that is not known here yet", 3, "127.0.0.1", "10.0.0.4", "10.0.0.4"),
         ] {
-            assert_eq!(address(&store.snapshot(), &id(node), seen.into(), said), expected, "{what}");
+            assert_eq!(node_address(&store.snapshot(), &id(node), source.into(), advertised), expected, "{case}");
         }
     }
 }

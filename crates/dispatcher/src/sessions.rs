@@ -1,6 +1,6 @@
 //! The sessions of one manager: who has one, when it was last heard, and what the leader should be told.
 
-use crate::{REGISTRATION_WINDOW, REGISTRATIONS_MAX};
+use crate::{MAX_REGISTRATIONS, REGISTRATION_WINDOW};
 use model::{NodeDescription, NodeId};
 use rpc::proto::cluster::SessionReport;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,7 +15,7 @@ pub(crate) struct Sessions {
     by_node: BTreeMap<NodeId, Session>,
     registrations: BTreeMap<NodeId, VecDeque<Instant>>,
     /// Of so many nodes there were some when old ones were last forgotten.
-    registered: usize,
+    len_after_eviction: usize,
     /// Goodbyes that the leader does not know of yet.
     goodbyes: BTreeMap<NodeId, (Instant, String)>,
     /// The leader has not been reached for so long that agents are better off with another manager.
@@ -29,19 +29,19 @@ struct Session {
     last: Instant,
     description: NodeDescription,
     /// Tells that from others of the same node.
-    mark: u64,
+    digest: u64,
     /// What the leader was told: the last heartbeat, and whether it has the description.
-    told: Option<Instant>,
-    told_description: bool,
+    reported_heartbeat: Option<Instant>,
+    description_reported: bool,
     ended: CancellationToken,
 }
 
 /// A session that is not opened.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotOpened {
+pub(crate) enum OpenSessionError {
     /// A node that opens sessions faster than any honest one would. (SwarmKit's words.)
     #[error("node {0} exceeded rate limit count of registrations")]
-    TooMany(NodeId),
+    RateLimited(NodeId),
     /// Heartbeats taken here would reach nobody.
     #[error("this manager cannot reach the leader; try another one")]
     CutOff,
@@ -49,7 +49,7 @@ pub(crate) enum NotOpened {
 
 /// What a report told, to be confirmed with [`Sessions::told`] once the leader has it.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct SessionReportBatch {
     pub(crate) reports: Vec<SessionReport>,
     at: Option<Instant>,
 }
@@ -65,27 +65,36 @@ impl Sessions {
         addr: String,
         description: NodeDescription,
         now: Instant,
-    ) -> Result<CancellationToken, NotOpened> {
+    ) -> Result<CancellationToken, OpenSessionError> {
         if self.cut_off {
-            return Err(NotOpened::CutOff);
+            return Err(OpenSessionError::CutOff);
         }
         // Not each time: when a manager is lost, thousands come at once.
-        if self.registrations.len() > 2 * self.registered {
+        if self.registrations.len() > 2 * self.len_after_eviction {
             self.registrations.retain(|_, times| times.back().is_some_and(|t| now - *t < REGISTRATION_WINDOW));
-            self.registered = self.registrations.len();
+            self.len_after_eviction = self.registrations.len();
         }
         let times = self.registrations.entry(node.clone()).or_default();
         while times.front().is_some_and(|t| now - *t >= REGISTRATION_WINDOW) {
             times.pop_front();
         }
-        if times.len() >= REGISTRATIONS_MAX {
-            return Err(NotOpened::TooMany(node.clone()));
+        if times.len() >= MAX_REGISTRATIONS {
+            return Err(OpenSessionError::RateLimited(node.clone()));
         }
         times.push_back(now);
         self.goodbyes.remove(node);
         let ended = CancellationToken::new();
-        let (mark, told, told_description) = (mark(&description), None, false);
-        let session = Session { id, addr, last: now, description, mark, told, told_description, ended: ended.clone() };
+        let (description_digest, reported_heartbeat, description_reported) = (digest(&description), None, false);
+        let session = Session {
+            id,
+            addr,
+            last: now,
+            description,
+            digest: description_digest,
+            reported_heartbeat,
+            description_reported,
+            ended: ended.clone(),
+        };
         if let Some(older) = self.by_node.insert(node.clone(), session) {
             older.ended.cancel();
         }
@@ -102,7 +111,7 @@ impl Sessions {
         let Some(session) = self.current(node, id) else { return false };
         session.last = now;
         if session.description != description {
-            (session.mark, session.told_description) = (mark(&description), false);
+            (session.digest, session.description_reported) = (digest(&description), false);
             session.description = description;
         }
         true
@@ -122,12 +131,12 @@ impl Sessions {
     }
 
     /// The token of a session that is still open.
-    pub(crate) fn ended(&self, node: &NodeId, id: &str) -> Option<CancellationToken> {
+    pub(crate) fn end_token(&self, node: &NodeId, id: &str) -> Option<CancellationToken> {
         self.by_node.get(node).filter(|s| s.id == id).map(|s| s.ended.clone())
     }
 
     /// When a session was last heard.
-    pub(crate) fn last(&self, node: &NodeId, id: &str) -> Option<Instant> {
+    pub(crate) fn last_heartbeat(&self, node: &NodeId, id: &str) -> Option<Instant> {
         self.by_node.get(node).filter(|s| s.id == id).map(|s| s.last)
     }
 
@@ -137,12 +146,13 @@ impl Sessions {
     }
 
     /// True when the leader should be told at once: somebody came, left, or changed.
-    pub(crate) fn has_news(&self) -> bool {
-        !self.goodbyes.is_empty() || self.by_node.values().any(|s| s.told.is_none() || !s.told_description)
+    pub(crate) fn has_urgent_changes(&self) -> bool {
+        !self.goodbyes.is_empty()
+            || self.by_node.values().any(|s| s.reported_heartbeat.is_none() || !s.description_reported)
     }
 
     /// What the leader has not been told.
-    pub(crate) fn report(&self, now: Instant, grace: Duration) -> Told {
+    pub(crate) fn report(&self, now: Instant, grace: Duration) -> SessionReportBatch {
         let report = |node: &NodeId, addr: &str, last: Instant, closed: bool, description: Vec<u8>| SessionReport {
             node_id: node.to_string(),
             silent_ms: ms(now.saturating_duration_since(last)),
@@ -152,30 +162,34 @@ impl Sessions {
             closed,
             description_mark: 0,
         };
-        let open = self.by_node.iter().filter(|(_, s)| !s.told_description || s.told.is_none_or(|t| t < s.last));
+        let open = self
+            .by_node
+            .iter()
+            .filter(|(_, s)| !s.description_reported || s.reported_heartbeat.is_none_or(|t| t < s.last));
         let mut reports: Vec<SessionReport> = open
             .map(|(node, s)| {
-                let description = if s.told_description { Vec::new() } else { encode(&s.description) };
-                SessionReport { description_mark: s.mark, ..report(node, &s.addr, s.last, false, description) }
+                let description = if s.description_reported { Vec::new() } else { encode(&s.description) };
+                SessionReport { description_mark: s.digest, ..report(node, &s.addr, s.last, false, description) }
             })
             .collect();
         reports.extend(self.goodbyes.iter().map(|(node, (at, addr))| report(node, addr, *at, true, Vec::new())));
-        Told { reports, at: Some(now) }
+        SessionReportBatch { reports, at: Some(now) }
     }
 
     /// The leader has it, but for the descriptions of the nodes `untold`.
-    pub(crate) fn told(&mut self, told: &Told, untold: &[String]) {
-        let Some(at) = told.at else { return };
-        for report in &told.reports {
+    pub(crate) fn acknowledge(&mut self, batch: &SessionReportBatch, needs_description: &[String]) {
+        let Some(at) = batch.at else { return };
+        for report in &batch.reports {
             if report.closed {
                 self.goodbyes.retain(|node, (t, _)| node.as_str() != report.node_id || *t > at);
             } else if let Some(session) = self.by_node.get_mut(report.node_id.as_str()) {
-                let heard = at - Duration::from_millis(report.silent_ms);
-                session.told = Some(session.told.map_or(heard, |t| t.max(heard)));
+                let heartbeat_at = at - Duration::from_millis(report.silent_ms);
+                session.reported_heartbeat =
+                    Some(session.reported_heartbeat.map_or(heartbeat_at, |t| t.max(heartbeat_at)));
                 // What changed while the report was under way is told again.
-                let whole = report.description.is_empty() || report.description == encode(&session.description);
-                let taken = session.told_description || !report.description.is_empty();
-                session.told_description = taken && whole && !untold.contains(&report.node_id);
+                let is_current = report.description.is_empty() || report.description == encode(&session.description);
+                let was_sent = session.description_reported || !report.description.is_empty();
+                session.description_reported = was_sent && is_current && !needs_description.contains(&report.node_id);
             }
         }
     }
@@ -195,10 +209,10 @@ impl Sessions {
     }
 
     /// A new leader knows nothing: tell it everything.
-    pub(crate) fn forget_told(&mut self) {
+    pub(crate) fn mark_unreported(&mut self) {
         for session in self.by_node.values_mut() {
-            session.told = None;
-            session.told_description = false;
+            session.reported_heartbeat = None;
+            session.description_reported = false;
         }
     }
 
@@ -212,7 +226,7 @@ fn encode(description: &NodeDescription) -> Vec<u8> {
 }
 
 /// Never 0, which stands for none.
-fn mark(description: &NodeDescription) -> u64 {
+fn digest(description: &NodeDescription) -> u64 {
     let mut hasher = DefaultHasher::new();
     encode(description).hash(&mut hasher);
     hasher.finish().max(1)
@@ -232,21 +246,21 @@ mod tests {
 
     // Promise: agent-described
     #[tokio::test(start_paused = true)]
-    async fn a_description_that_the_leader_did_not_take_is_told_again() {
+    async fn unaccepted_description_is_resent() {
         let mut sessions = Sessions::default();
         let (grace, now) = (Duration::from_secs(3), Instant::now());
         sessions.open(&node(), "a".into(), String::new(), NodeDescription::default(), now).unwrap();
-        let told = sessions.report(now, grace);
-        sessions.told(&told, &[node().to_string()]);
-        assert!(sessions.has_news());
+        let batch = sessions.report(now, grace);
+        sessions.acknowledge(&batch, &[node().to_string()]);
+        assert!(sessions.has_urgent_changes());
         let again = sessions.report(now, grace);
-        assert_eq!(again.reports[0].description, told.reports[0].description);
-        sessions.told(&again, &[]);
-        assert!(!sessions.has_news());
+        assert_eq!(again.reports[0].description, batch.reports[0].description);
+        sessions.acknowledge(&again, &[]);
+        assert!(!sessions.has_urgent_changes());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_newer_session_ends_the_older_and_only_it_counts() {
+    async fn new_session_replaces_the_old_one() {
         let mut sessions = Sessions::default();
         let now = Instant::now();
         let first = sessions.open(&node(), "a".into(), "1".into(), NodeDescription::default(), now).unwrap();
@@ -254,43 +268,43 @@ mod tests {
         assert!(first.is_cancelled() && !second.is_cancelled());
         assert!(!sessions.heartbeat(&node(), "a", now) && sessions.heartbeat(&node(), "b", now));
         sessions.close(&node(), "a", true, now);
-        assert!(sessions.ended(&node(), "b").is_some());
+        assert!(sessions.end_token(&node(), "b").is_some());
     }
 
     // Promise: limit-sessions
     #[tokio::test(start_paused = true)]
-    async fn registrations_are_limited_and_the_limit_passes() {
+    async fn registration_limit_applies_and_expires() {
         let mut sessions = Sessions::default();
         let mut open = |now| sessions.open(&node(), "s".into(), String::new(), NodeDescription::default(), now);
         let now = Instant::now();
-        assert!((0..REGISTRATIONS_MAX).all(|_| open(now).is_ok()));
+        assert!((0..MAX_REGISTRATIONS).all(|_| open(now).is_ok()));
         assert!(open(now).unwrap_err().to_string().contains("exceeded rate limit count of registrations"));
         assert!(open(now + REGISTRATION_WINDOW).is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_leader_is_told_what_is_new_and_a_new_leader_everything() {
+    async fn reports_are_incremental_until_leader_changes() {
         let mut sessions = Sessions::default();
         let start = Instant::now();
         let grace = Duration::from_secs(3);
         sessions.open(&node(), "s".into(), "a".into(), NodeDescription::default(), start).unwrap();
-        assert!(sessions.has_news());
-        let told = sessions.report(start, grace);
-        assert!(!told.reports[0].description.is_empty());
-        sessions.told(&told, &[]);
-        assert!(!sessions.has_news());
+        assert!(sessions.has_urgent_changes());
+        let batch = sessions.report(start, grace);
+        assert!(!batch.reports[0].description.is_empty());
+        sessions.acknowledge(&batch, &[]);
+        assert!(!sessions.has_urgent_changes());
         assert!(sessions.report(start, grace).reports.is_empty());
         let later = start + Duration::from_secs(1);
         sessions.heartbeat(&node(), "s", later);
-        let told = sessions.report(later + Duration::from_millis(20), grace);
-        assert_eq!((told.reports[0].silent_ms, told.reports[0].description.len()), (20, 0));
-        sessions.told(&told, &[]);
-        sessions.forget_told();
+        let batch = sessions.report(later + Duration::from_millis(20), grace);
+        assert_eq!((batch.reports[0].silent_ms, batch.reports[0].description.len()), (20, 0));
+        sessions.acknowledge(&batch, &[]);
+        sessions.mark_unreported();
         assert!(!sessions.report(later, grace).reports[0].description.is_empty());
         sessions.close(&node(), "s", true, later);
-        let told = sessions.report(later, grace);
-        assert!(told.reports[0].closed);
-        sessions.told(&told, &[]);
-        assert!(!sessions.has_news());
+        let batch = sessions.report(later, grace);
+        assert!(batch.reports[0].closed);
+        sessions.acknowledge(&batch, &[]);
+        assert!(!sessions.has_urgent_changes());
     }
 }

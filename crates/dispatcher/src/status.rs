@@ -9,7 +9,7 @@ use store::{Snapshot, Transaction};
 
 /// One status, from the agent of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Reported {
+pub(crate) struct ReportedStatus {
     pub(crate) node: NodeId,
     pub(crate) task: TaskId,
     pub(crate) status: TaskStatus,
@@ -17,7 +17,7 @@ pub(crate) struct Reported {
 
 /// A status that an agent must not send.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum InvalidStatus {
     #[error("not a task id: {0}")]
     Id(String),
     #[error("cannot read the status of task {task}: {reason}")]
@@ -28,38 +28,42 @@ pub(crate) enum Refused {
     Foreign { task: TaskId, node: NodeId },
 }
 
-// === impl Reported ===
+// === impl ReportedStatus ===
 
-impl Reported {
+impl ReportedStatus {
     /// Reads what an agent sent. A task that this manager does not know (yet) is the leader's to judge.
-    pub(crate) fn from_agent(update: &TaskStatusUpdate, node: &NodeId, local: &Snapshot) -> Result<Reported, Refused> {
+    pub(crate) fn from_agent(
+        update: &TaskStatusUpdate,
+        node: &NodeId,
+        local: &Snapshot,
+    ) -> Result<ReportedStatus, InvalidStatus> {
         let task: TaskId =
-            update.task_id.parse().map_err(|_| Refused::Id(update.task_id.chars().take(64).collect()))?;
+            update.task_id.parse().map_err(|_| InvalidStatus::Id(update.task_id.chars().take(64).collect()))?;
         let mut status = decode(&update.status, &task)?;
         if !TaskState::agent_may_move(TaskState::Assigned, status.state) {
-            return Err(Refused::State { task, state: status.state });
+            return Err(InvalidStatus::State { task, state: status.state });
         }
         if local.task(&task).is_some_and(|t| t.node_id.as_ref() != Some(node)) {
-            return Err(Refused::Foreign { task, node: node.clone() });
+            return Err(InvalidStatus::Foreign { task, node: node.clone() });
         }
         status.listeners.iter_mut().for_each(|listeners| listeners.truncate());
-        tidy(&mut status.message);
-        tidy(&mut status.err);
+        sanitize(&mut status.message);
+        sanitize(&mut status.err);
         status.container = status.container.filter(|c| is_engine_id(&c.id));
         if let Some(container) = &mut status.container {
             container.anonymous_volumes.truncate(limits::STATUS_ANONYMOUS_VOLUMES_MAX);
-            container.anonymous_volumes.iter_mut().for_each(tidy);
+            container.anonymous_volumes.iter_mut().for_each(sanitize);
             container.non_local_volumes.truncate(limits::STATUS_NON_LOCAL_VOLUMES_MAX);
-            container.non_local_volumes.iter_mut().for_each(tidy);
+            container.non_local_volumes.iter_mut().for_each(sanitize);
         }
-        Ok(Reported { node: node.clone(), task, status })
+        Ok(ReportedStatus { node: node.clone(), task, status })
     }
 
     /// Reads what a manager sent on.
-    pub(crate) fn from_manager(report: &TaskStatusReport) -> Option<Reported> {
+    pub(crate) fn from_manager(report: &TaskStatusReport) -> Option<ReportedStatus> {
         let task: TaskId = report.task_id.parse().ok()?;
         let status = decode(&report.status, &task).ok()?;
-        Some(Reported { node: report.node_id.parse().ok()?, task, status })
+        Some(ReportedStatus { node: report.node_id.parse().ok()?, task, status })
     }
 
     /// The form that a manager sends on.
@@ -72,8 +76,8 @@ impl Reported {
     }
 }
 
-fn decode(bytes: &[u8], task: &TaskId) -> Result<TaskStatus, Refused> {
-    model::persisted::decode(bytes).map_err(|e| Refused::Unreadable { task: task.clone(), reason: e.to_string() })
+fn decode(bytes: &[u8], task: &TaskId) -> Result<TaskStatus, InvalidStatus> {
+    model::persisted::decode(bytes).map_err(|e| InvalidStatus::Unreadable { task: task.clone(), reason: e.to_string() })
 }
 
 /// Whether an engine can call a container so. Users' clients pass these ids on to the engine of the manager that they talk to,
@@ -84,7 +88,7 @@ fn is_engine_id(id: &str) -> bool {
 
 /// An engine's novel does not travel the log, and what a terminal takes for a command (to write into the clipboard, say) does not
 /// reach the operator's.
-fn tidy(text: &mut String) {
+fn sanitize(text: &mut String) {
     text.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
     if text.len() > limits::STATUS_TEXT_BYTES_MAX {
         let mut end = limits::STATUS_TEXT_BYTES_MAX;
@@ -98,18 +102,18 @@ fn tidy(text: &mut String) {
 /// The transaction that writes statuses, and how many were refused (unknown task, not the node's own). Each is put onto the
 /// task as it is now, so that a desired state that changed meanwhile stays; one that would move a task backwards is
 /// dropped, as an agent whose first answer was lost sends it again.
-pub(crate) fn write(snapshot: &Snapshot, reports: &[Reported], at: Timestamp) -> (Transaction, u32) {
+pub(crate) fn status_transaction(snapshot: &Snapshot, reports: &[ReportedStatus], at: Timestamp) -> (Transaction, u32) {
     let mut tasks: BTreeMap<&TaskId, Task> = BTreeMap::new();
-    let mut refused = 0;
+    let mut rejected = 0;
     for report in reports {
         let current = tasks.get(&report.task).or_else(|| snapshot.task(&report.task).map(Arc::as_ref));
         let Some(current) = current.filter(|t| t.node_id.as_ref() == Some(&report.node)) else {
-            refused += 1;
+            rejected += 1;
             continue;
         };
-        let moves = TaskState::agent_may_move(current.status.state, report.status.state);
+        let is_allowed = TaskState::agent_may_move(current.status.state, report.status.state);
         let status = with_reason(current, &report.status);
-        if moves && current.status != status {
+        if is_allowed && current.status != status {
             let next = Task { status, ..current.clone() };
             tasks.insert(&report.task, next);
         }
@@ -118,7 +122,7 @@ pub(crate) fn write(snapshot: &Snapshot, reports: &[Reported], at: Timestamp) ->
     for task in tasks.into_values() {
         transaction.update(task);
     }
-    (transaction, refused)
+    (transaction, rejected)
 }
 
 /// The status as the agent reports it. Why the leader told a task to stop (its node no longer meets its constraints, say) stays

@@ -1,7 +1,7 @@
 //! Containers that are no tasks on the swarm's networks, up to what other nodes are told of them.
 
 use crate::common::{Client, Manager, Session, id};
-use model::{Network, NodeDescription, PlainContainer, ReportedPlace, testing};
+use model::{Network, NodeDescription, ReportedAttachment, StandaloneContainer, testing};
 use rpc::proto::dispatcher::session_request::Body;
 use rpc::proto::dispatcher::{
     AssignmentsRequest, GiveAddressRequest, KnownNetworks, ReportPlacesRequest, SessionRequest,
@@ -23,7 +23,7 @@ async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     let mut messages = client.session(ReceiverStream::new(receiver)).await.expect("a session").into_inner();
     let first = messages.message().await.expect("good").expect("a message");
     let session = Session { id: first.session_id.clone(), first, messages, requests };
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     (client, session)
 }
 
@@ -44,76 +44,78 @@ fn network(name: &str) -> Network {
     testing::network(name)
 }
 
-async fn give(client: &mut Client, session: &Session, network: &str, address: &str) -> (String, String) {
+async fn allocate(client: &mut Client, session: &Session, network: &str, address: &str) -> (String, String) {
     let request = GiveAddressRequest {
         session_id: session.id.clone(),
         network_id: self::network(network).id.to_string(),
         address: address.into(),
         ipv6: false,
     };
-    let answer = client.give_address(request).await.expect("an answer").into_inner();
-    (answer.address, answer.refusal)
+    let response = client.give_address(request).await.expect("an answer").into_inner();
+    (response.address, response.refusal)
 }
 
 fn report(session: &Session, address: &str, names: &[&str]) -> ReportPlacesRequest {
-    let place = ReportedPlace {
+    let attachment = ReportedAttachment {
         network: network("open").id,
         addresses: vec![address.parse().expect("an address")],
         aliases: names[1..].iter().map(|name| (*name).to_owned()).collect(),
-        container: Some(PlainContainer { id: "c0ffee".into(), name: names[0].into() }),
+        container: Some(StandaloneContainer { id: "c0ffee".into(), name: names[0].into() }),
     };
-    let places = vec![rmp_serde::to_vec_named(&place).expect("encodes")];
-    ReportPlacesRequest { session_id: session.id.clone(), places }
+    let attachments = vec![rmp_serde::to_vec_named(&attachment).expect("encodes")];
+    ReportPlacesRequest { session_id: session.id.clone(), places: attachments }
 }
 
 // Promise: network-plain
 #[tokio::test(start_paused = true)]
-async fn other_nodes_find_a_container_by_its_names_until_it_is_gone() {
-    let (manager, [(mut here, session), (mut there, other)]) = swarm().await;
-    let (address, _) = give(&mut here, &session, "open", "").await;
+async fn standalone_container_is_announced_until_removed() {
+    let (manager, [(mut first_node, session), (mut second_node, other)]) = swarm().await;
+    let (address, _) = allocate(&mut first_node, &session, "open", "").await;
     let address = address.strip_suffix("/24").expect("its prefix length").to_owned();
 
     let networks = Some(KnownNetworks::default());
-    let ask = AssignmentsRequest { session_id: other.id.clone(), networks, ..Default::default() };
-    let mut told = there.assignments(ask).await.expect("assignments").into_inner();
-    let first = told.message().await.expect("good").expect("a message");
-    let of_open = first.networks.iter().find(|n| n.network_id == network("open").id.as_str());
-    assert_eq!(of_open.expect("every node is told of it").endpoints.len(), 1);
+    let request = AssignmentsRequest { session_id: other.id.clone(), networks, ..Default::default() };
+    let mut updates = second_node.assignments(request).await.expect("assignments").into_inner();
+    let first = updates.message().await.expect("good").expect("a message");
+    let attachable = first.networks.iter().find(|n| n.network_id == network("open").id.as_str());
+    assert_eq!(attachable.expect("every node is told of it").endpoints.len(), 1);
     assert!(first.networks.iter().all(|n| n.network_id != network("closed").id.as_str()));
 
-    here.report_places(report(&session, &address, &["db", "postgres"])).await.expect("it is noted");
-    let next = told.message().await.expect("good").expect("a message");
+    first_node.report_places(report(&session, &address, &["db", "postgres"])).await.expect("it is noted");
+    let next = updates.message().await.expect("good").expect("a message");
     let record: model::EndpointRecord = model::persisted::decode(&next.networks[0].endpoints[0]).expect("a record");
     assert_eq!((record.name.as_str(), record.aliases.as_slice()), ("db", &["postgres".to_owned()][..]));
-    assert!(record.is_plain && record.is_ready && record.addresses == [address.parse::<std::net::IpAddr>().unwrap()]);
+    assert!(
+        record.is_standalone && record.is_ready && record.addresses == [address.parse::<std::net::IpAddr>().unwrap()]
+    );
 
     let nothing = ReportPlacesRequest { session_id: session.id.clone(), places: Vec::new() };
-    here.report_places(nothing).await.expect("it is noted");
-    let last = told.message().await.expect("good").expect("a message");
+    first_node.report_places(nothing).await.expect("it is noted");
+    let last = updates.message().await.expect("good").expect("a message");
     assert_eq!(last.networks[0].gone, [record.task.to_string()]);
     assert_eq!(manager.store.local().attachments().len(), 0);
 }
 
 // Promise: network-plain
 #[tokio::test(start_paused = true)]
-async fn a_node_speaks_for_its_own_containers() {
-    let (manager, [(mut here, session), (mut there, other)]) = swarm().await;
-    assert_eq!(give(&mut here, &session, "closed", "").await.1, "network closed not manually attachable");
-    assert_eq!(give(&mut here, &session, "open", "10.0.1.9").await.0, "10.0.1.9/24");
-    let refusal = give(&mut there, &other, "open", "10.0.1.9").await.1;
-    assert!(refusal.starts_with("Address already in use"), "{refusal}");
+async fn node_can_report_only_its_own_containers() {
+    let (manager, [(mut first_node, session), (mut second_node, other)]) = swarm().await;
+    assert_eq!(allocate(&mut first_node, &session, "closed", "").await.1, "network closed not manually attachable");
+    assert_eq!(allocate(&mut first_node, &session, "open", "10.0.1.9").await.0, "10.0.1.9/24");
+    let rejection = allocate(&mut second_node, &other, "open", "10.0.1.9").await.1;
+    assert!(rejection.starts_with("Address already in use"), "{rejection}");
     // It names nothing of its own, and what it names is another's.
-    there.report_places(report(&other, "10.0.1.9", &["thief"])).await.expect("it is passed over");
+    second_node.report_places(report(&other, "10.0.1.9", &["thief"])).await.expect("it is passed over");
     let state = manager.store.local();
     let nodes: Vec<model::NodeId> = state.attachments().map(|a| a.node.clone()).collect();
     assert_eq!(nodes, [id(1)]);
 
     let long = "x".repeat(254);
-    for (what, request, code) in [
+    for (case, request, code) in [
         ("another's session", report(&session, "10.0.1.8", &["a"]), Code::FailedPrecondition),
         ("a name that is too long", report(&other, "10.0.1.8", &["a", &long]), Code::InvalidArgument),
         ("a name with a line's end", report(&other, "10.0.1.8", &["a\nb"]), Code::InvalidArgument),
     ] {
-        assert_eq!(there.report_places(request).await.expect_err(what).code(), code, "{what}");
+        assert_eq!(second_node.report_places(request).await.expect_err(case).code(), code, "{case}");
     }
 }

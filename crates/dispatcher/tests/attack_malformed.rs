@@ -35,12 +35,12 @@ async fn open(manager: &Manager, first: SessionRequest) -> Result<(), Status> {
 
 // Promise: store-nesting
 #[tokio::test(start_paused = true)]
-async fn attack_15_a_description_that_cannot_be_read_is_refused_and_ends_nothing() {
+async fn attack_15_malformed_description_is_rejected() {
     let manager = Manager::start().await;
-    for (what, bytes) in hostile() {
-        let refused =
+    for (case, bytes) in hostile() {
+        let rejected =
             open(&manager, SessionRequest { body: Some(Body::Description(bytes)), ..Default::default() }).await;
-        assert_eq!(refused.expect_err(what).code(), Code::InvalidArgument, "{what}");
+        assert_eq!(rejected.expect_err(case).code(), Code::InvalidArgument, "{case}");
     }
     // The manager is still there, for others and for this one.
     let mut other = DispatcherClient::new(DispatcherServer::with_interceptor(manager.dispatcher.clone(), as_node(2)));
@@ -49,7 +49,7 @@ async fn attack_15_a_description_that_cannot_be_read_is_refused_and_ends_nothing
 }
 
 #[tokio::test(start_paused = true)]
-async fn attack_15_a_status_that_cannot_be_read_changes_no_task() {
+async fn attack_15_malformed_status_changes_no_task() {
     let manager = Manager::start().await;
     manager.put([task(10, 1, TaskState::Assigned)]).await;
     let (requests, receiver) = tokio::sync::mpsc::channel(4);
@@ -58,11 +58,11 @@ async fn attack_15_a_status_that_cannot_be_read_changes_no_task() {
     let mut messages =
         client.session(tokio_stream::wrappers::ReceiverStream::new(receiver)).await.expect("a session").into_inner();
     let session_id = messages.message().await.expect("a message").expect("the first one").session_id;
-    for (what, status) in hostile() {
+    for (case, status) in hostile() {
         let update = TaskStatusUpdate { task_id: id::<TaskId>(10).to_string(), status };
         let request = UpdateTaskStatusRequest { session_id: session_id.clone(), updates: vec![update] };
-        let refused = client.update_task_status(request).await.expect_err(what);
-        assert_eq!(refused.code(), Code::InvalidArgument, "{what}: {refused}");
+        let rejected = client.update_task_status(request).await.expect_err(case);
+        assert_eq!(rejected.code(), Code::InvalidArgument, "{case}: {rejected}");
     }
     use store::StoreClient as _;
     let state = manager.store.local().task(&id(10)).map(|t| t.status.state);

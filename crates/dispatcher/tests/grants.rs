@@ -2,8 +2,8 @@
 
 use crate::common::{Client, Manager, Session, id, task};
 use model::{
-    ConfigReference, ConfigTarget, DependencyId, FileMode, FileTarget, Given, Payload, PayloadId, SecretReference,
-    Signal, Task, TaskState, limits, testing,
+    ConfigReference, ConfigTarget, DataSelection, DependencyId, FileMode, FileTarget, Payload, PayloadId,
+    SecretReference, Signal, Task, TaskState, limits, testing,
 };
 use rpc::proto::dispatcher::assignments_message::Kind;
 use rpc::proto::dispatcher::{AssignmentsMessage, AssignmentsRequest, Position};
@@ -57,10 +57,10 @@ fn target(name: String) -> FileTarget {
 }
 
 /// A task with this data.
-fn with(mut task: Task, payloads: &[PayloadId]) -> Task {
+fn with_payloads(mut task: Task, payloads: &[PayloadId]) -> Task {
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
     for payload in payloads {
-        let given = Given { version: Some(payload.version), signal: Some(Signal::default()), templating: None };
+        let given = DataSelection { version: Some(payload.version), signal: Some(Signal::default()), templating: None };
         match &payload.of {
             DependencyId::Secret(secret_id) => container.secrets.push(SecretReference {
                 secret_id: secret_id.clone(),
@@ -79,7 +79,7 @@ fn with(mut task: Task, payloads: &[PayloadId]) -> Task {
     task
 }
 
-async fn keep(manager: &Manager, id: PayloadId, bytes: usize) {
+async fn put_payload(manager: &Manager, id: PayloadId, bytes: usize) {
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes.push(Change::Put(testing::payload(id, vec![b'x'; bytes]).into()));
     manager.store.propose(tx).await.unwrap();
@@ -88,24 +88,24 @@ async fn keep(manager: &Manager, id: PayloadId, bytes: usize) {
 async fn node_1(manager: &Manager) -> (Client, Session) {
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     (client, session)
 }
 
 // Promise: S22
 #[tokio::test(start_paused = true)]
-async fn a_node_has_the_data_of_its_tasks_while_they_run_and_never_another_s() {
+async fn node_gets_only_payloads_of_its_active_tasks() {
     let manager = Manager::start().await;
     for payload in [secret(50, 1), secret(50, 2), secret(51, 1), secret(52, 1), config(53)] {
-        keep(&manager, payload, 10).await;
+        put_payload(&manager, payload, 10).await;
     }
     let running = || task(10, 1, TaskState::Assigned);
-    let mut stopping = with(task(12, 1, TaskState::Running), &[secret(52, 1)]);
+    let mut stopping = with_payloads(task(12, 1, TaskState::Running), &[secret(52, 1)]);
     stopping.desired = TaskState::Shutdown;
-    let dead = with(task(13, 1, TaskState::Failed), &[secret(52, 1)]);
-    let waiting = with(task(14, 1, TaskState::Pending), &[secret(52, 1)]);
-    let foreign = with(task(11, 2, TaskState::Running), &[secret(51, 1)]);
-    let tasks = [with(running(), &[secret(50, 1), config(53)]), foreign, stopping, dead, waiting];
+    let dead = with_payloads(task(13, 1, TaskState::Failed), &[secret(52, 1)]);
+    let waiting = with_payloads(task(14, 1, TaskState::Pending), &[secret(52, 1)]);
+    let foreign = with_payloads(task(11, 2, TaskState::Running), &[secret(51, 1)]);
+    let tasks = [with_payloads(running(), &[secret(50, 1), config(53)]), foreign, stopping, dead, waiting];
     manager.put(tasks).await;
     let (mut client, session) = node_1(&manager).await;
     let mut stream = follow(&mut client, &session, None, &[]).await;
@@ -114,16 +114,16 @@ async fn a_node_has_the_data_of_its_tasks_while_they_run_and_never_another_s() {
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     // A task that comes brings what is not there yet; data that is updated in place is a change of its task.
-    manager.put([with(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)])]).await;
+    manager.put([with_payloads(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)])]).await;
     let second = next(&mut stream).await;
     assert_eq!((granted(&second), revoked(&second)), (vec![secret(51, 1)], vec![]));
     tokio::time::sleep(Duration::from_secs(1)).await;
-    manager.put([with(running(), &[secret(50, 2), config(53)])]).await;
+    manager.put([with_payloads(running(), &[secret(50, 2), config(53)])]).await;
     let third = next(&mut stream).await;
     assert_eq!((third[0].put.len(), granted(&third), revoked(&third)), (1, vec![secret(50, 2)], vec![]));
     tokio::time::sleep(Duration::from_secs(1)).await;
     // What its last task was asked to stop with goes.
-    let mut stop = with(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)]);
+    let mut stop = with_payloads(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)]);
     stop.desired = TaskState::Shutdown;
     manager.put([stop]).await;
     let fourth = next(&mut stream).await;
@@ -135,12 +135,12 @@ async fn a_node_has_the_data_of_its_tasks_while_they_run_and_never_another_s() {
 
 // Promise: S22
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_comes_back_is_sent_what_it_lacks() {
+async fn resuming_agent_gets_missing_payloads() {
     let manager = Manager::start().await;
     for payload in [secret(50, 1), secret(51, 1), secret(52, 1)] {
-        keep(&manager, payload, 10).await;
+        put_payload(&manager, payload, 10).await;
     }
-    let index = manager.put([with(task(10, 1, TaskState::Running), &[secret(50, 1), secret(51, 1)])]).await;
+    let index = manager.put([with_payloads(task(10, 1, TaskState::Running), &[secret(50, 1), secret(51, 1)])]).await;
     let (mut client, session) = node_1(&manager).await;
     let have = Some(Position { term: 1, index });
     // It was only cut off, and has one too many.
@@ -164,14 +164,14 @@ async fn an_agent_that_comes_back_is_sent_what_it_lacks() {
 
 // Promise: secret-parts
 #[tokio::test(start_paused = true)]
-async fn a_set_that_is_too_large_for_one_message_comes_in_several() {
+async fn large_set_is_split_into_several_messages() {
     let manager = Manager::start().await;
-    let largest = limits::CONFIG_BYTES_END - 1;
+    let largest = limits::CONFIG_BYTES_LIMIT - 1;
     let configs: Vec<PayloadId> = (50..56).map(config).collect();
     for payload in &configs {
-        keep(&manager, payload.clone(), largest).await;
+        put_payload(&manager, payload.clone(), largest).await;
     }
-    manager.put([with(task(10, 1, TaskState::Assigned), &configs), task(11, 1, TaskState::Assigned)]).await;
+    manager.put([with_payloads(task(10, 1, TaskState::Assigned), &configs), task(11, 1, TaskState::Assigned)]).await;
     let (mut client, session) = node_1(&manager).await;
     let mut stream = follow(&mut client, &session, None, &[]).await;
     let parts = next(&mut stream).await;
@@ -185,10 +185,10 @@ async fn a_set_that_is_too_large_for_one_message_comes_in_several() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     // An increment as well.
     for n in 60..63 {
-        keep(&manager, config(n), largest).await;
+        put_payload(&manager, config(n), largest).await;
     }
     let more: Vec<PayloadId> = (60..63).map(config).collect();
-    manager.put([with(task(12, 1, TaskState::Assigned), &more)]).await;
+    manager.put([with_payloads(task(12, 1, TaskState::Assigned), &more)]).await;
     let second = next(&mut stream).await;
     assert_eq!((granted(&second), second.len() > 2), (more, true));
     assert!(second.iter().all(|m| m.kind() == Kind::Incremental && m.follows == parts[0].position));

@@ -8,22 +8,22 @@ use seams::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, LocalStore, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
-use swarmlite_dispatcher::{Canary, LeaderReports, ReportError};
+use swarmlite_dispatcher::{DispatcherBugs, LeaderReports, ReportError};
 use tokio::sync::watch;
 
-struct Wall;
+struct TestClock;
 
-impl Clock for Wall {
+impl Clock for TestClock {
     fn unix_now(&self) -> Duration {
         Duration::from_secs(1_000)
     }
 }
 
 /// The store as a leader sees it whose term is over.
-struct Over(Arc<LocalStore>);
+struct DeposedStore(Arc<LocalStore>);
 
 #[async_trait]
-impl StoreClient for Over {
+impl StoreClient for DeposedStore {
     fn local(&self) -> Snapshot {
         self.0.local()
     }
@@ -53,35 +53,35 @@ fn running(task: u64) -> ReportRequest {
 /// Each of the two is decided with what a leader remembers, and is its own alone.
 // Promise: S31
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_term_is_over_writes_neither_verdicts_nor_statuses() {
+async fn deposed_leader_writes_no_states_or_statuses() {
     let store = Arc::new(LocalStore::default());
     let mut tx = Transaction::new(Timestamp(1));
     tx.create(cluster());
     tx.create(node(1, NodeState::Ready));
     tx.create(task(9, 1, TaskState::Starting));
     store.propose(tx).await.expect("an empty store takes it");
-    let reports = LeaderReports::new(Arc::new(Wall), Canary::default());
+    let reports = LeaderReports::new(Arc::new(TestClock), DispatcherBugs::default());
     let (_suspects, suspected) = watch::channel([id(1)].into());
     let before = store.local().index();
 
-    let told = async {
+    let outcome = async {
         // Long enough for any verdict.
         tokio::time::sleep(Duration::from_secs(120)).await;
         reports.report(running(9)).await
     };
-    let told = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        () = reports.lead(Arc::new(Over(store.clone())), suspected.clone()) => panic!("it leads until it is dropped"),
-        told = told => told,
+        () = reports.lead(Arc::new(DeposedStore(store.clone())), suspected.clone()) => panic!("it leads until it is dropped"),
+        outcome = outcome => outcome,
     };
-    assert!(matches!(&told, Err(ReportError::Unavailable { reason }) if reason.contains("term 3")), "{told:?}");
+    assert!(matches!(&outcome, Err(ReportError::Unavailable { reason }) if reason.contains("term 3")), "{outcome:?}");
     assert_eq!(store.local().index(), before, "nothing was written");
 
-    let told = tokio::select! {
+    let outcome = tokio::select! {
         biased;
         () = reports.lead(store.clone(), suspected) => panic!("it leads until it is dropped"),
-        told = reports.report(running(9)) => told,
+        outcome = reports.report(running(9)) => outcome,
     };
-    assert_eq!(told.expect("it leads").refused, 0);
+    assert_eq!(outcome.expect("it leads").refused, 0);
     assert_eq!(store.local().task(&id(9)).expect("it is there").status.state, TaskState::Running);
 }

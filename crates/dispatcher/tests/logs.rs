@@ -30,23 +30,23 @@ impl OtherManagers<TaskLogs> for Others {
     async fn relay(
         &self,
         addr: &str,
-        what: Subscription,
+        subscription: Subscription,
     ) -> Result<BoxStream<'static, Result<LogBatch, Status>>, Status> {
-        let (_, broker) = self.0.iter().find(|(a, _)| a == addr).expect("one of ours");
-        let mut client = LogsClient::new(LogsServer::with_interceptor(broker.clone(), as_node(9)));
-        Ok(client.relay(what).await?.into_inner().boxed())
+        let (_, relay) = self.0.iter().find(|(a, _)| a == addr).expect("one of ours");
+        let mut client = LogsClient::new(LogsServer::with_interceptor(relay.clone(), as_node(9)));
+        Ok(client.relay(subscription).await?.into_inner().boxed())
     }
 }
 
 type Client = LogsClient<tonic::service::interceptor::InterceptedService<LogsServer<Relay<TaskLogs>>, Intercept>>;
 type Intercept = Box<dyn FnMut(tonic::Request<()>) -> Result<tonic::Request<()>, Status> + Send + Sync>;
 
-fn broker(manager: &Manager, others: Others) -> Relay<TaskLogs> {
-    Relay::new(manager.dispatcher.clone(), Arc::new(others), Arc::new(common::Counting::default()), &manager.tasks)
+fn new_relay(manager: &Manager, others: Others) -> Relay<TaskLogs> {
+    Relay::new(manager.dispatcher.clone(), Arc::new(others), Arc::new(common::CountingRng::default()), &manager.tasks)
 }
 
-fn client(broker: &Relay<TaskLogs>, n: u64) -> Client {
-    LogsClient::new(LogsServer::with_interceptor(broker.clone(), as_node(n)))
+fn client(relay: &Relay<TaskLogs>, n: u64) -> Client {
+    LogsClient::new(LogsServer::with_interceptor(relay.clone(), as_node(n)))
 }
 
 async fn listen(client: &mut Client, session: &Session) -> Streaming<SubscriptionMessage> {
@@ -84,18 +84,18 @@ fn publish(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_gets_the_lines_in_order_and_the_end() {
+async fn reader_gets_lines_in_order_then_the_end() {
     let manager = Manager::start().await;
     let session = Session::open(&mut manager.client(1)).await.unwrap();
-    let broker = broker(&manager, Others::default());
-    let mut listener = listen(&mut client(&broker, 1), &session).await;
-    let mut reader = broker.subscribe(id(10), id(1), LogOptions { stdout: true, tail: -1, ..Default::default() });
+    let relay = new_relay(&manager, Others::default());
+    let mut listener = listen(&mut client(&relay, 1), &session).await;
+    let mut reader = relay.subscribe(id(10), id(1), LogOptions { stdout: true, tail: -1, ..Default::default() });
     let subscription = opened(&mut listener).await;
     assert_eq!(
         (subscription.task_id.as_str(), subscription.options.unwrap().stdout),
         (id::<model::TaskId>(10).as_str(), true)
     );
-    let (lines, outcome) = publish(&manager, client(&broker, 1));
+    let (lines, outcome) = publish(&manager, client(&relay, 1));
     for n in 0..100 {
         // More than any buffer holds: a slow reader slows the agent down.
         let sent = lines.send(request(&subscription.id, batch(&format!("line {n}\n"), n == 99)));
@@ -108,13 +108,13 @@ async fn a_reader_gets_the_lines_in_order_and_the_end() {
 
 // Promise: logs-anywhere
 #[tokio::test(start_paused = true)]
-async fn a_reader_on_another_manager_is_relayed() {
+async fn logs_are_relayed_from_another_manager() {
     let (near, far) = (Manager::start().await, Manager::start().await);
     let session = Session::open(&mut far.client(2)).await.unwrap();
-    let theirs = broker(&far, Others::default());
+    let theirs = new_relay(&far, Others::default());
     let mut listener = listen(&mut client(&theirs, 2), &session).await;
-    let silent = broker(&near, Others::default());
-    let ours = broker(&near, Others(vec![("a:1".into(), silent), ("b:1".into(), theirs.clone())]));
+    let without_agent = new_relay(&near, Others::default());
+    let ours = new_relay(&near, Others(vec![("a:1".into(), without_agent), ("b:1".into(), theirs.clone())]));
     let mut reader = ours.subscribe(id(10), id(2), LogOptions::default());
     let subscription = opened(&mut listener).await;
     let (lines, _outcome) = publish(&far, client(&theirs, 2));
@@ -124,14 +124,14 @@ async fn a_reader_on_another_manager_is_relayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_leaves_ends_the_subscription() {
+async fn reader_disconnect_closes_the_subscription() {
     let manager = Manager::start().await;
     let session = Session::open(&mut manager.client(1)).await.unwrap();
-    let broker = broker(&manager, Others::default());
-    let mut listener = listen(&mut client(&broker, 1), &session).await;
-    let reader = broker.subscribe(id(10), id(1), LogOptions { follow: true, ..Default::default() });
+    let relay = new_relay(&manager, Others::default());
+    let mut listener = listen(&mut client(&relay, 1), &session).await;
+    let reader = relay.subscribe(id(10), id(1), LogOptions { follow: true, ..Default::default() });
     let subscription = opened(&mut listener).await;
-    let (lines, outcome) = publish(&manager, client(&broker, 1));
+    let (lines, outcome) = publish(&manager, client(&relay, 1));
     lines.send(request(&subscription.id, batch("x\n", false))).await.unwrap();
     drop(reader);
     let closed = listener.message().await.unwrap().unwrap();
@@ -140,25 +140,25 @@ async fn a_reader_that_leaves_ends_the_subscription() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_is_lost_is_said_so() {
+async fn lost_agent_is_reported_to_the_reader() {
     let manager = Manager::start().await;
-    let broker = broker(&manager, Others::default());
-    let mut nobody = broker.subscribe(id(10), id(1), LogOptions::default());
-    assert_eq!(nobody.next().await, Some(Err(RelayError::NodeUnavailable(id(1)))));
-    assert_eq!(nobody.next().await, None);
+    let relay = new_relay(&manager, Others::default());
+    let mut no_agent = relay.subscribe(id(10), id(1), LogOptions::default());
+    assert_eq!(no_agent.next().await, Some(Err(RelayError::NodeUnavailable(id(1)))));
+    assert_eq!(no_agent.next().await, None);
     let session = Session::open(&mut manager.client(1)).await.unwrap();
-    let mut listener = listen(&mut client(&broker, 1), &session).await;
-    let mut reader = broker.subscribe(id(10), id(1), LogOptions::default());
+    let mut listener = listen(&mut client(&relay, 1), &session).await;
+    let mut reader = relay.subscribe(id(10), id(1), LogOptions::default());
     let subscription = opened(&mut listener).await;
-    let (lines, _outcome) = publish(&manager, client(&broker, 1));
+    let (lines, _outcome) = publish(&manager, client(&relay, 1));
     lines.send(request(&subscription.id, batch("x\n", false))).await.unwrap();
     assert!(reader.next().await.unwrap().is_ok());
     drop(lines);
     let error = reader.next().await.unwrap().unwrap_err();
     assert!(error.to_string().contains("stopped sending"), "{error}");
     // One that hears of the subscription and does nothing.
-    let mut reader = broker.subscribe(id(10), id(1), LogOptions::default());
-    session.beat(&manager.tasks);
+    let mut reader = relay.subscribe(id(10), id(1), LogOptions::default());
+    session.keep_alive(&manager.tasks);
     let error = tokio::time::timeout(Duration::from_secs(11), reader.next()).await.unwrap().unwrap().unwrap_err();
     assert!(error.to_string().contains("did not begin"), "{error}");
 }
@@ -167,16 +167,16 @@ async fn an_agent_that_is_lost_is_said_so() {
 async fn only_the_node_itself_publishes_and_listens() {
     let manager = Manager::start().await;
     let session = Session::open(&mut manager.client(1)).await.unwrap();
-    let broker = broker(&manager, Others::default());
-    let foreign = client(&broker, 2).listen(ListenRequest { session_id: session.id.clone() }).await;
+    let relay = new_relay(&manager, Others::default());
+    let foreign = client(&relay, 2).listen(ListenRequest { session_id: session.id.clone() }).await;
     assert_eq!(foreign.unwrap_err().code(), Code::FailedPrecondition);
-    let mut listener = listen(&mut client(&broker, 1), &session).await;
-    let _reader = broker.subscribe(id(10), id(1), LogOptions::default());
+    let mut listener = listen(&mut client(&relay, 1), &session).await;
+    let _reader = relay.subscribe(id(10), id(1), LogOptions::default());
     let subscription = opened(&mut listener).await;
-    let (lines, outcome) = publish(&manager, client(&broker, 2));
+    let (lines, outcome) = publish(&manager, client(&relay, 2));
     lines.send(request(&subscription.id, batch("forged\n", false))).await.unwrap();
     assert_eq!(outcome.await.unwrap(), Code::PermissionDenied);
-    let (lines, outcome) = publish(&manager, client(&broker, 1));
+    let (lines, outcome) = publish(&manager, client(&relay, 1));
     lines.send(request("unknown", batch("x\n", false))).await.unwrap();
     assert_eq!(outcome.await.unwrap(), Code::NotFound);
 }

@@ -1,15 +1,15 @@
 //! What a manager tells nodes of networks, up to what their data paths see: a dispatcher, and agents with embedded engines.
 
 use crate::common::{Manager, id, task};
-use agent::{Agent, AgentConfig, Link, LinkError};
+use agent::{Agent, AgentConfig, ManagerConnector, ManagerUnreachable};
 use async_trait::async_trait;
 use engine::embedded::{EmbeddedEngine, EmbeddedOptions, TokioClock};
 use hyper_util::rt::TokioIo;
 use model::{Attachment, Network, Task, TaskId, TaskState, testing};
-use network::Wanted;
+use network::DesiredNetworks;
 use parking_lot::Mutex;
 use rpc::proto::dispatcher::dispatcher_server::DispatcherServer;
-use seams::{MemoryDisk, Seams, Tasks};
+use seams::{Env, MemoryDisk, Tasks};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,43 +22,43 @@ use tonic::Request;
 use tonic::transport::{Channel, Endpoint, Server};
 
 /// The way of a node to its manager, in memory.
-struct Way {
+struct TestConnector {
     connections: mpsc::Sender<io::Result<DuplexStream>>,
     is_open: AtomicBool,
 }
 
 #[async_trait]
-impl Link for Way {
-    async fn channel(&self) -> Result<Channel, LinkError> {
+impl ManagerConnector for TestConnector {
+    async fn channel(&self) -> Result<Channel, ManagerUnreachable> {
         if !self.is_open.load(Ordering::SeqCst) {
-            return Err(LinkError("nobody is there".into()));
+            return Err(ManagerUnreachable("nobody is there".into()));
         }
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
-        self.connections.send(Ok(theirs)).await.map_err(|e| LinkError(e.to_string()))?;
+        self.connections.send(Ok(theirs)).await.map_err(|e| ManagerUnreachable(e.to_string()))?;
         let ours = Mutex::new(Some(ours));
         let connector = tower::service_fn(move |_| {
             let ours = ours.lock().take();
             async move { ours.map(TokioIo::new).ok_or_else(|| io::Error::other("used up")) }
         });
         let endpoint = Endpoint::from_static("http://manager.test");
-        endpoint.connect_with_connector(connector).await.map_err(|e| LinkError(e.to_string()))
+        endpoint.connect_with_connector(connector).await.map_err(|e| ManagerUnreachable(e.to_string()))
     }
 
     fn failed(&self, _: &str) {}
 }
 
 /// A node whose agent can be started again on the same disk and engine.
-struct Node {
+struct TestNode {
     config: AgentConfig,
-    seams: Seams,
+    env: Env,
     engine: EmbeddedEngine,
-    way: Arc<Way>,
+    connection: Arc<TestConnector>,
     tasks: Tasks,
     agent: Option<Agent>,
 }
 
-impl Node {
-    async fn start(manager: &Manager, n: u8) -> Node {
+impl TestNode {
+    async fn start(manager: &Manager, n: u8) -> TestNode {
         let (connections, incoming) = mpsc::channel(16);
         let peer = ca::Peer { node_id: id(n.into()), role: model::Role::Worker, cluster_id: id(1) };
         let as_node = move |mut request: Request<()>| {
@@ -69,15 +69,15 @@ impl Node {
         let server = Server::builder().add_service(service).serve_with_incoming(ReceiverStream::new(incoming));
         manager.tasks.spawn("server", async move { server.await.expect("it serves") });
         let clock = Arc::new(TokioClock::start());
-        let seams = Seams { clock: clock.clone(), disk: Arc::new(MemoryDisk::default()), ..seams::real::seams() };
-        let mut node = Node {
+        let env = Env { clock: clock.clone(), disk: Arc::new(MemoryDisk::default()), ..seams::real::env() };
+        let mut node = TestNode {
             config: AgentConfig {
                 data_path: Some(([10, 0, 0, n], 1).into()),
                 ..AgentConfig::new(id(n.into()), "/agent".into())
             },
-            engine: EmbeddedEngine::new(EmbeddedOptions::default(), clock, seams.rand.clone()),
-            seams,
-            way: Arc::new(Way { connections, is_open: AtomicBool::new(true) }),
+            engine: EmbeddedEngine::new(EmbeddedOptions::default(), clock, env.rand.clone()),
+            env,
+            connection: Arc::new(TestConnector { connections, is_open: AtomicBool::new(true) }),
             tasks: manager.tasks.child(),
             agent: None,
         };
@@ -87,8 +87,8 @@ impl Node {
 
     async fn boot(&mut self) {
         let engine = Arc::new(self.engine.clone());
-        let (config, seams, way) = (self.config.clone(), self.seams.clone(), self.way.clone());
-        let agent = Agent::start(config, seams, engine, way, Arc::default(), &self.tasks).await;
+        let (config, env, connection) = (self.config.clone(), self.env.clone(), self.connection.clone());
+        let agent = Agent::start(config, env, engine, connection, Arc::default(), &self.tasks).await;
         self.agent = Some(agent.expect("its disk is good"));
     }
 
@@ -97,11 +97,19 @@ impl Node {
     }
 
     /// What it was told, once that is so.
-    async fn told(&self, what: &str, mut is_so: impl FnMut(&Arc<Wanted>) -> bool) -> Arc<Wanted> {
+    async fn wait_for_networks(
+        &self,
+        description: &str,
+        mut condition: impl FnMut(&Arc<DesiredNetworks>) -> bool,
+    ) -> Arc<DesiredNetworks> {
         let mut networks = self.agent.as_ref().expect("it runs").networks();
-        let is_so = networks.wait_for(|told| told.as_ref().is_some_and(&mut is_so));
-        let told = tokio::time::timeout(Duration::from_secs(60), is_so).await;
-        told.unwrap_or_else(|_| panic!("waited in vain: {what}")).expect("the agent runs").clone().expect("it was told")
+        let condition = networks.wait_for(|state| state.as_ref().is_some_and(&mut condition));
+        let state = tokio::time::timeout(Duration::from_secs(60), condition).await;
+        state
+            .unwrap_or_else(|_| panic!("waited in vain: {description}"))
+            .expect("the agent runs")
+            .clone()
+            .expect("it was told")
     }
 }
 
@@ -118,54 +126,54 @@ fn on_front(n: u64, node: u64) -> Task {
 }
 
 /// Whether the containers take connections.
-fn ready(told: &Wanted) -> Vec<(TaskId, bool)> {
-    told.endpoints.values().map(|e| (e.task.clone(), e.is_ready)).collect()
+fn ready(state: &DesiredNetworks) -> Vec<(TaskId, bool)> {
+    state.endpoints.values().map(|e| (e.task.clone(), e.is_ready)).collect()
 }
 
 // Promise: network-told, network-resume
 #[tokio::test(start_paused = true)]
-async fn nodes_know_who_is_on_their_networks_also_without_managers() {
+async fn network_state_survives_restart_without_manager() {
     let manager = Manager::start().await;
-    let (mut first, second) = (Node::start(&manager, 1).await, Node::start(&manager, 2).await);
-    let stranger = Node::start(&manager, 3).await;
-    manager.until(|s| s.nodes().all(|n| n.data_path().is_some() && n.knows_networks())).await;
+    let (mut first, second) = (TestNode::start(&manager, 1).await, TestNode::start(&manager, 2).await);
+    let outsider = TestNode::start(&manager, 3).await;
+    manager.until(|s| s.nodes().all(|n| n.data_path().is_some() && n.supports_networks())).await;
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes =
         vec![Change::Put(front().into()), Change::Put(on_front(5, 1).into()), Change::Put(on_front(6, 2).into())];
     manager.store.propose(tx).await.expect("no checks");
 
     let both = [(id(5), true), (id(6), true)];
-    let told = first.told("both run", |w| ready(w) == both).await;
-    assert_eq!((told.networks.len(), told.port), (1, 4789), "the port is the cluster's");
-    let places: Vec<String> = told.endpoints.values().map(|e| e.data_path.to_string()).collect();
-    assert_eq!(places, ["10.0.0.1", "10.0.0.2"]);
-    second.told("both run", |w| ready(w) == both).await;
+    let state = first.wait_for_networks("both run", |w| ready(w) == both).await;
+    assert_eq!((state.networks.len(), state.port), (1, 4789), "the port is the cluster's");
+    let data_paths: Vec<String> = state.endpoints.values().map(|e| e.data_path.to_string()).collect();
+    assert_eq!(data_paths, ["10.0.0.1", "10.0.0.2"]);
+    second.wait_for_networks("both run", |w| ready(w) == both).await;
 
     // Started again without managers, and then with news from them.
     first.halt().await;
-    first.way.is_open.store(false, Ordering::SeqCst);
+    first.connection.is_open.store(false, Ordering::SeqCst);
     first.boot().await;
     let mut networks = first.agent.as_ref().expect("it runs").networks();
-    assert_eq!(*networks.borrow_and_update(), Some(told));
+    assert_eq!(*networks.borrow_and_update(), Some(state));
     let running = manager.store.local().task(&id(6)).expect("it is there").clone();
     manager.put([Task { desired: TaskState::Shutdown, ..Task::clone(&running) }]).await;
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!networks.has_changed().expect("the agent runs"));
-    first.way.is_open.store(true, Ordering::SeqCst);
-    first.told("the other has ended", |w| ready(w) == both[..1]).await;
+    first.connection.is_open.store(true, Ordering::SeqCst);
+    first.wait_for_networks("the other has ended", |w| ready(w) == both[..1]).await;
 
     // Nobody is left there.
     manager.remove(5).await;
-    first.told("nothing is left", |w| w.networks.is_empty() && w.endpoints.is_empty()).await;
-    let told = stranger.agent.as_ref().expect("it runs").networks().borrow().clone().expect("it was told");
-    assert!(told.networks.is_empty() && told.endpoints.is_empty(), "a node hears only of its own networks");
+    first.wait_for_networks("nothing is left", |w| w.networks.is_empty() && w.endpoints.is_empty()).await;
+    let state = outsider.agent.as_ref().expect("it runs").networks().borrow().clone().expect("it was told");
+    assert!(state.networks.is_empty() && state.endpoints.is_empty(), "a node hears only of its own networks");
 }
 
 // Promise: network-ready
 #[tokio::test(start_paused = true)]
-async fn a_container_that_is_asked_to_stop_takes_no_connections_while_it_does() {
+async fn stopping_container_is_not_ready() {
     let manager = Manager::start().await;
-    let (first, _second) = (Node::start(&manager, 1).await, Node::start(&manager, 2).await);
+    let (first, _second) = (TestNode::start(&manager, 1).await, TestNode::start(&manager, 2).await);
     manager.until(|s| s.node(&id(2)).is_some_and(|n| n.data_path().is_some())).await;
     let mut slow = on_front(6, 2);
     // It takes its whole grace period.
@@ -173,10 +181,10 @@ async fn a_container_that_is_asked_to_stop_takes_no_connections_while_it_does() 
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes = vec![Change::Put(front().into()), Change::Put(on_front(5, 1).into()), Change::Put(slow.into())];
     manager.store.propose(tx).await.expect("no checks");
-    first.told("both run", |w| ready(w) == [(id(5), true), (id(6), true)]).await;
+    first.wait_for_networks("both run", |w| ready(w) == [(id(5), true), (id(6), true)]).await;
     let running = manager.store.local().task(&id(6)).expect("it is there").clone();
     manager.put([Task { desired: TaskState::Shutdown, ..Task::clone(&running) }]).await;
-    first.told("it takes no more", |w| ready(w) == [(id(5), true), (id(6), false)]).await;
+    first.wait_for_networks("it takes no more", |w| ready(w) == [(id(5), true), (id(6), false)]).await;
     assert_eq!(manager.store.local().task(&id(6)).expect("it is there").status.state, TaskState::Running);
-    first.told("it has ended", |w| ready(w) == [(id(5), true)]).await;
+    first.wait_for_networks("it has ended", |w| ready(w) == [(id(5), true)]).await;
 }

@@ -28,7 +28,7 @@ fn observed(manager: &Manager, task: u64) -> TaskState {
 
 // Promise: agent-statuses
 #[tokio::test(start_paused = true)]
-async fn an_acknowledged_status_is_committed_and_never_goes_back() {
+async fn acknowledged_status_is_committed_and_monotonic() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
@@ -46,7 +46,7 @@ async fn an_acknowledged_status_is_committed_and_never_goes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_desired_state_stays_what_it_is() {
+async fn status_report_keeps_the_desired_state() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
@@ -63,7 +63,7 @@ async fn the_desired_state_stays_what_it_is() {
 
 // Promise: node-itself
 #[tokio::test(start_paused = true)]
-async fn what_an_agent_may_not_say_is_refused() {
+async fn invalid_status_reports_are_rejected() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
@@ -74,9 +74,9 @@ async fn what_an_agent_may_not_say_is_refused() {
         ("remove", 10, TaskState::Remove, Code::InvalidArgument),
         ("pending", 10, TaskState::Pending, Code::InvalidArgument),
     ];
-    for (what, task, state, code) in table {
+    for (case, task, state, code) in table {
         let error = report(&mut client, &session, &[(task, status(state))]).await.unwrap_err();
-        assert_eq!(error.code(), code, "{what}");
+        assert_eq!(error.code(), code, "{case}");
     }
     let junk = TaskStatusUpdate { task_id: id::<TaskId>(10).to_string(), status: vec![0xc1; 9] };
     let request = UpdateTaskStatusRequest { session_id: session.id.clone(), updates: vec![junk] };
@@ -90,18 +90,18 @@ async fn what_an_agent_may_not_say_is_refused() {
 
 // Promise: task-error
 #[tokio::test(start_paused = true)]
-async fn a_long_text_is_cut() {
+async fn long_status_text_is_truncated() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
     manager.put([task(10, 1, TaskState::Assigned)]).await;
-    let novel = TaskStatus { err: "ä".repeat(5000), ..status(TaskState::Failed) };
-    report(&mut client, &session, &[(10, novel)]).await.unwrap();
+    let long = TaskStatus { err: "ä".repeat(5000), ..status(TaskState::Failed) };
+    report(&mut client, &session, &[(10, long)]).await.unwrap();
     assert_eq!(manager.store.local().task(&id(10)).unwrap().status.err.len(), model::limits::STATUS_TEXT_BYTES_MAX);
 }
 
 #[tokio::test(start_paused = true)]
-async fn attack_07_a_text_commands_no_terminal() {
+async fn attack_07_control_characters_are_stripped() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
@@ -117,7 +117,7 @@ async fn attack_07_a_text_commands_no_terminal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attack_07_a_container_is_called_by_an_id_of_an_engine_or_not_at_all() {
+async fn attack_07_invalid_container_id_is_dropped() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
@@ -149,13 +149,13 @@ async fn reported_anonymous_volumes_are_bounded_and_printable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_the_agent_is_told_to_try_again() {
+async fn report_without_a_leader_is_unavailable() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.put([task(10, 1, TaskState::Assigned)]).await;
-    *manager.way.cut.lock() = true;
+    *manager.leader_client.disconnected.lock() = true;
     let error = report(&mut client, &session, &[(10, status(TaskState::Running))]).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
     // And a short time without one is only a delay.
@@ -163,7 +163,7 @@ async fn without_a_leader_the_agent_is_told_to_try_again() {
     let running = [(10, status(TaskState::Running))];
     let (outcome, ()) = tokio::join!(report(&mut other, &session, &running), async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        *manager.way.cut.lock() = false;
+        *manager.leader_client.disconnected.lock() = false;
     });
     outcome.unwrap();
     assert_eq!(observed(&manager, 10), TaskState::Running);
@@ -171,7 +171,7 @@ async fn without_a_leader_the_agent_is_told_to_try_again() {
 
 // Promise: agent-statuses
 #[tokio::test(start_paused = true)]
-async fn many_statuses_of_many_nodes_make_few_commits() {
+async fn statuses_are_batched_into_few_commits() {
     let manager = Manager::start().await;
     let mut sessions = Vec::new();
     for n in 1..=3 {
@@ -183,9 +183,9 @@ async fn many_statuses_of_many_nodes_make_few_commits() {
     manager.until(|s| s.nodes().all(|n| n.status.state == model::NodeState::Ready)).await;
     let before = manager.store.local().index();
     let all = sessions.iter_mut().map(async |(n, client, session)| {
-        let of_node: Vec<_> =
+        let own: Vec<_> =
             (0..300).filter(|t| t % 3 + 1 == *n).map(|t| (1000 + t, status(TaskState::Running))).collect();
-        for one in of_node.chunks(20) {
+        for one in own.chunks(20) {
             report(client, session, one).await.unwrap();
         }
     });

@@ -31,11 +31,11 @@ fn removed(message: &AssignmentsMessage) -> Vec<u64> {
 
 // Promise: agent-own
 #[tokio::test(start_paused = true)]
-async fn a_node_gets_its_own_tasks_whole_and_then_what_changes() {
+async fn node_gets_complete_set_then_changes() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     let mut stopped = task(11, 1, TaskState::Running);
     stopped.desired = TaskState::Shutdown;
     let tasks =
@@ -63,7 +63,7 @@ async fn a_node_gets_its_own_tasks_whole_and_then_what_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_batch_does_not_wait() {
+async fn large_batch_is_sent_immediately() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
@@ -76,11 +76,11 @@ async fn a_large_batch_does_not_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_agent_itself_reported_is_not_sent_back() {
+async fn reported_status_is_not_sent_back() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.put([task(10, 1, TaskState::Assigned)]).await;
     let mut stream = assignments(&mut client, &session, None).await;
     next(&mut stream).await;
@@ -96,11 +96,11 @@ async fn what_the_agent_itself_reported_is_not_sent_back() {
 
 // Promise: agent-any-manager
 #[tokio::test(start_paused = true)]
-async fn a_stream_goes_on_from_where_the_agent_was() {
+async fn stream_resumes_from_the_agents_position() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.put([task(10, 1, TaskState::Assigned), task(11, 1, TaskState::Assigned)]).await;
     let mut stream = assignments(&mut client, &session, None).await;
     let mut have = next(&mut stream).await.position;
@@ -128,7 +128,7 @@ async fn a_stream_goes_on_from_where_the_agent_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_away_for_longer_than_this_manager_remembers_gets_the_whole_set() {
+async fn position_before_history_gets_complete_set() {
     let manager = Manager::start().await;
     manager.put([task(10, 1, TaskState::Assigned)]).await;
     let mut client = manager.client(1);
@@ -139,11 +139,11 @@ async fn who_was_away_for_longer_than_this_manager_remembers_gets_the_whole_set(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_swarm_does_not_remember_thousands_of_tasks_that_have_left() {
+async fn small_swarm_keeps_a_short_removal_history() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.put([task(10, 1, TaskState::Assigned), task(11, 1, TaskState::Assigned)]).await;
     let have = next(&mut assignments(&mut client, &session, None).await).await.position;
     manager.remove(11).await;
@@ -157,11 +157,11 @@ async fn a_small_swarm_does_not_remember_thousands_of_tasks_that_have_left() {
 
 // Promise: S28
 #[tokio::test(start_paused = true)]
-async fn a_manager_that_is_behind_waits_and_then_sends_the_agent_away() {
+async fn stale_manager_waits_then_rejects_the_stream() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     let index = manager.store.local().index();
     let ahead = Position { term: 1, index: index + 10 };
     let mut stream = assignments(&mut client, &session, Some(ahead)).await;
@@ -177,7 +177,7 @@ async fn a_manager_that_is_behind_waits_and_then_sends_the_agent_away() {
 
 // Promise: agent-own
 #[tokio::test(start_paused = true)]
-async fn strangers_are_refused_and_a_removed_node_loses_its_session() {
+async fn non_members_are_rejected_and_lose_sessions() {
     let manager = Manager::start().await;
     let status = Session::open(&mut manager.client(77)).await.err().unwrap();
     assert_eq!(status.code(), Code::PermissionDenied);
@@ -198,7 +198,7 @@ async fn strangers_are_refused_and_a_removed_node_loses_its_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_without_a_certificate_is_refused() {
+async fn call_without_certificate_is_rejected() {
     use rpc::proto::dispatcher::dispatcher_client::DispatcherClient;
     use rpc::proto::dispatcher::dispatcher_server::DispatcherServer;
     let manager = Manager::start().await;
@@ -208,10 +208,10 @@ async fn a_call_without_a_certificate_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_session_tells_what_changes_in_the_cluster() {
+async fn session_streams_cluster_changes() {
     let manager = Manager::start().await;
     let mut session = Session::open(&mut manager.client(1)).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     assert_eq!((session.first.desired_role.as_str(), session.first.heartbeat_period_ms), ("worker", 1000));
     assert_eq!((session.first.raft_heartbeat_tick, session.first.raft_election_tick), (1, 10));
     assert_eq!(session.first.availability, "active");
@@ -236,12 +236,12 @@ async fn the_session_tells_what_changes_in_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_makes_the_node_ready_and_its_silence_ends_it() {
+async fn session_marks_node_ready_and_timeout_down() {
     let manager = Manager::start().await;
     let mut others = Vec::new();
     for n in [2, 3] {
         let session = Session::open(&mut manager.client(n)).await.unwrap();
-        session.beat(&manager.tasks);
+        session.keep_alive(&manager.tasks);
         others.push(session);
     }
     let mut session = Session::open(&mut manager.client(1)).await.unwrap();
@@ -259,13 +259,13 @@ async fn a_session_makes_the_node_ready_and_its_silence_ends_it() {
     assert_eq!(session.messages.message().await.unwrap_err().code(), Code::Aborted);
     // It comes back.
     let session = Session::open(&mut manager.client(1)).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.until(|s| s.node(&id(1)).unwrap().status.state == NodeState::Ready).await;
 }
 
 // Promise: node-goodbye
 #[tokio::test(start_paused = true)]
-async fn a_goodbye_is_known_at_once() {
+async fn goodbye_is_recorded_immediately() {
     let manager = Manager::start().await;
     let session = Session::open(&mut manager.client(1)).await.unwrap();
     manager.until(|s| s.node(&id(1)).unwrap().status.state == NodeState::Ready).await;
@@ -280,20 +280,20 @@ async fn a_goodbye_is_known_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_is_told_everything() {
+async fn new_leader_receives_all_sessions() {
     let manager = Manager::start().await;
     let session = Session::open(&mut manager.client(1)).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.until(|s| s.node(&id(1)).unwrap().status.state == NodeState::Ready).await;
-    manager.way.seen.lock().clear();
+    manager.leader_client.requests.lock().clear();
     manager.term.send_replace(2);
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let seen = manager.way.seen.lock();
+    let seen = manager.leader_client.requests.lock();
     assert!(seen.iter().flat_map(|r| &r.sessions).any(|s| !s.description.is_empty()), "{seen:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_left_in_the_same_moment_as_it_came_is_no_trouble() {
+async fn task_added_and_removed_in_one_commit_is_removed() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
@@ -308,13 +308,13 @@ async fn a_task_that_left_in_the_same_moment_as_it_came_is_no_trouble() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_manager_without_a_leader_sends_its_agents_elsewhere_until_it_has_one() {
+async fn leaderless_manager_rejects_sessions() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let mut session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.until(|s| s.node(&id(1)).is_some_and(|n| n.status.state == NodeState::Ready)).await;
-    *manager.way.cut.lock() = true;
+    *manager.leader_client.disconnected.lock() = true;
     let cut = Instant::now();
     let ended = loop {
         match session.messages.message().await {
@@ -325,10 +325,10 @@ async fn a_manager_without_a_leader_sends_its_agents_elsewhere_until_it_has_one(
     };
     assert_eq!(ended.code(), Code::Aborted, "{ended}");
     assert!((3..=4).contains(&cut.elapsed().as_secs()), "after three periods, not {:?}", cut.elapsed());
-    let refused = Session::open(&mut client).await.err().expect("refused while it is cut off");
-    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    let rejected = Session::open(&mut client).await.err().expect("refused while it is cut off");
+    assert_eq!(rejected.code(), Code::Unavailable, "{rejected}");
 
-    *manager.way.cut.lock() = false;
+    *manager.leader_client.disconnected.lock() = false;
     while Session::open(&mut client).await.is_err() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -336,13 +336,13 @@ async fn a_manager_without_a_leader_sends_its_agents_elsewhere_until_it_has_one(
 
 // Promise: manager-demoted
 #[tokio::test(start_paused = true)]
-async fn a_manager_that_is_one_no_more_sends_its_agents_elsewhere_at_once() {
+async fn demoted_manager_ends_sessions_immediately() {
     let manager = Manager::start().await;
     let mut client = manager.client(1);
     let mut session = Session::open(&mut client).await.unwrap();
-    session.beat(&manager.tasks);
+    session.keep_alive(&manager.tasks);
     manager.until(|s| s.node(&id(1)).is_some_and(|n| n.status.state == NodeState::Ready)).await;
-    *manager.way.denied.lock() = true;
+    *manager.leader_client.denied.lock() = true;
     let demoted = Instant::now();
     while let Ok(Some(_)) = session.messages.message().await {}
     // With the next heartbeat that it cannot hand on, before the node counts as silent.
@@ -350,35 +350,35 @@ async fn a_manager_that_is_one_no_more_sends_its_agents_elsewhere_at_once() {
     assert!(Session::open(&mut client).await.is_err(), "and takes no others");
 
     // It was a mistake, or it was promoted again.
-    *manager.way.denied.lock() = false;
+    *manager.leader_client.denied.lock() = false;
     while Session::open(&mut client).await.is_err() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_brake_lets_go_gently() {
+async fn guard_release_restarts_the_timeouts() {
     let manager = Manager::start().await;
     let mut sessions = Vec::new();
     for n in 1..=3 {
         sessions.push(Session::open(&mut manager.client(n)).await.unwrap());
     }
-    sessions[2].beat(&manager.tasks);
+    sessions[2].keep_alive(&manager.tasks);
     manager.until(|s| s.nodes().all(|n| n.status.state == NodeState::Ready)).await;
     // Two of three fall silent at once.
     tokio::time::sleep(Duration::from_secs(2)).await;
     manager.suspects.send_replace([id(1), id(2)].into());
-    let brake = manager.way.reports.brake();
+    let guard = manager.leader_client.reports.mass_failure_guard();
     tokio::time::sleep(Duration::from_secs(6)).await;
-    assert!(brake.borrow().is_some());
+    assert!(guard.borrow().is_some());
     assert_eq!([manager.state(1), manager.state(2)], [NodeState::Ready; 2]);
     // One comes back: the other gets as long as if it fell silent now.
     let back = Session::open(&mut manager.client(1)).await.unwrap();
-    back.beat(&manager.tasks);
+    back.keep_alive(&manager.tasks);
     manager.suspects.send_replace([id(2)].into());
     let returned = Instant::now();
     manager.until(|s| s.node(&id(2)).unwrap().status.state == NodeState::Down).await;
     let after = returned.elapsed();
     assert!((Duration::from_millis(2500)..Duration::from_millis(4500)).contains(&after), "{after:?}");
-    assert!(brake.borrow().is_none());
+    assert!(guard.borrow().is_none());
 }

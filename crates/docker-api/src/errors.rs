@@ -127,13 +127,13 @@ impl Failure {
     }
 
     /// 404: `service x not found`, and likewise for the other kinds.
-    pub fn not_found(kind: &str, what: &str) -> Failure {
-        Failure::new(404, format_args!("{kind} {what} not found"))
+    pub fn not_found(kind: &str, target: &str) -> Failure {
+        Failure::new(404, format_args!("{kind} {target} not found"))
     }
 
     /// 400: several objects match.
-    pub fn ambiguous(kind: &str, what: &str, matches: usize) -> Failure {
-        Failure::new(400, format_args!("{kind} {what} is ambiguous ({matches} matches found)"))
+    pub fn ambiguous(kind: &str, target: &str, matches: usize) -> Failure {
+        Failure::new(400, format_args!("{kind} {target} is ambiguous ({matches} matches found)"))
     }
 
     /// 404 of a path that there is not.
@@ -152,14 +152,14 @@ impl Failure {
     }
 
     /// 400: a `version` parameter that is no number. `kind` is `service`, `node`, `swarm`, …
-    pub fn invalid_version(kind: &str, given: &str) -> Failure {
-        let reason = match given.bytes().all(|b| b.is_ascii_digit()) && !given.is_empty() {
+    pub fn invalid_version(kind: &str, version: &str) -> Failure {
+        let reason = match version.bytes().all(|b| b.is_ascii_digit()) && !version.is_empty() {
             true => "value out of range",
             false => "invalid syntax",
         };
         Failure::new(
             400,
-            format_args!("invalid {kind} version '{given}': strconv.ParseUint: parsing {given:?}: {reason}"),
+            format_args!("invalid {kind} version '{version}': strconv.ParseUint: parsing {version:?}: {reason}"),
         )
     }
 
@@ -225,13 +225,13 @@ impl Failure {
     }
 
     /// 403: a service that wants more of its nodes than the swarm's policy lets it have.
-    pub fn denied(why: impl Display) -> Failure {
-        Failure::rpc(Code::PermissionDenied, why)
+    pub fn denied(reason: impl Display) -> Failure {
+        Failure::rpc(Code::PermissionDenied, reason)
     }
 
     /// 500, as SwarmKit's parser of constraints returns no status: a constraint that is none.
-    pub fn invalid_constraint(why: impl Display) -> Failure {
-        Failure::rpc(Code::Unknown, why)
+    pub fn invalid_constraint(reason: impl Display) -> Failure {
+        Failure::rpc(Code::Unknown, reason)
     }
 
     /// 400: a log request for no stream.
@@ -287,7 +287,7 @@ mod tests {
 
     // Promise: api-errors
     #[test]
-    fn statuses_and_texts_are_dockers() {
+    fn statuses_and_messages_match_docker() {
         for (failure, status, text) in [
             (Failure::out_of_sequence(), 500, "rpc error: code = Unknown desc = update out of sequence"),
             (
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_that_loses_the_quorum_says_how_many_are_left() {
+    fn quorum_loss_error_counts_remaining_managers() {
         let text = Failure::leave_needs_force(LeaveRisk::LosesQuorum { left: 1, of: 2 }).message;
         assert!(text.contains("leaves 1 managers out of 2. Without a Raft quorum"), "{text}");
         assert!(text.ends_with("Use `--force` to suppress this message."), "{text}");

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_are_read_and_noise_is_refused() {
+    fn parses_both_forms_and_rejects_malformed_input() {
         let new = Filters::parse(r#"{"name":{"web":true,"db":false},"id":{}}"#).expect("the new form");
         let old = Filters::parse(r#"{"name":["db","web"],"id":null}"#).expect("the old form");
         assert_eq!(new, old);
@@ -124,14 +124,14 @@ mod tests {
 
     // Promise: api-filters
     #[test]
-    fn an_unknown_name_is_refused_in_dockers_words() {
+    fn unknown_filter_returns_docker_error() {
         let f = Filters::parse(r#"{"foo":["x"]}"#).expect("readable");
         assert_eq!(f.allow_only(&["name"]), Err(Failure::new(400, "invalid filter 'foo'")));
         assert_eq!(f.allow_only(&["foo"]), Ok(()));
     }
 
     #[test]
-    fn labels_must_all_hold() {
+    fn all_label_filters_must_match() {
         let labels = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
         for (filter, holds) in [
             (r#"["a"]"#, true),

@@ -120,7 +120,7 @@ impl From<Duration> for GoDuration {
 }
 
 /// The whole part and the fraction of a number in front of a unit, as nanoseconds of that unit.
-fn scaled(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
+fn decimal_to_nanos(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let (mut nanos, mut scale) = (whole.checked_mul(unit)?, unit);
     for digit in fraction.bytes() {
@@ -164,7 +164,7 @@ impl FromStr for GoDuration {
                     unit: unit.chars().take(64).collect(),
                     text: text.chars().take(64).collect(),
                 })?;
-            total = scaled(whole, fraction, *nanos).and_then(|n| total.checked_add(n)).ok_or_else(invalid)?;
+            total = decimal_to_nanos(whole, fraction, *nanos).and_then(|n| total.checked_add(n)).ok_or_else(invalid)?;
             if total > i128::from(i64::MAX) + i128::from(negative) {
                 return Err(invalid());
             }

@@ -14,9 +14,11 @@ pub fn is_reference(text: &str) -> bool {
 }
 
 fn is_tag(tag: &str) -> bool {
-    let word = |c: u8| c.is_ascii_alphanumeric() || c == b'_';
+    let is_word_char = |c: u8| c.is_ascii_alphanumeric() || c == b'_';
     let mut bytes = tag.bytes();
-    tag.len() <= 128 && bytes.next().is_some_and(word) && bytes.all(|c| word(c) || c == b'.' || c == b'-')
+    tag.len() <= 128
+        && bytes.next().is_some_and(is_word_char)
+        && bytes.all(|c| is_word_char(c) || c == b'.' || c == b'-')
 }
 
 fn is_digest(digest: &str) -> bool {
@@ -61,13 +63,13 @@ fn is_domain(domain: &str) -> bool {
 
 /// Lower-case letters and digits, with `.`, `_`, `__` or dashes between.
 fn is_component(component: &str) -> bool {
-    let plain = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_alphanumeric = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
     let bytes = component.as_bytes();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return false };
-    if !plain(*first) || !plain(*last) {
+    if !is_alphanumeric(*first) || !is_alphanumeric(*last) {
         return false;
     }
-    bytes.split(|c| plain(*c)).all(|s| matches!(s, b"" | b"." | b"_" | b"__") || s.iter().all(|c| *c == b'-'))
+    bytes.split(|c| is_alphanumeric(*c)).all(|s| matches!(s, b"" | b"." | b"_" | b"__") || s.iter().all(|c| *c == b'-'))
 }
 
 #[cfg(test)]
@@ -75,7 +77,7 @@ mod tests {
     use super::is_reference;
 
     #[test]
-    fn references_and_what_is_none() {
+    fn accepts_only_valid_references() {
         for good in [
             "nginx",
             "nginx:1.25-alpine",

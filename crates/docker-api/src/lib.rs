@@ -19,14 +19,13 @@ pub mod filters;
 pub mod stdcopy;
 
 mod address;
-mod beyond;
 mod container;
 mod exec;
+mod extensions;
 mod go;
 mod host_ip;
 mod image;
 mod login;
-mod moment;
 mod network;
 mod node;
 mod secret;
@@ -35,17 +34,13 @@ mod size;
 mod swarm;
 mod system;
 mod task;
+mod time_arg;
 mod token;
 mod unsupported;
 mod validation;
 mod watch;
 
 pub use address::is_ip_address;
-pub use beyond::{
-    CheckedNode, Forecast, ForecastNode, ForecastService, ForecastStep, ForecastUnplaced, NetworkCheck,
-    NetworkCheckRequest, NetworkWay, NetworkWayStep, OpenWays, RebalanceRequest, RejectedNode, SimulateRequest, Why,
-    WhyRouteFault, WhyService, WhyTask,
-};
 pub use container::{
     AppArmorOptions, BindOptions, ClusterOptions, ConfigReference, ContainerSpec, CredentialSpec, DnsConfig,
     FileTarget, HealthConfig, ImageOptions, Mount, MountDriver, Privileges, SeLinuxContext, SeccompOptions,
@@ -53,12 +48,16 @@ pub use container::{
 };
 pub use errors::Failure;
 pub use exec::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecProcess, ExecStartRequest};
+pub use extensions::{
+    CheckedNode, DiagnosedService, Diagnosis, DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep,
+    DryRunService, NetworkCheck, NetworkCheckRequest, NetworkPath, NetworkPathStep, PathCounts, RebalanceRequest,
+    RejectedNode, RouteFaultDiagnosis, SimulateRequest, TaskDiagnosis,
+};
 pub use filters::Filters;
 pub use go::{GoDuration, GoTime, InvalidDuration, InvalidTime, Ratio, Secret};
 pub use host_ip::{HOST_IP_LABEL, InvalidHostIp, host_prefix, parse_host_ip};
 pub use image::is_reference;
 pub use login::{LoginCreateRequest, LoginCreateResponse, LoginSummary};
-pub use moment::{moment_in, moment_in_utc};
 pub use network::{
     ConfigFrom, ContainerCreate, Endpoint, EndpointIpamConfig, EndpointResource, EndpointSettings, EndpointSpec,
     EndpointVirtualIp, Ipam, IpamConfig, IpamOptions, IpamStatus, Network, NetworkAttachment, NetworkAttachmentConfig,
@@ -85,11 +84,12 @@ pub use task::{
     PlacementPreference, PluginPrivilege, PluginSpec, PortStatus, ResourceRequirements, Resources, RestartPolicy,
     SpreadOver, Task, TaskSpec, TaskStatus,
 };
+pub use time_arg::{parse_time_arg, parse_time_arg_utc};
 pub use token::{TokenCreateRequest, TokenCreateResponse, TokenSummary};
 pub use unsupported::{
     Unsupported, unsupported_in_attachment, unsupported_in_endpoint, unsupported_in_network,
     unsupported_in_service_spec,
 };
 pub use validation::{ValidateRequest, ValidateResponse, ValidationError};
-pub use watch::{NodeInShort, Picture, ServiceInShort, TaskInShort};
+pub use watch::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 pub use wire::{ObjectVersion, TlsInfo};

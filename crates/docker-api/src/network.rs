@@ -378,7 +378,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_network_reads_and_writes_as_docker_does() {
+    fn docker_network_round_trips() {
         let inspected = json!({
             "Name": "private", "Id": "wjcw6md3pnopv58ea8qzwhp3h", "Created": "2026-12-18T15:08:54.354370506Z",
             "Scope": "swarm", "Driver": "overlay", "EnableIPv4": true, "EnableIPv6": false,
@@ -401,7 +401,7 @@ mod tests {
 
     /// As the `docker` command line sends them.
     #[test]
-    fn requests_read_and_write_as_docker_does() {
+    fn docker_network_requests_round_trip() {
         let plain = json!({
             "Name": "a", "Driver": "bridge", "Scope": "", "IPAM": {"Driver": "default", "Options": {}, "Config": []},
             "Internal": false, "Attachable": false, "Ingress": false, "ConfigOnly": false, "ConfigFrom": null,

@@ -137,7 +137,7 @@ mod tests {
 
     // Promise: secret-hidden
     #[test]
-    fn data_is_gos_base64_and_never_shown() {
+    fn data_decodes_like_go_and_is_redacted() {
         let read = |text: &str| serde_json::from_value::<Data>(json!(text)).map(|d| d.0);
         assert_eq!(read("aGVsbG8=").expect("readable"), b"hello");
         assert_eq!(read("aGVs\r\nbG8=\n").expect("readable"), b"hello");
@@ -155,7 +155,7 @@ mod tests {
 
     // Promise: secret-words
     #[test]
-    fn texts_are_swarmkits() {
+    fn errors_match_swarmkit() {
         let names = |n: &[&str]| n.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
         for (failure, status, text) in [
             (

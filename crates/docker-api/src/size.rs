@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_as_docker_reads_them() {
+    fn sizes_parse_like_docker() {
         for (text, bytes) in
             [("64m", 64 << 20), ("1024", 1024), ("1.5GiB", 3 << 29), ("2 GB", 2 << 30), ("10kb", 10_240), ("0", 0)]
         {

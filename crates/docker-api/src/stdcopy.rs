@@ -4,7 +4,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 /// A frame longer than this is taken for garbage; Docker's own writers stay far below.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
-const HEAD_BYTES: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// What a frame is from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,18 +45,18 @@ pub struct Decoder(BytesMut);
 
 /// Writes one frame.
 pub fn encode(stream: Stream, data: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(HEAD_BYTES + data.len());
+    let mut out = BytesMut::with_capacity(HEADER_BYTES + data.len());
     encode_into(&mut out, stream, data);
     out.freeze()
 }
 
 /// Writes a frame behind what is there. Data beyond 4 GiB goes into further frames.
 pub fn encode_into(out: &mut BytesMut, stream: Stream, data: &[u8]) {
-    for piece in data.chunks(FRAME_BYTES_MAX) {
-        out.reserve(HEAD_BYTES + piece.len());
+    for chunk in data.chunks(FRAME_BYTES_MAX) {
+        out.reserve(HEADER_BYTES + chunk.len());
         out.put_slice(&[stream as u8, 0, 0, 0]);
-        out.put_u32(u32::try_from(piece.len()).expect("a piece is at most FRAME_BYTES_MAX"));
-        out.put_slice(piece);
+        out.put_u32(u32::try_from(chunk.len()).expect("a piece is at most FRAME_BYTES_MAX"));
+        out.put_slice(chunk);
     }
 }
 
@@ -75,7 +75,7 @@ impl Decoder {
 
     /// The next whole frame, if there is one. After an error the stream is of no more use.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
-        if self.0.len() < HEAD_BYTES {
+        if self.0.len() < HEADER_BYTES {
             return Ok(None);
         }
         let stream = match self.0[0] {
@@ -89,10 +89,10 @@ impl Decoder {
         if len > FRAME_BYTES_MAX {
             return Err(FrameError::TooLong(len));
         }
-        if self.0.len() < HEAD_BYTES + len {
+        if self.0.len() < HEADER_BYTES + len {
             return Ok(None);
         }
-        self.0.advance(HEAD_BYTES);
+        self.0.advance(HEADER_BYTES);
         Ok(Some(Frame { stream, data: self.0.split_to(len).freeze() }))
     }
 
@@ -107,25 +107,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_any_cut() {
+    fn frames_decode_byte_by_byte() {
         let mut wire = BytesMut::new();
         encode_into(&mut wire, Stream::Stdout, b"one\n");
         encode_into(&mut wire, Stream::Stderr, b"two\n");
         encode_into(&mut wire, Stream::SystemErr, b"lost");
         assert_eq!(&wire[..12], &[1, 0, 0, 0, 0, 0, 0, 4, b'o', b'n', b'e', b'\n']);
         let mut decoder = Decoder::new();
-        let mut seen = Vec::new();
+        let mut frames = Vec::new();
         for byte in &wire {
             decoder.feed(&[*byte]);
-            seen.extend(decoder.next_frame().expect("good frames"));
+            frames.extend(decoder.next_frame().expect("good frames"));
         }
-        let seen: Vec<(Stream, &[u8])> = seen.iter().map(|f| (f.stream, f.data.as_ref())).collect();
-        assert_eq!(seen, [(Stream::Stdout, &b"one\n"[..]), (Stream::Stderr, b"two\n"), (Stream::SystemErr, b"lost")]);
+        let frames: Vec<(Stream, &[u8])> = frames.iter().map(|f| (f.stream, f.data.as_ref())).collect();
+        assert_eq!(frames, [(Stream::Stdout, &b"one\n"[..]), (Stream::Stderr, b"two\n"), (Stream::SystemErr, b"lost")]);
         assert_eq!(decoder.pending(), 0);
     }
 
     #[test]
-    fn garbage_is_an_error() {
+    fn invalid_header_is_an_error() {
         let mut decoder = Decoder::new();
         decoder.feed(b"HTTP/1.1 200 OK");
         assert_eq!(decoder.next_frame(), Err(FrameError::UnknownStream(b'H')));

@@ -218,16 +218,16 @@ bodies! {
 
 impl SwarmUpdate {
     /// The whole spec: parts in which a zero would say something are as they are `now` when they were left out.
-    pub fn over(self, now: SwarmSpec) -> SwarmSpec {
+    pub fn merge_with(self, current: SwarmSpec) -> SwarmSpec {
         SwarmSpec {
             name: self.name,
-            labels: self.labels.unwrap_or(now.labels),
+            labels: self.labels.unwrap_or(current.labels),
             orchestration: self.orchestration,
             raft: self.raft,
             dispatcher: self.dispatcher,
-            ca_config: self.ca_config.unwrap_or(now.ca_config),
+            ca_config: self.ca_config.unwrap_or(current.ca_config),
             task_defaults: self.task_defaults,
-            encryption_config: self.encryption_config.unwrap_or(now.encryption_config),
+            encryption_config: self.encryption_config.unwrap_or(current.encryption_config),
         }
     }
 }

@@ -4,14 +4,14 @@ use crate::{ContainerSpec, EndpointSettings, Mount, NetworkAttachmentConfig, Net
 
 /// A field that is not supported yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{field} is not supported by this release of Swarmlite: {why}; {instead}")]
+#[error("{field} is not supported by this release of Swarmlite: {reason}; {alternative}")]
 pub struct Unsupported {
     /// The field's path, as Docker names it.
     pub field: &'static str,
     /// Why not.
-    pub why: &'static str,
+    pub reason: &'static str,
     /// What works.
-    pub instead: &'static str,
+    pub alternative: &'static str,
 }
 
 /// One rule: is the field in use, and what is said then.
@@ -49,8 +49,8 @@ const MOUNT: &[Rule<Mount>] = &[
 /// The endpoint option for the interface's name. Engines apply it only for their built-in drivers.
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const IFNAME_FIELD: &str = "DriverOpts com.docker.network.endpoint.ifname";
-const IFNAME_WHY: &str = "the engine names the interfaces on swarm networks";
-const IFNAME_INSTEAD: &str = "remove the option (interface_name in Compose), and find the interface by its subnet";
+const IFNAME_REASON: &str = "the engine names the interfaces on swarm networks";
+const IFNAME_ALTERNATIVE: &str = "remove the option (interface_name in Compose), and find the interface by its subnet";
 
 const NETWORK: &[Rule<NetworkCreate>] = &[
     (
@@ -83,11 +83,16 @@ const ATTACHMENT: &[Rule<NetworkAttachmentConfig>] = &[
         "the swarm does not manage these networks",
         "remove them, or use an overlay network",
     ),
-    (|a| a.driver_opts.contains_key(IFNAME), IFNAME_FIELD, IFNAME_WHY, IFNAME_INSTEAD),
+    (|a| a.driver_opts.contains_key(IFNAME), IFNAME_FIELD, IFNAME_REASON, IFNAME_ALTERNATIVE),
 ];
 
 const ENDPOINT: &[Rule<EndpointSettings>] = &[
-    (|e| e.driver_opts.as_ref().is_some_and(|o| o.contains_key(IFNAME)), IFNAME_FIELD, IFNAME_WHY, IFNAME_INSTEAD),
+    (
+        |e| e.driver_opts.as_ref().is_some_and(|o| o.contains_key(IFNAME)),
+        IFNAME_FIELD,
+        IFNAME_REASON,
+        IFNAME_ALTERNATIVE,
+    ),
     (
         |e| e.ipam_config.as_ref().is_some_and(|ipam| !ipam.link_local_ips.is_empty()),
         "IPAMConfig.LinkLocalIPs",
@@ -98,28 +103,28 @@ const ENDPOINT: &[Rule<EndpointSettings>] = &[
 
 /// Returns the first unsupported field of a new swarm network.
 pub fn unsupported_in_network(network: &NetworkCreate) -> Option<Unsupported> {
-    first(network, NETWORK)
+    first_match(network, NETWORK)
 }
 
 /// Returns the first unsupported field of a service's attachment to a network.
 pub fn unsupported_in_attachment(attachment: &NetworkAttachmentConfig) -> Option<Unsupported> {
-    first(attachment, ATTACHMENT)
+    first_match(attachment, ATTACHMENT)
 }
 
 /// Returns the first unsupported field of a standalone container's endpoint on a swarm network.
 pub fn unsupported_in_endpoint(endpoint: &EndpointSettings) -> Option<Unsupported> {
-    first(endpoint, ENDPOINT)
+    first_match(endpoint, ENDPOINT)
 }
 
 /// The first field of a service that is not supported.
 pub fn unsupported_in_service_spec(spec: &ServiceSpec) -> Option<Unsupported> {
     let container = spec.task_template.container_spec.as_ref();
-    first(&spec.task_template, TASK)
-        .or_else(|| container.and_then(|c| first(c, CONTAINER)))
-        .or_else(|| container.and_then(|c| c.mounts.iter().find_map(|m| first(m, MOUNT))))
+    first_match(&spec.task_template, TASK)
+        .or_else(|| container.and_then(|c| first_match(c, CONTAINER)))
+        .or_else(|| container.and_then(|c| c.mounts.iter().find_map(|m| first_match(m, MOUNT))))
 }
 
-fn first<T>(value: &T, rules: &[Rule<T>]) -> Option<Unsupported> {
-    let (_, field, why, instead) = rules.iter().find(|(used, ..)| used(value))?;
-    Some(Unsupported { field, why, instead })
+fn first_match<T>(value: &T, rules: &[Rule<T>]) -> Option<Unsupported> {
+    let (_, field, reason, alternative) = rules.iter().find(|(used, ..)| used(value))?;
+    Some(Unsupported { field, reason, alternative })
 }

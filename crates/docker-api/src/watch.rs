@@ -5,7 +5,7 @@ use crate::go::omit;
 bodies! {
     /// A line of `GET /swarmlite/watch`: what has changed since the line before it. Whoever hears nothing for ten seconds has lost the
     /// manager.
-    pub struct Picture {
+    pub struct WatchUpdate {
         /// This is all that there is: what was told before counts no more.
         "All" all: bool, "omit";
         /// The manager's clock, in milliseconds since 1970.
@@ -17,11 +17,11 @@ bodies! {
         /// Managers that the leader does not reach.
         "Unreachable" unreachable: Vec<String>, "omit";
         /// Nodes that are new, or other than before.
-        "Nodes" nodes: Vec<NodeInShort>, "omit";
+        "Nodes" nodes: Vec<NodeSummary>, "omit";
         /// Services, too.
-        "Services" services: Vec<ServiceInShort>, "omit";
+        "Services" services: Vec<ServiceSummary>, "omit";
         /// Tasks, too: those that run, or are to.
-        "Tasks" tasks: Vec<TaskInShort>, "omit";
+        "Tasks" tasks: Vec<TaskSummary>, "omit";
         /// Ids of nodes, services and tasks that are there no more.
         "Gone" gone: Vec<String>, "omit";
         /// Other kinds of object of which some have changed, such as `secret`.
@@ -29,7 +29,7 @@ bodies! {
     }
 
     /// A node.
-    pub struct NodeInShort {
+    pub struct NodeSummary {
         /// Its id.
         "ID" id: String;
         /// Its host name.
@@ -57,7 +57,7 @@ bodies! {
     }
 
     /// A service.
-    pub struct ServiceInShort {
+    pub struct ServiceSummary {
         /// Its id.
         "ID" id: String;
         /// Its name.
@@ -87,7 +87,7 @@ bodies! {
     }
 
     /// A task.
-    pub struct TaskInShort {
+    pub struct TaskSummary {
         /// Its id.
         "ID" id: String;
         /// Its service's id.

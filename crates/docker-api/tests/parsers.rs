@@ -5,7 +5,7 @@ use swarmlite_docker_api::stdcopy::{Decoder, FRAME_BYTES_MAX, Stream, encode};
 use swarmlite_docker_api::{Filters, GoDuration, GoTime, ServiceSpec, SwarmSpec, unsupported_in_service_spec};
 
 #[test]
-fn durations_are_gos() {
+fn durations_parse_like_go() {
     for (text, ns) in [
         ("0", 0),
         ("5s", 5_000_000_000),
@@ -41,7 +41,7 @@ fn durations_are_gos() {
 }
 
 #[test]
-fn durations_print_as_go_prints_them() {
+fn durations_format_like_go() {
     for (ns, text) in [
         (0, "0s"),
         (1, "1ns"),
@@ -75,19 +75,19 @@ fn times_are_rfc_3339_in_utc() {
 
 proptest! {
     #[test]
-    fn every_duration_reads_back(ns in any::<i64>()) {
+    fn durations_round_trip(ns in any::<i64>()) {
         prop_assert_eq!(GoDuration(ns).to_string().parse(), Ok(GoDuration(ns)));
     }
 
     #[test]
-    fn every_time_reads_back(ns in any::<u64>()) {
+    fn times_round_trip(ns in any::<u64>()) {
         let time = GoTime::from_unix_ns(ns);
         prop_assert_eq!(time.to_string().parse(), Ok(time));
     }
 
     // Promise: noise-docker
     #[test]
-    fn noise_is_an_error_and_never_a_panic(text in ".{0,64}", digits in "[-+.0-9a-zµ ]{0,24}") {
+    fn random_text_never_panics(text in ".{0,64}", digits in "[-+.0-9a-zµ ]{0,24}") {
         for t in [&text, &digits] {
             drop(t.parse::<GoDuration>());
             drop(t.parse::<GoTime>());
@@ -97,7 +97,7 @@ proptest! {
     }
 
     #[test]
-    fn filters_read_back(all in proptest::collection::btree_map("[a-z_-]{1,8}", proptest::collection::btree_set(".{0,8}", 1..4), 0..4)) {
+    fn filters_round_trip(all in proptest::collection::btree_map("[a-z_-]{1,8}", proptest::collection::btree_set(".{0,8}", 1..4), 0..4)) {
         let mut filters = Filters::new();
         for (name, values) in &all {
             for value in values {
@@ -113,7 +113,7 @@ proptest! {
 
     // Promise: noise-docker
     #[test]
-    fn frames_survive_and_noise_is_an_error(data in proptest::collection::vec(any::<u8>(), 0..300), cut in 0_usize..300) {
+    fn frames_round_trip_and_random_bytes_never_panic(data in proptest::collection::vec(any::<u8>(), 0..300), cut in 0_usize..300) {
         let wire = encode(Stream::Stderr, &data);
         let mut decoder = Decoder::new();
         let (a, b) = wire.split_at(cut.min(wire.len()));
@@ -132,7 +132,7 @@ proptest! {
     /// Any JSON of roughly the right shape is read or refused, and judged, without a panic.
     // Promise: noise-docker
     #[test]
-    fn specs_of_noise_are_judged(json in spec_like()) {
+    fn random_specs_never_panic(json in spec_like()) {
         let text = json.to_string();
         if let Ok(spec) = serde_json::from_str::<ServiceSpec>(&text) {
             prop_assert!(unsupported_in_service_spec(&spec).is_none_or(|u| !u.field.is_empty()));

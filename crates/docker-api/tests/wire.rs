@@ -4,20 +4,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use swarmlite_docker_api::{
-    ClusterInfo, ContainerSpec, EventMessage, Forecast, GoTime, InitRequest, JoinRequest, JoinTokens, Node, Privileges,
-    Ratio, RebalanceRequest, Secret, Service, ServiceCreateResponse, ServiceSpec, SimulateRequest, Swarm, SwarmInfo,
-    SwarmSpec, Task, UpdateConfig, Version, Why, unsupported_in_service_spec,
+    ClusterInfo, ContainerSpec, Diagnosis, DryRunReport, EventMessage, GoTime, InitRequest, JoinRequest, JoinTokens,
+    Node, Privileges, Ratio, RebalanceRequest, Secret, Service, ServiceCreateResponse, ServiceSpec, SimulateRequest,
+    Swarm, SwarmInfo, SwarmSpec, Task, UpdateConfig, Version, unsupported_in_service_spec,
 };
 
 #[track_caller]
-fn survives<T: DeserializeOwned + Serialize>(golden: Value) {
+fn assert_round_trip<T: DeserializeOwned + Serialize>(golden: Value) {
     let read: T = serde_json::from_value(golden.clone()).expect("readable");
     assert_eq!(serde_json::to_value(&read).expect("writable"), golden);
 }
 
 #[test]
-fn a_service_of_docker_survives() {
-    survives::<Service>(json!({
+fn docker_service_round_trips() {
+    assert_round_trip::<Service>(json!({
         "ID": "9mnpnzenvg8p8tdbtq4wvbkcz", "Version": {"Index": 19},
         "CreatedAt": "2016-06-07T21:05:51.880065305Z", "UpdatedAt": "2016-06-07T21:07:29.962229872Z",
         "Spec": {
@@ -50,8 +50,8 @@ fn a_service_of_docker_survives() {
 }
 
 #[test]
-fn a_task_and_a_node_of_docker_survive() {
-    survives::<Task>(json!({
+fn docker_task_and_node_round_trip() {
+    assert_round_trip::<Task>(json!({
         "ID": "0kzzo1i0y4jz6027t0k7aezc7", "Version": {"Index": 71},
         "CreatedAt": "2016-06-07T21:07:31.171892745Z", "UpdatedAt": "2016-06-07T21:07:31.376370513Z",
         "Labels": {}, "Spec": {"ContainerSpec": {"Image": "redis"}, "ForceUpdate": 0},
@@ -65,7 +65,7 @@ fn a_task_and_a_node_of_docker_survive() {
         "NetworksAttachments": [{"Network": {"ID": "4qvuz4ko70xaltuqbt8956gd1"}, "Addresses": ["10.255.0.10/16"]}],
         "Volumes": null
     }));
-    survives::<Node>(json!({
+    assert_round_trip::<Node>(json!({
         "ID": "24ifsmvkjbyhk", "Version": {"Index": 8},
         "CreatedAt": "2016-06-07T20:31:11.853781916Z", "UpdatedAt": "2016-06-07T20:31:11.999868824Z",
         "Spec": {"Name": "my-node", "Labels": {"foo": "bar"}, "Role": "manager", "Availability": "active"},
@@ -81,7 +81,7 @@ fn a_task_and_a_node_of_docker_survive() {
 }
 
 #[test]
-fn what_is_empty_is_written_as_docker_writes_it() {
+fn empty_values_serialize_like_docker() {
     let text = |v: &dyn Fn() -> Value| v().to_string();
     let task = serde_json::to_value(Task::default()).expect("writable");
     assert_eq!(
@@ -109,7 +109,7 @@ fn what_is_empty_is_written_as_docker_writes_it() {
 
 // Promise: api-json
 #[test]
-fn null_is_nothing_and_unknown_keys_are_ignored() {
+fn nulls_and_unknown_keys_are_ignored() {
     let spec: ServiceSpec = serde_json::from_value(json!({
         "Name": null, "Labels": null, "Mode": null, "UpdateConfig": null, "Networks": null, "New": {"a": [1]},
         "TaskTemplate": {"ContainerSpec": {"Image": null, "Env": null, "Init": null, "Mounts": null, "DNSConfig": null, "Healthcheck": null, "Privileges": null}, "Resources": null}
@@ -125,7 +125,7 @@ fn null_is_nothing_and_unknown_keys_are_ignored() {
 
 // Promise: api-refused
 #[test]
-fn what_is_not_supported_says_what_and_what_instead() {
+fn unsupported_error_names_field_and_alternative() {
     let spec: ServiceSpec =
         serde_json::from_value(json!({"TaskTemplate": {"Runtime": "attachment"}})).expect("readable");
     assert_eq!(
@@ -151,7 +151,7 @@ fn what_is_not_supported_says_what_and_what_instead() {
 
 // Promise: store-secrets
 #[test]
-fn secrets_are_not_shown() {
+fn debug_output_redacts_secrets() {
     let join = JoinRequest { join_token: Secret("SWMTKN-1-a-b".into()), ..JoinRequest::default() };
     let swarm = Swarm {
         join_tokens: JoinTokens { worker: "SWMTKN-1-c-d".to_owned().into(), manager: Secret::default() },
@@ -162,27 +162,27 @@ fn secrets_are_not_shown() {
 }
 
 #[test]
-fn an_empty_object_is_every_body() {
-    fn reads<T: DeserializeOwned + Default + PartialEq + std::fmt::Debug>() {
+fn empty_object_parses_as_default() {
+    fn assert_parses_as_default<T: DeserializeOwned + Default + PartialEq + std::fmt::Debug>() {
         assert_eq!(serde_json::from_str::<T>("{}").expect("readable"), T::default());
     }
-    reads::<Service>();
-    reads::<ServiceSpec>();
-    reads::<Task>();
-    reads::<Node>();
-    reads::<Swarm>();
-    reads::<ClusterInfo>();
-    reads::<InitRequest>();
-    reads::<JoinRequest>();
-    reads::<SwarmInfo>();
-    reads::<Version>();
-    reads::<EventMessage>();
+    assert_parses_as_default::<Service>();
+    assert_parses_as_default::<ServiceSpec>();
+    assert_parses_as_default::<Task>();
+    assert_parses_as_default::<Node>();
+    assert_parses_as_default::<Swarm>();
+    assert_parses_as_default::<ClusterInfo>();
+    assert_parses_as_default::<InitRequest>();
+    assert_parses_as_default::<JoinRequest>();
+    assert_parses_as_default::<SwarmInfo>();
+    assert_parses_as_default::<Version>();
+    assert_parses_as_default::<EventMessage>();
     assert!(GoTime::default().is_zero());
 }
 
 // Promise: api-json
 #[test]
-fn keys_match_in_any_case_as_in_go() {
+fn keys_are_case_insensitive() {
     let spec: ServiceSpec =
         serde_json::from_str(r#"{"name": "a", "NAME": "b", "taskTemplate": {"placement": {"maxreplicas": 3}}}"#)
             .expect("readable");
@@ -191,15 +191,15 @@ fn keys_match_in_any_case_as_in_go() {
 }
 
 #[test]
-fn an_error_names_the_way_to_the_field() {
+fn parse_error_contains_field_path() {
     let e = serde_json::from_str::<ServiceSpec>(r#"{"TaskTemplate": {"ContainerSpec": {"Image": 3}}}"#);
     let text = e.expect_err("a number is no image").to_string();
     assert!(text.starts_with("TaskTemplate: ContainerSpec: Image: invalid type: integer `3`"), "{text}");
 }
 
 #[test]
-fn security_options_are_dockers() {
-    survives::<ContainerSpec>(json!({
+fn security_options_round_trip() {
+    assert_round_trip::<ContainerSpec>(json!({
         "Privileges": {
             "CredentialSpec": {"Config": "c", "File": "", "Registry": ""},
             "SELinuxContext": {"Disable": false, "User": "u", "Role": "r", "Type": "t", "Level": "l"},
@@ -218,21 +218,21 @@ fn security_options_are_dockers() {
 }
 
 #[test]
-fn what_goes_beyond_docker_reads_back() {
-    survives::<Why>(json!({
+fn extension_bodies_round_trip() {
+    assert_round_trip::<Diagnosis>(json!({
         "Service": {"ID": "s", "Name": "web"}, "Lines": ["1 of 3 tasks has no node"], "Update": "",
         "Tasks": [{
             "ID": "t", "Name": "web.3", "Slot": 3, "NodeID": "", "DesiredState": "running", "State": "pending", "Line": "no suitable node",
             "Rejected": [{"NodeID": "n", "Hostname": "node2", "Filter": "resources", "Reason": "512 MiB short of 1 GiB"}]
         }]
     }));
-    survives::<Forecast>(json!({
+    assert_round_trip::<DryRunReport>(json!({
         "Changes": true, "Objects": ["node n1: availability active -> drain"],
         "Steps": [{"AtMs": 5000, "Action": "move", "Service": "web", "Slot": 1, "Task": "t", "FromNode": "n1", "ToNode": "n2", "Why": "drained"}],
         "Services": [{"Service": "web", "WantedBefore": 2, "WantedAfter": 2, "LeastRunning": 1, "DipMs": 5000}],
         "Unplaced": [{"Service": "db", "Slot": 1, "Reason": "no suitable node"}],
         "Landing": [{"Node": "n", "Hostname": "n2", "Tasks": {"web": 2}}], "Ends": "settled", "Notes": []
     }));
-    survives::<SimulateRequest>(json!({"Kill": ["n1"], "Drain": [], "Scale": {"web": 9}}));
-    survives::<RebalanceRequest>(json!({"Services": ["web"]}));
+    assert_round_trip::<SimulateRequest>(json!({"Kill": ["n1"], "Drain": [], "Scale": {"web": 9}}));
+    assert_round_trip::<RebalanceRequest>(json!({"Services": ["web"]}));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
     /// The engine did not answer (is it running?).
-    #[error("cannot reach the container engine at {endpoint}: {reason}; {}", cure(reason))]
+    #[error("cannot reach the container engine at {endpoint}: {reason}; {}", remedy(reason))]
     Unreachable {
         /// Where it should be.
         endpoint: String,
@@ -32,7 +32,7 @@ pub enum EngineError {
     Busy(String),
     /// It refused, and would refuse again.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// It failed; another try may succeed.
     #[error("{0}")]
     Failed(String),
@@ -42,13 +42,13 @@ pub enum EngineError {
 
 impl EngineError {
     /// True when nothing is known of the call's effect, and the engine itself is what is wrong: ask again when it is back.
-    pub fn is_engine_away(&self) -> bool {
+    pub fn is_unavailable(&self) -> bool {
         matches!(self, EngineError::Unreachable { .. } | EngineError::Timeout { .. })
     }
 }
 
 /// What to do about an engine that cannot be reached.
-fn cure(reason: &str) -> &'static str {
+fn remedy(reason: &str) -> &'static str {
     if reason.contains("ermission denied") {
         "do this as root, or as a member of the group that the socket belongs to"
     } else {

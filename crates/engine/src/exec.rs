@@ -70,7 +70,7 @@ pub struct ExecState {
     /// Process id on the node; 0 when it does not run.
     pub pid: i64,
     /// What it was made with, as far as the engine tells.
-    pub made: NewExec,
+    pub config: NewExec,
 }
 
 /// The streams of a command that runs.
@@ -86,7 +86,7 @@ pub struct ExecIo {
 #[async_trait]
 pub trait Execs: Send + Sync + 'static {
     /// The engine's own description of a container as JSON, of at most `bytes_max` bytes; `None` when it is not there.
-    async fn describe_container(&self, id: &str, bytes_max: usize) -> Result<Option<Bytes>, EngineError>;
+    async fn describe_container(&self, id: &str, max_bytes: usize) -> Result<Option<Bytes>, EngineError>;
     /// Makes a command ready in a running container, and returns the engine's id of it.
     async fn exec_create(&self, container: &str, exec: &NewExec) -> Result<String, EngineError>;
     /// Runs it, which can be done once; `None` when it was to be detached.

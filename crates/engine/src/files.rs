@@ -7,7 +7,7 @@ use model::{Data, SECRETS_DIR};
 
 /// Whose files: a space for each user of the machine (nodes may share one), and in it a directory for each owner.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FilePlace {
+pub struct FileSetId {
     space: String,
     owner: String,
 }
@@ -43,13 +43,13 @@ pub trait HostFiles: Send + Sync + 'static {
     /// Makes sure that these files are there, and says what to mount. What is there already stays as it is when it is equal,
     /// and is replaced under the eyes of a container that has it mounted when it is not. The files of one place always have
     /// the same paths.
-    async fn put(&self, place: &FilePlace, files: &[HostFile]) -> Result<Vec<FileMount>, EngineError>;
+    async fn put(&self, id: &FileSetId, files: &[HostFile]) -> Result<Vec<FileMount>, EngineError>;
     /// Leaves a note beside the files that no container sees.
-    async fn mark(&self, place: &FilePlace, note: &str) -> Result<(), EngineError>;
+    async fn set_note(&self, id: &FileSetId, note: &str) -> Result<(), EngineError>;
     /// The note, if it is there.
-    async fn mark_of(&self, place: &FilePlace) -> Result<Option<String>, EngineError>;
+    async fn note(&self, id: &FileSetId) -> Result<Option<String>, EngineError>;
     /// Removes a place with all its files. No error when there is none.
-    async fn remove(&self, place: &FilePlace) -> Result<(), EngineError>;
+    async fn remove(&self, id: &FileSetId) -> Result<(), EngineError>;
     /// The owners that have a place in this space.
     async fn list(&self, space: &str) -> Result<Vec<String>, EngineError>;
     /// Removes a space with everything in it. No error when there is none.
@@ -57,24 +57,24 @@ pub trait HostFiles: Send + Sync + 'static {
 }
 
 /// Where a file goes on the machine.
-pub(crate) enum Spot<'a> {
+pub(crate) enum FileLocation<'a> {
     /// Into the directory that is mounted at [`SECRETS_DIR`], under this path.
     Secrets(&'a str),
     /// Into a file of its own, with this number.
     Single(usize),
 }
 
-// === impl FilePlace ===
+// === impl FileSetId ===
 
-impl FilePlace {
+impl FileSetId {
     /// The place of `owner` in `space`.
     ///
     /// # Errors
     /// When one of the two is not 1 to 64 characters of `0-9a-z`: they become names of directories.
-    pub fn new(space: &str, owner: &str) -> Result<FilePlace, EngineError> {
+    pub fn new(space: &str, owner: &str) -> Result<FileSetId, EngineError> {
         check_name(space)?;
         check_name(owner)?;
-        Ok(FilePlace { space: space.to_owned(), owner: owner.to_owned() })
+        Ok(FileSetId { space: space.to_owned(), owner: owner.to_owned() })
     }
 
     /// The space.
@@ -90,16 +90,16 @@ impl FilePlace {
 
 pub(crate) fn check_name(name: &str) -> Result<(), EngineError> {
     let ok = (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
-    if ok { Ok(()) } else { Err(EngineError::Refused(format!("{name:?} is no name for a directory of files"))) }
+    if ok { Ok(()) } else { Err(EngineError::Rejected(format!("{name:?} is no name for a directory of files"))) }
 }
 
-// === impl Spot ===
+// === impl FileLocation ===
 
-impl<'a> Spot<'a> {
-    pub(crate) fn of(number: usize, file: &'a HostFile) -> Spot<'a> {
+impl<'a> FileLocation<'a> {
+    pub(crate) fn of(number: usize, file: &'a HostFile) -> FileLocation<'a> {
         match file.path.strip_prefix(SECRETS_DIR).and_then(|rest| rest.strip_prefix('/')) {
-            Some(below) => Spot::Secrets(below),
-            None => Spot::Single(number),
+            Some(relative) => FileLocation::Secrets(relative),
+            None => FileLocation::Single(number),
         }
     }
 }
@@ -108,12 +108,12 @@ impl<'a> Spot<'a> {
 /// (`None`: the directory of secrets).
 pub(crate) fn mounts(files: &[HostFile], source: impl Fn(Option<usize>) -> String) -> Vec<FileMount> {
     let mut mounts = Vec::new();
-    let spots = || files.iter().enumerate().map(|(n, f)| (Spot::of(n, f), f));
-    if spots().any(|(spot, _)| matches!(spot, Spot::Secrets(_))) {
+    let locations = || files.iter().enumerate().map(|(n, f)| (FileLocation::of(n, f), f));
+    if locations().any(|(location, _)| matches!(location, FileLocation::Secrets(_))) {
         mounts.push(FileMount { source: source(None), target: SECRETS_DIR.to_owned() });
     }
-    for (spot, file) in spots() {
-        if let Spot::Single(n) = spot {
+    for (location, file) in locations() {
+        if let FileLocation::Single(n) = location {
             mounts.push(FileMount { source: source(Some(n)), target: file.path.clone() });
         }
     }

@@ -22,8 +22,8 @@ pub use docker::{DockerEngine, DockerOptions, InvalidDockerHost};
 pub use embedded::EmbeddedEngine;
 pub use error::EngineError;
 pub use exec::{EXEC_CHUNK_BYTES, ExecIo, ExecStart, ExecState, Execs, NewExec, TerminalSize};
-pub use files::{FileMount, FilePlace, HostFile, HostFiles};
-pub use networks::{NetworkMember, NetworkPlace, NetworkState, Networks, NewNetwork, Sockets};
+pub use files::{FileMount, FileSetId, HostFile, HostFiles};
+pub use networks::{NetworkEndpoint, NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
 pub use plugins::{PluginSource, PluginState, Plugins};
 pub use types::{
     ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Health, LogChunk, LogOptions, NewContainer,
@@ -60,7 +60,7 @@ pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError>;
     /// Whether the engine remembers that a container ended by itself. It has forgotten that once it was started anew,
     /// or a few hundred events later. What it stopped with itself did not end so.
-    async fn saw_end(&self, id: &str) -> Result<bool, EngineError>;
+    async fn exited_on_its_own(&self, id: &str) -> Result<bool, EngineError>;
     /// All containers, running or not, that carry this label, by name. `label` is `key` (with whatever value) or `key=value`. One
     /// that hangs does not hold up the others.
     async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, EngineError>;
@@ -82,7 +82,7 @@ pub trait Engine: Execs + Networks + Plugins + Send + Sync + 'static {
     async fn signal(&self, id: &str, signal: &str) -> Result<(), EngineError>;
     /// Shows a container that runs what is at this path of its machine now, wherever the path itself was mounted: a mount goes on showing
     /// the file that was there then, also when another has taken its place.
-    async fn mount_again(&self, id: &str, path: &Path) -> Result<(), EngineError>;
+    async fn remount(&self, id: &str, path: &Path) -> Result<(), EngineError>;
     /// Where files for its containers are kept in memory.
     fn files(&self) -> Arc<dyn HostFiles>;
     /// `docker` or `embedded`: for whatever shows a node or its tasks.

@@ -15,7 +15,7 @@ const HELPER_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a helper's user name is when its secret is a token.
 const TOKEN_USER: &str = "<token>";
 /// The name under which `docker login` stores Docker Hub.
-const HUB: &str = "https://index.docker.io/v1/";
+const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
 /// A stored login that cannot be read. The text never contains credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,7 +26,7 @@ pub struct LoginError(String);
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct DockerConfig {
-    auths: Option<BTreeMap<String, Stored>>,
+    auths: Option<BTreeMap<String, StoredLogin>>,
     #[serde(rename = "credsStore")]
     creds_store: Option<String>,
     #[serde(rename = "credHelpers")]
@@ -36,7 +36,7 @@ struct DockerConfig {
 /// A login as `config.json` keeps it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Stored {
+struct StoredLogin {
     /// User and password in one; other tools write them apart.
     auth: String,
     username: String,
@@ -46,7 +46,7 @@ struct Stored {
 
 /// A login as a helper tells it.
 #[derive(Deserialize)]
-struct Helped {
+struct HelperLogin {
     #[serde(rename = "Username")]
     username: String,
     #[serde(rename = "Secret")]
@@ -67,8 +67,8 @@ pub fn config_path() -> Option<PathBuf> {
 /// The file or the login in it is invalid, or the helper fails.
 pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String, LoginError> {
     let registry = registry_of(image);
-    let there = disk.read(path).await.map_err(|e| LoginError(format!("cannot read {}: {e}", path.display())))?;
-    let config: DockerConfig = match there {
+    let contents = disk.read(path).await.map_err(|e| LoginError(format!("cannot read {}: {e}", path.display())))?;
+    let config: DockerConfig = match contents {
         None => DockerConfig::default(),
         Some(bytes) if bytes.trim_ascii().is_empty() => DockerConfig::default(),
         Some(bytes) => serde_json::from_slice(&bytes).map_err(|e| {
@@ -77,26 +77,26 @@ pub async fn header(disk: &dyn Disk, path: &Path, image: &str) -> Result<String,
             LoginError(format!("Docker's configuration {path} cannot be read: invalid at line {line} column {column}"))
         })?,
     };
-    let of_registry = config.cred_helpers.unwrap_or_default().remove(&registry);
-    let helper = of_registry.or(config.creds_store).unwrap_or_default();
+    let registry_helper = config.cred_helpers.unwrap_or_default().remove(&registry);
+    let helper = registry_helper.or(config.creds_store).unwrap_or_default();
     let login = if helper.is_empty() {
-        stored(&registry, &config.auths.unwrap_or_default())?
+        login_from_config(&registry, &config.auths.unwrap_or_default())?
     } else {
-        helped(&registry, &helper).await?
+        login_from_helper(&registry, &helper).await?
     };
-    Ok(base64(login.to_string().as_bytes()))
+    Ok(encode_base64(login.to_string().as_bytes()))
 }
 
 /// Whether such a value says anything.
 pub fn is_login(header: &str) -> bool {
-    header != base64(b"{}")
+    header != encode_base64(b"{}")
 }
 
-fn stored(registry: &str, logins: &BTreeMap<String, Stored>) -> Result<serde_json::Value, LoginError> {
+fn login_from_config(registry: &str, logins: &BTreeMap<String, StoredLogin>) -> Result<serde_json::Value, LoginError> {
     // `https://host/v2/` is the host's, too.
-    let of_host = || logins.iter().find(|(address, _)| host_of(address) == registry).map(|(_, stored)| stored);
-    let Some(stored) = logins.get(registry).or_else(of_host) else { return Ok(json!({})) };
-    let decoded = unbase64(&stored.auth).and_then(|bytes| String::from_utf8(bytes).ok());
+    let by_host = || logins.iter().find(|(address, _)| host_of(address) == registry).map(|(_, stored)| stored);
+    let Some(stored) = logins.get(registry).or_else(by_host) else { return Ok(json!({})) };
+    let decoded = decode_base64(&stored.auth).and_then(|bytes| String::from_utf8(bytes).ok());
     let login = match (stored.auth.as_str(), stored.username.as_str()) {
         ("", "") => return Ok(json!({})),
         ("", username) => Some((username, stored.password.as_str())),
@@ -119,7 +119,7 @@ fn host_of(address: &str) -> &str {
 }
 
 /// Asks `docker-credential-NAME`.
-async fn helped(registry: &str, name: &str) -> Result<serde_json::Value, LoginError> {
+async fn login_from_helper(registry: &str, name: &str) -> Result<serde_json::Value, LoginError> {
     let program = format!("docker-credential-{name}");
     let failed = |reason: String| LoginError(format!("{program} cannot give the login for {registry}: {reason}"));
     let mut command = tokio::process::Command::new(&program);
@@ -147,7 +147,7 @@ async fn helped(registry: &str, name: &str) -> Result<serde_json::Value, LoginEr
         }
         return Err(failed(reason));
     }
-    let login: Helped =
+    let login: HelperLogin =
         serde_json::from_slice(&output.stdout).map_err(|_| failed("its answer cannot be read".to_owned()))?;
     Ok(if login.username == TOKEN_USER {
         json!({"identitytoken": login.secret, "serveraddress": registry})
@@ -160,29 +160,29 @@ async fn helped(registry: &str, name: &str) -> Result<serde_json::Value, LoginEr
 pub fn registry_of(image: &str) -> String {
     match image.split_once('/') {
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => {
-            if host == "docker.io" || host == "index.docker.io" { HUB.to_owned() } else { host.to_owned() }
+            if host == "docker.io" || host == "index.docker.io" { DOCKER_HUB.to_owned() } else { host.to_owned() }
         }
-        _ => HUB.to_owned(),
+        _ => DOCKER_HUB.to_owned(),
     }
 }
 
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const BASE64_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// Base64 with the alphabet for URLs, which this header uses.
-fn base64(bytes: &[u8]) -> String {
+fn encode_base64(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
         let group = chunk.iter().fold(0u32, |n, b| n << 8 | u32::from(*b)) << (8 * (3 - chunk.len()));
         for digit in 0..4 {
             let value = (group >> (18 - 6 * digit) & 63) as usize;
-            out.push(if digit > chunk.len() { '=' } else { char::from(DIGITS[value]) });
+            out.push(if digit > chunk.len() { '=' } else { char::from(BASE64_ALPHABET[value]) });
         }
     }
     out
 }
 
 /// Reads base64 in either alphabet; `None` when it is none.
-fn unbase64(text: &str) -> Option<Vec<u8>> {
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len() / 4 * 3);
     let (mut group, mut bits) = (0u32, 0);
     for b in text.trim_end_matches('=').bytes() {
@@ -191,7 +191,7 @@ fn unbase64(text: &str) -> Option<Vec<u8>> {
             b'/' => b'_',
             b => b,
         };
-        group = group << 6 | u32::try_from(DIGITS.iter().position(|d| *d == b)?).ok()?;
+        group = group << 6 | u32::try_from(BASE64_ALPHABET.iter().position(|d| *d == b)?).ok()?;
         bits += 6;
         if bits >= 8 {
             bits -= 8;
@@ -207,45 +207,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_goes_both_ways() {
+    fn base64_round_trips() {
         for (bytes, text) in
             [(b"" as &[u8], ""), (b"f", "Zg=="), (b"fo", "Zm8="), (b"foo", "Zm9v"), (b"\xfb\xff", "-_8=")]
         {
-            assert_eq!(base64(bytes), text);
-            assert_eq!(unbase64(text).as_deref(), Some(bytes));
+            assert_eq!(encode_base64(bytes), text);
+            assert_eq!(decode_base64(text).as_deref(), Some(bytes));
         }
-        assert_eq!(unbase64("+/8=").as_deref(), Some(b"\xfb\xff" as &[u8]));
-        assert_eq!(unbase64("a b"), None);
+        assert_eq!(decode_base64("+/8=").as_deref(), Some(b"\xfb\xff" as &[u8]));
+        assert_eq!(decode_base64("a b"), None);
     }
 
     #[test]
-    fn an_image_names_its_registry() {
-        for (image, want) in [
-            ("nginx:latest", HUB),
-            ("library/nginx", HUB),
-            ("docker.io/library/nginx", HUB),
+    fn registry_is_derived_from_image() {
+        for (image, expected) in [
+            ("nginx:latest", DOCKER_HUB),
+            ("library/nginx", DOCKER_HUB),
+            ("docker.io/library/nginx", DOCKER_HUB),
             ("registry.example/a/b:1", "registry.example"),
             ("localhost:5000/a", "localhost:5000"),
         ] {
-            assert_eq!(registry_of(image), want);
+            assert_eq!(registry_of(image), expected);
         }
     }
 
     // As `docker` reads them, whichever tool wrote them.
     #[test]
-    fn a_stored_login_is_read() {
+    fn stored_login_is_read_in_all_formats() {
         let login = |auths: serde_json::Value| {
             let config: DockerConfig = serde_json::from_value(json!({ "auths": auths })).unwrap();
-            stored("r:5000", &config.auths.unwrap_or_default())
+            login_from_config("r:5000", &config.auths.unwrap_or_default())
         };
-        let want = json!({"username": "user", "password": "pa:ss", "serveraddress": "r:5000"});
+        let expected = json!({"username": "user", "password": "pa:ss", "serveraddress": "r:5000"});
         let whole = json!({"auth": "dXNlcjpwYTpzcw=="});
         for found in [
             json!({ "r:5000": &whole }),
             json!({ "https://r:5000/v2/": &whole }),
             json!({ "http://r:5000": &whole, "r:5000": {"username": "user", "password": "pa:ss"} }),
         ] {
-            assert_eq!(login(found.clone()).unwrap(), want, "{found}");
+            assert_eq!(login(found.clone()).unwrap(), expected, "{found}");
         }
         for none in [json!(null), json!({}), json!({ "r:5000": {} }), json!({ "r": &whole, "r:5001": whole })] {
             assert_eq!(login(none.clone()).unwrap(), json!({}), "{none}");

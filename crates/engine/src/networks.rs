@@ -38,7 +38,7 @@ pub struct NetworkState {
 
 /// A container's place on a network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct NetworkPlace {
+pub struct NetworkEndpoint {
     /// The network's name: one that was made, or `host`, `bridge` or `none`, which every engine has.
     pub network: String,
     /// Its addresses there, one of each family at most; the engine's choice where there is none.
@@ -83,14 +83,14 @@ pub trait Networks: Send + Sync + 'static {
     /// Removes the network with this id. No error when it is not there; [`EngineError::Busy`] while containers are on it.
     async fn network_remove(&self, id: &str) -> Result<(), EngineError>;
     /// Gives a container that has not started yet a place on a further network. No error when it has one.
-    async fn network_connect(&self, container: &str, to: &NetworkPlace) -> Result<(), EngineError>;
+    async fn network_connect(&self, container: &str, to: &NetworkEndpoint) -> Result<(), EngineError>;
     /// Takes a container from the network with this id. No error when either is not there, or it is not on it.
     async fn network_disconnect(&self, container: &str, id: &str) -> Result<(), EngineError>;
     /// The containers that run on the network with this id. Nobody when it is not there.
     async fn network_members(&self, id: &str) -> Result<Vec<NetworkMember>, EngineError>;
     /// The containers on a network, by its name, that the engine is to keep running, and could not start for a reason that has one of
     /// these texts in it.
-    async fn network_left_out(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError>;
+    async fn network_failed_starts(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError>;
     /// The sockets of a container that has a network of its own; `None` when they cannot be seen.
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets>;
     /// Returns the listening TCP ports of a container that has its own network namespace, or `None` if they cannot be seen.

@@ -6,7 +6,7 @@ use model::PluginPrivilege;
 use std::fmt;
 
 /// Bytes of a name or a reference of a plugin.
-pub(crate) const NAME_BYTES_MAX: usize = 1024;
+pub(crate) const MAX_NAME_BYTES: usize = 1024;
 
 /// Where a plugin comes from, and what it may do.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -66,31 +66,31 @@ impl fmt::Debug for PluginSource {
 impl PluginState {
     /// True when it came from there. The engine says in full where: `a/net` has become `docker.io/a/net:latest`.
     pub fn is_from(&self, remote: &str) -> bool {
-        in_full(&self.remote) == in_full(remote)
+        normalize_reference(&self.remote) == normalize_reference(remote)
     }
 }
 
 /// A reference with the registry and the tag that it means; beside a digest a tag says nothing (distribution/reference).
-fn in_full(reference: &str) -> String {
+fn normalize_reference(reference: &str) -> String {
     let (name, digest) = reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
     let is_registry = |d: &str| d.contains(['.', ':']) || d == "localhost" || d.bytes().any(|b| b.is_ascii_uppercase());
     let (registry, path) = name.split_once('/').filter(|(d, _)| is_registry(d)).unwrap_or(("docker.io", name));
     let registry = if registry == "index.docker.io" { "docker.io" } else { registry };
     let library = if registry == "docker.io" && !path.contains('/') { "library/" } else { "" };
     let (path, tag) = path.split_once(':').unwrap_or((path, "latest"));
-    let which = digest.map_or_else(|| format!(":{tag}"), |digest| format!("@{digest}"));
-    format!("{registry}/{library}{path}{which}")
+    let suffix = digest.map_or_else(|| format!(":{tag}"), |digest| format!("@{digest}"));
+    format!("{registry}/{library}{path}{suffix}")
 }
 
 /// Refuses what is no reference to a plugin: it becomes part of a path.
 pub(crate) fn check_name(name: &str) -> Result<(), EngineError> {
     let ok = |b: u8| b.is_ascii_alphanumeric() || b"._-/:@+".contains(&b);
-    let way = name.split('/').all(|part| !part.is_empty() && part != "." && part != "..");
-    if way && name.len() <= NAME_BYTES_MAX && name.bytes().all(ok) {
+    let has_valid_segments = name.split('/').all(|part| !part.is_empty() && part != "." && part != "..");
+    if has_valid_segments && name.len() <= MAX_NAME_BYTES && name.bytes().all(ok) {
         return Ok(());
     }
-    let shown: String = name.chars().take(64).collect();
-    Err(EngineError::Refused(format!("error parsing remote reference {shown:?}: invalid reference format")))
+    let truncated: String = name.chars().take(64).collect();
+    Err(EngineError::Rejected(format!("error parsing remote reference {truncated:?}: invalid reference format")))
 }
 
 #[cfg(test)]
@@ -98,12 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_becomes_part_of_a_path_is_a_reference() {
+    fn check_name_accepts_only_valid_references() {
         for good in ["net:latest", "127.0.0.1:5000/a/net:1", "a/b@sha256:00"] {
             assert_eq!(check_name(good), Ok(()), "{good}");
         }
         for bad in
-            ["", "a//b", "../containers/x", "a/../b", "a b", "a?x=1", "a%2f", "ä", &"x".repeat(NAME_BYTES_MAX + 1)]
+            ["", "a//b", "../containers/x", "a/../b", "a b", "a?x=1", "a%2f", "ä", &"x".repeat(MAX_NAME_BYTES + 1)]
         {
             assert!(check_name(bad).is_err(), "{bad}");
         }
@@ -111,7 +111,7 @@ mod tests {
 
     // Promise: plugin-update
     #[test]
-    fn where_a_plugin_came_from_is_said_in_full_or_in_short() {
+    fn is_from_compares_normalized_references() {
         for (full, short, same) in [
             ("docker.io/vieux/sshfs:latest", "vieux/sshfs", true),
             ("docker.io/vieux/sshfs:latest", "index.docker.io/vieux/sshfs:latest", true),

@@ -28,7 +28,7 @@ pub struct NewContainer {
     pub ports: Vec<PortConfig>,
     /// The network that it is on; the engine's default without any. Of several it gets the first: to the others it is connected
     /// before it starts.
-    pub networks: Vec<crate::NetworkPlace>,
+    pub networks: Vec<crate::NetworkEndpoint>,
     /// Files of the node's that it sees read-only, beside the mounts of `spec`.
     pub files: Vec<crate::FileMount>,
 }

@@ -1,7 +1,7 @@
 //! The Docker engine against a real dockerd; see `support` for how it is found. Without one these tests fail and say so. They
 //! need root for nothing but its socket, make their image offline from a static busybox, and remove what they made.
 
-use crate::support::{IMAGE, client, engine, host, make_image, tmpfs, with_bench};
+use crate::support::{IMAGE, client, engine, host, make_image, tmpfs, with_fixture};
 use bollard::query_parameters::RemoveImageOptionsBuilder;
 use futures::StreamExt as _;
 use model::{Healthcheck, Limits, Mount, MountKind, PortConfig, Protocol, PublishMode};
@@ -13,7 +13,7 @@ use swarmlite_engine::{
 use tokio::time::{Instant, timeout};
 
 #[tokio::test]
-async fn it_describes_its_machine() {
+async fn describe_reports_host_info() {
     let description = engine().describe().await.unwrap();
     assert_eq!(description.platform.os, "linux");
     assert!(description.resources.nano_cpus >= 1_000_000_000 && description.resources.memory_bytes > 1 << 20);
@@ -22,8 +22,8 @@ async fn it_describes_its_machine() {
 }
 
 #[tokio::test]
-async fn the_life_of_a_container() {
-    with_bench("life", |b| async move {
+async fn container_lifecycle() {
+    with_fixture("life", |b| async move {
         let mut new = b.container("echo hello; echo oops >&2; trap 'exit 3' TERM; while :; do sleep 0.05; done");
         new.limits = Limits { nano_cpus: 500_000_000, memory_bytes: 64 << 20, pids: 50 };
         new.ports = vec![PortConfig {
@@ -40,7 +40,7 @@ async fn the_life_of_a_container() {
 
         b.engine.start(&id).await.unwrap();
         b.engine.start(&id).await.unwrap(); // again: no error
-        let state = b.until(&id, |s| s.phase == ContainerPhase::Running).await;
+        let state = b.wait_until(&id, |s| s.phase == ContainerPhase::Running).await;
         assert!(state.pid > 0);
         assert_eq!(state.ports.len(), 1, "{:?}", state.ports);
         assert!(state.ports[0].target_port == 80 && state.ports[0].published_port > 0);
@@ -69,27 +69,27 @@ async fn the_life_of_a_container() {
 }
 
 #[tokio::test]
-async fn a_container_that_does_not_listen_is_killed_after_its_grace() {
-    with_bench("grace", |b| async move {
+async fn stop_kills_container_after_grace_period() {
+    with_fixture("grace", |b| async move {
         let id = b.run(&b.container("trap '' TERM; while :; do sleep 0.05; done")).await;
         // The trap has to be set before the signal comes.
         tokio::time::sleep(Duration::from_millis(300)).await;
-        let began = Instant::now();
+        let started_at = Instant::now();
         b.engine.stop(&id, Duration::from_secs(1)).await.unwrap();
-        assert!(began.elapsed() >= Duration::from_millis(900), "{:?}", began.elapsed());
+        assert!(started_at.elapsed() >= Duration::from_millis(900), "{:?}", started_at.elapsed());
         assert_eq!(b.engine.inspect(&id).await.unwrap().unwrap().exit_code, Some(137));
     })
     .await;
 }
 
 #[tokio::test]
-async fn events_tell_what_happens_from_the_call_on() {
-    with_bench("events", |b| async move {
+async fn events_start_at_the_time_of_the_call() {
+    with_fixture("events", |b| async move {
         let id = b.engine.create(&b.container("exit 7")).await.unwrap();
         let mut events = b.engine.events(&b.label).await.unwrap();
         // The stream is not polled before the start: what happens meanwhile must not be lost.
         b.engine.start(&id).await.unwrap();
-        b.until(&id, |s| s.phase == ContainerPhase::Exited).await;
+        b.wait_until(&id, |s| s.phase == ContainerPhase::Exited).await;
         let mut actions = Vec::new();
         while actions.last().is_none_or(|a| a != "die") {
             let event = timeout(Duration::from_secs(10), events.next()).await.expect("an event in time").unwrap();
@@ -103,8 +103,8 @@ async fn events_tell_what_happens_from_the_call_on() {
 
 // Promise: task-health
 #[tokio::test]
-async fn health_becomes_good_and_bad() {
-    with_bench("health", |b| async move {
+async fn health_check_results_are_reported() {
+    with_fixture("health", |b| async move {
         let mut new = b.container("while :; do sleep 0.05; done");
         new.spec.healthcheck = Some(Healthcheck {
             test: vec!["CMD-SHELL".into(), "cat /tmp/bad >/dev/null 2>&1 && exit 1 || exit 0".into()],
@@ -115,14 +115,14 @@ async fn health_becomes_good_and_bad() {
         new.spec.mounts = vec![tmpfs("/tmp")];
         let id = b.run(&new).await;
         assert_ne!(b.engine.inspect(&id).await.unwrap().unwrap().health, Health::None);
-        b.until(&id, |s| s.health == Health::Healthy).await;
+        b.wait_until(&id, |s| s.health == Health::Healthy).await;
 
         let mut bad = new.clone();
         bad.name.push_str("-bad");
         bad.spec.healthcheck.as_mut().unwrap().test = vec!["CMD".into(), "/bin/false".into()];
         let bad = b.engine.create(&bad).await.unwrap();
         b.engine.start(&bad).await.unwrap();
-        b.until(&bad, |s| s.health == Health::Unhealthy).await;
+        b.wait_until(&bad, |s| s.health == Health::Unhealthy).await;
         // The agent needs this to tell why it stopped the container.
         b.engine.stop(&bad, Duration::ZERO).await.unwrap();
         assert_eq!(b.engine.inspect(&bad).await.unwrap().unwrap().phase, ContainerPhase::Exited);
@@ -132,8 +132,8 @@ async fn health_becomes_good_and_bad() {
 
 // Promise: task-health
 #[tokio::test]
-async fn an_engine_that_stops_checking_makes_nothing_unhealthy() {
-    with_bench("unchecked", |b| async move {
+async fn paused_or_exited_container_is_not_unhealthy() {
+    with_fixture("unchecked", |b| async move {
         let mut job = b.container("sleep 3");
         job.spec.healthcheck = Some(Healthcheck {
             test: vec!["CMD".into(), "/bin/true".into()],
@@ -141,8 +141,8 @@ async fn an_engine_that_stops_checking_makes_nothing_unhealthy() {
             ..Healthcheck::default()
         });
         let id = b.run(&job).await;
-        b.until(&id, |s| s.health == Health::Healthy).await;
-        let ended = b.until(&id, |s| s.phase == ContainerPhase::Exited).await;
+        b.wait_until(&id, |s| s.health == Health::Healthy).await;
+        let ended = b.wait_until(&id, |s| s.phase == ContainerPhase::Exited).await;
         assert_eq!(ended.exit_code, Some(0));
         assert_ne!(ended.health, Health::Unhealthy);
 
@@ -151,7 +151,7 @@ async fn an_engine_that_stops_checking_makes_nothing_unhealthy() {
         // After the pause nothing is known for as long.
         service.spec.healthcheck.as_mut().unwrap().interval = Some(Duration::from_secs(3));
         let id = b.run(&service).await;
-        b.until(&id, |s| s.health == Health::Healthy).await;
+        b.wait_until(&id, |s| s.health == Health::Healthy).await;
         client().pause_container(&id).await.unwrap();
         let paused = b.engine.inspect(&id).await.unwrap().unwrap();
         client().unpause_container(&id).await.unwrap();
@@ -159,15 +159,15 @@ async fn an_engine_that_stops_checking_makes_nothing_unhealthy() {
         for state in [paused, unpaused] {
             assert_eq!((state.phase, state.health), (ContainerPhase::Running, Health::Starting));
         }
-        b.until(&id, |s| s.health == Health::Healthy).await;
+        b.wait_until(&id, |s| s.health == Health::Healthy).await;
     })
     .await;
 }
 
 // Promise: task-memory
 #[tokio::test]
-async fn who_was_killed_for_want_of_memory_is_known_at_once() {
-    with_bench("memory", |b| async move {
+async fn oom_kill_is_reported_immediately() {
+    with_fixture("memory", |b| async move {
         let mut new = b.container("exec /bin/busybox tail /dev/zero");
         new.limits.memory_bytes = 16 << 20;
         let id = b.engine.create(&new).await.unwrap();
@@ -181,8 +181,8 @@ async fn who_was_killed_for_want_of_memory_is_known_at_once() {
 }
 
 #[tokio::test]
-async fn a_terminals_long_line_comes_without_times_in_the_middle() {
-    with_bench("terminal", |b| async move {
+async fn long_tty_line_has_no_embedded_timestamps() {
+    with_fixture("terminal", |b| async move {
         let mut new =
             b.container("i=0; while [ $i -lt 4000 ]; do echo -n 0123456789; i=$((i+1)); done; echo; echo end");
         new.spec.tty = true;
@@ -196,8 +196,8 @@ async fn a_terminals_long_line_comes_without_times_in_the_middle() {
 }
 
 #[tokio::test]
-async fn output_comes_with_its_stream_and_time() {
-    with_bench("logs", |b| async move {
+async fn logs_include_stream_and_timestamp() {
+    with_fixture("logs", |b| async move {
         let id =
             b.run(&b.container("echo one; sleep 0.2; echo two >&2; sleep 0.2; echo three; sleep 1; echo four")).await;
         let all = LogOptions { stdout: true, stderr: true, ..LogOptions::default() };
@@ -229,8 +229,8 @@ async fn output_comes_with_its_stream_and_time() {
 
 // Promise: task-error
 #[tokio::test]
-async fn errors_are_told_apart_and_carry_the_engines_words() {
-    with_bench("errors", |b| async move {
+async fn errors_are_classified_and_keep_engine_message() {
+    with_fixture("errors", |b| async move {
         let id = b.run(&b.container("sleep 100")).await;
         let Err(EngineError::Conflict(text)) = b.engine.create(&b.container("true")).await else { panic!() };
         assert!(text.contains("is already in use by container") && text.contains(&id), "{text}");
@@ -244,17 +244,17 @@ async fn errors_are_told_apart_and_carry_the_engines_words() {
         let mut bind = b.container("true");
         bind.name.push_str("-bind");
         bind.spec.mounts = vec![Mount { kind: MountKind::Bind, source: "/swarmlite/none".into(), ..tmpfs("/x") }];
-        let Err(EngineError::Refused(text)) = b.engine.create(&bind).await else { panic!() };
+        let Err(EngineError::Rejected(text)) = b.engine.create(&bind).await else { panic!() };
         assert!(text.contains("bind source path does not exist: /swarmlite/none"), "{text}");
 
         let mut command = b.container("true");
         command.name.push_str("-command");
         command.spec.command = vec!["/no/such/program".into()];
-        let made = b.engine.create(&command).await.unwrap();
-        let Err(EngineError::Refused(text)) = b.engine.start(&made).await else { panic!() };
+        let created = b.engine.create(&command).await.unwrap();
+        let Err(EngineError::Rejected(text)) = b.engine.start(&created).await else { panic!() };
         assert!(text.contains("no such file or directory"), "{text}");
         // The engine keeps the error with the container: an agent that was restarted meanwhile finds it there.
-        let state = b.engine.inspect(&made).await.unwrap().unwrap();
+        let state = b.engine.inspect(&created).await.unwrap().unwrap();
         assert!(state.phase == ContainerPhase::Created && !state.error.is_empty(), "{state:?}");
 
         assert!(matches!(b.engine.start("swarmlite-no-such-container").await, Err(EngineError::NotFound(_))));
@@ -263,12 +263,12 @@ async fn errors_are_told_apart_and_carry_the_engines_words() {
 }
 
 #[tokio::test]
-async fn a_pull_without_a_registry_is_quick_and_content_with_what_is_here() {
+async fn offline_pull_quickly_uses_local_image() {
     make_image().await;
     let engine = engine();
-    let began = Instant::now();
+    let started_at = Instant::now();
     engine.pull(IMAGE, None).await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(30), "{:?}", started_at.elapsed());
     // The result is remembered for the next tasks.
     let again = Instant::now();
     for _ in 0..10 {
@@ -286,17 +286,17 @@ async fn a_pull_without_a_registry_is_quick_and_content_with_what_is_here() {
 
 // Promise: engine-registry
 #[tokio::test]
-async fn a_registry_that_never_answers_is_given_up_by_the_engine_and_an_image_that_is_here_is_used() {
+async fn unresponsive_registry_falls_back_to_local_image() {
     make_image().await;
     // A registry that accepts and says nothing, on an address that the engine takes for an insecure one.
-    let silent = seams::real::seams().net.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-    let repository = format!("127.0.0.1:{}/silent", silent.local_addr().unwrap().port());
+    let unresponsive = seams::real::env().net.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let repository = format!("127.0.0.1:{}/silent", unresponsive.local_addr().unwrap().port());
     let image = format!("{repository}:1");
     let tag = bollard::query_parameters::TagImageOptionsBuilder::new().repo(&repository).tag("1").build();
     client().tag_image(IMAGE, Some(tag)).await.unwrap();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let pulled = engine().pull(&image, None).await;
-    let took = began.elapsed();
+    let took = started_at.elapsed();
     let options = RemoveImageOptionsBuilder::new().build();
     client().remove_image(&image, Some(options), None).await.unwrap();
     pulled.unwrap();

@@ -1,7 +1,7 @@
 //! Every field of a container on a real dockerd: what `docker inspect` says of it, and what the container sees. What the engine
 //! is too old for must be refused.
 
-use crate::support::{self, Bench, client, tmpfs, with_bench};
+use crate::support::{self, Fixture, client, tmpfs, with_fixture};
 use bollard::query_parameters::InspectContainerOptions;
 use futures::StreamExt as _;
 use model::{
@@ -13,7 +13,7 @@ use std::time::Duration;
 use swarmlite_engine::{ContainerPhase, Engine, EngineError, LogOptions, NewContainer};
 
 /// What is asked for, how, and where the engine shows it (JSON pointers).
-type Row = (&'static str, fn(&mut NewContainer), Vec<(&'static str, Value)>);
+type FieldCase = (&'static str, fn(&mut NewContainer), Vec<(&'static str, Value)>);
 
 fn text(s: &str) -> String {
     s.to_owned()
@@ -23,7 +23,7 @@ fn text(s: &str) -> String {
 const NO_MKDIR: &str =
     r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir","mkdirat"],"action":"SCMP_ACT_ERRNO"}]}"#;
 
-fn rows_of_the_process() -> Vec<Row> {
+fn process_cases() -> Vec<FieldCase> {
     vec![
         ("labels", |c| drop(c.spec.labels.insert(text("a"), text("b"))), vec![("/Config/Labels/a", json!("b"))]),
         ("command", |c| c.spec.command = vec![text("/bin/echo")], vec![("/Config/Entrypoint", json!(["/bin/echo"]))]),
@@ -105,7 +105,7 @@ fn privileges(privileges: Privileges) -> Option<Privileges> {
     Some(privileges)
 }
 
-fn rows_of_what_it_may_do() -> Vec<Row> {
+fn privilege_cases() -> Vec<FieldCase> {
     vec![
         (
             "sysctls",
@@ -203,7 +203,7 @@ fn rows_of_what_it_may_do() -> Vec<Row> {
     ]
 }
 
-fn rows_of_mounts() -> Vec<Row> {
+fn mount_cases() -> Vec<FieldCase> {
     vec![
         (
             "a bind mount",
@@ -248,7 +248,7 @@ fn rows_of_mounts() -> Vec<Row> {
         ),
         (
             "a bind mount that makes its path",
-            |c| a_mount(c, MountKind::Bind, "/tmp", |m| m.bind_create_mountpoint = true),
+            |c| set_mount(c, MountKind::Bind, "/tmp", |m| m.bind_create_mountpoint = true),
             // Old engines take it in another form.
             vec![("/Mounts/0/Source", json!("/tmp")), ("/Mounts/0/RW", json!(true))],
         ),
@@ -263,14 +263,14 @@ fn rows_of_mounts() -> Vec<Row> {
     ]
 }
 
-fn a_mount(c: &mut NewContainer, kind: MountKind, source: &str, change: impl FnOnce(&mut Mount)) {
+fn set_mount(c: &mut NewContainer, kind: MountKind, source: &str, change: impl FnOnce(&mut Mount)) {
     let mut mount = Mount { kind, source: text(source), target: text("/m"), ..Mount::default() };
     change(&mut mount);
     c.spec.mounts = vec![mount];
 }
 
 /// What newer engines have, with the API version that began with it.
-fn rows_of_newer_engines() -> Vec<(usize, Row)> {
+fn newer_engine_cases() -> Vec<(usize, FieldCase)> {
     vec![
         (
             44,
@@ -288,7 +288,7 @@ fn rows_of_newer_engines() -> Vec<(usize, Row)> {
             (
                 "a bind mount that is read-only by itself only",
                 |c| {
-                    a_mount(c, MountKind::Bind, "/tmp", |m| {
+                    set_mount(c, MountKind::Bind, "/tmp", |m| {
                         (m.read_only, m.bind_read_only_non_recursive) = (true, true);
                     });
                 },
@@ -299,7 +299,7 @@ fn rows_of_newer_engines() -> Vec<(usize, Row)> {
             46,
             (
                 "a tmpfs with options",
-                |c| a_mount(c, MountKind::Tmpfs, "", |m| m.tmpfs_options = vec![vec![text("exec")]]),
+                |c| set_mount(c, MountKind::Tmpfs, "", |m| m.tmpfs_options = vec![vec![text("exec")]]),
                 vec![("/HostConfig/Mounts/0/TmpfsOptions/Options", json!([["exec"]]))],
             ),
         ),
@@ -307,7 +307,7 @@ fn rows_of_newer_engines() -> Vec<(usize, Row)> {
             48,
             (
                 "a mount of an image",
-                |c| a_mount(c, MountKind::Image, support::IMAGE, |_| ()),
+                |c| set_mount(c, MountKind::Image, support::IMAGE, |_| ()),
                 vec![("/HostConfig/Mounts/0/Type", json!("image"))],
             ),
         ),
@@ -315,20 +315,22 @@ fn rows_of_newer_engines() -> Vec<(usize, Row)> {
 }
 
 #[tokio::test]
-async fn what_the_engine_is_too_old_for_is_refused_and_the_rest_is_there() {
-    with_bench("newer", |b| async move {
-        let has = client().negotiate_version().await.unwrap().client_version().minor_version;
-        for (needs, (what, ask, shown)) in rows_of_newer_engines() {
+async fn newer_fields_are_applied_or_rejected_by_version() {
+    with_fixture("newer", |b| async move {
+        let engine_version = client().negotiate_version().await.unwrap().client_version().minor_version;
+        for (min_version, (name, configure, expected_values)) in newer_engine_cases() {
             let mut new = b.container("true");
-            ask(&mut new);
-            let made = b.engine.create(&new).await;
-            if has < needs {
-                let says = format!("{what} needs an engine with API version 1.{needs}; this one has 1.{has}");
-                assert_eq!(made, Err(EngineError::Refused(says)));
+            configure(&mut new);
+            let created = b.engine.create(&new).await;
+            if engine_version < min_version {
+                let expected =
+                    format!("{name} needs an engine with API version 1.{min_version}; this one has 1.{engine_version}");
+                assert_eq!(created, Err(EngineError::Rejected(expected)));
                 continue;
             }
-            let wrong = differences(&made.unwrap_or_else(|error| panic!("{what}: {error}")), what, shown).await;
-            assert!(wrong.is_empty(), "{wrong:#?}");
+            let mismatches =
+                differences(&created.unwrap_or_else(|error| panic!("{name}: {error}")), name, expected_values).await;
+            assert!(mismatches.is_empty(), "{mismatches:#?}");
             b.clean().await;
         }
     })
@@ -336,37 +338,37 @@ async fn what_the_engine_is_too_old_for_is_refused_and_the_rest_is_there() {
 }
 
 /// Where `docker inspect` does not show what it should.
-async fn differences(id: &str, what: &str, shown: Vec<(&'static str, Value)>) -> Vec<String> {
+async fn differences(id: &str, name: &str, expected_values: Vec<(&'static str, Value)>) -> Vec<String> {
     let inspected = client().inspect_container(id, None::<InspectContainerOptions>).await.unwrap();
     let inspected = serde_json::to_value(inspected).unwrap();
     let found = |pointer: &str| inspected.pointer(pointer).cloned().unwrap_or_default();
-    let wrong = shown.into_iter().filter(|(pointer, expected)| found(pointer) != *expected);
-    wrong.map(|(pointer, expected)| format!("{what}: {pointer} is {}, not {expected}", found(pointer))).collect()
+    let mismatches = expected_values.into_iter().filter(|(pointer, expected)| found(pointer) != *expected);
+    mismatches.map(|(pointer, expected)| format!("{name}: {pointer} is {}, not {expected}", found(pointer))).collect()
 }
 
 #[tokio::test]
-async fn every_field_is_what_docker_inspect_shows() {
-    with_bench("fields", |b| async move {
-        let rows = rows_of_the_process().into_iter().chain(rows_of_what_it_may_do()).chain(rows_of_mounts());
-        let mut wrong = Vec::new();
-        for (what, ask, shown) in rows {
+async fn every_field_appears_in_docker_inspect() {
+    with_fixture("fields", |b| async move {
+        let cases = process_cases().into_iter().chain(privilege_cases()).chain(mount_cases());
+        let mut mismatches = Vec::new();
+        for (name, configure, expected_values) in cases {
             let mut new = b.container("true");
-            ask(&mut new);
-            let id = b.engine.create(&new).await.unwrap_or_else(|error| panic!("{what}: {error}"));
-            wrong.extend(differences(&id, what, shown).await);
+            configure(&mut new);
+            let id = b.engine.create(&new).await.unwrap_or_else(|error| panic!("{name}: {error}"));
+            mismatches.extend(differences(&id, name, expected_values).await);
             b.engine.remove(&id).await.unwrap();
         }
-        assert!(wrong.is_empty(), "{wrong:#?}");
+        assert!(mismatches.is_empty(), "{mismatches:#?}");
     })
     .await;
 }
 
 /// What a container that runs this script prints.
-async fn printed(b: &Bench, ask: impl FnOnce(&mut NewContainer), script: &str) -> String {
+async fn script_output(b: &Fixture, configure: impl FnOnce(&mut NewContainer), script: &str) -> String {
     let mut new = b.container(script);
-    ask(&mut new);
+    configure(&mut new);
     let id = b.run(&new).await;
-    b.until(&id, |s| s.phase == ContainerPhase::Exited).await;
+    b.wait_until(&id, |s| s.phase == ContainerPhase::Exited).await;
     let options = LogOptions { stdout: true, stderr: true, ..LogOptions::default() };
     let chunks: Vec<_> = b.engine.logs(&id, options).await.unwrap().collect().await;
     b.engine.remove(&id).await.unwrap();
@@ -375,10 +377,10 @@ async fn printed(b: &Bench, ask: impl FnOnce(&mut NewContainer), script: &str) -
 }
 
 #[tokio::test]
-async fn a_container_sees_what_was_asked_for() {
-    with_bench("seen", |b| async move {
-        type Seen = (fn(&mut NewContainer), &'static str, &'static str);
-        let rows: Vec<Seen> = vec![
+async fn fields_take_effect_inside_the_container() {
+    with_fixture("seen", |b| async move {
+        type ScriptCase = (fn(&mut NewContainer), &'static str, &'static str);
+        let cases: Vec<ScriptCase> = vec![
             (|c| c.spec.hostname = text("h1"), "cat /proc/sys/kernel/hostname", "h1"),
             (|c| c.spec.env = vec![text("A=1")], "echo $A", "1"),
             (|c| c.spec.dir = text("/bin"), "pwd", "/bin"),
@@ -448,14 +450,14 @@ async fn a_container_sees_what_was_asked_for() {
             ),
             (|c| c.spec.tty = true, "[ -t 1 ] && echo terminal", "terminal"),
         ];
-        let mut wrong = Vec::new();
-        for (ask, script, expected) in rows {
-            let found = printed(&b, ask, script).await;
+        let mut mismatches = Vec::new();
+        for (configure, script, expected) in cases {
+            let found = script_output(&b, configure, script).await;
             if found != expected {
-                wrong.push(format!("{script}: {found:?}, not {expected:?}"));
+                mismatches.push(format!("{script}: {found:?}, not {expected:?}"));
             }
         }
-        assert!(wrong.is_empty(), "{wrong:#?}");
+        assert!(mismatches.is_empty(), "{mismatches:#?}");
     })
     .await;
 }

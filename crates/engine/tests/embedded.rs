@@ -7,24 +7,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
-use swarmlite_engine::embedded::{CALL_TIMEOUT, Call, EmbeddedOptions, TokioClock};
+use swarmlite_engine::embedded::{CALL_TIMEOUT, EmbeddedOptions, EngineCall, TokioClock};
 use swarmlite_engine::{
-    ContainerPhase, EmbeddedEngine, Engine, EngineError, Health, LogOptions, NetworkPlace, Networks as _, NewContainer,
-    NewNetwork,
+    ContainerPhase, EmbeddedEngine, Engine, EngineError, Health, LogOptions, NetworkEndpoint, Networks as _,
+    NewContainer, NewNetwork,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 /// Counts.
-struct Counting(AtomicU8);
+struct CountingRng(AtomicU8);
 
-impl Rand for Counting {
+impl Rand for CountingRng {
     fn fill(&self, buf: &mut [u8]) {
         buf.fill(self.0.fetch_add(1, Ordering::SeqCst));
     }
 }
 
 fn engine() -> EmbeddedEngine {
-    EmbeddedEngine::new(EmbeddedOptions::default(), Arc::new(TokioClock::start()), Arc::new(Counting(AtomicU8::new(1))))
+    EmbeddedEngine::new(
+        EmbeddedOptions::default(),
+        Arc::new(TokioClock::start()),
+        Arc::new(CountingRng(AtomicU8::new(1))),
+    )
 }
 
 fn container(name: &str, image: &str) -> NewContainer {
@@ -48,13 +52,13 @@ async fn phase(engine: &EmbeddedEngine, id: &str) -> (ContainerPhase, Option<i64
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_says_what_it_is() {
+async fn identifies_itself_as_embedded() {
     let description = engine().describe().await.unwrap();
     assert_eq!((description.engine.version.as_str(), engine().kind()), ("embedded", "embedded"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_life_of_a_container() {
+async fn container_lifecycle() {
     let engine = engine();
     let id = engine.create(&container("a", "web:1")).await.unwrap();
     assert_eq!(id.len(), 64);
@@ -101,13 +105,13 @@ async fn names_and_ports_conflict_as_with_docker() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_image_decides_what_happens() {
+async fn image_name_selects_behavior() {
     let engine = engine();
     assert_eq!(engine.pull("fail:pull", None).await, Err(EngineError::NotFound("No such image: fail:pull".into())));
     engine.pull("web", None).await.unwrap();
-    let began = Instant::now();
+    let started_at = Instant::now();
     engine.pull("slow:5000", None).await.unwrap();
-    assert!(began.elapsed() >= Duration::from_secs(5));
+    assert!(started_at.elapsed() >= Duration::from_secs(5));
 
     let id = run(&engine, &container("exit", "exit:3:2000")).await;
     sleep(Duration::from_millis(1900)).await;
@@ -116,14 +120,14 @@ async fn the_image_decides_what_happens() {
     assert_eq!(phase(&engine, &id).await, (ContainerPhase::Exited, Some(3)));
 
     let id = run(&engine, &container("stubborn", "stubborn")).await;
-    let began = Instant::now();
+    let started_at = Instant::now();
     engine.stop(&id, Duration::from_secs(7)).await.unwrap();
-    assert!((Duration::from_secs(7)..Duration::from_secs(8)).contains(&began.elapsed()));
+    assert!((Duration::from_secs(7)..Duration::from_secs(8)).contains(&started_at.elapsed()));
     assert_eq!(phase(&engine, &id).await, (ContainerPhase::Exited, Some(137)));
 
-    assert!(matches!(engine.create(&container("c", "fail:create")).await, Err(EngineError::Refused(_))));
+    assert!(matches!(engine.create(&container("c", "fail:create")).await, Err(EngineError::Rejected(_))));
     let id = engine.create(&container("s", "fail:start")).await.unwrap();
-    assert!(matches!(engine.start(&id).await, Err(EngineError::Refused(_))));
+    assert!(matches!(engine.start(&id).await, Err(EngineError::Rejected(_))));
     assert!(!engine.inspect(&id).await.unwrap().unwrap().error.is_empty());
 
     for (name, image, health) in [("good", "web", Health::Healthy), ("bad", "fail:health", Health::Unhealthy)] {
@@ -137,7 +141,7 @@ async fn the_image_decides_what_happens() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_come_when_they_are_due_and_only_with_the_label() {
+async fn events_arrive_on_time_and_match_the_label() {
     let engine = engine();
     let mut events = engine.events("owner=me").await.unwrap();
     let mut others = engine.events("owner=you").await.unwrap();
@@ -159,7 +163,7 @@ async fn events_come_when_they_are_due_and_only_with_the_label() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn output_can_be_read_and_followed() {
+async fn logs_can_be_read_and_followed() {
     let engine = engine();
     let id = run(&engine, &container("a", "lines:3")).await;
     let both = LogOptions { stdout: true, stderr: true, ..LogOptions::default() };
@@ -180,34 +184,34 @@ async fn output_can_be_read_and_followed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn faults_do_what_they_say() {
+async fn injected_faults_take_effect() {
     let engine = engine();
     let faults = engine.faults();
     let boom = EngineError::Failed("boom".into());
-    faults.fail_next(Call::List, 2, boom.clone());
+    faults.fail_next(EngineCall::List, 2, boom.clone());
     assert_eq!(engine.list("owner").await, Err(boom.clone()));
     assert_eq!(engine.list("owner").await, Err(boom));
     assert_eq!(engine.list("owner").await, Ok(vec![]));
 
-    faults.hang_next(Call::Create, 1);
-    let began = Instant::now();
+    faults.hang_next(EngineCall::Create, 1);
+    let started_at = Instant::now();
     assert!(matches!(engine.create(&container("a", "web")).await, Err(EngineError::Timeout { .. })));
-    assert!(began.elapsed() >= CALL_TIMEOUT);
+    assert!(started_at.elapsed() >= CALL_TIMEOUT);
     assert_eq!(engine.containers().len(), 0);
 
-    faults.lose_answer_next(Call::Create, 1);
+    faults.lose_response_next(EngineCall::Create, 1);
     assert!(matches!(engine.create(&container("a", "web")).await, Err(EngineError::Timeout { .. })));
     assert_eq!(engine.containers().len(), 1);
 
-    faults.slow(Call::Start, Duration::from_secs(9));
-    let began = Instant::now();
+    faults.slow(EngineCall::Start, Duration::from_secs(9));
+    let started_at = Instant::now();
     engine.start("a").await.unwrap();
-    assert!(began.elapsed() >= Duration::from_secs(9));
+    assert!(started_at.elapsed() >= Duration::from_secs(9));
 
     let mut events = engine.events("owner").await.unwrap();
     faults.lose_events(1);
     assert!(faults.kill("a", 1) && !faults.kill("a", 1));
-    faults.vanish("a");
+    faults.remove_container("a");
     assert_eq!(events.next().await.unwrap().action, "destroy", "the death was lost");
 
     run(&engine, &container("b", "web")).await;
@@ -223,22 +227,25 @@ async fn faults_do_what_they_say() {
     let finished = run(&engine, &container("c", "exit:0:100")).await;
     sleep(Duration::from_secs(1)).await;
     let interrupted = run(&engine, &container("d", "web")).await;
-    assert_eq!(engine.saw_end(&finished).await, Ok(true));
+    assert_eq!(engine.exited_on_its_own(&finished).await, Ok(true));
     faults.shut_down();
     faults.start_engine();
     assert_eq!(phase(&engine, "d").await, (ContainerPhase::Exited, Some(0)));
-    assert_eq!([engine.saw_end(&finished).await, engine.saw_end(&interrupted).await], [Ok(false), Ok(false)]);
+    assert_eq!(
+        [engine.exited_on_its_own(&finished).await, engine.exited_on_its_own(&interrupted).await],
+        [Ok(false), Ok(false)]
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn containers_are_on_networks_that_are_there() {
+async fn containers_attach_only_to_existing_networks() {
     let engine = engine();
-    let place = |network: &str, address: &str| NetworkPlace {
+    let endpoint = |network: &str, address: &str| NetworkEndpoint {
         network: network.into(),
         addresses: address.split_whitespace().map(|address| address.parse().unwrap()).collect(),
-        ..NetworkPlace::default()
+        ..NetworkEndpoint::default()
     };
-    let (front, back) = (place("front", "10.0.1.5 fd00::5"), place("back", "10.0.2.5"));
+    let (front, back) = (endpoint("front", "10.0.1.5 fd00::5"), endpoint("back", "10.0.2.5"));
     let new = NewContainer { networks: vec![front.clone(), back.clone()], ..container("a", "web") };
     assert_eq!(engine.create(&new).await, Err(EngineError::NotFound("network front not found".into())));
     for name in ["front", "back"] {
@@ -262,5 +269,5 @@ async fn containers_are_on_networks_that_are_there() {
         engine.network_remove(id).await.unwrap();
         engine.network_remove(id).await.unwrap();
     }
-    assert_eq!(engine.made_networks(), []);
+    assert_eq!(engine.created_networks(), []);
 }

@@ -21,17 +21,17 @@ use tokio::time::{sleep, timeout};
 
 const IMAGE: &str = "swarmlite-exec-test:1";
 
-struct Counting(AtomicU8);
+struct CountingRng(AtomicU8);
 
-impl Rand for Counting {
+impl Rand for CountingRng {
     fn fill(&self, buf: &mut [u8]) {
         buf.fill(self.0.fetch_add(1, Ordering::SeqCst));
     }
 }
 
-fn command(words: &[&str]) -> NewExec {
+fn command(args: &[&str]) -> NewExec {
     NewExec {
-        command: words.iter().map(|w| (*w).to_owned()).collect(),
+        command: args.iter().map(|w| (*w).to_owned()).collect(),
         attach_stdin: true,
         attach_stdout: true,
         attach_stderr: true,
@@ -53,8 +53,8 @@ async fn run(engine: &dyn Engine, container: &str, exec: &NewExec, input: &[u8])
             to.shutdown().await.unwrap();
         }
     };
-    let (pieces, ()) = tokio::join!(output.collect::<Vec<_>>(), send);
-    let output: Vec<u8> = pieces.into_iter().flat_map(|p| p.unwrap()).collect();
+    let (chunks, ()) = tokio::join!(output.collect::<Vec<_>>(), send);
+    let output: Vec<u8> = chunks.into_iter().flat_map(|p| p.unwrap()).collect();
     // A real engine may learn of the end a moment after the last byte.
     loop {
         let state = engine.exec_inspect(&id).await.unwrap().unwrap();
@@ -66,7 +66,7 @@ async fn run(engine: &dyn Engine, container: &str, exec: &NewExec, input: &[u8])
 }
 
 /// The content of frames from one stream.
-fn of_stream(stream: u8, mut bytes: &[u8]) -> Vec<u8> {
+fn demux(stream: u8, mut bytes: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     while let [from, 0, 0, 0, a, b, c, d, rest @ ..] = bytes {
         let length = usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])).unwrap();
@@ -80,11 +80,11 @@ fn of_stream(stream: u8, mut bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_embedded_engine_pretends_a_few_commands() {
+async fn embedded_engine_simulates_builtin_commands() {
     let engine = EmbeddedEngine::new(
         EmbeddedOptions::default(),
         Arc::new(TokioClock::start()),
-        Arc::new(Counting(AtomicU8::new(1))),
+        Arc::new(CountingRng(AtomicU8::new(1))),
     );
     let spec = ContainerSpec { image: "web".into(), ..ContainerSpec::default() };
     let new = NewContainer { name: "web.1".into(), spec, ..NewContainer::default() };
@@ -93,19 +93,19 @@ async fn the_embedded_engine_pretends_a_few_commands() {
     engine.start(&id).await.unwrap();
     let large: Vec<u8> = (0..200_000_u32).map(|n| (n % 251) as u8).collect();
     let (echoed, code) = run(&engine, &id, &command(&["cat"]), &large).await;
-    assert_eq!((of_stream(1, &echoed) == large, code), (true, Some(0)));
-    for (words, stdout, expected) in [
+    assert_eq!((demux(1, &echoed) == large, code), (true, Some(0)));
+    for (args, stdout, expected) in [
         (&["echo", "a", "b"][..], "a b\n", 0),
         (&["sh", "-c", "exit 3"], "", 3),
         (&["false"], "", 1),
         (&["hostname"], &format!("{}\n", &id[..12]), 0),
     ] {
-        let (output, code) = run(&engine, &id, &command(words), b"").await;
-        assert_eq!((of_stream(1, &output), code), (stdout.as_bytes().to_vec(), Some(expected)), "{words:?}");
+        let (output, code) = run(&engine, &id, &command(args), b"").await;
+        assert_eq!((demux(1, &output), code), (stdout.as_bytes().to_vec(), Some(expected)), "{args:?}");
     }
     let (output, code) = run(&engine, &id, &command(&["nosuch"]), b"").await;
-    let complaint = String::from_utf8(of_stream(2, &output)).unwrap();
-    assert!(complaint.contains("exec: \"nosuch\": executable file not found in $PATH"), "{complaint}");
+    let error_text = String::from_utf8(demux(2, &output)).unwrap();
+    assert!(error_text.contains("exec: \"nosuch\": executable file not found in $PATH"), "{error_text}");
     assert_eq!(code, Some(127));
     let (raw, _) = run(&engine, &id, &NewExec { tty: true, ..command(&["echo", "x"]) }, b"").await;
     assert_eq!(raw, b"x\n", "a terminal's output is raw");
@@ -117,11 +117,11 @@ async fn the_embedded_engine_pretends_a_few_commands() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_runs_once_and_its_terminal_can_be_resized_meanwhile() {
+async fn exec_starts_once_and_resizes_while_running() {
     let engine = EmbeddedEngine::new(
         EmbeddedOptions::default(),
         Arc::new(TokioClock::start()),
-        Arc::new(Counting(AtomicU8::new(1))),
+        Arc::new(CountingRng(AtomicU8::new(1))),
     );
     let id = engine.create(&NewContainer { name: "web.1".into(), ..NewContainer::default() }).await.unwrap();
     engine.start(&id).await.unwrap();
@@ -185,12 +185,12 @@ async fn commands_run_in_real_containers() {
     let new = NewContainer { name: name.clone(), spec, log_driver, ..NewContainer::default() };
     let id = engine.create(&new).await.unwrap();
     // Removed whatever becomes of the test.
-    let told = timeout(Duration::from_secs(60), story(&engine, &id, &name)).await;
+    let outcome = timeout(Duration::from_secs(60), run_scenario(&engine, &id, &name)).await;
     engine.remove(&id).await.unwrap();
-    told.expect("in time");
+    outcome.expect("in time");
 }
 
-async fn story(engine: &DockerEngine, id: &str, name: &str) {
+async fn run_scenario(engine: &DockerEngine, id: &str, name: &str) {
     engine.start(id).await.unwrap();
     let expected = [("ZONE", "a b,c"), ("tag", name)].map(|(k, v)| (k.to_owned(), v.to_owned())).into();
     while engine.log_details(id).await.unwrap() != expected {
@@ -198,11 +198,11 @@ async fn story(engine: &DockerEngine, id: &str, name: &str) {
     }
     let large: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
     let (echoed, code) = run(engine, id, &command(&["cat"]), &large).await;
-    assert_eq!((of_stream(1, &echoed) == large, code), (true, Some(0)));
+    assert_eq!((demux(1, &echoed) == large, code), (true, Some(0)));
     let script = "echo out; echo err >&2; echo $X in $PWD; exit 7";
     let exec = NewExec { env: vec!["X=y".into()], dir: "/bin".into(), ..command(&["sh", "-c", script]) };
     let (output, code) = run(engine, id, &exec, b"").await;
-    assert_eq!((of_stream(1, &output), of_stream(2, &output)), (b"out\ny in /bin\n".to_vec(), b"err\n".to_vec()));
+    assert_eq!((demux(1, &output), demux(2, &output)), (b"out\ny in /bin\n".to_vec(), b"err\n".to_vec()));
     assert_eq!(code, Some(7));
     // Bytes of a terminal that look like the head of a frame are the terminal's all the same.
     let exec = NewExec {
@@ -212,8 +212,8 @@ async fn story(engine: &DockerEngine, id: &str, name: &str) {
     let (raw, _) = run(engine, id, &exec, b"").await;
     assert_eq!(raw, [1, 0, 0, 0, 0, 0, 0, 5]);
     let (output, code) = run(engine, id, &command(&["nosuch"]), b"").await;
-    let complaint = String::from_utf8([of_stream(1, &output), of_stream(2, &output)].concat()).unwrap();
-    assert!(complaint.contains("nosuch") && matches!(code, Some(126 | 127)), "{complaint} {code:?}");
+    let error_text = String::from_utf8([demux(1, &output), demux(2, &output)].concat()).unwrap();
+    assert!(error_text.contains("nosuch") && matches!(code, Some(126 | 127)), "{error_text} {code:?}");
 
     let exec =
         engine.exec_create(id, &NewExec { tty: true, ..command(&["sh", "-c", "read x; stty size"]) }).await.unwrap();

@@ -21,14 +21,14 @@ async fn engine(progress: &'static [&'static str]) -> (DockerEngine, Requests) {
     let seen = requests.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(stream, seen.clone(), progress));
+            tokio::spawn(serve(stream, seen.clone(), progress));
         }
     });
     let options = DockerOptions { host, ..DockerOptions::default() };
     (DockerEngine::new(&options).expect("a Docker host"), requests)
 }
 
-async fn answer(mut stream: TcpStream, requests: Requests, progress: &[&str]) {
+async fn serve(mut stream: TcpStream, requests: Requests, progress: &[&str]) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let Ok(byte) = stream.read_u8().await else { return };
@@ -39,21 +39,25 @@ async fn answer(mut stream: TcpStream, requests: Requests, progress: &[&str]) {
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.expect("the body");
     requests.lock().await.push(format!("{head}{}", String::from_utf8_lossy(&body)));
-    let answer = match head.split(' ').nth(1).unwrap_or_default() {
-        path if path.contains("/version") => whole("200 OK", r#"{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}"#),
+    let response = match head.split(' ').nth(1).unwrap_or_default() {
+        path if path.contains("/version") => {
+            full_response("200 OK", r#"{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}"#)
+        }
         path if path.contains("/plugins/pull") || path.contains("/upgrade") => chunks(progress),
-        path if path.contains("/set") => whole("500 Internal Server Error", r#"{"message": "\"C\" is not settable"}"#),
-        path if path.contains("/plugins/odd") => whole("200 OK", r#"{"Name": "odd:latest"}"#),
-        path if path.contains("/plugins/text") => whole("200 OK", "hello"),
-        path if path.contains("/plugins/there") => whole("200 OK", r#"{"Id": "1", "Name": "there:latest"}"#),
-        path if path.ends_with("/enable?timeout=30") => whole("200 OK", ""),
-        _ => whole("404 Not Found", r#"{"message": "plugin not found"}"#),
+        path if path.contains("/set") => {
+            full_response("500 Internal Server Error", r#"{"message": "\"C\" is not settable"}"#)
+        }
+        path if path.contains("/plugins/odd") => full_response("200 OK", r#"{"Name": "odd:latest"}"#),
+        path if path.contains("/plugins/text") => full_response("200 OK", "hello"),
+        path if path.contains("/plugins/there") => full_response("200 OK", r#"{"Id": "1", "Name": "there:latest"}"#),
+        path if path.ends_with("/enable?timeout=30") => full_response("200 OK", ""),
+        _ => full_response("404 Not Found", r#"{"message": "plugin not found"}"#),
     };
     // A client that is gone has its answer in the assertions.
-    stream.write_all(answer.as_bytes()).await.ok();
+    stream.write_all(response.as_bytes()).await.ok();
 }
 
-fn whole(status: &str, body: &str) -> String {
+fn full_response(status: &str, body: &str) -> String {
     let length = body.len();
     format!("HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}")
 }
@@ -77,7 +81,7 @@ fn source() -> PluginSource {
 
 // Promise: plugin-pull
 #[tokio::test]
-async fn a_pull_says_what_is_wanted_and_is_followed_to_its_end() {
+async fn pull_sends_source_and_reads_all_progress() {
     let progress = &["{\"status\":\"Pulling\"}\r\n{\"sta", "tus\":\"Complete\"}\r\n"];
     let (engine, requests) = engine(progress).await;
     engine.plugin_install("net:latest", &source()).await.expect("it is installed");
@@ -99,7 +103,7 @@ async fn a_pull_says_what_is_wanted_and_is_followed_to_its_end() {
 
 // Promise: plugin-pull
 #[tokio::test]
-async fn an_error_in_the_middle_of_it_is_an_error() {
+async fn error_in_progress_stream_fails_the_pull() {
     let failed = async |progress| engine(progress).await.0.plugin_install("net:latest", &source()).await.unwrap_err();
     let error =
         failed(&["{\"status\":\"Pulling\"}\r\n", "{\"errorDetail\":{\"message\":\"boom\"},\"error\":\"boom\"}\r\n"])
@@ -107,7 +111,10 @@ async fn an_error_in_the_middle_of_it_is_an_error() {
     assert_eq!(error, EngineError::Failed("boom".into()));
     // Without an end of the line, too; and what the plugin asks for does not change by asking again.
     let error = failed(&["{\"error\":\"incorrect privileges\"}"]).await;
-    assert!(matches!(&error, EngineError::Refused(why) if why.starts_with("incorrect privileges: ")), "{error}");
+    assert!(
+        matches!(&error, EngineError::Rejected(message) if message.starts_with("incorrect privileges: ")),
+        "{error}"
+    );
     // The name was free when it began.
     let error = failed(&["{\"error\":\"plugin net:latest already exists\"}"]).await;
     assert_eq!(error, EngineError::Conflict("plugin net:latest already exists".into()));
@@ -115,7 +122,7 @@ async fn an_error_in_the_middle_of_it_is_an_error() {
 
 // Promise: plugin-pull
 #[tokio::test]
-async fn other_calls_have_the_engines_answers() {
+async fn plugin_calls_map_engine_responses() {
     let (engine, _) = engine(&[]).await;
     assert_eq!(engine.plugin("none:latest").await, Ok(None));
     assert_eq!(engine.plugin("there:latest").await.map(|p| p.map(|p| p.name)), Ok(Some("there:latest".to_owned())));
@@ -126,8 +133,8 @@ async fn other_calls_have_the_engines_answers() {
     assert_eq!(engine.plugin_enable("there:latest").await, Ok(()));
     assert_eq!(engine.plugin_disable("none:latest").await, Ok(()));
     assert_eq!(engine.plugin_remove("none:latest").await, Ok(()));
-    let refused = engine.plugin_set("there:latest", &["C=1".into()]).await;
-    assert_eq!(refused, Err(EngineError::Refused("\"C\" is not settable".into())));
+    let rejected = engine.plugin_set("there:latest", &["C=1".into()]).await;
+    assert_eq!(rejected, Err(EngineError::Rejected("\"C\" is not settable".into())));
     let hostile = engine.plugin("../containers/x").await.unwrap_err();
-    assert!(matches!(hostile, EngineError::Refused(_)), "{hostile}");
+    assert!(matches!(hostile, EngineError::Rejected(_)), "{hostile}");
 }

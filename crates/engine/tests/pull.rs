@@ -19,14 +19,14 @@ async fn engine() -> (DockerEngine, Heads) {
     let seen = heads.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(stream, seen.clone()));
+            tokio::spawn(serve(stream, seen.clone()));
         }
     });
     let options = DockerOptions { host, ..DockerOptions::default() };
     (DockerEngine::new(&options).expect("a Docker host"), heads)
 }
 
-async fn answer(mut stream: TcpStream, heads: Heads) {
+async fn serve(mut stream: TcpStream, heads: Heads) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let Ok(byte) = stream.read_u8().await else { return };
@@ -40,15 +40,15 @@ async fn answer(mut stream: TcpStream, heads: Heads) {
     };
     heads.lock().await.push(head);
     let length = body.len();
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     );
     // A client that is gone has its answer in the assertions.
-    stream.write_all(answer.as_bytes()).await.ok();
+    stream.write_all(response.as_bytes()).await.ok();
 }
 
 #[tokio::test]
-async fn credentials_go_to_the_engine_with_the_pull_and_with_nothing_else() {
+async fn credentials_are_sent_only_with_their_pull() {
     let (engine, heads) = engine().await;
     engine.pull("registry.example.org/web:1", Some("eyJ1c2VybmFtZSI6ImEifQ==")).await.expect("it is pulled");
     engine.pull("registry.example.org/open:1", None).await.expect("it is pulled");
@@ -57,6 +57,6 @@ async fn credentials_go_to_the_engine_with_the_pull_and_with_nothing_else() {
     let pulls = with("/images/create");
     assert_eq!(pulls.len(), 2, "{heads:?}");
     assert!(pulls[0].contains("fromImage=registry.example.org"), "{}", pulls[0]);
-    let told = with("x-registry-auth: eyj1c2vybmftzsi6imeifq==");
-    assert_eq!(told, [pulls[0]], "only the pull that was given credentials has them");
+    let with_auth = with("x-registry-auth: eyj1c2vybmftzsi6imeifq==");
+    assert_eq!(with_auth, [pulls[0]], "only the pull that was given credentials has them");
 }

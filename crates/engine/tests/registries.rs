@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods)] // a server and a file of the test's own
 
-use crate::stand_in::{Answer, stand_in};
+use crate::mock_engine::{MockResponse, mock_engine};
 use std::time::Duration;
 use swarmlite_engine::{DockerEngine, DockerOptions, Engine as _, logins};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,29 +16,29 @@ const ENGINE_TIMEOUT: Duration = Duration::from_secs(50);
 // Promise: engine-registry
 #[tokio::test(start_paused = true)]
 async fn hanging_registry_barely_delays_a_local_image() {
-    let engine = stand_in(|asked| match asked {
-        "GET /v1.51/images/web:1/json" => Answer::Json(200, COMPLETE),
-        "GET /v1.51/images/web:2/json" => Answer::Json(404, "{}"),
-        a if a.starts_with("POST /v1.51/images/create") => Answer::Late(ENGINE_TIMEOUT, 200, "{}"),
-        _ => Answer::Never,
+    let engine = mock_engine(|request| match request {
+        "GET /v1.51/images/web:1/json" => MockResponse::Json(200, COMPLETE),
+        "GET /v1.51/images/web:2/json" => MockResponse::Json(404, "{}"),
+        a if a.starts_with("POST /v1.51/images/create") => MockResponse::Delayed(ENGINE_TIMEOUT, 200, "{}"),
+        _ => MockResponse::Never,
     });
-    let began = Instant::now();
+    let started_at = Instant::now();
     let (first, second) = tokio::join!(engine.engine.pull("web:1", None), engine.engine.pull("web:1", None));
     assert_eq!((first, second), (Ok(()), Ok(())));
-    assert!(began.elapsed() < Duration::from_secs(10), "virtual time: {:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(10), "virtual time: {:?}", started_at.elapsed());
     assert_eq!(engine.engine.pull("web:2", None).await, Ok(()), "a missing image is waited for");
 }
 
 #[tokio::test]
 async fn image_with_layers_for_another_platform_is_pulled() {
     for (description, pulls) in [(r#"{"RepoTags":null,"RootFS":{}}"#, 1), (COMPLETE, 0)] {
-        let engine = stand_in(move |asked| match asked {
-            a if a.starts_with("GET /v1.51/images/") => Answer::Json(200, description),
-            a if a.starts_with("POST /v1.51/images/create") => Answer::Json(200, "{}"),
-            _ => Answer::Never,
+        let engine = mock_engine(move |request| match request {
+            a if a.starts_with("GET /v1.51/images/") => MockResponse::Json(200, description),
+            a if a.starts_with("POST /v1.51/images/create") => MockResponse::Json(200, "{}"),
+            _ => MockResponse::Never,
         });
         assert_eq!(engine.engine.pull(&format!("web@sha256:{}", "a".repeat(64)), None).await, Ok(()));
-        assert_eq!(engine.asked().await.iter().filter(|a| a.starts_with("POST")).count(), pulls, "{description}");
+        assert_eq!(engine.requests().await.iter().filter(|a| a.starts_with("POST")).count(), pulls, "{description}");
     }
 }
 
@@ -78,9 +78,9 @@ async fn rejected_login_falls_back_to_the_nodes_and_then_to_none() {
     let path = std::env::temp_dir().join(format!("swarmlite-logins-{}.json", std::process::id()));
     let config = r#"{"auths":{"registry.example":{"auth":"dTpw"}},"credHelpers":null,"credsStore":null}"#;
     std::fs::write(&path, config).unwrap();
-    let own = logins::header(&*seams::real::seams().disk, &path, IMAGE).await.unwrap();
+    let own = logins::header(&*seams::real::env().disk, &path, IMAGE).await.unwrap();
     let mut outcomes = Vec::new();
-    for (image, of_service, valid) in [
+    for (image, service_login, valid) in [
         (IMAGE, Some("expired"), Some(own.as_str())),
         (IMAGE, None, Some(own.as_str())),
         (IMAGE, Some("expired"), None),
@@ -90,7 +90,7 @@ async fn rejected_login_falls_back_to_the_nodes_and_then_to_none() {
     ] {
         let host = engine_accepting(valid.map(str::to_owned)).await;
         let options = DockerOptions { host, docker_config: Some(path.clone()), ..DockerOptions::default() };
-        let pulled = DockerEngine::new(&options).unwrap().pull(image, of_service).await;
+        let pulled = DockerEngine::new(&options).unwrap().pull(image, service_login).await;
         outcomes.push(pulled.map_err(|error| error.to_string().contains("token has expired")));
     }
     std::fs::remove_file(&path).unwrap();
@@ -99,13 +99,13 @@ async fn rejected_login_falls_back_to_the_nodes_and_then_to_none() {
 
 #[tokio::test]
 async fn volume_writers_excludes_readers_and_null_mounts() {
-    let engine = stand_in(|asked| match asked {
-        a if a.starts_with("GET /v1.51/containers/json") => Answer::Json(
+    let engine = mock_engine(|request| match request {
+        a if a.starts_with("GET /v1.51/containers/json") => MockResponse::Json(
             200,
             r#"[{"Id":"writes","Mounts":[{"Type":"volume","Name":"data","RW":true}],"Ports":null,"Labels":null},
                 {"Id":"reads","Mounts":[{"Type":"volume","Name":"data","RW":false}]},{"Id":"none","Mounts":null}]"#,
         ),
-        _ => Answer::Never,
+        _ => MockResponse::Never,
     });
     let writers = engine.engine.volume_writers("x", "data").await.unwrap();
     assert_eq!(writers.iter().map(|c| c.id.as_str()).collect::<Vec<_>>(), ["writes"]);
@@ -113,22 +113,22 @@ async fn volume_writers_excludes_readers_and_null_mounts() {
 
 #[tokio::test]
 async fn inspect_lists_volumes_that_are_not_on_the_local_disk() {
-    let engine = stand_in(|asked| match asked {
-        a if a.starts_with("GET /v1.51/containers/db/json") => Answer::Json(
+    let engine = mock_engine(|request| match request {
+        a if a.starts_with("GET /v1.51/containers/db/json") => MockResponse::Json(
             200,
             r#"{"Id":"db","Mounts":[{"Type":"volume","Name":"disk","Driver":"local"},{"Type":"bind","Source":"/a"},
                 {"Type":"volume","Name":"share","Driver":"local"},{"Type":"volume","Name":"cloud","Driver":"rexray"}]}"#,
         ),
-        a if a.starts_with("GET /v1.51/volumes/disk") => Answer::Json(
+        a if a.starts_with("GET /v1.51/volumes/disk") => MockResponse::Json(
             200,
             r#"{"Name":"disk","Driver":"local","Mountpoint":"/v/disk","Labels":null,"Options":null,"Scope":"local"}"#,
         ),
-        a if a.starts_with("GET /v1.51/volumes/share") => Answer::Json(
+        a if a.starts_with("GET /v1.51/volumes/share") => MockResponse::Json(
             200,
             r#"{"Name":"share","Driver":"local","Mountpoint":"/v/share","Labels":{},"Scope":"local",
                 "Options":{"type":"nfs","o":"addr=192.0.2.1","device":":/export"}}"#,
         ),
-        _ => Answer::Never,
+        _ => MockResponse::Never,
     });
     let container = engine.engine.inspect("db").await.unwrap().unwrap();
     assert_eq!(container.non_local_volumes, ["cloud", "share"]);

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// What each live node says of itself, as text under keys. This node's own facts are among them.
-pub type Facts = BTreeMap<NodeId, BTreeMap<String, String>>;
+pub type NodeMetadata = BTreeMap<NodeId, BTreeMap<String, String>>;
 
 /// The keys of what every node says of itself.
-pub mod fact {
+pub mod metadata_key {
     /// Its `host:port` for gRPC when it is a manager, else its host.
     pub const ADDR: &str = "node.addr";
     /// Its host name.
@@ -24,21 +24,21 @@ pub mod fact {
     /// The version of Swarmlite that it runs.
     pub const VERSION: &str = "swarmlite.version";
     /// Present when it listens to the [pulse](crate::Gossip::silent) of others.
-    pub const PULSE: &str = "gossip.pulse";
+    pub const FAST_HEARTBEAT: &str = "gossip.pulse";
     /// Ids of the gossip keys that it can open, the one that it seals with first (`7,6`).
     pub const GOSSIP_KEYS: &str = "gossip.keys";
     /// Id of the gossip key under which it has sealed so much that another one is due.
-    pub const GOSSIP_KEY_WORN: &str = "gossip.key-worn";
+    pub const GOSSIP_KEY_EXHAUSTED: &str = "gossip.key-worn";
     /// Ids of the keys of its encrypted networks, the one that it seals with first.
     pub const TUNNEL_KEYS: &str = "tunnel.keys";
 }
 
 /// Facts of one node.
-pub const FACTS_MAX: usize = 64;
+pub const METADATA_ENTRIES_MAX: usize = 64;
 /// Bytes of a fact's key.
-pub const FACT_KEY_BYTES_MAX: usize = 64;
+pub const METADATA_KEY_BYTES_MAX: usize = 64;
 /// Bytes of a fact's value: all facts of a node have to fit a few chitchat messages of 64 KiB.
-pub const FACT_VALUE_BYTES_MAX: usize = 2048;
+pub const METADATA_VALUE_BYTES_MAX: usize = 2048;
 
 /// What a node's gossip needs.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ pub struct GossipConfig {
     /// Gossip addresses to try while a node is not heard of, managers' usually. [`crate::Gossip::set_seeds`] replaces them.
     pub seeds: BTreeSet<SocketAddr>,
     /// Whether it speaks and listens at first; [`crate::Gossip::take_part`] changes that.
-    pub takes_part: bool,
+    pub enabled: bool,
     /// Periods and thresholds.
     pub timings: GossipTimings,
 }
@@ -82,7 +82,7 @@ pub struct GossipTimings {
     /// After this a dead node's state is forgotten.
     pub dead_node_grace: Duration,
     /// How long the trace of a removed fact is kept. A node that was cut off for longer gets the whole state anew.
-    pub removed_fact_grace: Duration,
+    pub tombstone_grace: Duration,
     /// Facts of all nodes together, removed ones included. More come from a member that means harm, or from a mistake: gossip
     /// then begins anew, with an empty memory.
     pub state_entries_max: usize,
@@ -98,7 +98,7 @@ impl Default for GossipTimings {
             max_interval: Duration::from_secs(10),
             // Each one kept costs up to 78 bytes in every message for half of this time, and takes the place of another for all of it.
             dead_node_grace: Duration::from_secs(60),
-            removed_fact_grace: Duration::from_secs(3600),
+            tombstone_grace: Duration::from_secs(3600),
             // As many nodes as a message has room for, with all the facts that a node may have.
             state_entries_max: 60_000,
         }
@@ -109,12 +109,12 @@ impl Default for GossipTimings {
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
     /// The UDP address.
-    #[error("cannot bind the gossip address {addr}/udp ({why}); is another node running on it?")]
+    #[error("cannot bind the gossip address {addr}/udp ({reason}); is another node running on it?")]
     Bind {
         /// The address.
         addr: SocketAddr,
         /// What the system said.
-        why: String,
+        reason: String,
     },
     /// The timings make no sense.
     #[error("gossip cannot start: {0}")]
@@ -123,12 +123,12 @@ pub enum GossipError {
 
 /// A fact that will not be spread.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FactError {
+pub enum MetadataError {
     /// The key.
-    #[error("gossip fact key `{0}` must be 1 to {FACT_KEY_BYTES_MAX} characters of a-z 0-9 . _ - / :")]
+    #[error("gossip fact key `{0}` must be 1 to {METADATA_KEY_BYTES_MAX} characters of a-z 0-9 . _ - / :")]
     Key(String),
     /// The value.
-    #[error("gossip fact `{key}` has {bytes} bytes, more than {FACT_VALUE_BYTES_MAX}")]
+    #[error("gossip fact `{key}` has {bytes} bytes, more than {METADATA_VALUE_BYTES_MAX}")]
     Value {
         /// Which.
         key: String,
@@ -136,18 +136,18 @@ pub enum FactError {
         bytes: usize,
     },
     /// Their number.
-    #[error("gossip fact `{0}` is one too many: a node has at most {FACTS_MAX}")]
+    #[error("gossip fact `{0}` is one too many: a node has at most {METADATA_ENTRIES_MAX}")]
     TooMany(String),
 }
 
 /// Checks a fact's key and value.
-pub(crate) fn check_fact(key: &str, value: &str) -> Result<(), FactError> {
+pub(crate) fn validate_metadata(key: &str, value: &str) -> Result<(), MetadataError> {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-/:".contains(&b);
-    if key.is_empty() || key.len() > FACT_KEY_BYTES_MAX || !key.bytes().all(allowed) {
-        return Err(FactError::Key(key.chars().take(FACT_KEY_BYTES_MAX).collect()));
+    if key.is_empty() || key.len() > METADATA_KEY_BYTES_MAX || !key.bytes().all(allowed) {
+        return Err(MetadataError::Key(key.chars().take(METADATA_KEY_BYTES_MAX).collect()));
     }
-    if value.len() > FACT_VALUE_BYTES_MAX {
-        return Err(FactError::Value { key: key.to_owned(), bytes: value.len() });
+    if value.len() > METADATA_VALUE_BYTES_MAX {
+        return Err(MetadataError::Value { key: key.to_owned(), bytes: value.len() });
     }
     Ok(())
 }

@@ -33,7 +33,7 @@ pub struct GossipCounters {
     /// Messages whose content chitchat cannot read.
     pub unreadable: u64,
     /// Nodes left out of what was heard, as there was no room for more.
-    pub left_out: u64,
+    pub omitted_nodes: u64,
     /// Messages not sent for want of a key.
     pub no_key: u64,
     /// Messages not sent because they are too long.
@@ -45,12 +45,12 @@ pub struct GossipCounters {
     /// Times that gossip had to be started again.
     pub restarts: u64,
     /// How many of these were because somebody had filled its memory.
-    pub overfull: u64,
+    pub state_overflows: u64,
 }
 
 /// What this node has sealed under the key that it seals with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct KeyUse {
+pub struct KeyUsage {
     /// The key's id.
     pub key_id: u32,
     /// Datagrams.
@@ -68,20 +68,20 @@ const BYTES_MAX: u64 = 1 << 38;
 
 /// The counters, shared.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Count(Arc<Mutex<(GossipCounters, KeyUse)>>);
+pub(crate) struct SharedCounters(Arc<Mutex<(GossipCounters, KeyUsage)>>);
 
-// === impl KeyUse ===
+// === impl KeyUsage ===
 
-impl KeyUse {
+impl KeyUsage {
     /// Whether the key has sealed so much that another one is due.
-    pub fn is_worn(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.datagrams >= DATAGRAMS_MAX || self.bytes >= BYTES_MAX
     }
 }
 
-// === impl Count ===
+// === impl SharedCounters ===
 
-impl Count {
+impl SharedCounters {
     pub(crate) fn add(&self, change: impl FnOnce(&mut GossipCounters)) {
         change(&mut self.0.lock().0);
     }
@@ -91,16 +91,16 @@ impl Count {
     }
 
     /// Notes a datagram that was sealed; another key begins at nothing.
-    pub(crate) fn sealed(&self, key_id: u32, bytes: usize) {
+    pub(crate) fn record_encrypted(&self, key_id: u32, bytes: usize) {
         let usage = &mut self.0.lock().1;
         if usage.key_id != key_id {
-            *usage = KeyUse { key_id, ..KeyUse::default() };
+            *usage = KeyUsage { key_id, ..KeyUsage::default() };
         }
         usage.datagrams += 1;
         usage.bytes += bytes as u64;
     }
 
-    pub(crate) fn key_use(&self) -> KeyUse {
+    pub(crate) fn key_usage(&self) -> KeyUsage {
         self.0.lock().1
     }
 }
@@ -129,10 +129,10 @@ mod tests {
 
     // Promise: gossip-worn
     #[test]
-    fn a_key_is_worn_by_datagrams_or_by_bytes() {
-        let usage = KeyUse { key_id: 4, datagrams: DATAGRAMS_MAX - 1, bytes: BYTES_MAX - 1 };
-        assert!(!usage.is_worn());
-        assert!(KeyUse { datagrams: DATAGRAMS_MAX, ..usage }.is_worn());
-        assert!(KeyUse { bytes: BYTES_MAX, ..usage }.is_worn());
+    fn key_is_exhausted_by_datagrams_or_bytes() {
+        let usage = KeyUsage { key_id: 4, datagrams: DATAGRAMS_MAX - 1, bytes: BYTES_MAX - 1 };
+        assert!(!usage.is_exhausted());
+        assert!(KeyUsage { datagrams: DATAGRAMS_MAX, ..usage }.is_exhausted());
+        assert!(KeyUsage { bytes: BYTES_MAX, ..usage }.is_exhausted());
     }
 }

@@ -17,23 +17,23 @@ pub(crate) const DATAGRAM_BYTES_MAX: usize = 1200;
 /// Bytes of the nonce. Random ones never repeat in practice (192 bits).
 pub(crate) const NONCE_BYTES: usize = 24;
 const VERSION: u8 = 1;
-const CLEAR_BYTES: usize = 2 + 1 + 4 + NONCE_BYTES;
+const HEADER_BYTES: usize = 2 + 1 + 4 + NONCE_BYTES;
 const SENDER_BYTES: usize = 25;
 const INNER_BYTES: usize = SENDER_BYTES + 8 + 8 + 1 + 1;
 const TAG_BYTES: usize = 16;
 /// Bytes of a message in one datagram.
-pub(crate) const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - CLEAR_BYTES - INNER_BYTES - TAG_BYTES;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES - INNER_BYTES - TAG_BYTES;
 /// Parts of the longest message: chitchat's are at most 65507 bytes.
-pub(crate) const PARTS_MAX: usize = 60;
+pub(crate) const FRAGMENTS_MAX: usize = 60;
 
-const _: () = assert!(PAYLOAD_BYTES_MAX * PARTS_MAX >= 65_507);
+const _: () = assert!(PAYLOAD_BYTES_MAX * FRAGMENTS_MAX >= 65_507);
 
 /// A nonce, as it travels.
 pub(crate) type Nonce = [u8; NONCE_BYTES];
 
 /// One part of a message, opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct Fragment {
     pub(crate) sender: NodeId,
     pub(crate) sent_unix_ms: u64,
     pub(crate) message_id: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Part {
 
 /// Why a datagram is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bad {
+pub(crate) enum FrameError {
     Oversized,
     Malformed,
     UnknownKey,
@@ -52,13 +52,13 @@ pub(crate) enum Bad {
 }
 
 /// The clear head of a datagram.
-pub(crate) struct Sealed<'a> {
+pub(crate) struct EncryptedDatagram<'a> {
     pub(crate) key_id: u32,
     pub(crate) nonce: Nonce,
     ciphertext: &'a [u8],
 }
 
-fn associated(cluster: &ClusterId, key_id: u32) -> Vec<u8> {
+fn associated_data(cluster: &ClusterId, key_id: u32) -> Vec<u8> {
     let mut aad = b"swarmlite-gossip".to_vec();
     aad.push(VERSION);
     aad.extend(key_id.to_be_bytes());
@@ -66,46 +66,48 @@ fn associated(cluster: &ClusterId, key_id: u32) -> Vec<u8> {
     aad
 }
 
-// === impl Sealed ===
+// === impl EncryptedDatagram ===
 
-impl<'a> Sealed<'a> {
+impl<'a> EncryptedDatagram<'a> {
     /// Reads the clear head.
-    pub(crate) fn parse(datagram: &'a [u8]) -> Result<Sealed<'a>, Bad> {
+    pub(crate) fn parse(datagram: &'a [u8]) -> Result<EncryptedDatagram<'a>, FrameError> {
         if datagram.len() > DATAGRAM_BYTES_MAX {
-            return Err(Bad::Oversized);
+            return Err(FrameError::Oversized);
         }
-        let Some((head, ciphertext)) = datagram.split_first_chunk::<CLEAR_BYTES>() else { return Err(Bad::Malformed) };
-        let [b'S', b'G', VERSION, k0, k1, k2, k3, nonce @ ..] = head else { return Err(Bad::Malformed) };
+        let Some((header, ciphertext)) = datagram.split_first_chunk::<HEADER_BYTES>() else {
+            return Err(FrameError::Malformed);
+        };
+        let [b'S', b'G', VERSION, k0, k1, k2, k3, nonce @ ..] = header else { return Err(FrameError::Malformed) };
         if ciphertext.len() < INNER_BYTES + TAG_BYTES {
-            return Err(Bad::Malformed);
+            return Err(FrameError::Malformed);
         }
-        Ok(Sealed { key_id: u32::from_be_bytes([*k0, *k1, *k2, *k3]), nonce: *nonce, ciphertext })
+        Ok(EncryptedDatagram { key_id: u32::from_be_bytes([*k0, *k1, *k2, *k3]), nonce: *nonce, ciphertext })
     }
 
     /// Opens it with the key of its id.
-    pub(crate) fn open(&self, cluster: &ClusterId, keys: &[SharedKey]) -> Result<Part, Bad> {
-        let key = keys.iter().find(|k| k.id == self.key_id).ok_or(Bad::UnknownKey)?;
-        let aad = associated(cluster, key.id);
-        let sealed = Payload { msg: self.ciphertext, aad: &aad };
+    pub(crate) fn open(&self, cluster: &ClusterId, keys: &[SharedKey]) -> Result<Fragment, FrameError> {
+        let key = keys.iter().find(|k| k.id == self.key_id).ok_or(FrameError::UnknownKey)?;
+        let aad = associated_data(cluster, key.id);
+        let encrypted = Payload { msg: self.ciphertext, aad: &aad };
         let inner = XChaCha20Poly1305::new(&key.key.into())
-            .decrypt(XNonce::from_slice(&self.nonce), sealed)
-            .map_err(|_| Bad::Forged)?;
-        Part::parse(&inner).ok_or(Bad::Malformed)
+            .decrypt(XNonce::from_slice(&self.nonce), encrypted)
+            .map_err(|_| FrameError::Forged)?;
+        Fragment::parse(&inner).ok_or(FrameError::Malformed)
     }
 }
 
-// === impl Part ===
+// === impl Fragment ===
 
-impl Part {
-    fn parse(inner: &[u8]) -> Option<Part> {
+impl Fragment {
+    fn parse(inner: &[u8]) -> Option<Fragment> {
         let (sender, rest) = inner.split_first_chunk::<SENDER_BYTES>()?;
         let (sent, rest) = rest.split_first_chunk::<8>()?;
         let (message_id, rest) = rest.split_first_chunk::<8>()?;
         let ([index, count], payload) = rest.split_first_chunk::<2>()?;
-        if index >= count || usize::from(*count) > PARTS_MAX {
+        if index >= count || usize::from(*count) > FRAGMENTS_MAX {
             return None;
         }
-        Some(Part {
+        Some(Fragment {
             sender: std::str::from_utf8(sender).ok()?.parse().ok()?,
             sent_unix_ms: u64::from_be_bytes(*sent),
             message_id: u64::from_be_bytes(*message_id),
@@ -123,10 +125,10 @@ impl Part {
         inner.extend(self.message_id.to_be_bytes());
         inner.extend([self.index, self.count]);
         inner.extend(&self.payload);
-        let aad = associated(cluster, key.id);
-        let clear = Payload { msg: &inner, aad: &aad };
-        let ciphertext = XChaCha20Poly1305::new(&key.key.into()).encrypt(XNonce::from_slice(nonce), clear).ok()?;
-        let mut datagram = Vec::with_capacity(CLEAR_BYTES + ciphertext.len());
+        let aad = associated_data(cluster, key.id);
+        let plaintext = Payload { msg: &inner, aad: &aad };
+        let ciphertext = XChaCha20Poly1305::new(&key.key.into()).encrypt(XNonce::from_slice(nonce), plaintext).ok()?;
+        let mut datagram = Vec::with_capacity(HEADER_BYTES + ciphertext.len());
         datagram.extend([b'S', b'G', VERSION]);
         datagram.extend(key.id.to_be_bytes());
         datagram.extend(nonce);
@@ -140,8 +142,8 @@ pub(crate) fn split(message: &[u8]) -> Option<Vec<&[u8]>> {
     if message.is_empty() {
         return Some(vec![message]);
     }
-    let parts: Vec<&[u8]> = message.chunks(PAYLOAD_BYTES_MAX).collect();
-    (parts.len() <= PARTS_MAX).then_some(parts)
+    let payloads: Vec<&[u8]> = message.chunks(PAYLOAD_BYTES_MAX).collect();
+    (payloads.len() <= FRAGMENTS_MAX).then_some(payloads)
 }
 
 /// What a sender writes into its messages.
@@ -158,9 +160,9 @@ mod tests {
         String::from(c).repeat(25).parse().unwrap()
     }
 
-    fn part(payload: Vec<u8>) -> Part {
+    fn fragment(payload: Vec<u8>) -> Fragment {
         let sender = "n".repeat(25).parse().unwrap();
-        Part { sender, sent_unix_ms: 7, message_id: 9, index: 0, count: 1, payload }
+        Fragment { sender, sent_unix_ms: 7, message_id: 9, index: 0, count: 1, payload }
     }
 
     fn key(id: u32) -> SharedKey {
@@ -168,64 +170,71 @@ mod tests {
     }
 
     #[test]
-    fn a_full_part_fills_a_datagram_and_comes_back() {
-        let sent = part(vec![5; PAYLOAD_BYTES_MAX]);
+    fn full_fragment_fills_a_datagram_and_round_trips() {
+        let sent = fragment(vec![5; PAYLOAD_BYTES_MAX]);
         let datagram = sent.seal(&cluster('c'), &key(1), &[3; 24]).unwrap();
         assert_eq!(datagram.len(), DATAGRAM_BYTES_MAX);
-        let sealed = Sealed::parse(&datagram).unwrap();
-        assert_eq!(sealed.open(&cluster('c'), &[key(2), key(1)]), Ok(sent));
-        assert!(part(vec![5; PAYLOAD_BYTES_MAX + 1]).seal(&cluster('c'), &key(1), &[3; 24]).is_none());
+        let encrypted = EncryptedDatagram::parse(&datagram).unwrap();
+        assert_eq!(encrypted.open(&cluster('c'), &[key(2), key(1)]), Ok(sent));
+        assert!(fragment(vec![5; PAYLOAD_BYTES_MAX + 1]).seal(&cluster('c'), &key(1), &[3; 24]).is_none());
     }
 
     #[test]
-    fn what_is_not_ours_says_why() {
-        let datagram = part(b"hello".to_vec()).seal(&cluster('c'), &key(1), &[3; 24]).unwrap();
-        let sealed = Sealed::parse(&datagram).unwrap();
-        assert_eq!(sealed.open(&cluster('x'), &[key(1)]), Err(Bad::Forged), "another cluster");
-        assert_eq!(sealed.open(&cluster('c'), &[key(2)]), Err(Bad::UnknownKey));
-        assert_eq!(sealed.open(&cluster('c'), &[SharedKey { id: 1, key: [9; 32] }]), Err(Bad::Forged), "another key");
-        assert_eq!(Sealed::parse(&[0; DATAGRAM_BYTES_MAX + 1]).err(), Some(Bad::Oversized));
-        assert_eq!(Sealed::parse(b"SG").err(), Some(Bad::Malformed));
-        assert_eq!(Sealed::parse(&[0; 200]).err(), Some(Bad::Malformed));
+    fn invalid_datagrams_report_their_reason() {
+        let datagram = fragment(b"hello".to_vec()).seal(&cluster('c'), &key(1), &[3; 24]).unwrap();
+        let encrypted = EncryptedDatagram::parse(&datagram).unwrap();
+        assert_eq!(encrypted.open(&cluster('x'), &[key(1)]), Err(FrameError::Forged), "another cluster");
+        assert_eq!(encrypted.open(&cluster('c'), &[key(2)]), Err(FrameError::UnknownKey));
+        assert_eq!(
+            encrypted.open(&cluster('c'), &[SharedKey { id: 1, key: [9; 32] }]),
+            Err(FrameError::Forged),
+            "another key"
+        );
+        assert_eq!(EncryptedDatagram::parse(&[0; DATAGRAM_BYTES_MAX + 1]).err(), Some(FrameError::Oversized));
+        assert_eq!(EncryptedDatagram::parse(b"SG").err(), Some(FrameError::Malformed));
+        assert_eq!(EncryptedDatagram::parse(&[0; 200]).err(), Some(FrameError::Malformed));
         let mut other_version = datagram.clone();
         other_version[2] = 2;
-        assert_eq!(Sealed::parse(&other_version).err(), Some(Bad::Malformed));
-        for nonsense in [Part { index: 1, ..part(vec![]) }, Part { count: 61, ..part(vec![]) }] {
-            let datagram = nonsense.seal(&cluster('c'), &key(1), &[3; 24]).unwrap();
-            assert_eq!(Sealed::parse(&datagram).unwrap().open(&cluster('c'), &[key(1)]), Err(Bad::Malformed));
+        assert_eq!(EncryptedDatagram::parse(&other_version).err(), Some(FrameError::Malformed));
+        for invalid in [Fragment { index: 1, ..fragment(vec![]) }, Fragment { count: 61, ..fragment(vec![]) }] {
+            let datagram = invalid.seal(&cluster('c'), &key(1), &[3; 24]).unwrap();
+            assert_eq!(
+                EncryptedDatagram::parse(&datagram).unwrap().open(&cluster('c'), &[key(1)]),
+                Err(FrameError::Malformed)
+            );
         }
     }
 
     #[test]
-    fn the_longest_message_fits_and_a_longer_one_does_not() {
+    fn split_enforces_the_message_size_limit() {
         assert_eq!(split(&[0; 65_507]).map(|p| p.len()), Some(60));
-        assert!(split(&[0; PAYLOAD_BYTES_MAX * PARTS_MAX + 1]).is_none());
+        assert!(split(&[0; PAYLOAD_BYTES_MAX * FRAGMENTS_MAX + 1]).is_none());
         assert_eq!(split(&[]).map(|p| p.len()), Some(1));
     }
 
     proptest! {
         // Promise: gossip-sealed
         #[test]
-        fn any_flipped_bit_breaks_the_seal(at in 0..200_usize, bit in 0..8_u8) {
-            let mut datagram = part(vec![1; 80]).seal(&cluster('c'), &key(1), &[3; 24]).unwrap();
+        fn any_flipped_bit_is_detected(at in 0..200_usize, bit in 0..8_u8) {
+            let mut datagram = fragment(vec![1; 80]).seal(&cluster('c'), &key(1), &[3; 24]).unwrap();
             let at = at % datagram.len();
             datagram[at] ^= 1 << bit;
-            let opened = Sealed::parse(&datagram).and_then(|s| s.open(&cluster('c'), &[key(1)]));
+            let opened = EncryptedDatagram::parse(&datagram).and_then(|s| s.open(&cluster('c'), &[key(1)]));
             prop_assert!(opened.is_err());
         }
 
         // Promise: noise-gossip
         #[test]
-        fn noise_is_dropped_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..1300)) {
-            let opened = Sealed::parse(&bytes).and_then(|s| s.open(&cluster('c'), &[key(1)]));
+        fn random_input_is_dropped_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..1300)) {
+            let opened = EncryptedDatagram::parse(&bytes).and_then(|s| s.open(&cluster('c'), &[key(1)]));
             prop_assert!(opened.is_err());
         }
 
         // Promise: noise-gossip
         #[test]
-        fn noise_inside_a_good_seal_is_no_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            if let Some(part) = Part::parse(&bytes) {
-                prop_assert!(part.index < part.count);
+        fn random_plaintext_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+            if let Some(fragment) = Fragment::parse(&bytes) {
+                prop_assert!(fragment.index < fragment.count);
             }
         }
     }

@@ -1,45 +1,47 @@
 //! A way in for the fuzz targets: what hears datagrams, without a socket. Nothing in the product uses it.
 
 use crate::config::GossipConfig;
-use crate::frame::Part;
-use crate::transport::Receiver;
+use crate::frame::Fragment;
+use crate::transport::DatagramReceiver;
 use model::{NodeId, SharedKey};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
 /// The listening half of a node's gossip.
-pub struct Ear {
-    receiver: Receiver,
+pub struct FuzzReceiver {
+    receiver: DatagramReceiver,
     config: GossipConfig,
     now: Instant,
 }
 
 /// What became of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Heard {
+pub enum ReceiveOutcome {
     /// Dropped.
-    Nothing,
+    Dropped,
     /// It was good; more parts are to come.
-    Part,
+    Fragment,
     /// It completed a message that chitchat can read.
     Message,
 }
 
-// === impl Ear ===
+// === impl FuzzReceiver ===
 
-impl Ear {
+impl FuzzReceiver {
     /// An ear that has heard nothing.
-    pub fn new(config: GossipConfig, now: Instant) -> Ear {
-        Ear { receiver: Receiver::new(now, &config.timings, Arc::default()), config, now }
+    pub fn new(config: GossipConfig, now: Instant) -> FuzzReceiver {
+        FuzzReceiver { receiver: DatagramReceiver::new(now, &config.timings, Arc::default()), config, now }
     }
 
     /// Hears one datagram.
-    pub fn hear(&mut self, datagram: &[u8], from: SocketAddr, now_unix_ms: u64) -> Heard {
-        match self.receiver.take(datagram, from, now_unix_ms, self.now, &self.config) {
-            Err(_) => Heard::Nothing,
-            Ok(None) => Heard::Part,
-            Ok(Some(message)) => self.receiver.read(message, self.now).map_or(Heard::Nothing, |_| Heard::Message),
+    pub fn receive(&mut self, datagram: &[u8], from: SocketAddr, now_unix_ms: u64) -> ReceiveOutcome {
+        match self.receiver.accept(datagram, from, now_unix_ms, self.now, &self.config) {
+            Err(_) => ReceiveOutcome::Dropped,
+            Ok(None) => ReceiveOutcome::Fragment,
+            Ok(Some(message)) => {
+                self.receiver.decode(message, self.now).map_or(ReceiveOutcome::Dropped, |_| ReceiveOutcome::Message)
+            }
         }
     }
 
@@ -49,14 +51,14 @@ impl Ear {
         sender: NodeId,
         key: &SharedKey,
         at: (u64, u64),
-        part: (u8, u8),
+        fragment: (u8, u8),
         payload: &[u8],
     ) -> Option<Vec<u8>> {
-        let ((sent_unix_ms, message_id), (index, count)) = (at, part);
+        let ((sent_unix_ms, message_id), (index, count)) = (at, fragment);
         let mut nonce = [0; crate::frame::NONCE_BYTES];
         nonce[..8].copy_from_slice(&message_id.to_be_bytes());
         nonce[8] = index;
-        Part { sender, sent_unix_ms, message_id, index, count, payload: payload.to_vec() }.seal(
+        Fragment { sender, sent_unix_ms, message_id, index, count, payload: payload.to_vec() }.seal(
             &self.config.cluster_id,
             key,
             &nonce,

@@ -1,13 +1,16 @@
 //! The running thing.
 
-use crate::config::{FACTS_MAX, FactError, Facts, GossipConfig, GossipError, GossipTimings, check_fact, fact};
-use crate::counters::{Count, GossipCounters, KeyUse};
+use crate::config::{
+    GossipConfig, GossipError, GossipTimings, METADATA_ENTRIES_MAX, MetadataError, NodeMetadata, metadata_key,
+    validate_metadata,
+};
+use crate::counters::{GossipCounters, KeyUsage, SharedCounters};
+use crate::fast_heartbeat::FastHeartbeat;
 use crate::probe::Probes;
-use crate::pulse::Pulse;
-use crate::transport::SealedTransport;
+use crate::transport::EncryptedTransport;
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
 use model::NodeId;
-use seams::{Seams, Tasks};
+use seams::{Env, Tasks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
@@ -20,7 +23,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 /// Between two attempts to start again after chitchat died.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Who is silent says nothing for so long after a start, and after somebody was left out for want of room.
-const DEAF_FOR: Duration = Duration::from_secs(5);
+const SUSPICION_GRACE: Duration = Duration::from_secs(5);
 /// How long stopping may take; it only closes a socket.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes that all nodes may have said together. The usual facts of a node are some hundred.
@@ -36,17 +39,17 @@ pub struct Gossip {
 }
 
 struct Shared {
-    count: Count,
+    counters: SharedCounters,
     /// What this node says of itself.
     own: watch::Sender<BTreeMap<String, String>>,
     seeds: watch::Sender<BTreeSet<SocketAddr>>,
     live: watch::Sender<BTreeSet<NodeId>>,
     suspects: watch::Sender<BTreeSet<NodeId>>,
-    facts: watch::Sender<Arc<Facts>>,
-    takes_part: Arc<AtomicBool>,
+    metadata: watch::Sender<Arc<NodeMetadata>>,
+    enabled: Arc<AtomicBool>,
     /// It lets nobody hear its pulse.
-    is_mute: AtomicBool,
-    pulse: Arc<Pulse>,
+    is_muted: AtomicBool,
+    fast_heartbeat: Arc<FastHeartbeat>,
     probes: Probes,
 }
 
@@ -54,24 +57,24 @@ struct Shared {
 struct Runner {
     shared: Arc<Shared>,
     config: GossipConfig,
-    seams: Seams,
+    seams: Env,
     stop: Tasks,
     generation: u64,
     next_seed: usize,
     /// What chitchat was last told of `shared.own`.
-    said: BTreeMap<String, String>,
+    published: BTreeMap<String, String>,
     /// Nobody is suspected before.
-    deaf_until: Instant,
+    grace_until: Instant,
     /// Nodes that were left out, as of the last look.
-    left_out: u64,
+    omitted_nodes: u64,
 }
 
 type LiveNodes = BTreeMap<ChitchatId, NodeState>;
 
 /// Why a run ended.
-enum End {
+enum RunEnd {
     Stopped,
-    Died(String),
+    Failed(String),
 }
 
 // === impl Gossip ===
@@ -81,22 +84,22 @@ impl Gossip {
     ///
     /// # Errors
     /// [`GossipError`] when the address cannot be bound or the timings make no sense.
-    pub async fn start(config: GossipConfig, seams: Seams, tasks: &Tasks) -> Result<Gossip, GossipError> {
-        check(&config.timings)?;
+    pub async fn start(config: GossipConfig, seams: Env, tasks: &Tasks) -> Result<Gossip, GossipError> {
+        validate_timings(&config.timings)?;
         let shared = Arc::new(Shared {
-            count: Count::default(),
+            counters: SharedCounters::default(),
             own: watch::Sender::default(),
             seeds: watch::Sender::new(config.seeds.clone()),
             live: watch::Sender::default(),
             suspects: watch::Sender::default(),
-            facts: watch::Sender::default(),
-            takes_part: Arc::new(AtomicBool::new(config.takes_part)),
-            is_mute: AtomicBool::default(),
-            pulse: Arc::default(),
+            metadata: watch::Sender::default(),
+            enabled: Arc::new(AtomicBool::new(config.enabled)),
+            is_muted: AtomicBool::default(),
+            fast_heartbeat: Arc::default(),
             probes: Probes::default(),
         });
         let stop = tasks.child();
-        let (over, ended) = watch::channel(false);
+        let (ended_tx, ended) = watch::channel(false);
         let mut runner = Runner {
             shared: shared.clone(),
             config,
@@ -104,24 +107,26 @@ impl Gossip {
             stop: stop.clone(),
             generation: 0,
             next_seed: 0,
-            said: BTreeMap::new(),
-            deaf_until: Instant::now(),
-            left_out: 0,
+            published: BTreeMap::new(),
+            grace_until: Instant::now(),
+            omitted_nodes: 0,
         };
         let handle = runner.spawn().await?;
-        let (pulsing, config, seams, stopped) =
+        let (heartbeat_shared, config, seams, stopped) =
             (shared.clone(), runner.config.clone(), runner.seams.clone(), stop.clone());
         tasks.spawn("gossip pulse", async move {
-            let speaks = || pulsing.takes_part.load(Ordering::Relaxed) && !pulsing.is_mute.load(Ordering::Relaxed);
+            let should_send = || {
+                heartbeat_shared.enabled.load(Ordering::Relaxed) && !heartbeat_shared.is_muted.load(Ordering::Relaxed)
+            };
             tokio::select! {
                 biased;
                 () = stopped.stopped() => {}
-                () = pulsing.pulse.run(&config, &seams, &pulsing.count, speaks) => {}
+                () = heartbeat_shared.fast_heartbeat.run(&config, &seams, &heartbeat_shared.counters, should_send) => {}
             }
         });
-        tasks.spawn_to_end("gossip", async move {
+        tasks.spawn_graceful("gossip", async move {
             runner.run(handle).await;
-            over.send_replace(true);
+            ended_tx.send_replace(true);
         });
         Ok(Gossip { shared, stop, ended })
     }
@@ -138,58 +143,58 @@ impl Gossip {
     }
 
     /// Has this node appear silent to others, or no more.
-    pub fn set_mute(&self, is_mute: bool) {
-        self.shared.is_mute.store(is_mute, Ordering::Relaxed);
+    pub fn set_muted(&self, is_muted: bool) {
+        self.shared.is_muted.store(is_muted, Ordering::Relaxed);
     }
 
     /// The nodes that this one heard until a moment ago and hears no more: within a second and a half of their loss, in a swarm of some
     /// hundreds. For a minute at most, and wrong now and then: for whoever had better speak to others meanwhile, and for no verdict.
-    pub fn silent(&self) -> watch::Receiver<BTreeSet<NodeId>> {
-        self.shared.pulse.silent.subscribe()
+    pub fn unresponsive(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.shared.fast_heartbeat.unresponsive.subscribe()
     }
 
     /// Speaks and listens from now on, or does neither.
-    pub fn take_part(&self, takes_part: bool) {
-        self.shared.takes_part.store(takes_part, Ordering::Relaxed);
+    pub fn set_enabled(&self, enabled: bool) {
+        self.shared.enabled.store(enabled, Ordering::Relaxed);
     }
 
     /// Whether it speaks and listens.
-    pub fn takes_part(&self) -> bool {
-        self.shared.takes_part.load(Ordering::Relaxed)
+    pub fn is_enabled(&self) -> bool {
+        self.shared.enabled.load(Ordering::Relaxed)
     }
 
     /// What is in the [probes](crate::probe) that arrive from now on.
     pub fn probes(&self) -> broadcast::Receiver<Vec<u8>> {
-        self.shared.probes.listen()
+        self.shared.probes.subscribe()
     }
 
     /// Spreads a fact about this node; replaces the value that it had. Takes effect with the next round.
     ///
     /// # Errors
-    /// [`FactError`] when key, value or number exceed their bounds; nothing is changed then.
-    pub fn set_fact(&self, key: &str, value: &str) -> Result<(), FactError> {
-        check_fact(key, value)?;
+    /// [`MetadataError`] when key, value or number exceed their bounds; nothing is changed then.
+    pub fn set_metadata(&self, key: &str, value: &str) -> Result<(), MetadataError> {
+        validate_metadata(key, value)?;
         let mut too_many = false;
         self.shared.own.send_if_modified(|own| {
-            too_many = own.len() >= FACTS_MAX && !own.contains_key(key);
+            too_many = own.len() >= METADATA_ENTRIES_MAX && !own.contains_key(key);
             !too_many && own.insert(key.to_owned(), value.to_owned()).as_deref() != Some(value)
         });
-        if too_many { Err(FactError::TooMany(key.to_owned())) } else { Ok(()) }
+        if too_many { Err(MetadataError::TooMany(key.to_owned())) } else { Ok(()) }
     }
 
     /// Takes a fact about this node back.
-    pub fn remove_fact(&self, key: &str) {
+    pub fn remove_metadata(&self, key: &str) {
         self.shared.own.send_if_modified(|own| own.remove(key).is_some());
     }
 
     /// What the live nodes say of themselves, as far as heard.
-    pub fn facts(&self) -> Arc<Facts> {
-        self.shared.facts.borrow().clone()
+    pub fn metadata(&self) -> Arc<NodeMetadata> {
+        self.shared.metadata.borrow().clone()
     }
 
     /// Tells of every change of [`Gossip::facts`].
-    pub fn fact_changes(&self) -> watch::Receiver<Arc<Facts>> {
-        self.shared.facts.subscribe()
+    pub fn metadata_changes(&self) -> watch::Receiver<Arc<NodeMetadata>> {
+        self.shared.metadata.subscribe()
     }
 
     /// Replaces the addresses to try while a node is not heard of.
@@ -203,12 +208,12 @@ impl Gossip {
 
     /// What was sent, heard and dropped so far.
     pub fn counters(&self) -> GossipCounters {
-        self.shared.count.snapshot()
+        self.shared.counters.snapshot()
     }
 
     /// What this node has sealed under the key that it seals with, since it began to.
-    pub fn key_use(&self) -> KeyUse {
-        self.shared.count.key_use()
+    pub fn key_usage(&self) -> KeyUsage {
+        self.shared.counters.key_usage()
     }
 
     /// Stops and frees the address.
@@ -220,7 +225,7 @@ impl Gossip {
     }
 }
 
-fn check(timings: &GossipTimings) -> Result<(), GossipError> {
+fn validate_timings(timings: &GossipTimings) -> Result<(), GossipError> {
     if timings.interval < Duration::from_millis(10) || timings.initial_interval < Duration::from_millis(10) {
         return Err(GossipError::Timings("its intervals must be at least 10 ms"));
     }
@@ -243,12 +248,12 @@ impl Runner {
         let now_ms = u64::try_from(self.seams.clock.unix_now().as_millis()).unwrap_or(u64::MAX - 1);
         self.generation = now_ms.max(self.generation.saturating_add(1));
         let (config, timings) = (&self.config, &self.config.timings);
-        let transport = SealedTransport {
+        let transport = EncryptedTransport {
             config: config.clone(),
             seams: self.seams.clone(),
-            count: self.shared.count.clone(),
-            takes_part: self.shared.takes_part.clone(),
-            pulse: self.shared.pulse.clone(),
+            counters: self.shared.counters.clone(),
+            enabled: self.shared.enabled.clone(),
+            fast_heartbeat: self.shared.fast_heartbeat.clone(),
             probes: self.shared.probes.clone(),
         };
         let chitchat = ChitchatConfig {
@@ -265,31 +270,31 @@ impl Runner {
                 timings.initial_interval,
                 timings.dead_node_grace,
             ),
-            marked_for_deletion_grace_period: timings.removed_fact_grace,
+            marked_for_deletion_grace_period: timings.tombstone_grace,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        self.said = self.shared.own.borrow().clone();
-        self.deaf_until = Instant::now() + DEAF_FOR;
-        let started = spawn_chitchat(chitchat, self.said.clone().into_iter().collect(), &transport).await;
-        started.map_err(|e| GossipError::Bind { addr: config.listen_addr, why: e.to_string() })
+        self.published = self.shared.own.borrow().clone();
+        self.grace_until = Instant::now() + SUSPICION_GRACE;
+        let started = spawn_chitchat(chitchat, self.published.clone().into_iter().collect(), &transport).await;
+        started.map_err(|e| GossipError::Bind { addr: config.listen_addr, reason: e.to_string() })
     }
 
     async fn run(mut self, mut handle: ChitchatHandle) {
         loop {
             let end = self.drive(&handle).await;
             handle.abort();
-            let why = match end {
-                End::Stopped => {
+            let reason = match end {
+                RunEnd::Stopped => {
                     // Awaited, so that the address is free when `stop` returns. Aborted is what it should be.
                     let _ = handle.shutdown().await;
                     return;
                 }
-                End::Died(why) => why,
+                RunEnd::Failed(reason) => reason,
             };
             let _ = handle.shutdown().await;
-            tracing::error!(why, "gossip died and is started again");
-            self.shared.count.add(|c| c.restarts += 1);
+            tracing::error!(reason, "gossip died and is started again");
+            self.shared.counters.add(|c| c.restarts += 1);
             handle = loop {
                 tokio::select! {
                     biased;
@@ -305,7 +310,7 @@ impl Runner {
     }
 
     /// Runs one chitchat until it ends.
-    async fn drive(&mut self, handle: &ChitchatHandle) -> End {
+    async fn drive(&mut self, handle: &ChitchatHandle) -> RunEnd {
         let mut live = handle.with_chitchat(|c| c.live_nodes_watcher()).await;
         let mut own = self.shared.own.subscribe();
         // What changed since `spawn` looked.
@@ -318,19 +323,19 @@ impl Runner {
         loop {
             tokio::select! {
                 biased;
-                () = self.stop.stopped() => return End::Stopped,
+                () = self.stop.stopped() => return RunEnd::Stopped,
                 ended = &mut died => {
-                    return End::Died(ended.err().map_or_else(|| "it ended by itself".to_owned(), |e| e.to_string()));
+                    return RunEnd::Failed(ended.err().map_or_else(|| "it ended by itself".to_owned(), |e| e.to_string()));
                 }
                 // The sender lives in `self.shared`, so this does not end.
                 _ = own.changed() => {
                     let now = own.borrow_and_update().clone();
-                    say(handle, &self.said, &now).await;
-                    self.said = now;
+                    sync_metadata(handle, &self.published, &now).await;
+                    self.published = now;
                 }
                 changed = live.changed() => {
                     if changed.is_err() {
-                        return End::Died("its watch closed".to_owned());
+                        return RunEnd::Failed("its watch closed".to_owned());
                     }
                     self.publish(&live.borrow_and_update().clone());
                 }
@@ -340,12 +345,12 @@ impl Runner {
                     self.publish(&live.borrow().clone());
                 }
                 _ = seed_tick.tick() => {
-                    if let Some(why) = overfull(handle, self.config.timings.state_entries_max).await {
-                        self.shared.count.add(|c| c.overfull += 1);
-                        return End::Died(why);
+                    if let Some(reason) = check_state_size(handle, self.config.timings.state_entries_max).await {
+                        self.shared.counters.add(|c| c.state_overflows += 1);
+                        return RunEnd::Failed(reason);
                     }
-                    self.suspect();
-                    self.try_a_seed(handle, &live.borrow().clone());
+                    self.update_suspects();
+                    self.contact_next_seed(handle, &live.borrow().clone());
                 }
             }
         }
@@ -355,33 +360,34 @@ impl Runner {
     fn publish(&mut self, live: &LiveNodes) {
         let members = self.config.members.borrow().clone();
         let mut nodes = BTreeSet::new();
-        let (mut facts, mut listeners) = (Facts::new(), BTreeMap::new());
+        let (mut metadata, mut listeners) = (NodeMetadata::new(), BTreeMap::new());
         // Sorted by node id, then by generation: the latest life of a node comes last and wins.
         for (id, state) in live {
             let Ok(node) = id.node_id.parse::<NodeId>() else { continue };
             if !members.is_empty() && !members.contains(&node) && node != self.config.node_id {
                 continue;
             }
-            let said = state.key_values().filter(|(k, v)| check_fact(k, v).is_ok()).take(FACTS_MAX);
-            if node != self.config.node_id && state.get(fact::PULSE).is_some() {
+            let entries =
+                state.key_values().filter(|(k, v)| validate_metadata(k, v).is_ok()).take(METADATA_ENTRIES_MAX);
+            if node != self.config.node_id && state.get(metadata_key::FAST_HEARTBEAT).is_some() {
                 listeners.insert(node.clone(), id.gossip_advertise_addr);
             }
-            facts.insert(node.clone(), said.map(|(k, v)| (k.to_owned(), v.to_owned())).collect());
+            metadata.insert(node.clone(), entries.map(|(k, v)| (k.to_owned(), v.to_owned())).collect());
             nodes.insert(node);
         }
         self.shared.live.send_if_modified(|old| replace(old, nodes));
-        self.shared.pulse.listeners.send_replace(listeners);
-        self.shared.facts.send_if_modified(|old| **old != facts && replace(old, Arc::new(facts)));
-        self.suspect();
+        self.shared.fast_heartbeat.listeners.send_replace(listeners);
+        self.shared.metadata.send_if_modified(|old| **old != metadata && replace(old, Arc::new(metadata)));
+        self.update_suspects();
     }
 
     /// Tells which members are silent, while that means something.
-    fn suspect(&mut self) {
-        let (now, left_out) = (Instant::now(), self.shared.count.snapshot().left_out);
-        if std::mem::replace(&mut self.left_out, left_out) != left_out {
-            self.deaf_until = now + DEAF_FOR;
+    fn update_suspects(&mut self) {
+        let (now, omitted_nodes) = (Instant::now(), self.shared.counters.snapshot().omitted_nodes);
+        if std::mem::replace(&mut self.omitted_nodes, omitted_nodes) != omitted_nodes {
+            self.grace_until = now + SUSPICION_GRACE;
         }
-        let suspects = match now < self.deaf_until {
+        let suspects = match now < self.grace_until {
             true => BTreeSet::new(),
             false => self.config.members.borrow().difference(&self.shared.live.borrow()).cloned().collect(),
         };
@@ -389,28 +395,29 @@ impl Runner {
     }
 
     /// Speaks to one seed that is not among the live nodes, in turn.
-    fn try_a_seed(&mut self, handle: &ChitchatHandle, live: &LiveNodes) {
-        let heard: BTreeSet<SocketAddr> = live.keys().map(|id| id.gossip_advertise_addr).collect();
+    fn contact_next_seed(&mut self, handle: &ChitchatHandle, live: &LiveNodes) {
+        let live_addrs: BTreeSet<SocketAddr> = live.keys().map(|id| id.gossip_advertise_addr).collect();
         let seeds = self.shared.seeds.borrow().clone();
-        let silent: Vec<SocketAddr> =
-            seeds.into_iter().filter(|s| *s != self.config.advertise_addr && !heard.contains(s)).collect();
-        if silent.is_empty() {
+        let unreached: Vec<SocketAddr> =
+            seeds.into_iter().filter(|s| *s != self.config.advertise_addr && !live_addrs.contains(s)).collect();
+        if unreached.is_empty() {
             return;
         }
         self.next_seed = self.next_seed.wrapping_add(1);
         // Fails only when chitchat has ended, which the caller notices by itself.
-        let _ = handle.gossip(silent[self.next_seed % silent.len()]);
+        let _ = handle.gossip(unreached[self.next_seed % unreached.len()]);
     }
 }
 
 /// Why chitchat has to begin anew, when a member (who holds the key, so nothing else stops it) has made it keep more than all
 /// nodes together should ever say. Removed facts count: each is kept for an hour, lest it come back.
-async fn overfull(handle: &ChitchatHandle, entries_max: usize) -> Option<String> {
+async fn check_state_size(handle: &ChitchatHandle, entries_max: usize) -> Option<String> {
     let (entries, bytes) = handle
         .with_chitchat(|chitchat| {
             let states = chitchat.node_states().values();
-            let said = states.flat_map(|state| state.key_values_including_deleted());
-            said.fold((0_usize, 0_usize), |(n, bytes), (key, value)| (n + 1, bytes + key.len() + value.value.len()))
+            let key_values = states.flat_map(|state| state.key_values_including_deleted());
+            key_values
+                .fold((0_usize, 0_usize), |(n, bytes), (key, value)| (n + 1, bytes + key.len() + value.value.len()))
         })
         .await;
     (entries > entries_max || bytes > STATE_BYTES_MAX)
@@ -418,7 +425,7 @@ async fn overfull(handle: &ChitchatHandle, entries_max: usize) -> Option<String>
 }
 
 /// Brings chitchat's copy of this node's facts from `before` to `now`.
-async fn say(handle: &ChitchatHandle, before: &BTreeMap<String, String>, now: &BTreeMap<String, String>) {
+async fn sync_metadata(handle: &ChitchatHandle, before: &BTreeMap<String, String>, now: &BTreeMap<String, String>) {
     handle
         .with_chitchat(|chitchat| {
             let state = chitchat.self_node_state();

@@ -13,22 +13,22 @@
 
 mod config;
 mod counters;
+mod fast_heartbeat;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gossip;
 mod limiter;
+mod member_limit;
 mod probe;
-mod pulse;
 mod reassembly;
 mod replay;
-mod room;
 mod transport;
 
 pub use config::{
-    FACT_KEY_BYTES_MAX, FACT_VALUE_BYTES_MAX, FACTS_MAX, FactError, Facts, GossipConfig, GossipError, GossipTimings,
-    fact,
+    GossipConfig, GossipError, GossipTimings, METADATA_ENTRIES_MAX, METADATA_KEY_BYTES_MAX, METADATA_VALUE_BYTES_MAX,
+    MetadataError, NodeMetadata, metadata_key,
 };
-pub use counters::{GossipCounters, KeyUse};
+pub use counters::{GossipCounters, KeyUsage};
 pub use gossip::Gossip;
 pub use probe::probe;

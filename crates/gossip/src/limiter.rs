@@ -11,12 +11,12 @@ const KNOWN_PER_SECOND: u32 = 1000;
 /// And at once.
 const KNOWN_BURST: u32 = 2000;
 /// The same for all sources that have not, together: opening a forgery costs as much as opening an honest datagram.
-const STRANGERS_PER_SECOND: u32 = 2000;
-const STRANGERS_BURST: u32 = 4000;
+const UNKNOWN_PER_SECOND: u32 = 2000;
+const UNKNOWN_BURST: u32 = 4000;
 /// Sources remembered.
 const SOURCES_MAX: usize = 4096;
 /// A source that was silent for so long counts as a stranger again.
-const FORGET_AFTER: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 struct Bucket {
@@ -28,9 +28,9 @@ struct Bucket {
 /// ones cannot fill the memory, a source is remembered only once a datagram of its was good.
 ///
 #[derive(Debug)]
-pub(crate) struct Limiter {
+pub(crate) struct SourceLimiter {
     known: BTreeMap<SocketAddr, Bucket>,
-    strangers: Bucket,
+    unknown: Bucket,
 }
 
 // === impl Bucket ===
@@ -48,18 +48,18 @@ impl Bucket {
     }
 }
 
-// === impl Limiter ===
+// === impl SourceLimiter ===
 
-impl Limiter {
-    pub(crate) fn new(now: Instant) -> Limiter {
-        Limiter { known: BTreeMap::new(), strangers: Bucket { tokens: f64::from(STRANGERS_BURST), at: now } }
+impl SourceLimiter {
+    pub(crate) fn new(now: Instant) -> SourceLimiter {
+        SourceLimiter { known: BTreeMap::new(), unknown: Bucket { tokens: f64::from(UNKNOWN_BURST), at: now } }
     }
 
     /// Whether one more datagram from `source` is looked at.
     pub(crate) fn allow(&mut self, source: SocketAddr, now: Instant) -> bool {
         match self.known.get_mut(&source) {
             Some(bucket) => bucket.take(now, KNOWN_PER_SECOND, KNOWN_BURST),
-            None => self.strangers.take(now, STRANGERS_PER_SECOND, STRANGERS_BURST),
+            None => self.unknown.take(now, UNKNOWN_PER_SECOND, UNKNOWN_BURST),
         }
     }
 
@@ -70,12 +70,12 @@ impl Limiter {
     }
 
     /// A datagram of `source` was good: it opened, is fresh, and a member's.
-    pub(crate) fn proven(&mut self, source: SocketAddr, now: Instant) {
+    pub(crate) fn mark_authenticated(&mut self, source: SocketAddr, now: Instant) {
         if self.known.contains_key(&source) {
             return;
         }
         if self.known.len() >= SOURCES_MAX {
-            self.known.retain(|_, bucket| now.saturating_duration_since(bucket.at) < FORGET_AFTER);
+            self.known.retain(|_, bucket| now.saturating_duration_since(bucket.at) < IDLE_TIMEOUT);
         }
         // Still full: it stays a stranger, which is slower but not shut out.
         if self.known.len() < SOURCES_MAX {
@@ -93,22 +93,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_from_strangers_does_not_touch_a_proven_source() {
+    async fn unauthenticated_flood_spares_known_sources() {
         let now = Instant::now();
-        let mut limiter = Limiter::new(now);
-        limiter.proven(source(1), now);
+        let mut limiter = SourceLimiter::new(now);
+        limiter.mark_authenticated(source(1), now);
         let passed = (0..10_000_u16).filter(|n| limiter.allow(source(100 + n), now)).count();
-        assert_eq!(passed, STRANGERS_BURST as usize);
+        assert_eq!(passed, UNKNOWN_BURST as usize);
         assert!(limiter.allow(source(1), now));
         assert_eq!(limiter.known.len(), 1, "strangers take no memory");
         let later = now + Duration::from_secs(1);
-        assert_eq!((0..10_000).filter(|_| limiter.allow(source(9), later)).count(), STRANGERS_PER_SECOND as usize);
+        assert_eq!((0..10_000).filter(|_| limiter.allow(source(9), later)).count(), UNKNOWN_PER_SECOND as usize);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn attack_21_a_recorded_datagram_makes_no_proven_source() {
-        use crate::frame::Part;
-        use crate::transport::Receiver;
+    async fn attack_21_replay_does_not_authenticate_a_source() {
+        use crate::frame::Fragment;
+        use crate::transport::DatagramReceiver;
         use crate::{GossipConfig, GossipTimings};
         use tokio::sync::watch;
 
@@ -122,39 +122,45 @@ mod tests {
             keys: watch::channel(vec![key.clone()]).1,
             members: watch::channel([id('a'), id('m')].into()).1,
             seeds: Default::default(),
-            takes_part: true,
+            enabled: true,
             timings: GossipTimings::default(),
         };
         let (at_ms, now) = (1_000_000_000, Instant::now());
         let datagram = |sender: char, n: u8| {
-            let part =
-                Part { sender: id(sender), sent_unix_ms: at_ms, message_id: 1, index: 0, count: 1, payload: vec![] };
-            part.seal(&config.cluster_id, &key, &[n; 24]).unwrap()
+            let fragment = Fragment {
+                sender: id(sender),
+                sent_unix_ms: at_ms,
+                message_id: 1,
+                index: 0,
+                count: 1,
+                payload: vec![],
+            };
+            fragment.seal(&config.cluster_id, &key, &[n; 24]).unwrap()
         };
-        let mut receiver = Receiver::new(now, &config.timings, Default::default());
-        let (honest, foreign) = (datagram('a', 1), datagram('f', 2));
-        assert!(receiver.take(&honest, source(1), at_ms, now, &config).is_ok());
+        let mut receiver = DatagramReceiver::new(now, &config.timings, Default::default());
+        let (valid, foreign) = (datagram('a', 1), datagram('f', 2));
+        assert!(receiver.accept(&valid, source(1), at_ms, now, &config).is_ok());
         for n in 2..500 {
             // The same again, and one of somebody who was removed; at last, an old one.
-            assert!(receiver.take(&honest, source(n), at_ms, now, &config).is_err());
-            assert!(receiver.take(&foreign, source(n), at_ms, now, &config).is_err());
+            assert!(receiver.accept(&valid, source(n), at_ms, now, &config).is_err());
+            assert!(receiver.accept(&foreign, source(n), at_ms, now, &config).is_err());
         }
-        assert!(receiver.take(&honest, source(1000), at_ms + 3_600_000, now, &config).is_err());
+        assert!(receiver.accept(&valid, source(1000), at_ms + 3_600_000, now, &config).is_err());
         assert_eq!(receiver.known_sources(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_proven_source_has_a_bound_of_its_own_and_memory_is_bounded() {
+    async fn known_sources_have_own_limit_in_bounded_memory() {
         let now = Instant::now();
-        let mut limiter = Limiter::new(now);
+        let mut limiter = SourceLimiter::new(now);
         for n in 0..5000 {
-            limiter.proven(source(n), now);
+            limiter.mark_authenticated(source(n), now);
         }
         assert_eq!(limiter.known.len(), SOURCES_MAX);
         assert_eq!((0..10_000).filter(|_| limiter.allow(source(1), now)).count(), KNOWN_BURST as usize);
         assert!(limiter.allow(source(2), now));
-        let later = now + FORGET_AFTER;
-        limiter.proven(source(4999), later);
+        let later = now + IDLE_TIMEOUT;
+        limiter.mark_authenticated(source(4999), later);
         assert_eq!(limiter.known.len(), 1);
     }
 }

@@ -7,11 +7,11 @@
 
 #![forbid(unsafe_code)]
 
-mod fresh;
+mod checks;
 mod metrics;
 mod server;
-mod verdict;
+mod ttl_cache;
 
+pub use checks::{LEADER_CONTACT_TIMEOUT, NodeHealth, NodeLifecycle, UnhealthyReason, check_changes, check_traffic};
 pub use metrics::{ManagerMetrics, Metrics};
-pub use server::{Source, serve};
-pub use verdict::{Facts, LEADER_SILENCE_MAX, Standing, Why, takes_changes, takes_traffic};
+pub use server::{HealthSource, serve};

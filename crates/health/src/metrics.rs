@@ -26,7 +26,7 @@ pub struct ManagerMetrics {
     /// Raft's term.
     pub term: u64,
     /// Whether this manager leads.
-    pub leads: bool,
+    pub is_leader: bool,
     /// Log entries that it has and has not applied.
     pub lag: u64,
     /// Elections won by anybody that it has heard of since it became a manager.
@@ -38,54 +38,63 @@ pub struct ManagerMetrics {
 }
 
 /// The text under way.
-struct Text(String);
+struct MetricsWriter(String);
 
 // === impl Metrics ===
 
 impl Metrics {
     /// The text form, version 0.0.4.
     pub fn render(&self) -> String {
-        let mut text = Text(String::new());
+        let mut text = MetricsWriter(String::new());
         if let Some(m) = &self.manager {
-            text.family("swarmlite_nodes", "gauge", "Nodes of the swarm.", by("state", &m.nodes));
-            text.family("swarmlite_tasks", "gauge", "Tasks of the swarm.", by("state", &m.tasks));
-            text.one("swarmlite_raft_term", "gauge", "Raft's term.", m.term);
-            text.one("swarmlite_raft_leader", "gauge", "1 on the manager that leads.", u64::from(m.leads));
-            text.one("swarmlite_raft_lag_entries", "gauge", "Log entries that wait to be applied here.", m.lag);
-            text.one("swarmlite_raft_elections_total", "counter", "Leaders elected, as seen from here.", m.elections);
+            text.family("swarmlite_nodes", "gauge", "Nodes of the swarm.", labeled("state", &m.nodes));
+            text.family("swarmlite_tasks", "gauge", "Tasks of the swarm.", labeled("state", &m.tasks));
+            text.single("swarmlite_raft_term", "gauge", "Raft's term.", m.term);
+            text.single("swarmlite_raft_leader", "gauge", "1 on the manager that leads.", u64::from(m.is_leader));
+            text.single("swarmlite_raft_lag_entries", "gauge", "Log entries that wait to be applied here.", m.lag);
+            text.single(
+                "swarmlite_raft_elections_total",
+                "counter",
+                "Leaders elected, as seen from here.",
+                m.elections,
+            );
             let help = "Hosts whose last certificate order or renewal failed.";
-            text.one("swarmlite_certificates_failing", "gauge", help, m.failing_certificates);
+            text.single("swarmlite_certificates_failing", "gauge", help, m.failing_certificates);
             if let Some(expiry) = m.failing_certificate_expiry {
                 let help = "The earliest expiry among the certificates that fail to renew.";
-                text.one("swarmlite_certificates_failing_expiry_timestamp_seconds", "gauge", help, expiry.as_secs());
+                text.single("swarmlite_certificates_failing_expiry_timestamp_seconds", "gauge", help, expiry.as_secs());
             }
         }
         if let Some(latency) = self.engine_latency {
             let help = "How long the container engine took to answer last.";
-            text.one("swarmlite_engine_latency_seconds", "gauge", help, latency.as_secs_f64());
+            text.single("swarmlite_engine_latency_seconds", "gauge", help, latency.as_secs_f64());
         }
-        text.answers("swarmlite_api_requests_total", "Requests that the API answered.", self.api_requests);
-        if let Some(answered) = self.route_requests {
-            text.answers("swarmlite_route_requests_total", "Requests for services' routes, answered here.", answered);
+        text.status_counter("swarmlite_api_requests_total", "Requests that the API answered.", self.api_requests);
+        if let Some(counts) = self.route_requests {
+            text.status_counter(
+                "swarmlite_route_requests_total",
+                "Requests for services' routes, answered here.",
+                counts,
+            );
         }
         text.0
     }
 }
 
-fn by(label: &str, counts: &[(&str, u64)]) -> Vec<(String, u64)> {
+fn labeled(label: &str, counts: &[(&str, u64)]) -> Vec<(String, u64)> {
     counts.iter().map(|(value, count)| (format!("{{{label}=\"{value}\"}}"), *count)).collect()
 }
 
-// === impl Text ===
+// === impl MetricsWriter ===
 
-impl Text {
-    fn one(&mut self, name: &str, kind: &str, help: &str, value: impl std::fmt::Display) {
+impl MetricsWriter {
+    fn single(&mut self, name: &str, kind: &str, help: &str, value: impl std::fmt::Display) {
         self.family(name, kind, help, [(String::new(), value)]);
     }
 
-    fn answers(&mut self, name: &str, help: &str, counts: [u64; 5]) {
-        let answers: Vec<_> = ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counts).collect();
-        self.family(name, "counter", help, by("status", &answers));
+    fn status_counter(&mut self, name: &str, help: &str, counts: [u64; 5]) {
+        let by_class: Vec<_> = ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(counts).collect();
+        self.family(name, "counter", help, labeled("status", &by_class));
     }
 
     fn family(
@@ -109,12 +118,12 @@ mod tests {
 
     // Promise: health-metrics
     #[test]
-    fn a_manager_tells_everything_and_a_worker_what_it_has() {
+    fn manager_and_worker_render_their_metrics() {
         let manager = ManagerMetrics {
             nodes: vec![("ready", 2), ("down", 1)],
             tasks: vec![("running", 7)],
             term: 4,
-            leads: true,
+            is_leader: true,
             lag: 3,
             elections: 2,
             failing_certificates: 5,

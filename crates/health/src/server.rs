@@ -1,8 +1,8 @@
 //! The port: plain HTTP/1.1, one question a connection, and little time for it.
 
-use crate::fresh::Fresh;
+use crate::checks::{NodeHealth, NodeLifecycle, UnhealthyReason, check_changes, check_traffic};
 use crate::metrics::Metrics;
-use crate::verdict::{Facts, Standing, Why, takes_changes, takes_traffic};
+use crate::ttl_cache::TtlCache;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use seams::{BoxStream, Listener, Tasks};
-use sources::Slots;
+use sources::ConnectionLimiter;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,127 +22,127 @@ const CONNECTIONS_MAX: usize = 256;
 /// The same from one source.
 const PER_SOURCE_MAX: usize = 64;
 /// For a connection, from its first byte to its last.
-const LIFE: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest head of a request, and its lines.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 /// For the leader to answer: AWS gives up after 2 s.
-const LEADER_PATIENCE: Duration = Duration::from_millis(1500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How old its answer may be, and the figures, for which all tasks are counted.
-const LEADER_AGE: Duration = Duration::from_secs(1);
-const METRICS_AGE: Duration = Duration::from_secs(5);
+const LEADER_CHECK_TTL: Duration = Duration::from_secs(1);
+const METRICS_TTL: Duration = Duration::from_secs(5);
 /// The text form's own.
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-const WORD_TYPE: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+const STATUS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
 /// What is known of a node.
 #[async_trait]
-pub trait Source: Send + Sync + 'static {
+pub trait HealthSource: Send + Sync + 'static {
     /// What others' traffic depends on. Costs nothing.
-    fn facts(&self) -> Facts;
+    fn health(&self) -> NodeHealth;
     /// Whether this manager's leader answers, and has a majority. The caller bounds the time that it takes.
-    async fn leader_answers(&self) -> bool;
+    async fn leader_responds(&self) -> bool;
     /// The figures.
     fn metrics(&self) -> Metrics;
 }
 
-struct Health {
-    source: Arc<dyn Source>,
-    leader_answers: Fresh<bool>,
-    metrics: Fresh<Bytes>,
+struct HealthServer {
+    source: Arc<dyn HealthSource>,
+    leader_responds: TtlCache<bool>,
+    metrics: TtlCache<Bytes>,
 }
 
-type Answer = Response<Full<Bytes>>;
+type HealthResponse = Response<Full<Bytes>>;
 
 /// Answers on a listener until `tasks` stop.
-pub async fn serve(listener: Box<dyn Listener>, source: Arc<dyn Source>, tasks: Tasks) {
-    let (leader_answers, metrics) = (Fresh::new(LEADER_AGE), Fresh::new(METRICS_AGE));
-    let health = Arc::new(Health { source, leader_answers, metrics });
-    let slots = Slots::new(CONNECTIONS_MAX, PER_SOURCE_MAX);
+pub async fn serve(listener: Box<dyn Listener>, source: Arc<dyn HealthSource>, tasks: Tasks) {
+    let (leader_responds, metrics) = (TtlCache::new(LEADER_CHECK_TTL), TtlCache::new(METRICS_TTL));
+    let server = Arc::new(HealthServer { source, leader_responds, metrics });
+    let slots = ConnectionLimiter::new(CONNECTIONS_MAX, PER_SOURCE_MAX);
     loop {
         let (stream, remote) = tokio::select! {
             biased;
             () = tasks.stopped() => return,
-            accepted = seams::accepted("a connection to the health port", || listener.accept()) => accepted,
+            accepted = seams::accept_with_retry("a connection to the health port", || listener.accept()) => accepted,
         };
         // Over its bound a source's connection is closed before it costs anything.
-        let Some(slot) = slots.take(remote.ip()) else { continue };
-        let health = health.clone();
+        let Some(slot) = slots.try_acquire(remote.ip()) else { continue };
+        let server = server.clone();
         tasks.spawn("health connection", async move {
             tokio::select! {
                 biased;
-                () = health.serve_connection(stream) => {}
-                () = slot.gives_way() => {}
-                () = tokio::time::sleep(LIFE) => {}
+                () = server.serve_connection(stream) => {}
+                () = slot.wait_for_eviction() => {}
+                () = tokio::time::sleep(CONNECTION_TIMEOUT) => {}
             }
         });
     }
 }
 
-// === impl Health ===
+// === impl HealthServer ===
 
-impl Health {
+impl HealthServer {
     async fn serve_connection(&self, stream: BoxStream) {
         let mut builder = hyper::server::conn::http1::Builder::new();
         // The whole connection has its time.
         builder.header_read_timeout(None::<Duration>).keep_alive(false).half_close(true);
         builder.max_headers(HEADERS_MAX).max_buf_size(HEAD_BYTES_MAX);
-        let answer = service_fn(async |request: Request<Incoming>| {
-            Ok::<_, Infallible>(self.answer(request.method(), request.uri().path()).await)
+        let service = service_fn(async |request: Request<Incoming>| {
+            Ok::<_, Infallible>(self.handle(request.method(), request.uri().path()).await)
         });
-        if let Err(error) = builder.serve_connection(TokioIo::new(stream), answer).await {
+        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
             tracing::debug!(%error, "a connection to the health port ended");
         }
     }
 
-    async fn answer(&self, method: &Method, path: &str) -> Answer {
+    async fn handle(&self, method: &Method, path: &str) -> HealthResponse {
         if !matches!(path, "/health" | "/health/manager" | "/metrics") {
-            return word(StatusCode::NOT_FOUND, "not-found");
+            return status_response(StatusCode::NOT_FOUND, "not-found");
         }
         if !matches!(*method, Method::GET | Method::HEAD) {
-            let mut refusal = word(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed");
-            refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-            return refusal;
+            let mut rejection = status_response(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed");
+            rejection.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+            return rejection;
         }
         match path {
-            "/health" => judged(takes_traffic(&self.source.facts())),
-            "/health/manager" => judged(self.takes_changes().await),
+            "/health" => check_response(check_traffic(&self.source.health())),
+            "/health/manager" => check_response(self.check_manager().await),
             _ => {
                 let text = self.metrics.get(async { Bytes::from(self.source.metrics().render()) }).await;
-                answer(StatusCode::OK, METRICS_TYPE, text)
+                build_response(StatusCode::OK, METRICS_TYPE, text)
             }
         }
     }
 
-    async fn takes_changes(&self) -> Result<(), Why> {
-        let standing = self.source.facts().standing;
-        let leader_answers = standing == Standing::Manager
+    async fn check_manager(&self) -> Result<(), UnhealthyReason> {
+        let state = self.source.health().state;
+        let leader_responds = state == NodeLifecycle::Manager
             && self
-                .leader_answers
-                .get(async { tokio::time::timeout(LEADER_PATIENCE, self.source.leader_answers()).await == Ok(true) })
+                .leader_responds
+                .get(async { tokio::time::timeout(LEADER_TIMEOUT, self.source.leader_responds()).await == Ok(true) })
                 .await;
-        takes_changes(standing, leader_answers)
+        check_changes(state, leader_responds)
     }
 }
 
-fn judged(verdict: Result<(), Why>) -> Answer {
-    match verdict {
-        Ok(()) => word(StatusCode::OK, "ok"),
-        Err(why) => word(StatusCode::SERVICE_UNAVAILABLE, why.as_str()),
+fn check_response(result: Result<(), UnhealthyReason>) -> HealthResponse {
+    match result {
+        Ok(()) => status_response(StatusCode::OK, "ok"),
+        Err(reason) => status_response(StatusCode::SERVICE_UNAVAILABLE, reason.as_str()),
     }
 }
 
-fn word(status: StatusCode, word: &'static str) -> Answer {
-    answer(status, WORD_TYPE, Bytes::from_static(word.as_bytes()))
+fn status_response(status: StatusCode, word: &'static str) -> HealthResponse {
+    build_response(status, STATUS_TYPE, Bytes::from_static(word.as_bytes()))
 }
 
-fn answer(status: StatusCode, content_type: HeaderValue, body: Bytes) -> Answer {
-    let mut answer = Response::new(Full::new(body));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, content_type);
+fn build_response(status: StatusCode, content_type: HeaderValue, body: Bytes) -> HealthResponse {
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
     // What is true now may be false in a second.
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! certificate knows, so that what it says of the node is the truth or newer than the certificate. Only of a certificate that
 //! is newer than the copy nothing can be said: its node may have joined, or been promoted, meanwhile.
 
-use ca::Issued;
+use ca::IssuanceClaim;
 use model::{NodeId, Role};
 use rpc::Admission;
 use std::net::{IpAddr, SocketAddr};
@@ -15,25 +15,25 @@ use store::{Snapshot, StoreClient};
 pub struct StoreAdmission(pub Arc<dyn StoreClient>);
 
 impl Admission for StoreAdmission {
-    fn current_role(&self, node: &NodeId, issued: &Issued) -> Option<Role> {
+    fn current_role(&self, node: &NodeId, issued: &IssuanceClaim) -> Option<Role> {
         let state = self.0.local();
-        current_role(&state, node, granted_from(&state, issued)?)
+        current_role(&state, node, approved_at(&state, issued)?)
     }
 
-    fn raft_peer(&self, node: &NodeId, issued: &Issued) -> bool {
+    fn is_raft_peer(&self, node: &NodeId, issued: &IssuanceClaim) -> bool {
         let state = self.0.local();
-        granted_from(&state, issued).is_some_and(|index| raft_peer(&state, node, index))
+        approved_at(&state, issued).is_some_and(|index| is_raft_peer(&state, node, index))
     }
 
     fn has_manager_at(&self, address: IpAddr) -> bool {
-        let is_there = |at: SocketAddr| at.ip().to_canonical() == address.to_canonical();
-        self.0.local().managers().any(|(_, manager)| manager.addr.parse().is_ok_and(is_there))
+        let matches = |at: SocketAddr| at.ip().to_canonical() == address.to_canonical();
+        self.0.local().managers().any(|(_, manager)| manager.addr.parse().is_ok_and(matches))
     }
 }
 
 /// The log index of the state that granted a certificate; `None` for one that the swarm never granted, whoever signed it.
-fn granted_from(state: &Snapshot, issued: &Issued) -> Option<u64> {
-    issued.from_state(state.cluster().and_then(|c| c.security.grants.as_ref()))
+fn approved_at(state: &Snapshot, issued: &IssuanceClaim) -> Option<u64> {
+    issued.verified_index(state.cluster().and_then(|c| c.security.attestation.as_ref()))
 }
 
 /// What a caller may do at most.
@@ -47,7 +47,7 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
         Some(node) if node.manager.is_some() => Some(Role::Manager),
         Some(node) => Some(node.spec.role),
         // This manager would know it: it is no member any more.
-        None if knows(state, issued_from) => None,
+        None if has_applied(state, issued_from) => None,
         // It may have joined a moment ago, at another manager: the least rights, and each service looks again.
         None => Some(Role::Worker),
     }
@@ -55,15 +55,15 @@ fn current_role(state: &Snapshot, node: &NodeId, issued_from: u64) -> Option<Rol
 
 /// Whether the holder of a manager's certificate may speak Raft. A copy that is behind may know a manager of today as a worker
 /// of yesterday, or not at all, and would never catch up if it refused it; a copy that knows better does refuse.
-fn raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
+fn is_raft_peer(state: &Snapshot, node: &NodeId, issued_from: u64) -> bool {
     if was_removed(state, node) {
         return false;
     }
-    !knows(state, issued_from) || current_role(state, node, issued_from) == Some(Role::Manager)
+    !has_applied(state, issued_from) || current_role(state, node, issued_from) == Some(Role::Manager)
 }
 
 /// Whether this state is as new as the one that a certificate was granted from. A manager without a cluster knows nothing.
-fn knows(state: &Snapshot, issued_from: u64) -> bool {
+fn has_applied(state: &Snapshot, issued_from: u64) -> bool {
     state.cluster().is_some() && issued_from <= state.index()
 }
 
@@ -87,7 +87,7 @@ mod tests {
 
     /// A history of one node, as it is written down in steps of the log.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    enum Step {
+    enum NodeEvent {
         Join(Role),
         Promote,
         EnterGroup,
@@ -101,18 +101,18 @@ mod tests {
         "n".repeat(25).parse().unwrap()
     }
 
-    struct World {
+    struct Fixture {
         store: Store,
         index: u64,
     }
 
-    impl World {
-        fn new() -> World {
-            let mut world = World { store: Store::new(), index: 0 };
+    impl Fixture {
+        fn new() -> Fixture {
+            let mut fixture = Fixture { store: Store::new(), index: 0 };
             let mut tx = Transaction::new(Timestamp(1));
             tx.create(crate::testing::cluster());
-            world.apply(&tx);
-            world
+            fixture.apply(&tx);
+            fixture
         }
 
         fn state(&self) -> Snapshot {
@@ -125,36 +125,36 @@ mod tests {
         }
 
         /// As the API, the leader and the joiner's manager write these.
-        fn take(&mut self, step: Step) {
+        fn apply_event(&mut self, event: NodeEvent) {
             let state = self.state();
             let mut cluster = model::Cluster::clone(state.cluster().unwrap());
             let mut tx = Transaction::new(Timestamp(1));
             let node = state.node(&id()).map(|n| Node::clone(n));
-            match (step, node) {
-                (Step::Join(role), None) if !was_removed(&state, &id()) => drop(tx.create(Node {
+            match (event, node) {
+                (NodeEvent::Join(role), None) if !was_removed(&state, &id()) => drop(tx.create(Node {
                     id: id(),
                     spec: NodeSpec { role, ..Default::default() },
                     ..model::testing::node("h1")
                 })),
-                (Step::Promote, Some(mut node)) if node.spec.role == Role::Worker => {
+                (NodeEvent::Promote, Some(mut node)) if node.spec.role == Role::Worker => {
                     node.spec.role = Role::Manager;
                     tx.update(node);
                     cluster.security.certificates.promoted_after.insert(id(), state.index());
                     tx.update(cluster);
                 }
-                (Step::EnterGroup, Some(mut node)) if node.spec.role == Role::Manager => {
+                (NodeEvent::EnterGroup, Some(mut node)) if node.spec.role == Role::Manager => {
                     node.manager = Some(ManagerStatus { raft_id: 7, addr: "127.0.0.1:1".into() });
                     tx.update(node);
                 }
-                (Step::Demote, Some(mut node)) => {
+                (NodeEvent::Demote, Some(mut node)) => {
                     node.spec.role = Role::Worker;
                     tx.update(node);
                 }
-                (Step::LeaveGroup, Some(mut node)) if node.spec.role == Role::Worker => {
+                (NodeEvent::LeaveGroup, Some(mut node)) if node.spec.role == Role::Worker => {
                     node.manager = None;
                     tx.update(node);
                 }
-                (Step::Remove, Some(node)) if node.manager.is_none() && node.spec.role == Role::Worker => {
+                (NodeEvent::Remove, Some(node)) if node.manager.is_none() && node.spec.role == Role::Worker => {
                     tx.remove(&node.id, node.meta.version);
                     cluster.removed_nodes.insert(id(), Timestamp(u64::MAX));
                     tx.update(cluster);
@@ -165,19 +165,19 @@ mod tests {
         }
     }
 
-    fn history(steps: &[Step]) -> World {
-        let mut world = World::new();
-        steps.iter().for_each(|s| world.take(*s));
-        world
+    fn history(events: &[NodeEvent]) -> Fixture {
+        let mut fixture = Fixture::new();
+        events.iter().for_each(|s| fixture.apply_event(*s));
+        fixture
     }
 
     // Promise: cert-demoted
     #[test]
-    fn attack_08_a_demoted_managers_certificate_opens_no_managers_door() {
-        use Step::{Demote, EnterGroup, Join, LeaveGroup, Promote, Remove};
-        let manager = Step::Join(Role::Manager);
+    fn attack_08_demoted_manager_loses_manager_access() {
+        use NodeEvent::{Demote, EnterGroup, Join, LeaveGroup, Promote, Remove};
+        let manager = NodeEvent::Join(Role::Manager);
         // (what, history, index of the certificate, role, may speak Raft)
-        for (what, steps, issued, role, raft) in [
+        for (case, events, issued, role, raft) in [
             ("a manager", vec![manager, EnterGroup], 2, Some(Role::Manager), true),
             (
                 "one that is being demoted helps with it",
@@ -195,95 +195,96 @@ mod tests {
             ("never a member", vec![], 1, None, false),
             ("removed", vec![manager, Demote, Remove], 2, None, false),
         ] {
-            let state = history(&steps).state();
-            assert_eq!(current_role(&state, &id(), issued), role, "{what}");
-            assert_eq!(raft_peer(&state, &id(), issued), raft, "{what}");
+            let state = history(&events).state();
+            assert_eq!(current_role(&state, &id(), issued), role, "{case}");
+            assert_eq!(is_raft_peer(&state, &id(), issued), raft, "{case}");
         }
     }
 
     // Promise: cert-removed
     #[test]
-    fn attack_08_a_removed_node_is_refused_when_its_removal_is_forgotten_too() {
-        let world = history(&[Step::Join(Role::Manager), Step::Demote, Step::Remove]);
-        let mut cluster = model::Cluster::clone(world.state().cluster().unwrap());
+    fn attack_08_removed_node_is_rejected_after_eviction() {
+        let fixture = history(&[NodeEvent::Join(Role::Manager), NodeEvent::Demote, NodeEvent::Remove]);
+        let mut cluster = model::Cluster::clone(fixture.state().cluster().unwrap());
         cluster.removed_nodes.clear();
         let mut tx = Transaction::new(Timestamp(1));
         tx.update(cluster);
-        let mut world = world;
-        world.apply(&tx);
-        assert_eq!(current_role(&world.state(), &id(), 2), None);
-        assert!(!raft_peer(&world.state(), &id(), 2));
+        let mut fixture = fixture;
+        fixture.apply(&tx);
+        assert_eq!(current_role(&fixture.state(), &id(), 2), None);
+        assert!(!is_raft_peer(&fixture.state(), &id(), 2));
     }
 
     /// A manager's certificate as the cluster of a state grants it.
-    fn certificate(cluster: &model::Cluster, index: u64) -> Issued {
-        use ca::{Authority, CertificateGrant, Csr, Identity, NodeKey};
+    fn certificate(cluster: &model::Cluster, index: u64) -> IssuanceClaim {
+        use ca::{CertificateGrant, Csr, Identity, LocalCa, NodeKey};
         let key = NodeKey::generate().unwrap();
         let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();
         let grant = CertificateGrant { node_id: id(), role: Role::Manager, expiry: cluster.spec.node_cert_expiry };
         let now = std::time::Duration::from_secs(1_800_000_000);
-        let chain = Authority::of(cluster).unwrap().issue_from(index, &csr, &grant, now, &seams::real::OsRand).unwrap();
-        Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).unwrap().issued().clone()
+        let chain =
+            LocalCa::for_cluster(cluster).unwrap().issue_from(index, &csr, &grant, now, &seams::real::OsRand).unwrap();
+        Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).unwrap().issuance().clone()
     }
 
     // Promise: ca-marks
     #[test]
-    fn attack_09_a_forged_mark_opens_nothing_and_a_copy_that_is_behind_locks_nobody_out() {
-        let mut world = history(&[Step::Join(Role::Worker)]);
-        let behind = world.state();
-        let unmarked = certificate(behind.cluster().unwrap(), 2);
-        let set = |world: &mut World, grants: &model::GrantKey| {
-            let mut cluster = model::Cluster::clone(world.state().cluster().unwrap());
-            cluster.security.grants = Some(grants.clone());
+    fn attack_09_forged_attestation_is_rejected() {
+        let mut fixture = history(&[NodeEvent::Join(Role::Worker)]);
+        let behind = fixture.state();
+        let unattested = certificate(behind.cluster().unwrap(), 2);
+        let set = |fixture: &mut Fixture, attestation_key: &model::AttestationKey| {
+            let mut cluster = model::Cluster::clone(fixture.state().cluster().unwrap());
+            cluster.security.attestation = Some(attestation_key.clone());
             let mut tx = Transaction::new(Timestamp(1));
             tx.update(cluster);
-            world.apply(&tx);
-            world.state()
+            fixture.apply(&tx);
+            fixture.state()
         };
-        let key = ca::generate_grant_key(&seams::real::OsRand);
-        set(&mut world, &key);
-        world.take(Step::Promote);
-        world.take(Step::EnterGroup);
-        let marking = world.state();
-        let (cluster, index) = (model::Cluster::clone(marking.cluster().unwrap()), marking.index());
-        let needed = set(&mut world, &model::GrantKey { required: true, ..key });
+        let key = ca::generate_attestation_key(&seams::real::OsRand);
+        set(&mut fixture, &key);
+        fixture.apply_event(NodeEvent::Promote);
+        fixture.apply_event(NodeEvent::EnterGroup);
+        let optional = fixture.state();
+        let (cluster, index) = (model::Cluster::clone(optional.cluster().unwrap()), optional.index());
+        let enforced = set(&mut fixture, &model::AttestationKey { required: true, ..key });
         let mut evil = cluster.clone();
-        evil.security.grants = Some(ca::generate_grant_key(&seams::real::OsRand));
+        evil.security.attestation = Some(ca::generate_attestation_key(&seams::real::OsRand));
         let (good, forged) = (certificate(&cluster, index), certificate(&evil, index));
-        let raft = |state: &Snapshot, issued: &Issued| {
-            granted_from(state, issued).is_some_and(|index| raft_peer(state, &id(), index))
+        let raft = |state: &Snapshot, issued: &IssuanceClaim| {
+            approved_at(state, issued).is_some_and(|index| is_raft_peer(state, &id(), index))
         };
-        for (what, state, issued, admitted) in [
+        for (case, state, issued, admitted) in [
             ("the newest, at a copy that is behind", &behind, &good, true),
-            ("the newest", &marking, &good, true),
-            ("the newest, when marks are needed", &needed, &good, true),
-            ("forged", &marking, &forged, false),
-            ("forged, when marks are needed", &needed, &forged, false),
-            ("of a worker, from before", &marking, &unmarked, false),
-            ("as far in the future as may be", &marking, &Issued::unmarked(u64::MAX), true),
-            ("as far, when marks are needed", &needed, &Issued::unmarked(u64::MAX), false),
+            ("the newest", &optional, &good, true),
+            ("the newest, when marks are needed", &enforced, &good, true),
+            ("forged", &optional, &forged, false),
+            ("forged, when marks are needed", &enforced, &forged, false),
+            ("of a worker, from before", &optional, &unattested, false),
+            ("as far in the future as may be", &optional, &IssuanceClaim::unattested(u64::MAX), true),
+            ("as far, when marks are needed", &enforced, &IssuanceClaim::unattested(u64::MAX), false),
         ] {
-            assert_eq!(raft(state, issued), admitted, "{what}");
+            assert_eq!(raft(state, issued), admitted, "{case}");
         }
     }
 
     #[test]
-    fn a_manager_that_knows_nothing_refuses_no_peer() {
+    fn manager_with_empty_state_accepts_raft_peers() {
         let state = Store::new().snapshot();
-        assert!(raft_peer(&state, &id(), 0));
+        assert!(is_raft_peer(&state, &id(), 0));
         assert_eq!(current_role(&state, &id(), 0), Some(Role::Worker));
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn any_event() -> impl Strategy<Value = NodeEvent> {
         prop::sample::select(vec![
-            Step::Join(Role::Worker),
-            Step::Join(Role::Manager),
-            Step::Promote,
-            Step::EnterGroup,
-            Step::Demote,
-            Step::LeaveGroup,
-            Step::Remove,
-            Step::Other,
+            NodeEvent::Join(Role::Worker),
+            NodeEvent::Join(Role::Manager),
+            NodeEvent::Promote,
+            NodeEvent::EnterGroup,
+            NodeEvent::Demote,
+            NodeEvent::LeaveGroup,
+            NodeEvent::Remove,
+            NodeEvent::Other,
         ])
     }
 
@@ -293,29 +294,29 @@ mod tests {
         /// whose end every copy in question has applied, speaks Raft to nobody.
         // Promise: cert-behind
         #[test]
-        fn no_copy_locks_a_manager_out_and_no_up_to_date_copy_lets_a_former_one_in(
-            steps in prop::collection::vec(step(), 1..14),
+        fn replicas_admit_current_but_not_former_managers(
+            events in prop::collection::vec(any_event(), 1..14),
         ) {
-            let mut world = World::new();
-            let mut copies = vec![world.state()];
-            for s in &steps {
-                world.take(*s);
-                copies.push(world.state());
+            let mut fixture = Fixture::new();
+            let mut replicas = vec![fixture.state()];
+            for s in &events {
+                fixture.apply_event(*s);
+                replicas.push(fixture.state());
             }
-            let now = world.state();
+            let now = fixture.state();
             let role_in = |s: &Snapshot| s.node(&id()).map(|n| n.spec.role);
-            let granted = copies.iter().filter(|s| role_in(s) == Some(Role::Manager));
+            let granted = replicas.iter().filter(|s| role_in(s) == Some(Role::Manager));
             let issued: Vec<u64> = granted.map(Snapshot::index).collect();
             let is_manager = role_in(&now) == Some(Role::Manager);
             if let (true, Some(newest)) = (is_manager, issued.last()) {
-                for copy in copies.iter().filter(|c| c.index() > 0) {
-                    prop_assert!(raft_peer(copy, &id(), *newest), "locked out at {}", copy.index());
+                for replica in replicas.iter().filter(|c| c.index() > 0) {
+                    prop_assert!(is_raft_peer(replica, &id(), *newest), "locked out at {}", replica.index());
                 }
             }
             let out = now.node(&id()).is_none_or(|n| n.spec.role == Role::Worker && n.manager.is_none());
             for certificate in &issued {
                 if out {
-                    prop_assert!(!raft_peer(&now, &id(), *certificate));
+                    prop_assert!(!is_raft_peer(&now, &id(), *certificate));
                     prop_assert_ne!(current_role(&now, &id(), *certificate), Some(Role::Manager));
                 }
             }

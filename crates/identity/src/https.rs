@@ -14,13 +14,13 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The longest answer (SwarmKit `CertificateMaxSize`).
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Addresses of one host name that are tried.
 const ADDRS_MAX: usize = 4;
 /// For a connection to one of them while there is another: a host that cannot be reached at one may be well at the next.
-const TRY_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// For a connection to the last.
-const LAST_TRY_MAX: Duration = Duration::from_secs(5);
+const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How it is said that there is no TLS with a server.
 pub(crate) const NO_TLS: &str = "no TLS connection";
@@ -35,23 +35,23 @@ pub(crate) struct Target {
 ///
 /// # Errors
 /// Why there is no answer, in words for people.
-pub async fn ask(
+pub async fn send(
     net: &dyn Net,
     tls: Arc<ClientConfig>,
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Bytes>, String> {
-    let target = Target::of(request.uri())?;
+    let target = Target::from_uri(request.uri())?;
     let stream = connect(net, &target, tls).await?;
-    exchange(stream, of_server(request)?).await
+    exchange(stream, to_origin_form(request)?).await
 }
 
 /// The request as the server itself wants it.
-fn of_server(mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, String> {
-    let cannot = |error: &dyn std::fmt::Display| format!("it cannot be asked: {error}");
+fn to_origin_form(mut request: Request<Full<Bytes>>) -> Result<Request<Full<Bytes>>, String> {
+    let invalid = |error: &dyn std::fmt::Display| format!("it cannot be asked: {error}");
     let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-    let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).parse().map_err(|e| cannot(&e))?;
+    let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).parse().map_err(|e| invalid(&e))?;
     *request.uri_mut() = path;
-    request.headers_mut().insert(header::HOST, host.parse().map_err(|e| cannot(&e))?);
+    request.headers_mut().insert(header::HOST, host.parse().map_err(|e| invalid(&e))?);
     request.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
     Ok(request)
 }
@@ -69,18 +69,18 @@ pub(crate) async fn connect(
     let mut last = "its name has no address".to_owned();
     let mut addrs = addrs.into_iter().take(ADDRS_MAX).peekable();
     while let Some(addr) = addrs.next() {
-        let bound = if addrs.peek().is_some() { TRY_MAX } else { LAST_TRY_MAX };
-        let late = |_elapsed| Err(std::io::ErrorKind::TimedOut.into());
-        let tried = tokio::time::timeout(bound, net.connect(addr)).await;
-        let stream = match tried.unwrap_or_else(late) {
+        let timeout = if addrs.peek().is_some() { CONNECT_TIMEOUT } else { LAST_CONNECT_TIMEOUT };
+        let timed_out = |_elapsed| Err(std::io::ErrorKind::TimedOut.into());
+        let attempt = tokio::time::timeout(timeout, net.connect(addr)).await;
+        let stream = match attempt.unwrap_or_else(timed_out) {
             Ok(stream) => stream,
             Err(e) => {
                 last = format!("it cannot be reached at {addr}: {e}");
                 continue;
             }
         };
-        let shaken = TlsConnector::from(tls.clone()).connect(name.clone(), stream).await;
-        return shaken.map_err(|e| format!("{NO_TLS}: {e}"));
+        let handshake = TlsConnector::from(tls.clone()).connect(name.clone(), stream).await;
+        return handshake.map_err(|e| format!("{NO_TLS}: {e}"));
     }
     Err(last)
 }
@@ -89,12 +89,12 @@ pub(crate) async fn connect(
 async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-    let answer = async {
-        let response = sender.send_request(request).await.map_err(|e| no_answer(&e))?;
+    let read_response = async {
+        let response = sender.send_request(request).await.map_err(|e| describe_error(&e))?;
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(|e| {
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|e| {
             if e.is::<LengthLimitError>() {
-                format!("its answer is longer than {} KiB", ANSWER_BYTES_MAX >> 10)
+                format!("its answer is longer than {} KiB", RESPONSE_BYTES_MAX >> 10)
             } else {
                 format!("its answer broke off: {e}")
             }
@@ -103,22 +103,22 @@ async fn exchange(stream: TlsStream<BoxStream>, request: Request<Full<Bytes>>) -
         drop(sender);
         Ok(Response::from_parts(head, body.to_bytes()))
     };
-    tokio::pin!(answer, connection);
+    tokio::pin!(read_response, connection);
     tokio::select! {
         biased;
         // The other end closed it; what it sent before may still be there to read.
-        ended = &mut connection => answer.await.map_err(|why| ended.err().map_or(why, |e| no_answer(&e))),
-        answered = &mut answer => answered,
+        ended = &mut connection => read_response.await.map_err(|reason| ended.err().map_or(reason, |e| describe_error(&e))),
+        result = &mut read_response => result,
     }
 }
 
 /// With what is behind it: a server that does not want the certificate it was shown says so only now.
-fn no_answer(error: &hyper::Error) -> String {
+fn describe_error(error: &hyper::Error) -> String {
     let mut text = format!("no answer: {error}");
-    let mut behind = std::error::Error::source(error);
-    while let Some(cause) = behind {
+    let mut source = std::error::Error::source(error);
+    while let Some(cause) = source {
         text.push_str(&format!(": {cause}"));
-        behind = cause.source();
+        source = cause.source();
     }
     text
 }
@@ -127,10 +127,10 @@ fn no_answer(error: &hyper::Error) -> String {
 
 impl Target {
     pub(crate) fn parse(url: &str) -> Result<Target, String> {
-        Target::of(&url.parse().map_err(|e| format!("it is not a URL: {e}"))?)
+        Target::from_uri(&url.parse().map_err(|e| format!("it is not a URL: {e}"))?)
     }
 
-    fn of(uri: &Uri) -> Result<Target, String> {
+    fn from_uri(uri: &Uri) -> Result<Target, String> {
         if uri.scheme_str() != Some("https") {
             return Err("it is not an https URL".into());
         }
@@ -148,7 +148,7 @@ mod tests {
 
     // Promise: ca-answers
     #[test]
-    fn only_https_urls_are_asked() {
+    fn only_https_urls_are_accepted() {
         let port = |url: &str| Target::parse(url).map(|t| (t.host, t.port));
         assert_eq!(port("https://ca.example.org/api/v1/cfssl/sign"), Ok(("ca.example.org".into(), 443)));
         assert_eq!(port("https://[::1]:8888"), Ok(("::1".into(), 8888)));
@@ -157,12 +157,12 @@ mod tests {
         {
             assert!(port(bad).is_err(), "{bad}: {:?}", port(bad));
         }
-        let asked = |url: &str| of_server(Request::post(url).body(Full::default()).unwrap()).unwrap();
-        let request = asked("https://ca:1/sign?x=y");
+        let converted = |url: &str| to_origin_form(Request::post(url).body(Full::default()).unwrap()).unwrap();
+        let request = converted("https://ca:1/sign?x=y");
         assert_eq!(
             (request.uri().to_string().as_str(), request.headers()["host"].to_str().unwrap()),
             ("/sign?x=y", "ca:1")
         );
-        assert_eq!(asked("https://ca").uri(), "/");
+        assert_eq!(converted("https://ca").uri(), "/");
     }
 }

@@ -1,13 +1,15 @@
 //! A node's first certificate: a founder grants itself one, a joiner asks the managers.
 
 use crate::error::{CertificateError, internal};
-use crate::service::role_word;
-use crate::signers::{SignError, Signers, here};
-use ca::{Authority, CertificateGrant, Csr, Identity, InvalidToken, JoinToken, NodeKey};
-use model::{Availability, Cluster, ClusterSpec, GrantKey, NodeId, RaftTicks, Role, RootCa, SharedKey, UnlockKey};
+use crate::service::role_name;
+use crate::signers::{CertificateSigner, SignError, local_error};
+use ca::{CertificateGrant, Csr, Identity, InvalidToken, JoinToken, LocalCa, NodeKey};
+use model::{
+    AttestationKey, Availability, Cluster, ClusterSpec, NodeId, RaftTicks, Role, RootCa, SharedKey, UnlockKey,
+};
 use rpc::proto::ca as pb;
 use rpc::{ChannelTimings, Channels};
-use seams::Seams;
+use seams::Env;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -16,7 +18,7 @@ use tokio::sync::watch;
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// What a node shows to be let in.
-pub struct Joiner {
+pub struct JoinCredentials {
     token: JoinToken,
     /// Makes this node the same one at every manager, however often it asks.
     secret: String,
@@ -24,7 +26,7 @@ pub struct Joiner {
 }
 
 /// What a manager has made of a joiner.
-pub struct Joined {
+pub struct JoinResult {
     /// The manager that issued the certificate.
     pub admitted_by: SocketAddr,
     /// Its certificate says who it is.
@@ -40,16 +42,16 @@ pub struct Joined {
 }
 
 /// A manager that did not let this node in.
-enum NotAdmitted {
+enum JoinFailure {
     /// It understood and said no: the others would too.
-    Refused(CertificateError),
+    Rejected(CertificateError),
     /// Another one may do better.
-    ByThisOne(CertificateError),
+    TryNextManager(CertificateError),
 }
 
-impl From<CertificateError> for NotAdmitted {
-    fn from(e: CertificateError) -> NotAdmitted {
-        NotAdmitted::ByThisOne(e)
+impl From<CertificateError> for JoinFailure {
+    fn from(e: CertificateError) -> JoinFailure {
+        JoinFailure::TryNextManager(e)
     }
 }
 
@@ -60,11 +62,14 @@ impl From<CertificateError> for NotAdmitted {
 ///
 /// # Errors
 /// [`CertificateError::Internal`] when no root can be made.
-pub fn first_root(spec: &ClusterSpec, seams: &Seams) -> Result<(RootCa, Option<GrantKey>), CertificateError> {
+pub fn generate_initial_root(
+    spec: &ClusterSpec,
+    seams: &Env,
+) -> Result<(RootCa, Option<AttestationKey>), CertificateError> {
     let rand = &*seams.rand;
     let root = ca::generate_root(seams.clock.unix_now(), rand).map_err(internal)?;
-    let marks = !spec.external_cas.is_empty();
-    Ok((root, marks.then(|| GrantKey { required: true, ..ca::generate_grant_key(rand) })))
+    let needs_attestation = !spec.external_cas.is_empty();
+    Ok((root, needs_attestation.then(|| AttestationKey { required: true, ..ca::generate_attestation_key(rand) })))
 }
 
 /// The certificate of a manager that begins a cluster, alone, from a state of this log index (0 for a new one). An authority elsewhere
@@ -72,41 +77,41 @@ pub fn first_root(spec: &ClusterSpec, seams: &Seams) -> Result<(RootCa, Option<G
 ///
 /// # Errors
 /// [`SignError`] when there is none.
-pub async fn of_founder(
+pub async fn bootstrap_identity(
     cluster: &Cluster,
     state_index: u64,
     node_id: &NodeId,
-    seams: &Seams,
+    seams: &Env,
 ) -> Result<Identity, SignError> {
-    let key = NodeKey::generate().map_err(here)?;
-    let csr = Csr::parse(&key.csr_pem().map_err(here)?).map_err(here)?;
+    let key = NodeKey::generate().map_err(local_error)?;
+    let csr = Csr::parse(&key.csr_pem().map_err(local_error)?).map_err(local_error)?;
     let grant =
         CertificateGrant { node_id: node_id.clone(), role: Role::Manager, expiry: cluster.spec.node_cert_expiry };
     let chain = if cluster.signing_root().has_key() {
-        let authority = Authority::of(cluster).map_err(here)?;
-        authority.issue_from(state_index, &csr, &grant, seams.clock.unix_now(), &*seams.rand).map_err(here)?
+        let ca = LocalCa::for_cluster(cluster).map_err(local_error)?;
+        ca.issue_from(state_index, &csr, &grant, seams.clock.unix_now(), &*seams.rand).map_err(local_error)?
     } else {
-        Signers::anonymous(seams.clone()).sign(cluster, state_index, &csr, &grant).await?
+        CertificateSigner::anonymous(seams.clone()).sign(cluster, state_index, &csr, &grant).await?
     };
-    Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).map_err(here)
+    Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).map_err(local_error)
 }
 
 // --- joining ---
 
-// === impl Joiner ===
+// === impl JoinCredentials ===
 
-impl Joiner {
+impl JoinCredentials {
     /// A node with this join token. `secret` makes it the same one at every manager, however often it asks.
     ///
     /// # Errors
     /// [`CertificateError::Invalid`] when the text is no token.
-    pub fn new(token: &str, secret: String, availability: Availability) -> Result<Joiner, CertificateError> {
+    pub fn new(token: &str, secret: String, availability: Availability) -> Result<JoinCredentials, CertificateError> {
         if token.is_empty() {
             // What Docker's managers answer: its nodes ask them without one.
-            return Err(token_refused(&ca::NotAdmitted::Wrong.to_string()));
+            return Err(token_rejected(&ca::TokenRejection::Unknown.to_string()));
         }
         let token = token.parse().map_err(|e: InvalidToken| CertificateError::Invalid(e.to_string()))?;
-        Ok(Joiner { token, secret, availability })
+        Ok(JoinCredentials { token, secret, availability })
     }
 }
 
@@ -115,20 +120,26 @@ impl Joiner {
 ///
 /// # Errors
 /// [`CertificateError`] when none gives one.
-pub async fn join(seams: &Seams, managers: &[SocketAddr], joiner: &Joiner) -> Result<Joined, CertificateError> {
+pub async fn join(
+    seams: &Env,
+    managers: &[SocketAddr],
+    credentials: &JoinCredentials,
+) -> Result<JoinResult, CertificateError> {
     let (_no_identity_yet, identity) = watch::channel(None);
     let channels = Channels::new(seams.clone(), identity, ChannelTimings::default());
     let mut last = CertificateError::Unavailable("no manager to ask".into());
-    let mut worse = |e| match (&last, &e) {
+    let mut record_error = |e| match (&last, &e) {
         (CertificateError::Invalid(_), CertificateError::Unavailable(_)) => {}
         _ => last = e,
     };
     for addr in managers {
-        match tokio::time::timeout(ADMIT_TIMEOUT, ask(&channels, *addr, joiner)).await {
+        match tokio::time::timeout(ADMIT_TIMEOUT, request_certificate(&channels, *addr, credentials)).await {
             Ok(Ok(joined)) => return Ok(joined),
-            Ok(Err(NotAdmitted::Refused(e))) => return Err(e),
-            Ok(Err(NotAdmitted::ByThisOne(e))) => worse(e),
-            Err(_) => worse(CertificateError::Unavailable(format!("the manager at {addr} did not answer in time"))),
+            Ok(Err(JoinFailure::Rejected(e))) => return Err(e),
+            Ok(Err(JoinFailure::TryNextManager(e))) => record_error(e),
+            Err(_) => {
+                record_error(CertificateError::Unavailable(format!("the manager at {addr} did not answer in time")))
+            }
         }
     }
     Err(last)
@@ -138,16 +149,16 @@ pub async fn join(seams: &Seams, managers: &[SocketAddr], joiner: &Joiner) -> Re
 ///
 /// # Errors
 /// [`CertificateError::Unavailable`] if the manager does not respond in time or predates withdrawals.
-pub async fn withdraw(seams: &Seams, manager: SocketAddr, joiner: &Joiner) -> Result<(), CertificateError> {
+pub async fn withdraw(seams: &Env, manager: SocketAddr, credentials: &JoinCredentials) -> Result<(), CertificateError> {
     let (_no_identity, identity) = watch::channel(None);
     let channels = Channels::new(seams.clone(), identity, ChannelTimings::default());
     let call = async {
         let addr = manager.to_string();
-        let root_pem = channels.fetch_root(&addr, &joiner.token).await.map_err(|e| e.to_string())?;
+        let root_pem = channels.fetch_root(&addr, &credentials.token).await.map_err(|e| e.to_string())?;
         let channel = channels.anonymous(&addr, &root_pem).map_err(|e| e.to_string())?;
         let request = pb::IssueNodeCertificateRequest {
-            token: joiner.token.to_string(),
-            joiner: joiner.secret.clone(),
+            token: credentials.token.to_string(),
+            joiner: credentials.secret.clone(),
             withdraw: true,
             ..Default::default()
         };
@@ -159,55 +170,59 @@ pub async fn withdraw(seams: &Seams, manager: SocketAddr, joiner: &Joiner) -> Re
         .map_err(CertificateError::Unavailable)
 }
 
-async fn ask(channels: &Channels, manager: SocketAddr, joiner: &Joiner) -> Result<Joined, NotAdmitted> {
+async fn request_certificate(
+    channels: &Channels,
+    manager: SocketAddr,
+    credentials: &JoinCredentials,
+) -> Result<JoinResult, JoinFailure> {
     let addr = manager.to_string();
     // Nothing is sent to whoever does not hold the root that the token names.
-    let root_pem = channels.fetch_root(&addr, &joiner.token).await.map_err(|e| match e {
+    let root_pem = channels.fetch_root(&addr, &credentials.token).await.map_err(|e| match e {
         rpc::JoinError::WrongRoot(_) | rpc::JoinError::Address(_) => CertificateError::Invalid(e.to_string()),
-        rpc::JoinError::NoAnswer { .. } => CertificateError::Unavailable(e.to_string()),
+        rpc::JoinError::NoResponse { .. } => CertificateError::Unavailable(e.to_string()),
     })?;
     let key = NodeKey::generate().map_err(internal)?;
     let channel = channels.anonymous(&addr, &root_pem).map_err(|e| CertificateError::Invalid(e.to_string()))?;
     let request = pb::IssueNodeCertificateRequest {
-        token: joiner.token.to_string(),
+        token: credentials.token.to_string(),
         csr_pem: key.csr_pem().map_err(internal)?,
-        availability: availability_word(joiner.availability).into(),
-        joiner: joiner.secret.clone(),
+        availability: availability_name(credentials.availability).into(),
+        joiner: credentials.secret.clone(),
         withdraw: false,
     };
-    let answer = rpc::node_ca_client(channel).issue_node_certificate(request).await;
-    let answer = answer.map_err(|status| refused(manager, &status))?.into_inner();
+    let response = rpc::node_ca_client(channel).issue_node_certificate(request).await;
+    let response = response.map_err(|status| classify_status(manager, &status))?.into_inner();
     // The manager has shown that it holds the root of the token; while the root is being changed it names the next one, too.
-    let identity = Identity::new(answer.certificate_pem, key.key_pem(), answer.root_certificate_pem);
+    let identity = Identity::new(response.certificate_pem, key.key_pem(), response.root_certificate_pem);
     let identity = identity.map_err(internal)?;
-    if identity.node_id.as_str() != answer.node_id || role_word(identity.role) != answer.role {
+    if identity.node_id.as_str() != response.node_id || role_name(identity.role) != response.role {
         return Err(internal(format_args!("the manager at {manager} sent a certificate for somebody else")).into());
     }
-    Ok(Joined {
+    Ok(JoinResult {
         admitted_by: manager,
         identity,
-        managers: answer.managers.into_iter().filter_map(known_manager).collect(),
-        gossip_keys: answer.gossip_keys.into_iter().filter_map(gossip_key).collect(),
-        raft_ticks: RaftTicks::bounded(answer.raft_heartbeat_tick, answer.raft_election_tick),
-        unlock_key: answer.unlock_key.and_then(unlock_key),
+        managers: response.managers.into_iter().filter_map(parse_manager).collect(),
+        gossip_keys: response.gossip_keys.into_iter().filter_map(gossip_key).collect(),
+        raft_ticks: RaftTicks::clamped(response.raft_heartbeat_tick, response.raft_election_tick),
+        unlock_key: response.unlock_key.and_then(unlock_key),
     })
 }
 
-fn refused(manager: SocketAddr, status: &tonic::Status) -> NotAdmitted {
+fn classify_status(manager: SocketAddr, status: &tonic::Status) -> JoinFailure {
     match status.code() {
-        tonic::Code::InvalidArgument => NotAdmitted::Refused(token_refused(status.message())),
-        _ => NotAdmitted::ByThisOne(CertificateError::Unavailable(format!(
+        tonic::Code::InvalidArgument => JoinFailure::Rejected(token_rejected(status.message())),
+        _ => JoinFailure::TryNextManager(CertificateError::Unavailable(format!(
             "the manager at {manager} could not admit this node: {}",
             rpc::describe(status)
         ))),
     }
 }
 
-fn token_refused(why: &str) -> CertificateError {
-    CertificateError::Invalid(format!("rpc error: code = InvalidArgument desc = {why}"))
+fn token_rejected(reason: &str) -> CertificateError {
+    CertificateError::Invalid(format!("rpc error: code = InvalidArgument desc = {reason}"))
 }
 
-fn known_manager(m: pb::Manager) -> Option<(NodeId, SocketAddr)> {
+fn parse_manager(m: pb::Manager) -> Option<(NodeId, SocketAddr)> {
     Some((m.node_id.parse().ok()?, m.addr.parse().ok()?))
 }
 
@@ -216,11 +231,11 @@ fn gossip_key(k: pb::GossipKey) -> Option<SharedKey> {
 }
 
 /// What a manager says of the swarm's lock.
-pub(crate) fn unlock_key(said: pb::UnlockKey) -> Option<UnlockKey> {
-    Some(UnlockKey { generation: said.generation, key: said.key.try_into().ok()? })
+pub(crate) fn unlock_key(key: pb::UnlockKey) -> Option<UnlockKey> {
+    Some(UnlockKey { generation: key.generation, key: key.key.try_into().ok()? })
 }
 
-fn availability_word(availability: Availability) -> &'static str {
+fn availability_name(availability: Availability) -> &'static str {
     match availability {
         Availability::Active => "active",
         Availability::Pause => "pause",

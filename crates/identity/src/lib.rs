@@ -10,13 +10,13 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+pub mod attestation;
 mod error;
 pub mod https;
 mod joining;
-pub mod marks;
 mod progress;
 mod renewal;
-pub mod root_change;
+pub mod root_rotation;
 mod service;
 mod signers;
 #[cfg(test)]
@@ -26,8 +26,10 @@ mod withdrawal;
 
 pub use admission::StoreAdmission;
 pub use error::CertificateError;
-pub use joining::{Joined, Joiner, first_root, join, of_founder, withdraw};
-pub use progress::Progress;
-pub use renewal::{Desired, LOOK, Managers, Renewal, Renewed, Why};
+pub use joining::{JoinCredentials, JoinResult, bootstrap_identity, generate_initial_root, join, withdraw};
+pub use progress::RolloutProgress;
+pub use renewal::{
+    DesiredCertificate, RENEWAL_CHECK_INTERVAL, RenewalClient, RenewalReason, RenewalResult, RenewalSchedule,
+};
 pub use service::CaService;
-pub use signers::{SignError, Signers};
+pub use signers::{CertificateSigner, SignError};

@@ -4,11 +4,11 @@ use model::Cluster;
 
 /// How far a change has come that is over when every node has done its part, and has said so.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Progress {
+pub enum RolloutProgress {
     /// There is none.
     Idle,
     /// Some have not: the text says what is waited for, and names them.
-    Waits(String),
+    Waiting(String),
     /// All have. It is over when this is written; the text says what has changed then.
-    Over(Box<Cluster>, &'static str),
+    Complete(Box<Cluster>, &'static str),
 }

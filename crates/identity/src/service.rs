@@ -1,14 +1,14 @@
 //! The `NodeCa` service: how a node gets a certificate. Every answer is decided from the store or from a token, by the
 //! manager that was asked, whoever leads.
 
-use crate::signers::{SignError, Signers};
-use crate::tokens::{self, Doorkeeper};
+use crate::signers::{CertificateSigner, SignError};
+use crate::tokens::{self, JoinTokenVerifier};
 use crate::withdrawal::{PendingJoins, TokenUse};
 use ca::{CertificateGrant, Csr, JoinGrant, Signer};
 use model::{Availability, Cluster, NodeId, Role, Timestamp};
 use rpc::proto::ca as pb;
 use rpc::proto::ca::node_ca_server::NodeCa;
-use seams::{RandExt as _, Seams, Tasks};
+use seams::{Env, RandExt as _, Tasks};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,37 +17,37 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 /// How long a joiner waits for the newest root, when there may be no leader.
-const ROOT_PATIENCE: Duration = Duration::from_secs(2);
+const ROOT_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For the state, at a renewal: a manager that hears nobody says so, and does not let the node wait as long as for an authority
 /// elsewhere.
-const READ_PATIENCE: Duration = Duration::from_secs(2);
+const STATE_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves `NodeCa` on a manager. Clones are the same service.
 #[derive(Clone)]
 pub struct CaService {
     store: Arc<dyn StoreClient>,
-    seams: Seams,
-    signers: Signers,
-    door: Arc<Doorkeeper>,
+    seams: Env,
+    signers: CertificateSigner,
+    verifier: Arc<JoinTokenVerifier>,
     pending: Arc<PendingJoins>,
     tasks: Tasks,
 }
 
 /// An admission whose node has no certificate yet. Without one it would never show up, and hold up for ever whatever waits for every
 /// node: so it is undone, also when nobody waits for the certificate any more (the joiner hung up).
-struct Admitted {
-    undo: Option<Undo>,
+struct AdmissionGuard {
+    rollback: Option<AdmissionRollback>,
     tasks: Tasks,
 }
 
 /// An answer for a joiner, and what is undone when it does not reach it.
-type Issued = (pb::IssueNodeCertificateResponse, Admitted);
+type IssuedResponse = (pb::IssueNodeCertificateResponse, AdmissionGuard);
 
 #[derive(Clone)]
-struct Undo {
+struct AdmissionRollback {
     store: Arc<dyn StoreClient>,
-    seams: Seams,
+    seams: Env,
     grant: JoinGrant,
     id: NodeId,
     /// Log index of the admission. A node that was changed since belongs to a joiner that came again.
@@ -55,15 +55,15 @@ struct Undo {
 }
 
 /// Why a joiner got no certificate.
-enum NotIssued {
+enum IssueFailure {
     /// What was looked at had changed until the commit; nothing was done.
-    Changed,
-    Refused(Status),
+    Conflict,
+    Rejected(Status),
 }
 
-impl From<Status> for NotIssued {
-    fn from(status: Status) -> NotIssued {
-        NotIssued::Refused(status)
+impl From<Status> for IssueFailure {
+    fn from(status: Status) -> IssueFailure {
+        IssueFailure::Rejected(status)
     }
 }
 
@@ -71,8 +71,15 @@ impl From<Status> for NotIssued {
 
 impl CaService {
     /// What has begun when a caller hangs up goes on among `tasks`.
-    pub fn new(store: Arc<dyn StoreClient>, seams: Seams, signers: Signers, tasks: Tasks) -> CaService {
-        CaService { store, seams, signers, door: Arc::new(Doorkeeper::new()), pending: Arc::default(), tasks }
+    pub fn new(store: Arc<dyn StoreClient>, seams: Env, signers: CertificateSigner, tasks: Tasks) -> CaService {
+        CaService {
+            store,
+            seams,
+            signers,
+            verifier: Arc::new(JoinTokenVerifier::new()),
+            pending: Arc::default(),
+            tasks,
+        }
     }
 
     async fn current(&self) -> Result<Snapshot, Status> {
@@ -80,50 +87,54 @@ impl CaService {
     }
 
     /// Makes a node of whoever shows a right token, and its certificate.
-    async fn issue(&self, request: &pb::IssueNodeCertificateRequest, remote: IpAddr) -> Result<Issued, NotIssued> {
+    async fn issue(
+        &self,
+        request: &pb::IssueNodeCertificateRequest,
+        remote: IpAddr,
+    ) -> Result<IssuedResponse, IssueFailure> {
         let state = self.current().await?;
         let now = self.now();
         let cluster = state.cluster().ok_or_else(|| Status::unavailable("the swarm is being prepared, try again"))?;
-        let joiner = tokens::joiner(&request.joiner, &state)?;
-        let came_before = joiner.as_ref().and_then(|id| state.node(id));
-        let grant = self.door.admit(remote, &request.token, cluster, now, came_before.map(|node| &**node))?;
+        let derived_id = tokens::joining_node_id(&request.joiner, &state)?;
+        let existing = derived_id.as_ref().and_then(|id| state.node(id));
+        let grant = self.verifier.admit(remote, &request.token, cluster, now, existing.map(|node| &**node))?;
         let csr = Csr::parse(&request.csr_pem).map_err(|e| Status::invalid_argument(e.to_string()))?;
         let availability = parse_availability(&request.availability)?;
-        let id = joiner.unwrap_or_else(|| self.seams.rand.id25().parse().expect("id25 makes ids"));
+        let id = derived_id.unwrap_or_else(|| self.seams.rand.id25().parse().expect("id25 makes ids"));
         // What cannot be signed must not make a node.
-        Signer::of(cluster).map_err(internal)?;
-        let tx = match came_before {
-            Some(node) => tokens::again(node, availability, now),
-            None => tokens::admission(&state, cluster, &grant, id.clone(), availability, now)?,
+        Signer::for_cluster(cluster).map_err(internal)?;
+        let tx = match existing {
+            Some(node) => tokens::readmission_transaction(node, availability, now),
+            None => tokens::admission_transaction(&state, cluster, &grant, id.clone(), availability, now)?,
         };
         let index = match self.store.propose(tx).await {
             Err(ProposeError::Conflict(Conflict::Changed { .. } | Conflict::Exists(_) | Conflict::Missing(_))) => {
-                return Err(NotIssued::Changed);
+                return Err(IssueFailure::Conflict);
             }
             // It is the same node, whether it is there already or not.
-            Err(ProposeError::Unknown { .. }) if !request.joiner.is_empty() => return Err(NotIssued::Changed),
+            Err(ProposeError::Unknown { .. }) if !request.joiner.is_empty() => return Err(IssueFailure::Conflict),
             outcome => outcome.map_err(not_committed),
         }?;
-        if came_before.is_none() {
+        if existing.is_none() {
             let used = grant.token_id.clone().map(|token_id| TokenUse { token_id, at: now });
             self.pending.record(&self.store.local(), id.clone(), used);
         }
         let (store, seams) = (self.store.clone(), self.seams.clone());
-        let undo = Undo { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
-        let admitted = Admitted { undo: Some(undo), tasks: self.tasks.clone() };
+        let rollback = AdmissionRollback { store, seams, grant: grant.clone(), id: id.clone(), admitted_at: index };
+        let guard = AdmissionGuard { rollback: Some(rollback), tasks: self.tasks.clone() };
         // From the state that has the node: whoever has that state, or a later one, knows it. The check in the transaction says
         // that the cluster is still the same.
         let certificate_pem = match sign(&self.signers, cluster, index, &csr, &id, grant.role).await {
             Ok(chain) => chain,
             Err(e) => {
-                admitted.take_back().await;
-                return Err(NotIssued::Refused(e.into()));
+                guard.roll_back().await;
+                return Err(IssueFailure::Rejected(e.into()));
             }
         };
-        let answer = pb::IssueNodeCertificateResponse {
+        let response = pb::IssueNodeCertificateResponse {
             node_id: id.to_string(),
             certificate_pem,
-            role: role_word(grant.role).into(),
+            role: role_name(grant.role).into(),
             cluster_id: cluster.id.to_string(),
             gossip_keys: cluster.gossip_keys.iter().map(|k| pb::GossipKey { id: k.id, key: k.key.to_vec() }).collect(),
             managers: managers(&state),
@@ -132,24 +143,25 @@ impl CaService {
             raft_election_tick: cluster.spec.raft.ticks.election,
             unlock_key: unlock_key(cluster, grant.role),
         };
-        Ok((answer, admitted))
+        Ok((response, guard))
     }
 
     /// As [`CaService::issue`], until nothing has changed meanwhile.
-    async fn issue_in_the_end(
+    async fn issue_with_retries(
         &self,
         request: &pb::IssueNodeCertificateRequest,
         remote: IpAddr,
-    ) -> Result<Issued, Status> {
+    ) -> Result<IssuedResponse, Status> {
         for attempt in 0..tokens::ATTEMPTS {
             if attempt > 0 {
-                let pause_us = tokens::PAUSE_MAX.as_micros() as u64 * u64::from(attempt) / u64::from(tokens::ATTEMPTS);
-                tokio::time::sleep(Duration::from_micros(self.seams.rand.below(pause_us))).await;
+                let max_delay_us =
+                    tokens::RETRY_DELAY_MAX.as_micros() as u64 * u64::from(attempt) / u64::from(tokens::ATTEMPTS);
+                tokio::time::sleep(Duration::from_micros(self.seams.rand.below(max_delay_us))).await;
             }
             match self.issue(request, remote).await {
                 // Nothing was changed: the token is judged again by what is there now.
-                Err(NotIssued::Changed) => {}
-                Err(NotIssued::Refused(status)) => return Err(status),
+                Err(IssueFailure::Conflict) => {}
+                Err(IssueFailure::Rejected(status)) => return Err(status),
                 Ok(issued) => return Ok(issued),
             }
         }
@@ -161,42 +173,44 @@ impl CaService {
     }
 }
 
-// === impl Admitted ===
+// === impl AdmissionGuard ===
 
-impl Admitted {
+impl AdmissionGuard {
     /// There is a certificate.
-    fn stands(mut self) {
-        self.undo = None;
+    fn commit(mut self) {
+        self.rollback = None;
     }
 
-    async fn take_back(mut self) {
-        if let Some(undo) = self.undo.clone() {
-            undo.run().await;
+    async fn roll_back(mut self) {
+        if let Some(rollback) = self.rollback.clone() {
+            rollback.run().await;
         }
-        self.undo = None;
+        self.rollback = None;
     }
 }
 
-impl Drop for Admitted {
+impl Drop for AdmissionGuard {
     fn drop(&mut self) {
         // Outside a runtime, or when the manager stops, nothing can be written any more.
         let runs = tokio::runtime::Handle::try_current().is_ok() && !self.tasks.is_stopped();
-        if let Some(undo) = self.undo.take().filter(|_| runs) {
-            self.tasks.spawn("admission taken back", undo.run());
+        if let Some(rollback) = self.rollback.take().filter(|_| runs) {
+            self.tasks.spawn("admission taken back", rollback.run());
         }
     }
 }
 
-// === impl Undo ===
+// === impl AdmissionRollback ===
 
-impl Undo {
+impl AdmissionRollback {
     /// As far as it can be done; the node comes again as another one, with the same token.
     async fn run(self) {
         for _ in 0..tokens::ATTEMPTS {
             let Ok(state) = self.store.current().await else { return };
             let now = Timestamp::from_unix(self.seams.clock.unix_now());
             let token_id = self.grant.token_id.as_ref();
-            let Some(tx) = tokens::retraction(&state, token_id, &self.id, self.admitted_at, now) else { return };
+            let Some(tx) = tokens::rollback_transaction(&state, token_id, &self.id, self.admitted_at, now) else {
+                return;
+            };
             match self.store.propose(tx).await {
                 Err(ProposeError::Conflict(_)) => {}
                 Err(e) => {
@@ -216,7 +230,7 @@ impl NodeCa for CaService {
     ) -> Result<Response<pb::GetRootCertificateResponse>, Status> {
         // The newest root, if that can be had: a joiner may come with a token that was made after the root had changed. Without a
         // leader what this manager knows is good enough: the joiner compares it with its token.
-        let newest = tokio::time::timeout(ROOT_PATIENCE, self.store.current()).await;
+        let newest = tokio::time::timeout(ROOT_READ_TIMEOUT, self.store.current()).await;
         let state = newest.ok().and_then(Result::ok).unwrap_or_else(|| self.store.local());
         let cluster = state.cluster().ok_or_else(being_prepared)?;
         Ok(Response::new(pb::GetRootCertificateResponse { certificate_pem: cluster.root_ca.cert_pem.clone() }))
@@ -227,22 +241,22 @@ impl NodeCa for CaService {
         request: Request<pb::IssueNodeCertificateRequest>,
     ) -> Result<Response<pb::IssueNodeCertificateResponse>, Status> {
         let remote = tokens::source(&request);
-        self.door.check(remote)?;
+        self.verifier.check(remote)?;
         let request = request.into_inner();
         if request.withdraw {
             self.pending.withdraw(&*self.store, &request.joiner, self.now()).await?;
             return Ok(Response::new(pb::IssueNodeCertificateResponse::default()));
         }
         // Goes on to its end when the joiner hangs up: what was proposed may be committed still, and is undone then.
-        let (answer, answered) = oneshot::channel();
+        let (response, receiver) = oneshot::channel();
         let service = self.clone();
         self.tasks.spawn("admission", async move {
-            let _undone_when_nobody_waits = answer.send(service.issue_in_the_end(&request, remote).await);
+            let _rolled_back_if_unsent = response.send(service.issue_with_retries(&request, remote).await);
         });
         let stopping = |_| Status::unavailable("this manager is stopping, ask another one");
-        let (answer, admitted) = answered.await.map_err(stopping)??;
-        admitted.stands();
-        Ok(Response::new(answer))
+        let (response, guard) = receiver.await.map_err(stopping)??;
+        guard.commit();
+        Ok(Response::new(response))
     }
 
     async fn renew_node_certificate(
@@ -257,12 +271,12 @@ impl NodeCa for CaService {
 /// A new certificate for a node, in the role that the state of now says it should have.
 pub(crate) async fn renew(
     store: &dyn StoreClient,
-    signers: &Signers,
+    signers: &CertificateSigner,
     node_id: &NodeId,
     csr_pem: &str,
 ) -> Result<pb::RenewNodeCertificateResponse, Status> {
-    let late = |_elapsed| Status::unavailable("this manager hears no majority of the managers, ask another one");
-    let state = tokio::time::timeout(READ_PATIENCE, store.current()).await.map_err(late)?;
+    let timed_out = |_elapsed| Status::unavailable("this manager hears no majority of the managers, ask another one");
+    let state = tokio::time::timeout(STATE_READ_TIMEOUT, store.current()).await.map_err(timed_out)?;
     let state = state.map_err(|e| Status::unavailable(e.to_string()))?;
     let node = state
         .node(node_id)
@@ -275,7 +289,7 @@ pub(crate) async fn renew(
     let cluster = state.cluster().ok_or_else(being_prepared)?;
     Ok(pb::RenewNodeCertificateResponse {
         certificate_pem: sign(signers, cluster, state.index(), &csr, &node.id, node.spec.role).await?,
-        role: role_word(node.spec.role).into(),
+        role: role_name(node.spec.role).into(),
         root_certificate_pem: cluster.trusted_roots_pem(),
         cluster_version: cluster.meta.version,
         unlock_key: unlock_key(cluster, node.spec.role),
@@ -290,7 +304,7 @@ fn unlock_key(cluster: &Cluster, role: Role) -> Option<pb::UnlockKey> {
 
 /// A certificate that the state of this log index grants, signed by whoever signs in this cluster.
 async fn sign(
-    signers: &Signers,
+    signers: &CertificateSigner,
     cluster: &Cluster,
     state_index: u64,
     csr: &Csr,
@@ -311,15 +325,15 @@ fn managers(state: &Snapshot) -> Vec<pb::Manager> {
 }
 
 /// A role as `proto/` spells it.
-pub(crate) fn role_word(role: Role) -> &'static str {
+pub(crate) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Worker => "worker",
         Role::Manager => "manager",
     }
 }
 
-fn parse_availability(word: &str) -> Result<Availability, Status> {
-    match word {
+fn parse_availability(name: &str) -> Result<Availability, Status> {
+    match name {
         "" | "active" => Ok(Availability::Active),
         "pause" => Ok(Availability::Pause),
         "drain" => Ok(Availability::Drain),

@@ -10,7 +10,7 @@ use hyper::body::Bytes;
 use hyper::{Request, header};
 use model::{Cluster, NodeId};
 use parking_lot::Mutex;
-use seams::Seams;
+use seams::Env;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,26 +20,26 @@ use tokio_rustls::rustls::ClientConfig;
 use tonic::Status;
 
 /// For all authorities together, so that whoever waits for a certificate still hears what is wrong with them.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const EXTERNAL_CA_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of what all of them say that is told: it travels in a header of the answer.
-const WORDS_MAX: usize = 1500;
+const ERROR_CHARS_MAX: usize = 1500;
 /// Certificates that are asked for at once. All nodes come within seconds when the first authority elsewhere is named.
-const TURNS_MAX: usize = 32;
+const CONCURRENT_REQUESTS_MAX: usize = 32;
 
 /// Signs certificates as the cluster says. Clones share the turns.
 #[derive(Clone)]
-pub struct Signers {
-    pub(crate) seams: Seams,
+pub struct CertificateSigner {
+    pub(crate) seams: Env,
     /// Proves to an authority elsewhere who asks.
     identity: watch::Receiver<Option<Arc<Identity>>>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The nodes for which an authority elsewhere is being asked.
-    asking: Arc<Mutex<BTreeSet<NodeId>>>,
+    in_flight: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 /// Somebody's turn to ask an authority elsewhere: one for a node, so that none floods it or takes the turns of the others.
-struct Turn {
-    asking: Arc<Mutex<BTreeSet<NodeId>>>,
+struct InFlightGuard {
+    in_flight: Arc<Mutex<BTreeSet<NodeId>>>,
     node: NodeId,
 }
 
@@ -48,36 +48,41 @@ struct Turn {
 pub enum SignError {
     /// Nothing here to sign with.
     #[error("{0}")]
-    Here(String),
+    Local(String),
     /// The authorities elsewhere gave none.
     #[error("there is no certificate from the swarm's external certificate authority: {0}")]
-    Elsewhere(String),
+    External(String),
 }
 
 impl From<SignError> for Status {
     fn from(e: SignError) -> Status {
         match e {
-            SignError::Here(_) => Status::internal(e.to_string()),
-            SignError::Elsewhere(_) => Status::unavailable(e.to_string()),
+            SignError::Local(_) => Status::internal(e.to_string()),
+            SignError::External(_) => Status::unavailable(e.to_string()),
         }
     }
 }
 
-pub(crate) fn here(e: impl std::fmt::Display) -> SignError {
-    SignError::Here(e.to_string())
+pub(crate) fn local_error(e: impl std::fmt::Display) -> SignError {
+    SignError::Local(e.to_string())
 }
 
-// === impl Signers ===
+// === impl CertificateSigner ===
 
-impl Signers {
+impl CertificateSigner {
     /// For a node that proves with its identity who asks.
-    pub fn new(seams: Seams, identity: watch::Receiver<Option<Arc<Identity>>>) -> Signers {
-        Signers { seams, identity, turns: Arc::new(Semaphore::new(TURNS_MAX)), asking: Arc::default() }
+    pub fn new(seams: Env, identity: watch::Receiver<Option<Arc<Identity>>>) -> CertificateSigner {
+        CertificateSigner {
+            seams,
+            identity,
+            permits: Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX)),
+            in_flight: Arc::default(),
+        }
     }
 
     /// A node without an identity, which can show none.
-    pub fn anonymous(seams: Seams) -> Signers {
-        Signers::new(seams, watch::channel(None).1)
+    pub fn anonymous(seams: Env) -> CertificateSigner {
+        CertificateSigner::new(seams, watch::channel(None).1)
     }
 
     /// A certificate that the state of this log index grants, with what leads from it to the roots.
@@ -92,100 +97,104 @@ impl Signers {
         grant: &CertificateGrant,
     ) -> Result<String, SignError> {
         let now = self.seams.clock.unix_now();
-        match Signer::of(cluster).map_err(here)? {
-            Signer::Here(authority) => {
-                authority.issue_from(state_index, csr, grant, now, &*self.seams.rand).map_err(here)
-            }
-            Signer::Elsewhere(authority) => {
-                let end = Instant::now() + PATIENCE;
-                let _turn = self.turn(&grant.node_id, end).await?;
-                let request = authority.request(state_index, csr, grant).map_err(here)?;
-                let judge = |status, body: &[u8]| {
-                    request.judge(status, body, self.seams.clock.unix_now()).map_err(|e| e.to_string())
+        match Signer::for_cluster(cluster).map_err(local_error)? {
+            Signer::Local(ca) => ca.issue_from(state_index, csr, grant, now, &*self.seams.rand).map_err(local_error),
+            Signer::External(ca) => {
+                let deadline = Instant::now() + EXTERNAL_CA_TIMEOUT;
+                let _guard = self.acquire(&grant.node_id, deadline).await?;
+                let request = ca.request(state_index, csr, grant).map_err(local_error)?;
+                let validate = |status, body: &[u8]| {
+                    request.validate_response(status, body, self.seams.clock.unix_now()).map_err(|e| e.to_string())
                 };
-                self.ask_each(end, authority.root_pem(), authority.urls(), request.body(), judge).await
+                self.request_from_each(deadline, ca.root_pem(), ca.urls(), request.body(), validate).await
             }
         }
     }
 
     /// Waits until this node's certificate may be asked for.
-    async fn turn(&self, node: &NodeId, end: Instant) -> Result<(Turn, OwnedSemaphorePermit), SignError> {
-        if !self.asking.lock().insert(node.clone()) {
-            return Err(SignError::Elsewhere(format!("it is being asked for one for node {node} already, try again")));
+    async fn acquire(
+        &self,
+        node: &NodeId,
+        deadline: Instant,
+    ) -> Result<(InFlightGuard, OwnedSemaphorePermit), SignError> {
+        if !self.in_flight.lock().insert(node.clone()) {
+            return Err(SignError::External(format!("it is being asked for one for node {node} already, try again")));
         }
-        let turn = Turn { asking: self.asking.clone(), node: node.clone() };
-        match tokio::time::timeout_at(end, self.turns.clone().acquire_owned()).await {
-            Ok(permit) => Ok((turn, permit.map_err(here)?)),
+        let guard = InFlightGuard { in_flight: self.in_flight.clone(), node: node.clone() };
+        match tokio::time::timeout_at(deadline, self.permits.clone().acquire_owned()).await {
+            Ok(permit) => Ok((guard, permit.map_err(local_error)?)),
             Err(_elapsed) => {
-                let text = format!("{TURNS_MAX} others are waited for at this manager already, try again");
-                Err(SignError::Elsewhere(text))
+                let text =
+                    format!("{CONCURRENT_REQUESTS_MAX} others are waited for at this manager already, try again");
+                Err(SignError::External(text))
             }
         }
     }
 
     /// Asks the authorities one after the other, each for its share of the time that is left, until one gives what was asked for.
-    pub(crate) async fn ask_each<T>(
+    pub(crate) async fn request_from_each<T>(
         &self,
-        end: Instant,
+        deadline: Instant,
         root_pem: &str,
         urls: &[String],
         body: &str,
-        judge: impl Fn(u16, &[u8]) -> Result<T, String>,
+        validate: impl Fn(u16, &[u8]) -> Result<T, String>,
     ) -> Result<T, SignError> {
         let tls = self.tls(root_pem)?;
-        let mut refusals = Vec::new();
+        let mut errors = Vec::new();
         for (n, url) in urls.iter().enumerate() {
             let left = u32::try_from(urls.len() - n).unwrap_or(u32::MAX);
-            let share = end.saturating_duration_since(Instant::now()) / left;
-            let asked = tokio::time::timeout(share, self.ask(url, tls.clone(), body)).await;
-            let late = |_elapsed| Err(format!("no answer within {:.1} s", share.as_secs_f32()));
-            match asked.unwrap_or_else(late).and_then(|(status, answer)| judge(status, &answer)) {
-                Ok(judged) => return Ok(judged),
-                Err(why) => {
-                    tracing::warn!(url, why, "an external certificate authority gave no certificate");
-                    refusals.push(format!("{url}: {why}"));
+            let share = deadline.saturating_duration_since(Instant::now()) / left;
+            let result = tokio::time::timeout(share, self.post(url, tls.clone(), body)).await;
+            let timed_out = |_elapsed| Err(format!("no answer within {:.1} s", share.as_secs_f32()));
+            match result.unwrap_or_else(timed_out).and_then(|(status, response)| validate(status, &response)) {
+                Ok(value) => return Ok(value),
+                Err(reason) => {
+                    tracing::warn!(url, reason, "an external certificate authority gave no certificate");
+                    errors.push(format!("{url}: {reason}"));
                 }
             }
         }
-        Err(SignError::Elsewhere(refusals.join("; ").chars().take(WORDS_MAX).collect()))
+        Err(SignError::External(errors.join("; ").chars().take(ERROR_CHARS_MAX).collect()))
     }
 
     fn tls(&self, root_pem: &str) -> Result<Arc<ClientConfig>, SignError> {
         let identity = self.identity.borrow().clone();
-        external_client_config(root_pem, identity.as_deref(), self.seams.clock.clone()).map_err(here)
+        external_client_config(root_pem, identity.as_deref(), self.seams.clock.clone()).map_err(local_error)
     }
 
     /// Whether one of these is there, with a certificate of this root (SwarmKit `validateExternalCAURL`).
-    pub(crate) async fn is_one_there(&self, root_pem: &str, urls: &[&str]) -> bool {
+    pub(crate) async fn is_any_reachable(&self, root_pem: &str, urls: &[&str]) -> bool {
         let Ok(tls) = self.tls(root_pem) else { return false };
-        let knock = |url: &&str| {
+        let probe = |url: &&str| {
             let (target, tls) = (Target::parse(url), tls.clone());
             async move { https::connect(&*self.seams.net, &target?, tls).await.map(drop) }
         };
-        let knocks: FuturesUnordered<_> = urls.iter().map(knock).collect();
+        let probes: FuturesUnordered<_> = urls.iter().map(probe).collect();
         // The first one is enough: another may be silent for as long as one listens.
-        let answered = knocks.any(|knocked| std::future::ready(knocked.is_ok()));
-        tokio::time::timeout(PATIENCE, answered).await.unwrap_or(false)
+        let any_connected = probes.any(|result| std::future::ready(result.is_ok()));
+        tokio::time::timeout(EXTERNAL_CA_TIMEOUT, any_connected).await.unwrap_or(false)
     }
 
-    async fn ask(&self, url: &str, tls: Arc<ClientConfig>, body: &str) -> Result<(u16, Bytes), String> {
+    async fn post(&self, url: &str, tls: Arc<ClientConfig>, body: &str) -> Result<(u16, Bytes), String> {
         let request = Request::post(url).header(header::CONTENT_TYPE, "application/json");
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes())));
         let request = request.map_err(|e| format!("it cannot be asked: {e}"))?;
-        let answer =
-            https::ask(&*self.seams.net, tls, request).await.map_err(|why| match why.starts_with(https::NO_TLS) {
-                true => format!("{why} (its certificate must be of the root that it signs under)"),
-                false => why,
-            })?;
-        Ok((answer.status().as_u16(), answer.into_body()))
+        let response = https::send(&*self.seams.net, tls, request).await.map_err(|reason| {
+            match reason.starts_with(https::NO_TLS) {
+                true => format!("{reason} (its certificate must be of the root that it signs under)"),
+                false => reason,
+            }
+        })?;
+        Ok((response.status().as_u16(), response.into_body()))
     }
 }
 
-// === impl Turn ===
+// === impl InFlightGuard ===
 
-impl Drop for Turn {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.asking.lock().remove(&self.node);
+        self.in_flight.lock().remove(&self.node);
     }
 }
 
@@ -195,21 +204,24 @@ mod tests {
 
     // Promise: ca-signs
     #[tokio::test(start_paused = true)]
-    async fn an_authority_is_asked_once_for_a_node_and_for_so_many_at_once() {
-        let signers = Signers::anonymous(seams::real::seams());
+    async fn external_requests_are_limited_per_node_and_overall() {
+        let signers = CertificateSigner::anonymous(seams::real::env());
         let node = |n: usize| model::testing::id::<NodeId>(n as u64);
-        let turn = async |n: usize| signers.turn(&node(n), Instant::now() + PATIENCE).await;
-        let mut turns = Vec::new();
-        for n in 0..TURNS_MAX {
-            turns.push(turn(n).await.unwrap());
+        let guard = async |n: usize| signers.acquire(&node(n), Instant::now() + EXTERNAL_CA_TIMEOUT).await;
+        let mut permits = Vec::new();
+        for n in 0..CONCURRENT_REQUESTS_MAX {
+            permits.push(guard(n).await.unwrap());
         }
-        let refused = |turn: Result<_, SignError>| turn.map(drop).expect_err("refused").to_string();
-        let (again, began) = (refused(turn(0).await), Instant::now());
+        let error_of = |guard: Result<_, SignError>| guard.map(drop).expect_err("refused").to_string();
+        let (again, began) = (error_of(guard(0).await), Instant::now());
         assert!(again.contains("for node 0000000000000000000000000 already"), "{again}");
-        let late = refused(turn(99).await);
-        assert!(late.contains("32 others are waited for") && began.elapsed() >= PATIENCE, "{late}");
-        turns.pop();
-        assert!(turn(99).await.is_ok(), "who waited in vain may come again");
-        assert!(turn(0).await.is_err() && turn(TURNS_MAX - 1).await.is_ok());
+        let timed_out = error_of(guard(99).await);
+        assert!(
+            timed_out.contains("32 others are waited for") && began.elapsed() >= EXTERNAL_CA_TIMEOUT,
+            "{timed_out}"
+        );
+        permits.pop();
+        assert!(guard(99).await.is_ok(), "who waited in vain may come again");
+        assert!(guard(0).await.is_err() && guard(CONCURRENT_REQUESTS_MAX - 1).await.is_ok());
     }
 }

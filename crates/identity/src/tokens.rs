@@ -1,6 +1,6 @@
 //! What a join token does at a manager: it is judged (but not too often), used up, and what it gives goes into the node.
 
-use ca::{JoinGrant, WrongTokens};
+use ca::{JoinGrant, JoinTokenLimiter};
 use model::{Availability, Cluster, Meta, Node, NodeId, NodeSpec, NodeStatus, Timestamp, limits};
 use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,28 +13,28 @@ use tonic::Status;
 /// token, most likely, of which there may be many at once.
 pub(crate) const ATTEMPTS: u32 = 24;
 /// The longest pause before another try.
-pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 /// Bytes of a joiner's secret. An id's 25 digits have 128 bits.
-const JOINER_BYTES_MIN: usize = 25;
-const JOINER_BYTES_MAX: usize = 128;
+const SECRET_BYTES_MIN: usize = 25;
+const SECRET_BYTES_MAX: usize = 128;
 
 /// Judges join tokens, and refuses whoever has shown too many wrong ones.
-pub(crate) struct Doorkeeper {
-    wrong: Mutex<WrongTokens>,
+pub(crate) struct JoinTokenVerifier {
+    limiter: Mutex<JoinTokenLimiter>,
     since: Instant,
 }
 
-// === impl Doorkeeper ===
+// === impl JoinTokenVerifier ===
 
-impl Doorkeeper {
-    pub(crate) fn new() -> Doorkeeper {
-        Doorkeeper { wrong: Mutex::default(), since: Instant::now() }
+impl JoinTokenVerifier {
+    pub(crate) fn new() -> JoinTokenVerifier {
+        JoinTokenVerifier { limiter: Mutex::default(), since: Instant::now() }
     }
 
     /// Whether `remote` may show a token at all.
     pub(crate) fn check(&self, remote: IpAddr) -> Result<(), Status> {
-        let refused = self.wrong.lock().check(remote, self.since.elapsed());
-        refused.map_err(|e| Status::resource_exhausted(e.to_string()))
+        let result = self.limiter.lock().check(remote, self.since.elapsed());
+        result.map_err(|e| Status::resource_exhausted(e.to_string()))
     }
 
     /// What the token gives. Between the look at the bound and the note of a wrong token nobody else comes in. Whoever `came_before`
@@ -45,19 +45,19 @@ impl Doorkeeper {
         token: &str,
         cluster: &Cluster,
         now: Timestamp,
-        came_before: Option<&Node>,
+        existing: Option<&Node>,
     ) -> Result<JoinGrant, Status> {
-        let mut wrong = self.wrong.lock();
+        let mut limiter = self.limiter.lock();
         let elapsed = self.since.elapsed();
-        wrong.check(remote, elapsed).map_err(|e| Status::resource_exhausted(e.to_string()))?;
-        let judged = match came_before {
+        limiter.check(remote, elapsed).map_err(|e| Status::resource_exhausted(e.to_string()))?;
+        let result = match existing {
             None => ca::admit(token, cluster, now),
             Some(node) => ca::admit(token, &with_a_use_left(cluster), now)
                 .map(|grant| JoinGrant { role: node.spec.role, ..grant }),
         };
-        judged.map_err(|e| {
-            wrong.wrong(remote, elapsed);
-            let (total, refused) = wrong.counts();
+        result.map_err(|e| {
+            limiter.record_failure(remote, elapsed);
+            let (total, refused) = limiter.counts();
             tracing::warn!(%remote, reason = %e, wrong = total, refused, "a join was refused");
             Status::invalid_argument(e.to_string())
         })
@@ -72,22 +72,22 @@ fn with_a_use_left(cluster: &Cluster) -> Cluster {
 
 /// The id of the node that a joiner with this secret becomes, or has become when it asked before and did not hear of it. `None` for one
 /// without a secret, and for one whose node has had a session (it gets its certificates as a member) or was removed.
-pub(crate) fn joiner(secret: &str, state: &Snapshot) -> Result<Option<NodeId>, Status> {
+pub(crate) fn joining_node_id(secret: &str, state: &Snapshot) -> Result<Option<NodeId>, Status> {
     if secret.is_empty() {
         return Ok(None);
     }
-    if !(JOINER_BYTES_MIN..=JOINER_BYTES_MAX).contains(&secret.len()) {
+    if !(SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&secret.len()) {
         let text =
-            format!("a joiner's secret has {JOINER_BYTES_MIN} to {JOINER_BYTES_MAX} bytes, not {}", secret.len());
+            format!("a joiner's secret has {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not {}", secret.len());
         return Err(Status::invalid_argument(text));
     }
     let removed = |id: &NodeId| state.cluster().is_some_and(|c| c.removed_nodes.contains_key(id));
     let joined = |id: &NodeId| state.node(id).is_some_and(|node| node.description.is_some());
-    Ok(ca::joiners_id(secret).filter(|id| !removed(id) && !joined(id)))
+    Ok(ca::node_id_from_secret(secret).filter(|id| !removed(id) && !joined(id)))
 }
 
 /// The transaction that gives a node to the joiner that has come again: whoever would undo the first admission finds it changed.
-pub(crate) fn again(node: &Node, availability: Availability, now: Timestamp) -> Transaction {
+pub(crate) fn readmission_transaction(node: &Node, availability: Availability, now: Timestamp) -> Transaction {
     let mut node = node.clone();
     node.spec.availability = availability;
     let mut tx = Transaction::new(now);
@@ -103,7 +103,7 @@ pub(crate) fn source<T>(request: &tonic::Request<T>) -> IpAddr {
 /// The transaction that makes a node of what was granted. A use of the token is taken in the same transaction, so that two
 /// nodes cannot share one; and it holds only for the cluster object that the grant was read from, so that no token which
 /// has been revoked or rotated since admits anybody.
-pub(crate) fn admission(
+pub(crate) fn admission_transaction(
     state: &Snapshot,
     cluster: &Cluster,
     grant: &JoinGrant,
@@ -123,7 +123,7 @@ pub(crate) fn admission(
         Some(token) => {
             let mut cluster = cluster.clone();
             // Before, so that one which this join uses up still says so to the next.
-            cluster.security.forget_old_tokens(now);
+            cluster.security.prune_tokens(now);
             if let Some(left) = cluster.security.tokens.get_mut(token).and_then(|t| t.uses_left.as_mut()) {
                 *left = left.saturating_sub(1);
             }
@@ -143,7 +143,7 @@ pub(crate) fn admission(
 
 /// The transaction that undoes the [`admission`] of this log index, the taken use included; `None` when there is nothing left to undo,
 /// or it is somebody's.
-pub(crate) fn retraction(
+pub(crate) fn rollback_transaction(
     state: &Snapshot,
     token_id: Option<&String>,
     id: &NodeId,
@@ -166,9 +166,9 @@ pub(crate) fn retraction(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CaService, Signers};
+    use crate::{CaService, CertificateSigner};
     use ca::NodeKey;
-    use model::{ExtraToken, Role};
+    use model::{CustomJoinToken, Role};
     use rpc::proto::ca::IssueNodeCertificateRequest;
     use rpc::proto::ca::node_ca_server::NodeCa as _;
     use std::collections::BTreeSet;
@@ -177,44 +177,44 @@ mod tests {
     use store::{LocalStore, StoreClient as _};
     use tonic::{Code, Request};
 
-    struct World {
+    struct Fixture {
         store: Arc<LocalStore>,
         service: Arc<CaService>,
         csr_pem: String,
         /// The joiner's secret.
-        joiner: String,
+        secret: String,
     }
 
-    impl World {
-        async fn new() -> World {
+    impl Fixture {
+        async fn new() -> Fixture {
             let store = Arc::new(LocalStore::default());
             let mut tx = Transaction::new(Timestamp(1));
             tx.create(crate::testing::cluster());
             store.propose(tx).await.expect("a cluster");
-            let (seams, tasks) = (seams::real::seams(), seams::Tasks::new());
-            let service = CaService::new(store.clone(), seams.clone(), Signers::anonymous(seams), tasks);
+            let (seams, tasks) = (seams::real::env(), seams::Tasks::new());
+            let service = CaService::new(store.clone(), seams.clone(), CertificateSigner::anonymous(seams), tasks);
             let service = Arc::new(service);
             let csr_pem = NodeKey::generate().and_then(|key| key.csr_pem()).expect("a request");
-            World { store, service, csr_pem, joiner: String::new() }
+            Fixture { store, service, csr_pem, secret: String::new() }
         }
 
         fn cluster(&self) -> Cluster {
             Cluster::clone(self.store.local().cluster().expect("a cluster"))
         }
 
-        async fn change(&self, what: impl FnOnce(&mut Cluster)) {
+        async fn change(&self, change: impl FnOnce(&mut Cluster)) {
             let mut cluster = self.cluster();
-            what(&mut cluster);
+            change(&mut cluster);
             let mut tx = Transaction::new(Timestamp(1));
             tx.update(cluster);
             self.store.propose(tx).await.expect("written");
         }
 
         /// Makes a token as the API does, and gives its text.
-        async fn token(&self, id: &str, token: impl FnOnce(&mut ExtraToken)) -> String {
-            let standing = self.cluster().join_tokens.worker;
-            let text = format!("{}-{id:0>25}", standing.rsplit_once('-').expect("a token").0);
-            let mut made = ExtraToken {
+        async fn token(&self, id: &str, token: impl FnOnce(&mut CustomJoinToken)) -> String {
+            let permanent = self.cluster().join_tokens.worker;
+            let text = format!("{}-{id:0>25}", permanent.rsplit_once('-').expect("a token").0);
+            let mut custom = CustomJoinToken {
                 role: Role::Worker,
                 digest: ca::token_digest(&text),
                 created_at: Timestamp(1),
@@ -223,8 +223,8 @@ mod tests {
                 labels: Default::default(),
                 root_digest: String::new(),
             };
-            token(&mut made);
-            self.change(|c| drop(c.security.tokens.insert(id.into(), made))).await;
+            token(&mut custom);
+            self.change(|c| drop(c.security.tokens.insert(id.into(), custom))).await;
             text
         }
 
@@ -232,16 +232,16 @@ mod tests {
             let message = IssueNodeCertificateRequest {
                 token: token.into(),
                 csr_pem: self.csr_pem.clone(),
-                joiner: self.joiner.clone(),
+                joiner: self.secret.clone(),
                 ..Default::default()
             };
             let mut request = Request::new(message);
             request.extensions_mut().insert(rpc::RemoteAddr(SocketAddr::from(([10, 0, 0, from], 999))));
-            self.service.issue_node_certificate(request).await.map(|answer| answer.into_inner().node_id)
+            self.service.issue_node_certificate(request).await.map(|response| response.into_inner().node_id)
         }
 
         async fn withdraw(&self, token: &str) {
-            let (token, joiner) = (token.into(), self.joiner.clone());
+            let (token, joiner) = (token.into(), self.secret.clone());
             let message = IssueNodeCertificateRequest { token, joiner, withdraw: true, ..Default::default() };
             self.service.issue_node_certificate(Request::new(message)).await.expect("the withdrawal is accepted");
         }
@@ -251,7 +251,7 @@ mod tests {
         }
     }
 
-    fn refused(joined: Result<String, Status>) -> (Code, String) {
+    fn rejection(joined: Result<String, Status>) -> (Code, String) {
         let status = joined.expect_err("refused");
         (status.code(), status.message().to_owned())
     }
@@ -260,11 +260,11 @@ mod tests {
 
     // Promise: join-guess
     #[tokio::test(start_paused = true)]
-    async fn attack_01_wrong_tokens_are_all_told_the_same_and_not_often() {
-        let world = World::new().await;
-        let tokens = world.cluster().join_tokens;
-        let single = world.token("one", |t| t.uses_left = Some(1)).await;
-        let wrong = [
+    async fn attack_01_invalid_tokens_fail_alike_and_are_limited() {
+        let fixture = Fixture::new().await;
+        let tokens = fixture.cluster().join_tokens;
+        let single = fixture.token("one", |t| t.uses_left = Some(1)).await;
+        let invalid = [
             String::new(),
             "x".repeat(60_000),
             tokens.worker[..tokens.worker.len() - 1].to_owned(),
@@ -276,47 +276,48 @@ mod tests {
             tokens.worker.replace("SWMTKN", "swmtkn"),
             single[9..].to_owned(),
         ];
-        for token in &wrong {
-            assert_eq!(refused(world.join(1, token).await), (Code::InvalidArgument, WRONG.into()), "{token:.100}");
+        for token in &invalid {
+            assert_eq!(rejection(fixture.join(1, token).await), (Code::InvalidArgument, WRONG.into()), "{token:.100}");
         }
-        let (code, text) = refused(world.join(1, "once more").await);
+        let (code, text) = rejection(fixture.join(1, "once more").await);
         assert_eq!(
             (code, text.as_str()),
             (Code::ResourceExhausted, "too many wrong join tokens came from this address; try again in 6 s")
         );
         // Right or wrong: who is held up learns nothing.
-        assert_eq!(refused(world.join(1, &tokens.worker).await).0, Code::ResourceExhausted);
-        world.join(2, &tokens.worker).await.expect("another address is not held up");
+        assert_eq!(rejection(fixture.join(1, &tokens.worker).await).0, Code::ResourceExhausted);
+        fixture.join(2, &tokens.worker).await.expect("another address is not held up");
         tokio::time::sleep(Duration::from_secs(6)).await;
-        world.join(1, &tokens.worker).await.expect("it is forgiven with time");
-        assert_eq!(world.store.local().nodes().len(), 2, "and nobody else was let in");
+        fixture.join(1, &tokens.worker).await.expect("it is forgiven with time");
+        assert_eq!(fixture.store.local().nodes().len(), 2, "and nobody else was let in");
     }
 
     #[tokio::test]
-    async fn attack_02_a_token_gives_its_own_role_whatever_the_request_wants() {
-        let world = World::new().await;
+    async fn attack_02_token_determines_the_role() {
+        let fixture = Fixture::new().await;
         // The certificate request asks to be a manager.
         let key = NodeKey::generate().expect("a key");
-        let world = World { csr_pem: key.csr_pem().expect("a request"), ..world };
-        let tokens = world.cluster().join_tokens;
-        let made = world.token("made", |t| t.role = Role::Worker).await;
-        for (token, role) in [(&tokens.worker, Role::Worker), (&made, Role::Worker), (&tokens.manager, Role::Manager)] {
-            let id = world.join(1, token).await.expect("it joins");
-            assert_eq!(world.node(&id).spec.role, role);
+        let fixture = Fixture { csr_pem: key.csr_pem().expect("a request"), ..fixture };
+        let tokens = fixture.cluster().join_tokens;
+        let custom = fixture.token("made", |t| t.role = Role::Worker).await;
+        for (token, role) in [(&tokens.worker, Role::Worker), (&custom, Role::Worker), (&tokens.manager, Role::Manager)]
+        {
+            let id = fixture.join(1, token).await.expect("it joins");
+            assert_eq!(fixture.node(&id).spec.role, role);
         }
     }
 
     // Promise: join-token
     #[tokio::test]
-    async fn attack_03_rotated_revoked_expired_and_used_up_tokens_admit_nobody() {
-        let world = World::new().await;
-        let old = world.cluster().join_tokens;
-        let revoked = world.token("revoked", |_| {}).await;
-        let expired = world.token("expired", |t| t.expires_at = Some(Timestamp(2))).await;
-        let used_up = world.token("used", |t| t.uses_left = Some(0)).await;
-        world.join(1, &revoked).await.expect("it admits until it is revoked");
-        let rotated = ca::generate_join_tokens(&world.cluster().root_ca.cert_pem, &seams::real::OsRand);
-        world
+    async fn attack_03_stale_tokens_are_rejected() {
+        let fixture = Fixture::new().await;
+        let old = fixture.cluster().join_tokens;
+        let revoked = fixture.token("revoked", |_| {}).await;
+        let expired = fixture.token("expired", |t| t.expires_at = Some(Timestamp(2))).await;
+        let used_up = fixture.token("used", |t| t.uses_left = Some(0)).await;
+        fixture.join(1, &revoked).await.expect("it admits until it is revoked");
+        let rotated = ca::generate_join_tokens(&fixture.cluster().root_ca.cert_pem, &seams::real::OsRand);
+        fixture
             .change(|c| {
                 c.join_tokens = rotated.clone();
                 c.security.tokens.remove("revoked");
@@ -329,91 +330,91 @@ mod tests {
             (&expired, "the join token has expired"),
             (&used_up, "the join token has been used as often as it may be"),
         ] {
-            let (code, text) = refused(world.join(1, token).await);
+            let (code, text) = rejection(fixture.join(1, token).await);
             assert!(code == Code::InvalidArgument && text.starts_with(part), "{text}");
         }
-        world.join(1, &rotated.worker).await.expect("the new one admits");
-        assert_eq!(world.store.local().nodes().len(), 2);
+        fixture.join(1, &rotated.worker).await.expect("the new one admits");
+        assert_eq!(fixture.store.local().nodes().len(), 2);
     }
 
     // Promise: join-use
     #[tokio::test]
-    async fn attack_04_a_join_that_is_sent_again_makes_no_second_node() {
-        let world = World::new().await;
-        let single = world.token("single", |t| t.uses_left = Some(1)).await;
-        let id = world.join(1, &single).await.expect("it joins");
+    async fn attack_04_replayed_join_creates_no_second_node() {
+        let fixture = Fixture::new().await;
+        let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
+        let id = fixture.join(1, &single).await.expect("it joins");
         // The same bytes again: token, request and key.
-        let (code, text) = refused(world.join(1, &single).await);
+        let (code, text) = rejection(fixture.join(1, &single).await);
         assert!(code == Code::InvalidArgument && text.contains("used as often as it may be"), "{text}");
-        let state = world.store.local();
+        let state = fixture.store.local();
         assert_eq!(state.nodes().map(|n| n.id.to_string()).collect::<Vec<_>>(), [id]);
     }
 
     // Promise: join-use
     #[tokio::test]
-    async fn a_joiner_that_comes_again_is_the_same_node_and_takes_no_other_use() {
-        let mut world = World { joiner: "j".repeat(25), ..World::new().await };
-        let single = world.token("single", |t| t.uses_left = Some(1)).await;
-        let id = world.join(1, &single).await.expect("it joins");
-        assert_eq!(world.join(2, &single).await.expect("it has not heard of it"), id);
-        assert_eq!(world.join(1, &world.cluster().join_tokens.worker).await.expect("by another token"), id);
+    async fn retried_join_keeps_node_id_and_token_use() {
+        let mut fixture = Fixture { secret: "j".repeat(25), ..Fixture::new().await };
+        let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
+        let id = fixture.join(1, &single).await.expect("it joins");
+        assert_eq!(fixture.join(2, &single).await.expect("it has not heard of it"), id);
+        assert_eq!(fixture.join(1, &fixture.cluster().join_tokens.worker).await.expect("by another token"), id);
         assert_eq!(
-            (world.store.local().nodes().len(), world.cluster().security.tokens["single"].uses_left),
+            (fixture.store.local().nodes().len(), fixture.cluster().security.tokens["single"].uses_left),
             (1, Some(0))
         );
         // Who is somebody else, shows a wrong token, or comes when the node is a member, gets nothing by it.
-        world.joiner = "k".repeat(25);
-        assert!(refused(world.join(1, &single).await).1.contains("used as often as it may be"));
-        world.joiner = "j".repeat(25);
-        assert_eq!(refused(world.join(1, "x").await).1, WRONG);
+        fixture.secret = "k".repeat(25);
+        assert!(rejection(fixture.join(1, &single).await).1.contains("used as often as it may be"));
+        fixture.secret = "j".repeat(25);
+        assert_eq!(rejection(fixture.join(1, "x").await).1, WRONG);
         let mut tx = Transaction::new(Timestamp(1));
-        tx.update(Node { description: Some(Default::default()), ..world.node(&id) });
-        world.store.propose(tx).await.expect("it has a session");
-        assert!(refused(world.join(1, &single).await).1.contains("used as often as it may be"));
-        let standing = world.cluster().join_tokens.worker;
-        assert_ne!(world.join(1, &standing).await.expect("it joins"), id);
+        tx.update(Node { description: Some(Default::default()), ..fixture.node(&id) });
+        fixture.store.propose(tx).await.expect("it has a session");
+        assert!(rejection(fixture.join(1, &single).await).1.contains("used as often as it may be"));
+        let permanent = fixture.cluster().join_tokens.worker;
+        assert_ne!(fixture.join(1, &permanent).await.expect("it joins"), id);
         for secret in ["short".to_owned(), "l".repeat(1000)] {
-            world.joiner = secret;
-            assert_eq!(refused(world.join(1, &standing).await).0, Code::InvalidArgument);
+            fixture.secret = secret;
+            assert_eq!(rejection(fixture.join(1, &permanent).await).0, Code::InvalidArgument);
         }
     }
 
     // Promise: join-use
     #[tokio::test]
-    async fn a_join_that_nobody_waits_for_any_more_is_undone_but_not_one_that_has_come_again() {
-        let world = World { joiner: "j".repeat(25), ..World::new().await };
-        let single = world.token("single", |t| t.uses_left = Some(1)).await;
-        let id: NodeId = world.join(1, &single).await.expect("it joins").parse().expect("an id");
-        let state = world.store.local();
+    async fn abandoned_join_rolls_back_unless_retried() {
+        let fixture = Fixture { secret: "j".repeat(25), ..Fixture::new().await };
+        let single = fixture.token("single", |t| t.uses_left = Some(1)).await;
+        let id: NodeId = fixture.join(1, &single).await.expect("it joins").parse().expect("an id");
+        let state = fixture.store.local();
         let first = state.node(&id).expect("a node").meta.version;
         let grant = JoinGrant { role: Role::Worker, token_id: Some("single".into()), labels: Default::default() };
         // Whatever else happens to the cluster, the use can be given back.
-        world.change(|cluster| cluster.security.forget_old_tokens(Timestamp(2))).await;
-        let undone = retraction(&world.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2))
+        fixture.change(|cluster| cluster.security.prune_tokens(Timestamp(2))).await;
+        let rollback = rollback_transaction(&fixture.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2))
             .expect("a node to take back");
-        assert_eq!(undone.changes.len(), 2, "the node, and the token's use: {undone:?}");
-        world.join(1, &single).await.expect("it comes again");
+        assert_eq!(rollback.changes.len(), 2, "the node, and the token's use: {rollback:?}");
+        fixture.join(1, &single).await.expect("it comes again");
         assert!(
-            retraction(&world.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2)).is_none(),
+            rollback_transaction(&fixture.store.local(), grant.token_id.as_ref(), &id, first, Timestamp(2)).is_none(),
             "it is in use"
         );
-        let tx =
-            retraction(&state, grant.token_id.as_ref(), &id, first, Timestamp(2)).expect("by what was known before");
-        assert!(world.store.propose(tx).await.is_err());
+        let tx = rollback_transaction(&state, grant.token_id.as_ref(), &id, first, Timestamp(2))
+            .expect("by what was known before");
+        assert!(fixture.store.propose(tx).await.is_err());
     }
 
     // Promise: join-use
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn attack_04_nodes_that_join_at_once_share_no_use() {
-        let world = Arc::new(World::new().await);
-        let token = world.token("five", |t| t.uses_left = Some(5)).await;
-        let tries = (0..20_u8).map(|from| {
-            let (world, token) = (world.clone(), token.clone());
-            async move { world.join(from, &token).await }
+    async fn attack_04_concurrent_joins_never_share_a_use() {
+        let fixture = Arc::new(Fixture::new().await);
+        let token = fixture.token("five", |t| t.uses_left = Some(5)).await;
+        let attempts = (0..20_u8).map(|from| {
+            let (fixture, token) = (fixture.clone(), token.clone());
+            async move { fixture.join(from, &token).await }
         });
-        let joined = futures::future::join_all(tries).await;
+        let joined = futures::future::join_all(attempts).await;
         let ids: BTreeSet<String> = joined.iter().filter_map(|j| j.as_ref().ok()).cloned().collect();
-        assert_eq!((ids.len(), world.store.local().nodes().len()), (5, 5), "{joined:?}");
+        assert_eq!((ids.len(), fixture.store.local().nodes().len()), (5, 5), "{joined:?}");
         for status in joined.iter().filter_map(|j| j.as_ref().err()) {
             assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
         }
@@ -421,86 +422,86 @@ mod tests {
 
     // Promise: join-shown
     #[tokio::test]
-    async fn a_node_is_born_with_its_tokens_labels_and_a_use_is_taken() {
-        let world = World::new().await;
-        let token = world
+    async fn join_applies_token_labels_and_takes_a_use() {
+        let fixture = Fixture::new().await;
+        let token = fixture
             .token("zone", |t| {
                 t.uses_left = Some(2);
                 t.labels = [("zone".to_owned(), "a".to_owned())].into();
             })
             .await;
-        world.token("over", |t| t.expires_at = Some(Timestamp(2))).await;
-        let id = world.join(1, &token).await.expect("it joins");
-        assert_eq!(world.node(&id).spec.labels, [("zone".to_owned(), "a".to_owned())].into());
-        let left = world.cluster().security.tokens;
+        fixture.token("over", |t| t.expires_at = Some(Timestamp(2))).await;
+        let id = fixture.join(1, &token).await.expect("it joins");
+        assert_eq!(fixture.node(&id).spec.labels, [("zone".to_owned(), "a".to_owned())].into());
+        let left = fixture.cluster().security.tokens;
         assert_eq!(left["zone"].uses_left, Some(1));
         assert!(!left.contains_key("over"), "what is over is forgotten when the object is written anyway");
         // One without a bound costs no write of the cluster object.
-        let any = world.token("any", |_| {}).await;
-        let version = world.cluster().meta.version;
-        world.join(1, &any).await.expect("it joins");
-        assert_eq!(world.cluster().meta.version, version);
+        let any = fixture.token("any", |_| {}).await;
+        let version = fixture.cluster().meta.version;
+        fixture.join(1, &any).await.expect("it joins");
+        assert_eq!(fixture.cluster().meta.version, version);
     }
 
     // Promise: join-failed
     #[tokio::test]
     async fn withdrawal_refunds_only_the_token_that_was_used() {
-        let mut world = World::new().await;
-        let used = world.token("used", |t| t.uses_left = Some(1)).await;
-        let spent = world.token("spent", |t| t.uses_left = Some(0)).await;
-        world.joiner = "a".repeat(25);
-        world.join(1, &used).await.expect("it joins");
-        world.join(1, &spent).await.expect("it joins again as the same node");
+        let mut fixture = Fixture::new().await;
+        let used = fixture.token("used", |t| t.uses_left = Some(1)).await;
+        let spent = fixture.token("spent", |t| t.uses_left = Some(0)).await;
+        fixture.secret = "a".repeat(25);
+        fixture.join(1, &used).await.expect("it joins");
+        fixture.join(1, &spent).await.expect("it joins again as the same node");
         for _ in 0..2 {
-            world.withdraw(&spent).await;
+            fixture.withdraw(&spent).await;
         }
-        assert_eq!(world.store.local().nodes().len(), 0);
-        let tokens = world.cluster().security.tokens;
+        assert_eq!(fixture.store.local().nodes().len(), 0);
+        let tokens = fixture.cluster().security.tokens;
         assert_eq!((tokens["used"].uses_left, tokens["spent"].uses_left), (Some(1), Some(0)));
     }
 
     // Promise: join-failed
     #[tokio::test]
     async fn withdrawal_spares_other_nodes_and_members() {
-        let mut world = World::new().await;
-        let token = world.cluster().join_tokens.worker;
-        world.joiner = "a".repeat(25);
-        let id = world.join(1, &token).await.expect("it joins");
+        let mut fixture = Fixture::new().await;
+        let token = fixture.cluster().join_tokens.worker;
+        fixture.secret = "a".repeat(25);
+        let id = fixture.join(1, &token).await.expect("it joins");
         for other in [String::new(), "b".repeat(25)] {
-            world.joiner = other;
-            world.withdraw(&token).await;
+            fixture.secret = other;
+            fixture.withdraw(&token).await;
         }
         let mut tx = Transaction::new(Timestamp(1));
-        tx.update(Node { description: Some(Default::default()), ..world.node(&id) });
-        world.store.propose(tx).await.expect("its first session");
-        world.joiner = "a".repeat(25);
-        world.withdraw(&token).await;
-        assert_eq!(world.store.local().nodes().len(), 1);
+        tx.update(Node { description: Some(Default::default()), ..fixture.node(&id) });
+        fixture.store.propose(tx).await.expect("its first session");
+        fixture.secret = "a".repeat(25);
+        fixture.withdraw(&token).await;
+        assert_eq!(fixture.store.local().nodes().len(), 1);
     }
 
     // Promise: limit-removed
     #[tokio::test]
-    async fn attack_19_ten_thousand_joins_and_leaves_leave_nothing_behind() {
-        let world = World::new().await;
-        let tokens = world.cluster().join_tokens;
+    async fn attack_19_join_and_leave_churn_leaks_no_state() {
+        let fixture = Fixture::new().await;
+        let tokens = fixture.cluster().join_tokens;
         let single = |n: u32| format!("t{n}");
         for n in 0..10_000_u32 {
             let id = if n % 100 == 0 {
-                let token = world.token(&single(n), |t| t.uses_left = Some(1)).await;
-                world.join(1, &token).await
+                let token = fixture.token(&single(n), |t| t.uses_left = Some(1)).await;
+                fixture.join(1, &token).await
             } else {
-                world.join(1, &tokens.worker).await
+                fixture.join(1, &tokens.worker).await
             };
             let id: NodeId = id.expect("it joins").parse().expect("an id");
-            let version = world.store.local().node(&id).expect("the node").meta.version;
+            let version = fixture.store.local().node(&id).expect("the node").meta.version;
             let mut tx = Transaction::new(Timestamp(1));
             tx.remove(&id, version);
-            world.store.propose(tx).await.expect("removed");
+            fixture.store.propose(tx).await.expect("removed");
         }
-        let state = world.store.local();
+        let state = fixture.store.local();
         assert_eq!((state.nodes().len(), state.objects().count()), (0, 1), "only the cluster object is left");
-        let mut cluster = world.cluster();
-        cluster.security.forget_old_tokens(Timestamp(2));
+        let mut cluster = fixture.cluster();
+        cluster.security.prune_tokens(Timestamp(2));
         assert_eq!(cluster.security.tokens.len(), limits::USED_TOKENS_KEPT);
         cluster.security.tokens.clear();
         assert!(format!("{cluster:?}").len() < 4096);
@@ -508,8 +509,8 @@ mod tests {
 
     // Promise: limit-nodes
     #[tokio::test]
-    async fn attack_19_there_are_only_so_many_nodes() {
-        let world = World::new().await;
+    async fn attack_19_node_count_is_limited() {
+        let fixture = Fixture::new().await;
         for chunk in 0..10 {
             let mut tx = Transaction::new(Timestamp(1));
             for n in 0..limits::NODES_MAX / 10 {
@@ -518,9 +519,9 @@ mod tests {
                     ..model::testing::node("h1")
                 });
             }
-            world.store.propose(tx).await.expect("nodes");
+            fixture.store.propose(tx).await.expect("nodes");
         }
-        let (code, text) = refused(world.join(1, &world.cluster().join_tokens.worker).await);
+        let (code, text) = rejection(fixture.join(1, &fixture.cluster().join_tokens.worker).await);
         assert!(code == Code::ResourceExhausted && text.contains("the swarm has 10000 nodes"), "{text}");
     }
 }

@@ -36,7 +36,7 @@ impl PendingJoins {
     pub(crate) async fn withdraw(&self, store: &dyn StoreClient, secret: &str, now: Timestamp) -> Result<(), Status> {
         for _ in 0..tokens::ATTEMPTS {
             let state = store.current().await.map_err(|e| Status::unavailable(e.to_string()))?;
-            let node = tokens::joiner(secret, &state)?.and_then(|id| state.node(&id));
+            let node = tokens::joining_node_id(secret, &state)?.and_then(|id| state.node(&id));
             let Some(node) = node.filter(|node| node.manager.is_none()) else { return Ok(()) };
             let token_id = self
                 .0
@@ -44,7 +44,8 @@ impl PendingJoins {
                 .get(&node.id)
                 .filter(|used| used.at == node.meta.created_at)
                 .map(|used| used.token_id.clone());
-            let Some(tx) = tokens::retraction(&state, token_id.as_ref(), &node.id, node.meta.version, now) else {
+            let Some(tx) = tokens::rollback_transaction(&state, token_id.as_ref(), &node.id, node.meta.version, now)
+            else {
                 return Ok(());
             };
             match store.propose(tx).await {

@@ -6,9 +6,9 @@ use store::{Commit, Object, Snapshot};
 
 /// What kind of call somebody made of a manager, as the authorisation table has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Door {
+pub enum AccessClass {
     /// Open to anybody who can connect.
-    Anybody,
+    Anyone,
     /// For members of the cluster.
     Members,
     /// For managers.
@@ -21,7 +21,7 @@ pub enum Door {
 
 /// A call that somebody made of a manager, and what came of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Call {
+pub struct ObservedCall {
     /// The node whose certificate was shown.
     pub caller: NodeId,
     /// The role that the certificate says.
@@ -29,7 +29,7 @@ pub struct Call {
     /// The log index of the state that it was granted from.
     pub issued_from: u64,
     /// What was called.
-    pub door: Door,
+    pub access: AccessClass,
     /// The path, for people.
     pub path: String,
     /// Whether it was let in: any answer but a denial.
@@ -39,27 +39,28 @@ pub struct Call {
 /// S25 and S27, for one call: `before` is the state that the called manager had applied when the call was sent. What it was
 /// told until then, it must have acted on.
 // Promise: S25, S27
-pub fn check_call(before: &Snapshot, call: &Call) -> Vec<Violation> {
-    if !call.admitted || call.door == Door::Anybody {
+pub fn check_call(before: &Snapshot, call: &ObservedCall) -> Vec<Violation> {
+    if !call.admitted || call.access == AccessClass::Anyone {
         return Vec::new();
     }
     let (node, id) = (before.node(&call.caller), &call.caller);
-    let wrong = |number, why: &str| vec![Violation::new(number, format!("{} was open to node {id}, {why}", call.path))];
-    if call.door == Door::Unlisted {
-        return wrong("S27", "though it has no row in the table");
+    let violation =
+        |number, reason: &str| vec![Violation::new(number, format!("{} was open to node {id}, {reason}", call.path))];
+    if call.access == AccessClass::Unlisted {
+        return violation("S27", "though it has no row in the table");
     }
     if was_removed(before, id) {
-        return wrong("S25", "which was removed");
+        return violation("S25", "which was removed");
     }
-    let for_managers = matches!(call.door, Door::Managers | Door::Raft);
+    let for_managers = matches!(call.access, AccessClass::Managers | AccessClass::Raft);
     match (for_managers, call.certificate) {
-        (true, Role::Worker) => wrong("S25", "whose certificate says worker"),
+        (true, Role::Worker) => violation("S25", "whose certificate says worker"),
         // Raft has to let in whom this copy of the state is too old to know.
         (true, Role::Manager)
-            if (call.door == Door::Managers || call.issued_from <= before.index())
+            if (call.access == AccessClass::Managers || call.issued_from <= before.index())
                 && node.is_none_or(|n| !acts_as_manager(n)) =>
         {
-            wrong("S25", "which is no manager")
+            violation("S25", "which is no manager")
         }
         _ => Vec::new(),
     }
@@ -68,13 +69,15 @@ pub fn check_call(before: &Snapshot, call: &Call) -> Vec<Violation> {
 /// S26: what somebody wrote into the metadata of his call about who he is changes nothing. `alone` and `with_claims` say
 /// whether the same call was let in without and with them.
 // Promise: S26
-pub fn check_claims(call: &Call, alone: bool, with_claims: bool) -> Vec<Violation> {
-    if alone == with_claims {
+pub fn check_claims(call: &ObservedCall, without_claims: bool, with_claims: bool) -> Vec<Violation> {
+    if without_claims == with_claims {
         return Vec::new();
     }
-    let what =
-        format!("{} by node {}: let in {alone}, with claims about the caller {with_claims}", call.path, call.caller);
-    vec![Violation::new("S26", what)]
+    let message = format!(
+        "{} by node {}: let in {without_claims}, with claims about the caller {with_claims}",
+        call.path, call.caller
+    );
+    vec![Violation::new("S26", message)]
 }
 
 fn was_removed(state: &Snapshot, id: &NodeId) -> bool {

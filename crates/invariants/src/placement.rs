@@ -19,8 +19,8 @@ pub fn check_drained(
     bound: Duration,
     removed: &BTreeMap<NodeId, Timestamp>,
 ) -> Vec<Violation> {
-    let wanted = snapshot.tasks().filter(|t| t.is_wanted() && t.status.state >= TaskState::Assigned);
-    let late = wanted.filter(|t| {
+    let running = snapshot.tasks().filter(|t| t.should_run() && t.status.state >= TaskState::Assigned);
+    let late = running.filter(|t| {
         let Some(id) = &t.node_id else { return false };
         let since = match snapshot.node(id) {
             Some(n) if n.spec.availability == Availability::Drain => Some(&n.meta.updated_at),
@@ -36,27 +36,27 @@ pub fn check_drained(
 /// the task's constraints, is of a platform that its image does not exist for, or is not the one that it is for. A paused node
 /// keeps what it has, and what the service has meanwhile dropped nobody needs.
 // Promise: S18
-pub fn check_suited(snapshot: &Snapshot, now: Timestamp, bound: Duration) -> Vec<Violation> {
-    let late = unsuited_tasks(snapshot).filter(|(_, node, _)| now.since(node.meta.updated_at) >= bound);
-    let violation = |(task, node, what): (&Task, &Node, String)| {
-        Violation::new("S18", format!("task {} is wanted on node {}, {what}", task.id, node.id))
+pub fn check_node_suitability(snapshot: &Snapshot, now: Timestamp, bound: Duration) -> Vec<Violation> {
+    let late = tasks_on_unsuitable_nodes(snapshot).filter(|(_, node, _)| now.since(node.meta.updated_at) >= bound);
+    let violation = |(task, node, message): (&Task, &Node, String)| {
+        Violation::new("S18", format!("task {} is wanted on node {}, {message}", task.id, node.id))
     };
     late.map(violation).collect()
 }
 
 /// The tasks that are wanted on an active node that is not what they need, with the node and why.
-pub(crate) fn unsuited_tasks(snapshot: &Snapshot) -> impl Iterator<Item = (&Task, &Node, String)> {
+pub(crate) fn tasks_on_unsuitable_nodes(snapshot: &Snapshot) -> impl Iterator<Item = (&Task, &Node, String)> {
     snapshot.tasks().filter(|t| t.is_active()).filter_map(|t| {
         let node = t.node_id.as_ref().and_then(|id| snapshot.node(id))?;
-        let what = unsuited(t, &t.spec, node).filter(|_| node.spec.availability == Availability::Active)?;
+        let message = unsuitable_reason(t, &t.spec, node).filter(|_| node.spec.availability == Availability::Active)?;
         let now = snapshot.service(&t.service_id).map_or(&t.spec, |s| &s.spec.task);
-        unsuited(t, now, node)?;
-        Some((t.as_ref(), node.as_ref(), what))
+        unsuitable_reason(t, now, node)?;
+        Some((t.as_ref(), node.as_ref(), message))
     })
 }
 
 /// Why the node is none for the task with this spec, whatever else runs there.
-fn unsuited(task: &Task, spec: &TaskSpec, node: &Node) -> Option<String> {
+fn unsuitable_reason(task: &Task, spec: &TaskSpec, node: &Node) -> Option<String> {
     let placement = spec.placement.as_ref();
     let unmet = placement.and_then(|p| p.constraints.iter().find(|c| !c.is_met_by(node)));
     if let Some(constraint) = unmet {
@@ -94,26 +94,29 @@ fn check_node(after: &Snapshot, node: &Node, placed: &[&Arc<Task>], out: &mut Ve
         out.push(Violation::new("S18", format!("a task was placed on node {id}, which takes none")));
     }
     for task in placed {
-        if let Some(what) = unsuited(task, &task.spec, node) {
-            out.push(Violation::new("S18", format!("task {} was placed on node {id}, {what}", task.id)));
+        if let Some(message) = unsuitable_reason(task, &task.spec, node) {
+            out.push(Violation::new("S18", format!("task {} was placed on node {id}, {message}", task.id)));
         }
     }
     check_max_replicas(after, id, placed, out);
     let slots = slots(after, id);
     check_generic(node, &slots, placed, out);
     let capacity = node.description.as_ref().map(|d| d.resources).unwrap_or_default();
-    for (what, f, capacity) in [
+    for (message, f, capacity) in [
         ("nano-CPUs", (|t| t.spec.reservations().nano_cpus) as fn(&Arc<Task>) -> i64, capacity.nano_cpus),
         ("bytes of memory", |t| t.spec.reservations().memory_bytes, capacity.memory_bytes),
     ] {
         let held = slots.values().map(|s| s.held(placed, f)).fold(0, i64::saturating_add);
         // A node may have shrunk under what it has; nothing that asks for more is added then.
         if placed.iter().any(|t| f(t) > 0) && held > capacity {
-            out.push(Violation::new("S19", format!("{held} {what} are reserved on node {id}, which has {capacity}")));
+            out.push(Violation::new(
+                "S19",
+                format!("{held} {message} are reserved on node {id}, which has {capacity}"),
+            ));
         }
     }
     let mut ports: BTreeSet<(Protocol, u16)> = BTreeSet::new();
-    for port in slots.values().flat_map(Slot::ports) {
+    for port in slots.values().flat_map(SlotTasks::ports) {
         if !ports.insert(port) {
             out.push(Violation::new("S20", format!("port {} is published twice on node {id}", port.1)));
         }
@@ -132,10 +135,10 @@ fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], ou
     let slots = slots(after, node);
     for (service, max) in limits {
         let of_service = slots.iter().filter(|((id, _), _)| *id == service);
-        let there: usize = of_service.map(|(_, slot)| slot.wanted.len()).sum();
-        if there as u64 > max {
-            let what = format!("service {service} has {there} tasks on node {node}, of {max} allowed");
-            out.push(Violation::new("S18", what));
+        let count: usize = of_service.map(|(_, slot)| slot.running.len()).sum();
+        if count as u64 > max {
+            let message = format!("service {service} has {count} tasks on node {node}, of {max} allowed");
+            out.push(Violation::new("S18", message));
         }
     }
 }
@@ -143,17 +146,20 @@ fn check_max_replicas(after: &Snapshot, node: &NodeId, placed: &[&Arc<Task>], ou
 /// S19: what was placed was given what it asks for of the node's generic resources, and nobody else holds that.
 fn check_generic(
     node: &Node,
-    slots: &BTreeMap<(&ServiceId, SlotKey), Slot<'_>>,
+    slots: &BTreeMap<(&ServiceId, SlotKey), SlotTasks<'_>>,
     placed: &[&Arc<Task>],
     out: &mut Vec<Violation>,
 ) {
-    let has = node.description.as_ref().map_or(&[][..], |d| &d.generic);
-    let mut say = |what: String| out.push(Violation::new("S19", format!("{what} on node {}", node.id)));
+    let available = node.description.as_ref().map_or(&[][..], |d| &d.generic);
+    let mut report = |message: String| out.push(Violation::new("S19", format!("{message} on node {}", node.id)));
     for task in placed {
-        for asked in task.spec.resources.iter().flat_map(|r| &r.generic).filter(|a| a.amount > 0) {
-            let given: i64 = task.generic.iter().filter(|g| g.kind() == asked.kind).map(amount).sum();
-            if given != asked.amount {
-                say(format!("task {} was given {given} {} and asked for {}", task.id, asked.kind, asked.amount));
+        for requested in task.spec.resources.iter().flat_map(|r| &r.generic).filter(|a| a.amount > 0) {
+            let assigned: i64 = task.generic.iter().filter(|g| g.kind() == requested.kind).map(amount).sum();
+            if assigned != requested.amount {
+                report(format!(
+                    "task {} was given {assigned} {} and asked for {}",
+                    task.id, requested.kind, requested.amount
+                ));
             }
         }
     }
@@ -162,18 +168,18 @@ fn check_generic(
         match resource {
             GenericResource::Named { value, .. } => {
                 let holds = |tasks: &[&Arc<Task>]| tasks.iter().filter(|t| t.generic.contains(resource)).count();
-                let holders = |s: &Slot<'_>| holds(&s.wanted).max(usize::from(holds(&s.stopping) > 0));
+                let holders = |s: &SlotTasks<'_>| holds(&s.running).max(usize::from(holds(&s.stopping) > 0));
                 let holders: usize = slots.values().map(holders).sum();
-                if holders > 1 || !has.contains(resource) {
-                    say(format!("{holders} tasks hold {kind} {value}"));
+                if holders > 1 || !available.contains(resource) {
+                    report(format!("{holders} tasks hold {kind} {value}"));
                 }
             }
             GenericResource::Discrete { .. } => {
                 let of_kind = |t: &Arc<Task>| t.generic.iter().filter(|g| g.kind() == kind).map(amount).sum::<i64>();
                 let held: i64 = slots.values().map(|s| s.held(placed, |t| of_kind(t))).fold(0, i64::saturating_add);
-                let has: i64 = has.iter().filter(|g| g.kind() == kind).map(amount).sum();
-                if held > has {
-                    say(format!("{held} {kind} are held of {has}"));
+                let available: i64 = available.iter().filter(|g| g.kind() == kind).map(amount).sum();
+                if held > available {
+                    report(format!("{held} {kind} are held of {available}"));
                 }
             }
         }
@@ -190,42 +196,42 @@ fn amount(resource: &GenericResource) -> i64 {
 /// The tasks of one slot that hold something on one node. Those that are wanted may run side by side; the others run before
 /// them, one after another.
 #[derive(Default)]
-struct Slot<'a> {
-    wanted: Vec<&'a Arc<Task>>,
+struct SlotTasks<'a> {
+    running: Vec<&'a Arc<Task>>,
     stopping: Vec<&'a Arc<Task>>,
 }
 
-impl Slot<'_> {
+impl SlotTasks<'_> {
     /// What it holds once `placed` have come. What was there before one of them in its slot ends first, and may be more than the node
     /// has, which can have shrunk meanwhile.
     fn held(&self, placed: &[&Arc<Task>], f: impl Fn(&Arc<Task>) -> i64) -> i64 {
-        let wanted = self.wanted.iter().map(|t| f(t)).fold(0, i64::saturating_add);
-        if self.wanted.iter().any(|t| placed.iter().any(|p| p.id == t.id)) {
-            return wanted;
+        let running = self.running.iter().map(|t| f(t)).fold(0, i64::saturating_add);
+        if self.running.iter().any(|t| placed.iter().any(|p| p.id == t.id)) {
+            return running;
         }
-        self.stopping.iter().map(|t| f(t)).fold(wanted, i64::max)
+        self.stopping.iter().map(|t| f(t)).fold(running, i64::max)
     }
 
     fn ports(&self) -> Vec<(Protocol, u16)> {
         let of = |t: &Arc<Task>| -> Vec<(Protocol, u16)> {
             t.host_ports.iter().filter(|p| p.published_port != 0).map(|p| (p.protocol, p.published_port)).collect()
         };
-        let mut ports: Vec<_> = self.wanted.iter().flat_map(|t| of(t)).collect();
+        let mut ports: Vec<_> = self.running.iter().flat_map(|t| of(t)).collect();
         let stopping: BTreeSet<_> = self.stopping.iter().flat_map(|t| of(t)).collect();
         ports.extend(stopping.into_iter().filter(|p| !ports.contains(p)).collect::<Vec<_>>());
         ports
     }
 }
 
-fn slots<'a>(snapshot: &'a Snapshot, node: &NodeId) -> BTreeMap<(&'a ServiceId, SlotKey), Slot<'a>> {
-    let mut slots: BTreeMap<(&ServiceId, SlotKey), Slot<'_>> = BTreeMap::new();
+fn slots<'a>(snapshot: &'a Snapshot, node: &NodeId) -> BTreeMap<(&'a ServiceId, SlotKey), SlotTasks<'a>> {
+    let mut slots: BTreeMap<(&ServiceId, SlotKey), SlotTasks<'_>> = BTreeMap::new();
     for task in snapshot.tasks_on_node(node).filter(|t| !t.status.state.is_terminal()) {
         let slot = slots.entry((&task.service_id, task.slot_key())).or_default();
-        if task.is_wanted() { &mut slot.wanted } else { &mut slot.stopping }.push(task);
+        if task.should_run() { &mut slot.running } else { &mut slot.stopping }.push(task);
     }
     // A standby starts only after the task that it replaces has stopped.
-    for slot in slots.values_mut().filter(|s| s.wanted.iter().any(|t| t.is_held_back())) {
-        slot.stopping.extend(slot.wanted.extract_if(.., |t| !t.is_held_back()));
+    for slot in slots.values_mut().filter(|s| s.running.iter().any(|t| t.is_held_back())) {
+        slot.stopping.extend(slot.running.extract_if(.., |t| !t.is_held_back()));
     }
     slots
 }

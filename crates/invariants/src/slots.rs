@@ -10,12 +10,12 @@ use store::{Commit, Object, Snapshot};
 // Promise: S17
 pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
     for service in snapshot.services_with_tasks() {
-        for (slot, wanted) in wanted_by_slot(snapshot, service) {
-            let versions: BTreeSet<u64> = wanted.iter().map(|t| t.spec_version).collect();
+        for (slot, desired) in desired_tasks_by_slot(snapshot, service) {
+            let versions: BTreeSet<u64> = desired.iter().map(|t| t.spec_version).collect();
             // What moves were under way of a service that is gone, nobody knows any more.
-            let is_moved = || snapshot.service(service).is_none_or(|s| is_moved(s, &wanted));
-            if wanted.len() > 2 || wanted.len() == 2 && versions.len() < 2 && !is_moved() {
-                out.push(too_many(service, &slot, &wanted));
+            let is_moved = || snapshot.service(service).is_none_or(|s| is_moved(s, &desired));
+            if desired.len() > 2 || desired.len() == 2 && versions.len() < 2 && !is_moved() {
+                out.push(too_many(service, &slot, &desired));
             }
         }
     }
@@ -25,19 +25,19 @@ pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
 // Promise: S17
 pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
     let created = commit.deltas.iter().filter(|d| d.before.is_none()).filter_map(|d| match &d.after {
-        Some(Object::Task(t)) if t.is_wanted() => Some((t.service_id.clone(), t.slot_key())),
+        Some(Object::Task(t)) if t.should_run() => Some((t.service_id.clone(), t.slot_key())),
         _ => None,
     });
     let slots: BTreeSet<(ServiceId, SlotKey)> = created.collect();
     let services: BTreeSet<&ServiceId> = slots.iter().map(|(s, _)| s).collect();
     for service in services {
-        let may_have_two = |wanted: &[&Arc<Task>]| {
-            let has_standby = wanted.iter().any(|t| t.is_held_back());
-            has_standby || after.service(service).is_some_and(|s| says_start_first(s) || is_moved(s, wanted))
+        let may_have_two = |desired: &[&Arc<Task>]| {
+            let has_standby = desired.iter().any(|t| t.is_held_back());
+            has_standby || after.service(service).is_some_and(|s| uses_start_first(s) || is_moved(s, desired))
         };
-        for (slot, wanted) in wanted_by_slot(after, service) {
-            if wanted.len() > 1 && !may_have_two(&wanted) && slots.contains(&(service.clone(), slot.clone())) {
-                out.push(too_many(service, &slot, &wanted));
+        for (slot, desired) in desired_tasks_by_slot(after, service) {
+            if desired.len() > 1 && !may_have_two(&desired) && slots.contains(&(service.clone(), slot.clone())) {
+                out.push(too_many(service, &slot, &desired));
             }
         }
     }
@@ -45,26 +45,26 @@ pub(crate) fn check_commit(commit: &Commit, after: &Snapshot, out: &mut Vec<Viol
 
 /// What comes to run in this commit comes after what ran in its slot before; beside one that is wanted, too, the rules above hold.
 // Promise: S17
-pub(crate) fn check_ends(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
-    let begins = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {
+pub(crate) fn check_predecessors_ended(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
+    let starting = commit.deltas.iter().filter_map(|d| match (&d.before, &d.after) {
         (Some(Object::Task(b)), Some(Object::Task(a))) if may_run(a) && !may_run(b) => Some(a),
         (None, Some(Object::Task(a))) if may_run(a) => Some(a),
         _ => None,
     });
     let mut slots: BTreeMap<&ServiceId, BTreeMap<SlotKey, &Arc<Task>>> = BTreeMap::new();
-    begins.for_each(|t| _ = slots.entry(&t.service_id).or_default().insert(t.slot_key(), t));
-    for (service, begun) in slots {
-        let wanted = wanted_by_slot(after, service);
-        for old in after.tasks_of_service(service).filter(|t| !t.is_wanted() && would_say(before, t)) {
+    starting.for_each(|t| _ = slots.entry(&t.service_id).or_default().insert(t.slot_key(), t));
+    for (service, started) in slots {
+        let desired = desired_tasks_by_slot(after, service);
+        for old in after.tasks_of_service(service).filter(|t| !t.should_run() && awaits_final_status(before, t)) {
             let key = old.slot_key();
-            let is_alone = || wanted.get(&key).is_some_and(|tasks| tasks.len() == 1);
-            let Some(new) = begun.get(&key).filter(|_| is_alone()) else { continue };
-            let what = format!("task {} may run while task {} of its slot is being stopped", new.id, old.id);
-            out.push(Violation::new("S17", what));
+            let is_alone = || desired.get(&key).is_some_and(|tasks| tasks.len() == 1);
+            let Some(new) = started.get(&key).filter(|_| is_alone()) else { continue };
+            let message = format!("task {} may run while task {} of its slot is being stopped", new.id, old.id);
+            out.push(Violation::new("S17", message));
         }
         let was_held_back = |t: &Task| before.task(&t.id).is_some_and(|t| t.is_held_back());
-        for (key, new) in begun.iter().filter(|(_, new)| was_held_back(new)) {
-            if wanted.get(key).is_some_and(|tasks| tasks.len() > 1) {
+        for (key, new) in started.iter().filter(|(_, new)| was_held_back(new)) {
+            if desired.get(key).is_some_and(|tasks| tasks.len() > 1) {
                 out.push(Violation::new("S17", format!("standby task {} may run beside the task it replaces", new.id)));
             }
         }
@@ -76,31 +76,31 @@ fn may_run(task: &Task) -> bool {
 }
 
 /// Its node is there, and has not said yet that it has stopped.
-fn would_say(snapshot: &Snapshot, task: &Task) -> bool {
+fn awaits_final_status(snapshot: &Snapshot, task: &Task) -> bool {
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
-    let is_there = |n: &Arc<Node>| n.status.state != NodeState::Down;
-    !task.status.state.is_terminal() && node.is_some_and(is_there)
+    let is_up = |n: &Arc<Node>| n.status.state != NodeState::Down;
+    !task.status.state.is_terminal() && node.is_some_and(is_up)
 }
 
-fn says_start_first(service: &Service) -> bool {
+fn uses_start_first(service: &Service) -> bool {
     [&service.spec.update, &service.spec.rollback].into_iter().flatten().any(|c| c.order == UpdateOrder::StartFirst)
 }
 
 /// One of the tasks was made to take the place of another on a node with fewer tasks.
-fn is_moved(service: &Service, wanted: &[&Arc<Task>]) -> bool {
+fn is_moved(service: &Service, desired: &[&Arc<Task>]) -> bool {
     let moving = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref());
-    moving.is_some_and(|m| wanted.iter().any(|t| t.id == m.task))
+    moving.is_some_and(|m| desired.iter().any(|t| t.id == m.task))
 }
 
-fn wanted_by_slot<'a>(snapshot: &'a Snapshot, service: &ServiceId) -> BTreeMap<SlotKey, Vec<&'a Arc<Task>>> {
+fn desired_tasks_by_slot<'a>(snapshot: &'a Snapshot, service: &ServiceId) -> BTreeMap<SlotKey, Vec<&'a Arc<Task>>> {
     let mut slots: BTreeMap<SlotKey, Vec<&Arc<Task>>> = BTreeMap::new();
-    for task in snapshot.tasks_of_service(service).filter(|t| t.is_wanted()) {
+    for task in snapshot.tasks_of_service(service).filter(|t| t.should_run()) {
         slots.entry(task.slot_key()).or_default().push(task);
     }
     slots
 }
 
-fn too_many(service: &ServiceId, slot: &SlotKey, wanted: &[&Arc<Task>]) -> Violation {
-    let ids: Vec<&str> = wanted.iter().map(|t| t.id.as_str()).collect();
+fn too_many(service: &ServiceId, slot: &SlotKey, desired: &[&Arc<Task>]) -> Violation {
+    let ids: Vec<&str> = desired.iter().map(|t| t.id.as_str()).collect();
     Violation::new("S17", format!("{slot} of service {service} has {} wanted tasks: {}", ids.len(), ids.join(", ")))
 }

@@ -29,7 +29,7 @@ pub fn check_same_state(a: &Snapshot, b: &Snapshot) -> Vec<Violation> {
         return Vec::new();
     }
     let differs = a.objects().find(|o| b.get(&o.id()).as_ref() != Some(o));
-    let what = differs.or_else(|| b.objects().find(|o| a.get(&o.id()).is_none())).map(|o| o.id().to_string());
-    let what = what.unwrap_or_else(|| "their encoding".into());
-    vec![Violation::new("S4", format!("two managers at index {} differ in {what}", a.index()))]
+    let message = differs.or_else(|| b.objects().find(|o| a.get(&o.id()).is_none())).map(|o| o.id().to_string());
+    let message = message.unwrap_or_else(|| "their encoding".into());
+    vec![Violation::new("S4", format!("two managers at index {} differ in {message}", a.index()))]
 }

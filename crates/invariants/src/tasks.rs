@@ -7,9 +7,9 @@ use store::{Commit, Object, Snapshot};
 pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, out: &mut Vec<Violation>) {
     for delta in &commit.deltas {
         match (&delta.before, &delta.after) {
-            (None, Some(Object::Task(t))) => created(t, out),
-            (Some(Object::Task(b)), Some(Object::Task(a))) => changed(b, a, out),
-            (Some(Object::Task(t)), None) => removed(before, t, out),
+            (None, Some(Object::Task(t))) => check_created(t, out),
+            (Some(Object::Task(b)), Some(Object::Task(a))) => check_changed(b, a, out),
+            (Some(Object::Task(t)), None) => check_removed(before, t, out),
             _ => {}
         }
     }
@@ -17,7 +17,7 @@ pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, out: &mut Vec<Vio
 
 /// S13: the leader makes tasks, and may prepare and place them in the same commit; nobody else may have moved them yet.
 // Promise: S13
-fn created(task: &Task, out: &mut Vec<Violation>) {
+fn check_created(task: &Task, out: &mut Vec<Violation>) {
     let state = task.status.state;
     if state > TaskState::Assigned {
         out.push(Violation::new("S13", format!("task {} was made in state {state}", task.id)));
@@ -25,7 +25,7 @@ fn created(task: &Task, out: &mut Vec<Violation>) {
 }
 
 // Promise: S12, S13, S14
-fn changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
+fn check_changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
     let id = &before.id;
     let same_identity = before.service_id == after.service_id
         && before.slot_key() == after.slot_key()
@@ -40,7 +40,7 @@ fn changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
     let (from, to) = (before.status.state, after.status.state);
     if to < from || from.is_terminal() && to != from && to != TaskState::Orphaned {
         out.push(Violation::new("S14", format!("task {id} went from {from} back to {to}")));
-    } else if !may_step(from, to) {
+    } else if !is_valid_transition(from, to) {
         out.push(Violation::new("S13", format!("task {id} went from {from} to {to} in one commit")));
     }
     if after.desired < before.desired {
@@ -52,26 +52,29 @@ fn changed(before: &Task, after: &Task, out: &mut Vec<Violation>) {
 /// The data of secrets and configs is the one thing of a task's spec that may change, when the new version says how the
 /// container is told.
 fn is_updated_in_place(before: &Task, after: &Task) -> bool {
-    let had: Vec<_> = before.spec.payloads().collect();
+    let old_payloads: Vec<_> = before.spec.payloads().collect();
     [before, after].iter().all(|t| t.spec.container().is_some())
-        && before.spec.is_same_but_data(&after.spec)
-        && after.spec.grants().all(|g| g.given.signal.is_some() || g.payload().is_none_or(|p| had.contains(&p)))
+        && before.spec.matches_ignoring_data_versions(&after.spec)
+        && after
+            .spec
+            .dependency_refs()
+            .all(|g| g.selection.signal.is_some() || g.payload().is_none_or(|p| old_payloads.contains(&p)))
 }
 
 /// S13: the leader's steps end at `Assigned`, the agent's begin there; several of the agent's may arrive in one commit.
-fn may_step(from: TaskState, to: TaskState) -> bool {
+fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
     from == to || from >= TaskState::Assigned || to <= TaskState::Assigned
 }
 
 /// S13: only the reaper deletes, and only what nothing runs of.
 // Promise: S13
-fn removed(before: &Snapshot, task: &Task, out: &mut Vec<Violation>) {
+fn check_removed(before: &Snapshot, task: &Task, out: &mut Vec<Violation>) {
     let node = task.node_id.as_ref().map(|id| before.node(id));
-    let nobody_runs_it = match node {
+    let has_no_live_node = match node {
         None | Some(None) => true,
         Some(Some(n)) => n.status.state == NodeState::Down,
     };
-    if !nobody_runs_it && !task.status.state.is_terminal() {
+    if !has_no_live_node && !task.status.state.is_terminal() {
         let state = task.status.state;
         out.push(Violation::new("S13", format!("task {} was deleted in state {state}", task.id)));
     }

@@ -12,42 +12,43 @@ use store::{Commit, Object, Snapshot};
 /// what is rolled back to is what was before.
 // Promise: S21
 pub(crate) fn check_commit(before: &Snapshot, commit: &Commit, after: &Snapshot, out: &mut Vec<Violation>) {
-    let mut begun: BTreeMap<ServiceId, BTreeSet<SlotKey>> = BTreeMap::new();
+    let mut started: BTreeMap<ServiceId, BTreeSet<SlotKey>> = BTreeMap::new();
     for delta in &commit.deltas {
         match (&delta.before, &delta.after) {
-            (Some(Object::Service(b)), Some(Object::Service(a))) => rolled_back(b, a, out),
-            (None, Some(Object::Task(t))) if t.is_wanted() && replaces(before, after, t) => {
-                begun.entry(t.service_id.clone()).or_default().insert(t.slot_key());
+            (Some(Object::Service(b)), Some(Object::Service(a))) => check_rollback(b, a, out),
+            (None, Some(Object::Task(t))) if t.should_run() && replaces(before, after, t) => {
+                started.entry(t.service_id.clone()).or_default().insert(t.slot_key());
             }
-            (Some(Object::Task(b)), Some(Object::Task(a))) if is_wanted_and_runs(b) && !a.is_wanted() => {
-                stopped(before, after, a, out);
+            (Some(Object::Task(b)), Some(Object::Task(a))) if is_running_as_desired(b) && !a.should_run() => {
+                check_stopped(before, after, a, out);
             }
             _ => {}
         }
     }
-    for (id, slots) in begun {
+    for (id, slots) in started {
         // What was planned was planned for the service as it was; the commit checked that it still was.
         let Some(service) = before.service(&id).filter(|b| is_same_version(after.service(&id).map(AsRef::as_ref), b))
         else {
             continue;
         };
-        replacing(before, after, service, slots.len(), out);
+        check_replacements(before, after, service, slots.len(), out);
     }
 }
 
 /// An update does not stop a running container while the node of its replacement is still pulling the image.
-fn stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<Violation>) {
+fn check_stopped(before: &Snapshot, after: &Snapshot, old: &Task, out: &mut Vec<Violation>) {
     let Some(service) = before.service(&old.service_id).filter(|s| !s.spec.mode.is_job()) else { return };
     let is_updated = old.desired == TaskState::Shutdown
         && service.spec.task.container().is_some()
         && is_outdated(service, old)
         && is_well_placed(before, service, old)
-        && !had_to_leave(after, old);
-    if !is_updated || before.nodes().any(|n| n.manager.is_some() && !n.knows_standby_tasks()) {
+        && !was_evicted(after, old);
+    if !is_updated || before.nodes().any(|n| n.manager.is_some() && !n.supports_standby_tasks()) {
         return;
     }
     let key = old.slot_key();
-    let others: Vec<_> = after.tasks_of_service(&service.id).filter(|t| t.is_wanted() && t.slot_key() == key).collect();
+    let others: Vec<_> =
+        after.tasks_of_service(&service.id).filter(|t| t.should_run() && t.slot_key() == key).collect();
     let is_preparing = |t: &Task| t.node_id.is_some() && t.status.state < TaskState::Ready;
     if let [new] = others[..]
         && is_preparing(new)
@@ -70,25 +71,25 @@ fn replaces(before: &Snapshot, after: &Snapshot, new: &Task) -> bool {
     };
     let key = new.slot_key();
     let mut old = before.tasks_of_service(&service.id).filter(|t| t.slot_key() == key);
-    let outdated = |t: &Task| is_wanted_and_runs(t) && is_outdated(service, t);
-    old.any(|t| outdated(t) && is_well_placed(before, service, t) && !had_to_leave(after, t))
+    let outdated = |t: &Task| is_running_as_desired(t) && is_outdated(service, t);
+    old.any(|t| outdated(t) && is_well_placed(before, service, t) && !was_evicted(after, t))
 }
 
 /// Its node is not any more what it needs (it has shrunk, say), as the task says itself.
-fn had_to_leave(after: &Snapshot, task: &Task) -> bool {
-    let told = after.task(&task.id).filter(|t| !t.is_wanted());
-    told.is_some_and(|t| t.status.stop_reason() == Some(StopReason::NodeUnsuited))
+fn was_evicted(after: &Snapshot, task: &Task) -> bool {
+    let stopped_task = after.task(&task.id).filter(|t| !t.should_run());
+    stopped_task.is_some_and(|t| t.status.stop_reason() == Some(StopReason::NodeUnsuitable))
 }
 
-fn is_wanted_and_runs(task: &Task) -> bool {
-    task.is_wanted() && task.status.state == TaskState::Running
+fn is_running_as_desired(task: &Task) -> bool {
+    task.should_run() && task.status.state == TaskState::Running
 }
 
 fn is_outdated(service: &Service, task: &Task) -> bool {
     // Where it may be is a matter of its node, and of no update.
-    let anywhere = |spec: &TaskSpec| TaskSpec { placement: None, ..spec.clone() };
+    let without_placement = |spec: &TaskSpec| TaskSpec { placement: None, ..spec.clone() };
     task.spec_version < service.spec_version
-        && !(anywhere(&task.spec).means_the_same_as(&anywhere(&service.spec.task))
+        && !(without_placement(&task.spec).is_equivalent_to(&without_placement(&service.spec.task))
             && are_same_ports(&task.host_ports, &service.host_ports()))
 }
 
@@ -101,29 +102,35 @@ fn is_well_placed(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     })
 }
 
-fn replacing(before: &Snapshot, after: &Snapshot, service: &Service, begun: usize, out: &mut Vec<Violation>) {
+fn check_replacements(
+    before: &Snapshot,
+    after: &Snapshot,
+    service: &Service,
+    started: usize,
+    out: &mut Vec<Violation>,
+) {
     let update = service.current_update();
     if update.is_some_and(|u| matches!(u.state, UpdateState::Paused | UpdateState::RollbackPaused)) {
-        let what = format!("the update of service {} is paused, and replaces {begun} tasks", service.id);
-        out.push(Violation::new("S21", what));
+        let message = format!("the update of service {} is paused, and replaces {started} tasks", service.id);
+        out.push(Violation::new("S21", message));
     }
     let parallelism = config(service, update).parallelism;
-    let busy = on_their_way(after, service);
+    let in_flight = slots_in_flight(after, service);
     // A slot that was on its way already may begin anew, the other way round, say, where there was no room for two.
-    if parallelism != 0 && busy > parallelism && busy > on_their_way(before, service) {
-        let what = format!("{busy} tasks of service {} are on their way, and {parallelism} may be", service.id);
-        out.push(Violation::new("S21", what));
+    if parallelism != 0 && in_flight > parallelism && in_flight > slots_in_flight(before, service) {
+        let message = format!("{in_flight} tasks of service {} are on their way, and {parallelism} may be", service.id);
+        out.push(Violation::new("S21", message));
     }
 }
 
 fn config(service: &Service, update: Option<&UpdateStatus>) -> UpdateConfig {
-    let back = update.is_some_and(|u| u.state == UpdateState::RollbackStarted);
-    let given = if back { &service.spec.rollback } else { &service.spec.update };
-    given.clone().unwrap_or_default()
+    let is_rollback = update.is_some_and(|u| u.state == UpdateState::RollbackStarted);
+    let configured = if is_rollback { &service.spec.rollback } else { &service.spec.update };
+    configured.clone().unwrap_or_default()
 }
 
 /// Slots that the update has begun with and that have not run since. One that ran and failed is a matter of restarts.
-fn on_their_way(after: &Snapshot, service: &Service) -> u64 {
+fn slots_in_flight(after: &Snapshot, service: &Service) -> u64 {
     let mut new = BTreeSet::new();
     let mut old = BTreeSet::new();
     let mut ran = BTreeSet::new();
@@ -140,15 +147,17 @@ fn on_their_way(after: &Snapshot, service: &Service) -> u64 {
     new.into_iter().filter(|k| old.contains(k) && !ran.contains(k)).count() as u64
 }
 
-fn rolled_back(before: &Service, after: &Service, out: &mut Vec<Violation>) {
+fn check_rollback(before: &Service, after: &Service, out: &mut Vec<Violation>) {
     let state = |s: &Service| s.current_update().map(|u| (u.state, u.spec_version));
     let begins = state(after).is_some_and(|(u, _)| u == UpdateState::RollbackStarted) && state(after) != state(before);
     let is_previous = before.previous_spec.as_ref().is_some_and(|p| {
         // The marks of a user's own change may differ, and so may the versions of secrets' data.
-        p.mode == after.spec.mode && p.task.is_same_but_data(&after.spec.task) && p.endpoint == after.spec.endpoint
+        p.mode == after.spec.mode
+            && p.task.matches_ignoring_data_versions(&after.spec.task)
+            && p.endpoint == after.spec.endpoint
     });
     if begins && !is_previous {
-        let what = format!("service {} was rolled back to something else than it was before", after.id);
-        out.push(Violation::new("S21", what));
+        let message = format!("service {} was rolled back to something else than it was before", after.id);
+        out.push(Violation::new("S21", message));
     }
 }

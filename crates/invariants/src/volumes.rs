@@ -9,26 +9,26 @@ use store::{Commit, Object, Snapshot};
 
 /// Observes every commit of a log in order, and remembers which node has the data of each volume.
 #[derive(Debug, Clone, Default)]
-pub struct VolumeWitness {
-    volumes: BTreeMap<VolumeName, History>,
+pub struct VolumeChecker {
+    volumes: BTreeMap<VolumeName, VolumeHistory>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct History {
+struct VolumeHistory {
     /// The nodes that ever had a task with the volume.
     visited: BTreeSet<NodeId>,
     /// The node with each service's data, while that is beyond doubt.
-    homes: BTreeMap<ServiceName, Home>,
+    locations: BTreeMap<ServiceName, DataLocation>,
 }
 
 #[derive(Debug, Clone)]
-struct Home {
+struct DataLocation {
     node: NodeId,
     hostname: String,
     since: Timestamp,
 }
 
-impl VolumeWitness {
+impl VolumeChecker {
     /// S37: a task whose volume belongs to one slot is placed on the node where its service last ran with that volume, even if the
     /// service was removed and created again in between. Only `start-empty` allows another node, and only when the node is lost.
     /// A service that is new to a volume gets a node that already has it.
@@ -41,10 +41,10 @@ impl VolumeWitness {
                 Some(Object::Service(service)) => self.forget_shared(service),
                 Some(Object::Task(task)) if task.spec.has_local_volumes() => {
                     if old.is_none_or(|old| old.node_id.is_none()) {
-                        violations.extend(self.placed(before, task));
+                        violations.extend(self.on_placed(before, task));
                     }
                     if task.status.running_at.is_some() && old.is_none_or(|old| old.status.running_at.is_none()) {
-                        self.ran(after, task);
+                        self.on_started(after, task);
                     }
                 }
                 _ => {}
@@ -57,11 +57,11 @@ impl VolumeWitness {
     fn forget_shared(&mut self, service: &Service) {
         let has_slots = service.local_mounts(1).all(|mount| mount.per_slot) && service.spec.task.has_local_volumes();
         if !service.spec.mode.has_single_slot() && !has_slots {
-            self.volumes.values_mut().for_each(|history| drop(history.homes.remove(&service.spec.name)));
+            self.volumes.values_mut().for_each(|history| drop(history.locations.remove(&service.spec.name)));
         }
     }
 
-    fn placed(&mut self, before: &Snapshot, task: &Task) -> Vec<Violation> {
+    fn on_placed(&mut self, before: &Snapshot, task: &Task) -> Vec<Violation> {
         let (Some(node), Some(service)) = (&task.node_id, before.service(&task.service_id)) else { return Vec::new() };
         let waits = OnNodeLoss::of(&service.spec, before.cluster().map(AsRef::as_ref)) == OnNodeLoss::Wait;
         // With `start-empty`, a task whose volumes are on different nodes has to leave one of them.
@@ -73,42 +73,46 @@ impl VolumeWitness {
             if !mount.is_pinned_in(&service.spec.mode) {
                 continue;
             }
-            let shared = || history.homes.values().next().filter(|_| waits && is_first_visit);
-            let home = history.homes.get(&task.service_name).or_else(shared);
-            let home = home.filter(|home| home.node != *node && !home.has_rejoined_as(before, node));
-            if let Some(home) = home.filter(|home| waits || has_one_volume && !home.is_lost_to(before, task)) {
-                let (id, volume, home) = (&task.id, &mount.name, &home.node);
-                let what = format!("task {id} was placed on node {node}, but its volume {volume} is on node {home}");
-                violations.push(Violation::new("S37", what));
+            let shared = || history.locations.values().next().filter(|_| waits && is_first_visit);
+            let location = history.locations.get(&task.service_name).or_else(shared);
+            let location =
+                location.filter(|location| location.node != *node && !location.has_rejoined_as(before, node));
+            if let Some(location) =
+                location.filter(|location| waits || has_one_volume && !location.is_lost_to(before, task))
+            {
+                let (id, volume, location) = (&task.id, &mount.name, &location.node);
+                let message =
+                    format!("task {id} was placed on node {node}, but its volume {volume} is on node {location}");
+                violations.push(Violation::new("S37", message));
             }
             // A failover can take the other services of the volume along.
-            history.homes.retain(|_, home| home.node == *node);
+            history.locations.retain(|_, location| location.node == *node);
         }
         violations
     }
 
-    fn ran(&mut self, after: &Snapshot, task: &Task) {
+    fn on_started(&mut self, after: &Snapshot, task: &Task) {
         let node = task.node_id.as_ref().and_then(|id| after.node(id));
         let (Some(node), Some(service)) = (node, after.service(&task.service_id)) else { return };
         // Nothing is recorded while a manager of an earlier release is in the swarm.
         let is_recorded =
-            after.nodes().all(|n| n.knows_volumes() || n.manager.is_none() && n.spec.role == Role::Worker);
+            after.nodes().all(|n| n.supports_volumes() || n.manager.is_none() && n.spec.role == Role::Worker);
         for mount in task.local_mounts().filter(|mount| mount.is_pinned_in(&service.spec.mode)) {
-            let homes = &mut self.volumes.entry(mount.name.clone()).or_default().homes;
-            homes.retain(|_, home| home.node == node.id);
+            let locations = &mut self.volumes.entry(mount.name.clone()).or_default().locations;
+            locations.retain(|_, location| location.node == node.id);
             let is_contested = after.tasks_mounting(&mount.name).any(|t| t.is_active() && t.node_id != task.node_id);
-            if task.is_wanted() && is_recorded && !is_contested {
+            if task.should_run() && is_recorded && !is_contested {
                 let hostname = node.description.as_ref().map(|d| d.hostname.clone()).unwrap_or_default();
-                homes.insert(
+                locations.insert(
                     task.service_name.clone(),
-                    Home { node: node.id.clone(), hostname, since: task.meta.created_at },
+                    DataLocation { node: node.id.clone(), hostname, since: task.meta.created_at },
                 );
             }
         }
     }
 }
 
-impl Home {
+impl DataLocation {
     fn is_lost_to(&self, snapshot: &Snapshot, task: &Task) -> bool {
         snapshot.node(&self.node).is_none_or(|node| {
             let is_excluded =
@@ -118,8 +122,8 @@ impl Home {
     }
 
     fn has_rejoined_as(&self, snapshot: &Snapshot, id: &NodeId) -> bool {
-        let is_away = snapshot.node(&self.node).is_none_or(|old| old.status.state == NodeState::Down);
-        let newer = snapshot.node(id).filter(|node| is_away && node.meta.created_at > self.since);
+        let is_gone = snapshot.node(&self.node).is_none_or(|old| old.status.state == NodeState::Down);
+        let newer = snapshot.node(id).filter(|node| is_gone && node.meta.created_at > self.since);
         newer
             .and_then(|node| node.description.as_ref())
             .is_some_and(|d| !d.hostname.is_empty() && d.hostname == self.hostname)

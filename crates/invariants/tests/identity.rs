@@ -23,22 +23,22 @@ fn cluster(removed: &[char]) -> Cluster {
 }
 
 #[derive(Default)]
-struct Lab {
+struct Fixture {
     store: Store,
     index: u64,
 }
 
-impl Lab {
+impl Fixture {
     /// Managers `m`, worker `w`, demoted `d` (still in the group), removed `r`.
-    fn new() -> Lab {
-        let mut lab = Lab::default();
-        lab.commit(vec![
+    fn new() -> Fixture {
+        let mut fixture = Fixture::default();
+        fixture.commit(vec![
             Change::Put(cluster(&['r']).into()),
             Change::Put(node('m', Role::Manager, Some(1)).into()),
             Change::Put(node('w', Role::Worker, None).into()),
             Change::Put(node('d', Role::Worker, Some(2)).into()),
         ]);
-        lab
+        fixture
     }
 
     fn commit(&mut self, changes: Vec<Change>) -> (Snapshot, Arc<Commit>, Snapshot) {
@@ -49,7 +49,7 @@ impl Lab {
         (before, commit, self.store.snapshot())
     }
 
-    fn broken(&mut self, changes: Vec<Change>) -> Vec<&'static str> {
+    fn violations(&mut self, changes: Vec<Change>) -> Vec<&'static str> {
         let (before, commit, after) = self.commit(changes);
         check_commit(&before, &commit, &after).into_iter().map(|v| v.invariant).collect()
     }
@@ -57,11 +57,11 @@ impl Lab {
 
 // Promise: S25, S27
 #[test]
-fn doors_open_for_those_who_have_the_right_and_for_no_one_else() {
-    use Door::{Anybody, Managers, Members, Raft, Unlisted};
-    let state = Lab::new().store.snapshot();
+fn unauthorized_calls_are_violations() {
+    use AccessClass::{Anyone, Managers, Members, Raft, Unlisted};
+    let state = Fixture::new().store.snapshot();
     let (worker, manager) = (Role::Worker, Role::Manager);
-    for (who, certificate, door, broken, issued_from) in [
+    for (caller, certificate, access, violated, issued_from) in [
         ('m', manager, Managers, None, 1),
         ('m', manager, Raft, None, 1),
         ('m', worker, Managers, Some("S25"), 1),
@@ -69,7 +69,7 @@ fn doors_open_for_those_who_have_the_right_and_for_no_one_else() {
         ('w', worker, Members, None, 1),
         ('w', manager, Managers, Some("S25"), 1),
         ('d', manager, Managers, None, 1),
-        ('r', manager, Anybody, None, 1),
+        ('r', manager, Anyone, None, 1),
         ('r', manager, Members, Some("S25"), 1),
         ('r', manager, Raft, Some("S25"), 1),
         ('r', worker, Managers, Some("S25"), 1),
@@ -80,21 +80,32 @@ fn doors_open_for_those_who_have_the_right_and_for_no_one_else() {
         ('w', manager, Raft, Some("S25"), 1),
         ('n', manager, Managers, Some("S25"), 1),
     ] {
-        let call = |admitted| Call { caller: id(who), certificate, issued_from, door, path: "/a/b".into(), admitted };
+        let call = |admitted| ObservedCall {
+            caller: id(caller),
+            certificate,
+            issued_from,
+            access,
+            path: "/a/b".into(),
+            admitted,
+        };
         let found = check_call(&state, &call(true));
-        assert_eq!(found.first().map(|v| v.invariant), broken, "{who} at {door:?} as {certificate:?}: {found:?}");
+        assert_eq!(
+            found.first().map(|v| v.invariant),
+            violated,
+            "{caller} at {access:?} as {certificate:?}: {found:?}"
+        );
         assert!(check_call(&state, &call(false)).is_empty(), "a denial is always right");
     }
 }
 
 // Promise: S26
 #[test]
-fn claims_about_the_caller_change_nothing() {
-    let call = Call {
+fn caller_claims_must_have_no_effect() {
+    let call = ObservedCall {
         caller: id('w'),
         certificate: Role::Worker,
         issued_from: 1,
-        door: Door::Managers,
+        access: AccessClass::Managers,
         path: "/a/b".into(),
         admitted: false,
     };
@@ -105,19 +116,19 @@ fn claims_about_the_caller_change_nothing() {
 
 // Promise: S25
 #[test]
-fn a_removed_node_has_no_rights_from_its_removal_on_and_never_comes_back() {
+fn removed_node_loses_rights_and_never_returns() {
     let gone = || Change::Remove(id::<NodeId>('w').into());
-    assert_eq!(Lab::new().broken(vec![gone()]), ["S25"]);
-    let mut lab = Lab::new();
-    assert!(lab.broken(vec![gone(), Change::Put(cluster(&['r', 'w']).into())]).is_empty());
-    assert_eq!(lab.broken(vec![Change::Put(node('w', Role::Worker, None).into())]), ["S25"]);
+    assert_eq!(Fixture::new().violations(vec![gone()]), ["S25"]);
+    let mut fixture = Fixture::new();
+    assert!(fixture.violations(vec![gone(), Change::Put(cluster(&['r', 'w']).into())]).is_empty());
+    assert_eq!(fixture.violations(vec![Change::Put(node('w', Role::Worker, None).into())]), ["S25"]);
 }
 
 // Promise: S25
 #[test]
-fn a_raft_id_belongs_to_one_node_for_ever() {
-    let (mut lab, mut witness) = (Lab::new(), Witness::new());
-    let mut put = |change: Node| witness.observe(&lab.commit(vec![Change::Put(change.into())]).1);
+fn raft_id_reuse_is_a_violation() {
+    let (mut fixture, mut checker) = (Fixture::new(), HistoryChecker::new());
+    let mut put = |change: Node| checker.observe(&fixture.commit(vec![Change::Put(change.into())]).1);
     assert!(put(node('m', Role::Manager, Some(7))).is_empty());
     assert!(put(node('m', Role::Manager, None)).is_empty());
     assert!(put(node('m', Role::Manager, Some(8))).is_empty(), "promoted again, under another id");

@@ -4,13 +4,13 @@ use model::testing::{self, id};
 use model::*;
 use std::sync::Arc;
 use store::{Change, Commit, Event, Object, Snapshot, Store, Transaction};
-use swarmlite_invariants::{Told, Turns, check_state, check_told};
+use swarmlite_invariants::{AddressReuseChecker, NetworkView, check_network_view, check_state};
 
 /// A store with a network of six addresses, of which the first is the gateway's, and whoever watches the turns.
-struct Lab {
+struct Fixture {
     store: Store,
     index: u64,
-    turns: Turns,
+    reuse: AddressReuseChecker,
 }
 
 fn network() -> Network {
@@ -27,18 +27,18 @@ fn task(n: u64, address: u8, state: TaskState) -> Task {
     Task { id: id(n), slot: n, attachments, status: TaskStatus { state, ..TaskStatus::default() }, ..testing::task() }
 }
 
-impl Lab {
-    fn new() -> Lab {
-        let mut lab = Lab { store: Store::new(), index: 0, turns: Turns::default() };
-        assert_eq!(lab.put([network().into(), testing::node("h1").into()]), [""; 0]);
-        lab
+impl Fixture {
+    fn new() -> Fixture {
+        let mut fixture = Fixture { store: Store::new(), index: 0, reuse: AddressReuseChecker::default() };
+        assert_eq!(fixture.put([network().into(), testing::node("h1").into()]), [""; 0]);
+        fixture
     }
 
     /// What the commit broke.
     fn put(&mut self, objects: impl IntoIterator<Item = Object>) -> Vec<&'static str> {
         let changes = objects.into_iter().map(Change::Put).collect();
         let (commit, after) = self.commit(changes);
-        let found = self.turns.observe(&commit, &after).into_iter().chain(check_state(&after));
+        let found = self.reuse.observe(&commit, &after).into_iter().chain(check_state(&after));
         found.map(|v| v.invariant).collect()
     }
 
@@ -53,52 +53,52 @@ impl Lab {
 
 // Promise: S33
 #[test]
-fn addresses_take_turns() {
+fn early_address_reuse_is_a_violation() {
     use TaskState::{Failed, Running};
-    let mut lab = Lab::new();
-    assert!(lab.put([task(10, 2, Running).into()]).is_empty());
-    assert!(lab.put([task(10, 2, Failed).into()]).is_empty());
-    assert_eq!(lab.put([task(11, 2, Running).into()]), ["S33"], "at once");
+    let mut fixture = Fixture::new();
+    assert!(fixture.put([task(10, 2, Running).into()]).is_empty());
+    assert!(fixture.put([task(10, 2, Failed).into()]).is_empty());
+    assert_eq!(fixture.put([task(11, 2, Running).into()]), ["S33"], "at once");
     // Most others were somebody's: before, meanwhile, or in the same commit.
-    let mut lab = Lab::new();
-    lab.put([task(10, 2, Running).into(), task(11, 3, Running).into()]);
-    lab.put([task(10, 2, Failed).into(), task(12, 4, Running).into()]);
-    assert!(lab.put([task(13, 5, Running).into(), task(14, 2, Running).into()]).is_empty());
-    lab.put([task(12, 4, Failed).into(), task(13, 5, Failed).into(), task(14, 2, Failed).into()]);
-    assert!(lab.put([task(15, 6, Running).into()]).is_empty());
-    assert!(lab.put([task(15, 6, Failed).into()]).is_empty());
-    assert_eq!(lab.put([task(16, 6, Running).into()]), ["S33"], "three were left out");
+    let mut fixture = Fixture::new();
+    fixture.put([task(10, 2, Running).into(), task(11, 3, Running).into()]);
+    fixture.put([task(10, 2, Failed).into(), task(12, 4, Running).into()]);
+    assert!(fixture.put([task(13, 5, Running).into(), task(14, 2, Running).into()]).is_empty());
+    fixture.put([task(12, 4, Failed).into(), task(13, 5, Failed).into(), task(14, 2, Failed).into()]);
+    assert!(fixture.put([task(15, 6, Running).into()]).is_empty());
+    assert!(fixture.put([task(15, 6, Failed).into()]).is_empty());
+    assert_eq!(fixture.put([task(16, 6, Running).into()]), ["S33"], "three were left out");
 }
 
 // Promise: S32, S34
 #[test]
-fn an_address_and_a_published_port_are_one_s() {
-    let mut lab = Lab::new();
-    lab.put([task(10, 2, TaskState::Running).into()]);
-    assert_eq!(lab.put([task(11, 2, TaskState::Assigned).into()]), ["S33", "S32"]);
-    assert!(lab.put([task(11, 3, TaskState::Assigned).into()]).is_empty());
-    assert_eq!(lab.put([task(12, 1, TaskState::Assigned).into()]), ["S32"], "the gateway's");
+fn duplicate_address_or_port_is_a_violation() {
+    let mut fixture = Fixture::new();
+    fixture.put([task(10, 2, TaskState::Running).into()]);
+    assert_eq!(fixture.put([task(11, 2, TaskState::Assigned).into()]), ["S33", "S32"]);
+    assert!(fixture.put([task(11, 3, TaskState::Assigned).into()]).is_empty());
+    assert_eq!(fixture.put([task(12, 1, TaskState::Assigned).into()]), ["S32"], "the gateway's");
     let publishes = |name: &str, published_port| {
         let mut service = testing::service(name);
         service.endpoint.ports = vec![testing::port(published_port)];
         Object::from(service)
     };
-    let mut lab = Lab::new();
-    assert!(lab.put([publishes("a", 8080), publishes("b", 8081)]).is_empty());
-    assert_eq!(lab.put([publishes("b", 8080)]), ["S34"]);
+    let mut fixture = Fixture::new();
+    assert!(fixture.put([publishes("a", 8080), publishes("b", 8081)]).is_empty());
+    assert_eq!(fixture.put([publishes("b", 8080)]), ["S34"]);
 }
 
 // Promise: L12
 #[test]
-fn a_node_knows_its_networks_and_who_runs_there() {
-    let mut lab = Lab::new();
+fn stale_network_view_is_a_violation() {
+    let mut fixture = Fixture::new();
     let node = testing::node("h1").id;
     let known = network();
     let record = |n, is_ready| EndpointRecord {
         network: id(1),
         task: id(n),
         service: testing::service("web").id,
-        is_plain: false,
+        is_standalone: false,
         default_route_port: None,
         name: "web.1".into(),
         aliases: Vec::new(),
@@ -110,17 +110,20 @@ fn a_node_knows_its_networks_and_who_runs_there() {
         is_starting: false,
         network_order: 0,
     };
-    let wrong = |lab: &Lab, networks: &[&NetworkId], endpoints: &[&EndpointRecord]| {
-        let told =
-            Told { networks: networks.iter().copied().collect(), services: Vec::new(), endpoints: endpoints.to_vec() };
-        check_told(&lab.store.snapshot(), &node, &told).len()
+    let violations = |fixture: &Fixture, networks: &[&NetworkId], endpoints: &[&EndpointRecord]| {
+        let view = NetworkView {
+            networks: networks.iter().copied().collect(),
+            services: Vec::new(),
+            endpoints: endpoints.to_vec(),
+        };
+        check_network_view(&fixture.store.snapshot(), &node, &view).len()
     };
-    assert_eq!(wrong(&lab, &[], &[]), 0);
-    assert_eq!(wrong(&lab, &[&known.id], &[]), 1, "nothing of its is there");
-    lab.put([task(10, 2, TaskState::Running).into()]);
-    assert_eq!(wrong(&lab, &[], &[&record(10, true)]), 1, "it does not know its network");
-    assert_eq!(wrong(&lab, &[&known.id], &[]), 1, "nor who is there");
-    assert_eq!(wrong(&lab, &[&known.id], &[&record(10, false)]), 1, "nor that it runs");
-    assert_eq!(wrong(&lab, &[&known.id], &[&record(10, true), &record(11, false)]), 1, "one that is gone");
-    assert_eq!(wrong(&lab, &[&known.id], &[&record(10, true)]), 0);
+    assert_eq!(violations(&fixture, &[], &[]), 0);
+    assert_eq!(violations(&fixture, &[&known.id], &[]), 1, "nothing of its is there");
+    fixture.put([task(10, 2, TaskState::Running).into()]);
+    assert_eq!(violations(&fixture, &[], &[&record(10, true)]), 1, "it does not know its network");
+    assert_eq!(violations(&fixture, &[&known.id], &[]), 1, "nor who is there");
+    assert_eq!(violations(&fixture, &[&known.id], &[&record(10, false)]), 1, "nor that it runs");
+    assert_eq!(violations(&fixture, &[&known.id], &[&record(10, true), &record(11, false)]), 1, "one that is gone");
+    assert_eq!(violations(&fixture, &[&known.id], &[&record(10, true)]), 0);
 }

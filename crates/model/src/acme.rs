@@ -78,7 +78,7 @@ impl Acme {
     }
 
     /// What the authority wants to hear, of all orders.
-    pub fn answers(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub fn challenge_responses(&self) -> impl Iterator<Item = (&String, &String)> {
         self.orders.values().filter_map(|order| order.open.as_ref()).flat_map(|open| &open.answers)
     }
 }

@@ -14,14 +14,15 @@ pub struct NetworkAttachment {
     /// The container's node.
     pub node: NodeId,
     /// The network, the addresses there, and the names beside the container's own.
-    pub place: Attachment,
+    #[serde(rename = "place")]
+    pub attachment: Attachment,
     /// The container; `None` until its node has said which one got the address.
-    pub container: Option<PlainContainer>,
+    pub container: Option<StandaloneContainer>,
 }
 
 /// A container that is no task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlainContainer {
+pub struct StandaloneContainer {
     /// The engine's id.
     pub id: String,
     /// Its name.
@@ -30,7 +31,7 @@ pub struct PlainContainer {
 
 /// What a node says of such a place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedPlace {
+pub struct ReportedAttachment {
     /// The network.
     pub network: NetworkId,
     /// The addresses there.
@@ -40,12 +41,12 @@ pub struct ReportedPlace {
     pub aliases: Vec<String>,
     /// The container, once it is known.
     #[serde(default)]
-    pub container: Option<PlainContainer>,
+    pub container: Option<StandaloneContainer>,
 }
 
 /// An address that a node wants for a container which is no task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AddressWish {
+pub struct AddressRequest {
     /// On which network.
     pub network: NetworkId,
     /// This one, or any.

@@ -53,9 +53,9 @@ pub struct ClusterSecurity {
     /// Docker's `ForceRotate`: a spec with another value asks for a new root.
     pub force_rotate: u64,
     /// What of the certificates that were issued so far is worth nothing any more.
-    pub certificates: CertificateRecord,
+    pub certificates: CertificateHistory,
     /// Join tokens that a user made, with an end of their own.
-    pub tokens: BTreeMap<String, ExtraToken>,
+    pub tokens: BTreeMap<String, CustomJoinToken>,
     /// Who may use the dashboard without a certificate, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Login>,
@@ -66,13 +66,14 @@ pub struct ClusterSecurity {
     /// How far the rotation of the gossip keys has come, beyond what their order says.
     pub gossip_rotation: GossipRotation,
     /// What managers mark certificates with that they grant. `None` while nobody but they can sign any.
-    pub grants: Option<GrantKey>,
+    #[serde(rename = "grants")]
+    pub attestation: Option<AttestationKey>,
 }
 
 /// The key of the marks that managers put into certificates, so that one which an authority elsewhere signed without being
 /// asked is told from one that the swarm granted (docs/internals/adr/0009). Made once, with the first such authority, and kept.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GrantKey {
+pub struct AttestationKey {
     /// 32 bytes.
     pub key: [u8; 32],
     /// A certificate without a mark is worth nothing any more: every node has said that it has one.
@@ -105,7 +106,7 @@ pub struct TunnelKeys {
 /// What managers have to remember of certificates that were issued: each is worth what the state says of its node, and these
 /// say what the nodes alone do not.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct CertificateRecord {
+pub struct CertificateHistory {
     /// Nodes that were made managers: a manager's certificate that was granted from a state of this log index, or of an
     /// older one, is from before the promotion. It opens no manager's door, though the node is a manager (again).
     pub promoted_after: BTreeMap<NodeId, u64>,
@@ -129,7 +130,7 @@ pub struct RootRotation {
 
 /// A join token with an end: by time, by uses, or by being revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExtraToken {
+pub struct CustomJoinToken {
     /// The role that it admits to.
     pub role: Role,
     /// SHA-256 of the token's whole text. The text itself is shown once, when it is made, and kept nowhere.
@@ -190,26 +191,26 @@ impl Cluster {
 
     /// The authorities elsewhere that sign under this root. While there is one, managers do not sign under it themselves.
     pub fn external_cas_of(&self, root: &RootCa) -> Vec<&ExternalCa> {
-        let wanted = bare_pem(&root.cert_pem);
+        let root_pem = normalize_pem(&root.cert_pem);
         let signs = |ca: &&ExternalCa| {
-            let under = if ca.ca_cert_pem.trim().is_empty() { &self.root_ca.cert_pem } else { &ca.ca_cert_pem };
-            bare_pem(under) == wanted
+            let ca_root_pem = if ca.ca_cert_pem.trim().is_empty() { &self.root_ca.cert_pem } else { &ca.ca_cert_pem };
+            normalize_pem(ca_root_pem) == root_pem
         };
         self.spec.external_cas.iter().filter(signs).collect()
     }
 
     /// Whether certificates are signed elsewhere: how long they are valid is not the cluster's to say then.
-    pub fn signs_elsewhere(&self) -> bool {
+    pub fn uses_external_ca(&self) -> bool {
         !self.external_cas_of(self.signing_root()).is_empty()
     }
 
     /// The time at which no certificate is valid any more that was issued until `now`, by the clocks of managers.
-    pub fn certificates_end_by(&self, now: Timestamp) -> Timestamp {
+    pub fn certificates_expire_by(&self, now: Timestamp) -> Timestamp {
         now.plus(self.spec.node_cert_expiry).max(self.security.certificates.longest_until)
     }
 
     /// Asks the leader for other keys than those that nodes share now.
-    pub fn ask_for_new_keys(&mut self) {
+    pub fn request_key_rotation(&mut self) {
         self.security.gossip_rotation.asked = true;
         self.tunnel_keys.asked = true;
     }
@@ -225,7 +226,7 @@ impl Cluster {
 
     /// Changes how long certificates are valid, and remembers what that means for those that are out there.
     pub fn set_node_cert_expiry(&mut self, expiry: Duration, now: Timestamp) {
-        let until = self.certificates_end_by(now);
+        let until = self.certificates_expire_by(now);
         if expiry < self.spec.node_cert_expiry {
             self.security.certificates.longest_until = until;
         }
@@ -245,8 +246,8 @@ impl TunnelKeys {
 
 impl RootCa {
     /// Whether it is the same certificate, however its text is broken into lines.
-    pub fn is(&self, cert_pem: &str) -> bool {
-        bare_pem(&self.cert_pem) == bare_pem(cert_pem)
+    pub fn has_certificate(&self, cert_pem: &str) -> bool {
+        normalize_pem(&self.cert_pem) == normalize_pem(cert_pem)
     }
 
     /// Whether managers can sign with it.
@@ -255,11 +256,11 @@ impl RootCa {
     }
 }
 
-// === impl ExtraToken ===
+// === impl CustomJoinToken ===
 
-impl ExtraToken {
+impl CustomJoinToken {
     /// True when its time is over or its uses are used up: it admits nobody any more.
-    pub fn is_over(&self, now: Timestamp) -> bool {
+    pub fn is_expired_or_used_up(&self, now: Timestamp) -> bool {
         self.uses_left == Some(0) || self.expires_at.is_some_and(|end| end <= now)
     }
 }
@@ -268,7 +269,7 @@ impl ExtraToken {
 
 impl Login {
     /// True when it lets nobody in any more.
-    pub fn is_over(&self, now: Timestamp) -> bool {
+    pub fn is_expired(&self, now: Timestamp) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }
 }
@@ -277,9 +278,9 @@ impl ClusterSecurity {
     /// Forgets the tokens that admit nobody any more, but for the newest [`limits::USED_TOKENS_KEPT`] that are only used up: a use is
     /// given back when its node gets no certificate, and a joiner that did not hear the answer comes again. For whoever changes the
     /// cluster object anyway.
-    pub fn forget_old_tokens(&mut self, now: Timestamp) {
+    pub fn prune_tokens(&mut self, now: Timestamp) {
         self.tokens.retain(|_, token| token.expires_at.is_none_or(|end| end > now));
-        let used = self.tokens.iter().filter(|(_, token)| token.is_over(now));
+        let used = self.tokens.iter().filter(|(_, token)| token.is_expired_or_used_up(now));
         let mut used: Vec<_> = used.map(|(id, token)| (token.created_at, id.clone())).collect();
         used.sort_unstable();
         for (_, id) in used.iter().rev().skip(limits::USED_TOKENS_KEPT) {
@@ -360,7 +361,7 @@ pub struct RootCa {
 }
 
 /// The certificates of a PEM text without what may differ between two texts of the same: line breaks, and words around them.
-fn bare_pem(text: &str) -> String {
+fn normalize_pem(text: &str) -> String {
     let bodies = text.split("-----BEGIN CERTIFICATE-----").skip(1);
     let bodies = bodies.filter_map(|part| part.split_once("-----END CERTIFICATE-----"));
     bodies.flat_map(|(body, _)| body.chars().filter(|c| !c.is_whitespace()).chain(['.'])).collect()
@@ -390,7 +391,7 @@ impl fmt::Debug for RootCa {
         f.debug_struct("RootCa").field("cert_pem", &self.cert_pem).finish_non_exhaustive()
     }
 }
-impl fmt::Debug for GrantKey {
+impl fmt::Debug for AttestationKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GrantKey").field("required", &self.required).finish_non_exhaustive()
     }
@@ -427,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn during_a_change_of_the_root_both_are_trusted_and_the_new_one_signs() {
+    fn rotation_trusts_both_roots_and_signs_with_new() {
         let mut cluster = cluster();
         assert_eq!((cluster.trusted_roots_pem().as_str(), cluster.signing_root()), ("old\n", &root("old")));
         let rotation = RootRotation { new: root("new"), cross_signed_pem: String::new(), started_at: Timestamp(1) };
@@ -437,16 +438,16 @@ mod tests {
 
     // Promise: ca-signs
     #[test]
-    fn an_authority_elsewhere_signs_under_the_root_that_it_names_or_the_one_of_now() {
+    fn external_ca_signs_for_named_or_current_root() {
         let pem = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
-        let ca = |url: &str, under: &str| ExternalCa {
+        let ca = |url: &str, ca_root_pem: &str| ExternalCa {
             url: url.into(),
             options: BTreeMap::new(),
-            ca_cert_pem: under.to_owned(),
+            ca_cert_pem: ca_root_pem.to_owned(),
         };
         let mut cluster = cluster();
         cluster.root_ca = root(&pem("OL\nD"));
-        assert!(!cluster.signs_elsewhere());
+        assert!(!cluster.uses_external_ca());
         cluster.spec.external_cas =
             vec![ca("a", ""), ca("b", &format!("of the new root\r\n{}", pem("NE\r\nW"))), ca("c", &pem("OLD"))];
         let urls = |cluster: &Cluster| {
@@ -458,25 +459,29 @@ mod tests {
             Some(RootRotation { new, cross_signed_pem: String::new(), started_at: Timestamp(1) });
         assert_eq!(urls(&cluster), ["b"], "the one of now is still the old root");
         cluster.spec.external_cas.remove(1);
-        assert!(!cluster.signs_elsewhere());
-        assert!(cluster.root_ca.is(&pem("OLD")) && !cluster.root_ca.is(&pem("OL")) && !cluster.root_ca.is(""));
+        assert!(!cluster.uses_external_ca());
+        assert!(
+            cluster.root_ca.has_certificate(&pem("OLD"))
+                && !cluster.root_ca.has_certificate(&pem("OL"))
+                && !cluster.root_ca.has_certificate("")
+        );
     }
 
     #[test]
-    fn certificates_of_a_longer_validity_are_remembered_until_they_have_ended() {
+    fn shorter_validity_remembers_longer_certificates() {
         let mut cluster = cluster();
         let day = |n: u32| Timestamp(0).plus(DAY * n);
-        assert_eq!(cluster.certificates_end_by(day(10)), day(100));
+        assert_eq!(cluster.certificates_expire_by(day(10)), day(100));
         cluster.set_node_cert_expiry(DAY, day(10));
-        assert_eq!(cluster.certificates_end_by(day(11)), day(100), "issued on day 10 for 90 days");
+        assert_eq!(cluster.certificates_expire_by(day(11)), day(100), "issued on day 10 for 90 days");
         cluster.set_node_cert_expiry(2 * DAY, day(20));
         cluster.set_node_cert_expiry(DAY, day(30));
-        assert_eq!(cluster.certificates_end_by(day(40)), day(100));
-        assert_eq!(cluster.certificates_end_by(day(100)), day(101), "and no longer");
+        assert_eq!(cluster.certificates_expire_by(day(40)), day(100));
+        assert_eq!(cluster.certificates_expire_by(day(100)), day(101), "and no longer");
     }
 
     #[test]
-    fn the_last_raft_ids_are_remembered_once_each() {
+    fn retired_raft_ids_are_bounded_and_unique() {
         let (mut cluster, node) = (cluster(), "n".repeat(25).parse::<NodeId>().unwrap());
         let max = limits::RETIRED_RAFT_IDS_MAX as u64;
         (0..max + 3).for_each(|id| cluster.retire_raft_id(id, &node));

@@ -53,34 +53,34 @@ impl Constraint {
 
     /// True when the node is as the constraint asks. A key that nobody knows asks for what no node has, whatever the operator.
     pub fn is_met_by(&self, node: &Node) -> bool {
-        match &Subject::of(&self.key) {
-            Subject::Ip => self.is_met_by_address(&node.status.addr),
-            Subject::Unknown => false,
-            subject => self.value.eq_ignore_ascii_case(subject.of_node(node)) == self.equal,
+        match &NodeAttribute::parse(&self.key) {
+            NodeAttribute::Ip => self.is_met_by_address(&node.status.addr),
+            NodeAttribute::Unknown => false,
+            attribute => self.value.eq_ignore_ascii_case(attribute.value_on(node)) == self.equal,
         }
     }
 
     /// What the node has under the key, for people; `None` when the key means nothing.
-    pub fn found_on<'a>(&self, node: &'a Node) -> Option<&'a str> {
-        match Subject::of(&self.key) {
-            Subject::Unknown => None,
-            subject => Some(subject.of_node(node)),
+    pub fn value_on<'a>(&self, node: &'a Node) -> Option<&'a str> {
+        match NodeAttribute::parse(&self.key) {
+            NodeAttribute::Unknown => None,
+            attribute => Some(attribute.value_on(node)),
         }
     }
 
     /// The value is an address or a network; anything else is met by no node.
     fn is_met_by_address(&self, address: &str) -> bool {
         let address: Option<IpAddr> = address.parse().ok().map(canonical);
-        if let Ok(wanted) = self.value.parse::<IpAddr>() {
-            return (address == Some(canonical(wanted))) == self.equal;
+        if let Ok(expected) = self.value.parse::<IpAddr>() {
+            return (address == Some(canonical(expected))) == self.equal;
         }
-        Network::parse(&self.value).is_some_and(|n| address.is_some_and(|a| n.contains(a)) == self.equal)
+        Cidr::parse(&self.value).is_some_and(|n| address.is_some_and(|a| n.contains(a)) == self.equal)
     }
 }
 
 /// What a key of a constraint or a preference speaks of.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Subject<'a> {
+pub(crate) enum NodeAttribute<'a> {
     Id,
     Hostname,
     Ip,
@@ -94,50 +94,50 @@ pub(crate) enum Subject<'a> {
     Unknown,
 }
 
-// === impl Subject ===
+// === impl NodeAttribute ===
 
-impl<'a> Subject<'a> {
+impl<'a> NodeAttribute<'a> {
     /// Keys are compared without case, the labels in them with it.
-    pub(crate) fn of(key: &'a str) -> Subject<'a> {
-        if let Some(label) = after(key, "node.labels.") {
-            return Subject::NodeLabel(label);
+    pub(crate) fn parse(key: &'a str) -> NodeAttribute<'a> {
+        if let Some(label) = strip_prefix_ignore_case(key, "node.labels.") {
+            return NodeAttribute::NodeLabel(label);
         }
-        if let Some(label) = after(key, "engine.labels.") {
-            return Subject::EngineLabel(label);
+        if let Some(label) = strip_prefix_ignore_case(key, "engine.labels.") {
+            return NodeAttribute::EngineLabel(label);
         }
         match key.to_ascii_lowercase().as_str() {
-            "node.id" => Subject::Id,
-            "node.hostname" => Subject::Hostname,
-            "node.ip" => Subject::Ip,
-            "node.role" => Subject::Role,
-            "node.platform.os" => Subject::Os,
-            "node.platform.arch" => Subject::Arch,
-            _ => Subject::Unknown,
+            "node.id" => NodeAttribute::Id,
+            "node.hostname" => NodeAttribute::Hostname,
+            "node.ip" => NodeAttribute::Ip,
+            "node.role" => NodeAttribute::Role,
+            "node.platform.os" => NodeAttribute::Os,
+            "node.platform.arch" => NodeAttribute::Arch,
+            _ => NodeAttribute::Unknown,
         }
     }
 
     /// What the node has there; nothing at all is the empty text.
-    pub(crate) fn of_node<'n>(&self, node: &'n Node) -> &'n str {
+    pub(crate) fn value_on<'n>(&self, node: &'n Node) -> &'n str {
         let described = |f: fn(&NodeDescription) -> &str| node.description.as_ref().map_or("", f);
         match self {
-            Subject::Id => node.id.as_str(),
-            Subject::Hostname => described(|d| &d.hostname),
-            Subject::Ip => &node.status.addr,
-            Subject::Role => node.spec.role.as_str(),
-            Subject::Os => described(|d| &d.platform.os),
-            Subject::Arch => described(|d| &d.platform.architecture),
-            Subject::NodeLabel(label) => node.spec.labels.get(*label).map_or("", String::as_str),
-            Subject::EngineLabel(label) => {
+            NodeAttribute::Id => node.id.as_str(),
+            NodeAttribute::Hostname => described(|d| &d.hostname),
+            NodeAttribute::Ip => &node.status.addr,
+            NodeAttribute::Role => node.spec.role.as_str(),
+            NodeAttribute::Os => described(|d| &d.platform.os),
+            NodeAttribute::Arch => described(|d| &d.platform.architecture),
+            NodeAttribute::NodeLabel(label) => node.spec.labels.get(*label).map_or("", String::as_str),
+            NodeAttribute::EngineLabel(label) => {
                 let labels = node.description.as_ref().map(|d| &d.engine.labels);
                 labels.and_then(|l| l.get(*label)).map_or("", String::as_str)
             }
-            Subject::Unknown => "",
+            NodeAttribute::Unknown => "",
         }
     }
 }
 
 /// What follows the prefix, if that is something.
-fn after<'a>(key: &'a str, prefix: &str) -> Option<&'a str> {
+fn strip_prefix_ignore_case<'a>(key: &'a str, prefix: &str) -> Option<&'a str> {
     let (head, label) = key.split_at_checked(prefix.len())?;
     (head.eq_ignore_ascii_case(prefix) && !label.is_empty()).then_some(label)
 }
@@ -148,21 +148,21 @@ fn canonical(address: IpAddr) -> IpAddr {
 }
 
 /// A network in CIDR form.
-struct Network {
+struct Cidr {
     address: IpAddr,
     prefix: u32,
 }
 
-// === impl Network ===
+// === impl Cidr ===
 
-impl Network {
-    fn parse(text: &str) -> Option<Network> {
+impl Cidr {
+    fn parse(text: &str) -> Option<Cidr> {
         let (address, prefix) = text.split_once('/')?;
         let address: IpAddr = address.parse().ok()?;
         let bits = if address.is_ipv4() { 32 } else { 128 };
         let digits = !prefix.is_empty() && prefix.bytes().all(|b| b.is_ascii_digit());
         let prefix = prefix.parse().ok().filter(|p| digits && *p <= bits)?;
-        Some(Network { address, prefix })
+        Some(Cidr { address, prefix })
     }
 
     fn contains(&self, address: IpAddr) -> bool {
@@ -236,7 +236,7 @@ mod tests {
 
     // Promise: place-filters
     #[test]
-    fn what_a_constraint_asks_of_a_node() {
+    fn constraints_match_node_attributes() {
         let n = node();
         for (text, expected) in [
             ("node.id == nnnnnnnnnnnnnnnnnnnnnnnnn", true),
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_said_nothing_of_itself_has_nothing() {
+    fn node_without_description_has_empty_attributes() {
         let n = Node { description: None, status: NodeStatus::default(), ..node() };
         for (text, expected) in [
             ("node.hostname==alpha", false),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_constraint_is_refused_in_docker_s_words() {
+    fn invalid_constraints_get_docker_error_messages() {
         for (text, error) in [
             ("node.role", "constraint expected one operator from ==, !="),
             ("", "constraint expected one operator from ==, !="),

@@ -66,7 +66,7 @@ impl CronSpec {
     }
 
     /// A time as the clocks of its time zone show it: `2026-12-23 02:30 Europe/Zurich`.
-    pub fn shown(&self, at: Timestamp) -> String {
+    pub fn format_time(&self, at: Timestamp) -> String {
         let seconds = i64::try_from(at.0 / 1_000_000_000).unwrap_or(i64::MAX);
         let at = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);
         let local = self.timezone.zone().to_datetime(at);

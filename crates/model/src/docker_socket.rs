@@ -57,8 +57,8 @@ mod tests {
 
     // Promise: docker-socket
     #[test]
-    fn only_a_mount_of_the_socket_itself_is_one() {
-        for (kind, source, is_it) in [
+    fn only_bind_mounts_of_the_socket_path_match() {
+        for (kind, source, expected) in [
             (MountKind::Bind, "/var/run/docker.sock", true),
             (MountKind::Bind, "/run/docker.sock", true),
             (MountKind::Bind, "/var/run//docker.sock/", true),
@@ -69,7 +69,7 @@ mod tests {
             (MountKind::Bind, "/srv/run/docker.sock", false),
             (MountKind::Bind, "", false),
         ] {
-            assert_eq!(mount(kind, source).is_docker_socket(), is_it, "{kind:?} {source}");
+            assert_eq!(mount(kind, source).is_docker_socket(), expected, "{kind:?} {source}");
         }
         let others = [mount(MountKind::Bind, "/etc"), mount(MountKind::Volume, "data")];
         let mut mounts = others.to_vec();
@@ -82,9 +82,9 @@ mod tests {
 
     // Promise: docker-socket
     #[test]
-    fn the_service_says_whose_it_is_before_the_cluster() {
+    fn service_setting_overrides_cluster_default() {
         use DockerSocket::{Engine, Swarm};
-        for (service, cluster, whose) in [
+        for (service, cluster, expected) in [
             (None, None, Swarm),
             (None, Some(Swarm), Swarm),
             (None, Some(Engine), Engine),
@@ -97,7 +97,7 @@ mod tests {
             let mut task = testing::task();
             task.spec = Arc::new(TaskSpec { runtime: container.into(), ..TaskSpec::default() });
             task.inherited = cluster.map(|docker_socket| Arc::new(Inherited { docker_socket, ..Inherited::default() }));
-            assert_eq!(task.docker_socket(), whose, "{service:?} {cluster:?}");
+            assert_eq!(task.docker_socket(), expected, "{service:?} {cluster:?}");
         }
     }
 }

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 
 /// A field of a container that cannot be filled in. The words before the reason are SwarmKit's (template/expand.go).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what}: {reason}")]
+#[error("{context}: {reason}")]
 pub struct ExpandError {
     /// That a field cannot be filled in, and which.
-    pub what: String,
+    pub context: String,
     /// Why not.
     pub reason: String,
 }
@@ -19,10 +19,11 @@ const HOSTNAME_FAILED: &str = "expanding hostname failed";
 
 impl ContainerSpec {
     /// True when a template may ask for this.
-    pub fn asks_for(&self, is_it: impl Fn(&TemplateValue) -> bool) -> bool {
+    pub fn references_template_value(&self, predicate: impl Fn(&TemplateValue) -> bool) -> bool {
         // A template that cannot be read asks for nothing.
-        let templates = self.texts().filter(|t| is_template(t)).filter_map(|t| Template::parse(t.as_bytes()).ok());
-        templates.into_iter().any(|template| template.values().any(&is_it))
+        let templates =
+            self.template_fields().filter(|t| is_template(t)).filter_map(|t| Template::parse(t.as_bytes()).ok());
+        templates.into_iter().any(|template| template.values().any(&predicate))
     }
 
     /// The container with its templates filled in.
@@ -33,7 +34,7 @@ impl ContainerSpec {
         &self,
         value: impl FnMut(&TemplateValue) -> Result<String, String>,
     ) -> Result<Cow<'_, ContainerSpec>, ExpandError> {
-        Ok(self.templates(value)?.map_or(Cow::Borrowed(self), Cow::Owned))
+        Ok(self.expand_templates(value)?.map_or(Cow::Borrowed(self), Cow::Owned))
     }
 
     /// The host name alone, filled in.
@@ -45,12 +46,12 @@ impl ContainerSpec {
         value: impl FnMut(&TemplateValue) -> Result<String, String>,
     ) -> Result<String, ExpandError> {
         let mut hostname = self.hostname.clone();
-        fill(&mut hostname, HOSTNAME_FAILED, &mut bounded(value))?;
+        expand_field(&mut hostname, HOSTNAME_FAILED, &mut with_size_limit(value))?;
         Ok(hostname)
     }
 
     /// `None` when nothing in it is a template.
-    fn templates(
+    fn expand_templates(
         &self,
         value: impl FnMut(&TemplateValue) -> Result<String, String>,
     ) -> Result<Option<ContainerSpec>, ExpandError> {
@@ -58,38 +59,38 @@ impl ContainerSpec {
             return Ok(None);
         }
         let mut spec = self.clone();
-        let value = &mut bounded(value);
+        let value = &mut with_size_limit(value);
         for line in &mut spec.env {
             let Some((name, text)) = line.split_once('=') else { continue };
             // The value may be a password: errors name the variable only.
-            let (what, mut text) = (format!("expanding env failed: expanding env {name:?}"), text.to_owned());
-            fill(&mut text, &what, value)?;
+            let (context, mut text) = (format!("expanding env failed: expanding env {name:?}"), text.to_owned());
+            expand_field(&mut text, &context, value)?;
             *line = format!("{name}={text}");
         }
         for mount in &mut spec.mounts {
-            let failed = |what: &str| format!("expanding mounts failed: expanding {what}");
-            for (what, text) in [("source", &mut mount.source), ("target", &mut mount.target)] {
-                let what = failed(&format!("mount {what} {text:?}"));
-                fill(text, &what, value)?;
+            let failed = |context: &str| format!("expanding mounts failed: expanding {context}");
+            for (context, text) in [("source", &mut mount.source), ("target", &mut mount.target)] {
+                let context = failed(&format!("mount {context} {text:?}"));
+                expand_field(text, &context, value)?;
             }
             for label in mount.volume_labels.values_mut() {
-                fill(label, &failed("volume labels"), value)?;
+                expand_field(label, &failed("volume labels"), value)?;
             }
             for option in mount.volume_driver_opts.values_mut() {
-                fill(option, &failed("volume driver config"), value)?;
+                expand_field(option, &failed("volume driver config"), value)?;
             }
         }
-        fill(&mut spec.hostname, HOSTNAME_FAILED, value)?;
+        expand_field(&mut spec.hostname, HOSTNAME_FAILED, value)?;
         Ok(Some(spec))
     }
 
     /// True when something in it is to be filled in.
     pub fn has_templates(&self) -> bool {
-        self.texts().any(is_template)
+        self.template_fields().any(is_template)
     }
 
     /// What may be a template.
-    fn texts(&self) -> impl Iterator<Item = &str> {
+    fn template_fields(&self) -> impl Iterator<Item = &str> {
         let env = self.env.iter().filter_map(|line| line.split_once('=')).map(|(_, value)| value);
         let mounts = self.mounts.iter().flat_map(|mount| {
             let maps = mount.volume_labels.values().chain(mount.volume_driver_opts.values());
@@ -100,13 +101,13 @@ impl ContainerSpec {
 }
 
 /// The same values, until there are too many bytes of them.
-fn bounded(
+fn with_size_limit(
     mut value: impl FnMut(&TemplateValue) -> Result<String, String>,
 ) -> impl FnMut(&TemplateValue) -> Result<String, String> {
-    let mut room = limits::EXPANDED_BYTES_MAX;
-    move |wanted| {
-        let text = value(wanted)?;
-        room = room.checked_sub(text.len()).ok_or_else(|| {
+    let mut remaining = limits::EXPANDED_BYTES_MAX;
+    move |reference| {
+        let text = value(reference)?;
+        remaining = remaining.checked_sub(text.len()).ok_or_else(|| {
             format!("the templates of a container put in more than {} bytes", limits::EXPANDED_BYTES_MAX)
         })?;
         Ok(text)
@@ -117,25 +118,25 @@ fn is_template(text: &str) -> bool {
     text.contains("{{")
 }
 
-fn fill(
+fn expand_field(
     text: &mut String,
-    what: &str,
+    context: &str,
     value: &mut impl FnMut(&TemplateValue) -> Result<String, String>,
 ) -> Result<(), ExpandError> {
     if !is_template(text) {
         return Ok(());
     }
-    let error = |reason| ExpandError { what: what.to_owned(), reason };
+    let error = |reason| ExpandError { context: context.to_owned(), reason };
     let template = Template::parse(text.as_bytes()).map_err(|e: InvalidTemplate| error(e.to_string()))?;
     use TemplateValue::{Config, Env, Secret};
-    if let Some(wanted) = template.values().find(|v| matches!(v, Env(_) | Secret(_) | Config(_))) {
+    if let Some(reference) = template.values().find(|v| matches!(v, Env(_) | Secret(_) | Config(_))) {
         return Err(error(format!(
-            "{{{{{wanted}}}}} is for the data of secrets and configs only; give the container the value as a secret or config"
+            "{{{{{reference}}}}} is for the data of secrets and configs only; give the container the value as a secret or config"
         )));
     }
-    let filled = template.render(|wanted| value(wanted).map(String::into_bytes));
+    let expanded = template.render(|reference| value(reference).map(String::into_bytes));
     // Text goes in and text comes out.
-    *text = String::from_utf8_lossy(&filled.map_err(error)?).into_owned();
+    *text = String::from_utf8_lossy(&expanded.map_err(error)?).into_owned();
     Ok(())
 }
 
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_that_may_be_a_template_is_filled_in_and_no_other() {
+    fn only_template_fields_are_expanded() {
         let mount = Mount {
             source: "data-{{.Task.Slot}}".into(),
             target: "/{{.Node.Hostname}}".into(),
@@ -160,34 +161,37 @@ mod tests {
         };
         let mut spec = spec("{{.Service.Name}}-{{.Task.Slot}}", &["A={{.Node.ID}}", "{{.B}}=x", "C"]);
         (spec.mounts, spec.args, spec.dir) = (vec![mount], vec!["{{.Task.ID}}".into()], "/{{.Task.ID}}".into());
-        let filled = spec.expanded(|v| Ok(format!("<{v}>"))).unwrap().into_owned();
-        assert_eq!(filled.hostname, "<.Service.Name>-<.Task.Slot>");
-        assert_eq!(filled.env, ["A=<.Node.ID>", "{{.B}}=x", "C"]);
-        let got = &filled.mounts[0];
+        let expanded = spec.expanded(|v| Ok(format!("<{v}>"))).unwrap().into_owned();
+        assert_eq!(expanded.hostname, "<.Service.Name>-<.Task.Slot>");
+        assert_eq!(expanded.env, ["A=<.Node.ID>", "{{.B}}=x", "C"]);
+        let got = &expanded.mounts[0];
         assert_eq!((got.source.as_str(), got.target.as_str()), ("data-<.Task.Slot>", "/<.Node.Hostname>"));
         assert_eq!(got.volume_labels["l"], "<.Service.ID>");
         assert_eq!(got.volume_driver_opts["{{.k}}"], "<.Task.ID>");
-        assert_eq!((&filled.args, &filled.dir), (&spec.args, &spec.dir));
-        assert!(spec.asks_for(|v| *v == TemplateValue::NodeId) && !spec.asks_for(|v| *v == TemplateValue::TaskName));
+        assert_eq!((&expanded.args, &expanded.dir), (&spec.args, &spec.dir));
+        assert!(
+            spec.references_template_value(|v| *v == TemplateValue::NodeId)
+                && !spec.references_template_value(|v| *v == TemplateValue::TaskName)
+        );
     }
 
     #[test]
-    fn what_stands_in_any_branch_may_be_asked_for() {
+    fn values_in_any_branch_count_as_referenced() {
         let spec = spec("", &["A={{if eq .Task.Slot \"1\"}}{{.Node.Hostname}}{{end}}"]);
-        assert!(spec.asks_for(|v| *v == TemplateValue::NodeHostname));
-        assert!(!spec.asks_for(|v| *v == TemplateValue::NodeId));
+        assert!(spec.references_template_value(|v| *v == TemplateValue::NodeHostname));
+        assert!(!spec.references_template_value(|v| *v == TemplateValue::NodeId));
     }
 
     #[test]
-    fn what_has_no_templates_is_not_even_copied() {
+    fn spec_without_templates_is_borrowed() {
         let plain = spec("h", &["A=}}", "B={ {"]);
-        let filled = plain.expanded(|_| Err("asked".into())).unwrap();
-        assert!(matches!(filled, Cow::Borrowed(_)));
+        let expanded = plain.expanded(|_| Err("asked".into())).unwrap();
+        assert!(matches!(expanded, Cow::Borrowed(_)));
     }
 
     #[test]
-    fn errors_name_the_field_and_keep_values_to_themselves() {
-        for (bad, begins) in [
+    fn errors_name_the_field_but_not_its_value() {
+        for (bad, prefix) in [
             (spec("{{.Nope}}", &[]), "expanding hostname failed: the template uses {{.Nope}} in line 1"),
             (
                 spec("", &["PASSWORD=hunter2{{"]),
@@ -196,7 +200,7 @@ mod tests {
             (spec("", &["A={{secret \"s\"}}"]), "expanding env failed: expanding env \"A\": {{secret \"s\"}} is for"),
         ] {
             let error = bad.expanded(|_| Ok(String::new())).unwrap_err().to_string();
-            assert!(error.starts_with(begins) && !error.contains("hunter2"), "{error}");
+            assert!(error.starts_with(prefix) && !error.contains("hunter2"), "{error}");
         }
         let twice = spec("{{.Task.ID}}{{.Task.ID}}", &[]);
         let error = twice.expanded(|_| Ok("x".repeat(limits::EXPANDED_BYTES_MAX / 2 + 1))).unwrap_err();

@@ -85,9 +85,9 @@ impl GenericResource {
 
     /// What a container is told of what its task was given: `DOCKER_RESOURCE_<KIND>=<names or amount>`, as SwarmKit does
     /// (api/genericresource/string.go).
-    pub fn environment(given: &[GenericResource]) -> Vec<String> {
+    pub fn environment(assigned: &[GenericResource]) -> Vec<String> {
         let mut kinds: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for resource in given {
+        for resource in assigned {
             let value = match resource {
                 GenericResource::Named { value, .. } => value.clone(),
                 GenericResource::Discrete { amount, .. } => amount.to_string(),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_an_amount_and_anything_else_a_name() {
+    fn numbers_parse_as_amounts_and_text_as_names() {
         let ssd = GenericResource::Discrete { kind: "SSD".into(), amount: 3 };
         assert_eq!(
             parse(&["gpu=a", " SSD = 3 ", "gpu=b", "gpu=a"]),
@@ -121,8 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_neither_is_refused_in_swarmkits_words() {
-        for (terms, says) in [
+    fn invalid_terms_get_swarmkit_error_messages() {
+        for (terms, expected) in [
             (&["gpu"][..], "incorrect term gpu, missing '=' or malformed expression"),
             (&["gpu=a=b"], "incorrect term gpu=a=b"),
             (&["=a"], "incorrect term =a"),
@@ -131,18 +131,18 @@ mod tests {
             (&["gpu=1", "gpu=2"], "malformed expression 'gpu=1 2'"),
         ] {
             let error = parse(terms).unwrap_err().to_string();
-            assert!(error.starts_with("could not parse GenericResource: ") && error.contains(says), "{error}");
+            assert!(error.starts_with("could not parse GenericResource: ") && error.contains(expected), "{error}");
         }
         let many: Vec<String> = (0..=limits::GENERIC_KINDS_MAX).map(|n| format!("k{n}=1")).collect();
         assert_eq!(GenericResource::parse_list(&many), Err(InvalidGenericResource::TooMany));
     }
 
     #[test]
-    fn a_container_is_told_what_its_task_was_given() {
+    fn assigned_resources_become_environment_variables() {
         let apples = GenericResource::Discrete { kind: "apple".into(), amount: 2 };
-        let given = [named("NVIDIA-GPU", "u1"), apples, named("NVIDIA-GPU", "u2")];
+        let assigned = [named("NVIDIA-GPU", "u1"), apples, named("NVIDIA-GPU", "u2")];
         assert_eq!(
-            GenericResource::environment(&given),
+            GenericResource::environment(&assigned),
             ["DOCKER_RESOURCE_APPLE=2", "DOCKER_RESOURCE_NVIDIA-GPU=u1,u2"]
         );
     }

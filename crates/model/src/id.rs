@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_25_lower_case_base36_characters_are_an_id() {
+    fn id_requires_25_lowercase_base36_characters() {
         assert!("0123456789abcdefghijklmno".parse::<NodeId>().is_ok());
         for bad in [
             "",

@@ -14,47 +14,46 @@ pub mod persisted;
 pub mod testing;
 
 mod acme;
-mod after;
 mod attachment;
 mod bug_switch;
 mod cluster;
 mod constraint;
 mod container;
 mod cron;
+mod depends_on;
 mod dns;
 mod docker_socket;
 mod expand;
-mod facts;
 mod generic;
-mod grant;
 mod id;
 mod listeners;
 mod meta;
 mod mode;
 mod network;
 mod node;
-mod normal;
+mod normalize;
 mod placement;
 mod policy;
 mod ports;
 mod probe;
 mod raft_settings;
+mod reference;
 mod runtime;
 mod secret;
 mod service;
 mod task;
 mod template;
+mod template_context;
 mod text;
 mod usage;
 mod volume;
 
 pub use acme::{Acme, AcmeAccount, AcmePolicy, CertificateOrder, OpenOrder};
-pub use after::{Earlier, Until, Waits};
-pub use attachment::{AddressWish, NetworkAttachment, PlainContainer, ReportedPlace};
+pub use attachment::{AddressRequest, NetworkAttachment, ReportedAttachment, StandaloneContainer};
 pub use bug_switch::BugSwitch;
 pub use cluster::{
-    CertificateRecord, Cluster, ClusterSecurity, ClusterSpec, ExternalCa, ExtraToken, GrantKey, JoinTokens, Login,
-    RootCa, RootRotation, SharedKey, TunnelKeys, UnlockKey,
+    AttestationKey, CertificateHistory, Cluster, ClusterSecurity, ClusterSpec, CustomJoinToken, ExternalCa, JoinTokens,
+    Login, RootCa, RootRotation, SharedKey, TunnelKeys, UnlockKey,
 };
 pub use constraint::{Constraint, InvalidConstraint};
 pub use container::{
@@ -62,28 +61,24 @@ pub use container::{
     RegistryAuth, SeLinux, Seccomp, Ulimit,
 };
 pub use cron::{Concurrency, CronSpec, CronState, InvalidSchedule, Schedule, TimeZoneName, UnknownTimeZone};
+pub use depends_on::{DependencyCondition, PendingChange, ServiceRevision};
 pub use dns::{NameKind, NameTable, Resolution, resolve_name};
 pub use docker_socket::DockerSocket;
 pub use expand::ExpandError;
-pub use facts::NodeFacts;
 pub use generic::InvalidGenericResource;
-pub use grant::{
-    ConfigReference, ConfigTarget, FileMode, FileTarget, Given, Grant, GrantedFile, InvalidFileMode, InvalidTarget,
-    SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
-};
 pub use id::{AttachmentId, ClusterId, ConfigId, InvalidId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 pub use listeners::{Listeners, most_common_route_port};
 pub use meta::{Meta, STACK_LABEL, Timestamp};
-pub use mode::{JobRun, Mode, Move, Place, Progress, Rebalance, SlotKey};
+pub use mode::{JobRun, Mode, Rebalance, ServiceProgress, SlotId, SlotKey, TaskMove};
 pub use network::{
     Attachment, Endpoint, EndpointRecord, KeysRecord, Network, NetworkName, NetworkRequest, NetworkSpec, NetworkTarget,
-    NodeRecord, ServiceRecord, Subnet, SubnetSpec, VirtualAddress, Vni, encrypted_port,
+    NodeRecord, ServiceRecord, Subnet, SubnetSpec, VirtualIp, Vni, encrypted_port,
 };
 pub use node::{
     Availability, EngineDescription, ManagerStatus, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, NodeTls,
     Platform, Resources, Role,
 };
-pub use normal::are_same_ports;
+pub use normalize::are_same_ports;
 pub use placement::{GenericRequest, GenericResource, Placement, Preference};
 pub use policy::{
     AllowedDevices, Autopilot, Backoff, ClusterPolicy, HostAccessDenied, HostPolicy, RebalancePolicy, ReservedHost,
@@ -91,6 +86,10 @@ pub use policy::{
 };
 pub use probe::{DataPathReport, ProbePeer, ProbeReport, ProbeRequest};
 pub use raft_settings::{InvalidRaftSettings, RaftSettings, RaftTicks};
+pub use reference::{
+    ConfigReference, ConfigTarget, DataSelection, DependencyFile, DependencyRef, FileMode, FileTarget, InvalidFileMode,
+    InvalidTarget, SECRETS_DIR, SecretReference, TargetConflict, TargetPath,
+};
 pub use runtime::{PluginPrivilege, PluginSpec, Runtime};
 pub use secret::{
     Config, Data, Dependency, DependencyId, DependencyKind, DependencyName, DependencySpec, InvalidData,
@@ -103,5 +102,6 @@ pub use service::{
 };
 pub use task::{ContainerStatus, Inherited, PortStatus, StopReason, Task, TaskState, TaskStatus};
 pub use template::{InvalidTemplate, Template, TemplateValue};
-pub use usage::{Holding, HostPort, NodeUsage};
+pub use template_context::TemplateContext;
+pub use usage::{HostPort, NodeUsage, SlotUsage};
 pub use volume::{InvalidVolumeName, LocalMount, OnNodeLoss, Volume, VolumeCopy, VolumeName};

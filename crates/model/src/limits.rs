@@ -8,7 +8,7 @@ pub const TRANSACTION_BYTES_MAX: usize = 1536 * 1024;
 /// rest is for what the swarm writes by itself: nodes that join, tasks that take the place of others, and their history.
 pub const STATE_BYTES_MAX: u64 = 384 << 20;
 /// So much a change of what is there already may add even then: a label, a node's new certificate.
-pub const STATE_GROWTH_MIN: u64 = 64 << 10;
+pub const STATE_GROWTH_ALLOWANCE_BYTES: u64 = 64 << 10;
 /// Changes in one transaction. SwarmKit splits at 200; a service of a thousand replicas should be one commit here.
 pub const TRANSACTION_CHANGES_MAX: usize = 4000;
 /// One gRPC message: SwarmKit's `GRPCMaxMsgSize`.
@@ -81,7 +81,7 @@ pub const RESTART_BACKOFF_MAX_DEFAULT: Duration = Duration::from_secs(300);
 /// What a growing pause before a restart grows from when the policy has a shorter one, or none.
 pub const RESTART_BACKOFF_MIN: Duration = Duration::from_millis(500);
 /// A task that ran for so long before it failed is not one that keeps failing.
-pub const RESTART_RAN_WELL: Duration = Duration::from_secs(60);
+pub const RESTART_BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 /// Runs of a job that may go on at once when its schedule lets them overlap: beyond it a run is left out.
 pub const CRON_RUNS_MAX: usize = 16;
 /// For how long a manager is lost before autopilot replaces it, unless the cluster says otherwise.
@@ -100,7 +100,7 @@ pub const DEVICES_MAX: usize = 64;
 /// Routes of one service.
 pub const ROUTES_MAX: usize = 64;
 /// Services that one service comes after.
-pub const PREDECESSORS_MAX: usize = 64;
+pub const DEPENDS_ON_MAX: usize = 64;
 /// Finished runs of a job with a schedule whose tasks are kept: each has as many as the job has completions.
 pub const CRON_HISTORY_MAX: u32 = 100;
 /// Bytes of separators in one template: a join of a hundred thousand nothings with half a megabyte between would come to fifty
@@ -119,12 +119,12 @@ pub const UPDATE_MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 /// orchestrator/update).
 pub const UPDATE_MONITOR_BEYOND_DELAY: Duration = Duration::from_secs(1);
 /// How long an update waits for its first tasks that find no node. In Docker it goes on for ever.
-pub const UPDATE_PLACED_WITHIN: Duration = Duration::from_secs(600);
+pub const UPDATE_SCHEDULING_TIMEOUT: Duration = Duration::from_secs(600);
 /// Within so long after its stop grace period a container is killed: the order has reached the node, and the engine has done it.
-pub const KILL_TAKES: Duration = Duration::from_secs(5);
+pub const KILL_MARGIN: Duration = Duration::from_secs(5);
 /// How long a task of a start-first update waits for room beside the old one that others may free, before the old one stops first.
 /// What others are stopping is mostly gone by then: it is the default stop grace period.
-pub const ROOM_PATIENCE: Duration = STOP_GRACE_PERIOD_DEFAULT;
+pub const START_FIRST_CAPACITY_TIMEOUT: Duration = STOP_GRACE_PERIOD_DEFAULT;
 /// Failures of a service version on a node that make the scheduler prefer others (SwarmKit scheduler/nodeinfo.go).
 pub const NODE_FAILURES_MAX: usize = 5;
 /// For how long those failures count.
@@ -136,9 +136,9 @@ pub const RETIRED_RAFT_IDS_MAX: usize = 512;
 pub const NODE_ORPHAN_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Bytes of a secret's data, this many excluded (SwarmKit `MaxSecretSize`).
-pub const SECRET_BYTES_END: usize = 500 * 1024;
+pub const SECRET_BYTES_LIMIT: usize = 500 * 1024;
 /// Bytes of a config's data, this many excluded (SwarmKit `MaxConfigSize`).
-pub const CONFIG_BYTES_END: usize = 1000 * 1024;
+pub const CONFIG_BYTES_LIMIT: usize = 1000 * 1024;
 /// Characters in a secret's or config's name (SwarmKit controlapi/common.go).
 pub const DEPENDENCY_NAME_CHARS_MAX: usize = 64;
 /// Secrets and configs of one service: each is a file and perhaps a mount on the node. Docker has no limit.
@@ -154,7 +154,8 @@ pub const UNUSED_VOLUMES_MAX: usize = 10_000;
 /// Copies in a volume's record, and services of one copy, beyond which the leader deletes entries without an existing service.
 pub const VOLUME_HISTORY_MAX: usize = 16;
 
-const _: () = assert!(CONFIG_BYTES_END + (64 << 10) < TRANSACTION_BYTES_MAX && SECRET_BYTES_END < CONFIG_BYTES_END);
+const _: () =
+    assert!(CONFIG_BYTES_LIMIT + (64 << 10) < TRANSACTION_BYTES_MAX && SECRET_BYTES_LIMIT < CONFIG_BYTES_LIMIT);
 const _: () = assert!(TRANSACTION_BYTES_MAX < RPC_MESSAGE_BYTES_MAX);
 
 /// UDP port of gossip, unless a node was told another one.

@@ -42,7 +42,8 @@ pub struct Meta {
     /// The log index of the last change of what users state of the object, when all changes since were the swarm's own; zero when
     /// that is `version`. Set by the store at apply.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub stated: u64,
+    #[serde(rename = "stated")]
+    pub user_change_index: u64,
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(n: &T) -> bool {
@@ -53,13 +54,13 @@ pub(crate) fn is_default<T: Default + PartialEq>(n: &T) -> bool {
 
 impl Meta {
     /// The log index of the last change of what users state of the object.
-    pub fn stated_at(&self) -> u64 {
-        if self.stated == 0 { self.version } else { self.stated }
+    pub fn last_user_change(&self) -> u64 {
+        if self.user_change_index == 0 { self.version } else { self.user_change_index }
     }
 
     /// True when whoever read the object at this version has seen all that users state of it: nobody but the swarm has changed it
     /// since. Such a reader may change it.
-    pub fn is_known_at(&self, version: u64) -> bool {
-        (self.stated_at()..=self.version).contains(&version)
+    pub fn is_current_at(&self, version: u64) -> bool {
+        (self.last_user_change()..=self.version).contains(&version)
     }
 }

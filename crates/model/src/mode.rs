@@ -1,6 +1,6 @@
 //! How many tasks a service has, and how its runs go when it is a job.
 
-use crate::{CronState, NodeId, ServiceSpec, TaskId, Timestamp, Waits};
+use crate::{CronState, NodeId, PendingChange, ServiceSpec, TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -31,12 +31,12 @@ pub struct SlotKey {
     /// Of a job: the run.
     pub run: Option<u64>,
     /// Which of the service, or of the run.
-    pub place: Place,
+    pub slot: SlotId,
 }
 
 /// A place among those of a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum SlotId {
     /// A number: of a replicated service.
     Number(u64),
     /// A node: of a global service.
@@ -46,7 +46,7 @@ pub enum Place {
 /// What has become of a service, apart from its tasks: written by whoever changes the service and by the control loops, never
 /// by a user directly.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Progress {
+pub struct ServiceProgress {
     /// Of a job: its present run.
     pub job: Option<JobRun>,
     /// Of a job with a schedule: how far the schedule was followed.
@@ -60,7 +60,7 @@ pub struct Progress {
     pub is_authenticator: bool,
     /// The last change waits for the services that come before this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub waits: Option<Waits>,
+    pub waits: Option<PendingChange>,
 }
 
 /// A run of a job. Every update of the service starts another.
@@ -80,23 +80,23 @@ pub struct Rebalance {
     /// The node that joined and is why; `None` when a user asked.
     pub because_of: Option<NodeId>,
     /// The move that is under way, or still watched.
-    pub moving: Option<Move>,
+    pub moving: Option<TaskMove>,
     /// The task of a move that failed: no more are made until somebody asks again.
     pub given_up: Option<TaskId>,
 }
 
 /// A task that is moved to another node: started there before it is stopped here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Move {
+pub struct TaskMove {
     /// The new task.
     pub task: TaskId,
     /// The node that the slot's old task leaves.
     pub from: NodeId,
 }
 
-// === impl Progress ===
+// === impl ServiceProgress ===
 
-impl Progress {
+impl ServiceProgress {
     /// True while a task is being moved to another node, or watched there.
     pub fn is_moving(&self) -> bool {
         self.rebalance.as_ref().is_some_and(|r| r.moving.is_some())
@@ -108,18 +108,18 @@ impl Progress {
 impl SlotKey {
     /// The node whose place it is; `None` for a number.
     pub fn node(&self) -> Option<&NodeId> {
-        match &self.place {
-            Place::Node(id) => Some(id),
-            Place::Number(_) => None,
+        match &self.slot {
+            SlotId::Node(id) => Some(id),
+            SlotId::Number(_) => None,
         }
     }
 }
 
 impl fmt::Display for SlotKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            Place::Number(n) => write!(f, "slot {n}")?,
-            Place::Node(id) => write!(f, "node {id}")?,
+        match &self.slot {
+            SlotId::Number(n) => write!(f, "slot {n}")?,
+            SlotId::Node(id) => write!(f, "node {id}")?,
         }
         self.run.iter().try_for_each(|run| write!(f, " of run {run}"))
     }

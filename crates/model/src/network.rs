@@ -122,14 +122,14 @@ pub enum NetworkTarget {
 #[serde(default)]
 pub struct Endpoint {
     /// Its virtual addresses, one or one of each family on each of its networks.
-    pub addresses: Vec<VirtualAddress>,
+    pub addresses: Vec<VirtualIp>,
     /// The ports that are published on every node, each with its number.
     pub ports: Vec<PortConfig>,
 }
 
 /// An address of a service, behind which its tasks are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VirtualAddress {
+pub struct VirtualIp {
     /// The network.
     pub network: NetworkId,
     /// The address there.
@@ -191,7 +191,8 @@ pub struct EndpointRecord {
     pub service: ServiceId,
     /// It is no task: somebody has put the container on the network by hand.
     #[serde(default)]
-    pub is_plain: bool,
+    #[serde(rename = "is_plain")]
+    pub is_standalone: bool,
     /// The container's name.
     pub name: String,
     /// Other names that it answers to there.
@@ -257,7 +258,7 @@ impl Network {
 
 impl NetworkTarget {
     /// Whether a container has interfaces of its own there: with `Host` it has its node's, and with `None` it has none.
-    pub fn is_own(&self) -> bool {
+    pub fn has_own_interface(&self) -> bool {
         !matches!(self, NetworkTarget::Host | NetworkTarget::None)
     }
 }

@@ -100,7 +100,8 @@ pub struct NodeTls {
     /// Public key of that root, DER (SubjectPublicKeyInfo).
     pub issuer_public_key_der: Vec<u8>,
     /// Whether its certificate has a mark of the managers that granted it.
-    pub granted: bool,
+    #[serde(rename = "granted")]
+    pub attested: bool,
     /// When its certificate was issued, and when it ends; `None` from a node that does not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<(Timestamp, Timestamp)>,
@@ -190,8 +191,8 @@ impl Role {
     }
 
     /// The role with Docker's word.
-    pub fn parse(word: &str) -> Option<Role> {
-        [Role::Worker, Role::Manager].into_iter().find(|r| r.as_str() == word)
+    pub fn parse(name: &str) -> Option<Role> {
+        [Role::Worker, Role::Manager].into_iter().find(|r| r.as_str() == name)
     }
 }
 
@@ -206,8 +207,8 @@ impl Availability {
     }
 
     /// The availability with Docker's word.
-    pub fn parse(word: &str) -> Option<Availability> {
-        [Availability::Active, Availability::Pause, Availability::Drain].into_iter().find(|a| a.as_str() == word)
+    pub fn parse(name: &str) -> Option<Availability> {
+        [Availability::Active, Availability::Pause, Availability::Drain].into_iter().find(|a| a.as_str() == name)
     }
 }
 
@@ -227,29 +228,29 @@ impl NodeState {
 
 impl Node {
     /// True when its release can read what is stored of networks.
-    pub fn knows_networks(&self) -> bool {
+    pub fn supports_networks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_NETWORKS)
     }
 
     /// True when its release, as the leader, keeps a standby task from starting while the task that it replaces runs.
-    pub fn knows_standby_tasks(&self) -> bool {
+    pub fn supports_standby_tasks(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_STANDBY_TASKS)
     }
 
     /// Returns true if the node's release can read volume records.
-    pub fn knows_volumes(&self) -> bool {
+    pub fn supports_volumes(&self) -> bool {
         self.description.as_ref().is_some_and(|d| d.reads_format >= persisted::FORMAT_WITH_VOLUMES)
     }
 
     /// Where it takes packets from other nodes. A manager of the release before does not keep what the node says of it: then it is the
     /// address of its session, as for most.
     pub fn data_path(&self) -> Option<IpAddr> {
-        let said = self.description.as_ref().and_then(|d| d.data_path);
-        said.or_else(|| self.status.addr.parse().ok())
+        let reported = self.description.as_ref().and_then(|d| d.data_path);
+        reported.or_else(|| self.status.addr.parse().ok())
     }
 
     /// True when new tasks may come to it: it is ready and active.
-    pub fn takes_tasks(&self) -> bool {
+    pub fn is_schedulable(&self) -> bool {
         self.status.state == NodeState::Ready && self.spec.availability == Availability::Active
     }
 }

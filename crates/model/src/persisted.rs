@@ -55,14 +55,14 @@ mod tests {
 
     // Promise: store-nesting
     #[test]
-    fn attack_15_nesting_has_an_end_before_the_stack_has() {
+    fn attack_15_deep_nesting_is_rejected() {
         assert!(decode::<NodeDescription>(b"\x80").is_err(), "fields are missing");
         for depth in [DEPTH_MAX, 1000, 20_000] {
             let error = decode::<TaskStatus>(&nested(depth)).expect_err("it is too deep");
             assert!(error.to_string().contains("depth limit"), "{depth}: {error}");
         }
-        let honest = rmp_serde::to_vec_named(&TaskStatus::default()).expect("plain data encodes");
-        assert_eq!(decode::<TaskStatus>(&honest).expect("it is honest"), TaskStatus::default());
+        let valid = rmp_serde::to_vec_named(&TaskStatus::default()).expect("plain data encodes");
+        assert_eq!(decode::<TaskStatus>(&valid).expect("it is honest"), TaskStatus::default());
     }
 
     /// Texts that are checked when they are read, as a user's and as what is stored. Whoever makes one of these checks stricter
@@ -71,9 +71,9 @@ mod tests {
     /// the API), not here.
     // Promise: store-old
     #[test]
-    fn texts_that_some_release_took_are_read_for_ever() {
+    fn strings_accepted_by_any_release_still_decode() {
         let long = "v".repeat(1000);
-        read::<Constraint>(&[
+        assert_round_trips::<Constraint>(&[
             "node.labels.disk==ssd",
             "node.labels.disk!=ssd",
             "  node.labels.disk  ==  two words  ",
@@ -95,7 +95,7 @@ mod tests {
             "ab==c",
             &format!("node.labels.long=={long}"),
         ]);
-        read::<Schedule>(&[
+        assert_round_trips::<Schedule>(&[
             "* * * * *",
             "*/5 * * * *",
             "0-59/7 0-23 1-31 1-12 0-7",
@@ -117,16 +117,16 @@ mod tests {
             "@Midnight",
             "@hourly",
         ]);
-        read::<TimeZoneName>(&["UTC", "Europe/Zurich", "Mars/Olympus_Mons"]);
-        read::<ServiceName>(&["a", "web-1", "A__b--C", &"x".repeat(63)]);
-        read::<DependencyName>(&["a", "db.pass-word_2", "nginx.conf", "0", &"x".repeat(64)]);
-        read::<TargetPath>(&["token", "/etc/app/site.conf", "a/b c/.d", "/run/secrets/x"]);
-        read::<Signal>(&["SIGHUP", "SIGUSR1", "SIGTERM", "SIGRTMIN", "SIGRTMAX"]);
-        read::<ServiceId>(&["0123456789abcdefghijklmno", "zzzzzzzzzzzzzzzzzzzzzzzzz"]);
+        assert_round_trips::<TimeZoneName>(&["UTC", "Europe/Zurich", "Mars/Olympus_Mons"]);
+        assert_round_trips::<ServiceName>(&["a", "web-1", "A__b--C", &"x".repeat(63)]);
+        assert_round_trips::<DependencyName>(&["a", "db.pass-word_2", "nginx.conf", "0", &"x".repeat(64)]);
+        assert_round_trips::<TargetPath>(&["token", "/etc/app/site.conf", "a/b c/.d", "/run/secrets/x"]);
+        assert_round_trips::<Signal>(&["SIGHUP", "SIGUSR1", "SIGTERM", "SIGRTMIN", "SIGRTMAX"]);
+        assert_round_trips::<ServiceId>(&["0123456789abcdefghijklmno", "zzzzzzzzzzzzzzzzzzzzzzzzz"]);
     }
 
     /// The text is read from its persisted form, and written again as it was.
-    fn read<T: serde::de::DeserializeOwned + serde::Serialize>(texts: &[&str]) {
+    fn assert_round_trips<T: serde::de::DeserializeOwned + serde::Serialize>(texts: &[&str]) {
         for text in texts {
             let bytes = rmp_serde::to_vec_named(text).expect("a text encodes");
             let value: T = decode(&bytes).unwrap_or_else(|e| panic!("{text:?} was read once: {e}"));

@@ -1,6 +1,6 @@
 //! Where a task may run: constraints, preferences, and what it needs of a node beyond CPU and memory.
 
-use crate::constraint::Subject;
+use crate::constraint::NodeAttribute;
 use crate::{Constraint, Node, Platform};
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +69,8 @@ impl Placement {
     /// say what it is runs nothing that asks.
     pub fn allows_platform_of(&self, node: &Node) -> bool {
         let platform = node.description.as_ref().map(|d| &d.platform);
-        self.platforms.is_empty() || platform.is_some_and(|p| self.platforms.iter().any(|wanted| wanted.allows(p)))
+        self.platforms.is_empty()
+            || platform.is_some_and(|p| self.platforms.iter().any(|supported| supported.allows(p)))
     }
 }
 
@@ -80,8 +81,8 @@ impl Preference {
     /// neither a label of the node nor one of its engine: Docker knows no others, and passes over such a preference.
     pub fn value_on<'a>(&self, node: &'a Node) -> Option<&'a str> {
         let Preference::Spread(key) = self;
-        match Subject::of(key) {
-            subject @ (Subject::NodeLabel(_) | Subject::EngineLabel(_)) => Some(subject.of_node(node)),
+        match NodeAttribute::parse(key) {
+            attribute @ (NodeAttribute::NodeLabel(_) | NodeAttribute::EngineLabel(_)) => Some(attribute.value_on(node)),
             _ => None,
         }
     }
@@ -93,12 +94,13 @@ impl Platform {
     /// True when what was built for `self` runs on a node of the platform. An empty field allows anything.
     pub fn allows(&self, node: &Platform) -> bool {
         let os = self.os.is_empty() || self.os == node.os;
-        os && (self.architecture.is_empty() || normal(&self.architecture) == normal(&node.architecture))
+        os && (self.architecture.is_empty()
+            || normalize_architecture(&self.architecture) == normalize_architecture(&node.architecture))
     }
 }
 
 /// Engines say `x86_64` where image manifests say `amd64`.
-fn normal(architecture: &str) -> &str {
+fn normalize_architecture(architecture: &str) -> &str {
     match architecture {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -136,12 +136,12 @@ pub enum HostAccessDenied {
     ShmSize,
     /// A larger `/dev/shm` than any service may have.
     #[error(
-        "the swarm's policy lets services have a /dev/shm of at most {max} bytes, and this one wants {wanted}: an operator \
+        "the swarm's policy lets services have a /dev/shm of at most {max} bytes, and this one wants {requested}: an operator \
          allows more with the swarm label swarmlite.policy.shm-size"
     )]
     ShmSizeTooLarge {
         /// Bytes that it wants.
-        wanted: u64,
+        requested: u64,
         /// Bytes that it may have.
         max: u64,
     },
@@ -157,7 +157,7 @@ pub enum HostAccessDenied {
 
 impl ClusterPolicy {
     /// Whether this node takes HTTP requests for services' routes.
-    pub fn has_routes_on(&self, node: &Node) -> bool {
+    pub fn is_route_node(&self, node: &Node) -> bool {
         self.route_nodes.as_ref().is_some_and(|constraints| constraints.iter().all(|c| c.is_met_by(node)))
     }
 }
@@ -167,21 +167,21 @@ impl ClusterPolicy {
 impl HostPolicy {
     /// Whether a service may have all that it wants. It is asked when a spec comes in; what runs goes on running when the
     /// policy is tightened.
-    pub fn check(&self, wanted: &HostAccess) -> Result<(), HostAccessDenied> {
-        if wanted.privileged && !self.privileged {
+    pub fn check(&self, requested: &HostAccess) -> Result<(), HostAccessDenied> {
+        if requested.privileged && !self.privileged {
             return Err(HostAccessDenied::Privileged);
         }
-        if let Some(device) = wanted.devices.iter().find(|d| !self.devices.has(&d.on_host)) {
+        if let Some(device) = requested.devices.iter().find(|d| !self.devices.allows(&d.on_host)) {
             return Err(HostAccessDenied::Device(device.on_host.clone()));
         }
-        match (wanted.shm_size_bytes, self.shm_size_bytes_max) {
+        match (requested.shm_size_bytes, self.shm_size_bytes_max) {
             (Some(_), None) => return Err(HostAccessDenied::ShmSize),
-            (Some(wanted), Some(max)) if wanted > max => {
-                return Err(HostAccessDenied::ShmSizeTooLarge { wanted, max });
+            (Some(requested), Some(max)) if requested > max => {
+                return Err(HostAccessDenied::ShmSizeTooLarge { requested, max });
             }
             _ => {}
         }
-        if wanted.gpus.is_some() && !self.gpus {
+        if requested.gpus.is_some() && !self.gpus {
             return Err(HostAccessDenied::Gpus);
         }
         Ok(())
@@ -190,7 +190,7 @@ impl HostPolicy {
 
 impl AllowedDevices {
     /// Services may have the device with this path on the node.
-    pub fn has(&self, path: &str) -> bool {
+    pub fn allows(&self, path: &str) -> bool {
         match self {
             AllowedDevices::All => true,
             AllowedDevices::These(paths) => paths.iter().any(|p| p == path),
@@ -223,7 +223,7 @@ mod tests {
 
     // Promise: api-policy
     #[test]
-    fn nothing_is_allowed_that_was_not_opened() {
+    fn host_access_is_denied_unless_allowed() {
         let device = |path: &str| Device { on_host: path.into(), in_container: path.into(), permissions: "rwm".into() };
         let closed = HostPolicy::default();
         let open = HostPolicy {
@@ -240,8 +240,8 @@ mod tests {
         let shm = |bytes| HostAccess { shm_size_bytes: Some(bytes), ..HostAccess::default() };
         let gpus = HostAccess { gpus: Some(Gpus::All), ..none.clone() };
         let kvm = HostAccessDenied::Device("/dev/kvm".into());
-        let too_large = HostAccessDenied::ShmSizeTooLarge { wanted: (1 << 20) + 1, max: 1 << 20 };
-        for (wanted, when_closed, when_open) in [
+        let too_large = HostAccessDenied::ShmSizeTooLarge { requested: (1 << 20) + 1, max: 1 << 20 };
+        for (requested, when_closed, when_open) in [
             (&none, Ok(()), Ok(())),
             (&privileged, Err(HostAccessDenied::Privileged), Ok(())),
             (&fuse, Err(HostAccessDenied::Device("/dev/fuse".into())), Ok(())),
@@ -250,8 +250,8 @@ mod tests {
             (&shm((1 << 20) + 1), Err(HostAccessDenied::ShmSize), Err(too_large)),
             (&gpus, Err(HostAccessDenied::Gpus), Ok(())),
         ] {
-            assert_eq!(closed.check(wanted), when_closed, "{wanted:?}");
-            assert_eq!(open.check(wanted), when_open, "{wanted:?}");
+            assert_eq!(closed.check(requested), when_closed, "{requested:?}");
+            assert_eq!(open.check(requested), when_open, "{requested:?}");
         }
         let any = HostPolicy { devices: AllowedDevices::All, ..HostPolicy::default() };
         assert_eq!(any.check(&both), Ok(()));

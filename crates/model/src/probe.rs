@@ -57,18 +57,21 @@ pub struct ProbeReport {
 pub enum DataPathReport {
     /// Its containers are pretended, and so are their networks.
     #[default]
-    Pretended,
+    #[serde(rename = "Pretended")]
+    Simulated,
     /// Its containers cannot be on networks of the swarm, and why.
     Unavailable(String),
     /// It listened.
-    Heard {
+    #[serde(rename = "Heard")]
+    Probed {
         /// The longest packet on its own link, in bytes.
         mtu: u32,
         /// Whom it heard, and the longest packet that arrived whole, in bytes.
         from: BTreeMap<NodeId, u32>,
         /// Why its kernel does not have its networks as it should, if that is so.
         #[serde(default)]
-        trouble: Option<String>,
+        #[serde(rename = "trouble")]
+        error: Option<String>,
     },
 }
 

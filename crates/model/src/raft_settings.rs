@@ -114,7 +114,7 @@ impl RaftTicks {
     }
 
     /// Ticks from a file or from another node: what is out of bounds is brought within. A manager that knows no cluster yet says 0.
-    pub fn bounded(heartbeat: u32, election: u32) -> RaftTicks {
+    pub fn clamped(heartbeat: u32, election: u32) -> RaftTicks {
         let or_default = |ticks: u32, default: u32| if ticks == 0 { default } else { ticks };
         let default = RaftTicks::default();
         RaftTicks {
@@ -130,8 +130,8 @@ mod tests {
 
     // Promise: raft-ticks
     #[test]
-    fn ticks_that_managers_cannot_work_with_are_refused_by_name() {
-        for (heartbeat, election, says) in [
+    fn invalid_ticks_are_rejected_by_name() {
+        for (heartbeat, election, expected) in [
             (0, 10, "Raft.HeartbeatTick is 0"),
             (-1, 10, "Raft.HeartbeatTick is -1"),
             (6, 50, "at most 5"),
@@ -140,8 +140,8 @@ mod tests {
             (3, 3, "the election tick must be greater than the heartbeat tick"),
             (1, 1, "the election tick must be greater than the heartbeat tick"),
         ] {
-            let error = RaftTicks::parse(heartbeat, election).expect_err(says).to_string();
-            assert!(error.contains(says), "{error}");
+            let error = RaftTicks::parse(heartbeat, election).expect_err(expected).to_string();
+            assert!(error.contains(expected), "{error}");
         }
         // What Docker's API documentation shows.
         assert_eq!(RaftTicks::parse(1, 3), Ok(RaftTicks { heartbeat: 1, election: 3 }));
@@ -151,15 +151,15 @@ mod tests {
 
     // Promise: raft-ticks
     #[test]
-    fn what_is_not_said_is_the_default_and_nothing_is_out_of_bounds() {
-        assert_eq!(RaftTicks::bounded(0, 0), RaftTicks::default());
-        assert_eq!(RaftTicks::bounded(2, 0), RaftTicks { heartbeat: 2, election: 10 });
-        assert_eq!(RaftTicks::bounded(u32::MAX, u32::MAX), RaftTicks { heartbeat: 5, election: 50 });
+    fn clamping_applies_defaults_and_limits() {
+        assert_eq!(RaftTicks::clamped(0, 0), RaftTicks::default());
+        assert_eq!(RaftTicks::clamped(2, 0), RaftTicks { heartbeat: 2, election: 10 });
+        assert_eq!(RaftTicks::clamped(u32::MAX, u32::MAX), RaftTicks { heartbeat: 5, election: 50 });
     }
 
     // Promise: raft-kept
     #[test]
-    fn a_typo_does_not_fill_the_managers_disks() {
+    fn excessive_retention_is_rejected() {
         let with = |keep_old_snapshots, log_entries_for_slow_followers| RaftSettings {
             keep_old_snapshots,
             log_entries_for_slow_followers,

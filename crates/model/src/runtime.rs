@@ -1,8 +1,8 @@
 //! What a task is: a container, or a plugin of its node's engine.
 
 use crate::{
-    ContainerSpec, DependencyId, Grant, GrantedFile, LogDriver, NetworkId, NetworkRequest, NetworkTarget, PayloadId,
-    Placement, RegistryAuth, ResourceRequirements, RestartPolicy, TaskSpec, limits,
+    ContainerSpec, DependencyFile, DependencyId, DependencyRef, LogDriver, NetworkId, NetworkRequest, NetworkTarget,
+    PayloadId, Placement, RegistryAuth, ResourceRequirements, RestartPolicy, TaskSpec, limits,
 };
 use serde::{Deserialize, Serialize, Serializer};
 use std::time::Duration;
@@ -80,13 +80,13 @@ impl From<PluginSpec> for Runtime {
 impl PluginSpec {
     /// The name that the engine gives it: without what every name has (`docker.io/library/`), and with the tag that it means.
     pub fn local_name(&self) -> String {
-        let given = if self.name.is_empty() { &self.remote } else { &self.name };
-        let given = given.split('@').next().unwrap_or(given);
-        let hub = given.strip_prefix("docker.io/").or_else(|| given.strip_prefix("index.docker.io/"));
-        let given = hub.unwrap_or(given);
-        let given = given.strip_prefix("library/").unwrap_or(given);
-        let last = given.rsplit('/').next().unwrap_or(given);
-        if last.contains(':') { given.to_owned() } else { format!("{given}:latest") }
+        let name = if self.name.is_empty() { &self.remote } else { &self.name };
+        let name = name.split('@').next().unwrap_or(name);
+        let hub = name.strip_prefix("docker.io/").or_else(|| name.strip_prefix("index.docker.io/"));
+        let name = hub.unwrap_or(name);
+        let name = name.strip_prefix("library/").unwrap_or(name);
+        let last = name.rsplit('/').next().unwrap_or(name);
+        if last.contains(':') { name.to_owned() } else { format!("{name}:latest") }
     }
 }
 
@@ -126,7 +126,7 @@ impl TaskSpec {
     }
 
     /// Where what it runs comes from: the container's image, or the plugin's remote reference.
-    pub fn origin(&self) -> &str {
+    pub fn image_reference(&self) -> &str {
         match &self.runtime {
             Runtime::Container(container) => &container.image,
             Runtime::Plugin(plugin) => &plugin.remote,
@@ -158,23 +158,23 @@ impl TaskSpec {
     }
 
     /// What it is granted of secrets and configs. (A plugin is granted nothing.)
-    pub fn grants(&self) -> impl Iterator<Item = Grant<'_>> {
-        self.container().into_iter().flat_map(ContainerSpec::grants)
+    pub fn dependency_refs(&self) -> impl Iterator<Item = DependencyRef<'_>> {
+        self.container().into_iter().flat_map(ContainerSpec::dependency_refs)
     }
 
     /// The secrets and configs that it is granted.
     pub fn dependencies(&self) -> impl Iterator<Item = DependencyId> + '_ {
-        self.grants().map(|g| g.of)
+        self.dependency_refs().map(|g| g.id)
     }
 
     /// The versions of their data that it is given; without those for which the control loops have chosen none yet.
     pub fn payloads(&self) -> impl Iterator<Item = PayloadId> + '_ {
-        self.grants().filter_map(|g| g.payload())
+        self.dependency_refs().filter_map(|g| g.payload())
     }
 
     /// The files that it is given of them.
-    pub fn granted_files(&self) -> impl Iterator<Item = GrantedFile<'_>> {
-        self.container().into_iter().flat_map(ContainerSpec::granted_files)
+    pub fn dependency_files(&self) -> impl Iterator<Item = DependencyFile<'_>> {
+        self.container().into_iter().flat_map(ContainerSpec::dependency_files)
     }
 
     /// Time between the signal that asks it to stop and the kill, with the default filled in.
@@ -201,7 +201,7 @@ pub(crate) struct StoredTaskSpec {
 
 /// The same, of a spec that stays where it is.
 #[derive(Serialize)]
-struct StoringTaskSpec<'a> {
+struct StoredTaskSpecRef<'a> {
     container: &'a ContainerSpec,
     #[serde(skip_serializing_if = "Option::is_none")]
     plugin: Option<&'a PluginSpec>,
@@ -235,7 +235,7 @@ impl Serialize for TaskSpec {
             }
         };
         let force_update = *force_update;
-        StoringTaskSpec { container, plugin, resources, restart, placement, log_driver, networks, force_update }
+        StoredTaskSpecRef { container, plugin, resources, restart, placement, log_driver, networks, force_update }
             .serialize(serializer)
     }
 }
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plugin_has_the_name_that_the_engine_gives_it() {
+    fn plugin_local_name_matches_the_engine() {
         for (name, remote, local) in [
             ("net", "registry:5000/a/net:1", "net:latest"),
             ("net:2", "registry:5000/a/net:1", "net:2"),

@@ -99,10 +99,10 @@ pub struct Data(Arc<[u8]>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidData {
     /// None, or too many.
-    #[error("secret data must be larger than 0 and less than {} bytes", limits::SECRET_BYTES_END)]
+    #[error("secret data must be larger than 0 and less than {} bytes", limits::SECRET_BYTES_LIMIT)]
     Secret,
     /// None, or too many.
-    #[error("config data must be larger than 0 and less than {} bytes", limits::CONFIG_BYTES_END)]
+    #[error("config data must be larger than 0 and less than {} bytes", limits::CONFIG_BYTES_LIMIT)]
     Config,
 }
 
@@ -285,16 +285,16 @@ impl fmt::Display for PayloadId {
 // === impl Data ===
 
 impl Data {
-    /// The data of a secret: at least one byte, and fewer than [`limits::SECRET_BYTES_END`].
+    /// The data of a secret: at least one byte, and fewer than [`limits::SECRET_BYTES_LIMIT`].
     pub fn of_secret(bytes: impl Into<Arc<[u8]>>) -> Result<Data, InvalidData> {
         let bytes = bytes.into();
-        if (1..limits::SECRET_BYTES_END).contains(&bytes.len()) { Ok(Data(bytes)) } else { Err(InvalidData::Secret) }
+        if (1..limits::SECRET_BYTES_LIMIT).contains(&bytes.len()) { Ok(Data(bytes)) } else { Err(InvalidData::Secret) }
     }
 
-    /// The data of a config: at least one byte, and fewer than [`limits::CONFIG_BYTES_END`].
+    /// The data of a config: at least one byte, and fewer than [`limits::CONFIG_BYTES_LIMIT`].
     pub fn of_config(bytes: impl Into<Arc<[u8]>>) -> Result<Data, InvalidData> {
         let bytes = bytes.into();
-        if (1..limits::CONFIG_BYTES_END).contains(&bytes.len()) { Ok(Data(bytes)) } else { Err(InvalidData::Config) }
+        if (1..limits::CONFIG_BYTES_LIMIT).contains(&bytes.len()) { Ok(Data(bytes)) } else { Err(InvalidData::Config) }
     }
 
     /// The bytes themselves. Not for logs, errors or traces.
@@ -322,7 +322,7 @@ impl<'de> Deserialize<'de> for Data {
         impl serde::de::Visitor<'_> for Bytes {
             type Value = Data;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "1 to {} bytes", limits::CONFIG_BYTES_END - 1)
+                write!(f, "1 to {} bytes", limits::CONFIG_BYTES_LIMIT - 1)
             }
             fn visit_bytes<E: serde::de::Error>(self, bytes: &[u8]) -> Result<Data, E> {
                 Data::of_config(bytes).map_err(|_| E::invalid_length(bytes.len(), &self))
@@ -340,15 +340,18 @@ impl UpdateBy {
     pub const LABEL: &'static str = "swarmlite.update";
 
     /// What these labels say; `None` when they say nothing.
-    pub fn of_labels(labels: &BTreeMap<String, String>) -> Result<Option<UpdateBy>, InvalidUpdateBy> {
+    pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<Option<UpdateBy>, InvalidUpdateBy> {
         labels.get(UpdateBy::LABEL).map(|value| value.parse()).transpose()
     }
 
     /// What holds for a service with these labels and something it uses with those. A label that says nothing counts as
     /// none: the API refuses it, but labels of an older release are what they are.
-    pub fn effective(of_service: &BTreeMap<String, String>, of_dependency: &BTreeMap<String, String>) -> UpdateBy {
-        let said = |labels| UpdateBy::of_labels(labels).unwrap_or_default();
-        said(of_service).or_else(|| said(of_dependency)).unwrap_or_default()
+    pub fn effective(
+        service_labels: &BTreeMap<String, String>,
+        dependency_labels: &BTreeMap<String, String>,
+    ) -> UpdateBy {
+        let parse = |labels| UpdateBy::from_labels(labels).unwrap_or_default();
+        parse(service_labels).or_else(|| parse(dependency_labels)).unwrap_or_default()
     }
 }
 
@@ -406,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_docker_s() {
+    fn names_follow_docker_rules() {
         for good in ["a", "A9", "my-secret_1.txt", "x".repeat(64).as_str()] {
             assert!(good.parse::<DependencyName>().is_ok(), "{good}");
         }
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn data_has_docker_s_limits() {
+    fn data_size_follows_docker_limits() {
         let zeros = |n: usize| vec![0_u8; n];
         for (n, secret, config) in [
             (0, false, false),
@@ -434,13 +437,13 @@ mod tests {
 
     // Promise: secret-memory
     #[test]
-    fn data_is_not_shown() {
+    fn debug_output_hides_data() {
         let data = Data::of_secret(b"hunter2".as_slice()).unwrap();
         assert_eq!(format!("{data:?}"), "Data(7 bytes)");
     }
 
     #[test]
-    fn labels_say_what_an_update_does_and_the_service_s_goes_first() {
+    fn service_update_label_takes_precedence() {
         let label = |value: &str| BTreeMap::from([(UpdateBy::LABEL.to_owned(), value.to_owned())]);
         let none = BTreeMap::new();
         assert_eq!(UpdateBy::effective(&none, &none), UpdateBy::Roll);
@@ -448,7 +451,7 @@ mod tests {
         assert_eq!(UpdateBy::effective(&label("roll"), &label("keep")), UpdateBy::Roll);
         assert_eq!(UpdateBy::effective(&none, &label("signal")), UpdateBy::Signal(Signal::default()));
         let usr1 = UpdateBy::Signal(Signal::parse("USR1").unwrap());
-        assert_eq!(UpdateBy::of_labels(&label("signal:SIGUSR1")), Ok(Some(usr1)));
+        assert_eq!(UpdateBy::from_labels(&label("signal:SIGUSR1")), Ok(Some(usr1)));
         for bad in [
             "",
             "Roll",
@@ -461,7 +464,7 @@ mod tests {
             "signal:HUP\n",
             "signal:SIGKILLKILLKILLS",
         ] {
-            assert!(UpdateBy::of_labels(&label(bad)).is_err(), "{bad:?}");
+            assert!(UpdateBy::from_labels(&label(bad)).is_err(), "{bad:?}");
             assert_eq!(UpdateBy::effective(&none, &label(bad)), UpdateBy::Roll, "{bad:?}");
         }
     }

@@ -3,10 +3,10 @@
 
 use crate::text::checked_text;
 use crate::{
-    Backoff, CronSpec, Endpoint, GenericRequest, Meta, Mode, NetworkRequest, Placement, Progress, Runtime, ServiceId,
-    Timestamp, Until, limits,
+    Backoff, CronSpec, DependencyCondition, Endpoint, GenericRequest, Meta, Mode, NetworkRequest, Placement, Runtime,
+    ServiceId, ServiceProgress, Timestamp, limits,
 };
-use routes::OwnRoute;
+use routes::NativeRoute;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ pub struct Service {
     /// changes the spec sets `None`; one that speaks of another `spec_version` than the service's counts as `None`.
     pub update_status: Option<UpdateStatus>,
     /// What else has become of it.
-    pub progress: Progress,
+    pub progress: ServiceProgress,
     /// What it was given to be reached by.
     #[serde(default, skip_serializing_if = "crate::meta::is_default")]
     pub endpoint: Endpoint,
@@ -99,10 +99,10 @@ pub struct ServiceSpec {
     pub shutdown_delay: Option<Duration>,
     /// The services that come before it: it is made, and changed, once they have come so far. From labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub after: BTreeMap<ServiceName, Until>,
+    pub after: BTreeMap<ServiceName, DependencyCondition>,
     /// The HTTP requests that are for it. From labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub routes: Vec<OwnRoute>,
+    pub routes: Vec<NativeRoute>,
     /// HTTP requests are for it by its labels for Traefik, too, which the swarm reads where it takes requests itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_traefik_routes: bool,
@@ -437,7 +437,7 @@ impl UpdateState {
 impl Service {
     /// Returns true if its tasks must be on the ingress network: for a published port, a route, or a `forwardauth` middleware.
     pub fn needs_ingress(&self) -> bool {
-        self.spec.is_open_to_nodes() || self.progress.is_authenticator
+        self.spec.is_exposed_via_ingress() || self.progress.is_authenticator
     }
 
     /// The update status, if it speaks of the spec that the service has now.
@@ -448,8 +448,8 @@ impl Service {
     /// Of a replicated job's run: how many of its tasks have to end well. With a schedule that is what was asked for when the run
     /// began.
     pub fn completions_of(&self, run: u64) -> u64 {
-        let asked_for = self.progress.cron.as_ref().and_then(|c| c.open.get(&run));
-        asked_for.copied().unwrap_or_else(|| self.spec.mode.completions())
+        let at_start = self.progress.cron.as_ref().and_then(|c| c.open.get(&run));
+        at_start.copied().unwrap_or_else(|| self.spec.mode.completions())
     }
 
     /// The host-mode ports that each of its tasks publishes on its node.
@@ -463,16 +463,16 @@ impl Service {
 
 impl TaskSpec {
     /// True when the two mean the same but for the versions of the data of secrets and configs.
-    pub fn is_same_but_data(&self, other: &TaskSpec) -> bool {
+    pub fn matches_ignoring_data_versions(&self, other: &TaskSpec) -> bool {
         let mut with_same_data = other.clone();
-        with_same_data.take_data(self);
-        self.means_the_same_as(&with_same_data)
+        with_same_data.copy_data_selections(self);
+        self.is_equivalent_to(&with_same_data)
     }
 
     /// Gives every secret and config the version of its data that `from` gives it; nothing where there is none.
-    pub fn take_data(&mut self, from: &TaskSpec) {
+    pub fn copy_data_selections(&mut self, from: &TaskSpec) {
         if let (Some(container), Some(from)) = (self.container_mut(), from.container()) {
-            container.take_data(from);
+            container.copy_data_selections(from);
         }
     }
 
@@ -506,15 +506,15 @@ impl ServiceSpec {
     }
 
     /// True when every node leads to its tasks, by a published port or by a route.
-    pub fn is_open_to_nodes(&self) -> bool {
+    pub fn is_exposed_via_ingress(&self) -> bool {
         self.mesh_ports().next().is_some() || self.has_routes()
     }
 
     /// True when the two are equal but for the versions of the data of secrets and configs: to users they are the same.
-    pub fn is_same_but_data(&self, other: &ServiceSpec) -> bool {
-        let mut like = self.clone();
-        Arc::make_mut(&mut like.task).take_data(&other.task);
-        like == *other
+    pub fn matches_ignoring_data_versions(&self, other: &ServiceSpec) -> bool {
+        let mut candidate = self.clone();
+        Arc::make_mut(&mut candidate.task).copy_data_selections(&other.task);
+        candidate == *other
     }
 
     /// Takes over which versions of the data of secrets and configs the service has, when the tasks are to be what they were:
@@ -526,10 +526,10 @@ impl ServiceSpec {
         }
         let mut with_same_auth = self.task.as_ref().clone();
         with_same_auth.set_registry_auth(old.task.registry_auth().cloned());
-        if !with_same_auth.is_same_but_data(&old.task) {
+        if !with_same_auth.matches_ignoring_data_versions(&old.task) {
             return;
         }
-        Arc::make_mut(&mut self.task).take_data(&old.task);
+        Arc::make_mut(&mut self.task).copy_data_selections(&old.task);
         if self.task == old.task {
             self.task = old.task.clone();
         }
@@ -541,7 +541,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_name_is_a_dns_label() {
+    fn service_name_must_be_a_dns_label() {
         for good in ["a", "web", "my-web_1", "A9"] {
             assert!(good.parse::<ServiceName>().is_ok(), "{good}");
         }

@@ -10,7 +10,7 @@
 //! | `Orphaned` | the control loops again, when the node was removed or has been down for a day |
 
 use crate::{
-    Attachment, GenericResource, LogDriver, Meta, NodeId, Place, PortConfig, ServiceId, ServiceName, SlotKey, TaskId,
+    Attachment, GenericResource, LogDriver, Meta, NodeId, PortConfig, ServiceId, ServiceName, SlotId, SlotKey, TaskId,
     TaskSpec, Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -130,7 +130,7 @@ pub struct PortStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopReason {
     /// Its node is no longer what it needs: it has another label, say, or less memory.
-    NodeUnsuited,
+    NodeUnsuitable,
 }
 
 /// A task's state. The order is the life of a task; the names are SwarmKit's.
@@ -214,14 +214,14 @@ impl TaskState {
     }
 
     /// The state with Docker's word.
-    pub fn parse(word: &str) -> Option<TaskState> {
-        TaskState::ALL.into_iter().find(|s| s.as_str() == word)
+    pub fn parse(name: &str) -> Option<TaskState> {
+        TaskState::ALL.into_iter().find(|s| s.as_str() == name)
     }
 
     /// True when the agent of a task's node may say that the task went from one state to the other. It may leave out what is between.
     pub fn agent_may_move(from: TaskState, to: TaskState) -> bool {
-        let is_agents = !matches!(to, TaskState::Remove | TaskState::Orphaned);
-        from >= TaskState::Assigned && is_agents && (to == from || to > from && !from.is_terminal())
+        let is_agent_state = !matches!(to, TaskState::Remove | TaskState::Orphaned);
+        from >= TaskState::Assigned && is_agent_state && (to == from || to > from && !from.is_terminal())
     }
 }
 
@@ -233,19 +233,19 @@ impl fmt::Display for TaskState {
 
 // === impl TaskStatus ===
 
-/// What a status says of [`StopReason::NodeUnsuited`], in SwarmKit's words.
-const NODE_UNSUITED: &str = "assigned node no longer meets constraints";
+/// What a status says of [`StopReason::NodeUnsuitable`], in SwarmKit's words.
+const NODE_UNSUITABLE: &str = "assigned node no longer meets constraints";
 
 impl TaskStatus {
     /// Why the control loops stopped the task, if they said so. It is stored as a text, which stays when the agent reports the end.
     pub fn stop_reason(&self) -> Option<StopReason> {
-        (self.err == NODE_UNSUITED).then_some(StopReason::NodeUnsuited)
+        (self.err == NODE_UNSUITABLE).then_some(StopReason::NodeUnsuitable)
     }
 
     /// Notes why the control loops stop the task.
     pub fn set_stop_reason(&mut self, reason: StopReason) {
         let (message, err) = match reason {
-            StopReason::NodeUnsuited => ("task rejected by constraint enforcer", NODE_UNSUITED),
+            StopReason::NodeUnsuitable => ("task rejected by constraint enforcer", NODE_UNSUITABLE),
         };
         (self.message, self.err) = (message.into(), err.into());
     }
@@ -264,12 +264,12 @@ impl Task {
 
     /// The place of its service that it fills.
     pub fn slot_key(&self) -> SlotKey {
-        let place = self.for_node.clone().map_or(Place::Number(self.slot), Place::Node);
-        SlotKey { run: self.job_iteration, place }
+        let place = self.for_node.clone().map_or(SlotId::Number(self.slot), SlotId::Node);
+        SlotKey { run: self.job_iteration, slot: place }
     }
 
     /// True when the task should run (now, or after its restart delay), or run to its end.
-    pub fn is_wanted(&self) -> bool {
+    pub fn should_run(&self) -> bool {
         self.desired <= TaskState::Complete
     }
 
@@ -280,7 +280,7 @@ impl Task {
 
     /// True when its container runs or may come to run: it counts for the scheduler's spreading.
     pub fn is_active(&self) -> bool {
-        self.is_wanted() && !self.status.state.is_terminal()
+        self.should_run() && !self.status.state.is_terminal()
     }
 }
 
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_agent_moves_a_task_backwards_or_out_of_an_end() {
+    fn agent_cannot_move_back_or_leave_terminal_state() {
         for from in TaskState::ALL {
             for to in TaskState::ALL.into_iter().filter(|to| TaskState::agent_may_move(from, *to)) {
                 assert!(from >= TaskState::Assigned && to >= from, "{from} -> {to}");
@@ -301,19 +301,19 @@ mod tests {
     }
 
     #[test]
-    fn why_a_task_was_stopped_is_read_from_what_earlier_releases_wrote() {
+    fn stop_reason_is_read_from_stored_error_text() {
         let mut status =
             TaskStatus { err: "assigned node no longer meets constraints".into(), ..TaskStatus::default() };
-        assert_eq!(status.stop_reason(), Some(StopReason::NodeUnsuited));
+        assert_eq!(status.stop_reason(), Some(StopReason::NodeUnsuitable));
         status.err = "exit 1".into();
         assert_eq!(status.stop_reason(), None);
-        status.set_stop_reason(StopReason::NodeUnsuited);
+        status.set_stop_reason(StopReason::NodeUnsuitable);
         assert_eq!(status.message, "task rejected by constraint enforcer");
-        assert_eq!(status.stop_reason(), Some(StopReason::NodeUnsuited));
+        assert_eq!(status.stop_reason(), Some(StopReason::NodeUnsuitable));
     }
 
     #[test]
-    fn words_and_states_match() {
+    fn state_names_round_trip() {
         assert!(TaskState::ALL.into_iter().all(|s| TaskState::parse(s.as_str()) == Some(s)));
         assert_eq!(TaskState::parse("allocated"), None);
     }

@@ -5,19 +5,19 @@
 
 mod expr;
 
-use expr::{Expr, Reader};
+use expr::{Expr, ExprParser};
 use std::fmt;
 
 /// A template that was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Template(Vec<Piece>);
+pub struct Template(Vec<TemplateNode>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
+enum TemplateNode {
     Text(String),
-    Put(Expr),
+    Output(Expr),
     /// The first branch whose condition holds, else the last pieces.
-    If(Vec<(Expr, Vec<Piece>)>, Vec<Piece>),
+    If(Vec<(Expr, Vec<TemplateNode>)>, Vec<TemplateNode>),
 }
 
 /// Something that a template puts in its place.
@@ -61,13 +61,13 @@ pub enum InvalidTemplate {
     NotText,
     /// `{{` without `}}`.
     #[error("the template has an action that does not end: {{{{ without }}}} in line {line}")]
-    Open {
+    UnclosedAction {
         /// Where it begins.
         line: usize,
     },
     /// `{{if}}` without `{{end}}`.
     #[error("the template has a condition that does not end: {{{{if}}}} without {{{{end}}}} in line {line}")]
-    Unended {
+    UnclosedIf {
         /// Where it begins.
         line: usize,
     },
@@ -92,8 +92,8 @@ const BLOCKS_MAX: usize = 16;
 /// A condition whose end was not read yet.
 struct Block {
     /// What stands before it.
-    before: Vec<Piece>,
-    branches: Vec<(Expr, Vec<Piece>)>,
+    before: Vec<TemplateNode>,
+    branches: Vec<(Expr, Vec<TemplateNode>)>,
     /// Of the branch that is being read; `None` after `{{else}}`.
     condition: Option<Expr>,
     line: usize,
@@ -101,10 +101,10 @@ struct Block {
 
 /// What is read so far.
 #[derive(Default)]
-struct Draft {
-    pieces: Vec<Piece>,
+struct TemplateParser {
+    nodes: Vec<TemplateNode>,
     blocks: Vec<Block>,
-    reader: Reader,
+    exprs: ExprParser,
 }
 
 // === impl Template ===
@@ -116,31 +116,31 @@ impl Template {
     /// What it has that is not supported, and in which line.
     pub fn parse(data: &[u8]) -> Result<Template, InvalidTemplate> {
         let text = std::str::from_utf8(data).map_err(|_| InvalidTemplate::NotText)?;
-        let mut draft = Draft::default();
+        let mut parser = TemplateParser::default();
         let (mut rest, mut trim) = (text, false);
         while let Some(at) = rest.find("{{") {
-            let begins = text.len() - rest.len() + at;
-            let line = || text[..begins].matches('\n').count() + 1;
+            let start = text.len() - rest.len() + at;
+            let line = || text[..start].matches('\n').count() + 1;
             let (before, action) = (&rest[..at], &rest[at + 2..]);
             let (action, trim_before) = match action.strip_prefix('-').filter(|a| a.starts_with(SPACE)) {
                 Some(action) => (action, true),
                 None => (action, false),
             };
-            draft.text(before, trim, trim_before);
-            let end = end_of(action).ok_or_else(|| InvalidTemplate::Open { line: line() })?;
+            parser.push_text(before, trim, trim_before);
+            let end = find_action_end(action).ok_or_else(|| InvalidTemplate::UnclosedAction { line: line() })?;
             rest = &action[end + 2..];
             let action = &action[..end];
             let inner = action.strip_suffix('-').filter(|a| a.ends_with(SPACE));
             trim = inner.is_some();
-            draft.action(inner.unwrap_or(action).trim_matches(SPACE), &line).ok_or_else(|| {
+            parser.push_action(inner.unwrap_or(action).trim_matches(SPACE), &line).ok_or_else(|| {
                 let action = action.trim().chars().take(64).collect();
                 InvalidTemplate::Unsupported { action, line: line() }
             })?;
         }
-        draft.text(rest, trim, false);
-        match draft.blocks.pop() {
-            Some(block) => Err(InvalidTemplate::Unended { line: block.line }),
-            None => Ok(Template(draft.pieces)),
+        parser.push_text(rest, trim, false);
+        match parser.blocks.pop() {
+            Some(block) => Err(InvalidTemplate::UnclosedIf { line: block.line }),
+            None => Ok(Template(parser.nodes)),
         }
     }
 
@@ -150,7 +150,7 @@ impl Template {
     /// The first one of `value`.
     pub fn render<E>(&self, mut value: impl FnMut(&TemplateValue) -> Result<Vec<u8>, E>) -> Result<Vec<u8>, E> {
         let mut out = Vec::new();
-        fill(&self.0, &mut value, &mut out)?;
+        render_nodes(&self.0, &mut value, &mut out)?;
         Ok(out)
     }
 
@@ -162,37 +162,37 @@ impl Template {
     }
 }
 
-type Ask<'a, E> = &'a mut dyn FnMut(&TemplateValue) -> Result<Vec<u8>, E>;
+type Resolver<'a, E> = &'a mut dyn FnMut(&TemplateValue) -> Result<Vec<u8>, E>;
 
-fn fill<E>(pieces: &[Piece], value: Ask<'_, E>, out: &mut Vec<u8>) -> Result<(), E> {
-    for piece in pieces {
-        match piece {
-            Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
-            Piece::Put(expr) => out.extend(expr.evaluate(value)?.into_bytes()),
-            Piece::If(branches, otherwise) => {
+fn render_nodes<E>(nodes: &[TemplateNode], value: Resolver<'_, E>, out: &mut Vec<u8>) -> Result<(), E> {
+    for node in nodes {
+        match node {
+            TemplateNode::Text(text) => out.extend_from_slice(text.as_bytes()),
+            TemplateNode::Output(expr) => out.extend(expr.evaluate(value)?.into_bytes()),
+            TemplateNode::If(branches, otherwise) => {
                 let mut taken = otherwise;
-                for (condition, pieces) in branches {
-                    if condition.evaluate(value)?.holds() {
-                        taken = pieces;
+                for (condition, nodes) in branches {
+                    if condition.evaluate(value)?.is_truthy() {
+                        taken = nodes;
                         break;
                     }
                 }
-                fill(taken, value, out)?;
+                render_nodes(taken, value, out)?;
             }
         }
     }
     Ok(())
 }
 
-fn collect<'a>(pieces: &'a [Piece], values: &mut Vec<&'a TemplateValue>) {
-    for piece in pieces {
-        match piece {
-            Piece::Text(_) => {}
-            Piece::Put(expr) => expr.collect(values),
-            Piece::If(branches, otherwise) => {
-                for (condition, pieces) in branches {
+fn collect<'a>(nodes: &'a [TemplateNode], values: &mut Vec<&'a TemplateValue>) {
+    for node in nodes {
+        match node {
+            TemplateNode::Text(_) => {}
+            TemplateNode::Output(expr) => expr.collect(values),
+            TemplateNode::If(branches, otherwise) => {
+                for (condition, nodes) in branches {
                     condition.collect(values);
-                    collect(pieces, values);
+                    collect(nodes, values);
                 }
                 collect(otherwise, values);
             }
@@ -203,52 +203,52 @@ fn collect<'a>(pieces: &'a [Piece], values: &mut Vec<&'a TemplateValue>) {
 /// What Go's templates trim.
 const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
-// === impl Draft ===
+// === impl TemplateParser ===
 
-impl Draft {
-    fn text(&mut self, text: &str, trim_start: bool, trim_end: bool) {
+impl TemplateParser {
+    fn push_text(&mut self, text: &str, trim_start: bool, trim_end: bool) {
         let text = if trim_start { text.trim_start_matches(SPACE) } else { text };
         let text = if trim_end { text.trim_end_matches(SPACE) } else { text };
         if !text.is_empty() {
-            self.pieces.push(Piece::Text(text.to_owned()));
+            self.nodes.push(TemplateNode::Text(text.to_owned()));
         }
     }
 
     /// An action without its braces; a comment is nothing. `None` when it is not supported.
-    fn action(&mut self, action: &str, line: &dyn Fn() -> usize) -> Option<()> {
+    fn push_action(&mut self, action: &str, line: &dyn Fn() -> usize) -> Option<()> {
         if action.starts_with("/*") {
             return action.ends_with("*/").then_some(());
         }
         let (word, rest) = action.split_once(SPACE).unwrap_or((action, ""));
         match (word, rest.trim_matches(SPACE)) {
             ("if", condition) => {
-                let condition = Some(self.reader.read(condition)?);
-                let before = std::mem::take(&mut self.pieces);
+                let condition = Some(self.exprs.parse(condition)?);
+                let before = std::mem::take(&mut self.nodes);
                 self.blocks.push(Block { before, branches: Vec::new(), condition, line: line() });
                 (self.blocks.len() <= BLOCKS_MAX).then_some(())
             }
             ("else", rest) => {
                 let next = match rest.split_once(SPACE) {
-                    Some(("if", condition)) => Some(self.reader.read(condition)?),
+                    Some(("if", condition)) => Some(self.exprs.parse(condition)?),
                     _ if rest.is_empty() => None,
                     _ => return None,
                 };
                 let block = self.blocks.last_mut()?;
                 let condition = std::mem::replace(&mut block.condition, next)?;
-                block.branches.push((condition, std::mem::take(&mut self.pieces)));
+                block.branches.push((condition, std::mem::take(&mut self.nodes)));
                 Some(())
             }
             ("end", "") => {
                 let mut block = self.blocks.pop()?;
-                let mut pieces = std::mem::replace(&mut self.pieces, block.before);
+                let mut nodes = std::mem::replace(&mut self.nodes, block.before);
                 if let Some(condition) = block.condition {
-                    block.branches.push((condition, std::mem::take(&mut pieces)));
+                    block.branches.push((condition, std::mem::take(&mut nodes)));
                 }
-                self.pieces.push(Piece::If(block.branches, pieces));
+                self.nodes.push(TemplateNode::If(block.branches, nodes));
                 Some(())
             }
             _ => {
-                self.pieces.push(Piece::Put(self.reader.read(action)?));
+                self.nodes.push(TemplateNode::Output(self.exprs.parse(action)?));
                 Some(())
             }
         }
@@ -256,7 +256,7 @@ impl Draft {
 }
 
 /// Where the braces of an action close; not within a string or a comment.
-fn end_of(action: &str) -> Option<usize> {
+fn find_action_end(action: &str) -> Option<usize> {
     if let Some(comment) = action.trim_start_matches(SPACE).strip_prefix("/*") {
         let end = action.len() - comment.len() + comment.find("*/")?;
         return action[end..].find("}}").map(|at| end + at);
@@ -312,7 +312,7 @@ mod tests {
 
     // Promise: secret-templates
     #[test]
-    fn values_take_their_places() {
+    fn values_are_substituted() {
         for (text, filled) in [
             ("", ""),
             ("plain { text } }}", "plain { text } }}"),
@@ -334,7 +334,7 @@ mod tests {
 
     // Promise: secret-templates
     #[test]
-    fn what_is_not_supported_is_refused_by_name_and_place() {
+    fn unsupported_actions_report_name_and_line() {
         for bad in [
             "{{if .X}}",
             "{{end}}",
@@ -391,7 +391,7 @@ mod tests {
             assert!(matches!(&error, InvalidTemplate::Unsupported { line: 2, .. }), "{bad}: {error}");
         }
         for open in ["{{", "{{ .Task.ID", "{{secret \"}}", "{{/* }}", "{{`}}"] {
-            assert_eq!(render(open), Err(InvalidTemplate::Open { line: 1 }), "{open}");
+            assert_eq!(render(open), Err(InvalidTemplate::UnclosedAction { line: 1 }), "{open}");
         }
         assert_eq!(Template::parse(b"\xff"), Err(InvalidTemplate::NotText));
         let shown = render("{{if .X}}").unwrap_err().to_string();
@@ -399,7 +399,7 @@ mod tests {
     }
 
     /// With slot 2, no label, and a node in zone `b`.
-    fn filled(text: &str) -> String {
+    fn render_sample(text: &str) -> String {
         let filled = Template::parse(text.as_bytes()).unwrap().render(|value| match value {
             TemplateValue::TaskSlot => Ok(b"2".to_vec()),
             TemplateValue::NodeHostname => Ok(b"b".to_vec()),
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn no_pipeline_is_deep_enough_to_exhaust_the_stack() {
+    fn pipeline_depth_is_bounded() {
         let piped = |times: usize| format!("{{{{.Task.ID{}}}}}", " | print".repeat(times));
         assert_eq!(render(&piped(15)).as_deref(), Ok("<.Task.ID>"));
         for times in [16, 100_000] {
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_go_s() {
+    fn conditionals_behave_like_go() {
         for (text, expected) in [
             ("{{if eq .Task.Slot \"2\"}}two{{end}}", "two"),
             ("{{if eq .Task.Slot \"1\"}}one{{else}}more{{end}}", "more"),
@@ -439,16 +439,16 @@ mod tests {
             ("{{.Task.Slot | printf \"web-%s\" | print \"a\"}}", "aweb-2"),
             ("{{join (\".\") (print .Task.Slot) (.Node.Hostname)}}", "2.b"),
         ] {
-            assert_eq!(filled(text), expected, "{text}");
+            assert_eq!(render_sample(text), expected, "{text}");
         }
-        assert_eq!(render("a\n{{if .Task.ID}}b{{if .Node.ID}}{{end}}"), Err(InvalidTemplate::Unended { line: 2 }));
+        assert_eq!(render("a\n{{if .Task.ID}}b{{if .Node.ID}}{{end}}"), Err(InvalidTemplate::UnclosedIf { line: 2 }));
         let deep = |n| format!("{}{}", "{{if .Task.Slot}}".repeat(n), "{{end}}".repeat(n));
-        assert_eq!(filled(&deep(BLOCKS_MAX)), "");
+        assert_eq!(render_sample(&deep(BLOCKS_MAX)), "");
         assert!(matches!(render(&deep(BLOCKS_MAX + 1)), Err(InvalidTemplate::Unsupported { .. })));
     }
 
     #[test]
-    fn what_joins_put_in_is_bounded() {
+    fn join_separator_size_is_bounded() {
         let join = |times| format!("{{{{join \"{}\" {}}}}}", "x".repeat(1000), "\"\" ".repeat(times));
         assert!(render(&join(60)).is_ok());
         assert!(matches!(render(&join(70)), Err(InvalidTemplate::Unsupported { .. })));
@@ -457,10 +457,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_is_a_template_or_refused_and_text_without_braces_stays(noise in "[{}()|\"`/*\\\\ .a-zA-Z\n-]{0,40}") {
-            let read = render(&noise);
-            if !noise.contains("{{") {
-                prop_assert_eq!(read, Ok(noise));
+        fn random_input_never_panics_and_text_is_kept(input in "[{}()|\"`/*\\\\ .a-zA-Z\n-]{0,40}") {
+            let read = render(&input);
+            if !input.contains("{{") {
+                prop_assert_eq!(read, Ok(input));
             }
         }
     }

@@ -10,7 +10,7 @@ pub type HostPort = (Protocol, u16);
 /// for. Those that are being stopped run before them, one after another, so they hold the most that any of them asks for, and
 /// what follows them shares it. A task that is held back starts after all others of its slot have stopped, and shares likewise.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Holding {
+pub struct SlotUsage {
     /// Tasks that are wanted and not over.
     pub active: usize,
     /// CPU and memory.
@@ -23,7 +23,7 @@ pub struct Holding {
     pub discrete: BTreeMap<String, i64>,
 }
 
-/// What all tasks hold of one node: the sum of the [`Holding`]s of its slots.
+/// What all tasks hold of one node: the sum of the [`SlotUsage`]s of its slots.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeUsage {
     active: usize,
@@ -48,16 +48,16 @@ impl PortConfig {
 
 impl Task {
     /// True when it has a node and is not over: what it asked for there is not free.
-    pub fn holds_its_node(&self) -> bool {
+    pub fn holds_resources(&self) -> bool {
         self.node_id.is_some() && !self.status.state.is_terminal()
     }
 
     /// True when both hold the same of the same node.
-    pub fn holds_as(&self, other: &Task) -> bool {
-        match (self.holds_its_node(), other.holds_its_node()) {
+    pub fn holds_same_resources(&self, other: &Task) -> bool {
+        match (self.holds_resources(), other.holds_resources()) {
             (true, true) => {
                 self.node_id == other.node_id
-                    && self.is_wanted() == other.is_wanted()
+                    && self.should_run() == other.should_run()
                     && self.is_held_back() == other.is_held_back()
                     && self.spec.reservations() == other.spec.reservations()
                     && self.generic == other.generic
@@ -68,20 +68,20 @@ impl Task {
     }
 }
 
-// === impl Holding ===
+// === impl SlotUsage ===
 
-impl Holding {
+impl SlotUsage {
     /// What these tasks of one slot, on one node, hold there. A task that is over holds nothing.
-    pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> Holding {
-        let (mut wanted, mut stopping) = (Holding::default(), Holding::default());
-        for task in tasks.into_iter().filter(|t| t.holds_its_node()) {
-            wanted.active += usize::from(task.is_wanted());
-            let may_run = task.is_wanted() && !task.is_held_back();
-            let into = if may_run { &mut wanted } else { &mut stopping };
+    pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>) -> SlotUsage {
+        let (mut running, mut stopping) = (SlotUsage::default(), SlotUsage::default());
+        for task in tasks.into_iter().filter(|t| t.holds_resources()) {
+            running.active += usize::from(task.should_run());
+            let may_run = task.should_run() && !task.is_held_back();
+            let into = if may_run { &mut running } else { &mut stopping };
             let combine: fn(i64, i64) -> i64 = if may_run { i64::saturating_add } else { i64::max };
-            let asks = task.spec.reservations();
-            into.resources.nano_cpus = combine(into.resources.nano_cpus, asks.nano_cpus.max(0));
-            into.resources.memory_bytes = combine(into.resources.memory_bytes, asks.memory_bytes.max(0));
+            let requested = task.spec.reservations();
+            into.resources.nano_cpus = combine(into.resources.nano_cpus, requested.nano_cpus.max(0));
+            into.resources.memory_bytes = combine(into.resources.memory_bytes, requested.memory_bytes.max(0));
             into.ports.extend(task.host_ports.iter().filter_map(PortConfig::fixed));
             for resource in &task.generic {
                 match resource {
@@ -96,11 +96,11 @@ impl Holding {
                 }
             }
         }
-        wanted.shared_with(stopping)
+        running.shared_with(stopping)
     }
 
     /// What is held when what holds `self` begins after what holds `stopping`: the larger of the two, in everything.
-    pub fn shared_with(mut self, stopping: Holding) -> Holding {
+    pub fn shared_with(mut self, stopping: SlotUsage) -> SlotUsage {
         self.resources.nano_cpus = self.resources.nano_cpus.max(stopping.resources.nano_cpus);
         self.resources.memory_bytes = self.resources.memory_bytes.max(stopping.resources.memory_bytes);
         self.ports.extend(stopping.ports);
@@ -127,14 +127,14 @@ impl NodeUsage {
     }
 
     /// What is left of a node that has this much; less than nothing when it has shrunk under what it runs.
-    pub fn left_of(&self, has: Resources) -> Resources {
-        let left = |has: i64, held: i128| {
-            let left = i128::from(has) - held;
+    pub fn remaining(&self, capacity: Resources) -> Resources {
+        let left = |capacity: i64, held: i128| {
+            let left = i128::from(capacity) - held;
             i64::try_from(left).unwrap_or(if left < 0 { i64::MIN } else { i64::MAX })
         };
         Resources {
-            nano_cpus: left(has.nano_cpus, self.nano_cpus),
-            memory_bytes: left(has.memory_bytes, self.memory_bytes),
+            nano_cpus: left(capacity.nano_cpus, self.nano_cpus),
+            memory_bytes: left(capacity.memory_bytes, self.memory_bytes),
         }
     }
 
@@ -154,30 +154,30 @@ impl NodeUsage {
     }
 
     /// A task less is wanted, though it still holds what it holds.
-    pub fn relieve(&mut self) {
+    pub fn decrement_active(&mut self) {
         self.active = self.active.saturating_sub(1);
     }
 
     /// Adds what a slot holds.
-    pub fn add(&mut self, holding: &Holding) {
-        self.active += holding.active;
-        self.nano_cpus += i128::from(holding.resources.nano_cpus);
-        self.memory_bytes += i128::from(holding.resources.memory_bytes);
-        holding.ports.iter().for_each(|p| *self.ports.entry(*p).or_default() += 1);
-        holding.named.iter().for_each(|n| *self.named.entry(n.clone()).or_default() += 1);
-        for (kind, amount) in &holding.discrete {
+    pub fn add(&mut self, usage: &SlotUsage) {
+        self.active += usage.active;
+        self.nano_cpus += i128::from(usage.resources.nano_cpus);
+        self.memory_bytes += i128::from(usage.resources.memory_bytes);
+        usage.ports.iter().for_each(|p| *self.ports.entry(*p).or_default() += 1);
+        usage.named.iter().for_each(|n| *self.named.entry(n.clone()).or_default() += 1);
+        for (kind, amount) in &usage.discrete {
             *self.discrete.entry(kind.clone()).or_default() += i128::from(*amount);
         }
     }
 
     /// Takes back what was added.
-    pub fn subtract(&mut self, holding: &Holding) {
-        self.active = self.active.saturating_sub(holding.active);
-        self.nano_cpus = (self.nano_cpus - i128::from(holding.resources.nano_cpus)).max(0);
-        self.memory_bytes = (self.memory_bytes - i128::from(holding.resources.memory_bytes)).max(0);
-        holding.ports.iter().for_each(|p| drop_one(&mut self.ports, p));
-        holding.named.iter().for_each(|n| drop_one(&mut self.named, n));
-        for (kind, amount) in &holding.discrete {
+    pub fn subtract(&mut self, usage: &SlotUsage) {
+        self.active = self.active.saturating_sub(usage.active);
+        self.nano_cpus = (self.nano_cpus - i128::from(usage.resources.nano_cpus)).max(0);
+        self.memory_bytes = (self.memory_bytes - i128::from(usage.resources.memory_bytes)).max(0);
+        usage.ports.iter().for_each(|p| decrement_count(&mut self.ports, p));
+        usage.named.iter().for_each(|n| decrement_count(&mut self.named, n));
+        for (kind, amount) in &usage.discrete {
             if let Some(held) = self.discrete.get_mut(kind) {
                 *held -= i128::from(*amount);
                 if *held <= 0 {
@@ -188,7 +188,7 @@ impl NodeUsage {
     }
 }
 
-fn drop_one<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
+fn decrement_count<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;
         if *count == 0 {

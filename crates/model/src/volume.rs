@@ -143,16 +143,16 @@ impl OnNodeLoss {
     /// The behavior that applies to a service.
     pub fn of(service: &ServiceSpec, cluster: Option<&Cluster>) -> OnNodeLoss {
         let initial = cluster.map_or(OnNodeLoss::Wait, |c| c.spec.initial_on_node_loss);
-        OnNodeLoss::chosen(Some(service), cluster).unwrap_or(initial)
+        OnNodeLoss::from_labels(Some(service), cluster).unwrap_or(initial)
     }
 
     /// The behavior that a label of the service or of the swarm selects.
     ///
     /// The labels are the stored form: an older manager that rewrites an object keeps its labels but drops fields it does not know.
-    pub fn chosen(service: Option<&ServiceSpec>, cluster: Option<&Cluster>) -> Option<OnNodeLoss> {
+    pub fn from_labels(service: Option<&ServiceSpec>, cluster: Option<&Cluster>) -> Option<OnNodeLoss> {
         let of_service = service.and_then(|s| s.labels.get(Self::LABEL));
         let text = of_service.or_else(|| cluster?.spec.labels.get(Self::POLICY_LABEL))?;
-        Self::VALUES.iter().find(|(word, _)| *word == text.trim()).map(|(_, value)| *value)
+        Self::VALUES.iter().find(|(name, _)| *name == text.trim()).map(|(_, value)| *value)
     }
 
     /// The behavior of swarms that were created before this setting existed.
@@ -239,7 +239,7 @@ impl NameContext<'_> {
         Some(LocalMount { name: name.parse().ok()?, per_slot, read_only })
     }
 
-    /// Expands the template as [`crate::NodeFacts::value`] does. Returns `None` if that needs the node or the task's id.
+    /// Expands the template as [`crate::TemplateContext::value`] does. Returns `None` if that needs the node or the task's id.
     fn expand(self, template: &Template) -> Option<String> {
         let label = |key: &String| self.labels.and_then(|labels| labels.get(key)).cloned();
         let value = |value: &TemplateValue| match value {
@@ -260,7 +260,7 @@ impl NameContext<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ContainerSpec, NodeFacts, testing};
+    use crate::{ContainerSpec, TemplateContext, testing};
 
     fn task(slot: u64, mount: Mount) -> Task {
         let runtime = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() }.into();
@@ -314,8 +314,9 @@ mod tests {
             let found = task.local_mounts().next();
             assert_eq!(found.as_ref().map(|m| (m.name.as_str(), m.per_slot)), expected, "{source}");
             if let Some(found) = found {
-                let filled = NodeFacts::from(&testing::node("h1")).filled(&task, task.spec.container().unwrap());
-                assert_eq!(filled.unwrap().mounts[0].source, found.name.as_str());
+                let expanded =
+                    TemplateContext::from(&testing::node("h1")).expand(&task, task.spec.container().unwrap());
+                assert_eq!(expanded.unwrap().mounts[0].source, found.name.as_str());
             }
         }
     }

@@ -6,7 +6,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The longest message: what a node is told of the largest swarm has room.
-const BYTES_MAX: usize = 1 << 30;
+const MAX_MESSAGE_BYTES: usize = 1 << 30;
 
 /// The next message. Whoever stops waiting for it has lost its place.
 ///
@@ -14,7 +14,7 @@ const BYTES_MAX: usize = 1 << 30;
 /// There is none, or it cannot be read.
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let length = usize::try_from(from.read_u32().await?).unwrap_or(usize::MAX);
-    if length > BYTES_MAX {
+    if length > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message of {length} bytes")));
     }
     let mut bytes = vec![0; length];
@@ -28,7 +28,7 @@ pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> i
 /// Nobody takes it, or it is too long.
 pub async fn write<T: Serialize>(to: &mut (impl AsyncWrite + Unpin), message: &T) -> io::Result<()> {
     let bytes = rmp_serde::to_vec_named(message).map_err(io::Error::other)?;
-    let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= BYTES_MAX);
+    let length = u32::try_from(bytes.len()).ok().filter(|_| bytes.len() <= MAX_MESSAGE_BYTES);
     to.write_u32(length.ok_or_else(|| io::Error::other("a message that is too long"))?).await?;
     to.write_all(&bytes).await
 }

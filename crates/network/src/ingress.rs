@@ -4,7 +4,7 @@
 //! Only packets with marks of ours find these ways. To all others the containers' addresses mean what they mean on the machine's own
 //! networks, where somebody else may have them.
 
-use crate::{Mac, PlugName};
+use crate::{Mac, VethName};
 use ipnet::Ipv4Net;
 use model::Vni;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ pub const TO_NODES: u32 = 0x5300_0000;
 /// The bits of [`TO_NODES`] that are no number.
 pub const TO_NODES_MASK: u32 = 0xff00_0000;
 /// The bits that both have in common.
-pub const OURS_MASK: u32 = 0xfe00_0000;
+pub const SWARMLITE_MARK_MASK: u32 = 0xfe00_0000;
 /// A container's way out: this node's end of its link. It is the same on each, and on no other network.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 83, 83);
 
@@ -27,15 +27,15 @@ pub struct Ingress {
     /// The tunnel to the other nodes; `None` where it is missing.
     pub tunnel: Option<IngressTunnel>,
     /// The other nodes, by their addresses in the tunnel.
-    pub peers: BTreeMap<Ipv4Addr, Peer>,
+    pub peers: BTreeMap<Ipv4Addr, IngressPeer>,
     /// What goes through the tunnel, and to which node.
-    pub routes: BTreeMap<Route, Ipv4Addr>,
+    pub routes: BTreeMap<IngressRoute, Ipv4Addr>,
     /// Which packets follow routes of ours alone.
-    pub policies: BTreeSet<Policy>,
+    pub policies: BTreeSet<RoutingPolicy>,
     /// Whether the machine's firewall lets packets through.
-    pub firewall: Firewall,
+    pub firewall: FirewallState,
     /// This node's containers; `None` where only the link is there, or half of what belongs to it.
-    pub containers: BTreeMap<PlugName, Option<Container>>,
+    pub containers: BTreeMap<VethName, Option<IngressContainer>>,
 }
 
 /// The VXLAN device between the nodes.
@@ -57,7 +57,7 @@ pub struct IngressTunnel {
 
 /// Another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Peer {
+pub struct IngressPeer {
     /// Its link-layer address in the tunnel.
     pub mac: Mac,
     /// Where it takes packets from others.
@@ -66,7 +66,7 @@ pub struct Peer {
 
 /// Packets that go through the tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Route {
+pub struct IngressRoute {
     /// The table of routes.
     pub table: u32,
     /// Where they are to go.
@@ -76,38 +76,38 @@ pub struct Route {
 /// A rule that says who looks into which table of routes. They stand one behind the other, so that packets that none of them is about
 /// pass over them in one step, however many nodes there are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Policy {
+pub enum RoutingPolicy {
     /// Where those go on.
     End,
     /// Packets with none of our marks go on behind the last one.
-    Others,
+    SkipUnmarked,
     /// Packets with this mark follow the table of the same number.
     Marked(u32),
     /// Packets with a mark of ours that no table knows a way for go nowhere.
-    Lost,
+    Unreachable,
     /// What this node says as the containers' gateway goes to them. Where `arp_filter` is on, the kernel answers a
     /// container's question for its gateway only if it knows that way.
     Gateway,
     /// Whoever finds no other way follows the containers' table. Where `rp_filter` is on, the kernel drops what comes
     /// from a container if it knows no way there, as on a machine without a default route.
-    Last,
+    Fallback,
 }
 
 /// What the machine's firewall has of ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Firewall {
+pub enum FirewallState {
     /// Nothing: there is none, or nothing has to pass.
     #[default]
-    Alone,
+    Untouched,
     /// Something that is not enough.
-    Half,
+    Incomplete,
     /// All that it takes to let published ports be.
     Open,
 }
 
 /// A container whose ports are published, as its link needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
+pub struct IngressContainer {
     /// Its address.
     pub address: Ipv4Addr,
     /// Its link-layer address.
@@ -118,63 +118,63 @@ pub struct Container {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IngressChange {
     /// Remove a container's link.
-    Unplug(PlugName),
+    RemoveVeth(VethName),
     /// No longer look into a table.
-    ForgetPolicy(Policy),
+    RemovePolicy(RoutingPolicy),
     /// Remove a route.
-    ForgetRoute(Route),
+    RemoveRoute(IngressRoute),
     /// Forget a node.
-    ForgetPeer(Ipv4Addr, Peer),
+    RemovePeer(Ipv4Addr, IngressPeer),
     /// Remove the tunnel.
     RemoveTunnel,
     /// Make the tunnel, in place of one that is there. It knows nobody yet.
-    Tunnel(IngressTunnel),
+    CreateTunnel(IngressTunnel),
     /// Know a node.
-    Peer(Ipv4Addr, Peer),
+    AddPeer(Ipv4Addr, IngressPeer),
     /// Send packets to a node.
-    Route(Route, Ipv4Addr),
+    AddRoute(IngressRoute, Ipv4Addr),
     /// Look into a table.
-    Policy(Policy),
+    AddPolicy(RoutingPolicy),
     /// Have the firewall let packets through, or take that back.
-    Firewall(Firewall),
+    SetFirewall(FirewallState),
     /// Make a container's link. The container's end stays where the engine finds it.
-    Plug(PlugName, Container),
+    AddVeth(VethName, IngressContainer),
     /// Make the ways to a container whose link is there.
-    Container(PlugName, Container),
+    ConfigureContainer(VethName, IngressContainer),
 }
 
 /// What turns what is seen into what is wanted, in an order in which it can be done. Links of containers are made when the engine
 /// asks for them and at no other time: one that is missing was a container's that has ended.
-pub fn changes(wanted: &Ingress, seen: &Ingress) -> Vec<IngressChange> {
+pub fn plan_changes(desired: &Ingress, observed: &Ingress) -> Vec<IngressChange> {
     let mut changes = Vec::new();
-    let gone = seen.containers.keys().filter(|name| !wanted.containers.contains_key(name));
-    changes.extend(gone.cloned().map(IngressChange::Unplug));
-    changes.extend(seen.policies.difference(&wanted.policies).map(|policy| IngressChange::ForgetPolicy(*policy)));
-    if wanted.firewall != seen.firewall {
-        changes.push(IngressChange::Firewall(wanted.firewall));
+    let removed = observed.containers.keys().filter(|name| !desired.containers.contains_key(name));
+    changes.extend(removed.cloned().map(IngressChange::RemoveVeth));
+    changes.extend(observed.policies.difference(&desired.policies).map(|policy| IngressChange::RemovePolicy(*policy)));
+    if desired.firewall != observed.firewall {
+        changes.push(IngressChange::SetFirewall(desired.firewall));
     }
-    let (mut peers, mut routes) = (&seen.peers, &seen.routes);
+    let (mut peers, mut routes) = (&observed.peers, &observed.routes);
     let (no_peers, no_routes) = (BTreeMap::new(), BTreeMap::new());
-    if wanted.tunnel == seen.tunnel {
-        let gone = routes.keys().filter(|route| !wanted.routes.contains_key(route));
-        changes.extend(gone.map(|route| IngressChange::ForgetRoute(*route)));
-        let gone = peers.iter().filter(|(address, _)| !wanted.peers.contains_key(address));
-        changes.extend(gone.map(|(address, peer)| IngressChange::ForgetPeer(*address, *peer)));
+    if desired.tunnel == observed.tunnel {
+        let removed = routes.keys().filter(|route| !desired.routes.contains_key(route));
+        changes.extend(removed.map(|route| IngressChange::RemoveRoute(*route)));
+        let removed = peers.iter().filter(|(address, _)| !desired.peers.contains_key(address));
+        changes.extend(removed.map(|(address, peer)| IngressChange::RemovePeer(*address, *peer)));
     } else {
         // They go with the tunnel.
         (peers, routes) = (&no_peers, &no_routes);
-        changes.push(wanted.tunnel.clone().map_or(IngressChange::RemoveTunnel, IngressChange::Tunnel));
+        changes.push(desired.tunnel.clone().map_or(IngressChange::RemoveTunnel, IngressChange::CreateTunnel));
     }
-    let new = wanted.peers.iter().filter(|(address, peer)| peers.get(address) != Some(peer));
-    changes.extend(new.map(|(address, peer)| IngressChange::Peer(*address, *peer)));
-    let new = wanted.routes.iter().filter(|(route, through)| routes.get(route) != Some(through));
-    changes.extend(new.map(|(route, through)| IngressChange::Route(*route, *through)));
-    changes.extend(wanted.policies.difference(&seen.policies).map(|policy| IngressChange::Policy(*policy)));
-    for (name, container) in &wanted.containers {
-        if let (Some(wanted), Some(seen)) = (container, seen.containers.get(name))
-            && seen.as_ref() != Some(wanted)
+    let new = desired.peers.iter().filter(|(address, peer)| peers.get(address) != Some(peer));
+    changes.extend(new.map(|(address, peer)| IngressChange::AddPeer(*address, *peer)));
+    let new = desired.routes.iter().filter(|(route, via)| routes.get(route) != Some(via));
+    changes.extend(new.map(|(route, via)| IngressChange::AddRoute(*route, *via)));
+    changes.extend(desired.policies.difference(&observed.policies).map(|policy| IngressChange::AddPolicy(*policy)));
+    for (name, container) in &desired.containers {
+        if let (Some(desired), Some(observed)) = (container, observed.containers.get(name))
+            && observed.as_ref() != Some(desired)
         {
-            changes.push(IngressChange::Container(name.clone(), wanted.clone()));
+            changes.push(IngressChange::ConfigureContainer(name.clone(), desired.clone()));
         }
     }
     changes
@@ -184,42 +184,42 @@ pub fn changes(wanted: &Ingress, seen: &Ingress) -> Vec<IngressChange> {
 
 impl Ingress {
     /// What is there after a change, if it was made.
-    pub(crate) fn after(&mut self, change: &IngressChange) {
+    pub(crate) fn apply(&mut self, change: &IngressChange) {
         match change.clone() {
-            IngressChange::Unplug(name) => drop(self.containers.remove(&name)),
-            IngressChange::ForgetPolicy(policy) => drop(self.policies.remove(&policy)),
-            IngressChange::ForgetRoute(route) => drop(self.routes.remove(&route)),
-            IngressChange::ForgetPeer(address, _) => drop(self.peers.remove(&address)),
-            IngressChange::RemoveTunnel => self.put_tunnel(None),
-            IngressChange::Tunnel(tunnel) => self.put_tunnel(Some(tunnel)),
-            IngressChange::Peer(address, peer) => drop(self.peers.insert(address, peer)),
-            IngressChange::Route(route, through) => drop(self.routes.insert(route, through)),
-            IngressChange::Policy(policy) => drop(self.policies.insert(policy)),
-            IngressChange::Firewall(firewall) => self.firewall = firewall,
-            IngressChange::Plug(name, container) | IngressChange::Container(name, container) => {
+            IngressChange::RemoveVeth(name) => drop(self.containers.remove(&name)),
+            IngressChange::RemovePolicy(policy) => drop(self.policies.remove(&policy)),
+            IngressChange::RemoveRoute(route) => drop(self.routes.remove(&route)),
+            IngressChange::RemovePeer(address, _) => drop(self.peers.remove(&address)),
+            IngressChange::RemoveTunnel => self.replace_tunnel(None),
+            IngressChange::CreateTunnel(tunnel) => self.replace_tunnel(Some(tunnel)),
+            IngressChange::AddPeer(address, peer) => drop(self.peers.insert(address, peer)),
+            IngressChange::AddRoute(route, via) => drop(self.routes.insert(route, via)),
+            IngressChange::AddPolicy(policy) => drop(self.policies.insert(policy)),
+            IngressChange::SetFirewall(firewall) => self.firewall = firewall,
+            IngressChange::AddVeth(name, container) | IngressChange::ConfigureContainer(name, container) => {
                 self.containers.insert(name, Some(container));
             }
         }
     }
 
-    fn put_tunnel(&mut self, tunnel: Option<IngressTunnel>) {
+    fn replace_tunnel(&mut self, tunnel: Option<IngressTunnel>) {
         self.tunnel = tunnel;
         self.peers.clear();
         self.routes.clear();
     }
 }
 
-// === impl Route ===
+// === impl IngressRoute ===
 
-impl Route {
+impl IngressRoute {
     /// To a container.
-    pub fn to(container: Ipv4Addr) -> Route {
-        Route { table: TO_CONTAINERS, to: container.into() }
+    pub fn to(container: Ipv4Addr) -> IngressRoute {
+        IngressRoute { table: TO_CONTAINERS, to: container.into() }
     }
 
     /// Back to where a client is, for packets with this mark.
-    pub fn back(mark: u32) -> Route {
-        Route { table: mark, to: Ipv4Net::default() }
+    pub fn return_path(mark: u32) -> IngressRoute {
+        IngressRoute { table: mark, to: Ipv4Net::default() }
     }
 }
 

@@ -20,7 +20,7 @@ pub struct InvalidMac(String);
 impl Mac {
     /// What follows from the addresses that something has, so that nobody has to be told it. Containers with both families have
     /// the one that follows from IPv4, as in Docker.
-    pub fn of(addresses: impl IntoIterator<Item = IpAddr>) -> Option<Mac> {
+    pub fn derive(addresses: impl IntoIterator<Item = IpAddr>) -> Option<Mac> {
         let address = addresses.into_iter().min_by_key(IpAddr::is_ipv6)?;
         Some(match address {
             IpAddr::V4(v4) => {
@@ -80,15 +80,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn follows_from_the_addresses() {
+    fn mac_is_derived_from_ip_address() {
         let (v4, v6): (IpAddr, IpAddr) = ("10.0.1.5".parse().unwrap(), "fd00::1:2".parse().unwrap());
-        assert_eq!(Mac::of([v6, v4]).unwrap().to_string(), "02:42:0a:00:01:05");
-        assert_eq!(Mac::of([v6]).unwrap().to_string(), "02:43:00:01:00:02");
-        assert_eq!(Mac::of([]), None);
+        assert_eq!(Mac::derive([v6, v4]).unwrap().to_string(), "02:42:0a:00:01:05");
+        assert_eq!(Mac::derive([v6]).unwrap().to_string(), "02:43:00:01:00:02");
+        assert_eq!(Mac::derive([]), None);
     }
 
     #[test]
-    fn text_there_and_back() {
+    fn mac_round_trips_through_text() {
         let mac: Mac = "02:42:0A:00:01:05".parse().unwrap();
         assert_eq!(mac.to_string(), "02:42:0a:00:01:05");
         for text in ["", "02:42", "02:42:0a:00:01:05:06", "02:42:0a:00:01:+5", "024:2:0a:00:01:05", "zz:42:0a:00:01:05"]

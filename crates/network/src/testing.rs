@@ -1,7 +1,7 @@
 //! What a node may be told, in few words: for tests, of this crate and of others, which ask for it with the feature `testing` in
 //! their `[dev-dependencies]`. The node is 192.0.2.1.
 
-use crate::{Uplink, Wanted};
+use crate::{DesiredNetworks, Uplink};
 use ipnet::IpNet;
 use model::{
     EndpointMode, EndpointRecord, Meta, Network, NetworkId, NetworkSpec, NodeRecord, PortConfig, Protocol, PublishMode,
@@ -33,8 +33,8 @@ pub fn addresses(text: &str) -> Vec<IpAddr> {
 }
 
 /// No networks yet.
-pub fn nothing() -> Wanted {
-    Wanted::nothing(address(NODE), 4789)
+pub fn no_networks() -> DesiredNetworks {
+    DesiredNetworks::empty(address(NODE), 4789)
 }
 
 /// The network with a number, a name that says whether it is internal or the ingress network, and subnets with spaces between them. The
@@ -55,18 +55,18 @@ pub fn network(number: usize, name: &str, subnets: &str) -> Network {
 }
 
 /// Adds a [`network`].
-pub fn put_network(wanted: &mut Wanted, number: usize, name: &str, subnets: &str) -> NetworkId {
+pub fn put_network(desired: &mut DesiredNetworks, number: usize, name: &str, subnets: &str) -> NetworkId {
     let network = network(number, name, subnets);
     let id = network.id.clone();
-    wanted.networks.insert(id.clone(), Arc::new(network));
+    desired.networks.insert(id.clone(), Arc::new(network));
     id
 }
 
 /// Adds or changes a service: its names, the first of which is its own, and its virtual addresses.
-pub fn put_service(wanted: &mut Wanted, network: &NetworkId, number: usize, names: &str, virtual_addresses: &str) {
+pub fn put_service(desired: &mut DesiredNetworks, network: &NetworkId, number: usize, names: &str, vips: &str) {
     let service: ServiceId = id(number);
     let mut names = names.split_whitespace();
-    let addresses = addresses(virtual_addresses);
+    let addresses = addresses(vips);
     let record = ServiceRecord {
         network: network.clone(),
         service: service.clone(),
@@ -80,11 +80,11 @@ pub fn put_service(wanted: &mut Wanted, network: &NetworkId, number: usize, name
         has_routes: false,
         stack: None,
     };
-    wanted.services.insert((network.clone(), service), Arc::new(record));
+    desired.services.insert((network.clone(), service), Arc::new(record));
 }
 
 /// Has a service publish its port 80 on every node, over TCP and UDP.
-pub fn publish(wanted: &mut Wanted, ingress: &NetworkId, service: usize, published_port: u16) {
+pub fn publish(desired: &mut DesiredNetworks, ingress: &NetworkId, service: usize, published_port: u16) {
     let port = |protocol| PortConfig {
         name: String::new(),
         protocol,
@@ -93,33 +93,33 @@ pub fn publish(wanted: &mut Wanted, ingress: &NetworkId, service: usize, publish
         mode: PublishMode::Ingress,
         host_ips: Vec::new(),
     };
-    let record = wanted.services.get_mut(&(ingress.clone(), id(service))).expect("a service");
+    let record = desired.services.get_mut(&(ingress.clone(), id(service))).expect("a service");
     Arc::make_mut(record).ports = vec![port(Protocol::Tcp), port(Protocol::Udp)];
 }
 
 /// Adds the nodes with these data-path addresses to the ingress network.
-pub fn put_nodes<'a>(wanted: &mut Wanted, ingress: &NetworkId, nodes: impl IntoIterator<Item = &'a str>) {
+pub fn put_nodes<'a>(desired: &mut DesiredNetworks, ingress: &NetworkId, nodes: impl IntoIterator<Item = &'a str>) {
     for (number, node) in nodes.into_iter().enumerate() {
         let record = NodeRecord { network: ingress.clone(), node: id(number), data_path: address(node) };
-        wanted.nodes.insert((ingress.clone(), id(number)), Arc::new(record));
+        desired.nodes.insert((ingress.clone(), id(number)), Arc::new(record));
     }
 }
 
 /// Adds or changes a container of a service, on this node.
 pub fn put_container(
-    wanted: &mut Wanted,
+    desired: &mut DesiredNetworks,
     network: &NetworkId,
     (service, number): (usize, usize),
     name: &str,
     at: &str,
     is_ready: bool,
 ) {
-    put_container_on(wanted, network, NODE, (service, number), name, at, is_ready);
+    put_container_on(desired, network, NODE, (service, number), name, at, is_ready);
 }
 
 /// Adds or changes a container of a service, on the node with this data-path address.
 pub fn put_container_on(
-    wanted: &mut Wanted,
+    desired: &mut DesiredNetworks,
     network: &NetworkId,
     node: &str,
     (service, number): (usize, usize),
@@ -131,7 +131,7 @@ pub fn put_container_on(
         network: network.clone(),
         task: id(number),
         service: id(service),
-        is_plain: false,
+        is_standalone: false,
         default_route_port: None,
         name: name.into(),
         aliases: Vec::new(),
@@ -143,15 +143,15 @@ pub fn put_container_on(
         is_starting: false,
         network_order: 0,
     };
-    wanted.endpoints.insert((network.clone(), id(number)), Arc::new(record));
+    desired.endpoints.insert((network.clone(), id(number)), Arc::new(record));
 }
 
 /// The network 1, `front`, with a service of containers that are ready: the addresses of each, and its node's.
-pub fn front<'a>(subnets: &str, containers: impl IntoIterator<Item = (&'a str, &'a str)>) -> Wanted {
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", subnets);
+pub fn front<'a>(subnets: &str, containers: impl IntoIterator<Item = (&'a str, &'a str)>) -> DesiredNetworks {
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", subnets);
     for (number, (at, node)) in containers.into_iter().enumerate() {
-        put_container_on(&mut wanted, &front, node, (1, number), &format!("web.{number}"), at, true);
+        put_container_on(&mut desired, &front, node, (1, number), &format!("web.{number}"), at, true);
     }
-    wanted
+    desired
 }

@@ -12,18 +12,18 @@ use std::net::{IpAddr, SocketAddr};
 #[async_trait]
 pub trait Underlay: Debug + Send + Sync + 'static {
     /// The longest packet on the link that has this address, or that leads to another node.
-    async fn mtu(&self, data_path: IpAddr, another: Option<IpAddr>) -> Result<u32, FabricError>;
+    async fn mtu(&self, data_path: IpAddr, peer: Option<IpAddr>) -> Result<u32, FabricError>;
     /// The IPv4 subnets that this machine has routes to, but for the way to everywhere else and what is the swarm's.
     async fn routes(&self) -> Result<Vec<IpNet>, FabricError>;
     /// Opens the data path's port for probes, beside the tunnels that have it; on the way to another node.
-    async fn probes(&self, data_path: SocketAddr, another: Option<IpAddr>) -> io::Result<Box<dyn Probes>>;
+    async fn probes(&self, data_path: SocketAddr, peer: Option<IpAddr>) -> io::Result<Box<dyn Probes>>;
 }
 
 /// Packets that look like those of the tunnels, and belong to none.
 #[async_trait]
 pub trait Probes: Send + Sync + 'static {
     /// Sends a packet of so many bytes in all, with this in it. It arrives whole or not at all.
-    async fn send(&self, to: IpAddr, text: &[u8], bytes: u32) -> io::Result<()>;
+    async fn send(&self, to: IpAddr, payload: &[u8], bytes: u32) -> io::Result<()>;
     /// What is in the next packet that has come past this machine's firewall, and how many bytes that has in all.
     async fn receive(&self) -> io::Result<(Vec<u8>, u32)>;
 }

@@ -2,63 +2,63 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use swarmlite_network::Wanted;
-use swarmlite_network::balance::{DnsRedirect, Flow, Mesh, Rules as _, Ruleset, mesh, rules};
+use swarmlite_network::DesiredNetworks;
+use swarmlite_network::balance::{DnsRedirect, Flow, Mesh, Rules as _, VipRules, mesh_rules, vip_rules};
 use swarmlite_network::testing::{
-    NODE, address, id, nothing, publish, put_container, put_container_on, put_network, put_nodes, put_service,
+    NODE, address, id, no_networks, publish, put_container, put_container_on, put_network, put_nodes, put_service,
 };
 
-fn of(wanted: &Wanted) -> Ruleset {
-    rules(wanted, wanted.networks.keys())
+fn rules_of(desired: &DesiredNetworks) -> VipRules {
+    vip_rules(desired, desired.networks.keys())
 }
 
 // Promise: network-plain
 #[test]
-fn a_container_that_nobody_told_of_the_name_server_is_led_to_one() {
-    let mut asks = Ruleset::default();
-    asks.redirect(Some(DnsRedirect { udp: 4001, tcp: 4002 }));
-    let text = asks.changes_from(&Ruleset::default()).unwrap();
+fn dns_queries_are_redirected() {
+    let mut redirected = VipRules::default();
+    redirected.set_dns_redirect(Some(DnsRedirect { udp: 4001, tcp: 4002 }));
+    let text = redirected.changes_from(&VipRules::default()).unwrap();
     for rule in ["udp dport 53 dnat to 127.0.0.11:4001\n", "tcp dport 53 dnat to 127.0.0.11:4002\n"] {
         let rule = format!("  ip saddr != 127.0.0.12 ip daddr 127.0.0.11 {rule}");
         assert!(text.as_str().contains(&rule), "{}", text.as_str());
     }
-    assert_eq!(asks.changes_from(&asks), None);
+    assert_eq!(redirected.changes_from(&redirected), None);
 }
 
 #[test]
 fn udp_flows_to_a_previous_dns_server_are_ended() {
     let redirected = |udp| {
-        let mut rules = Ruleset::default();
-        rules.redirect(Some(DnsRedirect { udp, tcp: 4002 }));
+        let mut rules = VipRules::default();
+        rules.set_dns_redirect(Some(DnsRedirect { udp, tcp: 4002 }));
         rules
     };
     let (old, new) = (redirected(3001), redirected(4001));
     let at = |address: &str| address.parse::<SocketAddr>().unwrap();
     let (from, to) = (at("127.0.0.1:5000"), at("127.0.0.11:53"));
-    let stale = Flow { protocol: 17, from, to, at: at("127.0.0.11:3001"), is_answered: true };
+    let stale = Flow { protocol: 17, source: from, destination: to, backend: at("127.0.0.11:3001"), has_reply: true };
     assert!(new.forbids_more_than(&old) && !new.forbids_more_than(&new));
     assert!(old.allows(None, &stale) && !new.allows(None, &stale));
-    let to_engine = Flow { from: at("127.0.0.12:5000"), ..stale };
-    for kept in [to_engine, Flow { is_answered: false, ..stale }, Flow { protocol: 6, ..stale }] {
+    let to_engine = Flow { source: at("127.0.0.12:5000"), ..stale };
+    for kept in [to_engine, Flow { has_reply: false, ..stale }, Flow { protocol: 6, ..stale }] {
         assert!(new.allows(None, &kept), "{kept:?}");
     }
 }
 
 #[test]
-fn the_whole_and_each_change_are_one_script() {
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
+fn vip_rules_are_updated_incrementally() {
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
     assert_eq!(
-        of(&wanted).whole().as_str(),
+        rules_of(&desired).full_script().as_str(),
         "table ip swarmlite_names\ndelete table ip swarmlite_names\ntable ip swarmlite\ndelete table ip swarmlite\ntable ip6 swarmlite\ndelete table ip6 swarmlite\n"
     );
-    put_service(&mut wanted, &front, 1, "web", "10.1.0.2");
-    put_service(&mut wanted, &front, 2, "round", "");
-    put_container(&mut wanted, &front, (1, 12), "web.2", "10.1.0.12 fd00::12", true);
-    put_container(&mut wanted, &front, (1, 11), "web.1", "10.1.0.11", false);
-    put_container(&mut wanted, &front, (2, 21), "round.1", "10.1.0.21", true);
-    let first = of(&wanted);
-    let text = first.whole();
+    put_service(&mut desired, &front, 1, "web", "10.1.0.2");
+    put_service(&mut desired, &front, 2, "round", "");
+    put_container(&mut desired, &front, (1, 12), "web.2", "10.1.0.12 fd00::12", true);
+    put_container(&mut desired, &front, (1, 11), "web.1", "10.1.0.11", false);
+    put_container(&mut desired, &front, (2, 21), "round.1", "10.1.0.21", true);
+    let first = rules_of(&desired);
+    let text = first.full_script();
     let expected = "add chain ip swarmlite to_0a010002
 add rule ip swarmlite to_0a010002 dnat to numgen random mod 1 map { 0 : 10.1.0.12 }
 add element ip swarmlite virtual { 10.1.0.2 }
@@ -67,9 +67,9 @@ add element ip swarmlite services { 10.1.0.2 : goto to_0a010002 }
     assert!(text.as_str().contains(expected), "{}", text.as_str());
     assert_eq!(first.changes_from(&first), None);
 
-    put_container(&mut wanted, &front, (1, 11), "web.1", "10.1.0.11", true);
-    put_service(&mut wanted, &front, 3, "new", "10.1.0.3");
-    let second = of(&wanted);
+    put_container(&mut desired, &front, (1, 11), "web.1", "10.1.0.11", true);
+    put_service(&mut desired, &front, 3, "new", "10.1.0.3");
+    let second = rules_of(&desired);
     assert!(!second.forbids_more_than(&first));
     assert_eq!(
         second.changes_from(&first).unwrap().as_str(),
@@ -81,9 +81,9 @@ add element ip swarmlite services { 10.1.0.3 : goto to_0a010003 }
 "
     );
 
-    wanted.endpoints.clear();
-    wanted.services.retain(|_, service| service.name.as_str() != "new");
-    let third = of(&wanted);
+    desired.endpoints.clear();
+    desired.services.retain(|_, service| service.name.as_str() != "new");
+    let third = rules_of(&desired);
     assert!(third.forbids_more_than(&second));
     assert_eq!(
         third.changes_from(&second).unwrap().as_str(),
@@ -97,16 +97,16 @@ flush chain ip swarmlite to_0a010002
 }
 
 #[test]
-fn a_connection_may_go_on_while_its_container_is_behind_the_address() {
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
-    put_service(&mut wanted, &front, 1, "web", "10.1.0.2");
-    put_container(&mut wanted, &front, (1, 11), "web.1", "10.1.0.11", true);
-    put_container(&mut wanted, &front, (1, 12), "web.2", "10.1.0.12", false);
-    let now = of(&wanted);
+fn connection_survives_while_backend_exists() {
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
+    put_service(&mut desired, &front, 1, "web", "10.1.0.2");
+    put_container(&mut desired, &front, (1, 11), "web.1", "10.1.0.11", true);
+    put_container(&mut desired, &front, (1, 12), "web.2", "10.1.0.12", false);
+    let now = rules_of(&desired);
     let flow = |protocol, to, at| {
         let end = |ip| SocketAddr::new(address(ip), 80);
-        Flow { protocol, from: end("10.1.0.99"), to: end(to), at: end(at), is_answered: true }
+        Flow { protocol, source: end("10.1.0.99"), destination: end(to), backend: end(at), has_reply: true }
     };
     let (tcp, udp) = (6, 17);
     let allows = |protocol, to, at| now.allows(None, &flow(protocol, to, at));
@@ -115,22 +115,22 @@ fn a_connection_may_go_on_while_its_container_is_behind_the_address() {
     assert!(!allows(udp, "10.1.0.2", "10.1.0.12"), "and what is none goes to another");
     assert!(!allows(tcp, "10.1.0.2", "10.1.0.13"));
     assert!(allows(tcp, "10.1.0.9", "10.1.0.13"), "no virtual address");
-    let after = Ruleset::default();
+    let after = VipRules::default();
     assert!(!after.allows(Some(&now), &flow(tcp, "10.1.0.2", "10.1.0.11")), "its service is gone");
 }
 
 #[test]
-fn a_published_port_leads_to_whoever_is_ready() {
-    let mut wanted = nothing();
-    let ingress = put_network(&mut wanted, 1, "ingress", "10.0.0.0/16");
-    put_nodes(&mut wanted, &ingress, [NODE, "192.0.2.2"]);
-    put_service(&mut wanted, &ingress, 1, "web", "10.0.0.2");
-    publish(&mut wanted, &ingress, 1, 8080);
-    let before = mesh(&wanted, []);
-    assert!(!before.whole().as_str().contains("tcp_8080"), "as closed as any other");
-    put_container(&mut wanted, &ingress, (1, 1), "web.1", "10.0.0.5", true);
-    put_container_on(&mut wanted, &ingress, "192.0.2.2", (1, 2), "web.2", "10.0.0.6", true);
-    let both = mesh(&wanted, []);
+fn published_port_targets_ready_tasks() {
+    let mut desired = no_networks();
+    let ingress = put_network(&mut desired, 1, "ingress", "10.0.0.0/16");
+    put_nodes(&mut desired, &ingress, [NODE, "192.0.2.2"]);
+    put_service(&mut desired, &ingress, 1, "web", "10.0.0.2");
+    publish(&mut desired, &ingress, 1, 8080);
+    let before = mesh_rules(&desired, []);
+    assert!(!before.full_script().as_str().contains("tcp_8080"), "as closed as any other");
+    put_container(&mut desired, &ingress, (1, 1), "web.1", "10.0.0.5", true);
+    put_container_on(&mut desired, &ingress, "192.0.2.2", (1, 2), "web.2", "10.0.0.6", true);
+    let both = mesh_rules(&desired, []);
     let change = both.changes_from(&before).unwrap();
     let expected = "add chain ip swarmlite_mesh tcp_8080
 add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp numgen random mod 2 == 0 ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.5 : 80
@@ -141,24 +141,24 @@ add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xf
     assert!(change.as_str().contains(expected), "{}", change.as_str());
 
     // A service that prefers the tasks of the node that is asked.
-    wanted.services.values_mut().for_each(|service| Arc::make_mut(service).prefer_local = true);
-    assert!(!mesh(&wanted, []).forbids_more_than(&both), "whoever speaks to another node's already goes on");
-    let own = mesh(&wanted, []).changes_from(&both).unwrap();
+    desired.services.values_mut().for_each(|service| Arc::make_mut(service).prefer_local = true);
+    assert!(!mesh_rules(&desired, []).forbids_more_than(&both), "whoever speaks to another node's already goes on");
+    let own = mesh_rules(&desired, []).changes_from(&both).unwrap();
     let expected = "flush chain ip swarmlite_mesh tcp_8080
 add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xffffff or 0x52100000 meta mark set 0x52000000 dnat to 10.0.0.5 : 80
 ";
     assert!(own.as_str().starts_with(expected), "{}", own.as_str());
-    put_container(&mut wanted, &ingress, (1, 1), "web.1", "10.0.0.5", false);
-    let others = mesh(&wanted, []).whole();
+    put_container(&mut desired, &ingress, (1, 1), "web.1", "10.0.0.5", false);
+    let others = mesh_rules(&desired, []).full_script();
     assert!(
         others.as_str().contains(&format!("{}.6 : 80", expected.lines().nth(1).unwrap().trim_end_matches(".5 : 80"))),
         "{}",
         others.as_str()
     );
 
-    wanted.services.clear();
-    wanted.endpoints.clear();
-    let nothing = mesh(&wanted, []).changes_from(&both).unwrap();
+    desired.services.clear();
+    desired.endpoints.clear();
+    let nothing = mesh_rules(&desired, []).changes_from(&both).unwrap();
     assert_eq!(
         nothing.as_str(),
         ["ip", "bridge"].map(|f| format!("table {f} swarmlite_mesh\ndelete table {f} swarmlite_mesh\n")).concat()
@@ -166,46 +166,46 @@ add rule ip swarmlite_mesh tcp_8080 meta l4proto tcp ct mark set ct mark and 0xf
 }
 
 #[test]
-fn a_subnet_within_another_networks_is_not_said_twice() {
-    let mut wanted = nothing();
-    let ingress = put_network(&mut wanted, 1, "ingress", "10.0.0.0/16");
-    put_nodes(&mut wanted, &ingress, [NODE]);
-    put_service(&mut wanted, &ingress, 1, "web", "10.0.0.2");
-    publish(&mut wanted, &ingress, 1, 8080);
-    let subnets = |wanted: &Wanted| {
-        let text = mesh(wanted, []).whole();
+fn nested_subnets_are_merged() {
+    let mut desired = no_networks();
+    let ingress = put_network(&mut desired, 1, "ingress", "10.0.0.0/16");
+    put_nodes(&mut desired, &ingress, [NODE]);
+    put_service(&mut desired, &ingress, 1, "web", "10.0.0.2");
+    publish(&mut desired, &ingress, 1, 8080);
+    let subnets = |desired: &DesiredNetworks| {
+        let text = mesh_rules(desired, []).full_script();
         let line = text.as_str().lines().find_map(|line| line.strip_prefix("add element ip swarmlite_mesh networks "));
         line.unwrap().to_owned()
     };
-    put_network(&mut wanted, 2, "old", "10.9.0.0/24 10.8.0.0/24");
-    let new = put_network(&mut wanted, 3, "new", "10.9.0.0/16");
-    put_network(&mut wanted, 4, "other", "10.9.255.0/24 10.10.0.0/24");
-    assert_eq!(subnets(&wanted), "{ 10.8.0.0/24, 10.9.0.0/16, 10.10.0.0/24 }");
-    wanted.networks.remove(&new);
-    assert_eq!(subnets(&wanted), "{ 10.8.0.0/24, 10.9.0.0/24, 10.9.255.0/24, 10.10.0.0/24 }");
+    put_network(&mut desired, 2, "old", "10.9.0.0/24 10.8.0.0/24");
+    let new = put_network(&mut desired, 3, "new", "10.9.0.0/16");
+    put_network(&mut desired, 4, "other", "10.9.255.0/24 10.10.0.0/24");
+    assert_eq!(subnets(&desired), "{ 10.8.0.0/24, 10.9.0.0/16, 10.10.0.0/24 }");
+    desired.networks.remove(&new);
+    assert_eq!(subnets(&desired), "{ 10.8.0.0/24, 10.9.0.0/24, 10.9.255.0/24, 10.10.0.0/24 }");
 }
 
 #[test]
-fn datagrams_go_where_their_port_leads_now() {
-    let mut wanted = nothing();
-    let ingress = put_network(&mut wanted, 1, "ingress", "10.0.0.0/16");
-    put_nodes(&mut wanted, &ingress, [NODE]);
-    for (number, virtual_address, at) in [(1, "10.0.0.2", "10.0.0.5"), (2, "10.0.0.3", "10.0.0.6")] {
-        put_service(&mut wanted, &ingress, number, &format!("s{number}"), virtual_address);
-        put_container(&mut wanted, &ingress, (number, number), "c", at, true);
+fn udp_flows_follow_port_changes() {
+    let mut desired = no_networks();
+    let ingress = put_network(&mut desired, 1, "ingress", "10.0.0.0/16");
+    put_nodes(&mut desired, &ingress, [NODE]);
+    for (number, vip, at) in [(1, "10.0.0.2", "10.0.0.5"), (2, "10.0.0.3", "10.0.0.6")] {
+        put_service(&mut desired, &ingress, number, &format!("s{number}"), vip);
+        put_container(&mut desired, &ingress, (number, number), "c", at, true);
     }
-    publish(&mut wanted, &ingress, 1, 8080);
-    let first = mesh(&wanted, []);
-    wanted.services.remove(&(ingress.clone(), id(1)));
-    let closed = mesh(&wanted, []);
-    publish(&mut wanted, &ingress, 2, 8080);
-    let moved = mesh(&wanted, []);
+    publish(&mut desired, &ingress, 1, 8080);
+    let first = mesh_rules(&desired, []);
+    desired.services.remove(&(ingress.clone(), id(1)));
+    let closed = mesh_rules(&desired, []);
+    publish(&mut desired, &ingress, 2, 8080);
+    let moved = mesh_rules(&desired, []);
     assert!(closed.forbids_more_than(&first) && moved.forbids_more_than(&first));
     assert!(!moved.forbids_more_than(&moved));
     let (tcp, udp) = (6, 17);
     let allows = |now: &Mesh, protocol, at: &str| {
         let [from, to, at] = ["192.0.2.9:40000", "192.0.2.1:8080", at].map(|end| end.parse().unwrap());
-        now.allows(Some(&first), &Flow { protocol, from, to, at, is_answered: true })
+        now.allows(Some(&first), &Flow { protocol, source: from, destination: to, backend: at, has_reply: true })
     };
     assert!(allows(&first, udp, "10.0.0.5:80") && !allows(&first, udp, "10.0.0.5:81"));
     assert!(!allows(&closed, udp, "10.0.0.5:80") && !allows(&moved, udp, "10.0.0.5:80"));
@@ -214,13 +214,13 @@ fn datagrams_go_where_their_port_leads_now() {
 }
 
 /// A node that is told of `services` services, each with `ports` ports and `tasks` ready tasks.
-fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_network::Wanted {
-    let mut wanted = nothing();
-    let ingress = put_network(&mut wanted, 1, "ingress", "10.0.0.0/16");
+fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_network::DesiredNetworks {
+    let mut desired = no_networks();
+    let ingress = put_network(&mut desired, 1, "ingress", "10.0.0.0/16");
     for service in 0..services {
-        put_service(&mut wanted, &ingress, service, &format!("s{service}"), "10.0.0.2");
-        publish(&mut wanted, &ingress, service, 1);
-        let record = Arc::make_mut(wanted.services.get_mut(&(ingress.clone(), id(service))).unwrap());
+        put_service(&mut desired, &ingress, service, &format!("s{service}"), "10.0.0.2");
+        publish(&mut desired, &ingress, service, 1);
+        let record = Arc::make_mut(desired.services.get_mut(&(ingress.clone(), id(service))).unwrap());
         let port = |number: usize| model::PortConfig {
             published_port: u16::try_from(10_000 + service * ports + number).unwrap(),
             target_port: u16::try_from(1 + number).unwrap(),
@@ -229,10 +229,10 @@ fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_net
         record.ports = (0..ports).map(port).collect();
         for task in service * tasks..(service + 1) * tasks {
             let at = format!("10.0.{}.{}", 1 + task / 250, 1 + task % 250);
-            put_container(&mut wanted, &ingress, (service, task), "c", &at, true);
+            put_container(&mut desired, &ingress, (service, task), "c", &at, true);
         }
     }
-    wanted
+    desired
 }
 
 // Promise: network-many-ports
@@ -240,10 +240,10 @@ fn with_many_ports(services: usize, ports: usize, tasks: usize) -> swarmlite_net
 fn rules_for_many_ports_have_linear_cost() {
     // The kernel needs quadratic time for anonymous maps.
     for (services, ports, tasks, maps) in [(1, 10_000, 1, 2), (1, 10_000, 200, 2), (2000, 2, 2, 0)] {
-        let script = mesh(&with_many_ports(services, ports, tasks), []).whole();
+        let script = mesh_rules(&with_many_ports(services, ports, tasks), []).full_script();
         assert_eq!(script.as_str().matches(" map { ").count(), maps, "{services} x {ports} x {tasks}");
         assert!(script.as_str().len() < 300 * services * (ports + tasks));
     }
-    let [one, two] = [1, 2].map(|services| mesh(&with_many_ports(services, 10_000, 1), []));
+    let [one, two] = [1, 2].map(|services| mesh_rules(&with_many_ports(services, 10_000, 1), []));
     assert!(!two.changes_from(&one).unwrap().as_str().contains("tcp_10000"), "the first service is not rewritten");
 }

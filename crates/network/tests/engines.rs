@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use swarmlite_network::linux::LinuxFabric;
-use swarmlite_network::{DataPath, Wanted, driver, testing};
+use swarmlite_network::{DataPath, DesiredNetworks, driver, testing};
 use tokio::sync::watch;
 
 /// Set where this program is started as a machine's driver; the machine's directory.
 const DRIVER: &str = "SWARMLITE_TEST_DRIVER";
 /// In that directory: the machine's address, and then a line for each container: its machine's address, and its own.
-const TOLD: &str = "told";
+const DESIRED_FILE: &str = "told";
 
 /// The containers' addresses.
 const CONTAINERS: [[&str; 2]; 2] = [["10.77.1.5", "fd00:77::5"], ["10.77.1.6", "fd00:77::6"]];
@@ -23,62 +23,62 @@ const CONTAINERS: [[&str; 2]; 2] = [["10.77.1.5", "fd00:77::5"], ["10.77.1.6", "
 const SUBNETS: &str = "10.77.1.0/24 fd00:77::/64";
 
 /// Without containers the node wants no network.
-fn wanted(told: &str) -> Option<Arc<Wanted>> {
-    let mut lines = told.lines();
+fn parse_desired(text: &str) -> Option<Arc<DesiredNetworks>> {
+    let mut lines = text.lines();
     let data_path = testing::address(lines.next().unwrap());
     let containers: Vec<_> = lines.map(|line| line.split_once(' ').unwrap()).map(|(node, at)| (at, node)).collect();
-    let mut wanted = testing::front(SUBNETS, containers);
-    if wanted.endpoints.is_empty() {
-        wanted.networks.clear();
+    let mut desired = testing::front(SUBNETS, containers);
+    if desired.endpoints.is_empty() {
+        desired.networks.clear();
     }
-    Some(Arc::new(Wanted { data_path, ..wanted }))
+    Some(Arc::new(DesiredNetworks { data_path, ..desired }))
 }
 
 /// What a node's daemon does with this crate.
 #[tokio::main(flavor = "current_thread")]
-async fn drive(dir: PathBuf) {
-    let read = || std::fs::read_to_string(dir.join(TOLD)).unwrap();
-    let mut told = read();
-    let (tell, listen) = watch::channel(wanted(&told));
+async fn run_driver(dir: PathBuf) {
+    let read = || std::fs::read_to_string(dir.join(DESIRED_FILE)).unwrap();
+    let mut text = read();
+    let (sender, receiver) = watch::channel(parse_desired(&text));
     let tasks = Tasks::new();
     let fabric = Arc::new(LinuxFabric::new("swarmlite", tasks.clone()));
     let resolv_conf = "/etc/resolv.conf".into();
-    let data_path = DataPath::open(fabric, seams::real::seams(), dir.join("driver"), resolv_conf, listen, &tasks);
+    let data_path = DataPath::open(fabric, seams::real::env(), dir.join("driver"), resolv_conf, receiver, &tasks);
     let data_path = data_path.await.unwrap();
     tasks.spawn("driver", driver::serve(machines::driver_socket(), Ok(Arc::clone(&data_path)), tasks.clone()));
     tasks.spawn("data path", async move { data_path.run().await });
     loop {
         tokio::time::sleep(Duration::from_millis(20)).await;
         let now = read();
-        if now != told {
-            tell.send_replace(wanted(&now));
-            told = now;
+        if now != text {
+            sender.send_replace(parse_desired(&now));
+            text = now;
         }
     }
 }
 
-fn tell(lab: &Lab, containers: &str) {
-    for machine in &lab.machines {
-        let new = machine.dir.join("told.new");
-        std::fs::write(&new, format!("{}\n{containers}", machine.address)).unwrap();
-        std::fs::rename(new, machine.dir.join(TOLD)).unwrap();
+fn write_desired(lab: &Lab, containers: &str) {
+    for host in &lab.machines {
+        let new = host.dir.join("told.new");
+        std::fs::write(&new, format!("{}\n{containers}", host.address)).unwrap();
+        std::fs::rename(new, host.dir.join(DESIRED_FILE)).unwrap();
     }
 }
 
-fn start_container(machine: &Machine, [address, v6]: [&str; 2]) {
+fn start_container(host: &Machine, [address, v6]: [&str; 2]) {
     let page = format!("echo {address} > /index.html; exec httpd -f -p 8080 -h /");
     let docker = format!("run -d --restart always --name web --network front --ip {address} --ip6 {v6} {IMAGE} sh -c");
-    machines::run(machine.docker_command().args(docker.split(' ')).arg(page)).unwrap();
+    machines::run(host.docker_command().args(docker.split(' ')).arg(page)).unwrap();
 }
 
 /// Each container reaches the other one by ICMP and by TCP.
-fn reach_each_other(lab: &Lab) {
-    for (machine, [other, v6]) in lab.machines.iter().zip(CONTAINERS.into_iter().rev()) {
-        until("a container answers a ping", || machine.docker(&format!("exec web ping -c 1 -W 1 {other}")));
-        until("a container answers over IPv6", || machine.docker(&format!("exec web ping6 -c 1 -W 1 {v6}")));
-        let ask = format!("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 {other} 8080");
+fn assert_connectivity(lab: &Lab) {
+    for (host, [other, v6]) in lab.machines.iter().zip(CONTAINERS.into_iter().rev()) {
+        until("a container answers a ping", || host.docker(&format!("exec web ping -c 1 -W 1 {other}")));
+        until("a container answers over IPv6", || host.docker(&format!("exec web ping6 -c 1 -W 1 {v6}")));
+        let request = format!("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 {other} 8080");
         until("a container answers over TCP", || {
-            let page = machines::run(machine.docker_command().args(["exec", "web", "sh", "-c", &ask]))?;
+            let page = machines::run(host.docker_command().args(["exec", "web", "sh", "-c", &request]))?;
             if page.ends_with(other) { Ok(()) } else { Err(page) }
         });
     }
@@ -87,12 +87,12 @@ fn reach_each_other(lab: &Lab) {
 #[test]
 fn containers_on_two_machines_reach_each_other() {
     if let Some(dir) = std::env::var_os(DRIVER) {
-        return drive(dir.into());
+        return run_driver(dir.into());
     }
     let test = "engines::containers_on_two_machines_reach_each_other";
     let mut lab = Lab::new(2);
-    tell(&lab, "");
-    lab.machines.iter_mut().for_each(|machine| machine.start_driver(test, DRIVER));
+    write_desired(&lab, "");
+    lab.machines.iter_mut().for_each(|host| host.start_driver(test, DRIVER));
     let mut create = format!("network create --driver {d} --ipam-driver {d} --ipv6", d = driver::DRIVER);
     let network = testing::network(1, "front", SUBNETS);
     for subnet in &network.subnets {
@@ -102,22 +102,22 @@ fn containers_on_two_machines_reach_each_other() {
         create += &format!(" --opt {name}={value}");
     }
     create += " front";
-    for (machine, container) in lab.machines.iter().zip(CONTAINERS) {
-        machine.docker(&create).unwrap();
-        start_container(machine, container);
+    for (host, container) in lab.machines.iter().zip(CONTAINERS) {
+        host.docker(&create).unwrap();
+        start_container(host, container);
     }
-    let line = |(machine, addresses): (&Machine, [&str; 2])| format!("{} {}\n", machine.address, addresses.join(" "));
-    tell(&lab, &lab.machines.iter().zip(CONTAINERS).map(line).collect::<String>());
-    reach_each_other(&lab);
+    let line = |(host, addresses): (&Machine, [&str; 2])| format!("{} {}\n", host.address, addresses.join(" "));
+    write_desired(&lab, &lab.machines.iter().zip(CONTAINERS).map(line).collect::<String>());
+    assert_connectivity(&lab);
     let [taken, _] = CONTAINERS[0];
     let again = format!("run --rm --network front --ip {taken} --ip6 fd00:77::9 {IMAGE} sh -c :");
-    let refused = lab.machines[0].docker(&again).unwrap_err();
-    assert!(refused.contains("Address already in use"), "{refused}");
-    reach_each_other(&lab);
+    let error = lab.machines[0].docker(&again).unwrap_err();
+    assert!(error.contains("Address already in use"), "{error}");
+    assert_connectivity(&lab);
 
     // Our process: containers do not notice, and the engine waits for the next one.
     lab.machines[0].kill_driver();
-    reach_each_other(&lab);
+    assert_connectivity(&lab);
     std::thread::scope(|scope| {
         let (first, rest) = lab.machines.split_first_mut().unwrap();
         let socket = first.dir.join("docker.sock");
@@ -131,20 +131,20 @@ fn containers_on_two_machines_reach_each_other() {
         first.start_driver(test, DRIVER);
         restart.join().unwrap().unwrap();
     });
-    reach_each_other(&lab);
+    assert_connectivity(&lab);
 
     // An engine, which ends its containers and starts them again; after a crash it does so without a word about the old ones.
     for signal in ["-TERM", "-KILL"] {
         lab.machines[1].end_engine(signal);
         lab.machines[1].start_engine();
-        reach_each_other(&lab);
+        assert_connectivity(&lab);
     }
 
-    tell(&lab, "");
-    for machine in &lab.machines {
-        machine.docker("rm -f web").unwrap();
-        machine.docker("network rm front").unwrap();
-        until("nothing is left", || match machine.left() {
+    write_desired(&lab, "");
+    for host in &lab.machines {
+        host.docker("rm -f web").unwrap();
+        host.docker("network rm front").unwrap();
+        until("nothing is left", || match host.left() {
             left if left.is_empty() => Ok(()),
             left => Err(format!("{left:?}")),
         });

@@ -7,83 +7,83 @@ use seams::Tasks;
 use socket2::{Domain, Socket, Type};
 use std::net::{IpAddr, SocketAddr};
 use swarmlite_network::linux::LinuxFabric;
-use swarmlite_network::step::{Bridge, Change, Plug, Segment, Segments, Step, Tunnel, step};
-use swarmlite_network::{Fabric, Mac, PlugName, Uplink};
+use swarmlite_network::overlay::{Bridge, Overlay, OverlayChange, OverlayStep, Overlays, Tunnel, Veth, plan_steps};
+use swarmlite_network::{Fabric, Mac, Uplink, VethName};
 
 /// Runs a test in an empty network namespace, with a fabric that has names of its own.
-fn alone(name: &str, test: impl AsyncFnOnce(&LinuxFabric)) {
+fn in_new_namespace(name: &str, test: impl AsyncFnOnce(&LinuxFabric)) {
     #[allow(deprecated)] // as in the fabric: the other call is unsafe because of tables of files
-    let alone = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
-    alone.expect("this test makes network namespaces, which needs root");
+    let unshared = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
+    unshared.expect("this test makes network namespaces, which needs root");
     let name = format!("slwt{}{name}", std::process::id());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let fabric = LinuxFabric::new(&name, Tasks::new());
         test(&fabric).await;
-        assert_eq!(fabric.see().await, Ok(Segments::new()), "nothing is left");
+        assert_eq!(fabric.read_overlays().await, Ok(Overlays::new()), "nothing is left");
     });
 }
 
-async fn make(fabric: &LinuxFabric, wanted: &Segments) {
-    let seen = fabric.see().await.unwrap();
-    for steps in step(wanted, &seen).chunk_by(|one, next| one.network == next.network) {
+async fn converge(fabric: &LinuxFabric, desired: &Overlays) {
+    let observed = fabric.read_overlays().await.unwrap();
+    for steps in plan_steps(desired, &observed).chunk_by(|one, next| one.network == next.network) {
         fabric.apply(steps).await.unwrap();
     }
-    assert_eq!(&fabric.see().await.unwrap(), wanted);
+    assert_eq!(&fabric.read_overlays().await.unwrap(), desired);
 }
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn segment(local: &str) -> Segment {
+fn overlay(local: &str) -> Overlay {
     let node = if ip(local).is_ipv6() { ip("2001:db8::2") } else { ip("192.0.2.2") };
-    let mac = Mac::of([ip("10.0.1.6")]).unwrap();
-    Segment {
+    let mac = Mac::derive([ip("10.0.1.6")]).unwrap();
+    Overlay {
         bridge: Some(Bridge {
-            mac: Mac::of([ip("10.0.1.1")]).unwrap(),
+            mac: Mac::derive([ip("10.0.1.1")]).unwrap(),
             addresses: ["10.0.1.1/24".parse().unwrap(), "fd00:1::1/64".parse().unwrap()].into(),
             mtu: 1400,
         }),
-        tunnel: Some(Tunnel { local: ip(local), port: 4789, mtu: 1400, sealed_for: None }),
+        tunnel: Some(Tunnel { local: ip(local), port: 4789, mtu: 1400, encrypted_for: None }),
         keys: Vec::new(),
-        neighbours: [(ip("10.0.1.6"), mac), (ip("fd00:1::6"), mac)].into(),
-        forwards: [(mac, Some(node))].into(),
-        plugs: Default::default(),
+        neighbors: [(ip("10.0.1.6"), mac), (ip("fd00:1::6"), mac)].into(),
+        fdb: [(mac, Some(node))].into(),
+        veths: Default::default(),
     }
 }
 
 #[test]
-fn kernel_has_what_is_wanted_and_nothing_else() {
-    alone("a", async |fabric| {
-        let mut wanted = Segments::from([(Vni(4096), segment("192.0.2.1")), (Vni(4097), segment("192.0.2.1"))]);
-        make(fabric, &wanted).await;
-        let changed = wanted.get_mut(&Vni(4097)).unwrap();
-        let mac = Mac::of([ip("10.0.1.7")]).unwrap();
-        changed.neighbours = [(ip("10.0.1.7"), mac)].into();
-        changed.forwards = [(mac, Some(ip("192.0.2.3")))].into();
+fn kernel_converges_to_desired_state() {
+    in_new_namespace("a", async |fabric| {
+        let mut desired = Overlays::from([(Vni(4096), overlay("192.0.2.1")), (Vni(4097), overlay("192.0.2.1"))]);
+        converge(fabric, &desired).await;
+        let changed = desired.get_mut(&Vni(4097)).unwrap();
+        let mac = Mac::derive([ip("10.0.1.7")]).unwrap();
+        changed.neighbors = [(ip("10.0.1.7"), mac)].into();
+        changed.fdb = [(mac, Some(ip("192.0.2.3")))].into();
         changed.bridge.as_mut().unwrap().addresses = ["10.0.2.1/24".parse().unwrap()].into();
-        make(fabric, &wanted).await;
-        wanted.get_mut(&Vni(4096)).unwrap().tunnel.as_mut().unwrap().port = 4790;
-        make(fabric, &wanted).await;
+        converge(fabric, &desired).await;
+        desired.get_mut(&Vni(4096)).unwrap().tunnel.as_mut().unwrap().port = 4790;
+        converge(fabric, &desired).await;
         // The same number again at once, while the kernel may still be at removing it.
-        make(fabric, &Segments::new()).await;
-        make(fabric, &wanted).await;
-        make(fabric, &Segments::new()).await;
+        converge(fabric, &Overlays::new()).await;
+        converge(fabric, &desired).await;
+        converge(fabric, &Overlays::new()).await;
     });
 }
 
 #[test]
-fn kernel_takes_tunnels_over_ipv6() {
-    alone("b", async |fabric| {
-        make(fabric, &Segments::from([(Vni(4096), segment("2001:db8::1"))])).await;
-        make(fabric, &Segments::new()).await;
+fn kernel_supports_tunnels_over_ipv6() {
+    in_new_namespace("b", async |fabric| {
+        converge(fabric, &Overlays::from([(Vni(4096), overlay("2001:db8::1"))])).await;
+        converge(fabric, &Overlays::new()).await;
     });
 }
 
 #[test]
-fn kernel_knows_how_long_packets_between_nodes_may_be() {
-    alone("u", async |fabric| {
+fn kernel_reports_uplink_mtu() {
+    in_new_namespace("u", async |fabric| {
         for command in [
             "link add u0 mtu 1400 type veth peer name u1",
             "link set u0 up",
@@ -101,9 +101,9 @@ fn kernel_knows_how_long_packets_between_nodes_may_be() {
         ] {
             lab::ip(command);
         }
-        let gone = fabric.underlay(ip("203.0.113.1"), None).await.unwrap_err().to_string();
-        assert!(gone.contains("no link of this machine has it"), "{gone}");
-        for (data_path, another, longest) in [
+        let error = fabric.uplink(ip("203.0.113.1"), None).await.unwrap_err().to_string();
+        assert!(error.contains("no link of this machine has it"), "{error}");
+        for (data_path, peer, mtu) in [
             ("198.51.100.1", None, 1400),
             // Routers know where this one is.
             ("192.0.2.1", Some("192.0.2.2"), 1400),
@@ -112,32 +112,32 @@ fn kernel_knows_how_long_packets_between_nodes_may_be() {
             ("192.0.2.1", Some("192.0.2.3"), 1500),
             ("127.0.0.1", Some("127.0.0.2"), 65535),
         ] {
-            let uplink = Uplink { local: ip(data_path), mtu: longest };
-            assert_eq!(fabric.underlay(ip(data_path), another.map(ip)).await, Ok(uplink), "{data_path} to {another:?}");
+            let uplink = Uplink { local: ip(data_path), mtu };
+            assert_eq!(fabric.uplink(ip(data_path), peer.map(ip)).await, Ok(uplink), "{data_path} to {peer:?}");
         }
 
         // A router has the address, or the machine had it once.
         lab::ip("route add default via 198.51.100.3");
         let uplink = Uplink { local: ip("198.51.100.1"), mtu: 1400 };
-        for another in [None, Some("192.0.2.2"), Some("203.0.113.2")] {
-            assert_eq!(fabric.underlay(ip("203.0.113.1"), another.map(ip)).await, Ok(uplink), "{another:?}");
+        for peer in [None, Some("192.0.2.2"), Some("203.0.113.2")] {
+            assert_eq!(fabric.uplink(ip("203.0.113.1"), peer.map(ip)).await, Ok(uplink), "{peer:?}");
         }
     });
 }
 
 #[test]
-fn kernel_knows_which_ports_the_machine_uses_itself() {
-    alone("o", async |fabric| {
+fn kernel_detects_ports_in_use() {
+    in_new_namespace("o", async |fabric| {
         for command in
             ["link set lo up", "link add u0 type veth peer name u1", "addr add 192.0.2.1/24 dev u0", "link set u0 up"]
         {
             lab::ip(command);
         }
-        let listen = |kind: Type, at: &str, is_v6_alone: bool| {
+        let listen = |kind: Type, at: &str, is_v6_only: bool| {
             let at: SocketAddr = at.parse().unwrap();
             let socket = Socket::new(Domain::for_address(at), kind, None).unwrap();
             if at.is_ipv6() {
-                socket.set_only_v6(is_v6_alone).unwrap();
+                socket.set_only_v6(is_v6_only).unwrap();
             }
             socket.bind(&at.into()).unwrap();
             if kind == Type::STREAM {
@@ -157,9 +157,9 @@ fn kernel_knows_which_ports_the_machine_uses_itself() {
             listen(Type::STREAM, "0.0.0.0:50051", false),
         ];
         // A connection that the machine has opened.
-        let passing = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        let outgoing = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         for (step, at) in [(Socket::bind as fn(&_, &_) -> _, "192.0.2.1:40000"), (Socket::connect, "192.0.2.1:22")] {
-            step(&passing, &at.parse::<SocketAddr>().unwrap().into()).unwrap();
+            step(&outgoing, &at.parse::<SocketAddr>().unwrap().into()).unwrap();
         }
         for (protocol, port, is_taken) in [
             (Protocol::Tcp, 22, true),
@@ -180,25 +180,25 @@ fn kernel_knows_which_ports_the_machine_uses_itself() {
 }
 
 #[test]
-fn kernel_plugs_and_unplugs() {
-    alone("c", async |fabric| {
-        let mut wanted = Segments::from([(Vni(4096), segment("192.0.2.1"))]);
-        make(fabric, &wanted).await;
-        let name = PlugName::of_endpoint("0123456789abcdef").unwrap();
-        let plug = Plug { name: name.clone(), mac: Mac::of([ip("10.0.1.5")]).unwrap() };
-        let plug = [Step { network: Vni(4096), change: Change::Plug(plug) }];
+fn kernel_adds_and_removes_veth_pairs() {
+    in_new_namespace("c", async |fabric| {
+        let mut desired = Overlays::from([(Vni(4096), overlay("192.0.2.1"))]);
+        converge(fabric, &desired).await;
+        let name = VethName::from_endpoint_id("0123456789abcdef").unwrap();
+        let veth = Veth { name: name.clone(), mac: Mac::derive([ip("10.0.1.5")]).unwrap() };
+        let veth = [OverlayStep { network: Vni(4096), change: OverlayChange::AddVeth(veth) }];
         // Twice: the engine asks again after a failure.
-        fabric.apply(&plug).await.unwrap();
-        fabric.apply(&plug).await.unwrap();
-        wanted.get_mut(&Vni(4096)).unwrap().plugs.insert(name);
-        make(fabric, &wanted).await;
+        fabric.apply(&veth).await.unwrap();
+        fabric.apply(&veth).await.unwrap();
+        desired.get_mut(&Vni(4096)).unwrap().veths.insert(name);
+        converge(fabric, &desired).await;
         let namespace = format!("--net={}", fabric.namespace(Vni(4096)).display());
         let remove =
             std::process::Command::new("nsenter").args([&namespace, "ip", "link", "del", "slwbridge"]).status();
         assert!(remove.unwrap().success());
-        make(fabric, &wanted).await;
-        wanted.get_mut(&Vni(4096)).unwrap().plugs.clear();
-        make(fabric, &wanted).await;
-        make(fabric, &Segments::new()).await;
+        converge(fabric, &desired).await;
+        desired.get_mut(&Vni(4096)).unwrap().veths.clear();
+        converge(fabric, &desired).await;
+        converge(fabric, &Overlays::new()).await;
     });
 }

@@ -2,18 +2,18 @@
 //! makes. Needs root, and the programs `ip` and `nft`.
 #![allow(clippy::disallowed_methods)] // processes and sockets inside namespaces are what this is about
 
-use crate::common::lab::{Lab, ip, serve_example};
-use seams::{MemoryDisk, Seams, Tasks};
+use crate::common::lab::{NetnsLab, ip, serve_example};
+use seams::{Env, MemoryDisk, Tasks};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, QTYPE, Question, RCODE, ResourceRecord, TYPE};
 use std::net::{IpAddr, UdpSocket};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-use swarmlite_network::driver::{DRIVER, KnownNetwork, NewEndpoint, Request};
+use swarmlite_network::driver::{DRIVER, DriverNetwork, DriverRequest, NewEndpoint};
 use swarmlite_network::linux::LinuxFabric;
-use swarmlite_network::testing::{network, nothing, put_container, put_network, put_service};
-use swarmlite_network::{DataPath, PlugName};
+use swarmlite_network::testing::{network, no_networks, put_container, put_network, put_service};
+use swarmlite_network::{DataPath, VethName};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -22,8 +22,8 @@ const WEB: &str = "10.0.1.5";
 const CLIENT: &str = "10.0.1.6";
 
 /// What the engine says to the driver.
-fn ask(runtime: &Runtime, data_path: &Arc<DataPath>, request: Request) {
-    runtime.block_on(data_path.ask(request)).unwrap();
+fn driver_request(runtime: &Runtime, data_path: &Arc<DataPath>, request: DriverRequest) {
+    runtime.block_on(data_path.handle(request)).unwrap();
 }
 
 /// The engine's id of a container's end.
@@ -33,21 +33,22 @@ fn endpoint(at: &str) -> String {
 
 fn create(runtime: &Runtime, data_path: &Arc<DataPath>, at: &str, has_resolvers: bool) {
     let addresses = vec![format!("{at}/24").parse().unwrap()];
-    let new = NewEndpoint { network: "n".into(), id: endpoint(at), addresses, mac: None, has_resolvers };
-    ask(runtime, data_path, Request::CreateEndpoint(new));
+    let new =
+        NewEndpoint { network: "n".into(), id: endpoint(at), addresses, mac: None, has_custom_dns: has_resolvers };
+    driver_request(runtime, data_path, DriverRequest::CreateEndpoint(new));
 }
 
 /// Takes the container's end of its plug into its namespace, as the engine does after the driver's answer.
-fn move_in(lab: &Lab, at: &str) {
-    let (plug, container) = (PlugName::of_endpoint(&endpoint(at)).unwrap().container_end(), lab.host(at));
-    ip(&format!("link set {plug} netns {container}"));
-    ip(&format!("-n {container} link set {plug} name eth0"));
+fn move_in(lab: &NetnsLab, at: &str) {
+    let (veth, container) = (VethName::from_endpoint_id(&endpoint(at)).unwrap().container_end(), lab.host(at));
+    ip(&format!("link set {veth} netns {container}"));
+    ip(&format!("-n {container} link set {veth} name eth0"));
     ip(&format!("-n {container} addr add {at}/24 dev eth0"));
     ip(&format!("-n {container} link set eth0 up"));
 }
 
 /// The first address behind a name, or why there is none.
-fn resolve(lab: &Lab, from: &str, name: &'static str) -> Result<Option<IpAddr>, RCODE> {
+fn resolve(lab: &NetnsLab, from: &str, name: &'static str) -> Result<Option<IpAddr>, RCODE> {
     let mut packet = Packet::new_query(77);
     packet.questions.push(Question::new(Name::new(name).unwrap(), QTYPE::TYPE(TYPE::A), CLASS::IN.into(), false));
     let socket = lab.inside(from, || UdpSocket::bind("0.0.0.0:0").unwrap());
@@ -56,19 +57,19 @@ fn resolve(lab: &Lab, from: &str, name: &'static str) -> Result<Option<IpAddr>, 
     socket.send(&packet.build_bytes_vec().unwrap()).unwrap();
     let mut buffer = [0; 512];
     let length = socket.recv(&mut buffer).unwrap();
-    let answer = Packet::parse(&buffer[..length]).unwrap();
+    let reply = Packet::parse(&buffer[..length]).unwrap();
     let address = |record: &ResourceRecord<'_>| match &record.rdata {
         RData::A(a) => IpAddr::from(a.address.to_be_bytes()),
         other => panic!("{name}: {other:?}"),
     };
-    if answer.rcode() == RCODE::NoError { Ok(answer.answers.first().map(address)) } else { Err(answer.rcode()) }
+    if reply.rcode() == RCODE::NoError { Ok(reply.answers.first().map(address)) } else { Err(reply.rcode()) }
 }
 
 #[test]
-fn kernel_a_new_container_reaches_a_service_by_its_name_at_once() {
+fn kernel_new_container_reaches_service_by_name() {
     #[allow(deprecated)] // as in the fabric: the other call is unsafe because of tables of files
-    let alone = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
-    alone.expect("this test makes network namespaces, which needs root");
+    let unshared = rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET);
+    unshared.expect("this test makes network namespaces, which needs root");
     for command in [
         "link add u0 type veth peer name u1",
         "addr add 192.0.2.1/24 dev u0",
@@ -78,50 +79,54 @@ fn kernel_a_new_container_reaches_a_service_by_its_name_at_once() {
     ] {
         ip(command);
     }
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", SUBNET);
-    put_service(&mut wanted, &front, 1, "web shop", "10.0.1.2");
-    put_container(&mut wanted, &front, (1, 1), "web.1", WEB, true);
-    put_container(&mut wanted, &front, (2, 2), "client.1", CLIENT, true);
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", SUBNET);
+    put_service(&mut desired, &front, 1, "web shop", "10.0.1.2");
+    put_container(&mut desired, &front, (1, 1), "web.1", WEB, true);
+    put_container(&mut desired, &front, (2, 2), "client.1", CLIENT, true);
 
-    let mut lab = Lab::new("d", &[]);
+    let mut lab = NetnsLab::new("d", &[]);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let (tasks, (tell, told)) = (Tasks::new(), watch::channel(Some(Arc::new(wanted.clone()))));
+    let (tasks, (sender, receiver)) = (Tasks::new(), watch::channel(Some(Arc::new(desired.clone()))));
     let data_path = runtime.block_on(async {
         let fabric = Arc::new(LinuxFabric::new(&lab.host("n"), tasks.clone()));
         fabric.check().await.unwrap();
         // Without a `resolv.conf` the machine itself is asked.
-        let seams = Seams { disk: Arc::new(MemoryDisk::default()), ..seams::real::seams() };
-        DataPath::open(fabric, seams, "/driver".into(), "/none".into(), told, &tasks).await.unwrap()
+        let env = Env { disk: Arc::new(MemoryDisk::default()), ..seams::real::env() };
+        DataPath::open(fabric, env, "/driver".into(), "/none".into(), receiver, &tasks).await.unwrap()
     });
-    let outside = UdpSocket::bind("127.0.0.1:53").unwrap();
-    std::thread::spawn(move || serve_example(&outside));
+    let upstream = UdpSocket::bind("127.0.0.1:53").unwrap();
+    std::thread::spawn(move || serve_example(&upstream));
     let running = Arc::clone(&data_path);
     let _entered = runtime.enter();
     drop(tasks.spawn("data path", async move { running.run().await }));
-    ask(&runtime, &data_path, Request::CreateNetwork("n".into(), KnownNetwork::from(&network(1, "front", SUBNET))));
+    driver_request(
+        &runtime,
+        &data_path,
+        DriverRequest::CreateNetwork("n".into(), DriverNetwork::from(&network(1, "front", SUBNET))),
+    );
 
     // A newer engine has the sandbox before it plugs the container in.
     lab.add(WEB);
     create(&runtime, &data_path, WEB, false);
-    ask(&runtime, &data_path, Request::Join(endpoint(WEB), lab.path(WEB)));
+    driver_request(&runtime, &data_path, DriverRequest::Join(endpoint(WEB), lab.path(WEB)));
     move_in(&lab, WEB);
     lab.serve(WEB);
-    assert_eq!(lab.greeted(WEB, "10.0.1.2:80").unwrap().1, WEB, "it reaches itself");
+    assert_eq!(lab.connect_with_greeting(WEB, "10.0.1.2:80").unwrap().1, WEB, "it reaches itself");
 
     // An older one has it afterwards, and starts the container at once.
     create(&runtime, &data_path, CLIENT, true);
-    ask(&runtime, &data_path, Request::Join(endpoint(CLIENT), lab.path(CLIENT)));
+    driver_request(&runtime, &data_path, DriverRequest::Join(endpoint(CLIENT), lab.path(CLIENT)));
     lab.add(CLIENT);
     move_in(&lab, CLIENT);
     let shop = resolve(&lab, CLIENT, "shop").unwrap().unwrap();
-    let (_, at, client) = lab.greeted(CLIENT, &format!("{shop}:80")).unwrap();
+    let (_, at, client) = lab.connect_with_greeting(CLIENT, &format!("{shop}:80")).unwrap();
     assert_eq!((shop.to_string().as_str(), at.as_str(), client.as_str()), ("10.0.1.2", WEB, CLIENT));
 
-    let until = |what: &str, is_so: &dyn Fn() -> bool| {
+    let until = |description: &str, condition: &dyn Fn() -> bool| {
         let since = std::time::Instant::now();
-        while !is_so() {
-            assert!(since.elapsed() < Duration::from_secs(20), "waited in vain until {what}");
+        while !condition() {
+            assert!(since.elapsed() < Duration::from_secs(20), "waited in vain until {description}");
             std::thread::sleep(Duration::from_millis(5));
         }
     };
@@ -134,22 +139,22 @@ fn kernel_a_new_container_reaches_a_service_by_its_name_at_once() {
     assert_eq!(resolve(&lab, CLIENT, "example.com"), Err(RCODE::ServerFailure));
 
     // Another service, while it runs.
-    put_service(&mut wanted, &front, 3, "late", "10.0.1.3");
-    put_container(&mut wanted, &front, (3, 1), "web.1", WEB, true);
-    tell.send_replace(Some(Arc::new(wanted)));
+    put_service(&mut desired, &front, 3, "late", "10.0.1.3");
+    put_container(&mut desired, &front, (3, 1), "web.1", WEB, true);
+    sender.send_replace(Some(Arc::new(desired)));
     let rules = |at: &str| {
-        let words = ["netns", "exec", &lab.host(at), "nft", "list", "ruleset"];
-        String::from_utf8(Command::new("ip").args(words).output().unwrap().stdout).unwrap()
+        let args = ["netns", "exec", &lab.host(at), "nft", "list", "ruleset"];
+        String::from_utf8(Command::new("ip").args(args).output().unwrap().stdout).unwrap()
     };
     until("the new service has its virtual address", &|| rules(CLIENT).contains("10.0.1.3"));
-    assert_eq!(lab.greeted(CLIENT, "10.0.1.3:80").unwrap().1, WEB);
+    assert_eq!(lab.connect_with_greeting(CLIENT, "10.0.1.3:80").unwrap().1, WEB);
 
     // It leaves the network and lives on; then nobody wants the network.
     assert!(rules(CLIENT).contains(DRIVER));
-    ask(&runtime, &data_path, Request::Leave(endpoint(CLIENT)));
+    driver_request(&runtime, &data_path, DriverRequest::Leave(endpoint(CLIENT)));
     until("a container that left has no rules of ours", &|| rules(CLIENT).is_empty());
-    ask(&runtime, &data_path, Request::Leave(endpoint(WEB)));
-    tell.send_replace(Some(Arc::new(nothing())));
+    driver_request(&runtime, &data_path, DriverRequest::Leave(endpoint(WEB)));
+    sender.send_replace(Some(Arc::new(no_networks())));
     let namespace = format!("{}-{}", lab.path("n"), network(1, "front", SUBNET).vni);
     until("the network is gone", &|| !std::path::Path::new(&namespace).exists());
     assert!(runtime.block_on(tasks.shutdown(Duration::from_secs(5))));

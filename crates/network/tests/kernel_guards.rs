@@ -1,55 +1,55 @@
 //! Who gets what into the swarm's networks, on the real kernel. Needs root, and the programs `ip`, `bridge` and `nft`.
 #![allow(clippy::disallowed_methods)] // sockets inside namespaces are what this is about
 
-use crate::common::lab::{Lab, ip, run};
-use crate::common::node::Node;
+use crate::common::lab::{NetnsLab, ip, run};
+use crate::common::node::TestNode;
 use model::Vni;
 use socket2::SockRef;
 use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
-use swarmlite_network::Wanted;
-use swarmlite_network::driver::KnownNetwork;
+use swarmlite_network::DesiredNetworks;
+use swarmlite_network::driver::DriverNetwork;
 use swarmlite_network::testing::{
-    address, network, nothing, publish, put_container_on, put_network, put_nodes, put_service,
+    address, network, no_networks, publish, put_container_on, put_network, put_nodes, put_service,
 };
 
 const NODES: [&str; 2] = ["10.1.0.21", "10.1.0.22"];
-const STRANGER: &str = "10.1.0.29";
+const OUTSIDER: &str = "10.1.0.29";
 
 /// Removes a table of ours, to see that it was what kept somebody out.
-fn without(host: &str, table: &str) {
+fn delete_table(host: &str, table: &str) {
     ip(&format!("netns exec {host} nft delete table {table}"));
 }
 
 // Promise: network-members
 #[test]
-fn kernel_only_nodes_of_the_swarm_get_anything_into_its_networks() {
+fn kernel_only_swarm_nodes_can_send_to_tunnels() {
     const CONTAINER: &str = "10.70.0.11";
-    let mut lab = Lab::new("s", &[NODES[0], NODES[1], STRANGER]);
-    let mut wanted = Wanted { data_path: address(NODES[0]), ..nothing() };
-    let ingress = put_network(&mut wanted, 1, "ingress", "10.70.0.0/16");
-    put_nodes(&mut wanted, &ingress, NODES);
-    put_service(&mut wanted, &ingress, 1, "web", "10.70.0.2");
-    publish(&mut wanted, &ingress, 1, 8080);
-    put_container_on(&mut wanted, &ingress, NODES[0], (1, 1), "web.1", CONTAINER, true);
+    let mut lab = NetnsLab::new("s", &[NODES[0], NODES[1], OUTSIDER]);
+    let mut desired = DesiredNetworks { data_path: address(NODES[0]), ..no_networks() };
+    let ingress = put_network(&mut desired, 1, "ingress", "10.70.0.0/16");
+    put_nodes(&mut desired, &ingress, NODES);
+    put_service(&mut desired, &ingress, 1, "web", "10.70.0.2");
+    publish(&mut desired, &ingress, 1, 8080);
+    put_container_on(&mut desired, &ingress, NODES[0], (1, 1), "web.1", CONTAINER, true);
     let (node, vni) = (lab.host(NODES[0]), network(1, "ingress", "10.70.0.0/16").vni);
     ip(&format!("netns exec {node} sysctl -qw net.ipv4.ip_forward=1"));
-    let here = Node::start(&lab, NODES[0]);
-    here.tell(&wanted);
-    here.start_container(&mut lab, KnownNetwork::from(&network(1, "ingress", "10.70.0.0/16")), CONTAINER);
+    let local = TestNode::start(&lab, NODES[0]);
+    local.set_desired(&desired);
+    local.start_container(&mut lab, DriverNetwork::from(&network(1, "ingress", "10.70.0.0/16")), CONTAINER);
 
     // A machine that knows all but is no node of the swarm. It says that it is one.
-    let (stranger, mac) = (lab.host(STRANGER), "02:53:0a:01:00:15");
-    ip(&format!("-n {stranger} link add vx type vxlan id {vni} dstport 4789 local {STRANGER} nolearning"));
-    ip(&format!("-n {stranger} link set vx address 02:53:0a:01:00:16 up"));
-    ip(&format!("-n {stranger} neigh replace 10.70.0.1 lladdr {mac} dev vx nud permanent"));
-    run("bridge", &format!("-n {stranger} fdb replace {mac} dev vx self permanent dst {}", NODES[0]));
-    ip(&format!("-n {stranger} route add {CONTAINER}/32 via 10.70.0.1 dev vx onlink src {STRANGER}"));
+    let (outsider, mac) = (lab.host(OUTSIDER), "02:53:0a:01:00:15");
+    ip(&format!("-n {outsider} link add vx type vxlan id {vni} dstport 4789 local {OUTSIDER} nolearning"));
+    ip(&format!("-n {outsider} link set vx address 02:53:0a:01:00:16 up"));
+    ip(&format!("-n {outsider} neigh replace 10.70.0.1 lladdr {mac} dev vx nud permanent"));
+    run("bridge", &format!("-n {outsider} fdb replace {mac} dev vx self permanent dst {}", NODES[0]));
+    ip(&format!("-n {outsider} route add {CONTAINER}/32 via 10.70.0.1 dev vx onlink src {OUTSIDER}"));
     let inside = lab.inside(CONTAINER, || UdpSocket::bind("0.0.0.0:80").unwrap());
     inside.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let reaches = || {
-        lab.datagrams(STRANGER, &format!("{CONTAINER}:80")).send(b"hello").unwrap();
+        lab.udp_socket(OUTSIDER, &format!("{CONTAINER}:80")).send(b"hello").unwrap();
         inside.recv(&mut [0; 8]).is_ok()
     };
     assert!(!reaches());
@@ -65,47 +65,47 @@ fn kernel_only_nodes_of_the_swarm_get_anything_into_its_networks() {
     assert_eq!(send(vni), Err(ErrorKind::PermissionDenied));
     assert_eq!(send(Vni(77)), Ok(()), "tunnels of others are theirs");
 
-    without(&node, "inet swarmlite_tunnels");
+    delete_table(&node, "inet swarmlite_tunnels");
     assert!(reaches(), "nothing else keeps the stranger out");
-    here.tell(&wanted);
+    local.set_desired(&desired);
     assert!(!reaches());
 }
 
 // Promise: network-identity
 #[test]
-fn kernel_a_container_cannot_take_anothers_address() {
+fn kernel_container_cannot_spoof_an_address() {
     const WEB: &str = "10.0.1.5";
     const CLIENT: &str = "10.0.1.6";
-    const THIEF: &str = "10.0.1.7";
-    let mut lab = Lab::new("i", &[NODES[0]]);
-    let mut wanted = Wanted { data_path: address(NODES[0]), ..nothing() };
-    put_network(&mut wanted, 1, "front", "10.0.1.0/24 fd00:1::/64");
-    let here = Node::start(&lab, NODES[0]);
-    here.tell(&wanted);
-    for at in [WEB, CLIENT, THIEF] {
-        here.start_container(&mut lab, KnownNetwork::from(&network(1, "front", "10.0.1.0/24 fd00:1::/64")), at);
+    const SPOOFER: &str = "10.0.1.7";
+    let mut lab = NetnsLab::new("i", &[NODES[0]]);
+    let mut desired = DesiredNetworks { data_path: address(NODES[0]), ..no_networks() };
+    put_network(&mut desired, 1, "front", "10.0.1.0/24 fd00:1::/64");
+    let local = TestNode::start(&lab, NODES[0]);
+    local.set_desired(&desired);
+    for at in [WEB, CLIENT, SPOOFER] {
+        local.start_container(&mut lab, DriverNetwork::from(&network(1, "front", "10.0.1.0/24 fd00:1::/64")), at);
     }
     lab.serve(WEB);
-    lab.serve(THIEF);
+    lab.serve(SPOOFER);
     assert_eq!(lab.connect(CLIENT, "10.0.1.5:80").unwrap().1, WEB);
-    assert_eq!(lab.connect(CLIENT, "10.0.1.7:80").unwrap().1, THIEF);
+    assert_eq!(lab.connect(CLIENT, "10.0.1.7:80").unwrap().1, SPOOFER);
 
     ip(&format!("-n {} link set eth0 down", lab.host(WEB)));
-    ip(&format!("-n {} addr add {WEB}/24 dev eth0", lab.host(THIEF)));
+    ip(&format!("-n {} addr add {WEB}/24 dev eth0", lab.host(SPOOFER)));
     ip(&format!("-n {} neigh flush all", lab.host(CLIENT)));
     lab.connect(CLIENT, "10.0.1.5:80").expect_err("another answers for it");
 
     let namespace = format!("{}-{}", lab.host(NODES[0]), network(1, "front", "10.0.1.0/24").vni);
-    without(&namespace, "bridge swarmlite");
+    delete_table(&namespace, "bridge swarmlite");
     ip(&format!("-n {} neigh flush all", lab.host(CLIENT)));
-    assert_eq!(lab.connect(CLIENT, "10.0.1.5:80").unwrap().1, THIEF, "nothing else keeps it from that");
+    assert_eq!(lab.connect(CLIENT, "10.0.1.5:80").unwrap().1, SPOOFER, "nothing else keeps it from that");
 }
 
 #[test]
-fn kernel_a_container_gets_no_longer_packets_from_outside_than_its_node_takes() {
+fn kernel_outbound_mss_is_clamped_to_node_mtu() {
     const CONTAINER: &str = "172.18.0.2";
-    let mut lab = Lab::new("gw", &[NODES[0], STRANGER]);
-    let (node, stranger, container) = (lab.host(NODES[0]), lab.host(STRANGER), lab.add(CONTAINER));
+    let mut lab = NetnsLab::new("gw", &[NODES[0], OUTSIDER]);
+    let (node, outsider, container) = (lab.host(NODES[0]), lab.host(OUTSIDER), lab.add(CONTAINER));
     for command in [
         format!("netns exec {node} sysctl -qw net.ipv4.ip_forward=1"),
         format!("-n {node} link set eth0 mtu 1400"),
@@ -118,19 +118,19 @@ fn kernel_a_container_gets_no_longer_packets_from_outside_than_its_node_takes() 
         format!("-n {container} addr add {CONTAINER}/16 dev eth1"),
         format!("-n {container} link set eth1 up"),
         format!("-n {container} route add default via 172.18.0.1"),
-        format!("-n {stranger} route add 172.18.0.0/16 via {}", NODES[0]),
+        format!("-n {outsider} route add 172.18.0.0/16 via {}", NODES[0]),
     ] {
         ip(&command);
     }
-    let listener = lab.inside(STRANGER, || TcpListener::bind("0.0.0.0:80").unwrap());
-    let longest = || {
-        let _client = lab.inside(CONTAINER, || TcpStream::connect((STRANGER, 80)).unwrap());
+    let listener = lab.inside(OUTSIDER, || TcpListener::bind("0.0.0.0:80").unwrap());
+    let mss = || {
+        let _client = lab.inside(CONTAINER, || TcpStream::connect((OUTSIDER, 80)).unwrap());
         SockRef::from(&listener.accept().unwrap().0).tcp_mss().unwrap()
     };
-    assert!(longest() > 1400, "nothing else sees to it");
-    let here = Node::start(&lab, NODES[0]);
-    let mut wanted = Wanted { data_path: address(NODES[0]), ..nothing() };
-    put_network(&mut wanted, 1, "front", "10.0.1.0/24");
-    here.tell(&wanted);
-    assert!(longest() <= 1360, "what fits into 1400 bytes");
+    assert!(mss() > 1400, "nothing else sees to it");
+    let local = TestNode::start(&lab, NODES[0]);
+    let mut desired = DesiredNetworks { data_path: address(NODES[0]), ..no_networks() };
+    put_network(&mut desired, 1, "front", "10.0.1.0/24");
+    local.set_desired(&desired);
+    assert!(mss() <= 1360, "what fits into 1400 bytes");
 }

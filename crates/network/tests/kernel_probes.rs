@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods)] // sockets inside namespaces are no part of a simulated world
 
-use crate::common::lab::{Lab, ip, run};
+use crate::common::lab::{NetnsLab, ip, run};
 use seams::Tasks;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -16,21 +16,21 @@ const A: &str = "10.1.0.2";
 const B: &str = "10.1.0.3";
 const PORT: u16 = 4789;
 
-struct Machine {
+struct ProbeHost {
     runtime: Runtime,
     probes: Box<dyn Probes>,
 }
 
-impl Machine {
+impl ProbeHost {
     /// The machine at an address of the lab's, with its data path at another one.
-    fn start(lab: &Lab, at: &str, data_path: &str) -> Machine {
+    fn start(lab: &NetnsLab, at: &str, data_path: &str) -> ProbeHost {
         // All threads of the runtime are in the namespace then.
         let runtime = lab
             .inside(at, || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
         let data_path = SocketAddr::new(data_path.parse().unwrap(), PORT);
         let open = async move { LinuxFabric::new("slwt", Tasks::new()).probes(data_path, None).await };
         let probes = runtime.block_on(runtime.spawn(open)).unwrap().expect("this needs root");
-        Machine { runtime, probes }
+        ProbeHost { runtime, probes }
     }
 
     fn send(&self, to: &str, text: &str, bytes: u32) -> io::Result<()> {
@@ -47,8 +47,8 @@ impl Machine {
 }
 
 #[test]
-fn kernel_probes_pass_beside_tunnels_and_not_through_firewalls() {
-    let lab = Lab::new("p", &[A, B]);
+fn kernel_probes_share_port_and_obey_firewall() {
+    let lab = NetnsLab::new("p", &[A, B]);
     for (at, six) in [(A, "fd00::2"), (B, "fd00::3")] {
         let host = lab.host(at);
         ip(&format!("-n {host} addr add {six}/64 dev eth0 nodad"));
@@ -57,7 +57,7 @@ fn kernel_probes_pass_beside_tunnels_and_not_through_firewalls() {
         let taken = lab.inside(at, || UdpSocket::bind((at, PORT))).map(drop);
         assert_eq!(taken.map_err(|e| e.kind()), Err(io::ErrorKind::AddrInUse), "the tunnel has the port");
     }
-    let (a, b) = (Machine::start(&lab, A, A), Machine::start(&lab, B, B));
+    let (a, b) = (ProbeHost::start(&lab, A, A), ProbeHost::start(&lab, B, B));
     a.send(B, "long", 1500).unwrap();
     assert_eq!(b.receive(), ("long".into(), 1500));
     assert!(a.send(B, "longer than the link", 1501).is_err());
@@ -69,7 +69,7 @@ fn kernel_probes_pass_beside_tunnels_and_not_through_firewalls() {
     a.send(B, "fits", 1400).unwrap();
     assert_eq!(b.receive(), ("fits".into(), 1400));
 
-    let nft = |words: &str| run("ip", &format!("netns exec {host} nft {words}"));
+    let nft = |args: &str| run("ip", &format!("netns exec {host} nft {args}"));
     nft("add table inet t");
     nft("add chain inet t c { type filter hook input priority 0 ; }");
     nft("add rule inet t c udp dport 4789 drop");
@@ -78,7 +78,7 @@ fn kernel_probes_pass_beside_tunnels_and_not_through_firewalls() {
     a.send(B, "open", 600).unwrap();
     assert_eq!(b.receive(), ("open".into(), 600));
 
-    let (a, b) = (Machine::start(&lab, A, "fd00::2"), Machine::start(&lab, B, "fd00::3"));
+    let (a, b) = (ProbeHost::start(&lab, A, "fd00::2"), ProbeHost::start(&lab, B, "fd00::3"));
     a.send("fd00::3", "six", 1300).unwrap();
     assert_eq!(b.receive(), ("six".into(), 1300));
 }

@@ -2,7 +2,7 @@
 //! more. Needs root, and the programs `ip` and `nft`.
 #![allow(clippy::disallowed_methods)] // threads and sockets inside namespaces are what this is about
 
-use crate::common::lab::{Lab, ip, repeats, serve_example, who_answers};
+use crate::common::lab::{NetnsLab, check_echo, ip, serve_example, udp_responder};
 use seams::real::{OsRand, TokioNet};
 use seams::{Net as _, Tasks};
 use simple_dns::{CLASS, Name, Packet, QTYPE, Question, RCODE, TYPE};
@@ -12,33 +12,33 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use swarmlite_network::balance::{Balancer, Namespace, rules};
-use swarmlite_network::names::{NameServer, Names, Resolvers};
-use swarmlite_network::testing::{address, id, nothing, put_container, put_network, put_service};
+use swarmlite_network::balance::{Namespace, RuleManager, vip_rules};
+use swarmlite_network::dns::{DnsServer, DnsState, Resolvers};
+use swarmlite_network::testing::{address, id, no_networks, put_container, put_network, put_service};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kernel_connections_to_a_virtual_address_are_spread_and_kept() {
+async fn kernel_vip_balances_and_drains_connections() {
     let (one, two, three) = ("10.1.0.11", "10.1.0.12", "10.1.0.13");
-    let lab = Lab::new("v", &[one, two, three]);
+    let lab = NetnsLab::new("v", &[one, two, three]);
     lab.serve(one);
     lab.serve(two);
     lab.serve(three);
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
-    put_service(&mut wanted, &front, 1, "web", "10.1.0.2");
-    put_container(&mut wanted, &front, (1, 1), "web.1", one, true);
-    put_container(&mut wanted, &front, (1, 2), "web.2", two, true);
-    let mut balancer = lab.balancer(three);
-    assert_eq!(balancer.make(rules(&wanted, [&front])).await.unwrap(), 0);
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
+    put_service(&mut desired, &front, 1, "web", "10.1.0.2");
+    put_container(&mut desired, &front, (1, 1), "web.1", one, true);
+    put_container(&mut desired, &front, (1, 2), "web.2", two, true);
+    let mut manager = lab.rule_manager(three);
+    assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 0);
     let count = || {
-        let mut seen: BTreeMap<String, usize> = BTreeMap::new();
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for _ in 0..40 {
-            *seen.entry(lab.connect(three, "10.1.0.2:80").unwrap().1).or_default() += 1;
+            *counts.entry(lab.connect(three, "10.1.0.2:80").unwrap().1).or_default() += 1;
         }
-        seen
+        counts
     };
-    let seen = count();
-    assert!(seen.len() == 2 && seen.values().all(|times| *times >= 5), "{seen:?}");
+    let counts = count();
+    assert!(counts.len() == 2 && counts.values().all(|times| *times >= 5), "{counts:?}");
 
     // Whoever is about to stop keeps its connections and gets no new ones.
     let to_one = || loop {
@@ -48,36 +48,36 @@ async fn kernel_connections_to_a_virtual_address_are_spread_and_kept() {
         }
     };
     let (mut busy, mut waiting) = (to_one(), to_one());
-    put_container(&mut wanted, &front, (1, 1), "web.1", one, false);
-    assert_eq!(balancer.make(rules(&wanted, [&front])).await.unwrap(), 0);
+    put_container(&mut desired, &front, (1, 1), "web.1", one, false);
+    assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 0);
     assert_eq!(count().into_keys().collect::<Vec<_>>(), [two]);
-    repeats(&mut busy).unwrap();
+    check_echo(&mut busy).unwrap();
     // So do all when the rules are made anew by a daemon that has just started.
-    let mut balancer = lab.balancer(three);
-    assert_eq!(balancer.make(rules(&wanted, [&front])).await.unwrap(), 0);
-    repeats(&mut busy).unwrap();
+    let mut manager = lab.rule_manager(three);
+    assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 0);
+    check_echo(&mut busy).unwrap();
 
     // One that is gone: its connections end now, though it says nothing itself.
-    wanted.endpoints.remove(&(front.clone(), id(1)));
+    desired.endpoints.remove(&(front.clone(), id(1)));
     ip(&format!("-n {} link set eth0 down", lab.host(one)));
     let since = Instant::now();
     let reader = std::thread::spawn(move || waiting.read(&mut [0]).map_err(|error| error.kind()));
-    assert!(balancer.make(rules(&wanted, [&front])).await.unwrap() >= 2);
-    let heard = reader.join().unwrap();
-    assert!(matches!(heard, Err(ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset)), "{heard:?}");
-    assert!(repeats(&mut busy).is_err());
+    assert!(manager.apply(vip_rules(&desired, [&front])).await.unwrap() >= 2);
+    let result = reader.join().unwrap();
+    assert!(matches!(result, Err(ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset)), "{result:?}");
+    assert!(check_echo(&mut busy).is_err());
     assert!(since.elapsed() < Duration::from_secs(3), "{:?}", since.elapsed());
 
     // Nobody is ready: refused at once. Then this container alone: it reaches itself.
-    wanted.endpoints.clear();
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
+    desired.endpoints.clear();
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let refused = lab.connect(three, "10.1.0.2:80").unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
-    put_container(&mut wanted, &front, (1, 3), "web.3", three, true);
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
+    put_container(&mut desired, &front, (1, 3), "web.3", three, true);
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     let (mut itself, at) = lab.connect(three, "10.1.0.2:80").unwrap();
     assert_eq!(at, three);
-    repeats(&mut itself).unwrap();
+    check_echo(&mut itself).unwrap();
 
     // As a connection finds it that begins in the moment of a change.
     ip(&format!("netns exec {} nft flush chain ip swarmlite balance", lab.host(three)));
@@ -85,9 +85,9 @@ async fn kernel_connections_to_a_virtual_address_are_spread_and_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kernel_what_a_container_passes_on_reaches_virtual_addresses() {
+async fn kernel_forwarded_traffic_reaches_vips() {
     let (web, gateway, behind) = ("10.1.0.11", "10.1.0.12", "10.2.0.2");
-    let mut lab = Lab::new("vp", &[web, gateway]);
+    let mut lab = NetnsLab::new("vp", &[web, gateway]);
     lab.serve(web);
     let (inner, outer) = (lab.add(behind), lab.host(gateway));
     for command in [
@@ -102,16 +102,16 @@ async fn kernel_what_a_container_passes_on_reaches_virtual_addresses() {
     ] {
         ip(&command);
     }
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
-    put_service(&mut wanted, &front, 1, "web", "10.1.0.2");
-    put_container(&mut wanted, &front, (1, 1), "web.1", web, true);
-    put_service(&mut wanted, &front, 2, "nobody", "10.1.0.3");
-    lab.balancer(gateway).make(rules(&wanted, [&front])).await.unwrap();
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
+    put_service(&mut desired, &front, 1, "web", "10.1.0.2");
+    put_container(&mut desired, &front, (1, 1), "web.1", web, true);
+    put_service(&mut desired, &front, 2, "nobody", "10.1.0.3");
+    lab.rule_manager(gateway).apply(vip_rules(&desired, [&front])).await.unwrap();
     for from in [gateway, behind] {
-        let (mut stream, at, client) = lab.greeted(from, "10.1.0.2:80").unwrap();
+        let (mut stream, at, client) = lab.connect_with_greeting(from, "10.1.0.2:80").unwrap();
         assert_eq!((at.as_str(), client.as_str()), (web, from));
-        repeats(&mut stream).unwrap();
+        check_echo(&mut stream).unwrap();
         let refused = lab.connect(from, "10.1.0.3:80").unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused, "from {from}");
     }
@@ -119,17 +119,17 @@ async fn kernel_what_a_container_passes_on_reaches_virtual_addresses() {
 
 // Promise: rollout-lost
 #[tokio::test(flavor = "multi_thread")]
-async fn kernel_connections_that_are_not_answered_yet_go_to_another_container() {
+async fn kernel_pending_connection_moves_to_new_backend() {
     let (lost, other, client) = ("10.1.0.11", "10.1.0.12", "10.1.0.13");
-    let lab = Lab::new("w", &[lost, other, client]);
+    let lab = NetnsLab::new("w", &[lost, other, client]);
     lab.serve(lost);
     lab.serve(other);
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
-    put_service(&mut wanted, &front, 1, "web", "10.1.0.2");
-    put_container(&mut wanted, &front, (1, 1), "web.1", lost, true);
-    let mut balancer = lab.balancer(client);
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
+    put_service(&mut desired, &front, 1, "web", "10.1.0.2");
+    put_container(&mut desired, &front, (1, 1), "web.1", lost, true);
+    let mut manager = lab.rule_manager(client);
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     // Its address is known, and nobody answers there.
     lab.connect(client, "10.1.0.2:80").unwrap();
     ip(&format!("netns exec {} nft add table ip lost", lab.host(lost)));
@@ -138,9 +138,9 @@ async fn kernel_connections_that_are_not_answered_yet_go_to_another_container() 
     let answered = std::thread::scope(|scope| {
         let connecting = scope.spawn(|| lab.connect(client, "10.1.0.2:80").unwrap().1);
         std::thread::sleep(Duration::from_millis(300));
-        put_container(&mut wanted, &front, (1, 1), "web.1", lost, false);
-        put_container(&mut wanted, &front, (1, 2), "web.2", other, true);
-        let make = balancer.make(rules(&wanted, [&front]));
+        put_container(&mut desired, &front, (1, 1), "web.1", lost, false);
+        put_container(&mut desired, &front, (1, 2), "web.2", other, true);
+        let make = manager.apply(vip_rules(&desired, [&front]));
         assert_eq!(tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(make)).unwrap(), 1);
         connecting.join().unwrap()
     });
@@ -148,75 +148,76 @@ async fn kernel_connections_that_are_not_answered_yet_go_to_another_container() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kernel_datagrams_go_on_to_whoever_is_ready() {
+async fn kernel_udp_flow_moves_to_ready_backend() {
     let (one, two, three) = ("10.1.0.11", "10.1.0.12", "10.1.0.13");
-    let lab = Lab::new("u", &[one, two, three]);
+    let lab = NetnsLab::new("u", &[one, two, three]);
     lab.echo(one);
     lab.echo(two);
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
-    put_service(&mut wanted, &front, 1, "dns", "10.1.0.2");
-    put_container(&mut wanted, &front, (1, 1), "dns.1", one, true);
-    let mut balancer = lab.balancer(three);
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
-    let socket = lab.datagrams(three, "10.1.0.2:80");
-    assert_eq!(who_answers(&socket).unwrap(), one);
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
+    put_service(&mut desired, &front, 1, "dns", "10.1.0.2");
+    put_container(&mut desired, &front, (1, 1), "dns.1", one, true);
+    let mut manager = lab.rule_manager(three);
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
+    let socket = lab.udp_socket(three, "10.1.0.2:80");
+    assert_eq!(udp_responder(&socket).unwrap(), one);
     // The same socket, which would stay with a container that is about to stop.
-    put_container(&mut wanted, &front, (1, 1), "dns.1", one, false);
-    put_container(&mut wanted, &front, (1, 2), "dns.2", two, true);
-    assert_eq!(balancer.make(rules(&wanted, [&front])).await.unwrap(), 1);
-    assert_eq!(who_answers(&socket).unwrap(), two);
-    wanted.endpoints.clear();
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
+    put_container(&mut desired, &front, (1, 1), "dns.1", one, false);
+    put_container(&mut desired, &front, (1, 2), "dns.2", two, true);
+    assert_eq!(manager.apply(vip_rules(&desired, [&front])).await.unwrap(), 1);
+    assert_eq!(udp_responder(&socket).unwrap(), two);
+    desired.endpoints.clear();
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     // What the kernel says to whoever sends a datagram that a rule refuses.
-    assert_eq!(who_answers(&socket).unwrap_err().kind(), ErrorKind::PermissionDenied);
+    assert_eq!(udp_responder(&socket).unwrap_err().kind(), ErrorKind::PermissionDenied);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kernel_rules_that_somebody_removed_come_back() {
-    let lab = Lab::new("r", &["10.1.0.11"]);
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
-    put_service(&mut wanted, &front, 1, "web", "10.1.0.2 fd00::2");
-    put_container(&mut wanted, &front, (1, 1), "web.1", "10.1.0.11 fd00::11", true);
-    let mut balancer = lab.balancer("10.1.0.11");
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
+async fn kernel_removed_rules_are_restored() {
+    let lab = NetnsLab::new("r", &["10.1.0.11"]);
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
+    put_service(&mut desired, &front, 1, "web", "10.1.0.2 fd00::2");
+    put_container(&mut desired, &front, (1, 1), "web.1", "10.1.0.11 fd00::11", true);
+    let mut manager = lab.rule_manager("10.1.0.11");
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     ip(&format!("netns exec {} nft flush ruleset", lab.host("10.1.0.11")));
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
     // With the numbers that the kernel gives to what is made.
     let list = || {
-        let words = ["netns", "exec", &lab.host("10.1.0.11"), "nft", "-a", "list", "ruleset"];
-        String::from_utf8(Command::new("ip").args(words).output().unwrap().stdout).unwrap()
+        let args = ["netns", "exec", &lab.host("10.1.0.11"), "nft", "-a", "list", "ruleset"];
+        String::from_utf8(Command::new("ip").args(args).output().unwrap().stdout).unwrap()
     };
-    let made = list();
+    let listing = list();
     for part in ["10.1.0.2 : goto to_0a010002", "table ip6 swarmlite", "fd00::11"] {
-        assert!(made.contains(part), "{part} is not in {made}");
+        assert!(listing.contains(part), "{part} is not in {listing}");
     }
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
-    assert_eq!(list(), made, "nothing was made anew");
-    put_service(&mut wanted, &front, 2, "db", "10.1.0.3");
-    balancer.make(rules(&wanted, [&front])).await.unwrap();
-    let (first, changed) = (made.lines().next().unwrap(), list());
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
+    assert_eq!(list(), listing, "nothing was made anew");
+    put_service(&mut desired, &front, 2, "db", "10.1.0.3");
+    manager.apply(vip_rules(&desired, [&front])).await.unwrap();
+    let (first, changed) = (listing.lines().next().unwrap(), list());
     assert!(
         changed.starts_with(first) && changed.contains("chain to_0a010003"),
         "the same table, and more in it: {changed}"
     );
-    let gone = Balancer::new(Namespace::at("/run/netns/slwt-none")).make(rules(&wanted, [&front])).await.unwrap_err();
+    let gone =
+        RuleManager::new(Namespace::at("/run/netns/slwt-none")).apply(vip_rules(&desired, [&front])).await.unwrap_err();
     assert_eq!(gone.to_string(), "there is no network namespace at /run/netns/slwt-none");
 }
 
 #[test]
 fn kernel_names_resolve_over_udp_and_tcp() {
-    let mut lab = Lab::new("n", &["10.1.0.11"]);
+    let mut lab = NetnsLab::new("n", &["10.1.0.11"]);
     lab.add("node");
-    let mut wanted = nothing();
-    let front = put_network(&mut wanted, 1, "front", "10.1.0.0/24");
-    put_service(&mut wanted, &front, 1, "web", "10.1.0.2");
+    let mut desired = no_networks();
+    let front = put_network(&mut desired, 1, "front", "10.1.0.0/24");
+    put_service(&mut desired, &front, 1, "web", "10.1.0.2");
     for n in 0..100 {
-        put_container(&mut wanted, &front, (1, 100 + n), &format!("web.{n}"), &format!("10.1.0.{}", 100 + n), true);
+        put_container(&mut desired, &front, (1, 100 + n), &format!("web.{n}"), &format!("10.1.0.{}", 100 + n), true);
     }
-    let names = Arc::new(Names::default());
-    names.tell(Arc::new(wanted));
+    let dns = Arc::new(DnsState::default());
+    dns.update(Arc::new(desired));
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("resolv.conf");
     std::fs::write(&file, "search example.org\nnameserver 127.0.0.1\n").unwrap();
@@ -230,8 +231,8 @@ fn kernel_names_resolve_over_udp_and_tcp() {
         runtime.block_on(async { (TokioNet.bind_udp(gateway).await.unwrap(), TokioNet.listen(gateway).await.unwrap()) })
     });
     let tasks = Tasks::new();
-    let resolvers = Arc::new(Resolvers::new(seams::real::seams(), file));
-    runtime.block_on(async { NameServer::start(front, names, resolvers, Arc::new(OsRand), sockets, &tasks) });
+    let resolvers = Arc::new(Resolvers::new(seams::real::env(), file));
+    runtime.block_on(async { DnsServer::start(front, dns, resolvers, Arc::new(OsRand), sockets, &tasks) });
 
     let message = |name: &'static str| {
         let mut packet = Packet::new_query(77);
@@ -252,20 +253,20 @@ fn kernel_names_resolve_over_udp_and_tcp() {
     let reply = Packet::parse(&reply).unwrap();
     assert_eq!((reply.id(), reply.answers.len()), (77, 1));
     assert!(format!("{:?}", reply.answers[0].rdata).contains(&u32::from_be_bytes([10, 1, 0, 2]).to_string()));
-    let cut = by_udp("tasks.web");
-    assert!(Packet::parse(&cut).unwrap().has_flags(simple_dns::PacketFlag::TRUNCATION));
+    let truncated = by_udp("tasks.web");
+    assert!(Packet::parse(&truncated).unwrap().has_flags(simple_dns::PacketFlag::TRUNCATION));
 
     let mut stream = lab.inside("10.1.0.11", || TcpStream::connect(gateway).unwrap());
     stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
     for _ in 0..2 {
-        let question = message("tasks.web");
-        stream.write_all(&u16::try_from(question.len()).unwrap().to_be_bytes()).unwrap();
-        stream.write_all(&question).unwrap();
+        let query = message("tasks.web");
+        stream.write_all(&u16::try_from(query.len()).unwrap().to_be_bytes()).unwrap();
+        stream.write_all(&query).unwrap();
         let mut length = [0; 2];
         stream.read_exact(&mut length).unwrap();
-        let mut answer = vec![0; u16::from_be_bytes(length).into()];
-        stream.read_exact(&mut answer).unwrap();
-        assert_eq!(Packet::parse(&answer).unwrap().answers.len(), 100);
+        let mut response = vec![0; u16::from_be_bytes(length).into()];
+        stream.read_exact(&mut response).unwrap();
+        assert_eq!(Packet::parse(&response).unwrap().answers.len(), 100);
     }
 
     let (known, unknown) = (by_udp("example.com"), by_udp("nobody.example.com"));

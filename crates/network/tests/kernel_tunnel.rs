@@ -2,7 +2,7 @@
 //! and the program `ip`.
 #![allow(clippy::disallowed_methods)] // processes and sockets inside namespaces are what this is about
 
-use crate::common::lab::{Lab, ip};
+use crate::common::lab::{NetnsLab, ip};
 use model::{SharedKey, Vni};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use seams::Tasks;
@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use swarmlite_network::linux::LinuxFabric;
-use swarmlite_network::step::{Bridge, Change, Plug, Segment, Segments, Step, Tunnel, step};
-use swarmlite_network::{Fabric as _, FabricError, Mac, PlugName};
+use swarmlite_network::overlay::{Bridge, Overlay, OverlayChange, OverlayStep, Overlays, Tunnel, Veth, plan_steps};
+use swarmlite_network::{Fabric as _, FabricError, Mac, VethName};
 use tokio::runtime::Runtime;
 
 const NETWORK: Vni = Vni(4096);
@@ -23,7 +23,7 @@ const NODES: [(&str, &str); 2] = [("10.1.0.11", "10.0.1.5"), ("10.1.0.12", "10.0
 const GATEWAYS: [&str; 2] = ["10.0.1.1/24", "fd00:1::1/64"];
 const SECRET: &[u8] = b"nobody on the way may read this; ";
 
-struct Node {
+struct TunnelNode {
     runtime: Runtime,
     fabric: LinuxFabric,
 }
@@ -38,58 +38,58 @@ fn v6(at: &str) -> String {
 }
 
 fn mac(at: &str) -> Mac {
-    Mac::of([address(at)]).unwrap()
+    Mac::derive([address(at)]).unwrap()
 }
 
 /// What a node should have, whose container reaches the other one.
-fn segments(here: usize, is_encrypted: bool, keys: &[u32]) -> Segments {
-    let ((node, _), (other, container)) = (NODES[here], NODES[1 - here]);
+fn desired_overlays(index: usize, is_encrypted: bool, keys: &[u32]) -> Overlays {
+    let ((node, _), (other, container)) = (NODES[index], NODES[1 - index]);
     let (port, mtu) = if is_encrypted { (4790, 1408) } else { (4789, 1450) };
-    let segment = Segment {
+    let overlay = Overlay {
         bridge: Some(Bridge { mac: mac("10.0.1.1"), addresses: GATEWAYS.map(|at| at.parse().unwrap()).into(), mtu }),
-        tunnel: Some(Tunnel { local: address(node), port, mtu, sealed_for: is_encrypted.then(|| address(node)) }),
-        neighbours: [(address(container), mac(container)), (address(&v6(container)), mac(container))].into(),
-        forwards: [(mac(container), Some(address(other)))].into(),
+        tunnel: Some(Tunnel { local: address(node), port, mtu, encrypted_for: is_encrypted.then(|| address(node)) }),
+        neighbors: [(address(container), mac(container)), (address(&v6(container)), mac(container))].into(),
+        fdb: [(mac(container), Some(address(other)))].into(),
         keys: keys.iter().map(|id| SharedKey { id: *id, key: [*id as u8; 32] }).collect(),
-        plugs: Default::default(),
+        veths: Default::default(),
     };
-    [(NETWORK, segment)].into()
+    [(NETWORK, overlay)].into()
 }
 
-// === impl Node ===
+// === impl TunnelNode ===
 
-impl Node {
-    fn new(lab: &Lab, here: usize) -> Node {
-        let name = lab.host(&format!("f{here}"));
-        lab.inside(NODES[here].0, || {
+impl TunnelNode {
+    fn new(lab: &NetnsLab, index: usize) -> TunnelNode {
+        let name = lab.host(&format!("f{index}"));
+        lab.inside(NODES[index].0, || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            Node { runtime, fabric: LinuxFabric::new(&name, Tasks::new()) }
+            TunnelNode { runtime, fabric: LinuxFabric::new(&name, Tasks::new()) }
         })
     }
 
     /// Makes what is wanted, and sees that it is there.
-    fn make(&self, lab: &Lab, here: usize, wanted: &Segments) {
-        lab.inside(NODES[here].0, || {
+    fn converge(&self, lab: &NetnsLab, index: usize, desired: &Overlays) {
+        lab.inside(NODES[index].0, || {
             self.runtime.block_on(async {
-                let mut wanted = wanted.clone();
-                let seen = self.fabric.see().await.unwrap();
-                let plugs = |segments: &Segments| segments.get(&NETWORK).map(|segment| segment.plugs.clone());
-                if let Some(segment) = wanted.get_mut(&NETWORK) {
-                    segment.plugs = plugs(&seen).unwrap_or_default();
+                let mut desired = desired.clone();
+                let observed = self.fabric.read_overlays().await.unwrap();
+                let veths = |overlays: &Overlays| overlays.get(&NETWORK).map(|overlay| overlay.veths.clone());
+                if let Some(overlay) = desired.get_mut(&NETWORK) {
+                    overlay.veths = veths(&observed).unwrap_or_default();
                 }
-                self.fabric.apply(&step(&wanted, &seen)).await.unwrap();
-                assert_eq!(self.fabric.see().await.unwrap(), wanted);
+                self.fabric.apply(&plan_steps(&desired, &observed)).await.unwrap();
+                assert_eq!(self.fabric.read_overlays().await.unwrap(), desired);
             });
         });
     }
 
     /// Plugs the node's container in, as the engine has it done.
-    fn plug(&self, lab: &mut Lab, here: usize) -> Result<(), FabricError> {
-        let (node, at) = NODES[here];
-        let name = PlugName::of_endpoint(&format!("{here}123456789abcdef")).unwrap();
+    fn attach_container(&self, lab: &mut NetnsLab, index: usize) -> Result<(), FabricError> {
+        let (node, at) = NODES[index];
+        let name = VethName::from_endpoint_id(&format!("{index}123456789abcdef")).unwrap();
         let end = name.container_end();
-        let plug = [Step { network: NETWORK, change: Change::Plug(Plug { name, mac: mac(at) }) }];
-        lab.inside(node, || self.runtime.block_on(self.fabric.apply(&plug)))?;
+        let veth = [OverlayStep { network: NETWORK, change: OverlayChange::AddVeth(Veth { name, mac: mac(at) }) }];
+        lab.inside(node, || self.runtime.block_on(self.fabric.apply(&veth)))?;
         let container = lab.add(at);
         ip(&format!("-n {} link set {end} netns {container}", lab.host(node)));
         ip(&format!("-n {container} link set {end} name eth0"));
@@ -104,32 +104,32 @@ impl Node {
 #[derive(Default)]
 struct Eavesdropper {
     bytes: AtomicUsize,
-    has_read: AtomicBool,
+    saw_secret: AtomicBool,
 }
 
 // === impl Eavesdropper ===
 
 impl Eavesdropper {
-    fn start(lab: &Lab) -> Arc<Eavesdropper> {
+    fn start(lab: &NetnsLab) -> Arc<Eavesdropper> {
         let raw = || socket(AddressFamily::Packet, SockType::Raw, SockFlag::empty(), SockProtocol::EthAll).unwrap();
         let mut wire = File::from(lab.inside("br", raw));
-        let heard = Arc::<Eavesdropper>::default();
-        let ear = Arc::clone(&heard);
+        let eavesdropper = Arc::<Eavesdropper>::default();
+        let shared = Arc::clone(&eavesdropper);
         std::thread::spawn(move || {
             let mut packet = vec![0; 1 << 17];
             while let Ok(len) = wire.read(&mut packet) {
-                ear.bytes.fetch_add(len, Ordering::Relaxed);
+                shared.bytes.fetch_add(len, Ordering::Relaxed);
                 if packet[..len].windows(SECRET.len()).any(|part| part == SECRET) {
-                    ear.has_read.store(true, Ordering::Relaxed);
+                    shared.saw_secret.store(true, Ordering::Relaxed);
                 }
             }
         });
-        heard
+        eavesdropper
     }
 }
 
 /// Sends so much from one container to an address of the other one, which has to get exactly that.
-fn transfer(lab: &Lab, (from, to): (&str, &str), at: &str, bytes: usize) {
+fn transfer(lab: &NetnsLab, (from, to): (&str, &str), at: &str, bytes: usize) {
     let secret = SECRET.repeat(bytes.div_ceil(SECRET.len()));
     let listener = lab.inside(to, || TcpListener::bind("[::]:0").unwrap());
     let to = std::net::SocketAddr::new(address(at), listener.local_addr().unwrap().port());
@@ -138,9 +138,9 @@ fn transfer(lab: &Lab, (from, to): (&str, &str), at: &str, bytes: usize) {
         let reader = scope.spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             stream.set_read_timeout(Some(limit)).unwrap();
-            let mut came = Vec::new();
-            stream.read_to_end(&mut came).unwrap();
-            came
+            let mut received = Vec::new();
+            stream.read_to_end(&mut received).unwrap();
+            received
         });
         let mut stream = lab.inside(from, || TcpStream::connect_timeout(&to, limit)).unwrap();
         stream.set_write_timeout(Some(limit)).unwrap();
@@ -150,69 +150,69 @@ fn transfer(lab: &Lab, (from, to): (&str, &str), at: &str, bytes: usize) {
     });
 }
 
-fn nodes(test: &str) -> (Lab, [Node; 2]) {
-    let lab = Lab::new(test, &NODES.map(|(node, _)| node));
-    let nodes = [0, 1].map(|here| Node::new(&lab, here));
+fn nodes(test: &str) -> (NetnsLab, [TunnelNode; 2]) {
+    let lab = NetnsLab::new(test, &NODES.map(|(node, _)| node));
+    let nodes = [0, 1].map(|index| TunnelNode::new(&lab, index));
     (lab, nodes)
 }
 
 // Promise: network-encrypted
 #[test]
-fn kernel_nobody_between_the_nodes_reads_what_is_encrypted() {
+fn kernel_eavesdropper_sees_no_plaintext() {
     const BYTES: usize = 50 << 20;
     for is_encrypted in [false, true] {
         let (mut lab, nodes) = nodes(if is_encrypted { "e" } else { "p" });
         let keys: &[u32] = if is_encrypted { &[1] } else { &[] };
-        for (here, node) in nodes.iter().enumerate() {
-            node.make(&lab, here, &segments(here, is_encrypted, keys));
-            node.plug(&mut lab, here).unwrap();
+        for (index, node) in nodes.iter().enumerate() {
+            node.converge(&lab, index, &desired_overlays(index, is_encrypted, keys));
+            node.attach_container(&mut lab, index).unwrap();
         }
-        let heard = Eavesdropper::start(&lab);
+        let eavesdropper = Eavesdropper::start(&lab);
         let [one, two] = NODES.map(|(_, container)| container);
         transfer(&lab, (one, two), two, if is_encrypted { BYTES } else { 1 << 20 });
         transfer(&lab, (two, one), &v6(one), 1 << 20);
         let since = Instant::now();
         // An ear that is too slow misses much of it.
-        let has_heard = || heard.bytes.load(Ordering::Relaxed) > 1 << 17;
-        while !has_heard() || !is_encrypted && !heard.has_read.load(Ordering::Relaxed) {
+        let has_captured = || eavesdropper.bytes.load(Ordering::Relaxed) > 1 << 17;
+        while !has_captured() || !is_encrypted && !eavesdropper.saw_secret.load(Ordering::Relaxed) {
             assert!(since.elapsed() < Duration::from_secs(20), "all passes by here, and in plain text it can be read");
             std::thread::sleep(Duration::from_millis(5));
         }
-        assert_eq!(heard.has_read.load(Ordering::Relaxed), !is_encrypted);
-        nodes.iter().enumerate().for_each(|(here, node)| node.make(&lab, here, &Segments::new()));
+        assert_eq!(eavesdropper.saw_secret.load(Ordering::Relaxed), !is_encrypted);
+        nodes.iter().enumerate().for_each(|(index, node)| node.converge(&lab, index, &Overlays::new()));
     }
 }
 
 // Promise: network-encrypted
 #[test]
-fn kernel_keys_change_under_a_transfer() {
+fn kernel_keys_rotate_during_a_transfer() {
     let (mut lab, nodes) = nodes("k");
-    for (here, node) in nodes.iter().enumerate() {
-        node.make(&lab, here, &segments(here, true, &[1]));
-        node.plug(&mut lab, here).unwrap();
+    for (index, node) in nodes.iter().enumerate() {
+        node.converge(&lab, index, &desired_overlays(index, true, &[1]));
+        node.attach_container(&mut lab, index).unwrap();
     }
     let [one, two] = NODES.map(|(_, container)| container);
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     let transfers = Mutex::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_done.load(Ordering::Relaxed) {
                 transfer(&lab, (one, two), two, 1 << 20);
                 *transfers.lock().unwrap() += 1;
             }
         });
         for (n, keys) in [&[1, 2][..], &[2, 1], &[2], &[2, 3], &[3, 2], &[3]].into_iter().enumerate() {
             // One node after the other, as they hear of it.
-            for (here, node) in nodes.iter().enumerate() {
-                node.make(&lab, here, &segments(here, true, keys));
+            for (index, node) in nodes.iter().enumerate() {
+                node.converge(&lab, index, &desired_overlays(index, true, keys));
             }
             while *transfers.lock().unwrap() <= n {
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
     });
-    nodes.iter().enumerate().for_each(|(here, node)| node.make(&lab, here, &Segments::new()));
+    nodes.iter().enumerate().for_each(|(index, node)| node.converge(&lab, index, &Overlays::new()));
 }
 
 /// A datagram as another node's VXLAN device sends it: for one container, in the name of the other one.
@@ -239,12 +239,12 @@ fn forged(text: &[u8]) -> Vec<u8> {
 
 // Promise: network-encrypted
 #[test]
-fn kernel_plain_text_does_not_enter_an_encrypted_network() {
+fn kernel_encrypted_network_rejects_plaintext() {
     for is_encrypted in [false, true] {
         let (mut lab, nodes) = nodes(if is_encrypted { "f" } else { "g" });
-        for (here, node) in nodes.iter().enumerate() {
-            node.make(&lab, here, &segments(here, is_encrypted, if is_encrypted { &[1] } else { &[] }));
-            node.plug(&mut lab, here).unwrap();
+        for (index, node) in nodes.iter().enumerate() {
+            node.converge(&lab, index, &desired_overlays(index, is_encrypted, if is_encrypted { &[1] } else { &[] }));
+            node.attach_container(&mut lab, index).unwrap();
         }
         let [(sender, container), (receiver, at)] = NODES;
         // A container's port passes frames a moment after it is up, and nobody sends a datagram again.
@@ -260,18 +260,18 @@ fn kernel_plain_text_does_not_enter_an_encrypted_network() {
         let mut first = [0; 6];
         inbox.recv(&mut first).unwrap();
         assert_eq!(&first, if is_encrypted { b"honest" } else { b"forged" });
-        nodes.iter().enumerate().for_each(|(here, node)| node.make(&lab, here, &Segments::new()));
+        nodes.iter().enumerate().for_each(|(index, node)| node.converge(&lab, index, &Overlays::new()));
     }
 }
 
 // Promise: network-encrypted
 #[test]
-fn kernel_without_a_key_no_container_comes_up() {
+fn kernel_join_fails_without_a_key() {
     let (mut lab, [node, _]) = nodes("n");
-    node.make(&lab, 0, &segments(0, true, &[]));
-    let error = node.plug(&mut lab, 0).unwrap_err();
+    node.converge(&lab, 0, &desired_overlays(0, true, &[]));
+    let error = node.attach_container(&mut lab, 0).unwrap_err();
     assert!(error.to_string().contains("the managers have sent no key yet"), "{error}");
-    node.make(&lab, 0, &segments(0, true, &[1]));
-    node.plug(&mut lab, 0).unwrap();
-    node.make(&lab, 0, &Segments::new());
+    node.converge(&lab, 0, &desired_overlays(0, true, &[1]));
+    node.attach_container(&mut lab, 0).unwrap();
+    node.converge(&lab, 0, &Overlays::new());
 }

@@ -3,6 +3,7 @@
 mod balance;
 mod bootstrap;
 mod common;
+mod dns;
 mod engines;
 mod kernel;
 mod kernel_data_path;
@@ -12,4 +13,3 @@ mod kernel_nat;
 mod kernel_probes;
 mod kernel_services;
 mod kernel_tunnel;
-mod names;

@@ -10,7 +10,7 @@ pub use model::limits::GOSSIP_PORT;
 pub const DATA_PATH_PORT: u16 = 4789;
 
 /// The longest host name (RFC 1035, section 2.3.4).
-const HOST_NAME_BYTES_MAX: usize = 253;
+const MAX_HOST_NAME_BYTES: usize = 253;
 
 /// The addresses of this machine; a seam, because the simulation's machines have others.
 pub trait Interfaces: Send + Sync + 'static {
@@ -46,7 +46,7 @@ pub enum AddrError {
 }
 
 /// What `text` names on this machine; `default_port` when it has no port.
-pub(crate) fn parse(text: &str, default_port: u16, machine: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
+pub(crate) fn parse(text: &str, default_port: u16, interfaces: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
     if let Ok(addr) = text.parse::<SocketAddr>() {
         return if addr.port() == 0 { Err(AddrError::Port(text.into())) } else { Ok(addr) };
     }
@@ -61,31 +61,31 @@ pub(crate) fn parse(text: &str, default_port: u16, machine: &dyn Interfaces) -> 
         None => (text, default_port),
     };
     let of_interface: Vec<IpAddr> =
-        machine.addresses().into_iter().filter(|(name, _)| name == host).map(|(_, ip)| ip).collect();
+        interfaces.addresses().into_iter().filter(|(name, _)| name == host).map(|(_, ip)| ip).collect();
     // IPv4 first, as Docker does for an interface with both.
     let ip = of_interface.iter().find(|ip| ip.is_ipv4()).or(of_interface.first());
     ip.map(|ip| SocketAddr::new(*ip, port)).ok_or_else(|| AddrError::NotFound(text.into()))
 }
 
 /// Bridges and virtual pairs that engines make, and this program, are no way to reach the machine.
-fn is_made(interface: &str) -> bool {
+fn is_container_interface(interface: &str) -> bool {
     ["docker", "br-", "veth", "virbr", "slbr", "slw"].iter().any(|prefix| interface.starts_with(prefix))
 }
 
 /// The address that others should use for a node that listens on `listen`: what the user said, else the listening address
 /// if it is a particular one, else the machine's only address.
-pub(crate) fn advertise(text: &str, listen: SocketAddr, machine: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
+pub(crate) fn advertise(text: &str, listen: SocketAddr, interfaces: &dyn Interfaces) -> Result<SocketAddr, AddrError> {
     if !text.is_empty() {
-        let addr = parse(text, listen.port(), machine)?;
+        let addr = parse(text, listen.port(), interfaces)?;
         return if addr.ip().is_unspecified() { Err(AddrError::Unspecified) } else { Ok(addr) };
     }
     if !listen.ip().is_unspecified() {
         return Ok(listen);
     }
-    let mut candidates = machine.addresses();
+    let mut candidates = interfaces.addresses();
     candidates.retain(|(name, ip)| {
         let local = ip.is_loopback() || matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-        !local && !is_made(name)
+        !local && !is_container_interface(name)
     });
     if candidates.iter().any(|(_, ip)| ip.is_ipv4()) {
         candidates.retain(|(_, ip)| ip.is_ipv4());
@@ -105,43 +105,47 @@ pub(crate) fn advertise(text: &str, listen: SocketAddr, machine: &dyn Interfaces
 }
 
 /// The link that has an address, unless it is one that was made for containers.
-pub(crate) fn link_of(ip: IpAddr, machine: &dyn Interfaces) -> Option<String> {
-    machine.addresses().into_iter().find(|(name, known)| *known == ip && !is_made(name)).map(|(name, _)| name)
+pub(crate) fn interface_of(ip: IpAddr, interfaces: &dyn Interfaces) -> Option<String> {
+    interfaces
+        .addresses()
+        .into_iter()
+        .find(|(name, known)| *known == ip && !is_container_interface(name))
+        .map(|(name, _)| name)
 }
 
 /// The link that a setting names, if it names one.
-pub(crate) fn link_in(setting: &str) -> Option<&str> {
-    let link = setting.rsplit_once(':').map_or(setting, |(link, _)| link);
+pub(crate) fn interface_in(setting: &str) -> Option<&str> {
+    let interface = setting.rsplit_once(':').map_or(setting, |(interface, _)| interface);
     let is_address =
         setting.parse::<SocketAddr>().is_ok() || setting.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    (!is_address && !link.is_empty()).then_some(link)
+    (!is_address && !interface.is_empty()).then_some(interface)
 }
 
 /// What to use instead of an address of a link that is not there any more: DHCP gives out others. `None` where the link has no other one yet.
-pub(crate) fn found_anew(known: SocketAddr, link: &str, machine: &dyn Interfaces) -> Option<SocketAddr> {
+pub(crate) fn replacement_addr(known: SocketAddr, interface: &str, interfaces: &dyn Interfaces) -> Option<SocketAddr> {
     // What a link gives itself while nobody answers is no address that others reach.
-    let is_given = |ip: &IpAddr| match ip {
+    let is_routable = |ip: &IpAddr| match ip {
         IpAddr::V4(v4) => !v4.is_link_local() && !v4.is_loopback(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local() && !v6.is_loopback(),
     };
-    let of_link = machine.addresses().into_iter().filter(|(name, ip)| name == link && is_given(ip));
-    let there: Vec<IpAddr> = of_link.map(|(_, ip)| ip).collect();
-    let is_like = |ip: &&IpAddr| ip.is_ipv4() == known.is_ipv4();
-    let other = there.iter().find(is_like).filter(|_| !there.contains(&known.ip()));
+    let on_interface = interfaces.addresses().into_iter().filter(|(name, ip)| name == interface && is_routable(ip));
+    let current: Vec<IpAddr> = on_interface.map(|(_, ip)| ip).collect();
+    let same_family = |ip: &&IpAddr| ip.is_ipv4() == known.is_ipv4();
+    let other = current.iter().find(same_family).filter(|_| !current.contains(&known.ip()));
     other.map(|ip| SocketAddr::new(*ip, known.port()))
 }
 
 /// The address that `--data-path-addr` names: an address or an interface, without a port.
-pub(crate) fn data_path(text: &str, machine: &dyn Interfaces) -> Result<IpAddr, AddrError> {
-    let refused = || AddrError::DataPath(text.into());
+pub(crate) fn data_path(text: &str, interfaces: &dyn Interfaces) -> Result<IpAddr, AddrError> {
+    let invalid = || AddrError::DataPath(text.into());
     let bare = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let ip = match bare {
         Ok(ip) => ip,
         // A colon can only begin a port: an interface's name has none.
-        Err(_) if text.contains(':') => return Err(refused()),
-        Err(_) => parse(text, CONTROL_PORT, machine).map_err(|_| refused())?.ip(),
+        Err(_) if text.contains(':') => return Err(invalid()),
+        Err(_) => parse(text, CONTROL_PORT, interfaces).map_err(|_| invalid())?.ip(),
     };
-    if ip.is_unspecified() { Err(refused()) } else { Ok(ip) }
+    if ip.is_unspecified() { Err(invalid()) } else { Ok(ip) }
 }
 
 /// A host name with its port, when `text` can be one: what names neither an address nor an interface of this machine.
@@ -151,8 +155,8 @@ pub(crate) fn host_name(text: &str, default_port: u16) -> Option<(&str, u16)> {
         None => (text, default_port),
     };
     // RFC 1123, and the underscore that many resolvers bear.
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    let name = !host.is_empty() && host.len() <= HOST_NAME_BYTES_MAX && host.bytes().all(plain);
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    let name = !host.is_empty() && host.len() <= MAX_HOST_NAME_BYTES && host.bytes().all(is_name_byte);
     // Digits and dots alone are an address with a mistake in it.
     let meant_as_address = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     (name && !meant_as_address).then_some((host, port))
@@ -167,18 +171,18 @@ pub(crate) fn is_default_listen(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    struct Machine(&'static [(&'static str, &'static str)]);
-    impl Interfaces for Machine {
+    struct FakeInterfaces(&'static [(&'static str, &'static str)]);
+    impl Interfaces for FakeInterfaces {
         fn addresses(&self) -> Vec<(String, IpAddr)> {
             self.0.iter().map(|(n, ip)| ((*n).to_owned(), ip.parse().unwrap())).collect()
         }
     }
-    const ONE: Machine =
-        Machine(&[("lo", "127.0.0.1"), ("eth0", "10.0.0.5"), ("eth0", "fe80::1"), ("docker0", "172.17.0.1")]);
-    const TWO: Machine = Machine(&[("eth0", "10.0.0.5"), ("eth1", "192.168.0.9")]);
+    const ONE: FakeInterfaces =
+        FakeInterfaces(&[("lo", "127.0.0.1"), ("eth0", "10.0.0.5"), ("eth0", "fe80::1"), ("docker0", "172.17.0.1")]);
+    const TWO: FakeInterfaces = FakeInterfaces(&[("eth0", "10.0.0.5"), ("eth1", "192.168.0.9")]);
 
     #[test]
-    fn what_users_write() {
+    fn parses_addresses_and_interfaces() {
         for (text, expected) in [
             ("10.1.1.1", Ok("10.1.1.1:2377")),
             ("10.1.1.1:99", Ok("10.1.1.1:99")),
@@ -194,34 +198,36 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_was_found_is_looked_for_when_it_is_gone() {
-        const MOVED: Machine = Machine(&[("eth0", "10.0.0.6"), ("slwmesh", "10.0.0.5"), ("wg0", "10.9.0.1")]);
-        const LATE: Machine = Machine(&[("eth0", "169.254.7.7"), ("eth0", "2001:db8::5"), ("wg0", "10.9.0.1")]);
+    fn lost_address_is_replaced_from_its_interface() {
+        const MOVED: FakeInterfaces =
+            FakeInterfaces(&[("eth0", "10.0.0.6"), ("slwmesh", "10.0.0.5"), ("wg0", "10.9.0.1")]);
+        const LATE: FakeInterfaces =
+            FakeInterfaces(&[("eth0", "169.254.7.7"), ("eth0", "2001:db8::5"), ("wg0", "10.9.0.1")]);
         let known = "10.0.0.5:2377".parse().unwrap();
-        let found = |machine| found_anew(known, "eth0", machine);
+        let found = |interfaces| replacement_addr(known, "eth0", interfaces);
         assert_eq!((found(&ONE), found(&LATE)), (None, None));
         assert_eq!(found(&MOVED), Some("10.0.0.6:2377".parse().unwrap()));
-        assert_eq!(found_anew(known, "lo", &Machine(&[("lo", "127.0.0.1")])), None);
-        assert_eq!(link_of(known.ip(), &MOVED), None);
+        assert_eq!(replacement_addr(known, "lo", &FakeInterfaces(&[("lo", "127.0.0.1")])), None);
+        assert_eq!(interface_of(known.ip(), &MOVED), None);
         assert_eq!(
-            ["eth0", "eth0:99", "10.0.0.5:99", "::1", ""].map(link_in),
+            ["eth0", "eth0:99", "10.0.0.5:99", "::1", ""].map(interface_in),
             [Some("eth0"), Some("eth0"), None, None, None]
         );
     }
 
     #[test]
-    fn the_data_path_has_an_address_and_no_port() {
-        let refused = |text: &str| Err(AddrError::DataPath(text.into()));
+    fn data_path_addr_rejects_a_port() {
+        let invalid = |text: &str| Err(AddrError::DataPath(text.into()));
         for (text, expected) in [
             ("10.1.1.1", Ok("10.1.1.1".parse().unwrap())),
             ("eth0", Ok("10.0.0.5".parse().unwrap())),
             ("::1", Ok("::1".parse().unwrap())),
             ("[::1]", Ok("::1".parse().unwrap())),
-            ("eth7", refused("eth7")),
-            ("eth0:4789", refused("eth0:4789")),
-            ("10.1.1.1:4789", refused("10.1.1.1:4789")),
-            ("0.0.0.0", refused("0.0.0.0")),
-            ("::", refused("::")),
+            ("eth7", invalid("eth7")),
+            ("eth0:4789", invalid("eth0:4789")),
+            ("10.1.1.1:4789", invalid("10.1.1.1:4789")),
+            ("0.0.0.0", invalid("0.0.0.0")),
+            ("::", invalid("::")),
         ] {
             assert_eq!(data_path(text, &ONE), expected, "{text}");
         }
@@ -229,8 +235,8 @@ mod tests {
 
     // Promise: join-host
     #[test]
-    fn what_can_be_a_host_name() {
-        let long = "a".repeat(HOST_NAME_BYTES_MAX + 1);
+    fn host_name_syntax_is_validated() {
+        let long = "a".repeat(MAX_HOST_NAME_BYTES + 1);
         for (text, expected) in [
             ("m1.example.org", Some(("m1.example.org", 2377))),
             ("m1:99", Some(("m1", 99))),
@@ -250,13 +256,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_advertised() {
+    fn advertise_picks_an_unambiguous_address() {
         let any: SocketAddr = "0.0.0.0:2377".parse().unwrap();
         assert_eq!(advertise("", any, &ONE), Ok("10.0.0.5:2377".parse().unwrap()));
         assert_eq!(advertise("", "127.0.0.3:2377".parse().unwrap(), &TWO), Ok("127.0.0.3:2377".parse().unwrap()));
         assert_eq!(advertise("eth1", any, &TWO), Ok("192.168.0.9:2377".parse().unwrap()));
         assert_eq!(advertise("0.0.0.0", any, &TWO), Err(AddrError::Unspecified));
         assert!(matches!(advertise("", any, &TWO), Err(AddrError::Ambiguous(_))));
-        assert_eq!(advertise("", any, &Machine(&[])), Err(AddrError::NoAddress));
+        assert_eq!(advertise("", any, &FakeInterfaces(&[])), Err(AddrError::NoAddress));
     }
 }

@@ -1,11 +1,11 @@
 //! Where the API listens: a Unix socket that belongs to root and a group, and a TCP port behind mutual TLS.
 
-use crate::daemon_error::DaemonError;
+use crate::error::DaemonError;
 use crate::tcp_port::TcpPort;
-use api::{Caller, Gate, Right};
+use api::{AccessLevel, Authenticator, Caller};
 use async_trait::async_trait;
 use ca::PemFile;
-use seams::{BoxStream, Disk, Listener, Seams};
+use seams::{BoxStream, Disk, Env, Listener};
 use socket2::TcpKeepalive;
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::sign::CertifiedKey;
 
 /// The group that gets the socket when none was named and there is one of this name.
-const GROUP_DEFAULT: &str = "swarmlite";
+const DEFAULT_GROUP: &str = "swarmlite";
 /// How long nothing comes over the port from a client before it is asked whether it is still there, how often then, and how
 /// many times without an answer. A machine that has vanished would otherwise hold what it followed open for ever.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(60), Duration::from_secs(15), 4);
@@ -103,44 +103,44 @@ pub(crate) async fn bind_socket(path: &Path, group: Option<&str>) -> Result<ApiS
     std::fs::create_dir_all(dir).map_err(failed)?;
     // A new socket has the mode that the umask leaves it. It is made where nobody else can reach it, and moved when it has
     // the right one.
-    let nursery = dir.join(format!(".sw{}", std::process::id()));
-    let _left_by_a_namesake = std::fs::remove_dir_all(&nursery);
-    std::fs::DirBuilder::new().mode(0o700).create(&nursery).map_err(failed)?;
-    let made = nursery.join("s");
-    let bound = UnixListener::bind(&made).and_then(|listener| {
-        std::fs::set_permissions(&made, std::fs::Permissions::from_mode(0o660))?;
+    let staging_dir = dir.join(format!(".sw{}", std::process::id()));
+    let _leftover = std::fs::remove_dir_all(&staging_dir);
+    std::fs::DirBuilder::new().mode(0o700).create(&staging_dir).map_err(failed)?;
+    let staged = staging_dir.join("s");
+    let bound = UnixListener::bind(&staged).and_then(|listener| {
+        std::fs::set_permissions(&staged, std::fs::Permissions::from_mode(0o660))?;
         Ok(listener)
     });
     let ready = bound.map_err(failed).and_then(|listener| {
-        give_to_group(&made, gid, group)?;
+        set_group(&staged, gid, group)?;
         // Nobody answers: what is there was left by a daemon that died.
         remove_socket(path);
         // Onto nothing: a mistyped --socket must not cost anybody a file.
         if std::fs::symlink_metadata(path).is_ok() {
             return Err(failed(io::Error::new(io::ErrorKind::AlreadyExists, "there is a file of that name")));
         }
-        std::fs::rename(&made, path).map_err(failed)?;
+        std::fs::rename(&staged, path).map_err(failed)?;
         Ok(ApiSocket(listener))
     });
-    let _nothing_is_in_it = std::fs::remove_dir_all(&nursery);
+    let _cleanup = std::fs::remove_dir_all(&staging_dir);
     ready
 }
 
 /// Listens on a socket that a service manager holds. It is there before this daemon and after it, so containers that have its file
 /// mounted reach each daemon in turn.
-pub(crate) fn take_socket(held: StdUnixListener, group: Option<&str>) -> Result<ApiSocket, DaemonError> {
-    let path = path_of(&held).unwrap_or_default();
+pub(crate) fn adopt_socket(inherited: StdUnixListener, group: Option<&str>) -> Result<ApiSocket, DaemonError> {
+    let path = socket_path(&inherited).unwrap_or_default();
     let failed = |source| DaemonError::Socket { path: path.clone(), source };
     if path.as_os_str().is_empty() {
         return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, "the service manager's socket has no path")));
     }
-    give_to_group(&path, socket_group(group)?, group)?;
-    held.set_nonblocking(true).and_then(|()| UnixListener::from_std(held)).map(ApiSocket).map_err(failed)
+    set_group(&path, socket_group(group)?, group)?;
+    inherited.set_nonblocking(true).and_then(|()| UnixListener::from_std(inherited)).map(ApiSocket).map_err(failed)
 }
 
 /// Where the socket is that a service manager holds.
-pub(crate) fn path_of(held: &StdUnixListener) -> Option<PathBuf> {
-    held.local_addr().ok()?.as_pathname().map(Path::to_owned)
+pub(crate) fn socket_path(inherited: &StdUnixListener) -> Option<PathBuf> {
+    inherited.local_addr().ok()?.as_pathname().map(Path::to_owned)
 }
 
 /// The group id for the socket: `None` leaves it to root's own group.
@@ -150,7 +150,7 @@ fn socket_group(group: Option<&str>) -> Result<Option<u32>, DaemonError> {
         return Ok(Some(id));
     }
     let known = std::fs::read(GROUP_FILE).unwrap_or_default();
-    match (find_group(&String::from_utf8_lossy(&known), group.unwrap_or(GROUP_DEFAULT)), group) {
+    match (find_group(&String::from_utf8_lossy(&known), group.unwrap_or(DEFAULT_GROUP)), group) {
         (Some(id), _) => Ok(Some(id)),
         (None, None) => Ok(None),
         (None, Some(group)) => Err(DaemonError::NoGroup { group: group.to_owned() }),
@@ -161,19 +161,19 @@ fn socket_group(group: Option<&str>) -> Result<Option<u32>, DaemonError> {
 fn find_group(text: &str, name: &str) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');
-        let is_it = fields.next()? == name && !name.is_empty();
+        let matches = fields.next()? == name && !name.is_empty();
         let id = fields.nth(1)?.parse().ok()?;
-        is_it.then_some(id)
+        matches.then_some(id)
     })
 }
 
-fn give_to_group(socket: &Path, gid: Option<u32>, named: Option<&str>) -> Result<(), DaemonError> {
+fn set_group(socket: &Path, gid: Option<u32>, named: Option<&str>) -> Result<(), DaemonError> {
     let Some(gid) = gid else { return Ok(()) };
     match (std::os::unix::fs::chown(socket, None, Some(gid)), named) {
         (Ok(()), _) => Ok(()),
         // A daemon that is not root, on a machine that happens to have the group.
         (Err(error), None) => {
-            tracing::warn!(%error, group = GROUP_DEFAULT, "the socket is not given to the group");
+            tracing::warn!(%error, group = DEFAULT_GROUP, "the socket is not given to the group");
             Ok(())
         }
         (Err(source), Some(group)) => Err(DaemonError::GroupDenied { group: group.to_owned(), source }),
@@ -190,8 +190,11 @@ pub(crate) fn remove_socket(path: &Path) {
 }
 
 /// Listens on the TCP port, with the gate that its files make.
-pub(crate) async fn bind_tcp(tcp: &ApiTcp, seams: &Seams) -> Result<(Box<dyn Listener>, Arc<dyn Gate>), DaemonError> {
-    let gate = TlsGate::load(tcp, seams).await?;
+pub(crate) async fn bind_tcp(
+    tcp: &ApiTcp,
+    env: &Env,
+) -> Result<(Box<dyn Listener>, Arc<dyn Authenticator>), DaemonError> {
+    let gate = TlsGate::load(tcp, env).await?;
     let failed = |source| DaemonError::ApiAddr { addr: tcp.addr, source };
     Ok((Box::new(open_port(tcp.addr).await.map_err(failed)?), Arc::new(gate)))
 }
@@ -204,62 +207,63 @@ pub(crate) async fn open_port(addr: SocketAddr) -> io::Result<TcpPort> {
 }
 
 /// What a port with TLS shows, of these two files.
-pub(crate) async fn own_certificate(cert: &Path, key: &Path, seams: &Seams) -> Result<CertifiedKey, DaemonError> {
-    let (file, key_file) = (read_file(cert, &*seams.disk).await?, read_file(key, &*seams.disk).await?);
-    let own = file.with_key(&key_file).map_err(|error| {
+pub(crate) async fn load_server_cert(cert: &Path, key: &Path, env: &Env) -> Result<CertifiedKey, DaemonError> {
+    let (file, key_file) = (read_file(cert, &*env.disk).await?, read_file(key, &*env.disk).await?);
+    let server_cert = file.with_key(&key_file).map_err(|error| {
         let path = if file.certificates().is_ok() { key } else { cert };
-        unusable(path, error)
+        tls_file_error(path, error)
     })?;
-    let doubt = own.cert.first().and_then(|shown| ca::server_doubt(shown, seams.clock.unix_now()));
+    let doubt = server_cert.cert.first().and_then(|leaf| ca::server_certificate_problem(leaf, env.clock.unix_now()));
     if let Some(doubt) = doubt {
         tracing::warn!(file = %cert.display(), doubt, "clients will not accept this certificate");
     }
-    Ok(own)
+    Ok(server_cert)
 }
 
 /// The authorities of a file, which sign certificates of clients.
-pub(crate) async fn authorities(path: &Path, seams: &Seams) -> Result<Vec<CertificateDer<'static>>, DaemonError> {
-    let file = read_file(path, &*seams.disk).await?;
-    let found = file.certificates().map_err(|error| unusable(path, error))?;
-    if let Some(doubt) = found.iter().find_map(ca::authority_doubt) {
+pub(crate) async fn load_client_cas(path: &Path, env: &Env) -> Result<Vec<CertificateDer<'static>>, DaemonError> {
+    let file = read_file(path, &*env.disk).await?;
+    let found = file.certificates().map_err(|error| tls_file_error(path, error))?;
+    if let Some(doubt) = found.iter().find_map(ca::ca_certificate_problem) {
         tracing::warn!(file = %path.display(), doubt, "clients will not be known by this certificate");
     }
     Ok(found.to_vec())
 }
 
 async fn read_file(path: &Path, disk: &dyn Disk) -> Result<PemFile, DaemonError> {
-    let bytes = disk.read(path).await.map_err(|error| unusable(path, error))?;
-    PemFile::parse(&bytes.ok_or_else(|| unusable(path, "no such file"))?).map_err(|error| unusable(path, error))
+    let bytes = disk.read(path).await.map_err(|error| tls_file_error(path, error))?;
+    PemFile::parse(&bytes.ok_or_else(|| tls_file_error(path, "no such file"))?)
+        .map_err(|error| tls_file_error(path, error))
 }
 
-pub(crate) fn unusable(path: &Path, reason: impl std::fmt::Display) -> DaemonError {
+pub(crate) fn tls_file_error(path: &Path, reason: impl std::fmt::Display) -> DaemonError {
     DaemonError::ApiTlsFile { path: path.to_owned(), reason: reason.to_string() }
 }
 
 /// Who has shown this certificate.
 pub(crate) fn caller_of(leaf: &CertificateDer<'_>) -> io::Result<Caller> {
-    let certificate = ca::api_certificate(leaf).map_err(io::Error::other)?;
-    let right = match certificate.right {
-        ca::ApiRight::Admin => Right::Admin,
-        ca::ApiRight::Viewer => Right::Viewer,
+    let certificate = ca::parse_api_certificate(leaf).map_err(io::Error::other)?;
+    let right = match certificate.access {
+        ca::ApiAccess::Admin => AccessLevel::Admin,
+        ca::ApiAccess::Viewer => AccessLevel::Viewer,
     };
-    Ok(Caller { right, name: certificate.name, until: Some(certificate.expires_at) })
+    Ok(Caller { access: right, name: certificate.name, expires_at: Some(certificate.expires_at) })
 }
 
 // === impl TlsGate ===
 
 impl TlsGate {
-    async fn load(tcp: &ApiTcp, seams: &Seams) -> Result<TlsGate, DaemonError> {
-        let (authorities, own) =
-            (authorities(&tcp.ca, seams).await?, own_certificate(&tcp.cert, &tcp.key, seams).await?);
-        let config = ca::api_server_config(&authorities, own, seams.clock.clone());
-        let config = config.map_err(|error| unusable(&tcp.ca, error))?;
+    async fn load(tcp: &ApiTcp, env: &Env) -> Result<TlsGate, DaemonError> {
+        let (client_cas, server_cert) =
+            (load_client_cas(&tcp.ca, env).await?, load_server_cert(&tcp.cert, &tcp.key, env).await?);
+        let config = ca::api_server_config(&client_cas, server_cert, env.clock.clone());
+        let config = config.map_err(|error| tls_file_error(&tcp.ca, error))?;
         Ok(TlsGate(TlsAcceptor::from(config)))
     }
 }
 
 #[async_trait]
-impl Gate for TlsGate {
+impl Authenticator for TlsGate {
     async fn admit(&self, stream: BoxStream) -> io::Result<(BoxStream, Caller)> {
         let tls = self.0.accept(stream).await?;
         let leaf = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
@@ -280,7 +284,7 @@ mod tests {
 
     // Promise: api-socket
     #[test]
-    fn a_group_is_found_by_its_whole_name() {
+    fn group_lookup_matches_the_whole_name() {
         for (name, found) in [
             ("swarmlite", Some(990)),
             ("root", Some(0)),
@@ -300,7 +304,7 @@ mod tests {
     // Promise: api-tcp-end
     #[tokio::test]
     #[allow(clippy::disallowed_methods)] // a client of the port
-    async fn a_client_that_has_vanished_is_noticed() {
+    async fn accepted_connections_use_tcp_keepalive() {
         let port = open_port(SocketAddr::from(([127, 0, 0, 1], 0))).await.expect("a port");
         let _client = tokio::net::TcpStream::connect(port.local_addr().expect("an address")).await.expect("connected");
         let (accepted, _) = port.0.accept().await.expect("accepted");
@@ -314,7 +318,7 @@ mod tests {
 
     // Promise: api-socket
     #[tokio::test]
-    async fn the_socket_is_for_its_owner_and_the_group_alone_and_replaces_a_dead_one() {
+    async fn socket_is_restricted_and_replaces_a_stale_one() {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("api.sock");
@@ -333,13 +337,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_that_somebody_holds_is_served_and_given_to_the_group() {
+    async fn inherited_socket_survives_daemon_restarts() {
         use std::os::unix::fs::MetadataExt as _;
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("held.sock");
-        let held = StdUnixListener::bind(&path).expect("bound");
+        let inherited = StdUnixListener::bind(&path).expect("bound");
         let group = std::fs::metadata(dir.path()).expect("metadata").gid().to_string();
-        let socket = take_socket(held.try_clone().expect("a copy"), Some(&group)).expect("taken");
+        let socket = adopt_socket(inherited.try_clone().expect("a copy"), Some(&group)).expect("taken");
         let inode = || std::fs::metadata(&path).expect("it is there").ino();
         let before = inode();
         let (client, served) = tokio::join!(UnixStream::connect(&path), socket.accept());
@@ -347,14 +351,14 @@ mod tests {
         drop(socket);
         // Who has the file mounted reaches the next daemon: connections wait until it comes.
         let waiting = UnixStream::connect(&path).await;
-        let next = take_socket(held, Some(&group)).expect("taken again");
+        let next = adopt_socket(inherited, Some(&group)).expect("taken again");
         assert!(waiting.is_ok() && next.accept().await.is_ok());
         assert_eq!(inode(), before);
     }
 
     #[tokio::test]
     #[allow(clippy::disallowed_methods)] // a file in the way of a socket is made and looked at
-    async fn a_file_in_the_way_is_left_alone() {
+    async fn existing_file_is_not_overwritten() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("precious");
         std::fs::write(&path, "data").expect("written");

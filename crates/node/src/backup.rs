@@ -7,15 +7,15 @@
 //! Numbers are big-endian. The state holds everything: the root's key, the join tokens, the unlock key, every secret.
 
 use crate::addr::AddrError;
-use crate::daemon::MachineInterfaces;
-use crate::daemon_error::DaemonError;
+use crate::context::{NodeConfig, NodeContext, SledLogOpener};
+use crate::daemon::HostInterfaces;
 use crate::data_dir::lock;
-use crate::force_new::{ForceNewError, Founder, found, raft_of};
-use crate::keys::DiskKeys;
+use crate::disk_keys::DiskKeys;
+use crate::error::DaemonError;
+use crate::force_new::{ForceNewError, NewManager, open_offline, write_new_group};
 use crate::node::Node;
 use crate::state::{FORMAT as MEMBERSHIP_FORMAT, KnownManager, Layout, Membership, StateError};
 use crate::threads::ManagerThreads;
-use crate::world::{NodeConfig, SledLogs, World};
 use crate::{addr, join};
 use api::SwarmError;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -23,8 +23,8 @@ use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
 use model::{ClusterId, NodeId};
 use raft::LogPosition;
-use seal::{InvalidKey, Key, KeyForm, OpenError};
-use seams::{RandExt as _, Seams};
+use seal::{DecryptError, InvalidKey, Key, KeyFormat};
+use seams::{Env, RandExt as _};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ use store::{Kind, Snapshot, Store, StoreClient as _};
 const FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"SWMLBAK1";
 /// The first bytes of a file that `gzip` has made.
-const GZIP: &[u8] = &[0x1f, 0x8b];
-const HEAD_BYTES_MAX: usize = 64 << 10;
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
+const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The longest backup: the longest snapshot that Raft sends (512 MiB), and what is around it.
 pub const BACKUP_BYTES_MAX: usize = (512 << 20) + (1 << 20);
 /// What a key opens that it fits.
@@ -49,7 +49,7 @@ pub struct BackupKey(Key);
 /// What can be read of a backup without its key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct BackupHead {
+pub struct BackupHeader {
     /// Format of the whole file.
     pub format: u32,
     /// The cluster.
@@ -72,7 +72,7 @@ pub struct BackupHead {
 #[derive(Debug, Clone)]
 pub struct Backup {
     /// What it says of itself.
-    pub head: BackupHead,
+    pub header: BackupHeader,
     /// The state.
     pub state: Snapshot,
 }
@@ -98,7 +98,7 @@ pub enum BackupError {
     #[error("the backup is damaged: {0}")]
     Damaged(String),
     /// The key is another backup's.
-    #[error("the key does not fit this backup of cluster {cluster}, made at {}", ca::clock_text(Duration::from_secs(*created_at)))]
+    #[error("the key does not fit this backup of cluster {cluster}, made at {}", ca::format_utc(Duration::from_secs(*created_at)))]
     WrongKey {
         /// The cluster.
         cluster: ClusterId,
@@ -151,7 +151,7 @@ pub enum RestoreError {
     Locked(#[from] DaemonError),
     /// The key of the disk.
     #[error(transparent)]
-    Seal(#[from] seal::KeyStoreError),
+    KeyStore(#[from] seal::KeyStoreError),
     /// The certificate of the new manager.
     #[error("cannot make the certificate of the new manager: {0}")]
     Certificate(String),
@@ -161,7 +161,7 @@ pub enum RestoreError {
 #[derive(Debug, Clone)]
 pub struct Restored {
     /// The backup that it is made of.
-    pub head: BackupHead,
+    pub header: BackupHeader,
     /// Its state, as the new manager will begin with it.
     pub state: Snapshot,
     /// The new manager.
@@ -183,12 +183,12 @@ impl BackupKey {
     /// # Errors
     /// When the text is none.
     pub fn parse(text: &str) -> Result<BackupKey, BackupError> {
-        Ok(BackupKey(Key::parse(KeyForm::Backup, text)?))
+        Ok(BackupKey(Key::parse(KeyFormat::Backup, text)?))
     }
 
     /// `SWMBAK-1-…`: a secret.
     pub fn to_text(&self) -> String {
-        self.0.to_text(KeyForm::Backup)
+        self.0.to_text(KeyFormat::Backup)
     }
 }
 
@@ -198,20 +198,20 @@ impl Backup {
     /// How many objects of each kind it has, by the kind's name. The cluster is one; data belongs to secrets and configs.
     pub fn contents(&self) -> impl Iterator<Item = (usize, &'static str)> {
         let counted = Kind::ALL.iter().filter(|kind| !matches!(kind, Kind::Cluster | Kind::Payload | Kind::Volume));
-        let word = |kind: &Kind| if *kind == Kind::NetworkAttachment { "attachment" } else { kind.as_str() };
-        counted.map(move |kind| (self.state.objects_of(*kind).count(), word(kind)))
+        let kind_name = |kind: &Kind| if *kind == Kind::NetworkAttachment { "attachment" } else { kind.as_str() };
+        counted.map(move |kind| (self.state.objects_of(*kind).count(), kind_name(kind)))
     }
 
     /// Seals a state under a key.
-    pub(crate) fn seal(mut head: BackupHead, state: &Snapshot, key: &Key, rand: &dyn seams::Rand) -> Bytes {
-        head.key_check = hex(&key.seal(rand, KEY_CHECK, &[]));
-        let head = serde_json::to_vec(&head).expect("a head is plain data, which always encodes");
-        let mut file = BytesMut::with_capacity(head.len() + 64);
+    pub(crate) fn encrypt(mut header: BackupHeader, state: &Snapshot, key: &Key, rand: &dyn seams::Rand) -> Bytes {
+        header.key_check = hex(&key.seal(rand, KEY_CHECK, &[]));
+        let header = serde_json::to_vec(&header).expect("a head is plain data, which always encodes");
+        let mut file = BytesMut::with_capacity(header.len() + 64);
         file.put_slice(MAGIC);
-        file.put_u32(u32::try_from(head.len()).unwrap_or(u32::MAX));
-        file.put_slice(&head);
-        let sealed = key.seal(rand, &file, &Store::encode(state));
-        file.put_slice(&sealed);
+        file.put_u32(u32::try_from(header.len()).unwrap_or(u32::MAX));
+        file.put_slice(&header);
+        let ciphertext = key.seal(rand, &file, &Store::encode(state));
+        file.put_slice(&ciphertext);
         file.freeze()
     }
 
@@ -219,40 +219,41 @@ impl Backup {
     ///
     /// # Errors
     /// [`BackupError`]: nothing of it is used then.
-    pub fn open(file: &Bytes, BackupKey(key): &BackupKey) -> Result<Backup, BackupError> {
-        let (head, sealed) = BackupHead::split(file)?;
-        let check = unhex(&head.key_check).ok_or_else(|| damaged("its key check is no text of ours"))?;
+    pub fn decrypt(file: &Bytes, BackupKey(key): &BackupKey) -> Result<Backup, BackupError> {
+        let (header, ciphertext) = BackupHeader::split(file)?;
+        let check = unhex(&header.key_check).ok_or_else(|| damaged("its key check is no text of ours"))?;
         match key.open(KEY_CHECK, check.into()) {
             Ok(_) => {}
-            Err(OpenError::Broken) => {
-                return Err(BackupError::WrongKey { cluster: head.cluster_id, created_at: head.created_at });
+            Err(DecryptError::AuthenticationFailed) => {
+                return Err(BackupError::WrongKey { cluster: header.cluster_id, created_at: header.created_at });
             }
             Err(e) => return Err(damaged(format_args!("its key check is damaged: {e}"))),
         }
-        let context = file.slice(..file.len() - sealed.len());
+        let associated_data = file.slice(..file.len() - ciphertext.len());
         // The key is the right one: its check has said so.
-        let plain = key.open(&context, sealed).map_err(|_| damaged("it was cut off or changed; copy it again"))?;
+        let plaintext =
+            key.open(&associated_data, ciphertext).map_err(|_| damaged("it was cut off or changed; copy it again"))?;
         let store = Store::new();
-        store.restore(&plain).map_err(damaged)?;
+        store.restore(&plaintext).map_err(damaged)?;
         let state = store.snapshot();
         match state.cluster() {
-            Some(cluster) if cluster.id == head.cluster_id => Ok(Backup { head, state }),
+            Some(cluster) if cluster.id == header.cluster_id => Ok(Backup { header, state }),
             _ => Err(damaged("it does not hold the cluster that it names")),
         }
     }
 }
 
-// === impl BackupHead ===
+// === impl BackupHeader ===
 
-impl BackupHead {
+impl BackupHeader {
     /// What a file says of itself, which nothing vouches for until it is opened, and its sealed rest.
-    fn split(file: &Bytes) -> Result<(BackupHead, Bytes), BackupError> {
+    fn split(file: &Bytes) -> Result<(BackupHeader, Bytes), BackupError> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
         struct Format {
             format: u32,
         }
-        if file.starts_with(GZIP) {
+        if file.starts_with(GZIP_MAGIC) {
             return Err(BackupError::Compressed);
         }
         if !file.starts_with(MAGIC) {
@@ -265,21 +266,21 @@ impl BackupHead {
         let length = file[MAGIC.len()..].first_chunk::<4>().ok_or_else(cut_off)?;
         let length = u32::from_be_bytes(*length) as usize;
         let begin = MAGIC.len() + 4;
-        if length > HEAD_BYTES_MAX {
+        if length > MAX_HEADER_BYTES {
             return Err(damaged("its head is too long"));
         }
-        let head = file.get(begin..begin + length).ok_or_else(cut_off)?;
+        let header = file.get(begin..begin + length).ok_or_else(cut_off)?;
         let unreadable = |e: serde_json::Error| damaged(format_args!("its head cannot be read: {e}"));
-        let format: Format = serde_json::from_slice(head).map_err(unreadable)?;
+        let format: Format = serde_json::from_slice(header).map_err(unreadable)?;
         if format.format != FORMAT {
             return Err(BackupError::Format { found: format.format });
         }
-        Ok((serde_json::from_slice(head).map_err(unreadable)?, file.slice(begin + length..)))
+        Ok((serde_json::from_slice(header).map_err(unreadable)?, file.slice(begin + length..)))
     }
 }
 
-fn damaged(why: impl std::fmt::Display) -> BackupError {
-    BackupError::Damaged(why.to_string())
+fn damaged(reason: impl std::fmt::Display) -> BackupError {
+    BackupError::Damaged(reason.to_string())
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -295,7 +296,7 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 
 impl Node {
     /// The state as a linearizable read sees it, sealed under the user's key. The cluster goes on meanwhile.
-    pub(crate) async fn make_backup(&self, key: &Key) -> Result<Bytes, SwarmError> {
+    pub(crate) async fn create_backup(&self, key: &Key) -> Result<Bytes, SwarmError> {
         let member = self.member().ok_or(SwarmError::NotInSwarm)?;
         let manager = member.manager();
         let manager = manager.ok_or_else(|| {
@@ -304,19 +305,20 @@ impl Node {
         let state = manager.client.current().await.map_err(|e| SwarmError::Unavailable(e.to_string()))?;
         let cluster = state.cluster();
         let cluster = cluster.ok_or_else(|| SwarmError::Unavailable("this manager has no state yet".into()))?;
-        let seams = &self.world().seams;
-        let head = BackupHead {
+        let env = &self.context().env;
+        let header = BackupHeader {
             format: FORMAT,
             cluster_id: cluster.id.clone(),
             node_id: member.identity().node_id.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
-            created_at: seams.clock.unix_now().as_secs(),
+            created_at: env.clock.unix_now().as_secs(),
             term: manager.raft.view().term,
             index: state.index(),
             key_check: String::new(),
         };
-        let (key, rand) = (key.clone(), Arc::clone(&seams.rand));
-        let file = self.world().threads.snapshots.run(async move { Backup::seal(head, &state, &key, &*rand) }).await;
+        let (key, rand) = (key.clone(), Arc::clone(&env.rand));
+        let file =
+            self.context().threads.snapshots.run(async move { Backup::encrypt(header, &state, &key, &*rand) }).await;
         if file.len() > BACKUP_BYTES_MAX {
             return Err(SwarmError::Internal(format!("a backup of {} bytes is too large", file.len())));
         }
@@ -335,31 +337,31 @@ pub async fn restore(
     file: &Bytes,
     key: &BackupKey,
     config: &NodeConfig,
-    world: &World,
+    context: &NodeContext,
 ) -> Result<Restored, RestoreError> {
-    let backup = Backup::open(file, key)?;
+    let backup = Backup::decrypt(file, key)?;
     let layout = Layout::new(&config.data_dir);
-    refuse_not_empty(&layout, &world.seams).await?;
-    let listen_addr = addr::parse(&config.listen_addr, addr::CONTROL_PORT, &*world.interfaces)?;
-    let advertise_addr = addr::advertise(&config.advertise_addr, listen_addr, &*world.interfaces)?;
+    ensure_empty(&layout, &context.env).await?;
+    let listen_addr = addr::parse(&config.listen_addr, addr::CONTROL_PORT, &*context.interfaces)?;
+    let advertise_addr = addr::advertise(&config.advertise_addr, listen_addr, &*context.interfaces)?;
     let member = Membership {
         format: MEMBERSHIP_FORMAT,
-        cluster_id: backup.head.cluster_id.clone(),
-        node_id: world.seams.rand.id25().parse().expect("id25 makes ids"),
-        raft_id: join::new_raft_id(&*world.seams.rand),
+        cluster_id: backup.header.cluster_id.clone(),
+        node_id: context.env.rand.id25().parse().expect("id25 makes ids"),
+        raft_id: join::new_raft_id(&*context.env.rand),
         listen_addr,
         advertise_addr,
         gossip_port: config.gossip_port,
         data_path_port: config.data_path_port,
         data_path_addr: None,
-        found_on: None,
+        advertise_interface: None,
         managers: Vec::new(),
         gossip_keys: Vec::new(),
         raft_ticks: Default::default(),
     };
-    let restored = write(backup, &layout, world, member).await;
+    let restored = write_data_dir(backup, &layout, context, member).await;
     if restored.is_err()
-        && let Err(e) = layout.wipe(&*world.seams.disk).await
+        && let Err(e) = layout.wipe(&*context.env.disk).await
     {
         tracing::warn!(error = %e, "what is left of the failed restore could not be removed");
     }
@@ -370,28 +372,28 @@ pub async fn restore(
 ///
 /// # Errors
 /// [`RestoreError`]: the directory is as empty as it was.
-pub async fn restore_here(file: &Bytes, key: &BackupKey, config: &NodeConfig) -> Result<Restored, RestoreError> {
-    let seams = seams::real::seams();
+pub async fn restore_on_host(file: &Bytes, key: &BackupKey, config: &NodeConfig) -> Result<Restored, RestoreError> {
+    let env = seams::real::env();
     // It runs nothing; a world has to have one.
-    let engine = EmbeddedEngine::new(EmbeddedOptions::default(), seams.clock.clone(), seams.rand.clone());
-    let world = World {
-        seams,
+    let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
+    let context = NodeContext {
+        env,
         engine: Arc::new(engine),
         engine_api: None,
         networks: Arc::default(),
-        interfaces: Arc::new(MachineInterfaces),
-        raft_logs: Arc::new(SledLogs),
+        interfaces: Arc::new(HostInterfaces),
+        raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::default(),
     };
     // Before anything is made: a wrong file or key leaves no trace.
-    Backup::open(file, key)?;
-    let _held = lock(&config.data_dir)?;
-    restore(file, key, config, &world).await
+    Backup::decrypt(file, key)?;
+    let _lock = lock(&config.data_dir)?;
+    restore(file, key, config, &context).await
 }
 
-async fn refuse_not_empty(layout: &Layout, seams: &Seams) -> Result<(), RestoreError> {
+async fn ensure_empty(layout: &Layout, env: &Env) -> Result<(), RestoreError> {
     let path = layout.root().to_owned();
-    let list = seams.disk.list(&path).await;
+    let list = env.disk.list(&path).await;
     let list = list.map_err(|source| RestoreError::Disk { path: path.clone(), source })?;
     // What a daemon leaves that was never in a swarm.
     let no_state = [
@@ -413,26 +415,28 @@ async fn refuse_not_empty(layout: &Layout, seams: &Seams) -> Result<(), RestoreE
     }
 }
 
-async fn write(
+async fn write_data_dir(
     backup: Backup,
     layout: &Layout,
-    unsealed: &World,
+    unencrypted: &NodeContext,
     mut member: Membership,
 ) -> Result<Restored, RestoreError> {
-    let Backup { head, state } = backup;
+    let Backup { header, state } = backup;
     let cluster = state.cluster().cloned().ok_or(ForceNewError::NoCluster)?;
     let node_id = member.node_id.clone();
     // Under the cluster's unlock key from the first moment, if it has one.
-    let world = DiskKeys::create(layout, unsealed, cluster.security.unlock_key.as_ref()).await?.world(unsealed);
-    let disk = &*world.seams.disk;
+    let context = DiskKeys::create(layout, unencrypted, cluster.security.unlock_key.as_ref())
+        .await?
+        .encrypted_context(unencrypted);
+    let disk = &*context.env.disk;
     let addr = member.advertise_addr.to_string();
-    let founder = Founder { node_id: node_id.clone(), raft_id: member.raft_id, addr };
-    let last = LogPosition { term: head.term, index: head.index };
+    let manager = NewManager { node_id: node_id.clone(), raft_id: member.raft_id, addr };
+    let last = LogPosition { term: header.term, index: header.index };
     let store: Arc<Store> = state.into();
-    let raft = raft_of(layout, &world).await.map_err(ForceNewError::from)?;
-    let state = found(&raft, &store, last, &founder, &world.seams).await?;
+    let raft = open_offline(layout, &context).await.map_err(ForceNewError::from)?;
+    let state = write_new_group(&raft, &store, last, &manager, &context.env).await?;
     // Granted by the state that the new cluster begins with.
-    let identity = identity::of_founder(&cluster, state.index(), &node_id, &world.seams).await;
+    let identity = identity::bootstrap_identity(&cluster, state.index(), &node_id, &context.env).await;
     let identity = identity.map_err(|e| RestoreError::Certificate(e.to_string()))?;
     let saved = identity.save(disk, layout.root()).await;
     saved.map_err(|e| RestoreError::Certificate(e.to_string()))?;
@@ -442,5 +446,5 @@ async fn write(
     member.raft_ticks = state.cluster().map(|c| c.spec.raft.ticks).unwrap_or_default();
     // Last: its presence makes the directory a member's.
     member.save(layout, disk).await?;
-    Ok(Restored { head, state, node_id, advertise_addr: member.advertise_addr })
+    Ok(Restored { header, state, node_id, advertise_addr: member.advertise_addr })
 }

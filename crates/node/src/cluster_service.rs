@@ -1,8 +1,8 @@
 //! The `Cluster` service: what managers ask of the leader. It never forwards: a call that reaches a manager which does not
 //! lead is answered with who does, as far as known.
 
-use crate::machine::encode_conflict;
-use crate::raft_store::{not_leader, propose_here};
+use crate::raft_store::{not_leader, propose_locally};
+use crate::store_machine::encode_conflict;
 use bytes::Bytes;
 use dispatcher::{LeaderReports, ReportError};
 use model::{ManagerStatus, NodeId, Role, Timestamp};
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 /// How long a leader works on a node's admission or removal before the caller has to ask again.
-const MEMBERSHIP_PATIENCE: Duration = Duration::from_secs(15);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(15);
 /// For one confirmation with a majority.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -34,7 +34,7 @@ pub(crate) struct ClusterService {
 // === impl ClusterService ===
 
 impl ClusterService {
-    fn leads(&self) -> Result<(), pb::NotLeader> {
+    fn ensure_leader(&self) -> Result<(), pb::NotLeader> {
         let view = self.raft.view();
         if view.role == raft::Role::Leader { Ok(()) } else { Err(not_leader(view.leader_member())) }
     }
@@ -63,22 +63,22 @@ impl ClusterService {
     }
 
     /// Waits until a condition on the group holds here; `Ok(None)` when this manager leads no more.
-    async fn wait_group(&self, met: impl Fn(&RaftView) -> bool) -> Result<Option<u64>, String> {
+    async fn wait_for_group(&self, met: impl Fn(&RaftView) -> bool) -> Result<Option<u64>, String> {
         let mut views = self.views.clone();
         let waited =
-            tokio::time::timeout(MEMBERSHIP_PATIENCE, views.wait_for(|v| met(v) || v.role != raft::Role::Leader));
+            tokio::time::timeout(MEMBERSHIP_TIMEOUT, views.wait_for(|v| met(v) || v.role != raft::Role::Leader));
         match waited.await {
             Ok(Ok(view)) if met(&view) => Ok(Some(view.last_applied.unwrap_or_default())),
             Ok(Ok(_)) => Ok(None),
             Ok(Err(_)) => Err("this manager is stopping".into()),
-            Err(_) => Err(format!("the change of the Raft group is still under way after {MEMBERSHIP_PATIENCE:?}")),
+            Err(_) => Err(format!("the change of the Raft group is still under way after {MEMBERSHIP_TIMEOUT:?}")),
         }
     }
 
     async fn join_group(&self, node_id: &NodeId, raft_id: u64, addr: &str) -> Result<Option<u64>, String> {
         let state = self.store.current().await.map_err(|e| e.to_string())?;
         let member = self.raft.view().nodes.get(&raft_id).map(|m| m.node_id.clone());
-        if is_anothers(&state, member.as_deref(), node_id, raft_id) {
+        if is_raft_id_taken(&state, member.as_deref(), node_id, raft_id) {
             return Err(format!("Raft id {raft_id} is, or was, another node's; an id is never used again"));
         }
         self.set_manager(node_id, |node| {
@@ -91,7 +91,7 @@ impl ClusterService {
             Ok(changed)
         })
         .await?;
-        self.wait_group(|v| v.voters.contains(&raft_id)).await
+        self.wait_for_group(|v| v.voters.contains(&raft_id)).await
     }
 
     async fn leave_group(&self, node_id: &NodeId, force: bool) -> Result<Option<u64>, String> {
@@ -111,18 +111,18 @@ impl ClusterService {
             Ok(changed)
         })
         .await?;
-        self.wait_group(|v| !v.nodes.contains_key(&raft_id)).await
+        self.wait_for_group(|v| !v.nodes.contains_key(&raft_id)).await
     }
 }
 
 /// Whether a Raft id belongs, or belonged, to another node. A member that came back under another's id would be taken for one
 /// that has promised what it never did. `member` is the node that has it in the Raft group.
-fn is_anothers(state: &Snapshot, member: Option<&str>, node_id: &NodeId, raft_id: u64) -> bool {
-    let of_another =
+fn is_raft_id_taken(state: &Snapshot, member: Option<&str>, node_id: &NodeId, raft_id: u64) -> bool {
+    let is_other_owner =
         |node: &model::Node| node.id != *node_id && node.manager.as_ref().is_some_and(|m| m.raft_id == raft_id);
     let retired = state.cluster().map_or(&[][..], |c| &c.security.certificates.retired_raft_ids);
     member.is_some_and(|member| member != node_id.as_str())
-        || state.nodes().any(|node| of_another(node))
+        || state.nodes().any(|node| is_other_owner(node))
         || retired.iter().any(|(id, node)| *id == raft_id && node != node_id)
 }
 
@@ -132,13 +132,13 @@ impl Cluster for ClusterService {
         let transaction = Bytes::from(request.into_inner().transaction);
         // What cannot be read must not reach the log, where it would stop every manager.
         let read = Transaction::decode(&transaction).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        if self.leads().is_ok()
-            && let Err(full) = control::check_room(&self.store.local(), &read)
+        if self.ensure_leader().is_ok()
+            && let Err(full) = control::check_state_quota(&self.store.local(), &read)
         {
             let outcome = Some(pb::propose_response::Outcome::Conflict(encode_conflict(&full).to_vec()));
             return Ok(Response::new(pb::ProposeResponse { outcome }));
         }
-        Ok(Response::new(propose_here(&self.raft, transaction).await))
+        Ok(Response::new(propose_locally(&self.raft, transaction).await))
     }
 
     async fn read_index(&self, _: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexResponse>, Status> {
@@ -150,7 +150,7 @@ impl Cluster for ClusterService {
                 return Err(Status::unavailable(e.to_string()));
             }
         };
-        let behind = self.raft.behind().into_iter().collect();
+        let behind = self.raft.lagging_members().into_iter().collect();
         Ok(Response::new(pb::ReadIndexResponse { outcome: Some(outcome), behind }))
     }
 
@@ -161,7 +161,7 @@ impl Cluster for ClusterService {
         if raft_id == 0 || addr.parse::<SocketAddr>().is_err() {
             return Err(Status::invalid_argument(format!("`{addr}` is not an address, or the Raft id is zero")));
         }
-        let outcome = match self.leads() {
+        let outcome = match self.ensure_leader() {
             Err(other) => Outcome::NotLeader(other),
             Ok(()) => match self.join_group(&peer.node_id, raft_id, &addr).await {
                 Ok(Some(index)) => Outcome::Joined(pb::Joined { index }),
@@ -175,7 +175,7 @@ impl Cluster for ClusterService {
     async fn leave(&self, request: Request<pb::LeaveRequest>) -> Result<Response<pb::LeaveResponse>, Status> {
         use pb::leave_response::Outcome;
         let peer = rpc::caller(&request)?;
-        let outcome = match self.leads() {
+        let outcome = match self.ensure_leader() {
             Err(other) => Outcome::NotLeader(other),
             Ok(()) => match self.leave_group(&peer.node_id, request.into_inner().force).await {
                 Ok(Some(index)) => Outcome::Index(index),
@@ -188,7 +188,7 @@ impl Cluster for ClusterService {
 
     async fn report(&self, request: Request<pb::ReportRequest>) -> Result<Response<pb::ReportResponse>, Status> {
         use pb::report_response::Outcome;
-        let outcome = match report_here(&self.raft, &self.reports, request.into_inner()).await {
+        let outcome = match report_locally(&self.raft, &self.reports, request.into_inner()).await {
             Ok(accepted) => Outcome::Accepted(accepted),
             Err(ReportError::NotLeader { .. }) => Outcome::NotLeader(not_leader(self.raft.view().leader_member())),
             Err(e @ (ReportError::Unavailable { .. } | ReportError::Denied { .. })) => {
@@ -201,13 +201,13 @@ impl Cluster for ClusterService {
 
 /// Takes a report as the leader. One that was cut off still calls itself leader, but what it takes note of reaches nobody: it
 /// refuses, so that agents, its own and those of managers on its side, go to a manager that is heard.
-pub(crate) async fn report_here(
+pub(crate) async fn report_locally(
     raft: &Raft<TokioRuntime>,
     reports: &LeaderReports,
     request: pb::ReportRequest,
 ) -> Result<pb::Accepted, ReportError> {
     let view = raft.view();
-    if view.role == raft::Role::Leader && !view.leads_with_quorum(raft.config().quorum_silence_max()) {
+    if view.role == raft::Role::Leader && !view.leads_with_quorum(raft.config().quorum_timeout()) {
         return Err(ReportError::Unavailable { reason: "this manager leads, but hears no majority".into() });
     }
     reports.report(request).await

@@ -1,16 +1,16 @@
 //! The real world around a [`Node`]: the data directory's lock, the container engine, the API's socket.
 
 use crate::addr::Interfaces;
-use crate::api_listener::{ApiAccess, bind_socket, bind_tcp, path_of, remove_socket, take_socket};
-use crate::daemon_error::DaemonError;
-use crate::dashboard::DashboardPort;
+use crate::api_listener::{ApiAccess, adopt_socket, bind_socket, bind_tcp, remove_socket, socket_path};
+use crate::context::{NodeConfig, NodeContext, SledLogOpener};
+use crate::dashboard_port::DashboardPort;
 use crate::data_dir::lock;
+use crate::data_path::{self, DataPathConfig};
+use crate::error::DaemonError;
 use crate::health_port::HealthPort;
-use crate::networks::{self, DataPathConfig};
 use crate::node::Node;
 use crate::proxy::{self, ProxyConfig};
 use crate::threads::ManagerThreads;
-use crate::world::{NodeConfig, SledLogs, World};
 use api::{EngineDial, UnixEngine};
 use async_trait::async_trait;
 use engine::embedded::EmbeddedOptions;
@@ -79,58 +79,58 @@ pub async fn run(
     ready: impl FnOnce(),
     stop: impl Future<Output = ()>,
 ) -> Result<(), DaemonError> {
-    run_on(None, config, ready, stop).await
+    run_with_socket(None, config, ready, stop).await
 }
 
 /// [`run`], with the API on a socket that a service manager holds, if it gave one: it stays when the daemon ends, and the
 /// configured path is of no use then.
-pub async fn run_on(
-    held: Option<UnixListener>,
+pub async fn run_with_socket(
+    inherited: Option<UnixListener>,
     config: DaemonConfig,
     ready: impl FnOnce(),
     stop: impl Future<Output = ()>,
 ) -> Result<(), DaemonError> {
     let _lock = lock(&config.data_dir)?;
-    let seams = seams::real::seams();
+    let env = seams::real::env();
     let health = HealthPort::default();
     if let Some(addr) = config.health_addr {
-        health.open(addr, &*seams.net).await.map_err(|source| DaemonError::HealthAddr { addr, source })?;
+        health.open(addr, &*env.net).await.map_err(|source| DaemonError::HealthAddr { addr, source })?;
     }
-    let (engine, engine_api) = open_engine(&config, &seams).await?;
+    let (engine, engine_api) = open_engine(&config, &env).await?;
     let tasks = Tasks::new();
     // What the port needs is looked at first: a daemon that cannot start leaves no socket.
     let port = match &config.access.tcp {
-        Some(tcp) => Some(bind_tcp(tcp, &seams).await?),
+        Some(tcp) => Some(bind_tcp(tcp, &env).await?),
         None => None,
     };
-    let browsers = match &config.access.dashboard {
-        Some(tcp) => Some(DashboardPort::open(tcp, &seams).await?),
+    let dashboard = match &config.access.dashboard {
+        Some(tcp) => Some(DashboardPort::open(tcp, &env).await?),
         None => None,
     };
     let group = config.access.socket_group.as_deref();
-    let own_socket = held.is_none().then(|| config.socket.clone());
-    let api_socket = mountable(held.as_ref(), &config);
-    let listener = match held {
-        Some(held) => take_socket(held, group)?,
+    let own_socket = inherited.is_none().then(|| config.socket.clone());
+    let api_socket = mountable_socket(inherited.as_ref(), &config);
+    let listener = match inherited {
+        Some(inherited) => adopt_socket(inherited, group)?,
         None => bind_socket(&config.socket, group).await?,
     };
     // Before the node, whose containers may ask for them at once, and until after it.
     let networks = match &config.engine {
         EngineChoice::Docker { host, data_path, proxy, .. } => {
-            let networks = networks::start(host, data_path.as_ref(), &tasks).await;
-            proxy::follow(&networks, proxy.clone(), &tasks);
+            let networks = data_path::start(host, data_path.as_ref(), &tasks).await;
+            proxy::supervise(&networks, proxy.clone(), &tasks);
             networks
         }
         EngineChoice::Embedded => Arc::default(),
     };
-    let leave_no_socket = || own_socket.as_deref().into_iter().for_each(remove_socket);
-    let world = World {
-        seams,
+    let remove_own_socket = || own_socket.as_deref().into_iter().for_each(remove_socket);
+    let context = NodeContext {
+        env,
         engine,
         engine_api,
         networks,
-        interfaces: Arc::new(MachineInterfaces),
-        raft_logs: Arc::new(SledLogs),
+        interfaces: Arc::new(HostInterfaces),
+        raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::real(),
     };
     let node_config = NodeConfig {
@@ -142,14 +142,14 @@ pub async fn run_on(
         api_socket,
         ..NodeConfig::new(config.data_dir)
     };
-    let node = Node::open(node_config, world).await.inspect_err(|_| leave_no_socket())?;
-    health.speak_for(&node);
+    let node = Node::open(node_config, context).await.inspect_err(|_| remove_own_socket())?;
+    health.set_node(&node);
     node.serve_api(Box::new(listener), &tasks);
     if let Some((listener, gate)) = port {
         node.serve_gated_api(listener, gate, &tasks);
     }
-    if let Some(browsers) = browsers {
-        node.serve_dashboard(browsers, &tasks);
+    if let Some(dashboard) = dashboard {
+        node.serve_dashboard(dashboard, &tasks);
     }
     ready();
     let broken = tokio::select! {
@@ -157,7 +157,7 @@ pub async fn run_on(
         () = stop => None,
         reason = node.raft_broken() => Some(reason),
     };
-    health.say_stopping();
+    health.set_stopping();
     match &broken {
         None => tracing::info!("stopping: leadership is handed over, containers keep running"),
         Some(reason) => tracing::error!(reason, "Raft has stopped, and so does this daemon; containers keep running"),
@@ -166,38 +166,37 @@ pub async fn run_on(
     if !tasks.shutdown(SHUTDOWN_TIMEOUT).await {
         tracing::warn!("some API connections did not end in time");
     }
-    leave_no_socket();
+    remove_own_socket();
     health.close().await;
     broken.map_or(Ok(()), |reason| Err(DaemonError::Raft(reason)))
 }
 
 /// The API's socket, if the engine can mount it in containers.
-fn mountable(held: Option<&UnixListener>, config: &DaemonConfig) -> Option<PathBuf> {
+fn mountable_socket(inherited: Option<&UnixListener>, config: &DaemonConfig) -> Option<PathBuf> {
     let EngineChoice::Docker { host, .. } = &config.engine else { return None };
     // An engine elsewhere has another machine's files.
     if host.starts_with("tcp://") {
         return None;
     }
-    held.map_or_else(|| std::path::absolute(&config.socket).ok(), path_of)
+    inherited.map_or_else(|| std::path::absolute(&config.socket).ok(), socket_path)
 }
 
 async fn open_engine(
     config: &DaemonConfig,
-    seams: &seams::Seams,
+    env: &seams::Env,
 ) -> Result<(Arc<dyn Engine>, Option<Arc<dyn EngineDial>>), DaemonError> {
     let (engine, engine_api): (Arc<dyn Engine>, Option<Arc<dyn EngineDial>>) = match &config.engine {
         EngineChoice::Docker { host, run_dir, .. } => {
             let prefer_offline_images = std::env::var("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE").is_ok_and(|v| v == "1");
-            let (host_of_engine, run_dir, generic) = (host.clone(), run_dir.clone(), config.generic.clone());
+            let (engine_host, run_dir, generic) = (host.clone(), run_dir.clone(), config.generic.clone());
             let docker_config = engine::logins::config_path();
-            let options =
-                DockerOptions { host: host_of_engine, prefer_offline_images, run_dir, generic, docker_config };
+            let options = DockerOptions { host: engine_host, prefer_offline_images, run_dir, generic, docker_config };
             (Arc::new(DockerEngine::new(&options)?), Some(engine_dial(host)))
         }
         EngineChoice::Embedded => {
             let generic = config.generic.clone();
             let options = EmbeddedOptions { hostname: hostname(), generic, ..EmbeddedOptions::default() };
-            (Arc::new(EmbeddedEngine::new(options, seams.clock.clone(), seams.rand.clone())), None)
+            (Arc::new(EmbeddedEngine::new(options, env.clock.clone(), env.rand.clone())), None)
         }
     };
     engine.describe().await.map_err(|source| DaemonError::Engine { source })?;
@@ -234,9 +233,9 @@ fn hostname() -> String {
     if name.is_empty() { "localhost".into() } else { name.into() }
 }
 
-pub(crate) struct MachineInterfaces;
+pub(crate) struct HostInterfaces;
 
-impl Interfaces for MachineInterfaces {
+impl Interfaces for HostInterfaces {
     fn addresses(&self) -> Vec<(String, IpAddr)> {
         let mut found: Vec<(String, IpAddr)> =
             if_addrs::get_if_addrs().unwrap_or_default().into_iter().map(|i| (i.name.clone(), i.ip())).collect();

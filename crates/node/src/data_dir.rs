@@ -1,6 +1,6 @@
 //! The data directory is one daemon's, and one data path's.
 
-use crate::daemon_error::DaemonError;
+use crate::error::DaemonError;
 use crate::state::Layout;
 use std::fs::{File, TryLockError};
 use std::path::Path;

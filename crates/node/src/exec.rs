@@ -1,9 +1,9 @@
 //! What the API wants of containers on other nodes, in the words of the control port.
 
 use crate::manager::Manager;
-use api::{ExecAnswer, ExecCall, ExecError, ExecInput, ExecRequest, ExecTunnel};
+use api::{ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel};
 use bytes::Bytes;
-use dispatcher::{Conversation, RelayError};
+use dispatcher::{RelayError, RelayedRequest};
 use engine::{ExecState, NewExec, TerminalSize};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -17,32 +17,34 @@ use tonic::Status;
 type Output = BoxStream<'static, Result<AgentMessage, Status>>;
 
 /// Asks the node's agent, wherever its session is.
-pub(crate) async fn ask(manager: &Manager, request: ExecRequest) -> Result<ExecAnswer, ExecError> {
+pub(crate) async fn call_agent(manager: &Manager, request: ExecRequest) -> Result<ExecResponse, ExecError> {
     let detached = matches!(&request.call, ExecCall::Start { start, .. } if start.detach);
-    let call = pb::Call { id: String::new(), what: Some(what(request.call)) };
+    let call = pb::Call { id: String::new(), what: Some(call_to_proto(request.call)) };
     let unavailable = |e: RelayError| ExecError { status: 503, message: e.to_string() };
-    let Conversation { input, mut output } = manager.calls.call(&request.node, call).await.map_err(unavailable)?;
-    match next(&mut output).await? {
-        Body::Container(json) => Ok(ExecAnswer::Container(json.into())),
-        Body::Created(id) => Ok(ExecAnswer::Created(id)),
-        Body::State(shown) => Ok(ExecAnswer::State(state(shown))),
-        Body::Resized(_) => Ok(ExecAnswer::Resized),
-        Body::Started(_) if detached => Ok(ExecAnswer::Started(None)),
-        Body::Started(_) => Ok(ExecAnswer::Started(Some(tunnel(input, output)))),
-        Body::CallId(_) | Body::Failure(_) | Body::Output(_) | Body::End(_) | Body::Probed(_) => Err(nonsense()),
+    let RelayedRequest { input, mut output } = manager.calls.call(&request.node, call).await.map_err(unavailable)?;
+    match next_message(&mut output).await? {
+        Body::Container(json) => Ok(ExecResponse::Container(json.into())),
+        Body::Created(id) => Ok(ExecResponse::Created(id)),
+        Body::State(reported) => Ok(ExecResponse::State(state_from_proto(reported))),
+        Body::Resized(_) => Ok(ExecResponse::Resized),
+        Body::Started(_) if detached => Ok(ExecResponse::Started(None)),
+        Body::Started(_) => Ok(ExecResponse::Started(Some(tunnel(input, output)))),
+        Body::CallId(_) | Body::Failure(_) | Body::Output(_) | Body::End(_) | Body::Probed(_) => {
+            Err(invalid_response())
+        }
     }
 }
 
 /// Has the node's agent try the ways to other nodes.
-pub(crate) async fn probe(manager: &Manager, node: &NodeId, wanted: &ProbeRequest) -> Result<ProbeReport, ExecError> {
+pub(crate) async fn probe(manager: &Manager, node: &NodeId, request: &ProbeRequest) -> Result<ProbeReport, ExecError> {
     let unavailable = |e: RelayError| ExecError { status: 503, message: e.to_string() };
     // Plain data always encodes.
-    let wanted = rmp_serde::to_vec_named(wanted).unwrap_or_default();
-    let call = pb::Call { id: String::new(), what: Some(What::Probe(wanted)) };
-    let Conversation { input: _open, mut output } = manager.calls.call(node, call).await.map_err(unavailable)?;
-    match next(&mut output).await? {
-        Body::Probed(report) => persisted::decode(&report).map_err(|_| nonsense()),
-        _ => Err(nonsense()),
+    let request = rmp_serde::to_vec_named(request).unwrap_or_default();
+    let call = pb::Call { id: String::new(), what: Some(What::Probe(request)) };
+    let RelayedRequest { input: _open, mut output } = manager.calls.call(node, call).await.map_err(unavailable)?;
+    match next_message(&mut output).await? {
+        Body::Probed(report) => persisted::decode(&report).map_err(|_| invalid_response()),
+        _ => Err(invalid_response()),
     }
 }
 
@@ -56,37 +58,37 @@ fn tunnel(input: mpsc::Sender<pb::ManagerMessage>, output: Output) -> ExecTunnel
         input.send(pb::ManagerMessage { body: Some(body) }).await.map_err(gone)?;
         Ok(input)
     });
-    let pieces = futures::stream::unfold(Some(output), |output| async move {
+    let chunks = futures::stream::unfold(Some(output), |output| async move {
         let mut output = output?;
-        match next(&mut output).await {
+        match next_message(&mut output).await {
             Ok(Body::Output(bytes)) => Some((Ok(Bytes::from(bytes)), Some(output))),
             Ok(Body::End(_)) => None,
-            Ok(_) => Some((Err(nonsense()), None)),
+            Ok(_) => Some((Err(invalid_response()), None)),
             Err(e) => Some((Err(e), None)),
         }
     });
-    ExecTunnel { input: Box::pin(input), output: pieces.boxed() }
+    ExecTunnel { input: Box::pin(input), output: chunks.boxed() }
 }
 
 /// The next thing that the agent says, or why it says nothing more.
-async fn next(output: &mut Output) -> Result<Body, ExecError> {
+async fn next_message(output: &mut Output) -> Result<Body, ExecError> {
     match output.next().await {
         Some(Ok(AgentMessage { body: Some(Body::Failure(failure)) })) => {
             let status = u16::try_from(failure.status).ok().filter(|s| (400..600).contains(s)).unwrap_or(500);
             Err(ExecError { status, message: failure.message })
         }
         Some(Ok(AgentMessage { body: Some(body) })) => Ok(body),
-        Some(Ok(AgentMessage { body: None })) => Err(nonsense()),
+        Some(Ok(AgentMessage { body: None })) => Err(invalid_response()),
         Some(Err(status)) => Err(ExecError { status: 503, message: rpc::describe(&status) }),
         None => Err(ExecError { status: 503, message: "the connection to the node was lost".into() }),
     }
 }
 
-fn nonsense() -> ExecError {
+fn invalid_response() -> ExecError {
     ExecError { status: 500, message: "the node's answer could not be understood: is it of another release?".into() }
 }
 
-fn what(call: ExecCall) -> What {
+fn call_to_proto(call: ExecCall) -> What {
     match call {
         ExecCall::Inspect { container } => What::Inspect(pb::Inspect { container_id: container }),
         ExecCall::Create { container, exec } => What::Create(pb::Create {
@@ -101,28 +103,33 @@ fn what(call: ExecCall) -> What {
             attach_stderr: exec.attach_stderr,
             privileged: exec.privileged,
             detach_keys: exec.detach_keys,
-            size: exec.size.map(size),
+            size: exec.size.map(size_to_proto),
         }),
-        ExecCall::Start { exec, start } => {
-            What::Start(pb::Start { exec_id: exec, detach: start.detach, tty: start.tty, size: start.size.map(size) })
+        ExecCall::Start { exec, start } => What::Start(pb::Start {
+            exec_id: exec,
+            detach: start.detach,
+            tty: start.tty,
+            size: start.size.map(size_to_proto),
+        }),
+        ExecCall::InspectExec { exec } => What::Look(pb::Look { exec_id: exec }),
+        ExecCall::Resize { exec, size: new_size } => {
+            What::Resize(pb::Resize { exec_id: exec, size: Some(size_to_proto(new_size)) })
         }
-        ExecCall::Look { exec } => What::Look(pb::Look { exec_id: exec }),
-        ExecCall::Resize { exec, size: wanted } => What::Resize(pb::Resize { exec_id: exec, size: Some(size(wanted)) }),
     }
 }
 
-fn size(size: TerminalSize) -> pb::Size {
+fn size_to_proto(size: TerminalSize) -> pb::Size {
     pb::Size { height: size.height.into(), width: size.width.into() }
 }
 
-fn state(shown: pb::State) -> ExecState {
-    let made = shown.made.unwrap_or_default();
+fn state_from_proto(reported: pb::State) -> ExecState {
+    let made = reported.made.unwrap_or_default();
     ExecState {
-        container: shown.container_id,
-        running: shown.running,
-        exit_code: shown.exit_code,
-        pid: shown.pid,
-        made: NewExec {
+        container: reported.container_id,
+        running: reported.running,
+        exit_code: reported.exit_code,
+        pid: reported.pid,
+        config: NewExec {
             command: made.command,
             user: made.user,
             tty: made.tty,

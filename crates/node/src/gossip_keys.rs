@@ -1,43 +1,43 @@
 //! The keys that seal gossip, as a node tells of them: in gossip to the leader, and in its API.
 
 use crate::state::Membership;
-use control::key_ring::Held;
-use gossip::{Gossip, fact};
+use control::key_ring::KeyReport;
+use gossip::{Gossip, metadata_key};
 use model::SharedKey;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// Between two looks, where nothing wakes earlier.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Says which keys this node has, and when one is worn out. Until the membership is over.
-pub(crate) async fn tell(mut membership: watch::Receiver<Membership>, gossip: Gossip) {
+pub(crate) async fn publish(mut membership: watch::Receiver<Membership>, gossip: Gossip) {
     loop {
         let keys = membership.borrow_and_update().gossip_keys.clone();
-        let mut facts = BTreeMap::from([(fact::GOSSIP_KEYS, ids(&keys))]);
-        let usage = gossip.key_use();
-        if usage.is_worn() {
-            facts.insert(fact::GOSSIP_KEY_WORN, usage.key_id.to_string());
+        let mut metadata = BTreeMap::from([(metadata_key::GOSSIP_KEYS, format_ids(&keys))]);
+        let usage = gossip.key_usage();
+        if usage.is_exhausted() {
+            metadata.insert(metadata_key::GOSSIP_KEY_EXHAUSTED, usage.key_id.to_string());
         } else {
-            gossip.remove_fact(fact::GOSSIP_KEY_WORN);
+            gossip.remove_metadata(metadata_key::GOSSIP_KEY_EXHAUSTED);
         }
-        for (key, value) in facts {
-            if let Err(e) = gossip.set_fact(key, &value) {
+        for (key, value) in metadata {
+            if let Err(e) = gossip.set_metadata(key, &value) {
                 tracing::warn!(error = %e, "this node's gossip keys are not told");
             }
         }
         tokio::select! {
             biased;
             changed = membership.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
 /// A node's gossip as its API shows it.
 pub(crate) fn view(gossip: &Gossip, membership: &Membership) -> api::GossipView {
-    let (c, usage) = (gossip.counters(), gossip.key_use());
+    let (c, usage) = (gossip.counters(), gossip.key_usage());
     let counters = BTreeMap::from([
         ("Sent", c.sent),
         ("Received", c.received),
@@ -52,14 +52,14 @@ pub(crate) fn view(gossip: &Gossip, membership: &Membership) -> api::GossipView 
         ("Replayed", c.replayed),
         ("Foreign", c.foreign),
         ("Incomplete", c.incomplete),
-        ("LeftOut", c.left_out),
+        ("LeftOut", c.omitted_nodes),
         ("Unreadable", c.unreadable),
         ("NoKey", c.no_key),
         ("TooLong", c.too_long),
         ("SendErrors", c.send_errors),
         ("ReceiveErrors", c.receive_errors),
         ("Restarts", c.restarts),
-        ("Overfull", c.overfull),
+        ("Overfull", c.state_overflows),
     ]);
     api::GossipView {
         keys: membership.gossip_keys.iter().map(|k| k.id).collect(),
@@ -70,21 +70,21 @@ pub(crate) fn view(gossip: &Gossip, membership: &Membership) -> api::GossipView 
     }
 }
 
-pub(crate) fn ids(keys: &[SharedKey]) -> String {
+pub(crate) fn format_ids(keys: &[SharedKey]) -> String {
     let ids: Vec<String> = keys.iter().map(|k| k.id.to_string()).collect();
     ids.join(",")
 }
 
 /// What a node has said with [`tell`].
-pub(crate) fn held(facts: &BTreeMap<String, String>) -> Held {
-    let worn = facts.get(fact::GOSSIP_KEY_WORN).and_then(|id| id.parse().ok());
-    Held { worn, ..read(facts, fact::GOSSIP_KEYS) }
+pub(crate) fn reported_keys(metadata: &BTreeMap<String, String>) -> KeyReport {
+    let worn = metadata.get(metadata_key::GOSSIP_KEY_EXHAUSTED).and_then(|id| id.parse().ok());
+    KeyReport { exhausted: worn, ..parse_key_ring(metadata, metadata_key::GOSSIP_KEYS) }
 }
 
 /// What a node has said of the keys of a ring, as [`ids`] writes it.
-pub(crate) fn read(facts: &BTreeMap<String, String>, ring: &str) -> Held {
-    let ids = || facts.get(ring).map_or("", String::as_str).split(',').map(|id| id.parse().ok());
-    Held { opens: ids().flatten().collect(), seals: ids().next().flatten(), worn: None }
+pub(crate) fn parse_key_ring(metadata: &BTreeMap<String, String>, ring: &str) -> KeyReport {
+    let ids = || metadata.get(ring).map_or("", String::as_str).split(',').map(|id| id.parse().ok());
+    KeyReport { installed: ids().flatten().collect(), primary: ids().next().flatten(), exhausted: None }
 }
 
 #[cfg(test)]
@@ -93,14 +93,20 @@ mod tests {
 
     // Promise: gossip-keys
     #[test]
-    fn what_a_node_says_is_read_as_it_was_meant_and_nonsense_as_nothing() {
-        let facts = |said: &str| BTreeMap::from([(fact::GOSSIP_KEYS.to_owned(), said.to_owned())]);
+    fn key_ids_round_trip_and_garbage_is_ignored() {
+        let metadata = |value: &str| BTreeMap::from([(metadata_key::GOSSIP_KEYS.to_owned(), value.to_owned())]);
         let keys = [3, 2].map(|id| SharedKey { id, key: [0; 32] });
-        assert_eq!(held(&facts(&ids(&keys))), Held { opens: vec![3, 2], seals: Some(3), worn: None });
-        assert_eq!(held(&facts("12,x")), Held { opens: vec![12], seals: Some(12), worn: None });
-        assert_eq!(held(&facts("x,12")), Held { opens: vec![12], seals: None, worn: None });
-        assert_eq!(held(&BTreeMap::new()), Held::default());
-        let worn = BTreeMap::from([(fact::GOSSIP_KEY_WORN.to_owned(), "7".to_owned())]);
-        assert_eq!(held(&worn), Held { worn: Some(7), ..Held::default() });
+        assert_eq!(
+            reported_keys(&metadata(&format_ids(&keys))),
+            KeyReport { installed: vec![3, 2], primary: Some(3), exhausted: None }
+        );
+        assert_eq!(
+            reported_keys(&metadata("12,x")),
+            KeyReport { installed: vec![12], primary: Some(12), exhausted: None }
+        );
+        assert_eq!(reported_keys(&metadata("x,12")), KeyReport { installed: vec![12], primary: None, exhausted: None });
+        assert_eq!(reported_keys(&BTreeMap::new()), KeyReport::default());
+        let worn = BTreeMap::from([(metadata_key::GOSSIP_KEY_EXHAUSTED.to_owned(), "7".to_owned())]);
+        assert_eq!(reported_keys(&worn), KeyReport { exhausted: Some(7), ..KeyReport::default() });
     }
 }

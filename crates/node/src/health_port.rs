@@ -4,7 +4,7 @@ use crate::manager::Manager;
 use crate::node::Node;
 use api::LocalState;
 use async_trait::async_trait;
-use health::{Facts, ManagerMetrics, Metrics, Source, Standing};
+use health::{HealthSource, ManagerMetrics, Metrics, NodeHealth, NodeLifecycle};
 use model::{NodeState, TaskState};
 use seams::{Net, Tasks};
 use std::io;
@@ -20,12 +20,12 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Says how its node is. Clones are the same port.
 #[derive(Clone, Default)]
 pub struct HealthPort {
-    known: Arc<Known>,
+    source: Arc<NodeSource>,
     tasks: Tasks,
 }
 
 #[derive(Default)]
-struct Known {
+struct NodeSource {
     node: OnceLock<Node>,
     stopping: AtomicBool,
 }
@@ -40,18 +40,18 @@ impl HealthPort {
     pub async fn open(&self, addr: SocketAddr, net: &dyn Net) -> io::Result<SocketAddr> {
         let listener = net.listen(addr).await?;
         let bound = listener.local_addr()?;
-        self.tasks.spawn("health port", health::serve(listener, self.known.clone(), self.tasks.clone()));
+        self.tasks.spawn("health port", health::serve(listener, self.source.clone(), self.tasks.clone()));
         Ok(bound)
     }
 
     /// There is a node now. It stays the one that there is.
-    pub fn speak_for(&self, node: &Node) {
-        let _the_first_stays = self.known.node.set(node.clone());
+    pub fn set_node(&self, node: &Node) {
+        let _already_set = self.source.node.set(node.clone());
     }
 
     /// The node is about to stop: whoever asks hears so, and can send its traffic elsewhere.
-    pub fn say_stopping(&self) {
-        self.known.stopping.store(true, Ordering::Relaxed);
+    pub fn set_stopping(&self) {
+        self.source.stopping.store(true, Ordering::Relaxed);
     }
 
     /// Answers no more.
@@ -60,32 +60,32 @@ impl HealthPort {
     }
 }
 
-// === impl Known ===
+// === impl NodeSource ===
 
 #[async_trait]
-impl Source for Known {
-    fn facts(&self) -> Facts {
+impl HealthSource for NodeSource {
+    fn health(&self) -> NodeHealth {
         let node = self.node.get();
         let standing = match node {
-            _ if self.stopping.load(Ordering::Relaxed) => Standing::Stopping,
-            None => Standing::Starting,
-            Some(node) => standing(node),
+            _ if self.stopping.load(Ordering::Relaxed) => NodeLifecycle::Stopping,
+            None => NodeLifecycle::Starting,
+            Some(node) => node_status(node),
         };
         let session = node.and_then(Node::watch_session).map(|session| session.borrow().clone()).unwrap_or_default();
-        let networks = node.map(|node| &node.world().networks);
-        Facts {
-            standing,
+        let networks = node.map(|node| &node.context().networks);
+        NodeHealth {
+            state: standing,
             availability: session.availability,
-            leader_silent_for: session.silent_for(),
+            since_leader_contact: session.disconnected_for(),
             engine_lost: networks.is_some_and(|networks| *networks.engine_lost.borrow()),
             has_networks: networks.is_some_and(|networks| {
-                let is_troubled = networks.trouble.as_ref().is_some_and(|trouble| trouble.borrow().is_some());
-                networks.unavailable.is_none() && !is_troubled
+                let has_error = networks.fabric_error.as_ref().is_some_and(|trouble| trouble.borrow().is_some());
+                networks.unavailable.is_none() && !has_error
             }),
         }
     }
 
-    async fn leader_answers(&self) -> bool {
+    async fn leader_responds(&self) -> bool {
         let manager = self.node.get().and_then(Node::member).and_then(|member| member.manager());
         match manager {
             // What a linearizable read needs, a change needs, too.
@@ -99,7 +99,7 @@ impl Source for Known {
         let member = node.member();
         let route_requests = member.as_ref().and_then(|member| member.route_requests());
         Metrics {
-            manager: member.as_ref().and_then(|member| member.manager()).map(|manager| figures(&manager)),
+            manager: member.as_ref().and_then(|member| member.manager()).map(|manager| manager_metrics(&manager)),
             engine_latency: member.and_then(|member| member.engine_latency()),
             api_requests: node.api_counts().get(),
             route_requests,
@@ -107,19 +107,19 @@ impl Source for Known {
     }
 }
 
-fn standing(node: &Node) -> Standing {
+fn node_status(node: &Node) -> NodeLifecycle {
     match node.local_view().state {
-        _ if node.is_leaving() => Standing::Leaving,
-        LocalState::Inactive => Standing::Alone,
-        LocalState::Pending => Standing::Joining,
-        LocalState::Locked => Standing::Locked,
-        LocalState::Error(_) => Standing::Broken,
-        LocalState::Worker => Standing::Worker,
-        LocalState::Manager => Standing::Manager,
+        _ if node.is_leaving() => NodeLifecycle::Leaving,
+        LocalState::Inactive => NodeLifecycle::NoSwarm,
+        LocalState::Pending => NodeLifecycle::Joining,
+        LocalState::Locked => NodeLifecycle::Locked,
+        LocalState::Error(_) => NodeLifecycle::Broken,
+        LocalState::Worker => NodeLifecycle::Worker,
+        LocalState::Manager => NodeLifecycle::Manager,
     }
 }
 
-fn figures(manager: &Manager) -> ManagerMetrics {
+fn manager_metrics(manager: &Manager) -> ManagerMetrics {
     let (state, view) = (manager.client.local(), manager.raft.view());
     let mut nodes = [NodeState::Unknown, NodeState::Down, NodeState::Ready, NodeState::Disconnected].map(|s| (s, 0));
     for node in state.nodes() {
@@ -137,7 +137,7 @@ fn figures(manager: &Manager) -> ManagerMetrics {
         nodes: nodes.map(|(state, count)| (state.as_str(), count)).to_vec(),
         tasks: tasks.map(|(state, count)| (state.as_str(), count)).to_vec(),
         term: view.term,
-        leads: view.role == raft::Role::Leader,
+        is_leader: view.role == raft::Role::Leader,
         lag: view.last_log.unwrap_or_default().saturating_sub(view.last_applied.unwrap_or_default()),
         elections: manager.elections.load(Ordering::Relaxed),
     }

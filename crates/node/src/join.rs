@@ -1,13 +1,13 @@
 //! Founding a cluster and joining one: what is decided before the node becomes a member.
 
 use crate::addr::{self, AddrError};
+use crate::context::{NodeConfig, NodeContext};
 use crate::state::{FORMAT, KnownManager, Membership};
-use crate::world::{NodeConfig, World};
 use api::{InitOptions, JoinOptions, SwarmError};
 use ca::Identity;
 use docker_api::errors::ENGINE_IN_SWARM_MODE;
 use gossip::GossipError;
-use identity::{CertificateError, Joined, Joiner};
+use identity::{CertificateError, JoinCredentials, JoinResult};
 use model::{
     Cluster, ClusterId, ClusterSecurity, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeStatus, Role, SharedKey,
     UnlockKey,
@@ -24,12 +24,12 @@ const SUBNET_SIZE_MAX: u32 = 29;
 /// For the addresses of one host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses of one host name that are tried.
-const ADDRS_OF_NAME_MAX: usize = 8;
+const MAX_ADDRS_PER_NAME: usize = 8;
 /// How long the engine may take to report whether it is in swarm mode.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cluster that is about to be.
-pub(crate) struct Founding {
+pub(crate) struct NewCluster {
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
     pub(crate) cluster: Cluster,
@@ -43,13 +43,13 @@ pub(crate) struct JoinPlan {
     gossip_port: u16,
     data_path_port: u16,
     data_path_addr: Option<IpAddr>,
-    found_on: Option<String>,
+    advertise_interface: Option<String>,
     remotes: Vec<SocketAddr>,
-    joiner: Joiner,
+    joiner: JoinCredentials,
 }
 
 /// What a manager has made of a joiner.
-pub(crate) struct Admitted {
+pub(crate) struct JoinGrant {
     /// The manager that created the node.
     pub(crate) admitted_by: SocketAddr,
     pub(crate) membership: Membership,
@@ -69,8 +69,8 @@ pub(crate) struct UnfinishedJoin {
 
 impl UnfinishedJoin {
     /// Has the manager remove the node. If that fails, logs and returns the instructions for the operator.
-    pub(crate) async fn withdraw(&self, world: &World) -> Result<(), String> {
-        identity::withdraw(&world.seams, self.admitted_by, &self.plan.joiner).await.map_err(|error| {
+    pub(crate) async fn withdraw(&self, context: &NodeContext) -> Result<(), String> {
+        identity::withdraw(&context.env, self.admitted_by, &self.plan.joiner).await.map_err(|error| {
             let id = &self.node_id;
             let advice = format!(
                 "failed to remove the unfinished node {id} from the swarm ({error}): if `swarmlite node ls` lists it, \
@@ -84,12 +84,12 @@ impl UnfinishedJoin {
 
 /// Returns whether the engine is in Docker's own swarm mode. An engine that does not respond counts as not being in it: the agent
 /// reports that failure itself.
-pub(crate) async fn engine_is_in_swarm_mode(world: &World) -> bool {
-    matches!(tokio::time::timeout(ENGINE_TIMEOUT, world.engine.is_in_swarm_mode()).await, Ok(Ok(true)))
+pub(crate) async fn engine_is_in_swarm_mode(context: &NodeContext) -> bool {
+    matches!(tokio::time::timeout(ENGINE_TIMEOUT, context.engine.is_in_swarm_mode()).await, Ok(Ok(true)))
 }
 
-async fn check_engine(world: &World) -> Result<(), SwarmError> {
-    match engine_is_in_swarm_mode(world).await {
+async fn check_engine(context: &NodeContext) -> Result<(), SwarmError> {
+    match engine_is_in_swarm_mode(context).await {
         true => Err(SwarmError::Unavailable(ENGINE_IN_SWARM_MODE.into())),
         false => Ok(()),
     }
@@ -101,7 +101,7 @@ pub(crate) fn internal(e: impl std::fmt::Display) -> SwarmError {
 }
 
 /// The words are for whoever asked.
-pub(crate) fn no_certificate(e: CertificateError) -> SwarmError {
+pub(crate) fn certificate_error(e: CertificateError) -> SwarmError {
     match e {
         CertificateError::Invalid(text) => SwarmError::Invalid(text),
         CertificateError::Unavailable(text) => SwarmError::Unavailable(text),
@@ -116,52 +116,57 @@ fn invalid(e: AddrError) -> SwarmError {
 /// The addresses of a node: what the request says, else what the daemon was told, else what the machine has.
 pub(crate) fn addresses(
     config: &NodeConfig,
-    world: &World,
+    context: &NodeContext,
     listen: &str,
     advertise: &str,
 ) -> Result<(SocketAddr, SocketAddr), SwarmError> {
     // Clients send Docker's default when the user said nothing; then the daemon's own setting counts.
     let listen = if addr::is_default_listen(listen) { config.listen_addr.as_str() } else { listen };
-    let listen = addr::parse(listen, addr::CONTROL_PORT, &*world.interfaces).map_err(invalid)?;
+    let listen = addr::parse(listen, addr::CONTROL_PORT, &*context.interfaces).map_err(invalid)?;
     let advertise = if advertise.is_empty() { config.advertise_addr.as_str() } else { advertise };
-    let advertise = addr::advertise(advertise, listen, &*world.interfaces).map_err(invalid)?;
+    let advertise = addr::advertise(advertise, listen, &*context.interfaces).map_err(invalid)?;
     Ok((listen, advertise))
 }
 
 /// The link of the advertised address, unless the request or the daemon's settings name one.
-fn found_on(config: &NodeConfig, world: &World, asked: &str, advertise: SocketAddr) -> Option<String> {
-    let is_named = !asked.is_empty() || !config.advertise_addr.is_empty();
-    if is_named { None } else { addr::link_of(advertise.ip(), &*world.interfaces) }
+fn detect_advertise_interface(
+    config: &NodeConfig,
+    context: &NodeContext,
+    requested: &str,
+    advertise: SocketAddr,
+) -> Option<String> {
+    let is_named = !requested.is_empty() || !config.advertise_addr.is_empty();
+    if is_named { None } else { addr::interface_of(advertise.ip(), &*context.interfaces) }
 }
 
 /// The address of the data path, when the user gave one.
-fn data_path_addr(world: &World, text: &str) -> Result<Option<IpAddr>, SwarmError> {
-    let given = (!text.is_empty()).then(|| addr::data_path(text, &*world.interfaces));
+fn data_path_addr(context: &NodeContext, text: &str) -> Result<Option<IpAddr>, SwarmError> {
+    let given = (!text.is_empty()).then(|| addr::data_path(text, &*context.interfaces));
     given.transpose().map_err(invalid)
 }
 
 /// Where the managers are that a join request names: by address, by interface, or by a host name, which may have several.
-async fn remotes(world: &World, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
+async fn resolve_remotes(context: &NodeContext, texts: &[String]) -> Result<Vec<SocketAddr>, SwarmError> {
     let mut found = Vec::new();
     for text in texts {
-        if let Ok(addr) = addr::parse(text, addr::CONTROL_PORT, &*world.interfaces) {
+        if let Ok(addr) = addr::parse(text, addr::CONTROL_PORT, &*context.interfaces) {
             found.push(addr);
             continue;
         }
         let (host, port) = addr::host_name(text, addr::CONTROL_PORT).ok_or_else(|| {
             SwarmError::Invalid(format!("`{text}` is not the address of a manager: give HOST:PORT or IP:PORT"))
         })?;
-        let addrs = match tokio::time::timeout(RESOLVE_TIMEOUT, world.seams.net.resolve(host, port)).await {
+        let addrs = match tokio::time::timeout(RESOLVE_TIMEOUT, context.env.net.resolve(host, port)).await {
             Ok(Ok(addrs)) if addrs.is_empty() => Err("it has no address".into()),
             Ok(resolved) => resolved.map_err(|e| e.to_string()),
             Err(_) => Err(format!("no answer within {RESOLVE_TIMEOUT:?}")),
         };
-        let addrs = addrs.map_err(|why| {
+        let addrs = addrs.map_err(|reason| {
             SwarmError::Unavailable(format!(
-                "cannot find the manager `{host}`: {why}; check the name and this node's resolver, or give IP:PORT"
+                "cannot find the manager `{host}`: {reason}; check the name and this node's resolver, or give IP:PORT"
             ))
         })?;
-        found.extend(addrs.into_iter().take(ADDRS_OF_NAME_MAX));
+        found.extend(addrs.into_iter().take(MAX_ADDRS_PER_NAME));
     }
     if found.is_empty() {
         return Err(SwarmError::Invalid("at least one RemoteAddr is required to join".into()));
@@ -175,20 +180,24 @@ pub(crate) fn new_raft_id(rand: &dyn Rand) -> u64 {
 }
 
 /// Decides everything about a new cluster of this one node.
-pub(crate) async fn found(config: &NodeConfig, world: &World, options: InitOptions) -> Result<Founding, SwarmError> {
-    check_engine(world).await?;
-    let data_path_addr = data_path_addr(world, &options.data_path_addr)?;
+pub(crate) async fn plan_init(
+    config: &NodeConfig,
+    context: &NodeContext,
+    options: InitOptions,
+) -> Result<NewCluster, SwarmError> {
+    check_engine(context).await?;
+    let data_path_addr = data_path_addr(context, &options.data_path_addr)?;
     if options.subnet_size > SUBNET_SIZE_MAX {
         return Err(SwarmError::Invalid(format!(
             "invalid CIDR: subnet size {} must be at most {SUBNET_SIZE_MAX}",
             options.subnet_size
         )));
     }
-    let (listen_addr, advertise_addr) = addresses(config, world, &options.listen_addr, &options.advertise_addr)?;
-    let rand = &*world.seams.rand;
+    let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
+    let rand = &*context.env.rand;
     let cluster_id: ClusterId = rand.id25().parse().expect("id25 makes ids");
     let node_id: NodeId = rand.id25().parse().expect("id25 makes ids");
-    let (root_ca, grants) = identity::first_root(&options.spec, &world.seams).map_err(no_certificate)?;
+    let (root_ca, grants) = identity::generate_initial_root(&options.spec, &context.env).map_err(certificate_error)?;
     let mut key = [0; 32];
     rand.fill(&mut key);
     let gossip_keys = vec![SharedKey { id: 1, key }];
@@ -203,7 +212,7 @@ pub(crate) async fn found(config: &NodeConfig, world: &World, options: InitOptio
         gossip_port: config.gossip_port,
         data_path_port,
         data_path_addr,
-        found_on: found_on(config, world, &options.advertise_addr, advertise_addr),
+        advertise_interface: detect_advertise_interface(config, context, &options.advertise_addr, advertise_addr),
         managers: vec![KnownManager { node_id: node_id.clone(), addr: advertise_addr }],
         gossip_keys: gossip_keys.clone(),
         raft_ticks: options.spec.raft.ticks,
@@ -226,9 +235,14 @@ pub(crate) async fn found(config: &NodeConfig, world: &World, options: InitOptio
         tunnel_keys: Default::default(),
         acme: Default::default(),
         removed_nodes: Default::default(),
-        security: ClusterSecurity { unlock_key, grants, force_rotate: options.force_rotate, ..Default::default() },
+        security: ClusterSecurity {
+            unlock_key,
+            attestation: grants,
+            force_rotate: options.force_rotate,
+            ..Default::default()
+        },
     };
-    let identity = identity::of_founder(&cluster, 0, &node_id, &world.seams).await.map_err(internal)?;
+    let identity = identity::bootstrap_identity(&cluster, 0, &node_id, &context.env).await.map_err(internal)?;
     let node = Node {
         id: node_id,
         meta: Meta::default(),
@@ -237,55 +251,55 @@ pub(crate) async fn found(config: &NodeConfig, world: &World, options: InitOptio
         status: NodeStatus::default(),
         manager: Some(ManagerStatus { raft_id: membership.raft_id, addr: advertise_addr.to_string() }),
     };
-    Ok(Founding { membership, identity, cluster, node })
+    Ok(NewCluster { membership, identity, cluster, node })
 }
 
 /// Parses a join request, and finds the managers that it names. `secret` is this node's for joins with this token.
-pub(crate) async fn plan(
+pub(crate) async fn plan_join(
     config: &NodeConfig,
-    world: &World,
+    context: &NodeContext,
     options: &JoinOptions,
     secret: String,
 ) -> Result<JoinPlan, SwarmError> {
-    check_engine(world).await?;
-    let data_path_addr = data_path_addr(world, &options.data_path_addr)?;
-    let joiner = Joiner::new(&options.join_token, secret, options.availability).map_err(no_certificate)?;
-    let (listen_addr, advertise_addr) = addresses(config, world, &options.listen_addr, &options.advertise_addr)?;
-    let remotes = remotes(world, &options.remote_addrs).await?;
+    check_engine(context).await?;
+    let data_path_addr = data_path_addr(context, &options.data_path_addr)?;
+    let joiner = JoinCredentials::new(&options.join_token, secret, options.availability).map_err(certificate_error)?;
+    let (listen_addr, advertise_addr) = addresses(config, context, &options.listen_addr, &options.advertise_addr)?;
+    let remotes = resolve_remotes(context, &options.remote_addrs).await?;
     // Every role needs this port, so a conflict is reported before a manager creates a node.
     let addr = SocketAddr::new(listen_addr.ip(), config.gossip_port);
-    let bound = world.seams.net.bind_udp(addr).await;
-    drop(bound.map_err(|e| internal(GossipError::Bind { addr, why: e.to_string() }))?);
+    let bound = context.env.net.bind_udp(addr).await;
+    drop(bound.map_err(|e| internal(GossipError::Bind { addr, reason: e.to_string() }))?);
     Ok(JoinPlan {
         listen_addr,
         advertise_addr,
         gossip_port: config.gossip_port,
         data_path_port: config.data_path_port,
         data_path_addr,
-        found_on: found_on(config, world, &options.advertise_addr, advertise_addr),
+        advertise_interface: detect_advertise_interface(config, context, &options.advertise_addr, advertise_addr),
         remotes,
         joiner,
     })
 }
 
 /// Asks the managers for a certificate, and makes this node the member that it says.
-pub(crate) async fn admitted(world: &World, plan: &JoinPlan) -> Result<Admitted, SwarmError> {
-    let joined = identity::join(&world.seams, &plan.remotes, &plan.joiner).await.map_err(no_certificate)?;
-    let Joined { admitted_by, identity, managers, gossip_keys, raft_ticks, unlock_key } = joined;
+pub(crate) async fn request_admission(context: &NodeContext, plan: &JoinPlan) -> Result<JoinGrant, SwarmError> {
+    let joined = identity::join(&context.env, &plan.remotes, &plan.joiner).await.map_err(certificate_error)?;
+    let JoinResult { admitted_by, identity, managers, gossip_keys, raft_ticks, unlock_key } = joined;
     let membership = Membership {
         format: FORMAT,
         cluster_id: identity.cluster_id.clone(),
         node_id: identity.node_id.clone(),
-        raft_id: new_raft_id(&*world.seams.rand),
+        raft_id: new_raft_id(&*context.env.rand),
         listen_addr: plan.listen_addr,
         advertise_addr: plan.advertise_addr,
         gossip_port: plan.gossip_port,
         data_path_port: plan.data_path_port,
         data_path_addr: plan.data_path_addr,
-        found_on: plan.found_on.clone(),
+        advertise_interface: plan.advertise_interface.clone(),
         managers: managers.into_iter().map(|(node_id, addr)| KnownManager { node_id, addr }).collect(),
         gossip_keys,
         raft_ticks,
     };
-    Ok(Admitted { admitted_by, membership, identity, unlock_key })
+    Ok(JoinGrant { admitted_by, membership, identity, unlock_key })
 }

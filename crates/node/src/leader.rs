@@ -1,14 +1,14 @@
 //! What a manager does only while it leads: the control loops, the judgement of nodes, the Raft group's membership, and its duties.
 
-use crate::duties::DUTIES;
-use crate::duty;
+use crate::leader_tasks::LEADER_TASKS;
 use crate::raft_store::{LeaderStore, RaftStore};
-use control::Group;
-use control::membership::{Members, Step, clear_manager, next_step};
+use crate::task_runner;
+use control::RaftGroup;
+use control::membership::{MembershipChange, RaftMembers, clear_manager, next_step};
 use dispatcher::LeaderReports;
 use model::{NodeId, Timestamp};
 use raft::{Member, MembershipError, Raft, RaftView, TokioRuntime};
-use seams::{Aside, Seams};
+use seams::{DedicatedRuntime, Env};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use tokio::sync::watch;
 /// For one step of the Raft group's membership.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a step that failed.
-const STEP_RETRY: Duration = Duration::from_millis(250);
+const STEP_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The membership is looked at again at least this often.
-const LOOK_AT_LEAST: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// For the first confirmation of a new leader by a majority.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -30,19 +30,19 @@ pub(crate) struct LeaderParts {
     pub(crate) views: watch::Receiver<RaftView>,
     pub(crate) client: Arc<RaftStore>,
     pub(crate) reports: Arc<LeaderReports>,
-    pub(crate) seams: Seams,
+    pub(crate) env: Env,
     /// Nodes that gossip should hear and does not.
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// What nodes say of themselves in gossip.
-    pub(crate) gossip: watch::Receiver<Arc<gossip::Facts>>,
+    pub(crate) gossip: watch::Receiver<Arc<gossip::NodeMetadata>>,
     /// Where the control loops run: a look at a hundred thousand tasks takes as long as Raft has between two heartbeats.
-    pub(crate) control: Aside,
+    pub(crate) control: DedicatedRuntime,
     /// Simulation only.
-    pub(crate) canary: control::Canary,
+    pub(crate) injected_bug: control::InjectedBugs,
 }
 
 /// Leads whenever this manager is the leader, for its whole life.
-pub(crate) async fn lead_when_leader(leader: LeaderParts) {
+pub(crate) async fn run_while_leader(leader: LeaderParts) {
     let mut views = leader.views.clone();
     loop {
         let Ok(view) = views.wait_for(|v| v.role == raft::Role::Leader).await.map(|v| v.clone()) else { return };
@@ -65,23 +65,23 @@ async fn lead(leader: &LeaderParts, term: u64) {
     // first entry of this term, which a read index covers.
     while let Err(reason) = catch_up(leader).await {
         tracing::debug!(reason, "the new leader is not confirmed yet");
-        tokio::time::sleep(STEP_RETRY).await;
+        tokio::time::sleep(STEP_RETRY_DELAY).await;
     }
     let store = Arc::new(LeaderStore::new(leader.client.clone(), term));
-    let settings = control::driver::Settings { canary: leader.canary, ..Default::default() };
-    let means = duty::Means {
+    let settings = control::driver::DriverSettings { bugs: leader.injected_bug, ..Default::default() };
+    let context = task_runner::LeaderContext {
         store: &*store,
-        seams: &leader.seams,
+        env: &leader.env,
         gossip: leader.gossip.clone(),
         managers: &|| managers(&leader.raft.view(), leader.raft.config().unreachable_after),
     };
-    let loops = control::driver::run_with(store.clone(), leader.seams.clock.clone(), settings, std::future::pending());
+    let loops = control::driver::run_with(store.clone(), leader.env.clock.clone(), settings, std::future::pending());
     tokio::join!(
         leader.control.run(loops),
         leader.reports.lead(store.clone(), leader.suspects.clone()),
-        keep_group(leader, &store, term),
-        duty::do_all(DUTIES, means),
-        acme::run(&*store, &leader.seams),
+        reconcile_group(leader, &store, term),
+        task_runner::run_all(LEADER_TASKS, context),
+        acme::run(&*store, &leader.env),
     );
 }
 
@@ -91,16 +91,16 @@ async fn catch_up(leader: &LeaderParts) -> Result<(), String> {
 }
 
 /// Keeps the Raft group as the store says it should be.
-async fn keep_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
+async fn reconcile_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
     let mut changes = store.changes();
     let mut views = leader.views.clone();
     // Learners that were not ready; forgotten when there is nothing else to do.
-    let mut not_now = BTreeSet::new();
+    let mut deferred = BTreeSet::new();
     loop {
         let group = members(&views.borrow_and_update());
-        let Some(step) = next_step(&store.local(), &group, &not_now) else {
-            let wait = if not_now.is_empty() { LOOK_AT_LEAST } else { STEP_RETRY };
-            not_now.clear();
+        let Some(step) = next_step(&store.local(), &group, &deferred) else {
+            let wait = if deferred.is_empty() { POLL_INTERVAL } else { STEP_RETRY_DELAY };
+            deferred.clear();
             tokio::select! {
                 biased;
                 _ = changes.next() => {}
@@ -110,46 +110,55 @@ async fn keep_group(leader: &LeaderParts, store: &LeaderStore, term: u64) {
             continue;
         };
         tracing::info!(?step, "changing the Raft group");
-        if let Err(reason) = take(leader, store, term, &step).await {
+        if let Err(reason) = apply_step(leader, store, term, &step).await {
             tracing::warn!(?step, reason, "the Raft group could not be changed; trying again");
-            if let Step::Promote { raft_id } = step {
-                not_now.insert(raft_id);
+            if let MembershipChange::Promote { raft_id } = step {
+                deferred.insert(raft_id);
             }
-            tokio::time::sleep(STEP_RETRY).await;
+            tokio::time::sleep(STEP_RETRY_DELAY).await;
         }
     }
 }
 
-fn members(view: &RaftView) -> Members {
-    Members { me: view.raft_id, voters: view.voters.clone(), learners: view.learners.clone() }
+fn members(view: &RaftView) -> RaftMembers {
+    RaftMembers { own_id: view.raft_id, voters: view.voters.clone(), learners: view.learners.clone() }
 }
 
 /// The managers as their leader sees them: a voter that does not keep up counts as one that cannot be reached.
-fn managers(view: &RaftView, unreachable_after: Duration) -> Group {
+fn managers(view: &RaftView, unreachable_after: Duration) -> RaftGroup {
     let id = |raft_id: &u64| view.nodes.get(raft_id).and_then(|m| m.node_id.parse::<NodeId>().ok());
     let reached = |raft_id: &&u64| view.keeps_up(**raft_id, unreachable_after);
     let reachable: BTreeSet<NodeId> = view.voters.iter().filter(reached).filter_map(id).collect();
-    Group { voters: view.voters.iter().filter_map(id).collect(), reachable }
+    RaftGroup { voters: view.voters.iter().filter_map(id).collect(), reachable }
 }
 
-async fn take(leader: &LeaderParts, store: &LeaderStore, term: u64, step: &Step) -> Result<(), String> {
+async fn apply_step(
+    leader: &LeaderParts,
+    store: &LeaderStore,
+    term: u64,
+    step: &MembershipChange,
+) -> Result<(), String> {
     let failed = |e: MembershipError| e.to_string();
     // Raft makes a change in the term in which it was asked for; the step was worked out in this one.
     if !leader.raft.view().leads_in(term) {
         return Err(format!("term {term} is over"));
     }
     match step {
-        Step::HandOver => leader.raft.transfer_leadership(STEP_TIMEOUT).await.map(drop).map_err(failed),
-        Step::Remove { raft_id } => leader.raft.remove_member(*raft_id, STEP_TIMEOUT).await.map(drop).map_err(failed),
-        Step::AddLearner { raft_id, addr, node_id } => {
+        MembershipChange::TransferLeadership => {
+            leader.raft.transfer_leadership(STEP_TIMEOUT).await.map(drop).map_err(failed)
+        }
+        MembershipChange::Remove { raft_id } => {
+            leader.raft.remove_member(*raft_id, STEP_TIMEOUT).await.map(drop).map_err(failed)
+        }
+        MembershipChange::AddLearner { raft_id, addr, node_id } => {
             let member = Member { addr: addr.clone(), node_id: node_id.to_string() };
             leader.raft.add_learner(*raft_id, member, STEP_TIMEOUT).await.map(drop).map_err(failed)
         }
-        Step::Promote { raft_id } => {
+        MembershipChange::Promote { raft_id } => {
             leader.raft.promote_to_voter(*raft_id, STEP_TIMEOUT).await.map(drop).map_err(failed)
         }
-        Step::ClearManager { node_id } => {
-            let now = Timestamp::from_unix(leader.seams.clock.unix_now());
+        MembershipChange::ClearManager { node_id } => {
+            let now = Timestamp::from_unix(leader.env.clock.unix_now());
             let Some(tx) = clear_manager(&store.local(), node_id, now) else { return Ok(()) };
             store.propose(tx).await.map(drop).map_err(|e| e.to_string())
         }

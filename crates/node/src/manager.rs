@@ -1,19 +1,19 @@
 //! The manager's part of a node: Raft, the store, and the services that other nodes call.
 
-use crate::cluster_service::{ClusterService, report_here};
-use crate::forgiving::Forgiving;
-use crate::leader::{LeaderParts, lead_when_leader};
-use crate::machine::{StoreCanary, StoreMachine};
+use crate::accept_removed::AcceptRemovedNodes;
+use crate::cluster_service::{ClusterService, report_locally};
+use crate::leader::{LeaderParts, run_while_leader};
 use crate::raft_store::{RaftStore, cluster_client, stay_connected};
 use crate::state::Layout;
+use crate::store_machine::{StoreBugs, StoreMachine};
 use crate::threads::ManagerThreads;
 use async_trait::async_trait;
 use dispatcher::{
-    Calls, Dispatcher, DispatcherParts, Leader, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,
+    Dispatcher, DispatcherParts, ExecCalls, LeaderClient, LeaderReports, OtherManagers, Relay, ReportError, TaskLogs,
 };
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use identity::{CaService, Signers, StoreAdmission};
+use identity::{CaService, CertificateSigner, StoreAdmission};
 use model::limits::{KEPT_FOR_SLOW_FOLLOWERS_MAX, SNAPSHOT_INTERVAL_MAX};
 use model::{BugSwitch, NodeId};
 use raft::{LogStore, OpenLogError, Raft, RaftConfig, RaftView, TokioRuntime};
@@ -21,7 +21,7 @@ use rpc::proto::cluster::{self as pb, Accepted, ReportRequest};
 use rpc::proto::exec::{AgentMessage, ManagerMessage};
 use rpc::proto::logs::{LogBatch, Subscription};
 use rpc::{Admission, Channels, ServeConfig, ServerLimits};
-use seams::{Seams, Tasks};
+use seams::{Env, Tasks};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -34,13 +34,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 /// How long a graceful stop may take to hand the leadership over.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// For one report to the leader; a status waits for its commit.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Opens the Raft log in a directory: sled in production, a model disk in the simulation.
 #[async_trait]
-pub trait RaftLogs: Send + Sync + 'static {
+pub trait RaftLogOpener: Send + Sync + 'static {
     /// Opens it, empty if there is none.
     async fn open(&self, dir: &Path) -> Result<Arc<dyn LogStore>, OpenLogError>;
 }
@@ -52,12 +52,12 @@ pub(crate) struct Manager {
     pub(crate) client: Arc<RaftStore>,
     pub(crate) reports: Arc<LeaderReports>,
     pub(crate) logs: Relay<TaskLogs>,
-    pub(crate) calls: Relay<Calls>,
-    pub(crate) seams: Seams,
+    pub(crate) calls: Relay<ExecCalls>,
+    pub(crate) env: Env,
     /// Leaders that were elected, as far as it has heard.
     pub(crate) elections: Arc<AtomicU64>,
     /// Sign certificates.
-    pub(crate) signers: Signers,
+    pub(crate) signers: CertificateSigner,
     tasks: Tasks,
 }
 
@@ -66,21 +66,21 @@ pub(crate) struct ManagerParts {
     pub(crate) raft_id: u64,
     pub(crate) layout: Layout,
     pub(crate) listen_addr: SocketAddr,
-    pub(crate) seams: Seams,
-    pub(crate) logs: Arc<dyn RaftLogs>,
+    pub(crate) env: Env,
+    pub(crate) logs: Arc<dyn RaftLogOpener>,
     pub(crate) threads: ManagerThreads,
     pub(crate) identity: watch::Receiver<Option<Arc<ca::Identity>>>,
     pub(crate) channels: Channels,
     /// Nodes that gossip should hear and does not.
     pub(crate) suspects: watch::Receiver<BTreeSet<NodeId>>,
     /// What nodes say of themselves in gossip.
-    pub(crate) facts: watch::Receiver<Arc<gossip::Facts>>,
+    pub(crate) gossip_metadata: watch::Receiver<Arc<gossip::NodeMetadata>>,
     /// Told which nodes take part in gossip.
     pub(crate) members: watch::Sender<BTreeSet<NodeId>>,
     pub(crate) raft: RaftConfig,
-    pub(crate) store_canary: StoreCanary,
-    pub(crate) control_canary: control::Canary,
-    pub(crate) dispatcher_canary: dispatcher::Canary,
+    pub(crate) store_bugs: StoreBugs,
+    pub(crate) control_bug: control::InjectedBugs,
+    pub(crate) dispatcher_bug: dispatcher::DispatcherBugs,
     pub(crate) accept_removed: BugSwitch,
 }
 
@@ -119,10 +119,10 @@ impl Manager {
 
     async fn start_parts(parts: ManagerParts, tasks: &Tasks) -> Result<Arc<Manager>, ManagerError> {
         let addr = parts.listen_addr;
-        let listener = parts.seams.net.listen(addr).await.map_err(|source| ManagerError::Listen { addr, source })?;
+        let listener = parts.env.net.listen(addr).await.map_err(|source| ManagerError::Listen { addr, source })?;
         let log = parts.logs.open(&parts.layout.raft()).await?;
         let store = Arc::new(Store::new());
-        let raft_parts = raft::Parts {
+        let raft_parts = raft::RaftParts {
             raft_id: parts.raft_id,
             // As the cluster wants it (see `snapshots`); these are Raft's own last resort.
             config: RaftConfig {
@@ -131,19 +131,17 @@ impl Manager {
                 ..parts.raft
             },
             log,
-            machine: Arc::new(
-                StoreMachine::new(store.clone(), parts.store_canary).with_threads(parts.threads.snapshots),
-            ),
-            disk: parts.seams.disk.clone(),
+            machine: Arc::new(StoreMachine::new(store.clone(), parts.store_bugs).with_threads(parts.threads.snapshots)),
+            disk: parts.env.disk.clone(),
             snapshot_dir: parts.layout.snapshots(),
         };
-        let generation = generations(parts.identity.clone(), parts.channels.judged_by(), tasks);
+        let generation = channel_generations(parts.identity.clone(), parts.channels.watch_attestation_key(), tasks);
         let dial = PeerDial { channels: parts.channels.clone(), generation };
         let raft = Raft::start(raft_parts, Arc::new(dial)).await?;
         let views = raft.watch(tasks);
         let client = RaftStore::new(raft.clone(), views.clone(), store, parts.channels.clone());
-        let reports = LeaderReports::new(parts.seams.clock.clone(), parts.dispatcher_canary);
-        let way = Arc::new(Way {
+        let reports = LeaderReports::new(parts.env.clock.clone(), parts.dispatcher_bug);
+        let manager_client = Arc::new(ManagerClient {
             raft: raft.clone(),
             views: views.clone(),
             channels: parts.channels.clone(),
@@ -153,16 +151,16 @@ impl Manager {
         let dispatcher = Dispatcher::start(
             DispatcherParts {
                 store: client.clone(),
-                leader: way.clone(),
+                leader: manager_client.clone(),
                 term: leader_terms(views.clone(), Arc::clone(&elections), tasks),
-                rand: parts.seams.rand.clone(),
-                clock: parts.seams.clock.clone(),
-                canary: parts.dispatcher_canary,
+                rand: parts.env.rand.clone(),
+                clock: parts.env.clock.clone(),
+                injected_bugs: parts.dispatcher_bug,
             },
             tasks,
         );
-        let logs = Relay::new(dispatcher.clone(), way.clone(), parts.seams.rand.clone(), tasks);
-        let calls = Relay::new(dispatcher.clone(), way, parts.seams.rand.clone(), tasks);
+        let logs = Relay::new(dispatcher.clone(), manager_client.clone(), parts.env.rand.clone(), tasks);
+        let calls = Relay::new(dispatcher.clone(), manager_client, parts.env.rand.clone(), tasks);
         let manager = Arc::new(Manager {
             raft,
             views,
@@ -171,38 +169,38 @@ impl Manager {
             logs,
             calls,
             elections,
-            seams: parts.seams.clone(),
-            signers: Signers::new(parts.seams.clone(), parts.identity.clone()),
+            env: parts.env.clone(),
+            signers: CertificateSigner::new(parts.env.clone(), parts.identity.clone()),
             tasks: tasks.clone(),
         });
         let admission: Arc<dyn Admission> = Arc::new(StoreAdmission(manager.client.clone()));
         let serve = ServeConfig {
             identity: parts.identity,
-            admission: if parts.accept_removed.is_on() { Arc::new(Forgiving(admission)) } else { admission },
-            clock: parts.seams.clock,
+            admission: if parts.accept_removed.is_on() { Arc::new(AcceptRemovedNodes(admission)) } else { admission },
+            clock: parts.env.clock,
             limits: ServerLimits::default(),
             workers: parts.threads.workers,
         };
         rpc::serve(listener, serve, manager.routes(dispatcher), tasks);
         tasks.spawn("connections", stay_connected(parts.channels.clone(), manager.views.clone()));
-        tasks.spawn("members", tell_members(manager.client.clone(), parts.members));
+        tasks.spawn("members", publish_gossip_members(manager.client.clone(), parts.members));
         tasks.spawn(
             "snapshots",
-            crate::snapshots::keep(manager.raft.clone(), manager.views.clone(), manager.client.clone()),
+            crate::compaction::run(manager.raft.clone(), manager.views.clone(), manager.client.clone()),
         );
-        tasks.spawn("marks", identity::marks::tell(manager.client.clone(), parts.channels));
+        tasks.spawn("marks", identity::attestation::sync_attestation_key(manager.client.clone(), parts.channels));
         let leader = LeaderParts {
             raft: manager.raft.clone(),
             views: manager.views.clone(),
             client: manager.client.clone(),
             reports: manager.reports.clone(),
-            seams: manager.seams.clone(),
+            env: manager.env.clone(),
             suspects: parts.suspects,
-            gossip: parts.facts,
+            gossip: parts.gossip_metadata,
             control: parts.threads.control,
-            canary: parts.control_canary,
+            injected_bug: parts.control_bug,
         };
-        tasks.spawn("leader", lead_when_leader(leader));
+        tasks.spawn("leader", run_while_leader(leader));
         Ok(manager)
     }
 
@@ -212,12 +210,12 @@ impl Manager {
             views: self.views.clone(),
             store: self.client.clone(),
             reports: self.reports.clone(),
-            clock: self.seams.clock.clone(),
+            clock: self.env.clock.clone(),
         };
         tonic::service::Routes::new(self.raft.service())
             .add_service(rpc::node_ca_server(CaService::new(
                 self.client.clone(),
-                self.seams.clone(),
+                self.env.clone(),
                 self.signers.clone(),
                 self.tasks.clone(),
             )))
@@ -234,8 +232,8 @@ impl Manager {
 
     /// Hands the leadership over, if it can, and stops.
     pub(crate) async fn stop(&self) {
-        self.raft.shutdown(HAND_OVER_TIMEOUT).await;
-        if !self.tasks.shutdown(HAND_OVER_TIMEOUT).await {
+        self.raft.shutdown(TRANSFER_TIMEOUT).await;
+        if !self.tasks.shutdown(TRANSFER_TIMEOUT).await {
             tracing::warn!("some of the manager's tasks did not end in time");
         }
     }
@@ -251,7 +249,7 @@ struct PeerDial {
 impl raft::Dial for PeerDial {
     fn channel(&self, _raft_id: u64, member: &raft::Member) -> std::io::Result<tonic::transport::Channel> {
         let node: NodeId = member.node_id.parse().map_err(std::io::Error::other)?;
-        self.channels.own_manager_node(&member.addr, &node).map_err(std::io::Error::other)
+        self.channels.dedicated_manager_node(&member.addr, &node).map_err(std::io::Error::other)
     }
 
     fn generation(&self) -> Option<watch::Receiver<u64>> {
@@ -260,7 +258,7 @@ impl raft::Dial for PeerDial {
 }
 
 /// The way to the leader and to the other managers.
-struct Way {
+struct ManagerClient {
     raft: Raft<TokioRuntime>,
     views: watch::Receiver<RaftView>,
     channels: Channels,
@@ -268,14 +266,14 @@ struct Way {
 }
 
 #[async_trait]
-impl Leader for Way {
+impl LeaderClient for ManagerClient {
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {
         use pb::report_response::Outcome;
         let view = self.views.borrow().clone();
         let unavailable = |reason: String| ReportError::Unavailable { reason };
         let (id, member) = view.leader_member().ok_or_else(|| unavailable("there is no leader".into()))?;
         if id == view.raft_id {
-            return report_here(&self.raft, &self.reports, request).await;
+            return report_locally(&self.raft, &self.reports, request).await;
         }
         let mut client = cluster_client(&self.channels, &member)
             .ok_or_else(|| unavailable(format!("the leader's address `{}` is unusable", member.addr)))?;
@@ -296,7 +294,7 @@ impl Leader for Way {
 }
 
 #[async_trait]
-impl OtherManagers<TaskLogs> for Way {
+impl OtherManagers<TaskLogs> for ManagerClient {
     fn addrs(&self) -> Vec<String> {
         let view = self.views.borrow();
         view.nodes.iter().filter(|(id, _)| **id != view.raft_id).map(|(_, m)| m.addr.clone()).collect()
@@ -313,7 +311,7 @@ impl OtherManagers<TaskLogs> for Way {
 }
 
 #[async_trait]
-impl OtherManagers<Calls> for Way {
+impl OtherManagers<ExecCalls> for ManagerClient {
     fn addrs(&self) -> Vec<String> {
         OtherManagers::<TaskLogs>::addrs(self)
     }
@@ -333,20 +331,20 @@ impl OtherManagers<Calls> for Way {
 /// Counts what channels are made with: the identities that this node has had, and the keys of the marks that others were judged by.
 /// Those that were made with earlier ones are to be replaced. (A manager that starts calls others before it has read what its log
 /// says, and so before it knows that key.)
-fn generations(
+fn channel_generations(
     mut identity: watch::Receiver<Option<Arc<ca::Identity>>>,
-    mut marks: watch::Receiver<Option<model::GrantKey>>,
+    mut attestation_key: watch::Receiver<Option<model::AttestationKey>>,
     tasks: &Tasks,
 ) -> watch::Receiver<u64> {
     let (sender, receiver) = watch::channel(0);
     identity.mark_unchanged();
-    marks.mark_unchanged();
+    attestation_key.mark_unchanged();
     tasks.spawn("channel generations", async move {
         loop {
             let changed = tokio::select! {
                 biased;
                 identity = identity.changed() => identity,
-                marks = marks.changed() => marks,
+                attestation_key = attestation_key.changed() => attestation_key,
             };
             if changed.is_err() {
                 return;
@@ -366,11 +364,11 @@ fn leader_terms(
     let (sender, receiver) = watch::channel(0);
     tasks.spawn("leader terms", async move {
         loop {
-            let led = {
+            let leader_term = {
                 let view = views.borrow_and_update();
                 view.leader.map(|_| view.term)
             };
-            if let Some(term) = led
+            if let Some(term) = leader_term
                 && sender.send_if_modified(|known| std::mem::replace(known, term.max(*known)) < term)
             {
                 elections.fetch_add(1, Ordering::Relaxed);
@@ -384,7 +382,7 @@ fn leader_terms(
 }
 
 /// Tells gossip whom it should hear.
-async fn tell_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<NodeId>>) {
+async fn publish_gossip_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<NodeId>>) {
     let mut changes = client.changes();
     loop {
         // One look answers all that has happened.
@@ -392,7 +390,7 @@ async fn tell_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<No
         let state = client.local();
         let nodes = state.nodes().map(|n| &n.id).filter(|id| dispatcher::gossips(&state, id)).cloned().collect();
         members.send_if_modified(|m| replace(m, nodes));
-        if !other_nodes(&mut changes).await {
+        if !wait_for_node_change(&mut changes).await {
             return;
         }
     }
@@ -400,16 +398,16 @@ async fn tell_members(client: Arc<RaftStore>, members: watch::Sender<BTreeSet<No
 
 /// Until a node has come or gone, or has another role; false when there will be no more changes. Most commits concern tasks, and a
 /// look at all nodes after each would be felt in a large cluster.
-async fn other_nodes(changes: &mut Changes) -> bool {
+async fn wait_for_node_change(changes: &mut Changes) -> bool {
     loop {
         match changes.next().await {
             Event::Commit(commit) => {
-                let is_other = |d: &Delta| match (&d.before, &d.after) {
+                let is_node_change = |d: &Delta| match (&d.before, &d.after) {
                     (None, Some(object)) | (Some(object), None) => matches!(object, Object::Node(_)),
                     (Some(Object::Node(before)), Some(Object::Node(after))) => before.spec.role != after.spec.role,
                     _ => false,
                 };
-                if commit.deltas.iter().any(is_other) {
+                if commit.deltas.iter().any(is_node_change) {
                     return true;
                 }
             }
@@ -432,16 +430,16 @@ mod tests {
 
     // Promise: ca-marks
     #[tokio::test]
-    async fn the_way_to_other_managers_is_opened_anew_when_they_are_judged_by_another_key() {
+    async fn new_attestation_key_replaces_peer_channels() {
         let (_identity, identity) = watch::channel(None);
-        let channels = Channels::new(seams::real::seams(), identity.clone(), ChannelTimings::default());
+        let channels = Channels::new(seams::real::env(), identity.clone(), ChannelTimings::default());
         let tasks = Tasks::new();
-        let mut generation = generations(identity, channels.judged_by(), &tasks);
-        let key = ca::generate_grant_key(&seams::real::OsRand);
-        for (n, marks) in [(1, key.clone()), (2, model::GrantKey { required: true, ..key })] {
-            channels.judge_by(Some(marks.clone()));
+        let mut generation = channel_generations(identity, channels.watch_attestation_key(), &tasks);
+        let key = ca::generate_attestation_key(&seams::real::OsRand);
+        for (n, attestation_key) in [(1, key.clone()), (2, model::AttestationKey { required: true, ..key })] {
+            channels.set_attestation_key(Some(attestation_key.clone()));
             generation.wait_for(|now| *now == n).await.expect("counted");
-            channels.judge_by(Some(marks));
+            channels.set_attestation_key(Some(attestation_key));
             assert!(!generation.has_changed().expect("counted"), "the same key changes nothing");
         }
         tasks.stop();

@@ -1,17 +1,17 @@
-//! A node: in no swarm, or a member of one. Everything it does to the world goes through its [`World`], so the same node
+//! A node: in no swarm, or a member of one. Everything it does to the world goes through its [`NodeContext`], so the same node
 //! runs as a daemon and in the simulation.
 
-mod force_new;
+mod force_new_cluster;
 
 use crate::addr;
-use crate::force_new::{ForceNewError, Intent};
+use crate::context::{NodeConfig, NodeContext};
+use crate::disk_keys::{DiskKeys, FoundKeys};
+use crate::force_new::{ForceNewError, ForceNewIntent};
 use crate::join::{self, UnfinishedJoin, internal};
-use crate::keys::{DiskKeys, FoundKeys};
 use crate::locked;
 use crate::manager::ManagerError;
 use crate::member::{Member, MemberError, MemberParts};
 use crate::state::{Layout, Membership, StateError};
-use crate::world::{NodeConfig, World};
 use api::{InitOptions, JoinOptions, LocalState, LocalView, SwarmError};
 use ca::{Identity, IdentityError};
 use model::{NodeId, Role};
@@ -65,14 +65,14 @@ pub struct Node {
 
 struct Inner {
     config: NodeConfig,
-    world: World,
+    context: NodeContext,
     layout: Layout,
     tasks: Tasks,
     /// Held by whoever makes or ends a membership.
     changing: tokio::sync::Mutex<()>,
     state: RwLock<State>,
     /// What its APIs have answered.
-    api_counts: Arc<api::Counts>,
+    api_counts: Arc<api::ResponseCounts>,
     /// The token of a join that came to nothing, and this node's secret in it.
     joining: Mutex<Option<(String, String)>>,
     /// A join that timed out and continues in the background. `leave` withdraws it.
@@ -94,12 +94,12 @@ enum State {
 }
 
 /// How long the API's caller waits for a join (Docker's daemon/cluster `swarmConnectTimeout`).
-pub(crate) const JOIN_PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a daemon looks whether its Raft is still there.
-const RAFT_LOOK: Duration = Duration::from_secs(1);
+const RAFT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an unlocked manager may take to be in its Raft group before the caller is answered anyway: other managers may be
 /// locked still.
-const UNLOCK_PATIENCE: Duration = Duration::from_secs(5);
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node gives its tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -110,12 +110,12 @@ impl Node {
     ///
     /// # Errors
     /// When what is on the disk cannot be used, or a port is taken.
-    pub async fn open(config: NodeConfig, world: World) -> Result<Node, OpenError> {
+    pub async fn open(config: NodeConfig, context: NodeContext) -> Result<Node, OpenError> {
         let layout = Layout::new(&config.data_dir);
         let node = Node {
             inner: Arc::new(Inner {
                 config,
-                world,
+                context,
                 layout,
                 tasks: Tasks::new(),
                 changing: tokio::sync::Mutex::new(()),
@@ -126,7 +126,7 @@ impl Node {
             }),
         };
         // Only a warning: a member must keep running its tasks after an upgrade or a restart.
-        if join::engine_is_in_swarm_mode(node.world()).await {
+        if join::engine_is_in_swarm_mode(node.context()).await {
             tracing::warn!("{}", docker_api::errors::ENGINE_IN_SWARM_MODE);
         }
         node.resume().await?;
@@ -134,14 +134,14 @@ impl Node {
     }
 
     async fn resume(&self) -> Result<(), OpenError> {
-        let (layout, disk) = (&self.inner.layout, &self.inner.world.seams.disk);
-        if !Membership::is_there(layout, &**disk).await? {
+        let (layout, disk) = (&self.inner.layout, &self.inner.context.env.disk);
+        if !Membership::exists(layout, &**disk).await? {
             // A join that was cut short may have left something; it is nobody's.
             layout.wipe(&**disk).await?;
-            self.set(State::Inactive);
+            self.set_state(State::Inactive);
             return Ok(());
         }
-        let state = match DiskKeys::find(layout, &self.inner.world).await? {
+        let state = match DiskKeys::find(layout, &self.inner.context).await? {
             FoundKeys::None => return Err(OpenError::NoKeys(layout.key_file())),
             FoundKeys::Locked(locked) => {
                 tracing::warn!("this manager is locked: it needs the swarm's unlock key; its containers keep running");
@@ -149,40 +149,40 @@ impl Node {
             }
             FoundKeys::Open(keys) => State::Active(self.resume_with(keys).await?),
         };
-        self.set(state);
+        self.set_state(state);
         Ok(())
     }
 
     async fn resume_with(&self, keys: DiskKeys) -> Result<Arc<Member>, OpenError> {
         let layout = &self.inner.layout;
-        let world = keys.world(&self.inner.world);
-        let disk = world.seams.disk.clone();
+        let context = keys.encrypted_context(&self.inner.context);
+        let disk = context.env.disk.clone();
         let membership = Membership::load(layout, &*disk).await?;
         let mut membership = membership.ok_or_else(|| OpenError::NoIdentity(layout.membership()))?;
-        if let Some(intent) = Intent::load(layout, &*disk).await? {
-            membership = intent.carry_out(layout, &world, membership).await?;
+        if let Some(intent) = ForceNewIntent::load(layout, &*disk).await? {
+            membership = intent.execute(layout, &context, membership).await?;
         }
         let identity = Identity::load(&*disk, layout.root()).await?;
         let identity = identity.ok_or_else(|| OpenError::NoIdentity(layout.certificates()))?;
-        if self.follow_links(&mut membership, identity.role)
+        if self.refresh_addresses(&mut membership, identity.role)
             && let Err(error) = membership.save(layout, &*disk).await
         {
             tracing::warn!(%error, "the next start looks for this node's addresses again");
         }
-        self.warn_of_settings(&membership);
+        self.warn_about_changed_settings(&membership);
         Ok(Member::start(self.member_parts(membership, identity, keys), &self.inner.tasks).await?)
     }
 
     /// Takes the addresses that DHCP has given instead of those that the node had; `true` when there are some.
-    fn follow_links(&self, membership: &mut Membership, role: Role) -> bool {
-        let interfaces = &*self.inner.world.interfaces;
-        let found = |known, link: Option<&str>| addr::found_anew(known, link?, interfaces);
-        let listen = found(membership.listen_addr, addr::link_in(&self.inner.config.listen_addr))
-            .filter(|_| addr::link_of(membership.listen_addr.ip(), interfaces).is_none())
+    fn refresh_addresses(&self, membership: &mut Membership, role: Role) -> bool {
+        let interfaces = &*self.inner.context.interfaces;
+        let found = |known, link: Option<&str>| addr::replacement_addr(known, link?, interfaces);
+        let listen = found(membership.listen_addr, addr::interface_in(&self.inner.config.listen_addr))
+            .filter(|_| addr::interface_of(membership.listen_addr.ip(), interfaces).is_none())
             .filter(|_| !membership.listen_addr.ip().is_unspecified());
         // Managers know each other by their addresses.
-        let found_on = membership.found_on.as_deref().filter(|_| role == Role::Worker);
-        let advertise = found(membership.advertise_addr, found_on);
+        let interface = membership.advertise_interface.as_deref().filter(|_| role == Role::Worker);
+        let advertise = found(membership.advertise_addr, interface);
         for (known, now) in [(&mut membership.listen_addr, listen), (&mut membership.advertise_addr, advertise)] {
             if let Some(now) = now {
                 tracing::info!("this machine has no longer {}: it is at {now} now", known.ip());
@@ -193,9 +193,9 @@ impl Node {
     }
 
     /// Other nodes know this one by what it was told when it joined.
-    fn warn_of_settings(&self, membership: &Membership) {
+    fn warn_about_changed_settings(&self, membership: &Membership) {
         let config = &self.inner.config;
-        let Ok((listen, advertise)) = join::addresses(config, &self.inner.world, &config.listen_addr, "") else {
+        let Ok((listen, advertise)) = join::addresses(config, &self.inner.context, &config.listen_addr, "") else {
             return;
         };
         let Membership { listen_addr, advertise_addr, gossip_port, .. } = membership;
@@ -214,14 +214,14 @@ impl Node {
         MemberParts {
             membership,
             identity,
-            world: keys.world(&self.inner.world),
+            context: keys.encrypted_context(&self.inner.context),
             keys,
             data_key_max_age: self.inner.config.data_key_max_age,
             layout: self.inner.layout.clone(),
             hostname: self.inner.config.hostname.clone(),
             api_socket: self.inner.config.api_socket.clone(),
             raft: self.inner.config.raft.clone(),
-            canaries: self.inner.config.canaries,
+            injected_bugs: self.inner.config.injected_bugs,
         }
     }
 
@@ -239,11 +239,11 @@ impl Node {
         &self.inner.config
     }
 
-    pub(crate) fn world(&self) -> &World {
-        &self.inner.world
+    pub(crate) fn context(&self) -> &NodeContext {
+        &self.inner.context
     }
 
-    pub(crate) fn api_counts(&self) -> &Arc<api::Counts> {
+    pub(crate) fn api_counts(&self) -> &Arc<api::ResponseCounts> {
         &self.inner.api_counts
     }
 
@@ -261,7 +261,7 @@ impl Node {
             let view = self.member().and_then(|member| member.manager()).map(|manager| manager.raft.view());
             match view.filter(|view| view.broken) {
                 Some(view) => return view.stopped.unwrap_or_default(),
-                None => tokio::time::sleep(RAFT_LOOK).await,
+                None => tokio::time::sleep(RAFT_POLL_INTERVAL).await,
             }
         }
     }
@@ -285,9 +285,9 @@ impl Node {
         self.inner.state.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set(&self, state: State) {
+    fn set_state(&self, state: State) {
         if let State::Inactive = state {
-            self.inner.world.networks.leave();
+            self.inner.context.networks.leave();
         }
         *self.inner.state.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
@@ -301,24 +301,24 @@ impl Node {
             return self.force_new_cluster(member, &options).await;
         }
         let _changing = self.begin_change()?;
-        let founding = join::found(&self.inner.config, &self.inner.world, options).await?;
+        let new_cluster = join::plan_init(&self.inner.config, &self.inner.context, options).await?;
         // Looked at first, as Docker does: whoever has this port often has the one of gossip, too, and this one says more.
-        let addr = founding.membership.listen_addr;
-        drop(self.inner.world.seams.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
+        let addr = new_cluster.membership.listen_addr;
+        drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
         let layout = &self.inner.layout;
-        let node_id = founding.membership.node_id.clone();
+        let node_id = new_cluster.membership.node_id.clone();
         let started = async {
-            let lock = founding.cluster.security.unlock_key.as_ref();
-            let keys = DiskKeys::create(layout, &self.inner.world, lock).await.map_err(internal)?;
-            let disk = &*keys.world(&self.inner.world).seams.disk;
-            founding.identity.save(disk, layout.root()).await.map_err(internal)?;
-            let parts = self.member_parts(founding.membership.clone(), founding.identity.clone(), keys);
+            let lock = new_cluster.cluster.security.unlock_key.as_ref();
+            let keys = DiskKeys::create(layout, &self.inner.context, lock).await.map_err(internal)?;
+            let disk = &*keys.encrypted_context(&self.inner.context).env.disk;
+            new_cluster.identity.save(disk, layout.root()).await.map_err(internal)?;
+            let parts = self.member_parts(new_cluster.membership.clone(), new_cluster.identity.clone(), keys);
             let member = Member::start(parts, &self.inner.tasks).await.map_err(member_error)?;
-            let founded = match member.found(&founding).await {
-                Ok(()) => founding.membership.save(layout, disk).await.map_err(internal),
+            let initialized = match member.init_cluster(&new_cluster).await {
+                Ok(()) => new_cluster.membership.save(layout, disk).await.map_err(internal),
                 Err(e) => Err(e),
             };
-            match founded {
+            match initialized {
                 Ok(()) => Ok(member),
                 Err(e) => {
                     member.stop().await;
@@ -328,44 +328,44 @@ impl Node {
         };
         match started.await {
             Ok(member) => {
-                self.set(State::Active(member));
+                self.set_state(State::Active(member));
                 Ok(node_id)
             }
-            Err(e) => Err(self.undo(e).await),
+            Err(e) => Err(self.roll_back(e).await),
         }
     }
 
-    /// Joins a cluster, and waits until it has (at most [`JOIN_PATIENCE`]).
+    /// Joins a cluster, and waits until it has (at most [`JOIN_TIMEOUT`]).
     pub(crate) async fn join_swarm(&self, options: JoinOptions) -> Result<(), SwarmError> {
         let changing = self.begin_change()?;
-        let joiner = self.joiner(&options.join_token);
-        let plan = join::plan(&self.inner.config, &self.inner.world, &options, joiner).await?;
-        self.set(State::Pending(plan.advertise_addr.ip().to_string()));
+        let secret = self.join_secret(&options.join_token);
+        let plan = join::plan_join(&self.inner.config, &self.inner.context, &options, secret).await?;
+        self.set_state(State::Pending(plan.advertise_addr.ip().to_string()));
         // Only this waits for others. What follows must not be dropped half-way: its tasks would hold the ports.
-        let admitted = tokio::time::timeout(JOIN_PATIENCE, join::admitted(&self.inner.world, &plan)).await;
-        let no_answer = |_| Err(SwarmError::Unavailable(format!("no manager answered within {JOIN_PATIENCE:?}")));
-        let admitted = match admitted.unwrap_or_else(no_answer) {
+        let admitted = tokio::time::timeout(JOIN_TIMEOUT, join::request_admission(&self.inner.context, &plan)).await;
+        let timed_out = |_| Err(SwarmError::Unavailable(format!("no manager answered within {JOIN_TIMEOUT:?}")));
+        let admitted = match admitted.unwrap_or_else(timed_out) {
             Ok(admitted) => admitted,
-            Err(e) => return Err(self.undo(e).await),
+            Err(e) => return Err(self.roll_back(e).await),
         };
         let (node_id, admitted_by) = (admitted.identity.node_id.clone(), admitted.admitted_by);
         let unfinished = UnfinishedJoin { node_id, admitted_by, plan };
         let member = match self.start_admitted(admitted).await {
             Ok(member) => member,
             Err(error) => {
-                let error = self.undo(error).await;
-                return Err(match unfinished.withdraw(&self.inner.world).await {
+                let error = self.roll_back(error).await;
+                return Err(match unfinished.withdraw(&self.inner.context).await {
                     Ok(()) => error,
                     Err(advice) => internal(format_args!("{error}; {advice}")),
                 });
             }
         };
         *self.unfinished_join() = Some(unfinished);
-        self.set(State::Active(member.clone()));
+        self.set_state(State::Active(member.clone()));
         *self.inner.joining.lock().unwrap_or_else(PoisonError::into_inner) = None;
         drop(changing);
         // The node is a member; from here on it goes on by itself.
-        match tokio::time::timeout(JOIN_PATIENCE, member.settled()).await {
+        match tokio::time::timeout(JOIN_TIMEOUT, member.wait_until_ready()).await {
             Ok(()) => {
                 *self.unfinished_join() = None;
                 Ok(())
@@ -375,16 +375,16 @@ impl Node {
     }
 
     /// Stores the membership that a manager has granted, and starts the member.
-    async fn start_admitted(&self, admitted: join::Admitted) -> Result<Arc<Member>, SwarmError> {
-        let join::Admitted { membership, identity, unlock_key, .. } = admitted;
+    async fn start_admitted(&self, admitted: join::JoinGrant) -> Result<Arc<Member>, SwarmError> {
+        let join::JoinGrant { membership, identity, unlock_key, .. } = admitted;
         // Checked before the agent opens a session, after which the join can no longer be withdrawn.
         if identity.role == Role::Manager {
             let addr = membership.listen_addr;
-            drop(self.inner.world.seams.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
+            drop(self.inner.context.env.net.listen(addr).await.map_err(|source| cannot_listen(addr, &source))?);
         }
         let layout = &self.inner.layout;
-        let keys = DiskKeys::create(layout, &self.inner.world, unlock_key.as_ref()).await.map_err(internal)?;
-        let disk = &*keys.world(&self.inner.world).seams.disk;
+        let keys = DiskKeys::create(layout, &self.inner.context, unlock_key.as_ref()).await.map_err(internal)?;
+        let disk = &*keys.encrypted_context(&self.inner.context).env.disk;
         identity.save(disk, layout.root()).await.map_err(internal)?;
         membership.save(layout, disk).await.map_err(internal)?;
         let parts = self.member_parts(membership, identity, keys);
@@ -397,11 +397,11 @@ impl Node {
 
     /// This node's secret for joins with a token. A join that took too long may have made a node of it all the same, and used the token
     /// up: the next one is for the same node.
-    fn joiner(&self, token: &str) -> String {
+    fn join_secret(&self, token: &str) -> String {
         let mut joining = self.inner.joining.lock().unwrap_or_else(PoisonError::into_inner);
         let known = joining.take().filter(|(of, _)| of == token);
         let (_, secret) =
-            joining.insert(known.unwrap_or_else(|| (token.to_owned(), self.inner.world.seams.rand.id25())));
+            joining.insert(known.unwrap_or_else(|| (token.to_owned(), self.inner.context.env.rand.id25())));
         secret.clone()
     }
 
@@ -409,9 +409,9 @@ impl Node {
     pub(crate) async fn leave_swarm(&self, force: bool) -> Result<(), SwarmError> {
         let _changing = self.inner.changing.try_lock().map_err(|_| busy())?;
         if let State::Locked(_) = self.state() {
-            locked::leave(force, &self.inner.layout, &self.inner.world).await?;
-            let wiped = self.inner.layout.wipe(&*self.inner.world.seams.disk).await;
-            self.set(State::Inactive);
+            locked::leave(force, &self.inner.layout, &self.inner.context).await?;
+            let wiped = self.inner.layout.wipe(&*self.inner.context.env.disk).await;
+            self.set_state(State::Inactive);
             return wiped.map_err(internal);
         }
         if let State::Broken(text) = self.state() {
@@ -419,17 +419,17 @@ impl Node {
         }
         let member = self.member().ok_or(SwarmError::NotInSwarm)?;
         member.leave(force).await?;
-        self.set(State::Leaving(member.clone()));
+        self.set_state(State::Leaving(member.clone()));
         member.stop().await;
         let unfinished = self.unfinished_join().take();
         if let Some(unfinished) = unfinished {
-            let _already_logged = unfinished.withdraw(&self.inner.world).await;
+            let _already_logged = unfinished.withdraw(&self.inner.context).await;
         }
         if let Err(e) = member.remove_containers().await {
             tracing::warn!(error = %e, "some containers of the swarm could not be removed; `docker ps` shows them");
         }
-        let wiped = self.inner.layout.wipe(&*self.inner.world.seams.disk).await;
-        self.set(State::Inactive);
+        let wiped = self.inner.layout.wipe(&*self.inner.context.env.disk).await;
+        self.set_state(State::Inactive);
         wiped.map_err(internal)
     }
 
@@ -437,12 +437,12 @@ impl Node {
     pub(crate) async fn unlock_swarm(&self, key: &Key) -> Result<(), SwarmError> {
         let changing = self.inner.changing.try_lock().map_err(|_| busy())?;
         let State::Locked(locked) = self.state() else { return Err(SwarmError::NotLocked) };
-        let keys = locked::unlock(&locked, key, &self.inner.layout, &self.inner.world)?;
+        let keys = locked::unlock(&locked, key, &self.inner.layout, &self.inner.context)?;
         let started = self.resume_with(keys).await;
         let member = started.map_err(|e| internal(format_args!("swarm component could not be started: {e}")))?;
-        self.set(State::Active(member.clone()));
+        self.set_state(State::Active(member.clone()));
         drop(changing);
-        if tokio::time::timeout(UNLOCK_PATIENCE, member.settled()).await.is_err() {
+        if tokio::time::timeout(UNLOCK_TIMEOUT, member.wait_until_ready()).await.is_err() {
             tracing::info!("this manager is unlocked; it waits for a majority of the managers");
         }
         Ok(())
@@ -459,11 +459,11 @@ impl Node {
     }
 
     /// Back to no membership, after something failed on the way into one.
-    async fn undo(&self, error: SwarmError) -> SwarmError {
-        if let Err(e) = self.inner.layout.wipe(&*self.inner.world.seams.disk).await {
+    async fn roll_back(&self, error: SwarmError) -> SwarmError {
+        if let Err(e) = self.inner.layout.wipe(&*self.inner.context.env.disk).await {
             tracing::warn!(error = %e, "what is left of a failed join could not be removed");
         }
-        self.set(State::Inactive);
+        self.set_state(State::Inactive);
         error
     }
 }
@@ -481,13 +481,13 @@ fn member_error(e: MemberError) -> SwarmError {
 
 /// In Docker's words, and what to do.
 fn cannot_listen(addr: SocketAddr, source: &io::Error) -> SwarmError {
-    let why = match source.kind() {
+    let reason = match source.kind() {
         io::ErrorKind::AddrInUse => "address already in use".to_owned(),
         io::ErrorKind::AddrNotAvailable => "cannot assign requested address".to_owned(),
         _ => source.to_string(),
     };
     SwarmError::Internal(format!(
-        "manager stopped: failed to listen on remote API address: listen tcp {addr}: bind: {why} (another swarm, Docker's \
+        "manager stopped: failed to listen on remote API address: listen tcp {addr}: bind: {reason} (another swarm, Docker's \
          own say, may have the port; or choose another --listen-addr)"
     ))
 }
@@ -495,9 +495,9 @@ fn cannot_listen(addr: SocketAddr, source: &io::Error) -> SwarmError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{OddDisk, world};
+    use crate::testing::{FaultyDisk, test_context};
     use api::Swarm as _;
-    use seams::Seams;
+    use seams::Env;
 
     // Promise: join-failed
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -507,13 +507,13 @@ mod tests {
             listen_addr: format!("127.65.29.{}:2377", n + 1),
             ..NodeConfig::new(dirs[n].path())
         };
-        let manager = Node::open(config(0), world()).await.unwrap();
+        let manager = Node::open(config(0), test_context()).await.unwrap();
         manager.init(InitOptions::default()).await.unwrap();
         let state = async || manager.store().unwrap().current().await.unwrap();
-        let plain = world();
-        let disk = OddDisk::new(plain.seams.disk.clone(), Duration::ZERO);
-        disk.refusals.store(1, std::sync::atomic::Ordering::SeqCst);
-        let full = World { seams: Seams { disk, ..plain.seams.clone() }, ..plain };
+        let plain = test_context();
+        let disk = FaultyDisk::new(plain.env.disk.clone(), Duration::ZERO);
+        disk.failures.store(1, std::sync::atomic::Ordering::SeqCst);
+        let full = NodeContext { env: Env { disk, ..plain.env.clone() }, ..plain };
         let worker = Node::open(config(1), full).await.unwrap();
         let join_token = state().await.cluster().unwrap().join_tokens.worker.clone();
         let options = JoinOptions { remote_addrs: vec![config(0).listen_addr], join_token, ..Default::default() };
@@ -528,12 +528,12 @@ mod tests {
     /// A membership that is being written when the node leaves must not come back after it.
     // Promise: rest-left
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_membership_that_is_written_late_does_not_survive_a_leave() {
+    async fn late_membership_write_does_not_survive_leave() {
         let dir = tempfile::tempdir().unwrap();
         let config = NodeConfig { listen_addr: "127.65.0.3:2377".into(), ..NodeConfig::new(dir.path()) };
-        let plain = world();
-        let disk = OddDisk::new(plain.seams.disk.clone(), Duration::from_millis(500));
-        let slow = World { seams: Seams { disk, ..plain.seams.clone() }, ..plain.clone() };
+        let plain = test_context();
+        let disk = FaultyDisk::new(plain.env.disk.clone(), Duration::from_millis(500));
+        let slow = NodeContext { env: Env { disk, ..plain.env.clone() }, ..plain.clone() };
         let node = Node::open(config.clone(), slow).await.unwrap();
         node.init(InitOptions::default()).await.unwrap();
         let member = node.member().unwrap();
@@ -543,7 +543,7 @@ mod tests {
         node.leave(true).await.unwrap();
         // As long as a late write can take.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(plain.seams.disk.read(&Layout::new(dir.path()).membership()).await.unwrap(), None);
+        assert_eq!(plain.env.disk.read(&Layout::new(dir.path()).membership()).await.unwrap(), None);
         node.shutdown().await;
         Node::open(config, plain).await.unwrap().shutdown().await;
     }

@@ -39,6 +39,6 @@ impl Node {
 
     /// The data of secrets and configs that the node's agent has in memory, while it is in a swarm.
     pub fn watch_granted(&self) -> Option<Vec<model::PayloadId>> {
-        self.member()?.granted()
+        self.member()?.cached_payloads()
     }
 }

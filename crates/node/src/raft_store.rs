@@ -1,7 +1,7 @@
 //! The store as everybody on this manager sees it: reads from the local state, linearizable on request, and proposals that
 //! find the leader wherever it is.
 
-use crate::machine::decode_conflict;
+use crate::store_machine::decode_conflict;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -19,15 +19,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 
 /// How long a write or a read waits for a leader. Docker's proposal timeout is 25 s with elections of 10 s; ours take one.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks for a leader when the view does not change by itself.
-const RETRY: Duration = Duration::from_millis(25);
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 /// For an answer that comes at once, or never.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon a connection to another manager that was lost is made again.
-const CONNECT_AGAIN: Duration = Duration::from_secs(10);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long it holds what a leader said of the others. Every linearizable read asks anew.
-const TOLD_FOR: Duration = Duration::from_secs(30);
+const LAGGING_TTL: Duration = Duration::from_secs(30);
 
 /// [`StoreClient`] over Raft.
 pub(crate) struct RaftStore {
@@ -40,20 +40,20 @@ pub(crate) struct RaftStore {
     /// Held by the question that is under way.
     reading: Arc<tokio::sync::Mutex<()>>,
     /// Members that do not keep up, as the leader said with its last answer, and when.
-    behind: Behind,
+    lagging: LaggingMembers,
 }
 
-type Behind = Arc<Mutex<Option<(Instant, BTreeSet<u64>)>>>;
+type LaggingMembers = Arc<Mutex<Option<(Instant, BTreeSet<u64>)>>>;
 
 type SharedRead = Shared<BoxFuture<'static, Result<u64, ReadError>>>;
 
 /// A question to another manager without an answer that settles it.
-enum Asked<T> {
-    Answer(T),
+enum Attempt<T> {
+    Committed(T),
     /// It was not sent, or the asked one does not lead: ask again.
-    Again,
+    Retry,
     /// It was sent, and nobody knows what came of it.
-    Lost(String),
+    Unknown(String),
 }
 
 // === impl RaftStore ===
@@ -65,73 +65,73 @@ impl RaftStore {
         store: Arc<Store>,
         channels: Channels,
     ) -> Arc<RaftStore> {
-        let (next_read, reading, behind) = Default::default();
-        Arc::new(RaftStore { raft, views, store, channels, next_read, reading, behind })
+        let (next_read, reading, lagging) = Default::default();
+        Arc::new(RaftStore { raft, views, store, channels, next_read, reading, lagging })
     }
 
     /// Whether the leader said of a member, when it was asked a moment ago, that it does not keep up.
-    pub(crate) fn is_behind(&self, raft_id: u64) -> bool {
-        let told = self.behind.lock().unwrap_or_else(PoisonError::into_inner);
-        told.as_ref().is_some_and(|(at, behind)| at.elapsed() < TOLD_FOR && behind.contains(&raft_id))
+    pub(crate) fn is_lagging(&self, raft_id: u64) -> bool {
+        let cached = self.lagging.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.as_ref().is_some_and(|(at, lagging)| at.elapsed() < LAGGING_TTL && lagging.contains(&raft_id))
     }
 
-    async fn propose_anywhere(&self, transaction: &Transaction) -> Result<u64, ProposeError> {
+    async fn propose_via_leader(&self, transaction: &Transaction) -> Result<u64, ProposeError> {
         let bytes = transaction.encode()?;
         let started = Instant::now();
-        let deadline = started + PATIENCE;
+        let deadline = started + LEADER_TIMEOUT;
         let mut views = self.views.clone();
         loop {
             let view = views.borrow_and_update().clone();
-            let asked = match view.leader_member() {
+            let attempt = match view.leader_member() {
                 Some((id, _)) if id == view.raft_id => {
-                    control::check_room(&self.store.snapshot(), transaction)?;
-                    settle(self.raft.propose(bytes.clone(), left(deadline)).await)?
+                    control::check_state_quota(&self.store.snapshot(), transaction)?;
+                    classify(self.raft.propose(bytes.clone(), time_left(deadline)).await)?
                 }
                 Some((_, member)) => self.propose_to(&member, bytes.clone(), deadline).await?,
-                None => Asked::Again,
+                None => Attempt::Retry,
             };
-            match asked {
-                Asked::Answer(index) => return self.applied(index, deadline).await,
-                Asked::Lost(reason) => return Err(ProposeError::Unknown { reason }),
-                Asked::Again if view.stopped.is_some() => return Err(ProposeError::NotManager),
-                Asked::Again => {}
+            match attempt {
+                Attempt::Committed(index) => return self.wait_applied(index, deadline).await,
+                Attempt::Unknown(reason) => return Err(ProposeError::Unknown { reason }),
+                Attempt::Retry if view.stopped.is_some() => return Err(ProposeError::NotManager),
+                Attempt::Retry => {}
             }
             if Instant::now() >= deadline {
                 return Err(ProposeError::NoLeader { waited: started.elapsed() });
             }
-            changed_or_soon(&mut views, &view).await;
+            wait_for_leader_change(&mut views, &view).await;
         }
     }
 
-    async fn propose_to(&self, leader: &Member, bytes: Bytes, deadline: Instant) -> Result<Asked<u64>, ProposeError> {
-        let Some(mut client) = cluster_client(&self.channels, leader) else { return Ok(Asked::Again) };
+    async fn propose_to(&self, leader: &Member, bytes: Bytes, deadline: Instant) -> Result<Attempt<u64>, ProposeError> {
+        let Some(mut client) = cluster_client(&self.channels, leader) else { return Ok(Attempt::Retry) };
         let request = pb::ProposeRequest { transaction: bytes.to_vec() };
         let response = match timeout_at(deadline, client.propose(request)).await {
-            Err(_) => return Ok(Asked::Lost(format!("the leader at {} did not answer in time", leader.addr))),
+            Err(_) => return Ok(Attempt::Unknown(format!("the leader at {} did not answer in time", leader.addr))),
             Ok(Err(status)) if rpc::not_sent(&status) => {
-                self.channels.forget(&leader.addr);
-                return Ok(Asked::Again);
+                self.channels.evict(&leader.addr);
+                return Ok(Attempt::Retry);
             }
             Ok(Err(status)) => {
-                self.channels.forget(&leader.addr);
+                self.channels.evict(&leader.addr);
                 let reason = format!("the call to the leader at {} failed: {}", leader.addr, rpc::describe(&status));
-                return Ok(Asked::Lost(reason));
+                return Ok(Attempt::Unknown(reason));
             }
             Ok(Ok(response)) => response.into_inner(),
         };
         match response.outcome {
-            Some(pb::propose_response::Outcome::Applied(index)) => Ok(Asked::Answer(index)),
+            Some(pb::propose_response::Outcome::Applied(index)) => Ok(Attempt::Committed(index)),
             Some(pb::propose_response::Outcome::Conflict(bytes)) => Err(conflict(&bytes)),
-            Some(pb::propose_response::Outcome::NotLeader(_)) => Ok(Asked::Again),
-            Some(pb::propose_response::Outcome::Unknown(reason)) => Ok(Asked::Lost(reason)),
-            None => Ok(Asked::Lost("the leader's answer could not be understood".into())),
+            Some(pb::propose_response::Outcome::NotLeader(_)) => Ok(Attempt::Retry),
+            Some(pb::propose_response::Outcome::Unknown(reason)) => Ok(Attempt::Unknown(reason)),
+            None => Ok(Attempt::Unknown("the leader's answer could not be understood".into())),
         }
     }
 
     /// The proposal is committed; waits until this manager has applied it too, so that its caller reads its own write.
     /// Being late does not unmake the commit.
-    async fn applied(&self, index: u64, deadline: Instant) -> Result<u64, ProposeError> {
-        if self.raft.wait_applied(index, left(deadline)).await.is_err() {
+    async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<u64, ProposeError> {
+        if self.raft.wait_applied(index, time_left(deadline)).await.is_err() {
             tracing::debug!(index, "committed, but not applied here in time");
         }
         Ok(index)
@@ -143,39 +143,39 @@ impl RaftStore {
         raft: Raft<TokioRuntime>,
         mut views: watch::Receiver<RaftView>,
         channels: Channels,
-        told: Behind,
+        cached: LaggingMembers,
         started: Instant,
     ) -> Result<u64, ReadError> {
-        let answered = async {
+        let confirmed = async {
             loop {
                 let view = views.borrow_and_update().clone();
-                let asked = async {
+                let attempt = async {
                     match view.leader_member() {
                         Some((id, _)) if id == view.raft_id => {
-                            raft.read_index(PATIENCE).await.ok().map(|index| (index, raft.behind()))
+                            raft.read_index(LEADER_TIMEOUT).await.ok().map(|index| (index, raft.lagging_members()))
                         }
-                        Some((_, member)) => ask_read_index(&channels, &member).await,
+                        Some((_, member)) => request_read_index(&channels, &member).await,
                         None => None,
                     }
                 };
                 let mut later = views.clone();
-                let answer = tokio::select! {
+                let response = tokio::select! {
                     biased;
-                    answer = asked => answer,
-                    _another_leads = later.wait_for(|now| now.leader != view.leader) => None,
+                    response = attempt => response,
+                    _leader_changed = later.wait_for(|now| now.leader != view.leader) => None,
                 };
-                if let Some((index, behind)) = answer {
-                    *told.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), behind));
+                if let Some((index, lagging)) = response {
+                    *cached.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), lagging));
                     return Ok(index);
                 }
                 if view.stopped.is_some() {
                     return Err(ReadError::NotManager);
                 }
-                changed_or_soon(&mut views, &view).await;
+                wait_for_leader_change(&mut views, &view).await;
             }
         };
-        let answer = raft.patiently(PATIENCE, answered).await;
-        answer.unwrap_or_else(|| Err(ReadError::NoLeader { waited: started.elapsed() }))
+        let response = raft.adaptive_timeout(LEADER_TIMEOUT, confirmed).await;
+        response.unwrap_or_else(|| Err(ReadError::NoLeader { waited: started.elapsed() }))
     }
 
     /// A question that is sent after this call began; shared by all readers that come before it is sent.
@@ -185,18 +185,18 @@ impl RaftStore {
             return prepared.clone();
         }
         let (raft, views, channels) = (self.raft.clone(), self.views.clone(), self.channels.clone());
-        let (reading, slot, behind) = (self.reading.clone(), self.next_read.clone(), self.behind.clone());
-        let asked = Instant::now();
-        let question = async move {
-            let one_at_a_time = timeout_at(asked + PATIENCE, reading.lock()).await;
+        let (reading, slot, lagging) = (self.reading.clone(), self.next_read.clone(), self.lagging.clone());
+        let started = Instant::now();
+        let request = async move {
+            let guard = timeout_at(started + LEADER_TIMEOUT, reading.lock()).await;
             // From here on it is too late to share: what was acknowledged meanwhile may be missing in the answer.
             slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-            let _one_at_a_time = one_at_a_time.map_err(|_| ReadError::NoLeader { waited: asked.elapsed() })?;
-            Self::read_index(raft, views, channels, behind, asked).await
+            let _guard = guard.map_err(|_| ReadError::NoLeader { waited: started.elapsed() })?;
+            Self::read_index(raft, views, channels, lagging, started).await
         };
-        let question = question.boxed().shared();
-        *next = Some(question.clone());
-        question
+        let request = request.boxed().shared();
+        *next = Some(request.clone());
+        request
     }
 }
 
@@ -209,7 +209,7 @@ impl StoreClient for RaftStore {
     async fn current(&self) -> Result<Snapshot, ReadError> {
         let started = Instant::now();
         let index = self.shared_read_index().await?;
-        match self.raft.wait_applied(index, PATIENCE).await {
+        match self.raft.wait_applied(index, LEADER_TIMEOUT).await {
             Ok(()) => Ok(self.store.snapshot()),
             Err(raft::WaitError::Timeout { .. }) => Err(ReadError::NoLeader { waited: started.elapsed() }),
             Err(raft::WaitError::Stopped(_)) => Err(ReadError::NotManager),
@@ -217,7 +217,7 @@ impl StoreClient for RaftStore {
     }
 
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
-        self.propose_anywhere(&transaction).await
+        self.propose_via_leader(&transaction).await
     }
 
     fn changes(&self) -> Changes {
@@ -256,15 +256,15 @@ impl StoreClient for LeaderStore {
     }
 
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
-        let outcome = self.store.raft.propose_in(self.term, transaction.encode()?, PATIENCE).await;
+        let outcome = self.store.raft.propose_in_term(self.term, transaction.encode()?, LEADER_TIMEOUT).await;
         if matches!(outcome, Err(raft::ProposeError::NotLeader { .. })) {
             return Err(ProposeError::Deposed { term: self.term });
         }
-        match settle(outcome)? {
-            Asked::Answer(index) => Ok(index),
-            Asked::Lost(reason) => Err(ProposeError::Unknown { reason }),
+        match classify(outcome)? {
+            Attempt::Committed(index) => Ok(index),
+            Attempt::Unknown(reason) => Err(ProposeError::Unknown { reason }),
             // The term may go on: a successor did not take over, or the majority is heard again.
-            Asked::Again => Err(ProposeError::NoLeader { waited: Duration::ZERO }),
+            Attempt::Retry => Err(ProposeError::NoLeader { waited: Duration::ZERO }),
         }
     }
 
@@ -274,12 +274,12 @@ impl StoreClient for LeaderStore {
 }
 
 /// Answers `Cluster.Propose`: proposes here, without looking elsewhere, so that no proposal travels twice.
-pub(crate) async fn propose_here(raft: &Raft<TokioRuntime>, transaction: Bytes) -> pb::ProposeResponse {
+pub(crate) async fn propose_locally(raft: &Raft<TokioRuntime>, transaction: Bytes) -> pb::ProposeResponse {
     use pb::propose_response::Outcome;
-    let outcome = match raft.propose(transaction, PATIENCE).await {
+    let outcome = match raft.propose(transaction, LEADER_TIMEOUT).await {
         Ok(applied) if applied.response.is_empty() => Outcome::Applied(applied.index),
         Ok(applied) => Outcome::Conflict(applied.response.to_vec()),
-        Err(raft::ProposeError::NotLeader { leader } | raft::ProposeError::NotNow { leader }) => {
+        Err(raft::ProposeError::NotLeader { leader } | raft::ProposeError::NotAccepting { leader }) => {
             Outcome::NotLeader(not_leader(leader))
         }
         Err(raft::ProposeError::Stopped(_)) => Outcome::NotLeader(not_leader(None)),
@@ -301,14 +301,14 @@ pub(crate) async fn stay_connected(channels: Channels, mut views: watch::Receive
     loop {
         let view = views.borrow_and_update().clone();
         let others = view.nodes.iter().filter(|(id, _)| **id != view.raft_id && Some(**id) != view.leader);
-        let asked = others.map(async |(_, member)| {
+        let calls = others.map(async |(_, member)| {
             // Who does not lead says so at once.
             let Some(mut client) = cluster_client(&channels, member) else { return };
-            let _connected = timeout(ASK_TIMEOUT, client.read_index(pb::ReadIndexRequest {})).await;
+            let _connected = timeout(CONNECT_TIMEOUT, client.read_index(pb::ReadIndexRequest {})).await;
         });
-        futures::future::join_all(asked).await;
+        futures::future::join_all(calls).await;
         let others = views.wait_for(|now| (&now.nodes, now.leader) != (&view.nodes, view.leader));
-        if let Ok(Err(_stopped)) = timeout(CONNECT_AGAIN, others).await {
+        if let Ok(Err(_stopped)) = timeout(RECONNECT_INTERVAL, others).await {
             return;
         }
     }
@@ -320,13 +320,13 @@ pub(crate) fn not_leader(leader: Option<(u64, Member)>) -> pb::NotLeader {
 }
 
 /// The index, and who does not keep up.
-async fn ask_read_index(channels: &Channels, leader: &Member) -> Option<(u64, BTreeSet<u64>)> {
+async fn request_read_index(channels: &Channels, leader: &Member) -> Option<(u64, BTreeSet<u64>)> {
     let mut client = cluster_client(channels, leader)?;
     match client.read_index(pb::ReadIndexRequest {}).await {
         Ok(response) => {
-            let pb::ReadIndexResponse { outcome, behind } = response.into_inner();
+            let pb::ReadIndexResponse { outcome, behind: lagging } = response.into_inner();
             match outcome? {
-                pb::read_index_response::Outcome::Index(index) => Some((index, behind.into_iter().collect())),
+                pb::read_index_response::Outcome::Index(index) => Some((index, lagging.into_iter().collect())),
                 pb::read_index_response::Outcome::NotLeader(_) => None,
             }
         }
@@ -338,12 +338,12 @@ async fn ask_read_index(channels: &Channels, leader: &Member) -> Option<(u64, BT
 }
 
 /// What came of a proposal to this manager's own log.
-fn settle(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Asked<u64>, ProposeError> {
+fn classify(outcome: Result<raft::Applied, raft::ProposeError>) -> Result<Attempt<u64>, ProposeError> {
     match outcome {
-        Ok(applied) if applied.response.is_empty() => Ok(Asked::Answer(applied.index)),
+        Ok(applied) if applied.response.is_empty() => Ok(Attempt::Committed(applied.index)),
         Ok(applied) => Err(conflict(&applied.response)),
-        Err(raft::ProposeError::NotLeader { .. } | raft::ProposeError::NotNow { .. }) => Ok(Asked::Again),
-        Err(raft::ProposeError::Unknown { reason }) => Ok(Asked::Lost(reason)),
+        Err(raft::ProposeError::NotLeader { .. } | raft::ProposeError::NotAccepting { .. }) => Ok(Attempt::Retry),
+        Err(raft::ProposeError::Unknown { reason }) => Ok(Attempt::Unknown(reason)),
         Err(raft::ProposeError::Stopped(_)) => Err(ProposeError::NotManager),
         Err(raft::ProposeError::TooLarge { bytes }) => Err(store::TransactionTooLarge { changes: 0, bytes }.into()),
     }
@@ -358,12 +358,12 @@ fn conflict(bytes: &[u8]) -> ProposeError {
 
 /// Until another leader is known than `seen`, or a moment has passed. Any change of the view would be too often: asking a
 /// member that just refused changes its view.
-async fn changed_or_soon(views: &mut watch::Receiver<RaftView>, seen: &RaftView) {
+async fn wait_for_leader_change(views: &mut watch::Receiver<RaftView>, seen: &RaftView) {
     let leadership = |v: &RaftView| (v.term, v.role, v.leader, v.stopped.is_some());
     let changed = views.wait_for(|now| leadership(now) != leadership(seen));
-    let _either_is_fine = tokio::time::timeout(RETRY, changed).await;
+    let _either_is_fine = tokio::time::timeout(RETRY_INTERVAL, changed).await;
 }
 
-fn left(deadline: Instant) -> Duration {
+fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }

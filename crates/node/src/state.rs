@@ -38,7 +38,8 @@ pub struct Membership {
     pub data_path_addr: Option<IpAddr>,
     /// The link of the advertised address, where nobody named one: a worker looks there for another when that is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub found_on: Option<String>,
+    #[serde(rename = "found_on")]
+    pub advertise_interface: Option<String>,
     /// Managers, as last heard of.
     pub managers: Vec<KnownManager>,
     /// Gossip keys, as last heard of.
@@ -184,7 +185,7 @@ impl Layout {
 
 impl Membership {
     /// Whether there is a file, readable or not: this node is in a swarm.
-    pub(crate) async fn is_there(layout: &Layout, disk: &dyn Disk) -> Result<bool, StateError> {
+    pub(crate) async fn exists(layout: &Layout, disk: &dyn Disk) -> Result<bool, StateError> {
         let path = layout.membership();
         let read = disk.read(&path).await;
         read.map(|bytes| bytes.is_some()).map_err(|source| StateError::Io { verb: "read", path, source })
@@ -228,7 +229,7 @@ mod tests {
 
     // Promise: rest-left
     #[tokio::test]
-    async fn nothing_of_a_membership_is_left_after_it() {
+    async fn wipe_removes_all_membership_files() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         for path in [layout.membership(), layout.key_file(), layout.force_new(), layout.raft().join("snapshots/1")] {

@@ -1,7 +1,7 @@
 //! A TCP port that clients come to, who may vanish without a word.
 
 use async_trait::async_trait;
-use seams::{BoxStream, Listener, Unopened};
+use seams::{BoxStream, DetachedStream, Listener};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ impl Listener for TcpPort {
         Ok((Box::new(stream), remote))
     }
 
-    async fn accept_unopened(&self) -> io::Result<(Unopened, SocketAddr)> {
+    async fn accept_detached(&self) -> io::Result<(DetachedStream, SocketAddr)> {
         let (stream, remote) = self.0.accept().await?;
         let _gone = stream.set_nodelay(true);
         let stream = stream.into_std()?;
@@ -49,17 +49,17 @@ mod tests {
 
     #[tokio::test]
     #[allow(clippy::disallowed_methods)] // a client, and a thread for another runtime
-    async fn what_one_runtime_accepts_another_one_serves() {
+    async fn detached_stream_works_on_another_runtime() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = TcpPort::new(listener, &TcpKeepalive::new()).unwrap();
         let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
-        let (open, _) = port.accept_unopened().await.unwrap();
+        let (open, _) = port.accept_detached().await.unwrap();
         let serving = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let mut stream = open().unwrap();
-                let asked = stream.read_u8().await.unwrap();
-                stream.write_u8(asked + 1).await.unwrap();
+                let received = stream.read_u8().await.unwrap();
+                stream.write_u8(received + 1).await.unwrap();
             });
         });
         client.write_u8(1).await.unwrap();

@@ -1,7 +1,7 @@
 //! What several modules' tests need.
 
+use crate::context::{NodeContext, SledLogOpener};
 use crate::threads::ManagerThreads;
-use crate::world::{SledLogs, World};
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine::EmbeddedEngine;
@@ -25,16 +25,16 @@ impl crate::Interfaces for Loopback {
 }
 
 /// This machine, without an engine.
-pub(crate) fn world() -> World {
-    let seams = seams::real::seams();
-    let engine = EmbeddedEngine::new(EmbeddedOptions::default(), seams.clock.clone(), seams.rand.clone());
-    World {
-        seams,
+pub(crate) fn test_context() -> NodeContext {
+    let env = seams::real::env();
+    let engine = EmbeddedEngine::new(EmbeddedOptions::default(), env.clock.clone(), env.rand.clone());
+    NodeContext {
+        env,
         engine: Arc::new(engine),
         engine_api: None,
         networks: Arc::default(),
         interfaces: Arc::new(Loopback),
-        raft_logs: Arc::new(SledLogs),
+        raft_logs: Arc::new(SledLogOpener),
         threads: ManagerThreads::default(),
     }
 }
@@ -52,30 +52,30 @@ pub(crate) fn cluster() -> Cluster {
 
 /// A disk that gets full just when a membership is to be written, and that takes its time to write: it finishes what nobody
 /// waits for any more, as a thread that writes does.
-pub(crate) struct OddDisk {
+pub(crate) struct FaultyDisk {
     inner: Arc<dyn Disk>,
     /// So many memberships are refused.
-    pub(crate) refusals: AtomicU32,
+    pub(crate) failures: AtomicU32,
     delay: Duration,
 }
 
-impl OddDisk {
-    pub(crate) fn new(inner: Arc<dyn Disk>, delay: Duration) -> Arc<OddDisk> {
-        Arc::new(OddDisk { inner, refusals: AtomicU32::new(0), delay })
+impl FaultyDisk {
+    pub(crate) fn new(inner: Arc<dyn Disk>, delay: Duration) -> Arc<FaultyDisk> {
+        Arc::new(FaultyDisk { inner, failures: AtomicU32::new(0), delay })
     }
 }
 
 #[async_trait]
-impl Disk for OddDisk {
+impl Disk for FaultyDisk {
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
         self.inner.read(path).await
     }
 
     #[allow(clippy::disallowed_methods)] // the write outlives whoever asked for it
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {
-        let refuse = |left: u32| left.checked_sub(1);
-        let refused = || self.refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, refuse).is_ok();
-        if path.ends_with("node.json") && refused() {
+        let decrement = |left: u32| left.checked_sub(1);
+        let should_fail = || self.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok();
+        if path.ends_with("node.json") && should_fail() {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let (inner, path, delay) = (self.inner.clone(), path.to_owned(), self.delay);

@@ -1,6 +1,6 @@
 //! The threads that a manager has beside the runtime that its node runs in.
 
-use seams::Aside;
+use seams::DedicatedRuntime;
 use std::num::NonZero;
 use std::thread::available_parallelism;
 
@@ -8,11 +8,11 @@ use std::thread::available_parallelism;
 #[derive(Debug, Clone, Default)]
 pub struct ManagerThreads {
     /// For the connections of workers, with their sessions.
-    pub(crate) workers: Aside,
+    pub(crate) workers: DedicatedRuntime,
     /// For the leader's control loops.
-    pub(crate) control: Aside,
+    pub(crate) control: DedicatedRuntime,
     /// For snapshots and backups: two, so that one can be read for a follower while the next is made.
-    pub(crate) snapshots: Aside,
+    pub(crate) snapshots: DedicatedRuntime,
 }
 
 // === impl ManagerThreads ===
@@ -22,9 +22,9 @@ impl ManagerThreads {
     pub fn real() -> ManagerThreads {
         let processors = available_parallelism().map_or(1, NonZero::get);
         ManagerThreads {
-            workers: Aside::new("workers", processors),
-            control: Aside::new("control", 1),
-            snapshots: Aside::new("snapshots", 2),
+            workers: DedicatedRuntime::new("workers", processors),
+            control: DedicatedRuntime::new("control", 1),
+            snapshots: DedicatedRuntime::new("snapshots", 2),
         }
     }
 }

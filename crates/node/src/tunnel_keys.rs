@@ -1,35 +1,35 @@
 //! The keys of encrypted networks, as a node tells of them in gossip to the leader.
 
-use crate::gossip_keys::ids;
-use control::key_ring::Held;
-use gossip::{Gossip, fact};
-use network::Wanted;
+use crate::gossip_keys::format_ids;
+use control::key_ring::KeyReport;
+use gossip::{Gossip, metadata_key};
+use network::DesiredNetworks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Says which keys this node has. Until the node stops.
-pub(crate) async fn tell(mut wanted: watch::Receiver<Option<Arc<Wanted>>>, gossip: Gossip) {
+pub(crate) async fn publish(mut desired: watch::Receiver<Option<Arc<DesiredNetworks>>>, gossip: Gossip) {
     loop {
-        let keys = wanted.borrow_and_update().as_deref().and_then(of_all);
-        match keys.map(|keys| gossip.set_fact(fact::TUNNEL_KEYS, &keys)) {
-            None => gossip.remove_fact(fact::TUNNEL_KEYS),
+        let keys = desired.borrow_and_update().as_deref().and_then(common_key_ids);
+        match keys.map(|keys| gossip.set_metadata(metadata_key::TUNNEL_KEYS, &keys)) {
+            None => gossip.remove_metadata(metadata_key::TUNNEL_KEYS),
             Some(Ok(())) => {}
             Some(Err(error)) => tracing::warn!(%error, "this node's keys of encrypted networks are not told"),
         }
-        if wanted.changed().await.is_err() {
+        if desired.changed().await.is_err() {
             return;
         }
     }
 }
 
 /// The ids of the keys that all encrypted networks have; `None` while they have different ones, or there is none.
-fn of_all(wanted: &Wanted) -> Option<String> {
-    let mut found: BTreeSet<String> = wanted.keys.values().map(|record| ids(&record.keys)).collect();
+fn common_key_ids(desired: &DesiredNetworks) -> Option<String> {
+    let mut found: BTreeSet<String> = desired.keys.values().map(|record| format_ids(&record.keys)).collect();
     found.pop_first().filter(|_| found.is_empty())
 }
 
 /// What a node has said with [`tell`].
-pub(crate) fn held(facts: &BTreeMap<String, String>) -> Held {
-    crate::gossip_keys::read(facts, fact::TUNNEL_KEYS)
+pub(crate) fn reported_keys(metadata: &BTreeMap<String, String>) -> KeyReport {
+    crate::gossip_keys::parse_key_ring(metadata, metadata_key::TUNNEL_KEYS)
 }

@@ -11,13 +11,13 @@ use model::{
     TaskState, Timestamp, UnlockKey, testing,
 };
 use seal::Key;
-use seams::{Disk, RandExt as _, Seams};
+use seams::{Disk, Env, RandExt as _};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use store::{Snapshot, Transaction};
-use swarmlite_node::{DiskKeys, FoundKeys, Layout, Node, NodeConfig, World};
+use swarmlite_node::{DiskKeys, FoundKeys, Layout, Node, NodeConfig, NodeContext};
 
 const MARKER: &str = "xyzzy-a-known-marker-xyzzy";
 
@@ -52,11 +52,11 @@ impl Host {
 
     /// The files that show these bytes.
     fn files_with(&self, marker: &[u8]) -> Vec<PathBuf> {
-        let shows = |file: &PathBuf| {
+        let contains_marker = |file: &PathBuf| {
             let bytes = std::fs::read(file).unwrap_or_default();
             bytes.windows(marker.len()).any(|w| w == marker)
         };
-        files(self.dir.path()).into_iter().filter(shows).collect()
+        files(self.dir.path()).into_iter().filter(contains_marker).collect()
     }
 }
 
@@ -70,7 +70,7 @@ async fn state(host: &Host) -> Snapshot {
 }
 
 /// A manager, the only one.
-async fn founder(net: u8, autolock: bool) -> Host {
+async fn init_manager(net: u8, autolock: bool) -> Host {
     let host = Host::start(net, 1).await;
     let spec = ClusterSpec { autolock, ..ClusterSpec::default() };
     host.node().init(InitOptions { spec, ..Default::default() }).await.expect("init");
@@ -94,7 +94,7 @@ fn label(cluster: &mut Cluster) {
 }
 
 /// The marker wherever users put what nobody else may read: a label, a secret, the environment of a task that runs here.
-async fn spread_the_marker(host: &Host) {
+async fn plant_marker(host: &Host) {
     change(host, label).await;
     let id = || seams::real::OsRand.id25();
     let of = DependencyId::Secret(id().parse().expect("an id"));
@@ -154,9 +154,9 @@ async fn new_unlock_key(host: &Host, generation: u64) -> UnlockKey {
 
 // Promise: rest-locked
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_25_with_autolock_nothing_on_the_disk_can_be_read() {
-    let mut host = founder(new_net(), true).await;
-    spread_the_marker(&host).await;
+async fn attack_25_autolock_leaves_no_plaintext() {
+    let mut host = init_manager(new_net(), true).await;
+    plant_marker(&host).await;
     let cluster = Cluster::clone(state(&host).await.cluster().expect("a cluster"));
     assert!(host.is_locked_on_disk(), "it is locked from its first moment");
     host.halt().await;
@@ -172,9 +172,9 @@ async fn attack_25_with_autolock_nothing_on_the_disk_can_be_read() {
 
 // Promise: rest-sealed
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_25_without_autolock_only_the_key_file_opens_the_disk() {
-    let mut host = founder(new_net(), false).await;
-    spread_the_marker(&host).await;
+async fn attack_25_disk_is_unreadable_without_key_file() {
+    let mut host = init_manager(new_net(), false).await;
+    plant_marker(&host).await;
     host.halt().await;
     for secret in [MARKER, "PRIVATE KEY"] {
         assert_eq!(host.files_with(secret.as_bytes()), Vec::<PathBuf>::new(), "the disk shows {secret}");
@@ -187,14 +187,14 @@ async fn attack_25_without_autolock_only_the_key_file_opens_the_disk() {
     }
 
     // Without the key file, or with another node's, the rest is worth nothing; and that is said.
-    let other = founder(new_net(), false).await;
+    let other = init_manager(new_net(), false).await;
     let own = host.key_file();
     std::fs::write(layout.key_file(), other.key_file()).expect("it is written");
-    let said = host.try_boot().await.expect_err("another node's key").to_string();
-    assert!(said.contains("node.json") && said.contains("which this node does not have"), "{said}");
+    let message = host.try_boot().await.expect_err("another node's key").to_string();
+    assert!(message.contains("node.json") && message.contains("which this node does not have"), "{message}");
     std::fs::remove_file(layout.key_file()).expect("it is removed");
-    let said = host.try_boot().await.expect_err("no key").to_string();
-    assert!(said.contains("data-keys") && said.contains("join again"), "{said}");
+    let message = host.try_boot().await.expect_err("no key").to_string();
+    assert!(message.contains("data-keys") && message.contains("join again"), "{message}");
     std::fs::write(layout.key_file(), own).expect("it is written");
     host.boot().await;
     assert_eq!(state(&host).await.cluster().expect("a cluster").spec.labels["marker"], MARKER);
@@ -202,8 +202,8 @@ async fn attack_25_without_autolock_only_the_key_file_opens_the_disk() {
 
 // Promise: rest-unlock
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_locked_manager_says_so_and_goes_on_once_it_is_unlocked() {
-    let mut host = founder(new_net(), true).await;
+async fn locked_manager_resumes_after_unlock() {
+    let mut host = init_manager(new_net(), true).await;
     change(&host, label).await;
     let right = key(&unlock_key(&host).await);
     assert_eq!(host.node().unlock(right.clone()).await, Err(SwarmError::NotLocked));
@@ -224,13 +224,13 @@ async fn a_locked_manager_says_so_and_goes_on_once_it_is_unlocked() {
 
 // Promise: rest-unlock
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn containers_run_on_while_their_manager_is_locked_and_are_adopted() {
-    let mut host = founder(new_net(), true).await;
-    spread_the_marker(&host).await;
+async fn containers_keep_running_while_locked() {
+    let mut host = init_manager(new_net(), true).await;
+    plant_marker(&host).await;
     let right = key(&unlock_key(&host).await);
     let running = async |host: &Host| {
         let state = state(host).await;
-        let wanted = state.tasks().filter(|t| t.is_wanted() && t.status.state == TaskState::Running);
+        let wanted = state.tasks().filter(|t| t.should_run() && t.status.state == TaskState::Running);
         wanted.map(|t| t.id.to_string()).collect::<Vec<_>>()
     };
     let (tasks, containers) = (running(&host).await, host.containers());
@@ -258,11 +258,11 @@ async fn containers_run_on_while_their_manager_is_locked_and_are_adopted() {
 
 // Promise: rest-unlock
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_locked_node_leaves_only_by_force() {
-    let mut host = founder(new_net(), true).await;
+async fn locked_node_leaves_only_by_force() {
+    let mut host = init_manager(new_net(), true).await;
     host.reboot().await;
-    let said = host.node().leave(false).await.expect_err("it is locked").to_string();
-    assert!(said.contains("Please unlock it first or use `--force`"), "{said}");
+    let message = host.node().leave(false).await.expect_err("it is locked").to_string();
+    assert!(message.contains("Please unlock it first or use `--force`"), "{message}");
     host.node().leave(true).await.expect("by force");
     assert_eq!(host.local(), LocalState::Inactive);
     assert!(!Layout::new(host.dir.path()).key_file().exists(), "the key is gone");
@@ -271,9 +271,9 @@ async fn a_locked_node_leaves_only_by_force() {
 
 // Promise: rest-autolock
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn managers_lock_themselves_as_the_swarm_says_also_after_they_were_away() {
+async fn managers_follow_autolock_even_after_downtime() {
     let net = new_net();
-    let first = founder(net, false).await;
+    let first = init_manager(net, false).await;
     let (mut second, third, worker) = (Host::start(net, 2).await, Host::start(net, 3).await, Host::start(net, 4).await);
     second.join_as(&first, Role::Manager).await;
     third.join_as(&first, Role::Manager).await;
@@ -328,9 +328,9 @@ async fn managers_lock_themselves_as_the_swarm_says_also_after_they_were_away() 
 /// would go on from a log that nobody wants any more.
 // Promise: rest-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_demotion_that_was_cut_short_is_finished_by_the_next_start() {
+async fn next_start_completes_an_interrupted_demotion() {
     let net = new_net();
-    let first = founder(net, false).await;
+    let first = init_manager(net, false).await;
     let mut worker = Host::start(net, 2).await;
     worker.join_as(&first, Role::Worker).await;
     worker.halt().await;
@@ -347,9 +347,9 @@ async fn a_demotion_that_was_cut_short_is_finished_by_the_next_start() {
 
 // Promise: rest-data-keys
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_keys_change_under_writes_and_restarts_without_a_loss() {
+async fn data_key_rotation_survives_writes_and_restarts() {
     let net = new_net();
-    let mut hosts = vec![founder(net, true).await, Host::start(net, 2).await];
+    let mut hosts = vec![init_manager(net, true).await, Host::start(net, 2).await];
     hosts[1].join_as(&hosts[0], Role::Worker).await;
     until("both nodes", async || {
         let state = state(&hosts[0]).await;
@@ -363,8 +363,8 @@ async fn data_keys_change_under_writes_and_restarts_without_a_loss() {
         count(&hosts[0], generation).await;
         // A new unlock key brings a new data key; the restart comes wherever it comes.
         let key_now = new_unlock_key(&hosts[0], generation).await;
-        let word = format!("\"Generation\":{generation}");
-        until("it to be locked anew", async || hosts[0].key_file().contains(&word).then_some(())).await;
+        let generation_field = format!("\"Generation\":{generation}");
+        until("it to be locked anew", async || hosts[0].key_file().contains(&generation_field).then_some(())).await;
         hosts[0].reboot().await;
         hosts[0].node().unlock(key(&key_now)).await.expect("the newest key");
         let labels = state(&hosts[0]).await.cluster().expect("a cluster").spec.labels.clone();
@@ -387,8 +387,8 @@ async fn data_keys_change_under_writes_and_restarts_without_a_loss() {
 
 // Promise: rest-old-keys
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_snapshots_are_sealed_anew_with_everything_else() {
-    let mut manager = founder(new_net(), false).await;
+async fn rotation_reencrypts_old_snapshots() {
+    let mut manager = init_manager(new_net(), false).await;
     let count = async |host: &Host, n: u64| {
         change(host, |c| _ = c.spec.labels.insert("count".into(), n.to_string())).await;
     };
@@ -411,10 +411,10 @@ async fn old_snapshots_are_sealed_anew_with_everything_else() {
     manager.boot().await;
     until("the first key to be gone", async || (!manager.key_file().contains("\"Id\":1,")).then_some(())).await;
     manager.halt().await;
-    let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&Layout::new(manager.dir.path()), &manager.world()).await else {
+    let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&Layout::new(manager.dir.path()), &manager.context()).await else {
         panic!("no keys")
     };
-    let disk = keys.world(&manager.world()).seams.disk;
+    let disk = keys.encrypted_context(&manager.context()).env.disk;
     for file in old {
         let read = disk.read(&file).await.expect("its key is there");
         assert!(read.is_some(), "{} is kept", file.display());
@@ -422,13 +422,13 @@ async fn old_snapshots_are_sealed_anew_with_everything_else() {
 }
 
 /// The machine's disk, which remembers every key file that was ever on it.
-struct Remembering {
+struct RecordingDisk {
     inner: Arc<dyn Disk>,
     key_files: Mutex<Vec<String>>,
 }
 
 #[async_trait]
-impl Disk for Remembering {
+impl Disk for RecordingDisk {
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
         self.inner.read(path).await
     }
@@ -460,14 +460,14 @@ impl Disk for Remembering {
 
 // Promise: rest-autolock
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_25_a_manager_that_joins_a_locked_swarm_is_locked_from_its_first_moment() {
+async fn attack_25_joining_manager_is_locked_from_start() {
     let net = new_net();
-    let mut first = founder(net, true).await;
-    let host = Host::asleep(&support::ip(net, 2));
-    let disk = Arc::new(Remembering { inner: host.seams().disk, key_files: Mutex::default() });
-    let world = World { seams: Seams { disk: disk.clone(), ..host.seams() }, ..host.world() };
+    let mut first = init_manager(net, true).await;
+    let host = Host::stopped(&support::ip(net, 2));
+    let disk = Arc::new(RecordingDisk { inner: host.env().disk, key_files: Mutex::default() });
+    let context = NodeContext { env: Env { disk: disk.clone(), ..host.env() }, ..host.context() };
     let config = NodeConfig { listen_addr: format!("{}:2377", host.ip), ..NodeConfig::new(host.dir.path()) };
-    let node = Node::open(config, world).await.expect("the node starts");
+    let node = Node::open(config, context).await.expect("the node starts");
     let join_token = state(&first).await.cluster().expect("a cluster").join_tokens.manager.clone();
     let remote_addrs = vec![format!("{}:2377", first.ip)];
     node.join(JoinOptions { remote_addrs, join_token, ..Default::default() }).await.expect("join");

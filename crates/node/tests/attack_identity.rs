@@ -6,7 +6,7 @@ use ca::{NodeKey, Peer};
 use model::{NodeId, Role};
 use rpc::access::TABLE;
 use rpc::proto::ca::RenewNodeCertificateRequest;
-use rpc::{ChannelTimings, Channels, Who};
+use rpc::{ChannelTimings, Channels, RequiredRole};
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -25,10 +25,10 @@ const CLAIMS: [(&str, &str); 5] = [
 ];
 
 /// Channels of whoever has copied this node's key and certificate.
-fn thief(of: &Host) -> Channels {
+fn stolen_channels(of: &Host) -> Channels {
     let identity = of.node().watch_identity().expect("it is in a swarm");
     let (_, watch) = watch::channel(Some(identity));
-    Channels::new(seams::real::seams(), watch, ChannelTimings::default())
+    Channels::new(seams::real::env(), watch, ChannelTimings::default())
 }
 
 fn addr(of: &Host) -> String {
@@ -49,16 +49,16 @@ async fn call(channel: Channel, path: &'static str, manager: &NodeId) -> Status 
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await.expect("a connection");
     let request = claim(Request::new(()), manager);
-    let answer = grpc.unary::<(), (), _>(request, PathAndQuery::from_static(path), ProstCodec::default()).await;
-    answer.err().unwrap_or_else(|| Status::ok("it was done"))
+    let response = grpc.unary::<(), (), _>(request, PathAndQuery::from_static(path), ProstCodec::default()).await;
+    response.err().unwrap_or_else(|| Status::ok("it was done"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn attack_10_what_a_worker_says_of_himself_in_the_metadata_opens_no_door() {
+async fn attack_10_metadata_claims_grant_no_rights() {
     let hosts = cluster(3, 1).await;
-    let worker = thief(&hosts[3]);
+    let worker = stolen_channels(&hosts[3]);
     for manager in &hosts[..3] {
-        for row in TABLE.iter().filter(|r| matches!(r.who, Who::Manager | Who::RaftPeer)) {
+        for row in TABLE.iter().filter(|r| matches!(r.required_role, RequiredRole::Manager | RequiredRole::RaftPeer)) {
             let channel = worker.manager(&addr(manager)).expect("an address");
             let status = call(channel, row.path, &manager.id()).await;
             assert_eq!(status.code(), Code::PermissionDenied, "{} at {}: {status:?}", row.path, manager.ip);
@@ -71,36 +71,36 @@ async fn renew(channels: &Channels, at: &Host, manager: &NodeId) -> Option<Peer>
     let key = NodeKey::generate().expect("a key");
     let request = RenewNodeCertificateRequest { csr_pem: key.csr_pem().expect("a request") };
     let mut client = rpc::node_ca_client(channels.manager(&addr(at)).expect("an address"));
-    let answer = client.renew_node_certificate(claim(Request::new(request), manager));
-    let answer = tokio::time::timeout(Duration::from_secs(10), answer).await.ok()?.ok()?.into_inner();
-    let chain = ca::Identity::new(answer.certificate_pem, key.key_pem(), channels_root(at).await)
+    let response = client.renew_node_certificate(claim(Request::new(request), manager));
+    let response = tokio::time::timeout(Duration::from_secs(10), response).await.ok()?.ok()?.into_inner();
+    let chain = ca::Identity::new(response.certificate_pem, key.key_pem(), root_pem(at).await)
         .expect("what a manager signs is a certificate of this cluster");
     assert_eq!(
-        answer.role,
-        ca::role_word(chain.role).trim_start_matches("swarm-"),
+        response.role,
+        ca::role_ou(chain.role).trim_start_matches("swarm-"),
         "the answer and the certificate agree"
     );
     Some(Peer { node_id: chain.node_id, role: chain.role, cluster_id: chain.cluster_id })
 }
 
-async fn channels_root(at: &Host) -> String {
+async fn root_pem(at: &Host) -> String {
     at.node().watch_identity().expect("it is in a swarm").root_pem.clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn attack_11_two_hops_through_a_stale_leader_make_no_manager_of_a_worker() {
+async fn attack_11_stale_leader_cannot_promote_a_worker() {
     let mut hosts = cluster(3, 1).await;
-    let (worker, victim, manager) = (thief(&hosts[3]), hosts[3].id(), hosts[0].id());
+    let (worker, victim, manager) = (stolen_channels(&hosts[3]), hosts[3].id(), hosts[0].id());
     // Through the leader and through managers that do not lead: always the same certificate.
     for at in &hosts[..3] {
         let got = renew(&worker, at, &manager).await.expect("nothing is broken");
         assert_eq!((got.node_id, got.role), (victim.clone(), Role::Worker), "at {}", at.ip);
     }
     // While the leader goes away, and from managers that still take him for the leader.
-    let (asking, halting) = {
+    let (renewing, halting) = {
         let (founder, rest) = hosts.split_at_mut(1);
         let rest = &*rest;
-        let asking = async {
+        let renewing = async {
             let mut signed = 0;
             for round in 0..20 {
                 if let Some(got) = renew(&worker, &rest[round % 2], &manager).await {
@@ -110,9 +110,9 @@ async fn attack_11_two_hops_through_a_stale_leader_make_no_manager_of_a_worker()
             }
             signed
         };
-        tokio::join!(asking, founder[0].halt())
+        tokio::join!(renewing, founder[0].halt())
     };
-    let ((), signed) = (halting, asking);
+    let ((), signed) = (halting, renewing);
     assert!(signed > 0, "somebody signed something");
     // Nothing of it has left a trace: the worker is a worker.
     until("a leader", async || hosts[1].store().current().await.ok().map(|_| ())).await;

@@ -3,7 +3,7 @@
 
 use crate::support::{Host, cluster, running, service, state, until, until_running};
 use api::Swarm as _;
-use control::Group;
+use control::RaftGroup;
 use control::autopilot::advise;
 use model::{Autopilot, Node, NodeId, NodeState, RebalancePolicy, Role, SPARE_MANAGER_LABEL, Timestamp, UpdateConfig};
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use store::Transaction;
 
 fn now(host: &Host) -> Timestamp {
-    Timestamp::from_unix(host.seams().clock.unix_now())
+    Timestamp::from_unix(host.env().clock.unix_now())
 }
 
 /// Changes what is written of the cluster or of a node, whatever else changes meanwhile.
@@ -28,7 +28,7 @@ async fn change(host: &Host, what: &str, make: impl Fn(&store::Snapshot, &mut Tr
 async fn swarm() -> Vec<Host> {
     let hosts = cluster(3, 2).await;
     let spare = hosts[4].id();
-    set(&hosts[0], false).await;
+    set_autopilot(&hosts[0], false).await;
     change(&hosts[0], "the label", |state, tx| {
         let mut node = Node::clone(state.node(&spare)?);
         node.spec.labels.insert(SPARE_MANAGER_LABEL.into(), "true".into());
@@ -39,7 +39,7 @@ async fn swarm() -> Vec<Host> {
     hosts
 }
 
-async fn set(host: &Host, on: bool) {
+async fn set_autopilot(host: &Host, on: bool) {
     change(host, "the policy", |state, tx| {
         let mut cluster = model::Cluster::clone(state.cluster()?);
         cluster.spec.policy.autopilot = Autopilot { on, after: Duration::from_secs(1) };
@@ -56,7 +56,7 @@ async fn role(host: &Host, id: &NodeId) -> Option<Role> {
 
 // Promise: autopilot-spare
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_spare_takes_the_place_of_a_lost_manager() {
+async fn spare_replaces_a_lost_manager() {
     let mut hosts = swarm().await;
     let (lost, spare) = (hosts[2].id(), hosts[4].id());
     hosts[2].halt().await;
@@ -65,11 +65,11 @@ async fn a_spare_takes_the_place_of_a_lost_manager() {
         let voters: BTreeSet<NodeId> =
             hosts[..3].iter().map(|h| h.node.as_ref().map_or(lost.clone(), |_| h.id())).collect();
         let reachable = voters.iter().filter(|v| **v != lost).cloned().collect();
-        advise(&found, &Group { voters, reachable }, now(&hosts[0])).step
+        advise(&found, &RaftGroup { voters, reachable }, now(&hosts[0])).step
     })
     .await;
     assert_eq!(role(&hosts[0], &spare).await, Some(Role::Worker), "off, it changes nothing");
-    set(&hosts[0], true).await;
+    set_autopilot(&hosts[0], true).await;
     let voters = async |hosts: &[Host]| {
         let view = hosts[0].node().raft()?;
         let voters: Vec<_> = view.managers.iter().filter(|(_, m)| m.voter).map(|(id, _)| id.clone()).collect();
@@ -97,7 +97,7 @@ async fn a_spare_takes_the_place_of_a_lost_manager() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_joins_gets_its_share_by_policy() {
+async fn on_join_policy_rebalances_tasks() {
     let mut hosts = cluster(1, 1).await;
     let mut web = service("web", 6);
     let monitor = Some(Duration::from_millis(100));

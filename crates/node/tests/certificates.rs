@@ -1,9 +1,11 @@
 //! Certificates that are renewed, roots that are changed, and certificates that must not be worth anything any more: whole
 //! nodes in one process, on loopback addresses, with a clock that tests can set.
 
-use crate::support::{self, Host, PATIENCE, SetClock, all_ready, new_net, state, try_create, until, until_running};
+use crate::support::{
+    self, Host, OffsetClock, WAIT_TIMEOUT, all_ready, new_net, state, try_create, until, until_running,
+};
 use api::{InitOptions, LocalState, NewRoot, Swarm as _};
-use ca::{Authority, CertificateGrant, Csr, Identity, NodeKey};
+use ca::{CertificateGrant, Csr, Identity, LocalCa, NodeKey};
 use model::{Cluster, NodeId, NodeState, Role, ServiceId, Timestamp};
 use rpc::{ChannelTimings, Channels};
 use seams::{Clock as _, Tasks};
@@ -32,7 +34,7 @@ async fn cluster_of(host: &Host) -> Arc<Cluster> {
 }
 
 /// A cluster with one clock and certificates that are valid for so long.
-async fn cluster(managers: u8, workers: u8, clock: &SetClock, expiry: Duration) -> Vec<Host> {
+async fn cluster(managers: u8, workers: u8, clock: &OffsetClock, expiry: Duration) -> Vec<Host> {
     let spec = model::ClusterSpec { node_cert_expiry: expiry, ..Default::default() };
     support::cluster_with(managers, workers, clock, InitOptions { spec, ..Default::default() }).await
 }
@@ -101,8 +103,8 @@ fn watch_for_down(host: &Host, tasks: &Tasks) -> watch::Receiver<BTreeSet<NodeId
 
 // Promise: cert-quiet
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_renewed_without_dropping_a_session_or_a_task() {
-    let clock = SetClock::default();
+async fn renewal_drops_no_session_or_task() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(1, 1, &clock, HOUR).await;
     let id = try_create(&*hosts[0].store(), "web", 4).await.expect("a service");
     let before = until_running(&hosts[0], &id, 4).await;
@@ -110,7 +112,7 @@ async fn certificates_are_renewed_without_dropping_a_session_or_a_task() {
     let old: Vec<Arc<Identity>> = hosts.iter().map(Host::identity).collect();
 
     // Past the last point at which they may renew, and before their end. A change of the cluster makes the nodes look.
-    clock.ahead(50 * HOUR / 60);
+    clock.set_offset(50 * HOUR / 60);
     change(&hosts[0], |cluster| {
         let mut cluster = cluster.clone();
         cluster.spec.labels.insert("look".into(), "now".into());
@@ -146,8 +148,8 @@ async fn certificates_are_renewed_without_dropping_a_session_or_a_task() {
 
 // Promise: cert-renewed
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_validity_is_had_at_once_and_a_removed_nodes_longer_one_is_remembered() {
-    let clock = SetClock::default();
+async fn new_validity_applies_and_old_one_is_tracked() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(1, 1, &clock, 90 * DAY).await;
     let now = Timestamp::from_unix(clock.unix_now());
     change(&hosts[0], |cluster| {
@@ -164,7 +166,7 @@ async fn a_new_validity_is_had_at_once_and_a_removed_nodes_longer_one_is_remembe
     }
     // A certificate of the ninety days may be in somebody's hands.
     let cluster = cluster_of(&hosts[0]).await;
-    assert!(cluster.certificates_end_by(now) >= now.plus(90 * DAY));
+    assert!(cluster.certificates_expire_by(now) >= now.plus(90 * DAY));
     for host in &mut hosts {
         host.halt().await;
     }
@@ -172,8 +174,8 @@ async fn a_new_validity_is_had_at_once_and_a_removed_nodes_longer_one_is_remembe
 
 // Promise: root-load
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_root_is_changed_under_writes_with_nothing_lost_and_nobody_down() {
-    let clock = SetClock::default();
+async fn ca_rotation_during_writes_loses_nothing() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(3, 1, &clock, 90 * DAY).await;
     let tasks = Tasks::new();
     let down = watch_for_down(&hosts[0], &tasks);
@@ -212,7 +214,7 @@ async fn the_root_is_changed_under_writes_with_nothing_lost_and_nobody_down() {
     }
     let at_the_end = written.borrow().len();
     until("writes to flow on", async || (written.borrow().len() > at_the_end + 5).then_some(())).await;
-    assert!(tasks.shutdown(PATIENCE).await);
+    assert!(tasks.shutdown(WAIT_TIMEOUT).await);
 
     let state = state(&hosts[0]).await;
     let lost: Vec<_> = written.borrow().iter().filter(|id| state.service(id).is_none()).cloned().collect();
@@ -222,15 +224,16 @@ async fn the_root_is_changed_under_writes_with_nothing_lost_and_nobody_down() {
     // The nodes say so, as `node ls` shows it.
     until("every node to say so", async || {
         let state = hosts[0].store().local();
-        let said = |n: &Arc<model::Node>| n.description.as_ref().and_then(|d| d.tls.clone()).map(|t| t.trust_root_pem);
-        state.nodes().all(|n| said(n).as_ref() == Some(&new.root_ca.cert_pem)).then_some(())
+        let reported_root =
+            |n: &Arc<model::Node>| n.description.as_ref().and_then(|d| d.tls.clone()).map(|t| t.trust_root_pem);
+        state.nodes().all(|n| reported_root(n).as_ref() == Some(&new.root_ca.cert_pem)).then_some(())
     })
     .await;
 
     // The old tokens name a root that is no more; the new ones admit.
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
-    let refused = newcomer.join(&hosts[0], &old.join_tokens.worker).await.unwrap_err();
-    assert!(refused.to_string().contains("remote CA does not match fingerprint"), "{refused}");
+    let error = newcomer.join(&hosts[0], &old.join_tokens.worker).await.unwrap_err();
+    assert!(error.to_string().contains("remote CA does not match fingerprint"), "{error}");
     newcomer.join(&hosts[0], &new.join_tokens.manager).await.expect("join");
     // And a daemon that starts again is back.
     hosts[1].halt().await;
@@ -244,31 +247,31 @@ async fn the_root_is_changed_under_writes_with_nothing_lost_and_nobody_down() {
 
 // Promise: root-end
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_away_holds_a_change_up_and_moves_when_it_is_back() {
-    let clock = SetClock::default();
+async fn ca_rotation_waits_for_an_offline_node() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(1, 2, &clock, 90 * DAY).await;
     let old = cluster_of(&hosts[0]).await;
     hosts[2].halt().await;
     rotate(&hosts[0]).await;
-    let wanted = cluster_of(&hosts[0]).await;
+    let rotating = cluster_of(&hosts[0]).await;
     for host in &hosts[..2] {
         until("those that are there to move", async || {
-            let issuer = ca::describe_root(&wanted.signing_root().cert_pem);
+            let issuer = ca::describe_root(&rotating.signing_root().cert_pem);
             (Some(host.identity().issuer()) == issuer.as_ref()).then_some(())
         })
         .await;
     }
     // Joiners come in by the old token, and have the new root's certificate at once.
     let newcomer = Host::start_with(new_net(), 9, &clock).await;
-    newcomer.join(&hosts[0], &wanted.join_tokens.worker).await.expect("join");
-    assert_eq!(newcomer.identity().root_pem, wanted.trusted_roots_pem());
+    newcomer.join(&hosts[0], &rotating.join_tokens.worker).await.expect("join");
+    assert_eq!(newcomer.identity().root_pem, rotating.trusted_roots_pem());
     assert!(cluster_of(&hosts[0]).await.security.root_rotation.is_some(), "one is still awaited");
-    assert_eq!(wanted.join_tokens, old.join_tokens);
+    assert_eq!(rotating.join_tokens, old.join_tokens);
 
     hosts[2].boot().await;
     until("the change to be finished", async || {
         let cluster = cluster_of(&hosts[0]).await;
-        (cluster.security.root_rotation.is_none() && cluster.root_ca == *wanted.signing_root()).then_some(())
+        (cluster.security.root_rotation.is_none() && cluster.root_ca == *rotating.signing_root()).then_some(())
     })
     .await;
     hosts.push(newcomer);
@@ -280,25 +283,25 @@ async fn a_node_that_is_away_holds_a_change_up_and_moves_when_it_is_back() {
 
 // Promise: cert-late
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_worker_says_so_and_a_lone_manager_renews_by_itself() {
-    let clock = SetClock::default();
+async fn expired_worker_errors_and_sole_manager_renews() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(1, 1, &clock, 90 * DAY).await;
     for host in &mut hosts {
         host.halt().await;
     }
-    clock.ahead(100 * DAY);
+    clock.set_offset(100 * DAY);
     for host in &mut hosts {
         host.boot().await;
     }
     until("the manager to be one again", async || (hosts[0].node().local().state == LocalState::Manager).then_some(()))
         .await;
     let worker = hosts[1].id();
-    let LocalState::Error(words) = hosts[1].node().local().state else { panic!("its certificate is over") };
+    let LocalState::Error(message) = hosts[1].node().local().state else { panic!("its certificate is over") };
     assert!(
-        words.starts_with("Swarm certificates have expired. To replace them, leave the swarm and join again."),
-        "{words}"
+        message.starts_with("Swarm certificates have expired. To replace them, leave the swarm and join again."),
+        "{message}"
     );
-    assert!(words.contains(&format!("the certificate of this node ({worker}) has expired at 20")), "{words}");
+    assert!(message.contains(&format!("the certificate of this node ({worker}) has expired at 20")), "{message}");
     // As the words say.
     hosts[1].node().leave(true).await.expect("it leaves");
     hosts[1].join(&hosts[0], &cluster_of(&hosts[0]).await.join_tokens.worker).await.expect("it joins again");
@@ -315,14 +318,14 @@ async fn an_expired_worker_says_so_and_a_lone_manager_renews_by_itself() {
 
 // Promise: cert-clocks
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_swarm_that_was_made_by_a_clock_that_was_ahead_goes_on_when_it_is_right() {
-    let clock = SetClock::default();
-    clock.ahead(40 * DAY);
+async fn swarm_survives_correction_of_a_fast_clock() {
+    let clock = OffsetClock::default();
+    clock.set_offset(40 * DAY);
     let mut hosts = cluster(2, 1, &clock, 90 * DAY).await;
     for host in &mut hosts {
         host.halt().await;
     }
-    clock.ahead(Duration::ZERO);
+    clock.set_offset(Duration::ZERO);
     for host in &mut hosts {
         host.boot().await;
     }
@@ -338,18 +341,18 @@ async fn a_swarm_that_was_made_by_a_clock_that_was_ahead_goes_on_when_it_is_righ
 
 // Promise: cert-clocks
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_whose_clock_is_wrong_is_told_so() {
-    let clock = SetClock::default();
-    clock.ahead(1000 * DAY);
+async fn join_reports_clock_skew() {
+    let clock = OffsetClock::default();
+    clock.set_offset(1000 * DAY);
     let mut hosts = cluster(1, 0, &clock, 90 * DAY).await;
     let token = cluster_of(&hosts[0]).await.join_tokens.worker.clone();
-    for (ahead, words) in [(0, "is not valid before"), (2000, "has expired at")] {
-        let own = SetClock::default();
-        own.ahead(ahead * DAY);
+    for (ahead, message) in [(0, "is not valid before"), (2000, "has expired at")] {
+        let own = OffsetClock::default();
+        own.set_offset(ahead * DAY);
         let mut joiner = Host::start_with(new_net(), 9, &own).await;
-        let refused = joiner.join(&hosts[0], &token).await.unwrap_err().to_string();
-        let whose = format!("the certificate of the manager at {}:2377 {words} ", hosts[0].ip);
-        assert!(refused.contains(&whose) && refused.contains("; this node's clock shows 20"), "{refused}");
+        let error = joiner.join(&hosts[0], &token).await.unwrap_err().to_string();
+        let expected = format!("the certificate of the manager at {}:2377 {message} ", hosts[0].ip);
+        assert!(error.contains(&expected) && error.contains("; this node's clock shows 20"), "{error}");
         joiner.halt().await;
     }
     hosts[0].halt().await;
@@ -358,11 +361,11 @@ async fn a_joiner_whose_clock_is_wrong_is_told_so() {
 /// Channels of whoever holds this identity.
 fn channels(host: &Host, identity: Identity) -> Channels {
     let (_, identity) = watch::channel(Some(Arc::new(identity)));
-    Channels::new(host.seams(), identity, ChannelTimings::default())
+    Channels::new(host.env(), identity, ChannelTimings::default())
 }
 
 /// What comes of a question at a manager's doors: of the state, and of Raft.
-async fn knock(channels: &Channels, at: &Host) -> (Code, Code, Code) {
+async fn call_manager_rpcs(channels: &Channels, at: &Host) -> (Code, Code, Code) {
     let code = |r: Result<(), tonic::Status>| r.map_or_else(|s| s.code(), |()| Code::Ok);
     let channel = channels.manager(&format!("{}:2377", at.ip)).expect("an address");
     let read = rpc::cluster_client(channel.clone()).read_index(rpc::proto::cluster::ReadIndexRequest {}).await;
@@ -373,19 +376,19 @@ async fn knock(channels: &Channels, at: &Host) -> (Code, Code, Code) {
 
 // Promise: cert-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_08_a_demoted_managers_old_certificate_opens_no_managers_door() {
-    let clock = SetClock::default();
+async fn attack_08_demoted_certificate_is_denied() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(3, 0, &clock, 90 * DAY).await;
     let id = hosts[2].id();
     let stolen = Identity::clone(&hosts[2].identity());
-    let open = knock(&channels(&hosts[0], stolen.clone()), &hosts[0]).await;
+    let open = call_manager_rpcs(&channels(&hosts[0], stolen.clone()), &hosts[0]).await;
     assert!(open.0 != Code::PermissionDenied && open.1 != Code::PermissionDenied, "the control: {open:?}");
 
     set_role(&hosts[0], &id, Role::Worker).await;
     let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);
     for at in [0, 1] {
         until("it to be out of the group, and no door to be open", async || {
-            (knock(&channels(&hosts[0], stolen.clone()), &hosts[at]).await == denied).then_some(())
+            (call_manager_rpcs(&channels(&hosts[0], stolen.clone()), &hosts[at]).await == denied).then_some(())
         })
         .await;
     }
@@ -401,7 +404,7 @@ async fn attack_08_a_demoted_managers_old_certificate_opens_no_managers_door() {
     until("it to serve reads", async || hosts[2].node().store().ok()?.current().await.ok()).await;
     for at in [0, 1, 2] {
         until("this manager to know of the promotion", async || hosts[at].store().current().await.ok()).await;
-        assert_eq!(knock(&channels(&hosts[0], stolen.clone()), &hosts[at]).await, denied, "manager {at}");
+        assert_eq!(call_manager_rpcs(&channels(&hosts[0], stolen.clone()), &hosts[at]).await, denied, "manager {at}");
     }
     for host in &mut hosts {
         host.halt().await;
@@ -411,8 +414,8 @@ async fn attack_08_a_demoted_managers_old_certificate_opens_no_managers_door() {
 // Promise: manager-retry
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[allow(clippy::disallowed_methods)] // somebody else's program on the node's port
-async fn a_promoted_node_whose_port_is_taken_becomes_a_manager_when_it_is_free() {
-    let mut hosts = cluster(1, 1, &SetClock::default(), 90 * DAY).await;
+async fn promotion_retries_until_the_port_is_free() {
+    let mut hosts = cluster(1, 1, &OffsetClock::default(), 90 * DAY).await;
     let taken =
         tokio::net::TcpListener::bind((hosts[1].ip.as_str(), 2377)).await.expect("a worker leaves the port alone");
     set_role(&hosts[0], &hosts[1].id(), Role::Manager).await;
@@ -440,8 +443,8 @@ async fn a_promoted_node_whose_port_is_taken_becomes_a_manager_when_it_is_free()
 /// A demoted manager's sessions reach no leader through it any more.
 // Promise: manager-demoted
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_demotion_calls_nobody_down_whoever_had_a_session_with_the_demoted() {
-    let clock = SetClock::default();
+async fn demotion_marks_no_node_down() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(2, 3, &clock, 90 * DAY).await;
     let tasks = Tasks::new();
     let down = watch_for_down(&hosts[0], &tasks);
@@ -460,7 +463,7 @@ async fn a_demotion_calls_nobody_down_whoever_had_a_session_with_the_demoted() {
     }
     assert_eq!(*down.borrow(), BTreeSet::new(), "a node was called down");
     assert_eq!(until_running(&hosts[0], &id, 5).await, before, "a task was restarted");
-    tasks.shutdown(PATIENCE).await;
+    tasks.shutdown(WAIT_TIMEOUT).await;
     for host in &mut hosts {
         host.halt().await;
     }
@@ -468,8 +471,8 @@ async fn a_demotion_calls_nobody_down_whoever_had_a_session_with_the_demoted() {
 
 // Promise: cert-removed
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_08_a_removed_nodes_certificate_opens_nothing_at_all() {
-    let clock = SetClock::default();
+async fn attack_08_removed_certificate_is_denied() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(1, 1, &clock, 90 * DAY).await;
     let id = hosts[1].id();
     let worker = Identity::clone(&hosts[1].identity());
@@ -479,7 +482,7 @@ async fn attack_08_a_removed_nodes_certificate_opens_nothing_at_all() {
     let csr = Csr::parse(&key.csr_pem().expect("a request")).expect("a request");
     let grant = CertificateGrant { node_id: id.clone(), role: Role::Manager, expiry: 90 * DAY };
     let index = state(&hosts[0]).await.index();
-    let authority = Authority::of(&cluster).expect("an authority");
+    let authority = LocalCa::for_cluster(&cluster).expect("an authority");
     let chain =
         authority.issue_from(index, &csr, &grant, clock.unix_now(), &seams::real::OsRand).expect("a certificate");
     let manager = Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).expect("an identity");
@@ -497,44 +500,44 @@ async fn attack_08_a_removed_nodes_certificate_opens_nothing_at_all() {
     for (what, identity) in [("worker", worker), ("manager", manager)] {
         let channels = channels(&hosts[0], identity);
         let denied = (Code::PermissionDenied, Code::PermissionDenied, Code::PermissionDenied);
-        assert_eq!(knock(&channels, &hosts[0]).await, denied, "{what}");
+        assert_eq!(call_manager_rpcs(&channels, &hosts[0]).await, denied, "{what}");
         let channel = channels.manager(&format!("{}:2377", hosts[0].ip)).expect("an address");
         let renew = rpc::proto::ca::RenewNodeCertificateRequest { csr_pem: key.csr_pem().expect("a request") };
-        let refused = rpc::node_ca_client(channel).renew_node_certificate(renew).await.unwrap_err();
-        assert_eq!(refused.code(), Code::PermissionDenied, "{what}");
+        let error = rpc::node_ca_client(channel).renew_node_certificate(renew).await.unwrap_err();
+        assert_eq!(error.code(), Code::PermissionDenied, "{what}");
     }
     hosts[0].halt().await;
 }
 
 // Promise: S25
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_12_another_nodes_raft_id_is_refused() {
-    let clock = SetClock::default();
+async fn attack_12_another_nodes_raft_id_is_rejected() {
+    let clock = OffsetClock::default();
     let mut hosts = cluster(2, 1, &clock, 90 * DAY).await;
     let raft_id_of = |state: &Snapshot, id: &NodeId| state.node(id).and_then(|n| n.manager.as_ref()).map(|m| m.raft_id);
     let taken = raft_id_of(&state(&hosts[0]).await, &hosts[1].id()).expect("a manager");
     // One of the managers wants to be the other.
     let channels = channels(&hosts[0], Identity::clone(&hosts[0].identity()));
-    let ask = async |raft_id: u64| {
+    let try_join = async |raft_id: u64| {
         let request = rpc::proto::cluster::JoinRequest { raft_id, addr: format!("{}:2377", hosts[0].ip) };
         for at in [0, 1] {
             let channel = channels.manager(&format!("{}:2377", hosts[at].ip)).expect("an address");
-            let answer = rpc::cluster_client(channel).join(request.clone()).await.expect("an answer").into_inner();
-            if let Some(rpc::proto::cluster::join_response::Outcome::Refused(why)) = answer.outcome {
-                return Some(why);
+            let response = rpc::cluster_client(channel).join(request.clone()).await.expect("an answer").into_inner();
+            if let Some(rpc::proto::cluster::join_response::Outcome::Refused(reason)) = response.outcome {
+                return Some(reason);
             }
         }
         None
     };
-    let why = ask(taken).await.expect("it is refused");
-    assert!(why.contains("another node's; an id is never used again"), "{why}");
+    let reason = try_join(taken).await.expect("it is refused");
+    assert!(reason.contains("another node's; an id is never used again"), "{reason}");
     // And after the other has left the group.
     let id = hosts[1].id();
     set_role(&hosts[0], &id, Role::Worker).await;
     until("it to be out", async || state(&hosts[0]).await.node(&id).is_some_and(|n| n.manager.is_none()).then_some(()))
         .await;
-    let why = until("it to be refused", async || ask(taken).await).await;
-    assert!(why.contains("another node's; an id is never used again"), "{why}");
+    let reason = until("it to be refused", async || try_join(taken).await).await;
+    assert!(reason.contains("another node's; an id is never used again"), "{reason}");
     for host in &mut hosts {
         host.halt().await;
     }

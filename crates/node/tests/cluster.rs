@@ -16,7 +16,7 @@ fn leader(hosts: &[Host]) -> Option<usize> {
 
 // Promise: node-resume
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_runs_a_service_and_survives_its_leader() {
+async fn service_survives_a_leader_restart() {
     let mut hosts = cluster(3, 2).await;
     let id = create(&hosts[1], "web", 5).await;
     let before = until_running(&hosts[2], &id, 5).await;
@@ -99,7 +99,7 @@ async fn nodes_are_promoted_and_demoted_and_leave() {
 
 // Promise: agent-leaves
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_leaves_says_so_and_stops_its_containers_together() {
+async fn leave_stops_containers_concurrently() {
     let hosts = cluster(1, 0).await;
     let mut service = service("slow", 4);
     Arc::make_mut(&mut service.spec.task).container_mut().expect("a container").image = "stubborn".into();
@@ -109,10 +109,10 @@ async fn a_node_that_leaves_says_so_and_stops_its_containers_together() {
     hosts[0].store().propose(tx).await.expect("the service is created");
     until_running(&hosts[0], &id, 4).await;
     let began = tokio::time::Instant::now();
-    let said = async || until("it to say so", async || hosts[0].node().store().err()).await;
-    let (left, said) = tokio::join!(hosts[0].node().leave(true), said());
+    let error = async || until("it to say so", async || hosts[0].node().store().err()).await;
+    let (left, error) = tokio::join!(hosts[0].node().leave(true), error());
     left.expect("it leaves");
-    assert_eq!(said, NotManager::Leaving);
+    assert_eq!(error, NotManager::Leaving);
     // Each takes its whole grace period of 10 s.
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     assert_eq!(hosts[0].node().local().state, LocalState::Inactive);

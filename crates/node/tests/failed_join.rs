@@ -7,7 +7,7 @@ use engine::embedded::EmbeddedOptions;
 
 fn engine_in_swarm_mode(host: &Host) -> EmbeddedEngine {
     let options = EmbeddedOptions { swarm_mode: true, ..EmbeddedOptions::default() };
-    EmbeddedEngine::new(options, host.seams().clock, host.seams().rand)
+    EmbeddedEngine::new(options, host.env().clock, host.env().rand)
 }
 
 // Promise: join-engine
@@ -15,7 +15,7 @@ fn engine_in_swarm_mode(host: &Host) -> EmbeddedEngine {
 async fn engine_in_swarm_mode_blocks_new_members_only() {
     let mut manager = cluster(1, 0).await.remove(0);
     let token = state(&manager).await.cluster().unwrap().join_tokens.worker.clone();
-    let mut host = Host::asleep(&ip(new_net(), 1));
+    let mut host = Host::stopped(&ip(new_net(), 1));
     host.engine = engine_in_swarm_mode(&host);
     host.boot().await;
     let init = host.node().init(InitOptions::default()).await.unwrap_err();
@@ -41,7 +41,7 @@ async fn join_with_a_port_in_use_leaves_no_node() {
     let mut manager = cluster(1, 0).await.remove(0);
     let tokens = state(&manager).await.cluster().unwrap().join_tokens.clone();
     let mut host = Host::start(new_net(), 1).await;
-    let (net, address) = (host.seams().net, |port: u16| format!("{}:{port}", host.ip).parse().unwrap());
+    let (net, address) = (host.env().net, |port: u16| format!("{}:{port}", host.ip).parse().unwrap());
 
     let gossip_port = net.bind_udp(address(7946)).await.unwrap();
     let error = host.join(&manager, &tokens.worker).await.unwrap_err().to_string();

@@ -8,7 +8,7 @@ use network::FabricError;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use store::Transaction;
-use swarmlite_node::{HealthPort, NodeConfig, World};
+use swarmlite_node::{HealthPort, NodeConfig, NodeContext};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
@@ -24,29 +24,29 @@ impl Port {
     async fn open(host: &Host) -> Port {
         let port = HealthPort::default();
         let addr = SocketAddr::new(host.ip.parse().expect("an address"), 0);
-        let addr = port.open(addr, &*host.seams().net).await.expect("a port");
+        let addr = port.open(addr, &*host.env().net).await.expect("a port");
         Port { addr, port }
     }
 
     async fn of(host: &Host) -> Port {
         let port = Port::open(host).await;
-        port.port.speak_for(host.node());
+        port.port.set_node(host.node());
         port
     }
 
     /// The status and the body.
     async fn get(&self, path: &str) -> (u16, String) {
-        let mut stream = seams::real::seams().net.connect(self.addr).await.expect("a connection");
+        let mut stream = seams::real::env().net.connect(self.addr).await.expect("a connection");
         stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.expect("sent");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("an answer");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("an answer");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head");
         (head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status"), body.to_owned())
     }
 
-    async fn until(&self, path: &str, status: u16, word: &str) {
-        until(&format!("{path} to say {word}"), async || {
-            (self.get(path).await == (status, word.to_owned())).then_some(())
+    async fn until(&self, path: &str, status: u16, body: &str) {
+        until(&format!("{path} to say {body}"), async || {
+            (self.get(path).await == (status, body.to_owned())).then_some(())
         })
         .await;
     }
@@ -67,50 +67,50 @@ async fn set_availability(manager: &Host, of: &Host, availability: Availability)
 
 // Promise: health-traffic, health-manager, health-stopping
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_says_whether_it_takes_traffic_from_its_first_moment_to_its_last() {
+async fn health_tracks_the_node_lifecycle() {
     let net = new_net();
     let mut manager = Host::start(net, 1).await;
-    let of_manager = Port::open(&manager).await;
-    assert_eq!(of_manager.get("/health").await, (503, "starting".into()));
-    of_manager.port.speak_for(manager.node());
+    let manager_port = Port::open(&manager).await;
+    assert_eq!(manager_port.get("/health").await, (503, "starting".into()));
+    manager_port.port.set_node(manager.node());
     for path in ["/health", "/health/manager"] {
-        assert_eq!(of_manager.get(path).await, (503, "no-swarm".into()));
+        assert_eq!(manager_port.get(path).await, (503, "no-swarm".into()));
     }
     manager.node().init(InitOptions::default()).await.expect("init");
-    of_manager.until("/health", 200, "ok").await;
-    of_manager.until("/health/manager", 200, "ok").await;
+    manager_port.until("/health", 200, "ok").await;
+    manager_port.until("/health/manager", 200, "ok").await;
 
     let mut worker = Host::start(net, 2).await;
-    let of_worker = Port::of(&worker).await;
+    let worker_port = Port::of(&worker).await;
     let token = state(&manager).await.cluster().expect("a cluster").join_tokens.worker.clone();
     worker.join(&manager, &token).await.expect("join");
-    of_worker.until("/health", 200, "ok").await;
-    assert_eq!(of_worker.get("/health/manager").await, (503, "worker".into()));
-    for (availability, status, word) in [
+    worker_port.until("/health", 200, "ok").await;
+    assert_eq!(worker_port.get("/health/manager").await, (503, "worker".into()));
+    for (availability, status, body) in [
         (Availability::Drain, 503, "drained"),
         (Availability::Active, 200, "ok"),
         (Availability::Pause, 503, "paused"),
         (Availability::Active, 200, "ok"),
     ] {
         set_availability(&manager, &worker, availability).await;
-        of_worker.until("/health", status, word).await;
+        worker_port.until("/health", status, body).await;
     }
 
-    for (host, port) in [(&mut worker, of_worker), (&mut manager, of_manager)] {
-        port.port.say_stopping();
+    for (host, port) in [(&mut worker, worker_port), (&mut manager, manager_port)] {
+        port.port.set_stopping();
         assert_eq!(port.get("/health").await, (503, "stopping".into()), "before anything has stopped");
         host.halt().await;
         for path in ["/health", "/health/manager"] {
             assert_eq!(port.get(path).await, (503, "stopping".into()), "until the end");
         }
         port.port.close().await;
-        assert!(seams::real::seams().net.connect(port.addr).await.is_err());
+        assert!(seams::real::env().net.connect(port.addr).await.is_err());
     }
 }
 
 // Promise: health-traffic, health-manager
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_managers_take_no_changes_and_soon_no_traffic() {
+async fn health_fails_without_a_quorum() {
     let mut hosts = cluster(2, 0).await;
     let port = Port::of(&hosts[0]).await;
     port.until("/health/manager", 200, "ok").await;
@@ -127,13 +127,13 @@ async fn without_a_quorum_managers_take_no_changes_and_soon_no_traffic() {
 
 // Promise: health-traffic
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_takes_no_traffic_while_its_data_path_has_lost_its_address() {
-    let mut host = Host::asleep(&ip(new_net(), 1));
+async fn health_fails_while_data_path_has_no_address() {
+    let mut host = Host::stopped(&ip(new_net(), 1));
     let (data_path, trouble) = watch::channel(None);
-    let networks = Arc::new(NodeNetworks { trouble: Some(trouble), ..NodeNetworks::default() });
-    let world = World { networks, ..host.world() };
+    let networks = Arc::new(NodeNetworks { fabric_error: Some(trouble), ..NodeNetworks::default() });
+    let context = NodeContext { networks, ..host.context() };
     let config = NodeConfig { listen_addr: format!("{}:2377", host.ip), ..NodeConfig::new(host.dir.path()) };
-    host.node = Some(swarmlite_node::Node::open(config, world).await.expect("the node starts"));
+    host.node = Some(swarmlite_node::Node::open(config, context).await.expect("the node starts"));
     host.node().init(InitOptions::default()).await.expect("init");
     let port = Port::of(&host).await;
     port.until("/health", 200, "ok").await;
@@ -147,9 +147,9 @@ async fn a_node_takes_no_traffic_while_its_data_path_has_lost_its_address() {
 
 // Promise: health-metrics
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_managers_figures_are_the_swarms() {
+async fn manager_metrics_describe_the_swarm() {
     let mut hosts = cluster(1, 1).await;
-    let (of_manager, of_worker) = (Port::of(&hosts[0]).await, Port::of(&hosts[1]).await);
+    let (manager_port, worker_port) = (Port::of(&hosts[0]).await, Port::of(&hosts[1]).await);
     let service = create(&hosts[0], "web", 3).await;
     until_running(&hosts[0], &service, 3).await;
     let expected = [
@@ -162,11 +162,11 @@ async fn a_managers_figures_are_the_swarms() {
         "swarmlite_certificates_failing 0",
     ];
     until("the figures", async || {
-        let (_, text) = of_manager.get("/metrics").await;
+        let (_, text) = manager_port.get("/metrics").await;
         expected.iter().all(|line| text.lines().any(|l| l == *line)).then_some(())
     })
     .await;
-    let (status, text) = of_worker.get("/metrics").await;
+    let (status, text) = worker_port.get("/metrics").await;
     assert!(status == 200 && text.contains("\nswarmlite_engine_latency_seconds ") && !text.contains("raft"), "{text}");
     for host in &mut hosts {
         host.halt().await;

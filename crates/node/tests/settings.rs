@@ -5,25 +5,25 @@ use api::{InitOptions, JoinOptions, Swarm as _, SwarmError};
 use async_trait::async_trait;
 use model::{Availability, Cluster, NodeState, RaftTicks, Timestamp};
 use raft::RaftView;
-use seams::{BoxStream, Datagrams, Listener, Net, Seams};
+use seams::{BoxStream, DatagramSocket, Env, Listener, Net};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use store::Transaction;
-use swarmlite_node::{DiskKeys, FoundKeys, Interfaces, Layout, Membership, Node, NodeConfig, World};
+use swarmlite_node::{DiskKeys, FoundKeys, Interfaces, Layout, Membership, Node, NodeConfig, NodeContext};
 
 /// The machine's network, with the names that the test gives to addresses.
-struct Names {
+struct FakeDns {
     inner: Arc<dyn Net>,
     known: Vec<(&'static str, Vec<String>)>,
 }
 
-// === impl Names ===
+// === impl FakeDns ===
 
 #[async_trait]
-impl Net for Names {
+impl Net for FakeDns {
     async fn connect(&self, to: SocketAddr) -> io::Result<BoxStream> {
         self.inner.connect(to).await
     }
@@ -32,7 +32,7 @@ impl Net for Names {
         self.inner.listen(on).await
     }
 
-    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         self.inner.bind_udp(on).await
     }
 
@@ -43,7 +43,7 @@ impl Net for Names {
     }
 }
 
-async fn founder(net: u8, options: InitOptions) -> Host {
+async fn init_manager(net: u8, options: InitOptions) -> Host {
     let host = Host::start(net, 1).await;
     host.node().init(options).await.expect("init");
     host
@@ -51,19 +51,19 @@ async fn founder(net: u8, options: InitOptions) -> Host {
 
 /// A machine that knows these names.
 async fn with_names(ip: &str, known: Vec<(&'static str, Vec<String>)>) -> (Host, Node) {
-    let host = Host::asleep(ip);
-    let names = Names { inner: host.seams().net, known };
-    let world = World { seams: Seams { net: Arc::new(names), ..host.seams() }, ..host.world() };
+    let host = Host::stopped(ip);
+    let names = FakeDns { inner: host.env().net, known };
+    let context = NodeContext { env: Env { net: Arc::new(names), ..host.env() }, ..host.context() };
     let config = NodeConfig { listen_addr: format!("{ip}:2377"), ..NodeConfig::new(host.dir.path()) };
-    let node = Node::open(config, world).await.expect("the node starts");
+    let node = Node::open(config, context).await.expect("the node starts");
     (host, node)
 }
 
 // Promise: join-host
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_may_be_named_by_its_host_name() {
+async fn join_resolves_a_manager_host_name() {
     let net = new_net();
-    let mut manager = founder(net, InitOptions::default()).await;
+    let mut manager = init_manager(net, InitOptions::default()).await;
     let token = state(&manager).await.cluster().expect("a cluster").join_tokens.worker.clone();
     // Nobody listens on the first of its addresses.
     let known = vec![("m1.example.org", vec![support::ip(net, 9), manager.ip.clone()]), ("nowhere", vec![])];
@@ -72,17 +72,17 @@ async fn a_manager_may_be_named_by_its_host_name() {
         let remote_addrs = vec![remote.to_owned()];
         node.join(JoinOptions { remote_addrs, join_token: token.clone(), ..Default::default() }).await
     };
-    for (remote, says) in [
+    for (remote, expected) in [
         ("m2.example.org", "cannot find the manager `m2.example.org`: no such host; check the name"),
         ("nowhere:2377", "cannot find the manager `nowhere`: it has no address; check the name"),
     ] {
-        let refused = join(remote).await.expect_err(remote);
-        assert!(matches!(&refused, SwarmError::Unavailable(text) if text.starts_with(says)), "{refused}");
+        let error = join(remote).await.expect_err(remote);
+        assert!(matches!(&error, SwarmError::Unavailable(text) if text.starts_with(expected)), "{error}");
     }
     for remote in ["http://m1.example.org", "m1.example.org:0", "10.0.0.256"] {
-        let refused = join(remote).await.expect_err(remote);
-        let says = format!("`{remote}` is not the address of a manager: give HOST:PORT or IP:PORT");
-        assert_eq!(refused, SwarmError::Invalid(says));
+        let error = join(remote).await.expect_err(remote);
+        let expected = format!("`{remote}` is not the address of a manager: give HOST:PORT or IP:PORT");
+        assert_eq!(error, SwarmError::Invalid(expected));
     }
     join("m1.example.org:2377").await.expect("it joins");
     support::all_ready(&manager, 2).await;
@@ -92,24 +92,24 @@ async fn a_manager_may_be_named_by_its_host_name() {
     manager.halt().await;
 }
 
-async fn remembered(host: &Host) -> Membership {
+async fn saved_membership(host: &Host) -> Membership {
     let layout = Layout::new(host.dir.path());
-    let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&layout, &host.world()).await else { panic!("no keys") };
-    let disk = keys.world(&host.world()).seams.disk;
+    let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&layout, &host.context()).await else { panic!("no keys") };
+    let disk = keys.encrypted_context(&host.context()).env.disk;
     Membership::load(&layout, &*disk).await.expect("a readable file").expect("a member")
 }
 
 // Promise: cli-cluster
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_address_of_the_data_path_is_kept() {
+async fn data_path_addr_is_persisted() {
     let net = new_net();
-    let refused = Host::start(net, 1).await;
+    let first_host = Host::start(net, 1).await;
     let with = |data_path_addr: &str| InitOptions { data_path_addr: data_path_addr.into(), ..Default::default() };
     for bad in ["0.0.0.0", "127.0.0.1:4789", "eth99"] {
-        let error = refused.node().init(with(bad)).await.expect_err(bad).to_string();
+        let error = first_host.node().init(with(bad)).await.expect_err(bad).to_string();
         assert!(error.starts_with("data path address must be a non-zero IP address or a network interface"), "{error}");
     }
-    let mut manager = refused;
+    let mut manager = first_host;
     manager.node().init(with("192.0.2.7")).await.expect("init");
     let token = state(&manager).await.cluster().expect("a cluster").join_tokens.worker.clone();
     let mut worker = Host::start(net, 2).await;
@@ -119,7 +119,7 @@ async fn the_address_of_the_data_path_is_kept() {
     worker.node().join(options).await.expect("join");
     for (host, addr) in [(&mut manager, "192.0.2.7"), (&mut worker, "192.0.2.8")] {
         host.halt().await;
-        assert_eq!(remembered(host).await.data_path_addr, Some(addr.parse().expect("an address")));
+        assert_eq!(saved_membership(host).await.data_path_addr, Some(addr.parse().expect("an address")));
     }
 }
 
@@ -141,7 +141,7 @@ fn view(host: &Host) -> RaftView {
 /// The snapshots on its disk, oldest first.
 async fn snapshots(host: &Host) -> Vec<PathBuf> {
     let dir = Layout::new(host.dir.path()).raft().join("snapshots");
-    let mut files = host.seams().disk.list(&dir).await.expect("the snapshots");
+    let mut files = host.env().disk.list(&dir).await.expect("the snapshots");
     files.retain(|f| f.extension().is_some_and(|e| e == "snapshot"));
     files.sort();
     files
@@ -160,8 +160,8 @@ async fn until_snapshots(host: &Host, count: usize) -> Vec<PathBuf> {
 
 // Promise: raft-kept
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn as_many_old_snapshots_are_kept_as_the_swarm_wants() {
-    let mut manager = founder(new_net(), InitOptions::default()).await;
+async fn keep_old_snapshots_setting_is_applied() {
+    let mut manager = init_manager(new_net(), InitOptions::default()).await;
     change(&manager, &|c| (c.spec.snapshot_interval, c.spec.raft.keep_old_snapshots) = (10, 2)).await;
     let three = until_snapshots(&manager, 3).await;
     until("others in their place", async || {
@@ -196,8 +196,8 @@ async fn halt_with_a_purged_log(host: &mut Host) {
 
 // Promise: raft-old
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_snapshot_is_gone_back_to_by_hand_only() {
-    let mut manager = founder(new_net(), InitOptions::default()).await;
+async fn old_snapshot_is_used_only_manually() {
+    let mut manager = init_manager(new_net(), InitOptions::default()).await;
     let settings = |c: &mut Cluster| {
         (c.spec.snapshot_interval, c.spec.raft.keep_old_snapshots) = (10, 2);
         c.spec.raft.log_entries_for_slow_followers = 1;
@@ -206,16 +206,16 @@ async fn an_old_snapshot_is_gone_back_to_by_hand_only() {
     until_snapshots(&manager, 3).await;
     let last = state(&manager).await.cluster().expect("a cluster").spec.task_history_retention_limit;
     halt_with_a_purged_log(&mut manager).await;
-    let (disk, mut files) = (manager.seams().disk, snapshots(&manager).await);
+    let (disk, mut files) = (manager.env().disk, snapshots(&manager).await);
     let newest = files.pop().expect("a snapshot");
     disk.write_atomic(&newest, "noise".into(), 0o600).await.expect("written");
-    let refused = manager.try_boot().await.expect_err("it is damaged").to_string();
-    assert!(refused.contains(&format!("the snapshot {} is damaged", newest.display())), "{refused}");
-    assert!(refused.contains("older ones (2, the last is "), "{refused}");
+    let error = manager.try_boot().await.expect_err("it is damaged").to_string();
+    assert!(error.contains(&format!("the snapshot {} is damaged", newest.display())), "{error}");
+    assert!(error.contains("older ones (2, the last is "), "{error}");
     disk.remove(&newest).await.expect("removed");
-    let refused = manager.try_boot().await.expect_err("there is a hole").to_string();
-    assert!(refused.contains("a snapshot is missing"), "{refused}");
-    assert!(refused.contains("if it is the only manager, restore the swarm"), "{refused}");
+    let error = manager.try_boot().await.expect_err("there is a hole").to_string();
+    assert!(error.contains("a snapshot is missing"), "{error}");
+    assert!(error.contains("if it is the only manager, restore the swarm"), "{error}");
 
     // As the operator's guide has it.
     disk.remove_dir(&Layout::new(manager.dir.path()).raft().join("log")).await.expect("removed");
@@ -234,8 +234,8 @@ async fn an_old_snapshot_is_gone_back_to_by_hand_only() {
 
 // Promise: raft-kept
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_keeps_as_much_behind_a_snapshot_as_the_swarm_wants() {
-    let mut manager = founder(new_net(), InitOptions::default()).await;
+async fn slow_follower_entries_setting_is_applied() {
+    let mut manager = init_manager(new_net(), InitOptions::default()).await;
     change(&manager, &|c| (c.spec.snapshot_interval, c.spec.raft.keep_old_snapshots) = (10, 2)).await;
     until_snapshots(&manager, 3).await;
     assert_eq!(view(&manager).purged, None, "five hundred entries are kept");
@@ -261,13 +261,13 @@ fn heartbeat(host: &Host) -> Duration {
 
 // Promise: raft-ticks
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ticks_of_raft_count_from_the_next_start_and_for_new_managers_at_once() {
+async fn raft_ticks_apply_when_a_manager_starts() {
     let (one, three) = (Duration::from_millis(150), Duration::from_millis(450));
     let mut hosts = support::cluster(2, 1).await;
     let ticks = RaftTicks { heartbeat: 3, election: 40 };
     change(&hosts[0], &|c| c.spec.raft.ticks = ticks).await;
     for host in &hosts {
-        until("it to have heard", async || (remembered(host).await.raft_ticks == ticks).then_some(())).await;
+        until("it to have heard", async || (saved_membership(host).await.raft_ticks == ticks).then_some(())).await;
     }
     assert_eq!([heartbeat(&hosts[0]), heartbeat(&hosts[1])], [one, one], "they run on as they are");
     // The worker that becomes a manager, and the one that comes as one, need no second start.
@@ -306,8 +306,8 @@ async fn ticks_of_raft_count_from_the_next_start_and_for_new_managers_at_once() 
 
 // Promise: raft-snapshot
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_is_compacted_as_often_as_the_swarm_wants_it() {
-    let mut manager = founder(new_net(), InitOptions::default()).await;
+async fn snapshot_interval_setting_is_applied() {
+    let mut manager = init_manager(new_net(), InitOptions::default()).await;
     let snapshot = |host: &Host| view(host).snapshot;
     for n in 0..30 {
         change(&manager, &|c| c.spec.task_history_retention_limit = n).await;
@@ -329,10 +329,10 @@ async fn the_log_is_compacted_as_often_as_the_swarm_wants_it() {
 
 // Promise: cli-cluster
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_begins_with_the_availability_that_was_asked_for() {
+async fn node_starts_with_the_requested_availability() {
     let net = new_net();
     let availability = Availability::Drain;
-    let mut manager = founder(net, InitOptions { availability, ..Default::default() }).await;
+    let mut manager = init_manager(net, InitOptions { availability, ..Default::default() }).await;
     let token = state(&manager).await.cluster().expect("a cluster").join_tokens.worker.clone();
     let mut hosts = vec![];
     for (n, availability) in [(2, Availability::Pause), (3, Availability::Active)] {
@@ -358,19 +358,19 @@ async fn a_node_begins_with_the_availability_that_was_asked_for() {
 
 // Promise: join-address
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_is_ready_at_once_and_each_node_has_the_address_that_others_reach_it_at() {
+async fn init_is_ready_immediately_with_its_address() {
     let net = new_net();
-    let mut manager = founder(net, InitOptions::default()).await;
-    let born = state(&manager).await.node(&manager.id()).expect("a node").clone();
-    assert_eq!((born.status.state, &born.status.addr), (NodeState::Ready, &manager.ip));
-    assert_eq!(born.description.as_ref().map(|d| d.hostname.clone()), Some(format!("host-{}", manager.ip)));
+    let mut manager = init_manager(net, InitOptions::default()).await;
+    let initial = state(&manager).await.node(&manager.id()).expect("a node").clone();
+    assert_eq!((initial.status.state, &initial.status.addr), (NodeState::Ready, &manager.ip));
+    assert_eq!(initial.description.as_ref().map(|d| d.hostname.clone()), Some(format!("host-{}", manager.ip)));
     let token = state(&manager).await.cluster().expect("a cluster").join_tokens.worker.clone();
     let mut worker = Host::start(net, 2).await;
     worker.join(&manager, &token).await.expect("join");
     support::all_ready(&manager, 2).await;
     // By now the leader has heard of the founder's session, too, as it has of the worker's, which came later.
     let nodes = state(&manager).await;
-    assert_eq!(nodes.node(&manager.id()).expect("a node").meta.version, born.meta.version);
+    assert_eq!(nodes.node(&manager.id()).expect("a node").meta.version, initial.meta.version);
     assert_eq!(nodes.node(&worker.id()).expect("a node").status.addr, worker.ip);
     worker.halt().await;
     manager.halt().await;
@@ -378,11 +378,11 @@ async fn a_founder_is_ready_at_once_and_each_node_has_the_address_that_others_re
 
 // Promise: join-address
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_that_cannot_reach_its_own_advertised_address_takes_tasks() {
+async fn manager_behind_nat_runs_tasks() {
     let net = new_net();
     // Nobody listens there, and the machine has no such address: a router's, say.
     let advertise_addr = format!("{}:2377", support::ip(net, 99));
-    let mut manager = founder(net, InitOptions { advertise_addr, ..Default::default() }).await;
+    let mut manager = init_manager(net, InitOptions { advertise_addr, ..Default::default() }).await;
     let service = create(&manager, "web", 2).await;
     until_running(&manager, &service, 2).await;
     assert_eq!(state(&manager).await.node(&manager.id()).expect("a node").status.addr, support::ip(net, 99));
@@ -390,32 +390,32 @@ async fn a_manager_that_cannot_reach_its_own_advertised_address_takes_tasks() {
 }
 
 /// A machine with these addresses on these links.
-struct Links(Vec<(String, IpAddr)>);
+struct FakeInterfaces(Vec<(String, IpAddr)>);
 
-// === impl Links ===
+// === impl FakeInterfaces ===
 
-impl Interfaces for Links {
+impl Interfaces for FakeInterfaces {
     fn addresses(&self) -> Vec<(String, IpAddr)> {
         self.0.clone()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_listens_where_it_did_while_it_has_that_address_though_its_setting_names_another_link() {
-    let mut manager = founder(new_net(), InitOptions::default()).await;
+async fn manager_keeps_a_listen_address_it_still_has() {
+    let mut manager = init_manager(new_net(), InitOptions::default()).await;
     manager.halt().await;
-    let known = remembered(&manager).await.listen_addr;
-    let links = Links(vec![("eth0".into(), known.ip()), ("eth1".into(), IpAddr::from([192, 0, 2, 7]))]);
-    let world = World { interfaces: Arc::new(links), ..manager.world() };
+    let known = saved_membership(&manager).await.listen_addr;
+    let interfaces = FakeInterfaces(vec![("eth0".into(), known.ip()), ("eth1".into(), IpAddr::from([192, 0, 2, 7]))]);
+    let context = NodeContext { interfaces: Arc::new(interfaces), ..manager.context() };
     let config = NodeConfig { listen_addr: "eth1:2377".into(), ..NodeConfig::new(manager.dir.path()) };
-    manager.node = Some(Node::open(config, world).await.expect("the node starts"));
+    manager.node = Some(Node::open(config, context).await.expect("the node starts"));
     manager.halt().await;
-    assert_eq!(remembered(&manager).await.listen_addr, known);
+    assert_eq!(saved_membership(&manager).await.listen_addr, known);
 }
 
 // Promise: join-next
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_join_goes_on_to_the_next_manager_when_one_is_of_another_root() {
+async fn join_skips_a_manager_with_another_root() {
     let mut managers = [Host::start(new_net(), 1).await, Host::start(new_net(), 1).await];
     for manager in &managers {
         manager.node().init(InitOptions::default()).await.expect("init");
@@ -426,11 +426,11 @@ async fn a_join_goes_on_to_the_next_manager_when_one_is_of_another_root() {
         let remote_addrs = of.iter().map(|manager| format!("{}:2377", manager.ip)).collect();
         host.node().join(JoinOptions { remote_addrs, join_token: join_token.into(), ..Default::default() }).await
     };
-    let away = Host::asleep(&support::ip(new_net(), 1));
-    let Err(SwarmError::Invalid(why)) = join(&[&managers[0], &away], &join_token).await else { panic!("no root") };
-    assert!(why.contains("remote CA does not match fingerprint"), "{why}");
-    let Err(SwarmError::Invalid(why)) = join(&[&managers[1]], "").await else { panic!("no token") };
-    assert_eq!(why, "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster");
+    let away = Host::stopped(&support::ip(new_net(), 1));
+    let Err(SwarmError::Invalid(reason)) = join(&[&managers[0], &away], &join_token).await else { panic!("no root") };
+    assert!(reason.contains("remote CA does not match fingerprint"), "{reason}");
+    let Err(SwarmError::Invalid(reason)) = join(&[&managers[1]], "").await else { panic!("no token") };
+    assert_eq!(reason, "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster");
     join(&[&managers[0], &managers[1]], &join_token).await.expect("the second one has the token's root");
     host.halt().await;
     for manager in &mut managers {
@@ -439,15 +439,17 @@ async fn a_join_goes_on_to_the_next_manager_when_one_is_of_another_root() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_taken_address_has_dockers_answer() {
+async fn address_in_use_error_matches_docker() {
     let host = Host::start(new_net(), 1).await;
     let addr: SocketAddr = format!("{}:2377", host.ip).parse().expect("an address");
-    let taken = host.seams().net.listen(addr).await.expect("the port is free");
+    let taken = host.env().net.listen(addr).await.expect("the port is free");
     // As another swarm has them.
-    let gossip = host.seams().net.bind_udp(SocketAddr::new(addr.ip(), 7946)).await.expect("the port is free");
-    let Err(SwarmError::Internal(why)) = host.node().init(InitOptions::default()).await else { panic!("it is taken") };
-    let words = format!("failed to listen on remote API address: listen tcp {addr}: bind: address already in use");
-    assert!(why.contains(&words), "{why}");
+    let gossip = host.env().net.bind_udp(SocketAddr::new(addr.ip(), 7946)).await.expect("the port is free");
+    let Err(SwarmError::Internal(reason)) = host.node().init(InitOptions::default()).await else {
+        panic!("it is taken")
+    };
+    let message = format!("failed to listen on remote API address: listen tcp {addr}: bind: address already in use");
+    assert!(reason.contains(&message), "{reason}");
     drop((taken, gossip));
     host.node().init(InitOptions::default()).await.expect("init");
     host.node().shutdown().await;

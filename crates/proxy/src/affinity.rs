@@ -3,7 +3,7 @@
 //! NTLM and Negotiate (RFC 4559) authenticate a connection, not a request. A backend connection that has carried such credentials never
 //! returns to the shared pool: it stays pinned to the client's connection and closes with it.
 
-use crate::backend_connection::Sender;
+use crate::backend_connection::BackendSender;
 use crate::headers::Client;
 use crate::http2_pool::ClientId;
 use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION};
@@ -30,7 +30,7 @@ struct PinnedConnection {
     client: IpAddr,
     is_http2: bool,
     /// Yields the connection once it has sent the rest of its last request.
-    sender: oneshot::Receiver<Sender>,
+    sender: oneshot::Receiver<BackendSender>,
 }
 
 /// A request extension that identifies the client of the request.
@@ -80,14 +80,14 @@ impl ClientContext {
     }
 
     /// Removes the client's newest pinned connection to the task. The receiver fails if the connection has become unusable.
-    pub(crate) fn take<B>(&self, task_id: usize, request: &Request<B>) -> Option<oneshot::Receiver<Sender>> {
+    pub(crate) fn take<B>(&self, task_id: usize, request: &Request<B>) -> Option<oneshot::Receiver<BackendSender>> {
         let mut all = self.pinned.idle.lock();
         let index = all.iter().rposition(|pinned| pinned.task_id == task_id && self.may_use(pinned, request))?;
         Some(all.remove(index).sender)
     }
 
     /// Reserves a connection to the task for the client's next request. The caller sends the connection once it is ready.
-    pub(crate) fn pin(&self, task_id: usize, is_http2: bool) -> oneshot::Sender<Sender> {
+    pub(crate) fn pin(&self, task_id: usize, is_http2: bool) -> oneshot::Sender<BackendSender> {
         let (ready, sender) = oneshot::channel();
         let mut all = self.pinned.idle.lock();
         if all.len() == PINNED_MAX {

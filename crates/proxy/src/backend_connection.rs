@@ -12,44 +12,44 @@ use tokio::task::JoinHandle;
 
 /// A connection for one request after the other. It moves on only while somebody who waits for something of it polls it: a request, its
 /// answer and the client's connection are one task, and no other thread is woken on the way.
-pub(crate) struct Connection {
+pub(crate) struct Http1Connection {
     sender: http1::SendRequest<Upload>,
     /// What moves it on; `None` where it has a task of its own, or has ended.
-    work: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    driver: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Its own task, where it has one.
-    alone: Option<Alone>,
+    background: Option<AbortOnDrop>,
 }
 
 /// Moves a connection on until dropped.
-struct Alone(JoinHandle<()>);
+struct AbortOnDrop(JoinHandle<()>);
 
 /// A connection for one request.
-pub(crate) enum Sender {
-    Http1(Connection),
+pub(crate) enum BackendSender {
+    Http1(Http1Connection),
     Http2(Http2Lease),
 }
 
-// === impl Connection ===
+// === impl Http1Connection ===
 
-impl Connection {
+impl Http1Connection {
     pub(crate) fn new(
         sender: http1::SendRequest<Upload>,
-        work: impl Future<Output = ()> + Send + 'static,
-    ) -> Connection {
-        Connection { sender, work: Some(Box::pin(work)), alone: None }
+        driver: impl Future<Output = ()> + Send + 'static,
+    ) -> Http1Connection {
+        Http1Connection { sender, driver: Some(Box::pin(driver)), background: None }
     }
 
     /// Drives the connection in a task of its own until it is dropped, so that a request and its response can stream concurrently.
     pub(crate) fn run_concurrently(&mut self, connections: &seams::Tasks) {
-        if let Some(task) = self.go_alone(connections) {
-            self.alone = Some(Alone(task));
+        if let Some(task) = self.spawn_driver(connections) {
+            self.background = Some(AbortOnDrop(task));
         }
     }
 
     /// Moves it on as far as it goes now.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) {
-        if self.work.as_mut().is_some_and(|work| work.as_mut().poll(cx).is_ready()) {
-            self.work = None;
+        if self.driver.as_mut().is_some_and(|driver| driver.as_mut().poll(cx).is_ready()) {
+            self.driver = None;
         }
     }
 
@@ -72,36 +72,36 @@ impl Connection {
     }
 
     async fn send(&mut self, request: Request<Upload>) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
-        let mut answer = pin!(self.sender.try_send_request(request));
+        let mut response = pin!(self.sender.try_send_request(request));
         poll_fn(|cx| {
             self.poll(cx);
-            answer.as_mut().poll(cx)
+            response.as_mut().poll(cx)
         })
         .await
     }
 
     /// Gives it a task of its own.
-    pub(crate) fn go_alone(&mut self, connections: &seams::Tasks) -> Option<JoinHandle<()>> {
-        self.work.take().map(|work| connections.spawn("connection to a task", work))
+    pub(crate) fn spawn_driver(&mut self, connections: &seams::Tasks) -> Option<JoinHandle<()>> {
+        self.driver.take().map(|driver| connections.spawn("connection to a task", driver))
     }
 }
 
-// === impl Alone ===
+// === impl AbortOnDrop ===
 
-impl Drop for Alone {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-// === impl Sender ===
+// === impl BackendSender ===
 
-impl Sender {
+impl BackendSender {
     /// Returns whether the connection accepts a request now.
     pub(crate) fn is_ready(&mut self) -> bool {
         match self {
-            Sender::Http1(connection) => connection.is_ready(),
-            Sender::Http2(lease) => !lease.sender.is_closed(),
+            BackendSender::Http1(connection) => connection.is_ready(),
+            BackendSender::Http2(lease) => !lease.sender.is_closed(),
         }
     }
 
@@ -110,8 +110,8 @@ impl Sender {
         request: Request<Upload>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
         match self {
-            Sender::Http1(connection) => connection.send(request).await,
-            Sender::Http2(lease) => lease.sender.try_send_request(request).await,
+            BackendSender::Http1(connection) => connection.send(request).await,
+            BackendSender::Http2(lease) => lease.sender.try_send_request(request).await,
         }
     }
 }

@@ -14,18 +14,18 @@ pub(crate) struct Certificates {
     /// Of several for a host, the one that is valid longest.
     by_host: BTreeMap<String, WebCertificate>,
     /// All that were read, by the digest of their text; `None` for what is of no use.
-    read: BTreeMap<Vec<u8>, Option<WebCertificate>>,
+    by_digest: BTreeMap<Vec<u8>, Option<WebCertificate>>,
 }
 
 // === impl Certificates ===
 
 impl Certificates {
     /// Reads those that were not there `before`.
-    pub(crate) fn after(before: &Certificates, all: &[Pem]) -> Certificates {
+    pub(crate) fn update(previous: &Certificates, all: &[Pem]) -> Certificates {
         let one = |pem: &Pem| {
             let digest = digest::digest(&digest::SHA256, pem.0.as_bytes()).as_ref().to_vec();
-            let known = before.read.get(&digest).cloned();
-            (digest, known.unwrap_or_else(|| read(pem)))
+            let cached = previous.by_digest.get(&digest).cloned();
+            (digest, cached.unwrap_or_else(|| parse_certificate(pem)))
         };
         let read: BTreeMap<_, _> = all.iter().map(one).collect();
         let mut by_host: BTreeMap<String, WebCertificate> = BTreeMap::new();
@@ -37,27 +37,27 @@ impl Certificates {
                 }
             }
         }
-        Certificates { by_host, read }
+        Certificates { by_host, by_digest: read }
     }
 
     /// The one for a host.
     pub(crate) fn find(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
-        self.longest(host).map(|certificate| &certificate.key)
+        self.latest_expiring(host).map(|certificate| &certificate.key)
     }
 
     /// Whether browsers may trust the one for a host.
     pub(crate) fn is_trusted(&self, host: &str, now: Duration) -> bool {
-        self.longest(host).is_some_and(|certificate| !certificate.is_trial && certificate.validity.1 > now)
+        self.latest_expiring(host).is_some_and(|certificate| !certificate.is_staging && certificate.validity.1 > now)
     }
 
-    fn longest(&self, host: &str) -> Option<&WebCertificate> {
+    fn latest_expiring(&self, host: &str) -> Option<&WebCertificate> {
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         let wildcard = host.split_once('.').and_then(|(_, rest)| self.by_host.get(&format!("*.{rest}")));
         self.by_host.get(&host).into_iter().chain(wildcard).max_by_key(|certificate| certificate.validity.1)
     }
 }
 
-fn read(pem: &Pem) -> Option<WebCertificate> {
+fn parse_certificate(pem: &Pem) -> Option<WebCertificate> {
     let read = WebCertificate::parse(pem.0.as_bytes());
     read.inspect_err(|error| tracing::warn!(%error, "a certificate is of no use")).ok()
 }
@@ -68,21 +68,21 @@ mod tests {
     use seams::real::OsRand;
 
     #[test]
-    fn the_nearest_and_longest_certificate_is_shown() {
+    fn selects_matching_cert_with_latest_expiry() {
         let certificate = |name: &str, now: u64| Pem(ca::self_signed(name, Duration::from_secs(now), &OsRand).unwrap());
         let (old, new) = (certificate("a.org", 1_700_000_000), certificate("a.org", 1_800_000_000));
         let wildcard = certificate("*.b.org", 1_700_000_000);
-        let all = Certificates::after(&Certificates::default(), &[new.clone(), old, wildcard.clone()]);
+        let all = Certificates::update(&Certificates::default(), &[new.clone(), old, wildcard.clone()]);
         for (host, expected) in
             [("A.org.", Some(&new)), ("x.b.org", Some(&wildcard)), ("b.org", None), ("x.y.b.org", None)]
         {
             let found = all.find(host);
-            let expected = expected.and_then(read);
+            let expected = expected.and_then(parse_certificate);
             assert_eq!(found.map(|key| &key.cert), expected.as_ref().map(|expected| &expected.key.cert), "{host}");
         }
-        let after = Certificates::after(&all, &[Pem("noise".into()), new]);
+        let after = Certificates::update(&all, &[Pem("noise".into()), new]);
         let kept = all.find("a.org").zip(after.find("a.org"));
-        assert!(kept.is_some_and(|(before, after)| Arc::ptr_eq(before, after)), "it is not read again");
+        assert!(kept.is_some_and(|(previous, after)| Arc::ptr_eq(previous, after)), "it is not read again");
         assert!(after.find("x.b.org").is_none());
     }
 }

@@ -1,8 +1,8 @@
 //! A client's connection with two HTTP/1 features that hyper's server lacks: lenient request targets, and interim responses such as
 //! 103 Early Hints.
 
-use crate::headers::end_connection;
-use crate::request_target::{BodyFraming, RequestScanner};
+use crate::headers::strip_hop_by_hop;
+use crate::request_scanner::{BodyFraming, RequestScanner};
 use bytes::{Buf as _, Bytes};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Request, StatusCode, Version};
@@ -70,7 +70,7 @@ impl StreamControl {
             return;
         }
         let mut headers = headers.clone();
-        end_connection(&mut headers);
+        strip_hop_by_hop(&mut headers);
         headers.remove(CONTENT_LENGTH);
         let reason = status.canonical_reason().unwrap_or_default();
         queue.extend(format!("HTTP/1.1 {} {reason}\r\n", status.as_str()).bytes());

@@ -20,9 +20,11 @@ pub struct Config {
     pub certificates: Vec<Pem>,
     /// What authorities want to hear at hosts: by the last part of the path that they ask for (RFC 8555, 8.3), or by the host's name with `:443`
     /// (RFC 8737).
-    pub answers: BTreeMap<String, String>,
+    #[serde(rename = "answers")]
+    pub acme_responses: BTreeMap<String, String>,
     /// Each request has a line in the log.
-    pub is_logged: bool,
+    #[serde(rename = "is_logged")]
+    pub access_log: bool,
     /// Balancers that say by the PROXY protocol who their clients are.
     pub balancers: Vec<IpNet>,
     /// HTTP proxies that say in headers who their clients are.
@@ -53,7 +55,8 @@ pub struct TaskAddress {
     /// Its address on the network of published ports.
     pub address: IpAddr,
     /// It runs on this node.
-    pub is_here: bool,
+    #[serde(rename = "is_here")]
+    pub is_local: bool,
 }
 
 impl fmt::Debug for Pem {

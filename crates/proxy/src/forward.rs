@@ -1,17 +1,17 @@
 //! The way of a request to a task, and of the answer back.
 
 use crate::affinity::pinned_task;
-use crate::answer::{Body, sentence, too_long};
-use crate::headers::{Client, cookie as cookie_of, end_connection, go_on_with, introduce};
-use crate::logins::Logins;
-use crate::on_the_way::{allow, change_response};
-use crate::question::{Question, Unclear};
-use crate::rates::Rates;
-use crate::resolver::is_authority;
-use crate::site::{Found, Site};
-use crate::task::{Answer, Failure, Task};
-use crate::upload::{Progress, Upload, discard};
-use crate::ways::Ways;
+use crate::backend::{Backend, BackendBody, SendError};
+use crate::basic_auth::BasicAuthenticator;
+use crate::connector::BackendConnector;
+use crate::headers::{Client, cookie as cookie_of, set_forwarding_headers, set_upgrade, strip_hop_by_hop};
+use crate::middleware::{add_cors_headers, change_response};
+use crate::rate_limit::RateLimiter;
+use crate::resolver::is_acme_challenge;
+use crate::response::{Body, payload_too_large, text_response};
+use crate::snapshot::{RouteMatch, RoutingSnapshot};
+use crate::target::{InvalidTarget, RequestTarget};
+use crate::upload::{Upload, UploadProgress, discard};
 use http::header::{CONTENT_TYPE, HOST, ORIGIN, SET_COOKIE, TRANSFER_ENCODING};
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body::Body as _;
@@ -19,10 +19,10 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::TokioIo;
-use routes::{Asked, Cors, Protocol, Redirect};
+use routes::{Cors, Protocol, Redirect, RouteRequest};
 use rustls::server::ClientHello;
 use seams::{Clock, Tasks};
-use sources::Slot;
+use sources::ConnectionSlot;
 use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
@@ -32,74 +32,77 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long a request waits for a service that has no task ready, or none that takes a connection: its only one may be replaced at this
 /// moment, and many programs need seconds until they listen.
-const PATIENCE: Duration = Duration::from_secs(10);
+const BACKEND_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Where authorities look for an answer (RFC 8555, 8.3), and how long they wait for one that this node is not told yet.
-const CHALLENGES: &str = "/.well-known/acme-challenge/";
-const CHALLENGE_PATIENCE: Duration = Duration::from_secs(3);
+const ACME_CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
+const CHALLENGE_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between two rounds through tasks that take none.
-const ROUND_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What is needed to answer requests.
 pub(crate) struct Forwarder {
-    pub(crate) site: watch::Receiver<Arc<Site>>,
+    pub(crate) snapshot: watch::Receiver<Arc<RoutingSnapshot>>,
     /// The port for TLS.
     pub(crate) https_port: u16,
     /// Lead to tasks.
-    pub(crate) ways: Ways,
+    pub(crate) connector: BackendConnector,
     /// Connections to tasks.
     pub(crate) connections: Tasks,
     /// What goes on with another protocol, such as WebSockets.
     pub(crate) tunnels: Tasks,
-    pub(crate) logins: Logins,
-    pub(crate) rates: Rates,
+    pub(crate) basic_auth: BasicAuthenticator,
+    pub(crate) rate_limiter: RateLimiter,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// Goes with an answer: the service whose route the request was for.
 #[derive(Debug, Clone)]
-pub(crate) struct ServedFor(pub(crate) String);
+pub(crate) struct MatchedService(pub(crate) String);
 
 /// Why no task has answered a request.
-pub(crate) enum Unanswered {
+pub(crate) enum ForwardError {
     /// Another route means it now.
-    Changed,
+    RouteChanged,
     /// The service has no task that is ready.
     NoTask { service: String },
     /// None of its tasks takes a connection.
     Refused { service: String, error: io::Error },
     /// A task may have had the request, and ended the connection.
-    Lost { service: String, error: hyper::Error },
+    ConnectionLost { service: String, error: hyper::Error },
     /// The request is longer than its route takes.
-    TooLong,
+    BodyTooLarge,
     /// Nothing has moved for as long as the route allows.
-    Late,
+    TimedOut,
 }
 
-// === impl Unanswered ===
+// === impl ForwardError ===
 
-impl Unanswered {
+impl ForwardError {
     /// What the client is told.
-    pub(crate) fn answer(self) -> Response<Body> {
+    pub(crate) fn into_response(self) -> Response<Body> {
         match self {
-            Unanswered::Lost { service, error } => {
+            ForwardError::ConnectionLost { service, error } => {
                 tracing::info!(service, %error, "a task did not answer");
-                sentence(StatusCode::BAD_GATEWAY, "the service's task ended the connection without an answer")
+                text_response(StatusCode::BAD_GATEWAY, "the service's task ended the connection without an answer")
             }
-            Unanswered::Refused { service, error } => {
+            ForwardError::Refused { service, error } => {
                 tracing::info!(service, %error, "no task takes connections");
-                sentence(StatusCode::BAD_GATEWAY, "the service's tasks take no connections on the port of this route")
+                text_response(
+                    StatusCode::BAD_GATEWAY,
+                    "the service's tasks take no connections on the port of this route",
+                )
             }
-            Unanswered::NoTask { service } => {
+            ForwardError::NoTask { service } => {
                 tracing::debug!(service, "no task is ready");
-                sentence(StatusCode::SERVICE_UNAVAILABLE, "no task of the service is ready")
+                text_response(StatusCode::SERVICE_UNAVAILABLE, "no task of the service is ready")
             }
-            Unanswered::TooLong => too_long(),
-            Unanswered::Late => sentence(
+            ForwardError::BodyTooLarge => payload_too_large(),
+            ForwardError::TimedOut => text_response(
                 StatusCode::GATEWAY_TIMEOUT,
                 "the service's task did not answer in the time that its route gives",
             ),
-            Unanswered::Changed => {
-                sentence(StatusCode::SERVICE_UNAVAILABLE, "the routes have changed at this moment: ask again")
+            ForwardError::RouteChanged => {
+                text_response(StatusCode::SERVICE_UNAVAILABLE, "the routes have changed at this moment: ask again")
             }
         }
     }
@@ -109,240 +112,248 @@ impl Unanswered {
 
 impl Forwarder {
     /// Answers a request. `server_name` is the host that the client has named for TLS; `slot` is its connection's.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
         request: Request<Incoming>,
         client: Client,
         server_name: Option<&str>,
-        slot: &Arc<Slot>,
+        slot: &Arc<ConnectionSlot>,
     ) -> Response<Body> {
-        let question = match Question::of(&request) {
-            Ok(question) => question,
-            Err(unclear) => return sentence(StatusCode::BAD_REQUEST, unclear.as_str()),
+        let target = match RequestTarget::parse(&request) {
+            Ok(target) => target,
+            Err(error) => return text_response(StatusCode::BAD_REQUEST, error.as_str()),
         };
         // A proxy in front may have one name for all hosts (RFC 9110, 7.4).
         let server_name = server_name.filter(|_| !client.is_behind_proxy);
-        if server_name.is_some_and(|named| !self.is_same_site(named, question.host())) {
+        if server_name.is_some_and(|named| !self.shares_certificate(named, target.host())) {
             // The client opens a connection for that host (RFC 9110, 15.5.20).
-            return sentence(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
+            return text_response(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
         }
-        if let Some(answer) = self.to_authority(&question).await {
-            return sentence(StatusCode::OK, &answer);
+        if let Some(response) = self.acme_http_response(&target).await {
+            return text_response(StatusCode::OK, &response);
         }
-        let site = Arc::clone(&self.site.borrow());
+        let snapshot = Arc::clone(&self.snapshot.borrow());
         let method = request.method().clone();
-        let asked = Asked { host: question.host(), path: &question.path, method: method.as_str() };
-        let Some(found) = site.find_for(client, &asked) else {
-            if !client.with_tls && site.find(true, &asked).is_some() {
+        let route_request = RouteRequest { host: target.host(), path: &target.path, method: method.as_str() };
+        let Some(found) = snapshot.find_for(client, &route_request) else {
+            if !client.with_tls && snapshot.find(true, &route_request).is_some() {
                 // Traefik does it for all of port 80, where people say so in its own settings.
-                return self.with_tls(&question, Redirect::Temporary);
+                return self.redirect_to_https(&target, Redirect::Temporary);
             }
-            return sentence(StatusCode::NOT_FOUND, "no service has a route for this address");
+            return text_response(StatusCode::NOT_FOUND, "no service has a route for this address");
         };
         if !client.with_tls
-            && found.route.is_vague()
-            && site.find(true, &asked).is_some_and(|found| found.route.is_open)
+            && found.route.is_indeterminate()
+            && snapshot.find(true, &route_request).is_some_and(|found| found.route.is_open)
         {
             // What is not understood keeps nobody from a service that is there with TLS.
-            return self.with_tls(&question, Redirect::Temporary);
+            return self.redirect_to_https(&target, Redirect::Temporary);
         }
-        let route_of = |path: &str| site.find_for(client, &Asked { path, ..asked }).map(|found| found.route);
-        if !question.is_same_in_all_readings(route_of) {
-            return sentence(StatusCode::BAD_REQUEST, Unclear::Path.as_str());
+        let route_of =
+            |path: &str| snapshot.find_for(client, &RouteRequest { path, ..route_request }).map(|found| found.route);
+        if !target.is_unambiguous(route_of) {
+            return text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str());
         }
-        let cors = found.route.on_the_way.cors();
+        let cors = found.route.middlewares.cors();
         let origin = cors.and_then(|_| request.headers().get(ORIGIN).cloned());
-        let mut answer = match self.at_the_door(&site, found.route, &question, client, &asked) {
-            Some(answer) => {
+        let mut response = match self.check_access(&snapshot, found.route, &target, client, &route_request) {
+            Some(response) => {
                 discard(request, &self.connections);
-                answer
+                response
             }
-            None => self.forward(request, question, client, &found, slot).await,
+            None => self.forward(request, target, client, &found, slot).await,
         };
         if let Some(cors) = cors {
             // A page of another site reads the proxy's own words, too.
-            allow(answer.headers_mut(), cors, origin.as_ref(), Cors::after);
+            add_cors_headers(response.headers_mut(), cors, origin.as_ref(), Cors::response_headers);
         }
-        if site.is_logged {
-            answer.extensions_mut().insert(ServedFor(found.service.to_owned()));
+        if snapshot.access_log {
+            response.extensions_mut().insert(MatchedService(found.service.to_owned()));
         }
-        answer
+        response
     }
 
     /// What an authority wants to hear before it gives a certificate for the host. It may ask a moment before this node is told; others
     /// are a service's own, which gets its certificates by itself.
-    async fn to_authority(&self, question: &Question) -> Option<String> {
+    async fn acme_http_response(&self, target: &RequestTarget) -> Option<String> {
         // With TLS, too: it follows whoever in front of this node sends it there.
-        let asked = question.path.strip_prefix(CHALLENGES)?;
-        let mut site = self.site.clone();
-        let known = site.wait_for(|site| site.answers.contains_key(asked));
-        let known = tokio::time::timeout(CHALLENGE_PATIENCE, known).await.ok()?.ok()?;
-        known.answers.get(asked).cloned()
+        let token = target.path.strip_prefix(ACME_CHALLENGE_PREFIX)?;
+        let mut snapshot = self.snapshot.clone();
+        let known = snapshot.wait_for(|snapshot| snapshot.acme_responses.contains_key(token));
+        let known = tokio::time::timeout(CHALLENGE_WAIT_TIMEOUT, known).await.ok()?.ok()?;
+        known.acme_responses.get(token).cloned()
     }
 
     /// The same for one that looks at port 443: waits until this node knows what to show.
-    pub(crate) async fn know_challenge(&self, hello: &ClientHello<'_>) {
-        let Some(host) = hello.server_name().filter(|_| is_authority(hello)).map(str::to_ascii_lowercase) else {
+    pub(crate) async fn wait_for_tls_challenge(&self, hello: &ClientHello<'_>) {
+        let Some(host) = hello.server_name().filter(|_| is_acme_challenge(hello)).map(str::to_ascii_lowercase) else {
             return;
         };
-        let mut site = self.site.clone();
-        let known = site.wait_for(|site| site.challenges.contains_key(&host));
-        let _in_vain = tokio::time::timeout(CHALLENGE_PATIENCE, known).await;
+        let mut snapshot = self.snapshot.clone();
+        let known = snapshot.wait_for(|snapshot| snapshot.challenge_certs.contains_key(&host));
+        let _timed_out = tokio::time::timeout(CHALLENGE_WAIT_TIMEOUT, known).await;
     }
 
     /// Browsers use a connection for all hosts of its certificate.
-    fn is_same_site(&self, named: &str, host: &str) -> bool {
+    fn shares_certificate(&self, named: &str, host: &str) -> bool {
         if named.eq_ignore_ascii_case(host.strip_suffix('.').unwrap_or(host)) {
             return true;
         }
-        let site = self.site.borrow();
-        let (named, other) = (site.certificates.find(named), site.certificates.find(host));
+        let snapshot = self.snapshot.borrow();
+        let (named, other) = (snapshot.certificates.find(named), snapshot.certificates.find(host));
         named.zip(other).is_some_and(|(one, other)| Arc::ptr_eq(one, other))
     }
 
     async fn forward(
         &self,
         mut request: Request<Incoming>,
-        mut question: Question,
+        mut request_target: RequestTarget,
         client: Client,
-        found @ &Found { route, .. }: &Found<'_>,
-        slot: &Arc<Slot>,
+        found @ &RouteMatch { route, .. }: &RouteMatch<'_>,
+        slot: &Arc<ConnectionSlot>,
     ) -> Response<Body> {
         let wants_http2 = route.protocol == Protocol::H2c || is_grpc(&request);
-        let protocol = end_connection(request.headers_mut());
+        let protocol = strip_hop_by_hop(request.headers_mut());
         // Only HTTP/1.1 goes on with another one.
-        let speaks_http2 = wants_http2 && protocol.is_none();
-        let of_client = protocol.map(|protocol| {
-            go_on_with(request.headers_mut(), protocol);
+        let use_http2 = wants_http2 && protocol.is_none();
+        let client_upgrade = protocol.map(|protocol| {
+            set_upgrade(request.headers_mut(), protocol);
             upgrade::on(&mut request)
         });
-        introduce(request.headers_mut(), client, question.host_header());
-        if let Some(answer) = self.run_middlewares(found, &mut question, &mut request, client, slot).await {
+        set_forwarding_headers(request.headers_mut(), client, request_target.host_header());
+        if let Some(response) = self.run_middlewares(found, &mut request_target, &mut request, client, slot).await {
             discard(request, &self.connections);
-            return answer;
+            return response;
         }
-        let target = if speaks_http2 { question.whole_target(route.protocol) } else { question.target() };
+        let target = if use_http2 { request_target.absolute_uri(route.protocol) } else { request_target.origin_uri() };
         let Some(target) = target else {
-            return sentence(StatusCode::BAD_REQUEST, Unclear::Path.as_str());
+            return text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str());
         };
-        if speaks_http2 {
+        if use_http2 {
             request.headers_mut().remove(HOST);
         } else if !request.body().is_end_stream() && request.body().size_hint().exact().is_none() {
             // Without it, the library leaves out the body of a GET.
             request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         *request.uri_mut() = target;
-        let cookie = route.on_the_way.cookie.as_ref();
-        let held = |name: &str| cookie_of(request.headers(), name).map(str::to_owned);
-        let own = cookie.and_then(|cookie| held(&cookie.name));
-        let known = own.clone().or_else(|| held(cookie?.former_name()?));
-        *request.version_mut() = if speaks_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
-        let limits = route.on_the_way.limits;
-        let progress = (!limits.is_none()).then(Progress::begin);
+        let cookie = route.middlewares.cookie.as_ref();
+        let cookie_value = |name: &str| cookie_of(request.headers(), name).map(str::to_owned);
+        let current_id = cookie.and_then(|cookie| cookie_value(&cookie.name));
+        let sticky_id = current_id.clone().or_else(|| cookie_value(cookie?.legacy_name()?));
+        *request.version_mut() = if use_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
+        let limits = route.middlewares.limits;
+        let progress = (!limits.is_none()).then(UploadProgress::begin);
         let watch = progress.clone().map(|progress| (progress, limits.body_bytes));
         let request = request.map(|body| Upload::new(body, watch, &self.connections));
         let method = request.method().clone();
-        let asking = self.ask(request, route.protocol, known.as_deref(), |site| {
-            let asked = Asked { host: question.host(), path: &question.path, method: method.as_str() };
+        let sending = self.send_to_backend(request, route.protocol, sticky_id.as_deref(), |snapshot| {
+            let route_request =
+                RouteRequest { host: request_target.host(), path: &request_target.path, method: method.as_str() };
             // The client has passed the door of this one.
-            let found = site.find_for(client, &asked)?;
-            (std::ptr::eq(found.route, route) || found.route == route).then_some((found.service, found.tasks))
+            let found = snapshot.find_for(client, &route_request)?;
+            (std::ptr::eq(found.route, route) || found.route == route).then_some((found.service, found.backends))
         });
-        let answered = match progress.as_ref().zip(limits.timeout) {
-            Some((progress, limit)) => progress.within(limit, asking).await.unwrap_or(Err(Unanswered::Late)),
-            None => asking.await,
-        };
-        let is_too_long = progress.is_some_and(|progress| progress.is_too_long());
-        match answered.map_err(|why| if is_too_long { Unanswered::TooLong } else { why }) {
-            Ok((answer, task)) => {
-                let mark = cookie.map(|_| task.mark());
-                let mut answer = self.pass_on(answer, of_client, &task, slot);
-                change_response(answer.headers_mut(), &route.on_the_way.steps);
-                if let Some(cookie) = cookie.filter(|_| own != mark)
-                    && let Ok(cookie) = cookie.with(&mark.unwrap_or_default()).parse()
-                {
-                    answer.headers_mut().append(SET_COOKIE, cookie);
-                }
-                answer
+        let result = match progress.as_ref().zip(limits.timeout) {
+            Some((progress, limit)) => {
+                progress.with_idle_timeout(limit, sending).await.unwrap_or(Err(ForwardError::TimedOut))
             }
-            Err(why) => why.answer(),
+            None => sending.await,
+        };
+        let is_too_long = progress.is_some_and(|progress| progress.is_too_large());
+        match result.map_err(|error| if is_too_long { ForwardError::BodyTooLarge } else { error }) {
+            Ok((response, task)) => {
+                let backend_id = cookie.map(|_| task.sticky_id());
+                let mut response = self.relay_response(response, client_upgrade, &task, slot);
+                change_response(response.headers_mut(), &route.middlewares.steps);
+                if let Some(cookie) = cookie.filter(|_| current_id != backend_id)
+                    && let Ok(cookie) = cookie.set_cookie_value(&backend_id.unwrap_or_default()).parse()
+                {
+                    response.headers_mut().append(SET_COOKIE, cookie);
+                }
+                response
+            }
+            Err(error) => error.into_response(),
         }
     }
 
     /// Asks one of the tasks that are there for it, which may change, and others only while nothing of the request has left: first the one
     /// whose mark is `known`. Returns who has answered, too.
-    pub(crate) async fn ask(
+    pub(crate) async fn send_to_backend(
         &self,
         mut request: Request<Upload>,
         protocol: Protocol,
-        known: Option<&str>,
-        there: impl for<'a> Fn(&'a Site) -> Option<(&'a str, &'a [Arc<Task>])>,
-    ) -> Result<(Response<Answer>, Arc<Task>), Unanswered> {
-        let (since, mut site) = (Instant::now(), self.site.clone());
-        let way = self.ways.to(protocol, request.version() == Version::HTTP_2);
+        sticky_id: Option<&str>,
+        backends_in: impl for<'a> Fn(&'a RoutingSnapshot) -> Option<(&'a str, &'a [Arc<Backend>])>,
+    ) -> Result<(Response<BackendBody>, Arc<Backend>), ForwardError> {
+        let (since, mut snapshot) = (Instant::now(), self.snapshot.clone());
+        let net = self.connector.for_protocol(protocol, request.version() == Version::HTTP_2);
         let mut refused: Option<io::Error> = None;
         loop {
-            let now = Arc::clone(&site.borrow_and_update());
-            let (service, tasks) = there(&now).ok_or(Unanswered::Changed)?;
-            let mut left: Vec<&Arc<Task>> = tasks.iter().collect();
-            let marked = || known.and_then(|mark| left.iter().position(|task| task.mark() == mark));
-            let mut again = pinned_task(&request, left.iter().map(|task| task.id)).or_else(marked);
-            while let Some(at) = again.take().or_else(|| least_busy(&left)) {
-                let task = left.swap_remove(at);
-                request = match task.ask(request, way, &self.connections).await {
-                    Ok(answer) => return Ok((answer, Arc::clone(task))),
-                    Err(Failure::Lost(error)) => return Err(Unanswered::Lost { service: service.to_owned(), error }),
-                    Err(Failure::Untouched(unsent, error)) => {
+            let current = Arc::clone(&snapshot.borrow_and_update());
+            let (service, tasks) = backends_in(&current).ok_or(ForwardError::RouteChanged)?;
+            let mut candidates: Vec<&Arc<Backend>> = tasks.iter().collect();
+            let sticky =
+                || sticky_id.and_then(|backend_id| candidates.iter().position(|task| task.sticky_id() == backend_id));
+            let mut preferred = pinned_task(&request, candidates.iter().map(|task| task.id)).or_else(sticky);
+            while let Some(at) = preferred.take().or_else(|| least_busy(&candidates)) {
+                let task = candidates.swap_remove(at);
+                request = match task.send(request, net, &self.connections).await {
+                    Ok(response) => return Ok((response, Arc::clone(task))),
+                    Err(SendError::ConnectionLost(error)) => {
+                        return Err(ForwardError::ConnectionLost { service: service.to_owned(), error });
+                    }
+                    Err(SendError::NotSent(unsent, error)) => {
                         refused = Some(error);
                         *unsent
                     }
                 };
             }
-            let until = since + PATIENCE;
+            let until = since + BACKEND_WAIT_TIMEOUT;
             if Instant::now() >= until {
                 let service = service.to_owned();
                 return Err(match refused {
-                    Some(error) => Unanswered::Refused { service, error },
-                    None => Unanswered::NoTask { service },
+                    Some(error) => ForwardError::Refused { service, error },
+                    None => ForwardError::NoTask { service },
                 });
             }
             if tasks.is_empty() {
                 // Whoever tells may be gone for good.
-                let _soon = timeout_at(until, site.changed()).await;
+                let _changed = timeout_at(until, snapshot.changed()).await;
             } else {
-                sleep(ROUND_PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 
     /// Gives a task's answer to the client, and what follows where both go on with another protocol.
-    pub(crate) fn pass_on(
+    pub(crate) fn relay_response(
         &self,
-        mut answer: Response<Answer>,
-        of_client: Option<OnUpgrade>,
-        task: &Arc<Task>,
-        slot: &Arc<Slot>,
+        mut response: Response<BackendBody>,
+        client_upgrade: Option<OnUpgrade>,
+        task: &Arc<Backend>,
+        slot: &Arc<ConnectionSlot>,
     ) -> Response<Body> {
-        let of_task = (answer.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| upgrade::on(&mut answer));
-        let protocol: Option<HeaderValue> = end_connection(answer.headers_mut());
-        if answer.status() == StatusCode::NO_CONTENT {
+        let backend_upgrade =
+            (response.status() == StatusCode::SWITCHING_PROTOCOLS).then(|| upgrade::on(&mut response));
+        let protocol: Option<HeaderValue> = strip_hop_by_hop(response.headers_mut());
+        if response.status() == StatusCode::NO_CONTENT {
             // HTTP/2 clients reset a stream that has this header (RFC 9110, 8.6).
-            answer.headers_mut().remove(http::header::CONTENT_LENGTH);
+            response.headers_mut().remove(http::header::CONTENT_LENGTH);
         }
-        match (of_client, of_task) {
-            (Some(of_client), Some(of_task)) => {
-                protocol.into_iter().for_each(|protocol| go_on_with(answer.headers_mut(), protocol));
-                let (slot, busy) = (Arc::clone(slot), task.begin());
-                self.tunnels.spawn_to_end("connection with another protocol", async move {
-                    join(of_client, of_task).await;
+        match (client_upgrade, backend_upgrade) {
+            (Some(client_upgrade), Some(backend_upgrade)) => {
+                protocol.into_iter().for_each(|protocol| set_upgrade(response.headers_mut(), protocol));
+                let (slot, busy) = (Arc::clone(slot), task.track_request());
+                self.tunnels.spawn_graceful("connection with another protocol", async move {
+                    copy_upgraded(client_upgrade, backend_upgrade).await;
                     drop((slot, busy));
                 });
             }
-            (None, Some(_)) => return sentence(StatusCode::BAD_GATEWAY, "the task speaks another protocol"),
+            (None, Some(_)) => return text_response(StatusCode::BAD_GATEWAY, "the task speaks another protocol"),
             _ => {}
         }
-        *answer.version_mut() = Version::HTTP_11;
-        answer.map(Either::Left)
+        *response.version_mut() = Version::HTTP_11;
+        response.map(Either::Left)
     }
 }
 
@@ -355,14 +366,14 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
 }
 
 /// The one with the fewest requests under way; of several this node's, and else any.
-fn least_busy(tasks: &[&Arc<Task>]) -> Option<usize> {
-    let busy = |task: &Task| (task.under_way(), Reverse(task.is_here), task.turn());
+fn least_busy(tasks: &[&Arc<Backend>]) -> Option<usize> {
+    let busy = |task: &Backend| (task.in_flight(), Reverse(task.is_local), task.last_used());
     tasks.iter().enumerate().min_by_key(|(_, task)| busy(task)).map(|(at, _)| at)
 }
 
 /// Passes on what both say until both have ended.
-async fn join(of_client: OnUpgrade, of_task: OnUpgrade) {
-    let ended = match tokio::try_join!(of_client, of_task) {
+async fn copy_upgraded(client_upgrade: OnUpgrade, backend_upgrade: OnUpgrade) {
+    let ended = match tokio::try_join!(client_upgrade, backend_upgrade) {
         Ok((client, task)) => {
             let (mut client, mut task) = (TokioIo::new(client), TokioIo::new(task));
             tokio::io::copy_bidirectional(&mut client, &mut task).await.map(drop)

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// What is about one connection (RFC 9110, 7.6.1), beside what `Connection` names. How a body is marked off, the library decides anew on
 /// each side.
-const OF_CONNECTION: [HeaderName; 6] = [
+const HOP_BY_HOP: [HeaderName; 6] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -18,7 +18,7 @@ const OF_CONNECTION: [HeaderName; 6] = [
     PROXY_AUTHENTICATE,
 ];
 /// What says who the client is. A client's own word for it would count as ours.
-const OF_CLIENT: [&str; 10] = [
+const CLIENT_IDENTITY_HEADERS: [&str; 10] = [
     "forwarded",
     "x-forwarded-for",
     "x-forwarded-host",
@@ -36,7 +36,7 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-pub(crate) const INTRODUCTION: [HeaderName; 5] =
+pub(crate) const FORWARDING_HEADERS: [HeaderName; 5] =
     [FORWARDED_FOR, REAL_IP, FORWARDED_PROTO, FORWARDED_PORT, FORWARDED_HOST];
 
 /// Where clients speak TLS with a proxy in front.
@@ -62,14 +62,14 @@ pub(crate) struct Client {
 impl Client {
     /// The client of a request that came from this one. Where that is a proxy which is trusted, it is the last that none of them is: what
     /// stands before it, the client may have written.
-    pub(crate) fn behind(self, trusted: &[IpNet], headers: &HeaderMap) -> Client {
+    pub(crate) fn resolve_forwarded(self, trusted: &[IpNet], headers: &HeaderMap) -> Client {
         let is_trusted = |address: IpAddr| trusted.iter().any(|known| known.contains(&address.to_canonical()));
         if !is_trusted(self.address) {
             return self;
         }
         let mut client = Client { is_behind_proxy: true, ..self };
-        for said in last_first(headers, &FORWARDED_FOR) {
-            let Some(address) = said.and_then(address) else { break };
+        for entry in list_items_reversed(headers, &FORWARDED_FOR) {
+            let Some(address) = entry.and_then(parse_address) else { break };
             client.address = address;
             if !is_trusted(address) {
                 break;
@@ -77,7 +77,7 @@ impl Client {
         }
         // Some say it of WebSockets in their words.
         let is_secure = |scheme: &str| ["https", "wss"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
-        if !self.with_tls && last_first(headers, &FORWARDED_PROTO).next().flatten().is_some_and(is_secure) {
+        if !self.with_tls && list_items_reversed(headers, &FORWARDED_PROTO).next().flatten().is_some_and(is_secure) {
             (client.with_tls, client.port, client.is_offloaded) = (true, HTTPS_PORT, true);
         }
         client
@@ -85,18 +85,18 @@ impl Client {
 }
 
 /// The parts of a list with commas, which may stand in several headers; `None` for what is no text.
-fn last_first<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Option<&'a str>> {
+fn list_items_reversed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Option<&'a str>> {
     let parts = headers.get_all(name).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     parts.rev().map(|part| str::from_utf8(part).ok().map(str::trim))
 }
 
 /// Some write the client's port beside it.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     text.parse().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()))
 }
 
 /// Takes away what is about one connection alone, and returns the protocol that somebody wants to go on with.
-pub(crate) fn end_connection(headers: &mut HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -107,12 +107,12 @@ pub(crate) fn end_connection(headers: &mut HeaderMap) -> Option<HeaderValue> {
     let upgrade = named.contains(&UPGRADE).then(|| headers.get(UPGRADE).cloned()).flatten();
     // By that a client would speak to the task alone, with any path and header.
     let upgrade = upgrade.filter(|protocol| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c"));
-    let says_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
+    let accepts_trailers = headers.get_all(TE).iter().any(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
     named.into_iter().for_each(|name| drop(headers.remove(name)));
-    OF_CONNECTION.iter().for_each(|name| drop(headers.remove(name)));
+    HOP_BY_HOP.iter().for_each(|name| drop(headers.remove(name)));
     headers.remove(TE);
     merge_content_lengths(headers);
-    if says_trailers {
+    if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     upgrade
@@ -122,7 +122,7 @@ pub(crate) fn end_connection(headers: &mut HeaderMap) -> Option<HeaderValue> {
 /// body itself.
 fn merge_content_lengths(headers: &mut HeaderMap) {
     let merged = {
-        let mut values = last_first(headers, &CONTENT_LENGTH).peekable();
+        let mut values = list_items_reversed(headers, &CONTENT_LENGTH).peekable();
         let Some(first) = values.next() else { return };
         if values.peek().is_none() {
             return;
@@ -136,27 +136,27 @@ fn merge_content_lengths(headers: &mut HeaderMap) {
 }
 
 /// Goes on with another protocol on the next connection, too.
-pub(crate) fn go_on_with(headers: &mut HeaderMap, protocol: HeaderValue) {
+pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, protocol);
 }
 
 /// Says who the client is, and nothing that the client said of it.
-pub(crate) fn introduce(headers: &mut HeaderMap, client: Client, host: Option<HeaderValue>) {
-    forget(headers, &OF_CLIENT);
+pub(crate) fn set_forwarding_headers(headers: &mut HeaderMap, client: Client, host: Option<HeaderValue>) {
+    remove_with_aliases(headers, &CLIENT_IDENTITY_HEADERS);
     // The answer to it has been given.
     headers.remove(EXPECT);
     join_cookies(headers);
     let address = HeaderValue::from_str(&client.address.to_canonical().to_string()).ok();
     let scheme = if client.with_tls { "https" } else { "http" };
-    let said = [
+    let values = [
         (FORWARDED_FOR, address.clone()),
         (REAL_IP, address),
         (FORWARDED_PROTO, Some(HeaderValue::from_static(scheme))),
         (FORWARDED_PORT, Some(HeaderValue::from(client.port))),
         (FORWARDED_HOST, host.clone()),
     ];
-    for (name, value) in said {
+    for (name, value) in values {
         value.into_iter().for_each(|value| drop(headers.insert(&name, value)));
     }
     match host {
@@ -166,22 +166,23 @@ pub(crate) fn introduce(headers: &mut HeaderMap, client: Client, host: Option<He
 }
 
 /// Takes away all that a program may take for one of these headers.
-pub(crate) fn forget(headers: &mut HeaderMap, names: &[&str]) {
-    let is_one = |name: &&HeaderName| names.iter().any(|known| is_read_as(name.as_str(), known));
+pub(crate) fn remove_with_aliases(headers: &mut HeaderMap, names: &[&str]) {
+    let is_one = |name: &&HeaderName| names.iter().any(|known| is_alias_of(name.as_str(), known));
     let found: Vec<HeaderName> = headers.keys().filter(is_one).cloned().collect();
     found.into_iter().for_each(|name| drop(headers.remove(name)));
 }
 
 /// Whether a program may take a header for this one: many read an underscore as a hyphen (RFC 3875, 4.1.18).
-fn is_read_as(name: &str, known: &str) -> bool {
+fn is_alias_of(name: &str, known: &str) -> bool {
     let same = |(one, other): (u8, u8)| one == other || (one, other) == (b'_', b'-');
     name.len() == known.len() && name.bytes().zip(known.bytes()).all(same)
 }
 
 /// The value of a cookie.
 pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let said = headers.get_all(COOKIE).iter().filter_map(|said| said.to_str().ok()).flat_map(|said| said.split(';'));
-    said.filter_map(|pair| pair.trim().split_once('=')).find(|(known, _)| *known == name).map(|(_, value)| value)
+    let values =
+        headers.get_all(COOKIE).iter().filter_map(|values| values.to_str().ok()).flat_map(|values| values.split(';'));
+    values.filter_map(|pair| pair.trim().split_once('=')).find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
 /// HTTP/2 may have them in pieces (RFC 9113, 8.2.3), and HTTP/1.1 may not.
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_about_a_connection_stays_on_it() {
+    fn hop_by_hop_headers_are_removed() {
         let mut all = headers(&[
             ("connection", "close, X-Own"),
             ("connection", "x-other"),
@@ -216,21 +217,21 @@ mod tests {
             ("upgrade", "h2c"),
             ("accept", "x"),
         ]);
-        assert_eq!(end_connection(&mut all), None, "nobody asked for the upgrade");
+        assert_eq!(strip_hop_by_hop(&mut all), None, "nobody asked for the upgrade");
         assert_eq!(all, headers(&[("host", "a.org"), ("te", "trailers"), ("accept", "x")]));
 
         let mut all = headers(&[("connection", "upgrade"), ("upgrade", "h2c")]);
-        assert_eq!((end_connection(&mut all), all.len()), (None, 0));
+        assert_eq!((strip_hop_by_hop(&mut all), all.len()), (None, 0));
         let mut all = headers(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]);
-        let protocol = end_connection(&mut all).unwrap();
+        let protocol = strip_hop_by_hop(&mut all).unwrap();
         assert_eq!((protocol.as_bytes(), all.len()), (&b"websocket"[..], 0));
-        go_on_with(&mut all, protocol);
+        set_upgrade(&mut all, protocol);
         assert_eq!(all, headers(&[("connection", "upgrade"), ("upgrade", "websocket")]));
     }
 
     // Promise: proxy-client
     #[test]
-    fn a_client_cannot_say_that_it_is_another_one() {
+    fn client_cannot_spoof_forwarding_headers() {
         let mut all = headers(&[
             ("x-forwarded-for", "10.0.0.1"),
             ("forwarded", "for=10.0.0.1"),
@@ -247,7 +248,7 @@ mod tests {
             is_behind_proxy: false,
             is_offloaded: false,
         };
-        introduce(&mut all, client, Some(HeaderValue::from_static("a.org")));
+        set_forwarding_headers(&mut all, client, Some(HeaderValue::from_static("a.org")));
         let expected = headers(&[
             ("x-forwarded-for", "192.0.2.7"),
             ("x-real-ip", "192.0.2.7"),
@@ -262,9 +263,9 @@ mod tests {
 
     // Promise: proxy-client
     #[test]
-    fn proxies_that_are_trusted_say_who_their_client_is() {
+    fn trusted_proxy_supplies_client_address() {
         let trusted: Vec<IpNet> = vec!["10.0.0.0/8".parse().unwrap(), "2001:db8::/32".parse().unwrap()];
-        let behind = |from: &str, all: &[(&str, &str)]| {
+        let resolve_forwarded = |from: &str, all: &[(&str, &str)]| {
             let client = Client {
                 address: from.parse().unwrap(),
                 port: 80,
@@ -272,22 +273,26 @@ mod tests {
                 is_behind_proxy: false,
                 is_offloaded: false,
             };
-            let client = client.behind(&trusted, &headers(all));
+            let client = client.resolve_forwarded(&trusted, &headers(all));
             (client.address.to_string(), client.with_tls, client.port)
         };
-        let said = "x-forwarded-for";
+        let forwarded_for = "x-forwarded-for";
         for (from, all, expected) in [
-            ("192.0.2.7", &[(said, "1.2.3.4"), ("x-forwarded-proto", "https")][..], ("192.0.2.7", false, 80)),
-            ("::ffff:10.0.0.1", &[(said, "1.2.3.4, 192.0.2.7")], ("192.0.2.7", false, 80)),
-            ("10.0.0.1", &[(said, "1.2.3.4"), (said, "192.0.2.7,2001:db8::1 ,10.0.0.2")], ("192.0.2.7", false, 80)),
-            ("10.0.0.1", &[(said, "192.0.2.7:257")], ("192.0.2.7", false, 80)),
-            ("10.0.0.1", &[(said, "10.0.0.3, 10.0.0.2")], ("10.0.0.3", false, 80)),
-            ("10.0.0.1", &[(said, "1.2.3.4, unknown, 10.0.0.2")], ("10.0.0.2", false, 80)),
+            ("192.0.2.7", &[(forwarded_for, "1.2.3.4"), ("x-forwarded-proto", "https")][..], ("192.0.2.7", false, 80)),
+            ("::ffff:10.0.0.1", &[(forwarded_for, "1.2.3.4, 192.0.2.7")], ("192.0.2.7", false, 80)),
+            (
+                "10.0.0.1",
+                &[(forwarded_for, "1.2.3.4"), (forwarded_for, "192.0.2.7,2001:db8::1 ,10.0.0.2")],
+                ("192.0.2.7", false, 80),
+            ),
+            ("10.0.0.1", &[(forwarded_for, "192.0.2.7:257")], ("192.0.2.7", false, 80)),
+            ("10.0.0.1", &[(forwarded_for, "10.0.0.3, 10.0.0.2")], ("10.0.0.3", false, 80)),
+            ("10.0.0.1", &[(forwarded_for, "1.2.3.4, unknown, 10.0.0.2")], ("10.0.0.2", false, 80)),
             ("10.0.0.1", &[("x-forwarded-proto", "http, HTTPS")], ("10.0.0.1", true, 443)),
             ("10.0.0.1", &[("x-forwarded-proto", "https, http")], ("10.0.0.1", false, 80)),
             ("10.0.0.1", &[], ("10.0.0.1", false, 80)),
         ] {
-            assert_eq!(behind(from, all), (expected.0.to_owned(), expected.1, expected.2), "{from} {all:?}");
+            assert_eq!(resolve_forwarded(from, all), (expected.0.to_owned(), expected.1, expected.2), "{from} {all:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::runtime::{self, Handle};
 use tokio::time::sleep;
 
 /// Concurrent requests on one connection. Many servers allow no more, and would make the next request wait.
-pub(crate) const STREAMS_MAX: u32 = 100;
+pub(crate) const MAX_STREAMS: u32 = 100;
 /// Unread bytes of one body that the proxy buffers, in either direction.
 pub(crate) const STREAM_WINDOW: u32 = 1 << 20;
 /// Interval between two checks for idle connections. A connection that is idle in two consecutive checks is closed.
@@ -128,7 +128,7 @@ async fn close_idle(state: Weak<Mutex<PoolState>>) {
 
 impl PooledConnection {
     fn accepts(&self, uploader: Option<ClientId>) -> bool {
-        Arc::strong_count(&self.streams) <= self.stream_limit.load(Ordering::Relaxed).min(STREAMS_MAX as usize)
+        Arc::strong_count(&self.streams) <= self.stream_limit.load(Ordering::Relaxed).min(MAX_STREAMS as usize)
             && uploader.is_none_or(|new| self.uploader.upgrade().is_none_or(|current| *current == new))
             && !self.sender.is_closed()
     }
@@ -155,7 +155,7 @@ impl Http2Lease {
     pub(crate) fn exclusive(sender: SendRequest<Upload>) -> Http2Lease {
         Http2Lease {
             sender,
-            stream_limit: Arc::new(AtomicUsize::new(STREAMS_MAX as usize)),
+            stream_limit: Arc::new(AtomicUsize::new(MAX_STREAMS as usize)),
             _stream: None,
             _uploader: None,
         }

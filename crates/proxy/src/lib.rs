@@ -7,33 +7,33 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
+mod access_log;
 mod affinity;
-mod answer;
+mod backend;
 mod backend_connection;
-mod balancer;
+mod backend_stream;
+mod basic_auth;
 mod certificates;
 mod client_stream;
 mod config;
-mod door;
+mod connector;
+mod executor;
 mod forward;
+mod forward_auth;
 mod headers;
 mod http2_pool;
-mod judge;
-mod log;
-mod logins;
-mod on_the_way;
+mod middleware;
 mod password;
-mod question;
-mod rates;
-mod request_target;
+mod proxy_protocol;
+mod rate_limit;
+mod request_scanner;
 mod resolver;
+mod response;
 mod server;
-mod site;
-mod spawn;
-mod task;
+mod snapshot;
+mod target;
 mod upload;
-mod ways;
-mod while_there;
 
 pub use config::{Config, Pem, Service, TaskAddress};
-pub use server::{Door, Proxy};
+pub use server::{EntryPoint, Proxy};

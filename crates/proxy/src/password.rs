@@ -6,21 +6,21 @@ use md5::{Digest as _, Md5};
 use ring::digest;
 
 /// The letters of `crypt`, which are not those of base64.
-const LETTERS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+const CRYPT_ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// How the sixteen bytes are put together, in threes.
-const THREES: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
+const BYTE_ORDER: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
 /// The longest salt of these hashes.
-const SALT_MAX: usize = 8;
+const MAX_SALT_BYTES: usize = 8;
 
 /// Whether this is the password of that hash. Takes a tenth of a second where the hash is a good one.
-pub(crate) fn is_right(password: &[u8], hash: &str) -> bool {
+pub(crate) fn verify(password: &[u8], hash: &str) -> bool {
     if let Some(sha) = hash.strip_prefix("{SHA}") {
-        let right = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, password);
-        return BASE64_STANDARD.encode(right) == sha;
+        let computed = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, password);
+        return BASE64_STANDARD.encode(computed) == sha;
     }
     for magic in ["$apr1$", "$1$"] {
         if let Some((salt, sum)) = hash.strip_prefix(magic).and_then(|rest| rest.split_once('$')) {
-            let salt = salt.get(..SALT_MAX).unwrap_or(salt);
+            let salt = salt.get(..MAX_SALT_BYTES).unwrap_or(salt);
             return md5_crypt(password, magic, salt) == sum;
         }
     }
@@ -54,9 +54,9 @@ fn md5_crypt(password: &[u8], magic: &str, salt: &str) -> String {
     }
     let mut text = String::new();
     let mut put = |bits: u32, letters: u32| {
-        text.extend((0..letters).map(|at| char::from(LETTERS[(bits >> (6 * at) & 63) as usize])));
+        text.extend((0..letters).map(|at| char::from(CRYPT_ALPHABET[(bits >> (6 * at) & 63) as usize])));
     };
-    for [a, b, c] in THREES {
+    for [a, b, c] in BYTE_ORDER {
         put(u32::from(sum[a]) << 16 | u32::from(sum[b]) << 8 | u32::from(sum[c]), 4);
     }
     put(u32::from(sum[11]), 2);
@@ -65,25 +65,25 @@ fn md5_crypt(password: &[u8], magic: &str, salt: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::is_right;
+    use super::verify;
 
     /// Made with `htpasswd` and `openssl passwd`.
     #[test]
-    fn each_kind_of_hash() {
+    fn verifies_every_hash_format() {
         for hash in [
             "$apr1$H6uskkkW$murAc/E9IO3VRzbeLPuzx0",
             "$1$abc$bax97uaQb8AwRfar/Bhiw.",
             "{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=",
             "$2y$05$abcdefghijklmnopqrstuufml8nTzONMYc802bCeakraKoGOfqEnK",
         ] {
-            assert!(is_right(b"a long password, ", hash), "{hash}");
+            assert!(verify(b"a long password, ", hash), "{hash}");
             for wrong in ["", "a long password,", "A long password, "] {
-                assert!(!is_right(wrong.as_bytes(), hash), "{hash} {wrong}");
+                assert!(!verify(wrong.as_bytes(), hash), "{hash} {wrong}");
             }
         }
-        assert!(is_right(b"", "$apr1$x$tMwYqBfQwi3FYAr0aJc8M/"));
+        assert!(verify(b"", "$apr1$x$tMwYqBfQwi3FYAr0aJc8M/"));
         for hash in ["", "$apr1$", "$apr1$x", "$2y$05$x", "{SHA}", "plain"] {
-            assert!(!is_right(b"plain", hash), "{hash}");
+            assert!(!verify(b"plain", hash), "{hash}");
         }
     }
 }

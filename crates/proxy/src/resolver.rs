@@ -1,6 +1,6 @@
 //! Which certificate a client is shown, by the host that it names.
 
-use crate::site::Site;
+use crate::snapshot::RoutingSnapshot;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::fmt;
@@ -8,31 +8,34 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The certificates of the newest state.
-pub(crate) struct Newest {
-    pub(crate) site: watch::Receiver<Arc<Site>>,
+pub(crate) struct CertResolver {
+    pub(crate) snapshot: watch::Receiver<Arc<RoutingSnapshot>>,
     /// For hosts that have none.
-    pub(crate) other: Arc<CertifiedKey>,
+    pub(crate) fallback: Arc<CertifiedKey>,
 }
 
 /// Whether an authority looks at port 443 before it gives a certificate.
-pub(crate) fn is_authority(hello: &ClientHello<'_>) -> bool {
+pub(crate) fn is_acme_challenge(hello: &ClientHello<'_>) -> bool {
     hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ca::ACME_PROTOCOL))
 }
 
-// === impl Newest ===
+// === impl CertResolver ===
 
-impl ResolvesServerCert for Newest {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let site = Arc::clone(&self.site.borrow());
-        if is_authority(&hello) {
-            return hello.server_name().and_then(|name| site.challenges.get(&name.to_ascii_lowercase())).cloned();
+        let snapshot = Arc::clone(&self.snapshot.borrow());
+        if is_acme_challenge(&hello) {
+            return hello
+                .server_name()
+                .and_then(|name| snapshot.challenge_certs.get(&name.to_ascii_lowercase()))
+                .cloned();
         }
-        let found = hello.server_name().and_then(|name| site.certificates.find(name));
-        Some(Arc::clone(found.unwrap_or(&self.other)))
+        let found = hello.server_name().and_then(|name| snapshot.certificates.find(name));
+        Some(Arc::clone(found.unwrap_or(&self.fallback)))
     }
 }
 
-impl fmt::Debug for Newest {
+impl fmt::Debug for CertResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Newest")
     }

@@ -20,54 +20,54 @@ use tokio::time::{Instant, timeout, timeout_at};
 #[derive(Default)]
 pub(crate) struct Upload {
     body: Option<Incoming>,
-    watch: Option<Watch>,
+    limits: Option<BodyLimits>,
     /// Where the rest is read that nobody wants; `None` where there is no body.
     tasks: Option<Arc<Tasks>>,
 }
 
 /// How long a client may go on sending what nobody wants, and how long it may pause. Who is cut off while he sends does not read the answer
 /// (RFC 9112, 9.6).
-const DISCARD_LIMIT: Duration = Duration::from_secs(30);
-const DISCARD_PAUSE: Duration = Duration::from_secs(5);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Watch {
+struct BodyLimits {
     /// Bytes that may still come.
-    left: Option<u64>,
-    progress: Arc<Progress>,
+    remaining_bytes: Option<u64>,
+    progress: Arc<UploadProgress>,
 }
 
 /// What has become of a body.
-pub(crate) struct Progress {
+pub(crate) struct UploadProgress {
     /// When something of it came last.
-    moved_at: Mutex<Instant>,
-    is_too_long: AtomicBool,
+    last_data_at: Mutex<Instant>,
+    is_too_large: AtomicBool,
 }
 
 /// Why a body ends early.
 #[derive(Debug, thiserror::Error)]
 #[error("the body is longer than its route takes")]
-struct TooLong;
+struct BodyTooLarge;
 
-// === impl Progress ===
+// === impl UploadProgress ===
 
-impl Progress {
-    pub(crate) fn begin() -> Arc<Progress> {
-        Arc::new(Progress { moved_at: Mutex::new(Instant::now()), is_too_long: AtomicBool::new(false) })
+impl UploadProgress {
+    pub(crate) fn begin() -> Arc<UploadProgress> {
+        Arc::new(UploadProgress { last_data_at: Mutex::new(Instant::now()), is_too_large: AtomicBool::new(false) })
     }
 
     /// Whether there was more of it than the route takes.
-    pub(crate) fn is_too_long(&self) -> bool {
-        self.is_too_long.load(Ordering::Relaxed)
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.is_too_large.load(Ordering::Relaxed)
     }
 
     /// Waits for what comes of the request; `None` when nothing of either has moved for so long.
-    pub(crate) async fn within<T>(&self, limit: Duration, answer: impl Future<Output = T>) -> Option<T> {
-        let mut answer = pin!(answer);
+    pub(crate) async fn with_idle_timeout<T>(&self, limit: Duration, response: impl Future<Output = T>) -> Option<T> {
+        let mut response = pin!(response);
         loop {
-            let until = *self.moved_at.lock() + limit;
-            match timeout_at(until, answer.as_mut()).await {
-                Ok(answer) => return Some(answer),
-                Err(_) if *self.moved_at.lock() + limit <= Instant::now() => return None,
+            let until = *self.last_data_at.lock() + limit;
+            match timeout_at(until, response.as_mut()).await {
+                Ok(response) => return Some(response),
+                Err(_) if *self.last_data_at.lock() + limit <= Instant::now() => return None,
                 Err(_) => {}
             }
         }
@@ -78,14 +78,14 @@ impl Progress {
 
 impl Upload {
     /// With the longest that it may be, where its route has limits.
-    pub(crate) fn new(body: Incoming, watch: Option<(Arc<Progress>, Option<u64>)>, tasks: &Tasks) -> Upload {
-        let watch = watch.map(|(progress, left)| Watch { left, progress });
+    pub(crate) fn new(body: Incoming, watch: Option<(Arc<UploadProgress>, Option<u64>)>, tasks: &Tasks) -> Upload {
+        let watch = watch.map(|(progress, left)| BodyLimits { remaining_bytes: left, progress });
         let tasks = (!body.is_end_stream()).then(|| Arc::new(tasks.clone()));
-        Upload { body: Some(body), watch, tasks }
+        Upload { body: Some(body), limits: watch, tasks }
     }
 
     /// Is there for as long as something of the body may be left to send.
-    pub(crate) fn left(&self) -> Weak<Tasks> {
+    pub(crate) fn pending_handle(&self) -> Weak<Tasks> {
         self.tasks.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
 }
@@ -112,8 +112,8 @@ fn read_to_end(mut body: Incoming, tasks: &Tasks) {
         return;
     }
     tasks.spawn("a body that nobody wants", async move {
-        let reading = async { while let Ok(Some(Ok(_))) = timeout(DISCARD_PAUSE, body.frame()).await {} };
-        let _in_time = timeout(DISCARD_LIMIT, reading).await;
+        let reading = async { while let Ok(Some(Ok(_))) = timeout(DISCARD_IDLE_TIMEOUT, body.frame()).await {} };
+        let _in_time = timeout(DISCARD_TIMEOUT, reading).await;
     });
 }
 
@@ -124,15 +124,15 @@ impl Body for Upload {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(body).poll_frame(cx));
-        if let Some(watch) = &mut self.watch {
-            *watch.progress.moved_at.lock() = Instant::now();
+        if let Some(watch) = &mut self.limits {
+            *watch.progress.last_data_at.lock() = Instant::now();
             let bytes = frame.iter().flatten().filter_map(Frame::data_ref).map(|data| data.len() as u64).sum();
-            match watch.left.map(|left| left.checked_sub(bytes)) {
+            match watch.remaining_bytes.map(|left| left.checked_sub(bytes)) {
                 Some(None) => {
-                    watch.progress.is_too_long.store(true, Ordering::Relaxed);
-                    return Poll::Ready(Some(Err(TooLong.into())));
+                    watch.progress.is_too_large.store(true, Ordering::Relaxed);
+                    return Poll::Ready(Some(Err(BodyTooLarge.into())));
                 }
-                Some(left) => watch.left = left,
+                Some(left) => watch.remaining_bytes = left,
                 None => {}
             }
         }

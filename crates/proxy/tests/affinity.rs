@@ -1,7 +1,7 @@
 //! Backend connections that NTLM or Negotiate has authenticated.
 
 use crate::flow_control::{http2_backend, http2_client};
-use crate::{Message, PORT, World, answer, ask};
+use crate::{Message, PORT, TestProxy, ok_response, send_request};
 use http_body_util::BodyExt as _;
 use std::net::IpAddr;
 use swarmlite_proxy::{Config, Service, TaskAddress};
@@ -9,7 +9,7 @@ use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Starts a backend that authenticates a connection in two steps, `SCHEME hello` and `SCHEME USER`, and responds with the user.
-async fn login_backend(world: &World, host: u8) -> IpAddr {
+async fn login_backend(world: &TestProxy, host: u8) -> IpAddr {
     let address = IpAddr::from([127, 84, 0, host]);
     let (listener, tasks) = (TcpListener::bind((address, PORT)).await.unwrap(), world.tasks.clone());
     world.tasks.spawn("backend", async move {
@@ -25,7 +25,7 @@ async fn login_backend(world: &World, host: u8) -> IpAddr {
                     }
                     let status =
                         if matches!(user.as_str(), "anonymous" | "challenged") { "401 Unauthorized" } else { "200 OK" };
-                    stream.write_all(answer(&user).replace("200 OK", status).as_bytes()).await.unwrap();
+                    stream.write_all(ok_response(&user).replace("200 OK", status).as_bytes()).await.unwrap();
                 }
             });
         }
@@ -33,18 +33,18 @@ async fn login_backend(world: &World, host: u8) -> IpAddr {
     address
 }
 
-async fn connect(world: &World) -> BufReader<TcpStream> {
-    BufReader::new(TcpStream::connect(world.at).await.unwrap())
+async fn connect(world: &TestProxy) -> BufReader<TcpStream> {
+    BufReader::new(TcpStream::connect(world.http_address).await.unwrap())
 }
 
 async fn user(client: &mut BufReader<TcpStream>, headers: &str) -> String {
-    ask(client, &format!("POST / HTTP/1.1\nHost: a.org\n{headers}Content-Length: 1\n\nx")).await.body
+    send_request(client, &format!("POST / HTTP/1.1\nHost: a.org\n{headers}Content-Length: 1\n\nx")).await.body
 }
 
 // Promise: proxy-connection-auth
 #[tokio::test]
 async fn login_stays_with_its_client_and_task() {
-    let world = World::new().await;
+    let world = TestProxy::new().await;
     world.route(0, &[login_backend(&world, 1).await, login_backend(&world, 2).await]);
     for scheme in ["Authorization: NTLM", "authorization: negotiate", "Proxy-Authorization: Kerberos"] {
         let mut ann = connect(&world).await;
@@ -65,11 +65,15 @@ async fn login_stays_with_its_client_and_task() {
 // Promise: proxy-connection-auth
 #[tokio::test]
 async fn users_behind_a_trusted_proxy_do_not_share_a_login() {
-    let world = World::new().await;
-    let tasks = vec![TaskAddress { address: login_backend(&world, 3).await, is_here: true }];
+    let world = TestProxy::new().await;
+    let tasks = vec![TaskAddress { address: login_backend(&world, 3).await, is_local: true }];
     let labels = [("swarmlite.route".to_owned(), "a.org".to_owned())].into();
     let services = vec![Service { name: "web".into(), labels, port: PORT, tasks }];
-    world.proxy.tell(Config { services, trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()], ..Config::default() });
+    world.proxy.configure(Config {
+        services,
+        trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()],
+        ..Config::default()
+    });
     let mut front = connect(&world).await;
     for (client, credentials, expected) in [
         ("192.0.2.1", "Authorization: NTLM hello\n", "challenged"),
@@ -85,12 +89,12 @@ async fn users_behind_a_trusted_proxy_do_not_share_a_login() {
 // Promise: proxy-connection-auth
 #[tokio::test]
 async fn login_at_a_forward_auth_service_stays_with_its_client() {
-    let world = World::new().await;
+    let world = TestProxy::new().await;
     let service = |name: &str, labels: &[(&str, &str)], address| Service {
         name: name.into(),
         labels: labels.iter().map(|(name, value)| (format!("traefik.http.{name}"), (*value).to_owned())).collect(),
         port: PORT,
-        tasks: vec![TaskAddress { address, is_here: true }],
+        tasks: vec![TaskAddress { address, is_local: true }],
     };
     let labels = [
         ("routers.a.rule", "Host(`a.org`)"),
@@ -98,8 +102,8 @@ async fn login_at_a_forward_auth_service_stays_with_its_client() {
         ("middlewares.sso.forwardauth.address", "http://auth:18080/"),
     ];
     let auth = service("auth", &[("routers.auth.rule", "Host(`auth.org`)")], login_backend(&world, 4).await);
-    let services = vec![auth, service("app", &labels, world.task(|_| answer("page")).await)];
-    world.proxy.tell(Config { services, ..Config::default() });
+    let services = vec![auth, service("app", &labels, world.spawn_backend(|_| ok_response("page")).await)];
+    world.proxy.configure(Config { services, ..Config::default() });
     let mut ann = connect(&world).await;
     assert_eq!(user(&mut ann, "Authorization: NTLM hello\n").await, "challenged");
     assert_eq!(user(&mut ann, "Authorization: NTLM ann\n").await, "page");
@@ -112,7 +116,7 @@ async fn login_at_a_forward_auth_service_stays_with_its_client() {
 // Promise: proxy-connection-auth
 #[tokio::test]
 async fn authenticated_http2_connection_is_not_shared() {
-    let world = World::new().await;
+    let world = TestProxy::new().await;
     let backend = http2_backend(&world, 4, |_, connection| async move { connection.to_string().into() }).await;
     world.route(1, &[backend]);
     let connection_of = async |client: &mut hyper::client::conn::http2::SendRequest<_>, credentials| {

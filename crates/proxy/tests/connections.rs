@@ -1,6 +1,6 @@
 //! Connections that end, and those that must not yet.
 
-use crate::{Message, PORT, World, all_of_it, answer, ask};
+use crate::{Message, PORT, TestProxy, echo_request, ok_response, send_request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use tokio::sync::Barrier;
 use tokio::time::Instant;
 
 /// Generous: a busy machine is slow, and every wait is on a condition.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: proxy-tasks
 #[tokio::test]
-async fn a_request_that_only_looks_is_sent_again_when_its_connection_is_closed_on_the_way() {
-    let world = World::new().await;
+async fn safe_request_is_retried_after_idle_close() {
+    let world = TestProxy::new().await;
     let address = IpAddr::from([127, 82, 0, 1]);
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
     let unanswered = Arc::new(AtomicUsize::new(0));
@@ -30,7 +30,7 @@ async fn a_request_that_only_looks_is_sent_again_when_its_connection_is_closed_o
             tasks.spawn("connection", async move {
                 let mut stream = BufReader::new(stream);
                 if Message::read(&mut stream).await.is_some() {
-                    stream.write_all(answer("x").as_bytes()).await.unwrap();
+                    stream.write_all(ok_response("x").as_bytes()).await.unwrap();
                 }
                 if Message::read(&mut stream).await.is_some() {
                     counted.fetch_add(1, Ordering::SeqCst);
@@ -39,24 +39,24 @@ async fn a_request_that_only_looks_is_sent_again_when_its_connection_is_closed_o
         }
     });
     world.route(1, &[address]);
-    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let began = Instant::now();
     while unanswered.load(Ordering::SeqCst) == 0 {
-        assert!(began.elapsed() < PATIENCE, "no connection is used twice");
-        let got = ask(&mut client, "GET / HTTP/1.1\nHost: a.org\n\n").await;
-        assert_eq!((got.status(), got.body.as_str()), ("200", "x"));
+        assert!(began.elapsed() < TEST_TIMEOUT, "no connection is used twice");
+        let response = send_request(&mut client, "GET / HTTP/1.1\nHost: a.org\n\n").await;
+        assert_eq!((response.status(), response.body.as_str()), ("200", "x"));
     }
 }
 
 // Promise: proxy-limits
 #[tokio::test]
-async fn a_client_that_sends_all_of_a_refused_upload_hears_why() {
-    let world = World::new().await;
-    let task = TaskAddress { address: world.task(all_of_it).await, is_here: true };
-    world.label(&[("swarmlite.route", "a.org"), ("swarmlite.route.body-max", "5")], vec![task]);
+async fn client_reads_413_after_sending_whole_body() {
+    let world = TestProxy::new().await;
+    let task = TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true };
+    world.set_service(&[("swarmlite.route", "a.org"), ("swarmlite.route.body-max", "5")], vec![task]);
     // More than all buffers on the way take.
     let body = vec![b'x'; 64 << 20];
-    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
     client.write_all(head.as_bytes()).await.unwrap();
     client.write_all(&body).await.expect("it is read to its end");
@@ -64,7 +64,7 @@ async fn a_client_that_sends_all_of_a_refused_upload_hears_why() {
 }
 
 /// A task's part: answers calls of `/together` when all of them have come, and others at once.
-async fn answer_together(stream: TcpStream, all: Arc<Barrier>) {
+async fn serve_with_barrier(stream: TcpStream, all: Arc<Barrier>) {
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let (all, waits) = (Arc::clone(&all), request.uri().path() == "/together");
         async move {
@@ -79,10 +79,10 @@ async fn answer_together(stream: TcpStream, all: Arc<Barrier>) {
 }
 
 #[tokio::test]
-async fn of_the_connections_of_http2_that_no_request_needs_one_is_kept() {
+async fn idle_http2_connections_shrink_to_one() {
     // One more than the proxy sends on one connection.
     const CALLS: usize = 101;
-    let world = World::new().await;
+    let world = TestProxy::new().await;
     let address = IpAddr::from([127, 82, 0, 2]);
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
     let (open, all) = (Arc::new(AtomicUsize::new(0)), Arc::new(Barrier::new(CALLS)));
@@ -92,13 +92,13 @@ async fn of_the_connections_of_http2_that_no_request_needs_one_is_kept() {
             let (counted, all) = (Arc::clone(&counted), Arc::clone(&all));
             tasks.spawn("connection", async move {
                 counted.fetch_add(1, Ordering::SeqCst);
-                answer_together(stream, all).await;
+                serve_with_barrier(stream, all).await;
                 counted.fetch_sub(1, Ordering::SeqCst);
             });
         }
     });
     world.route(1, &[address]);
-    let stream = TokioIo::new(TcpStream::connect(world.at).await.unwrap());
+    let stream = TokioIo::new(TcpStream::connect(world.http_address).await.unwrap());
     let (client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     world.tasks.spawn("connection", async move { connection.await.unwrap() });
     call(client.clone(), "/alone").await;
@@ -106,7 +106,7 @@ async fn of_the_connections_of_http2_that_no_request_needs_one_is_kept() {
     assert!(open.load(Ordering::SeqCst) > 1);
     let began = Instant::now();
     while open.load(Ordering::SeqCst) > 1 {
-        assert!(began.elapsed() < PATIENCE, "they stay open");
+        assert!(began.elapsed() < TEST_TIMEOUT, "they stay open");
         call(client.clone(), "/alone").await;
     }
     assert_eq!(open.load(Ordering::SeqCst), 1);
@@ -115,6 +115,6 @@ async fn of_the_connections_of_http2_that_no_request_needs_one_is_kept() {
 /// A call of gRPC, which reaches its task by HTTP/2.
 async fn call(mut client: hyper::client::conn::http2::SendRequest<String>, path: &str) {
     let request = http::Request::post(format!("http://a.org{path}")).header("content-type", "application/grpc");
-    let got = client.send_request(request.body(String::new()).unwrap()).await.unwrap();
-    assert_eq!(got.status(), http::StatusCode::OK);
+    let response = client.send_request(request.body(String::new()).unwrap()).await.unwrap();
+    assert_eq!(response.status(), http::StatusCode::OK);
 }

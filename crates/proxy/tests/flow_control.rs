@@ -1,6 +1,6 @@
 //! Stalled HTTP/2 streams must not block other streams.
 
-use crate::{PORT, World};
+use crate::{PORT, TestProxy};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
@@ -23,7 +23,7 @@ const LARGE: usize = 4 << 20;
 
 /// Starts an HTTP/2 backend with hyper's default windows. `respond` receives each request and the number of its connection.
 pub(crate) async fn http2_backend<F: Future<Output = Bytes> + Send + 'static>(
-    world: &World,
+    world: &TestProxy,
     host: u8,
     respond: impl Fn(Request<Incoming>, usize) -> F + Clone + Send + 'static,
 ) -> IpAddr {
@@ -45,8 +45,8 @@ pub(crate) async fn http2_backend<F: Future<Output = Bytes> + Send + 'static>(
 }
 
 /// Connects a client whose own windows never block one stream because of another.
-pub(crate) async fn http2_client(world: &World) -> SendRequest<Full<Bytes>> {
-    let stream = TcpStream::connect(world.at).await.unwrap();
+pub(crate) async fn http2_client(world: &TestProxy) -> SendRequest<Full<Bytes>> {
+    let stream = TcpStream::connect(world.http_address).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let mut builder = Builder::new(TokioExecutor::new());
     builder.initial_stream_window_size(64 << 10).initial_connection_window_size(1 << 30).max_header_list_size(1 << 20);
@@ -63,7 +63,7 @@ fn call(path: &str, body_bytes: usize) -> Request<Full<Bytes>> {
 // Promise: proxy-flow-control
 #[tokio::test]
 async fn slow_readers_do_not_block_other_responses() {
-    let world = World::new().await;
+    let world = TestProxy::new().await;
     let body = Bytes::from(vec![0; LARGE]);
     world.route(1, &[http2_backend(&world, 1, move |_, _| std::future::ready(body.clone())).await]);
     let (mut client, mut unread) = (http2_client(&world).await, Vec::new());
@@ -77,7 +77,7 @@ async fn slow_readers_do_not_block_other_responses() {
 }
 
 /// Starts a backend that never reads the body of `/stall`, and responds to other requests with the length of theirs.
-async fn upload_backend(world: &World, host: u8) -> (IpAddr, mpsc::UnboundedReceiver<Incoming>) {
+async fn upload_backend(world: &TestProxy, host: u8) -> (IpAddr, mpsc::UnboundedReceiver<Incoming>) {
     let (stalled, bodies) = mpsc::unbounded_channel();
     let respond = move |request: Request<Incoming>, _| {
         let stalled = stalled.clone();
@@ -101,7 +101,7 @@ async fn assert_upload_completes(client: &mut SendRequest<Full<Bytes>>) {
 // Promise: proxy-flow-control
 #[tokio::test]
 async fn unread_upload_does_not_block_other_clients() {
-    let world = World::new().await;
+    let world = TestProxy::new().await;
     let (backend, mut bodies) = upload_backend(&world, 2).await;
     world.route(1, &[backend]);
     let mut stalled = Vec::new();
@@ -116,7 +116,7 @@ async fn unread_upload_does_not_block_other_clients() {
 // Promise: proxy-flow-control
 #[tokio::test]
 async fn unread_upload_does_not_block_the_client_connection() {
-    let world = World::new().await;
+    let world = TestProxy::new().await;
     let (stalling, mut bodies) = upload_backend(&world, 3).await;
     let (reading, _bodies) = upload_backend(&world, 5).await;
     world.route(1, &[stalling]);
@@ -131,8 +131,8 @@ async fn unread_upload_does_not_block_the_client_connection() {
 async fn client_connection_window_is_bounded() {
     const WINDOW_UPDATE: u8 = 8;
     const INITIAL_WINDOW: u32 = 65_535;
-    let world = World::new().await;
-    let mut stream = TcpStream::connect(world.at).await.unwrap();
+    let world = TestProxy::new().await;
+    let mut stream = TcpStream::connect(world.http_address).await.unwrap();
     // The preface, and an empty SETTINGS frame.
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let reading = async {

@@ -1,6 +1,6 @@
 //! What labels ask of the proxy.
 
-use crate::{Message, PORT, World, all_of_it, answer, answer_calls, call};
+use crate::{Message, PORT, TestProxy, call, echo_request, ok_response, serve_grpc};
 use ca::WebCertificate;
 use rustls::ServerConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -19,9 +19,9 @@ const WITH_TLS: [(&str, &str); 2] =
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn labels_for_traefik_say_what_happens_on_the_way() {
-    let world = World::new().await;
-    let here = TaskAddress { address: world.task(all_of_it).await, is_here: true };
+async fn traefik_labels_configure_middlewares() {
+    let world = TestProxy::new().await;
+    let here = TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true };
     let router = |option: &str| format!("traefik.http.routers.{option}");
     let middleware = |option: &str| format!("traefik.http.middlewares.{option}");
     let labels = [
@@ -40,29 +40,29 @@ async fn labels_for_traefik_say_what_happens_on_the_way() {
         (middleware("https.redirectscheme.scheme"), "https"),
     ];
     let labels: Vec<_> = labels.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-    world.label(&labels, vec![here]);
+    world.set_service(&labels, vec![here]);
     let get = |host: &str, more: &str| format!("GET /app/x HTTP/1.1\nHost: {host}\nX-Gone: 1\n{more}\n");
     let refused = world.get(&get("a.org", "Authorization: Basic YW5uOmE=\n")).await;
     assert_eq!(refused.status(), "401");
     assert!(refused.header("www-authenticate").unwrap().starts_with("Basic realm="));
-    let got = world.get(&get("a.org", "Authorization: Basic YW5uOmEgbG9uZyBwYXNzd29yZCwg\n")).await;
-    assert_eq!((got.status(), got.header("x-frame-options")), ("200", Some("DENY")));
+    let response = world.get(&get("a.org", "Authorization: Basic YW5uOmEgbG9uZyBwYXNzd29yZCwg\n")).await;
+    assert_eq!((response.status(), response.header("x-frame-options")), ("200", Some("DENY")));
     for expected in ["GET /x HTTP/1.1", "x-forwarded-prefix: /app", "x-own: 1"] {
-        assert!(got.body.contains(expected), "{expected}: {}", got.body);
+        assert!(response.body.contains(expected), "{expected}: {}", response.body);
     }
-    assert!(!got.body.contains("x-gone"), "{}", got.body);
+    assert!(!response.body.contains("x-gone"), "{}", response.body);
     assert_eq!(world.get(&get("b.org", "")).await.status(), "403", "it could be the one that asks for a password");
-    let elsewhere = world.get(&get("c.org", "")).await;
+    let redirect = world.get(&get("c.org", "")).await;
     let there = ("307", Some("https://c.org/app/x"));
-    assert_eq!((elsewhere.status(), elsewhere.header("location")), there, "though there is no certificate yet");
+    assert_eq!((redirect.status(), redirect.header("location")), there, "though there is no certificate yet");
 }
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn a_client_comes_back_to_its_task() {
-    let world = World::new().await;
-    let tasks = [world.task(|_| answer("one")).await, world.task(|_| answer("two")).await];
-    let tasks = tasks.map(|address| TaskAddress { address, is_here: true }).to_vec();
+async fn sticky_cookie_selects_the_same_task() {
+    let world = TestProxy::new().await;
+    let tasks = [world.spawn_backend(|_| ok_response("one")).await, world.spawn_backend(|_| ok_response("two")).await];
+    let tasks = tasks.map(|address| TaskAddress { address, is_local: true }).to_vec();
     let labels = [
         ("traefik.http.routers.a.rule", "Host(`a.org`)"),
         ("traefik.http.services.a.loadbalancer.sticky.cookie", "true"),
@@ -71,39 +71,40 @@ async fn a_client_comes_back_to_its_task() {
         ("traefik.http.middlewares.www.redirectregex.regex", "^http://b.org/(.*)"),
         ("traefik.http.middlewares.www.redirectregex.replacement", "https://www.b.org/$1"),
     ];
-    world.label(&labels, tasks);
+    world.set_service(&labels, tasks);
     let first = world.get("GET / HTTP/1.1\nHost: a.org\n\n").await;
     let cookie = first.header("set-cookie").unwrap().split(';').next().unwrap();
     for _ in 0..4 {
         let again = world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: x=1; {cookie}\n\n")).await;
         assert_eq!((&again.body, again.header("set-cookie")), (&first.body, None));
     }
-    let (_, mark) = cookie.split_once('=').unwrap();
+    let (_, sticky_id) = cookie.split_once('=').unwrap();
     for _ in 0..4 {
-        let again = world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: swarmlite-task={mark}\n\n")).await;
+        let again = world.get(&format!("GET / HTTP/1.1\nHost: a.org\nCookie: swarmlite-task={sticky_id}\n\n")).await;
         assert_eq!((&again.body, again.header("set-cookie")), (&first.body, first.header("set-cookie")), "as it was");
     }
     assert_ne!(world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.body, first.body, "others by turns");
-    let elsewhere = world.get("GET /x?y HTTP/1.1\nHost: b.org\n\n").await;
-    assert_eq!((elsewhere.status(), elsewhere.header("location")), ("307", Some("https://www.b.org/x?y")));
+    let redirect = world.get("GET /x?y HTTP/1.1\nHost: b.org\n\n").await;
+    assert_eq!((redirect.status(), redirect.header("location")), ("307", Some("https://www.b.org/x?y")));
 }
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn services_that_are_one_for_traefik_take_requests_together() {
-    let world = World::new().await;
+async fn same_traefik_service_shares_requests() {
+    let world = TestProxy::new().await;
     let mut services = Vec::new();
-    for (name, task) in
-        [("blue", world.task(|_| answer("blue")).await), ("green", world.task(|_| answer("green")).await)]
-    {
+    for (name, task) in [
+        ("blue", world.spawn_backend(|_| ok_response("blue")).await),
+        ("green", world.spawn_backend(|_| ok_response("green")).await),
+    ] {
         let labels = [
             ("traefik.http.routers.a.rule".to_owned(), "Host(`a.org`)".to_owned()),
             ("traefik.http.services.a.loadbalancer.server.port".to_owned(), PORT.to_string()),
         ];
-        let tasks = vec![TaskAddress { address: task, is_here: true }];
+        let tasks = vec![TaskAddress { address: task, is_local: true }];
         services.push(Service { name: name.into(), labels: labels.into(), port: 80, tasks });
     }
-    world.proxy.tell(Config { services, ..Config::default() });
+    world.proxy.configure(Config { services, ..Config::default() });
     let mut bodies = Vec::new();
     for _ in 0..4 {
         bodies.push(world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.body);
@@ -114,16 +115,16 @@ async fn services_that_are_one_for_traefik_take_requests_together() {
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn a_service_decides_who_gets_through() {
-    let world = World::new().await;
-    let judge = |request: &Message| match request.header("cookie") {
+async fn forward_auth_controls_access() {
+    let world = TestProxy::new().await;
+    let auth_service = |request: &Message| match request.header("cookie") {
         Some("session=1") => "HTTP/1.1 200 OK\r\nremote-user: ann\r\ncontent-length: 2\r\n\r\nok".to_owned(),
-        _ => all_of_it(request).replace("200 OK", "302 Found\r\nlocation: https://login.org/"),
+        _ => echo_request(request).replace("200 OK", "302 Found\r\nlocation: https://login.org/"),
     };
-    let (auth, app) = (world.task(judge).await, world.task(all_of_it).await);
+    let (auth, app) = (world.spawn_backend(auth_service).await, world.spawn_backend(echo_request).await);
     let service = |name: &str, labels: &[(&str, &str)], address: IpAddr| {
         let labels = labels.iter().map(|(name, value)| (format!("traefik.http.{name}"), (*value).to_owned())).collect();
-        Service { name: name.into(), labels, port: PORT, tasks: vec![TaskAddress { address, is_here: true }] }
+        Service { name: name.into(), labels, port: PORT, tasks: vec![TaskAddress { address, is_local: true }] }
     };
     let labels = [
         ("routers.auth.rule", "Host(`auth.org`)"),
@@ -139,29 +140,29 @@ async fn a_service_decides_who_gets_through() {
         ("routers.b.middlewares", "none"),
     ];
     let services = vec![auth, service("app", &labels, app)];
-    world.proxy.tell(Config { services, ..Config::default() });
-    let got = world.get("POST /x?y HTTP/1.1\nHost: a.org\nX-Forwarded-Uri: /z\nContent-Length: 2\n\nhi").await;
-    assert_eq!((got.status(), got.header("location")), ("302", Some("https://login.org/")));
-    assert!(got.body.starts_with("GET /verify?x HTTP/1.1\n"), "{}", got.body);
+    world.proxy.configure(Config { services, ..Config::default() });
+    let response = world.get("POST /x?y HTTP/1.1\nHost: a.org\nX-Forwarded-Uri: /z\nContent-Length: 2\n\nhi").await;
+    assert_eq!((response.status(), response.header("location")), ("302", Some("https://login.org/")));
+    assert!(response.body.starts_with("GET /verify?x HTTP/1.1\n"), "{}", response.body);
     for expected in ["host: auth:18080", "x-forwarded-method: POST", "x-forwarded-uri: /x?y", "x-forwarded-host: a.org"]
     {
-        assert!(got.body.lines().any(|line| line == expected), "{expected}: {}", got.body);
+        assert!(response.body.lines().any(|line| line == expected), "{expected}: {}", response.body);
     }
     let claims = "Remote-User: eve\nRemote_Groups: admins\nConnection: remote-user";
-    let got = world
+    let response = world
         .get(&format!("POST /x HTTP/1.1\nHost: a.org\nCookie: session=1\n{claims}\nContent-Length: 2\n\nhi"))
         .await;
-    assert!(got.body.contains("remote-user: ann\n") && got.body.ends_with("\nhi"), "{}", got.body);
-    assert!(!got.body.contains("eve") && !got.body.contains("admins"), "{}", got.body);
+    assert!(response.body.contains("remote-user: ann\n") && response.body.ends_with("\nhi"), "{}", response.body);
+    assert!(!response.body.contains("eve") && !response.body.contains("admins"), "{}", response.body);
     assert_eq!(world.get("GET / HTTP/1.1\nHost: b.org\n\n").await.status(), "503");
 }
 
 // Promise: proxy-limits
 #[tokio::test]
-async fn a_route_has_its_limits() {
-    let world = World::new().await;
-    let silent = TaskAddress { address: world.task(|_| String::new()).await, is_here: true };
-    let talks = TaskAddress { address: world.task(all_of_it).await, is_here: true };
+async fn route_limits_are_enforced() {
+    let world = TestProxy::new().await;
+    let silent = TaskAddress { address: world.spawn_backend(|_| String::new()).await, is_local: true };
+    let echo = TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true };
     let of = |host: &str, more: &[(&str, &str)], task: TaskAddress| Service {
         name: host.into(),
         labels: [("swarmlite.route", host)]
@@ -173,7 +174,7 @@ async fn a_route_has_its_limits() {
         tasks: vec![task],
     };
     let services = vec![
-        of("small.org", &[("swarmlite.route.body-max", "5")], talks),
+        of("small.org", &[("swarmlite.route.body-max", "5")], echo),
         of("late.org", &[("swarmlite.route.timeout", "50ms")], silent),
         of(
             "office.org",
@@ -186,10 +187,10 @@ async fn a_route_has_its_limits() {
                 ("traefik.http.middlewares.slow.ratelimit.average", "1"),
                 ("traefik.http.middlewares.slow.ratelimit.period", "1h"),
             ],
-            talks,
+            echo,
         ),
     ];
-    world.proxy.tell(Config { services, ..Config::default() });
+    world.proxy.configure(Config { services, ..Config::default() });
     let post = |host: &str, rest: &str| format!("POST / HTTP/1.1\nHost: {host}\n{rest}");
     for (request, expected) in [
         (post("small.org", "Content-Length: 5\n\nhello"), "200"),
@@ -206,9 +207,9 @@ async fn a_route_has_its_limits() {
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn pages_of_other_sites_may_ask_where_a_route_says_so() {
-    let world = World::new().await;
-    let task = TaskAddress { address: world.task(|_| answer("x")).await, is_here: true };
+async fn cors_allows_only_listed_origins() {
+    let world = TestProxy::new().await;
+    let task = TaskAddress { address: world.spawn_backend(|_| ok_response("x")).await, is_local: true };
     let labels = [
         ("traefik.http.routers.a.rule", "Host(`a.org`)"),
         ("traefik.http.routers.a.middlewares", "api,login"),
@@ -216,28 +217,32 @@ async fn pages_of_other_sites_may_ask_where_a_route_says_so() {
         ("traefik.http.middlewares.api.headers.accesscontrolallowmethods", "PUT"),
         ("traefik.http.middlewares.login.basicauth.users", "ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4="),
     ];
-    world.label(&labels, vec![task]);
-    let before = "OPTIONS / HTTP/1.1\nHost: a.org\nAccess-Control-Request-Method: PUT\nOrigin: https://b.org\n\n";
-    let may = world.get(before).await;
-    let said = |got: &Message, header: &str| got.header(header).map(str::to_owned);
-    assert_eq!((may.status(), said(&may, "access-control-allow-methods").as_deref()), ("200", Some("PUT")));
+    world.set_service(&labels, vec![task]);
+    let preflight_request =
+        "OPTIONS / HTTP/1.1\nHost: a.org\nAccess-Control-Request-Method: PUT\nOrigin: https://b.org\n\n";
+    let preflight = world.get(preflight_request).await;
+    let header_of = |response: &Message, header: &str| response.header(header).map(str::to_owned);
+    assert_eq!(
+        (preflight.status(), header_of(&preflight, "access-control-allow-methods").as_deref()),
+        ("200", Some("PUT"))
+    );
     let login = "Authorization: Basic YW5uOmEgbG9uZyBwYXNzd29yZCwg";
     for (origin, expected) in [("https://b.org", Some("https://b.org")), ("https://c.org", None)] {
-        let got = world.get(&format!("PUT / HTTP/1.1\nHost: a.org\nOrigin: {origin}\n{login}\n\n")).await;
-        assert_eq!((got.status(), got.header("vary")), ("200", Some("origin")));
-        assert_eq!(got.header("access-control-allow-origin"), expected);
+        let response = world.get(&format!("PUT / HTTP/1.1\nHost: a.org\nOrigin: {origin}\n{login}\n\n")).await;
+        assert_eq!((response.status(), response.header("vary")), ("200", Some("origin")));
+        assert_eq!(response.header("access-control-allow-origin"), expected);
     }
 }
 
 /// Configures one service with these labels, each without the prefix `traefik.http.`, and a login for ann.
-async fn with_routers(labels: &[(&str, &str)], config: Config) -> World {
-    let world = World::new().await;
-    let tasks = vec![TaskAddress { address: world.task(all_of_it).await, is_here: true }];
+async fn with_routers(labels: &[(&str, &str)], config: Config) -> TestProxy {
+    let world = TestProxy::new().await;
+    let tasks = vec![TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true }];
     let login = ("middlewares.login.basicauth.users", "ann:{SHA}mPf0Dv/tB3ExnCdxRGhN6IpWjK4=");
     let labels =
         labels.iter().chain([&login]).map(|(name, value)| (format!("traefik.http.{name}"), (*value).to_owned()));
     let services = vec![Service { name: "web".into(), labels: labels.collect(), port: PORT, tasks }];
-    world.proxy.tell(Config { services, ..config });
+    world.proxy.configure(Config { services, ..config });
     world
 }
 
@@ -290,8 +295,8 @@ async fn tls_offloading_keeps_the_guards_of_port_80() {
         with_routers(&labels, Config { trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()], ..Config::default() })
             .await;
     for (path, expected) in [("/", "200"), ("/admin", "401")] {
-        let got = world.get(&format!("GET {path} HTTP/1.1\nHost: a.org\nX-Forwarded-Proto: https\n\n")).await;
-        assert_eq!(got.status(), expected, "{path}");
+        let response = world.get(&format!("GET {path} HTTP/1.1\nHost: a.org\nX-Forwarded-Proto: https\n\n")).await;
+        assert_eq!(response.status(), expected, "{path}");
     }
 }
 
@@ -318,20 +323,20 @@ async fn middlewares_run_in_declared_order() {
     ] {
         let world =
             with_routers(&[&definitions[..], &[("routers.a.middlewares", order)]].concat(), Config::default()).await;
-        let got = world.get(&format!("GET /x HTTP/1.1\nHost: a.org\n{header}\n")).await;
-        assert_eq!((got.status(), got.header("x-frame-options")), expected, "{order}");
+        let response = world.get(&format!("GET /x HTTP/1.1\nHost: a.org\n{header}\n")).await;
+        assert_eq!((response.status(), response.header("x-frame-options")), expected, "{order}");
     }
 }
 
 // Promise: proxy-labels
 #[tokio::test]
 async fn only_the_resolved_authenticator_is_asked() {
-    let world = World::new().await;
-    let deny = |_: &Message| answer("").replace("200 OK", "401 Unauthorized");
-    let (allows, denies) = (world.task(all_of_it).await, world.task(deny).await);
+    let world = TestProxy::new().await;
+    let deny = |_: &Message| ok_response("").replace("200 OK", "401 Unauthorized");
+    let (allows, denies) = (world.spawn_backend(echo_request).await, world.spawn_backend(deny).await);
     let service = |name: &str, labels: &[(&str, &str)], address: IpAddr| {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Service { name: name.into(), labels, port: PORT, tasks: vec![TaskAddress { address, is_here: true }] }
+        Service { name: name.into(), labels, port: PORT, tasks: vec![TaskAddress { address, is_local: true }] }
     };
     for (resolved, expected) in [("shop_gate", "401"), ("", "503")] {
         let labels = [
@@ -342,7 +347,7 @@ async fn only_the_resolved_authenticator_is_asked() {
         ];
         let other = service("toll_gate", &[("swarmlite.route", "b.org")], allows);
         let services = vec![other, service("shop_gate", &[], denies), service("shop_web", &labels, allows)];
-        world.proxy.tell(Config { services, ..Config::default() });
+        world.proxy.configure(Config { services, ..Config::default() });
         assert_eq!(world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.status(), expected, "{resolved}");
     }
 }
@@ -360,37 +365,37 @@ fn tls() -> TlsAcceptor {
 
 // Promise: proxy-labels
 #[tokio::test]
-async fn a_task_may_speak_tls_alone() {
-    let (world, acceptor) = (World::new().await, tls());
+async fn proxies_to_https_backend() {
+    let (world, acceptor) = (TestProxy::new().await, tls());
     let listener = TcpListener::bind(("127.80.5.1", PORT)).await.unwrap();
     let address = listener.local_addr().unwrap().ip();
     world.tasks.spawn("task", async move {
         let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
         let mut stream = BufReader::new(stream);
         while let Some(request) = Message::read(&mut stream).await {
-            stream.write_all(all_of_it(&request).as_bytes()).await.unwrap();
+            stream.write_all(echo_request(&request).as_bytes()).await.unwrap();
             stream.flush().await.unwrap();
         }
     });
-    world.label(&WITH_TLS, vec![TaskAddress { address, is_here: true }]);
+    world.set_service(&WITH_TLS, vec![TaskAddress { address, is_local: true }]);
     for _ in 0..2 {
-        let got = world.get("GET /x HTTP/1.1\nHost: a.org\n\n").await;
-        assert!(got.body.starts_with("GET /x HTTP/1.1\nhost: a.org\n"), "{:?} {}", got.head, got.body);
+        let response = world.get("GET /x HTTP/1.1\nHost: a.org\n\n").await;
+        assert!(response.body.starts_with("GET /x HTTP/1.1\nhost: a.org\n"), "{:?} {}", response.head, response.body);
     }
 }
 
 // Promise: proxy-grpc
 #[tokio::test]
-async fn a_call_of_grpc_says_how_the_task_is_spoken_to() {
-    let (world, acceptor) = (World::new().await, tls());
+async fn grpc_scheme_matches_backend_protocol() {
+    let (world, acceptor) = (TestProxy::new().await, tls());
     let listener = TcpListener::bind(("127.80.6.1", PORT)).await.unwrap();
     let address = listener.local_addr().unwrap().ip();
     let tasks = world.tasks.clone();
     world.tasks.spawn("task", async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tasks.spawn("connection", answer_calls(acceptor.accept(stream).await.unwrap()));
+            tasks.spawn("connection", serve_grpc(acceptor.accept(stream).await.unwrap()));
         }
     });
-    world.label(&WITH_TLS, vec![TaskAddress { address, is_here: true }]);
-    call(&world, TcpStream::connect(world.at).await.unwrap(), "http", "https").await;
+    world.set_service(&WITH_TLS, vec![TaskAddress { address, is_local: true }]);
+    call(&world, TcpStream::connect(world.http_address).await.unwrap(), "http", "https").await;
 }

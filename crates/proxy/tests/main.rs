@@ -14,13 +14,13 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use seams::real::{OsRand, SystemClock, TokioNet};
-use seams::{Clock as _, Net as _, Tasks, Threads};
+use seams::{Clock as _, Net as _, Tasks, ThreadPerCore};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use swarmlite_proxy::{Config, Door, Pem, Proxy, Service, TaskAddress};
+use swarmlite_proxy::{Config, EntryPoint, Pem, Proxy, Service, TaskAddress};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,11 +30,11 @@ use tokio_rustls::client::TlsStream;
 /// The port of all tasks; each has an address of its own.
 const PORT: u16 = 18080;
 
-struct World {
+struct TestProxy {
     proxy: Arc<Proxy>,
-    at: SocketAddr,
+    http_address: SocketAddr,
     /// The port for TLS.
-    tls_at: SocketAddr,
+    https_address: SocketAddr,
     tasks: Tasks,
 }
 
@@ -44,9 +44,9 @@ struct Message {
     body: String,
 }
 
-impl World {
-    async fn new() -> World {
-        let (net, threads) = (Arc::new(TokioNet), Threads::start("proxy").unwrap());
+impl TestProxy {
+    async fn new() -> TestProxy {
+        let (net, threads) = (Arc::new(TokioNet), ThreadPerCore::start("proxy").unwrap());
         let proxy = Proxy::new(net, 443, threads, Arc::new(SystemClock), &OsRand).unwrap();
         let (proxy, tasks) = (Arc::new(proxy), Tasks::new());
         let mut at = Vec::new();
@@ -54,23 +54,23 @@ impl World {
             let listener = TokioNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
             at.push(listener.local_addr().unwrap());
             let serving = Arc::clone(&proxy);
-            tasks.spawn("door", async move { serving.serve(Door { listener, port, with_tls }).await });
+            tasks.spawn("door", async move { serving.serve(EntryPoint { listener, port, with_tls }).await });
         }
-        World { proxy, at: at[0], tls_at: at[1], tasks }
+        TestProxy { proxy, http_address: at[0], https_address: at[1], tasks }
     }
 
     /// Routes `a.org` to these tasks, of which the first are on this node.
     fn route(&self, here: usize, addresses: &[IpAddr]) {
-        let task = |(at, address): (usize, &IpAddr)| TaskAddress { address: *address, is_here: at < here };
+        let task = |(at, address): (usize, &IpAddr)| TaskAddress { address: *address, is_local: at < here };
         let tasks = addresses.iter().enumerate().map(task).collect();
-        self.label(&[("swarmlite.route", "a.org")], tasks);
+        self.set_service(&[("swarmlite.route", "a.org")], tasks);
     }
 
     /// Has a service with these labels and tasks.
-    fn label(&self, labels: &[(&str, &str)], tasks: Vec<TaskAddress>) {
+    fn set_service(&self, labels: &[(&str, &str)], tasks: Vec<TaskAddress>) {
         let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let services = vec![Service { name: "web".into(), labels, port: PORT, tasks }];
-        self.proxy.tell(Config { services, ..Config::default() });
+        self.proxy.configure(Config { services, ..Config::default() });
     }
 
     /// A connection for a host, by a client that trusts these certificates.
@@ -83,12 +83,12 @@ impl World {
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let mut config = config.with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
-        let stream = TcpStream::connect(self.tls_at).await?;
+        let stream = TcpStream::connect(self.https_address).await?;
         TlsConnector::from(Arc::new(config)).connect(host.to_owned().try_into().unwrap(), stream).await
     }
 
     /// A task that answers each request with its own address, and a header for each line of the request.
-    async fn task(&self, answer: fn(&Message) -> String) -> IpAddr {
+    async fn spawn_backend(&self, respond: fn(&Message) -> String) -> IpAddr {
         static LAST: AtomicUsize = AtomicUsize::new(0);
         let number = u8::try_from(LAST.fetch_add(1, Ordering::Relaxed)).unwrap();
         let address = IpAddr::from([127, 80, 0, number + 1]);
@@ -99,7 +99,7 @@ impl World {
                 tasks.spawn("connection", async move {
                     let mut stream = BufReader::new(stream);
                     while let Some(request) = Message::read(&mut stream).await {
-                        stream.write_all(answer(&request).as_bytes()).await.unwrap();
+                        stream.write_all(respond(&request).as_bytes()).await.unwrap();
                     }
                 });
             }
@@ -108,12 +108,12 @@ impl World {
     }
 
     async fn get(&self, request: &str) -> Message {
-        let mut stream = BufReader::new(TcpStream::connect(self.at).await.unwrap());
-        ask(&mut stream, request).await
+        let mut stream = BufReader::new(TcpStream::connect(self.http_address).await.unwrap());
+        send_request(&mut stream, request).await
     }
 }
 
-async fn ask(stream: &mut BufReader<impl AsyncRead + AsyncWrite + Unpin>, request: &str) -> Message {
+async fn send_request(stream: &mut BufReader<impl AsyncRead + AsyncWrite + Unpin>, request: &str) -> Message {
     stream.write_all(request.replace('\n', "\r\n").as_bytes()).await.unwrap();
     Message::read(stream).await.expect("an answer")
 }
@@ -148,33 +148,33 @@ impl Message {
     }
 }
 
-fn answer(body: &str) -> String {
+fn ok_response(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
 /// Echoes the request, with header names in lower case.
-fn all_of_it(request: &Message) -> String {
+fn echo_request(request: &Message) -> String {
     let headers = request.head[1..].iter().filter_map(|line| line.split_once(':'));
     let headers: String = headers.map(|(name, value)| format!("{}:{value}\n", name.to_lowercase())).collect();
-    answer(&format!("{}\n{headers}{}", request.head[0], request.body))
+    ok_response(&format!("{}\n{headers}{}", request.head[0], request.body))
 }
 
 // Promise: proxy-request
 #[tokio::test]
-async fn a_task_gets_the_request_and_hears_who_asks() {
-    let world = World::new().await;
-    let task = world.task(all_of_it).await;
+async fn backend_gets_request_with_forwarding_headers() {
+    let world = TestProxy::new().await;
+    let task = world.spawn_backend(echo_request).await;
     world.route(1, &[task]);
-    let got = world
+    let response = world
         .get("POST /x/../y?z=1 HTTP/1.1\nHost: A.org:80\nX-Forwarded-For: 1.2.3.4\nContent-Length: 5\nConnection: x\nX: 1\n\nhello")
         .await;
-    assert_eq!(got.status(), "200");
-    let lines: Vec<&str> = got.body.lines().collect();
+    assert_eq!(response.status(), "200");
+    let lines: Vec<&str> = response.body.lines().collect();
     assert_eq!((lines[0], lines.last()), ("POST /y?z=1 HTTP/1.1", Some(&"hello")));
     for expected in ["host: A.org:80", "x-forwarded-for: 127.0.0.1", "x-forwarded-proto: http", "content-length: 5"] {
-        assert!(lines.contains(&expected), "{expected}: {}", got.body);
+        assert!(lines.contains(&expected), "{expected}: {}", response.body);
     }
-    assert!(!got.body.contains("x: 1") && !got.body.contains("1.2.3.4"), "{}", got.body);
+    assert!(!response.body.contains("x: 1") && !response.body.contains("1.2.3.4"), "{}", response.body);
     for (request, expected) in [
         ("GET / HTTP/1.1\nHost: b.org\n\n", "404"),
         ("GET / HTTP/1.1\n\n", "400"),
@@ -187,25 +187,25 @@ async fn a_task_gets_the_request_and_hears_who_asks() {
 
 // Promise: proxy-client
 #[tokio::test]
-async fn a_balancer_says_who_its_client_is() {
-    let world = World::new().await;
-    let task = TaskAddress { address: world.task(all_of_it).await, is_here: true };
+async fn proxy_protocol_supplies_client_address() {
+    let world = TestProxy::new().await;
+    let task = TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true };
     let labels = [("swarmlite.route".to_owned(), "a.org".to_owned())].into();
     let services = vec![Service { name: "web".into(), labels, port: PORT, tasks: vec![task] }];
-    let said = "PROXY TCP4 192.0.2.7 127.0.0.1 257 80\nGET / HTTP/1.1\nHost: a.org\n\n";
+    let text = "PROXY TCP4 192.0.2.7 127.0.0.1 257 80\nGET / HTTP/1.1\nHost: a.org\n\n";
     let balancers = vec!["127.0.0.0/8".parse().unwrap()];
-    world.proxy.tell(Config { services: services.clone(), balancers, ..Config::default() });
-    let got = world.get(said).await;
-    assert!(got.body.contains("x-forwarded-for: 192.0.2.7"), "{}", got.body);
-    world.proxy.tell(Config { services, ..Config::default() });
-    assert_eq!(world.get(said).await.status(), "400", "anybody could say so");
+    world.proxy.configure(Config { services: services.clone(), balancers, ..Config::default() });
+    let response = world.get(text).await;
+    assert!(response.body.contains("x-forwarded-for: 192.0.2.7"), "{}", response.body);
+    world.proxy.configure(Config { services, ..Config::default() });
+    assert_eq!(world.get(text).await.status(), "400", "anybody could say so");
 }
 
 // Promise: proxy-client
 #[tokio::test]
-async fn an_http_proxy_says_who_its_client_is() {
-    let world = World::new().await;
-    let task = TaskAddress { address: world.task(all_of_it).await, is_here: true };
+async fn trusted_proxy_headers_are_honored() {
+    let world = TestProxy::new().await;
+    let task = TaskAddress { address: world.spawn_backend(echo_request).await, is_local: true };
     let labels = [
         ("swarmlite.route", "a.org"),
         ("traefik.http.routers.b.rule", "Host(`b.org`)"),
@@ -216,37 +216,42 @@ async fn an_http_proxy_says_who_its_client_is() {
     let pem = ca::self_signed("a.org", SystemClock.unix_now(), &OsRand).unwrap();
     let certificates = vec![Pem(pem.clone())];
     let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
-    world.proxy.tell(Config { services, certificates, trusted_proxies, ..Config::default() });
-    let said = "X-Forwarded-For: 1.2.3.4, 192.0.2.7\nX-Forwarded-Proto";
+    world.proxy.configure(Config { services, certificates, trusted_proxies, ..Config::default() });
+    let text = "X-Forwarded-For: 1.2.3.4, 192.0.2.7\nX-Forwarded-Proto";
     for host in ["a.org", "b.org"] {
-        let got = world.get(&format!("GET / HTTP/1.1\nHost: {host}\n{said}: https\n\n")).await;
+        let response = world.get(&format!("GET / HTTP/1.1\nHost: {host}\n{text}: https\n\n")).await;
         for expected in ["for: 192.0.2.7", "proto: https", "port: 443"] {
-            assert!(got.body.contains(&format!("x-forwarded-{expected}\n")), "{expected}: {:?} {}", got.head, got.body);
+            assert!(
+                response.body.contains(&format!("x-forwarded-{expected}\n")),
+                "{expected}: {:?} {}",
+                response.head,
+                response.body
+            );
         }
     }
-    let got = world.get(&format!("GET / HTTP/1.1\nHost: a.org\n{said}: http\n\n")).await;
-    assert_eq!(got.header("location"), Some("https://a.org/"));
+    let response = world.get(&format!("GET / HTTP/1.1\nHost: a.org\n{text}: http\n\n")).await;
+    assert_eq!(response.header("location"), Some("https://a.org/"));
     let mut stream = BufReader::new(world.tls("a.org", &[&pem], "http/1.1").await.unwrap());
     for host in ["a.org", "b.org"] {
-        let got = ask(&mut stream, &format!("GET / HTTP/1.1\nHost: {host}\n\n")).await;
-        assert_eq!(got.status(), "200", "it may have one name for all hosts: {host}");
+        let response = send_request(&mut stream, &format!("GET / HTTP/1.1\nHost: {host}\n\n")).await;
+        assert_eq!(response.status(), "200", "it may have one name for all hosts: {host}");
     }
 }
 
 /// What a server shows, whoever vouches for it.
 #[derive(Debug)]
-struct Seen(parking_lot::Mutex<Vec<u8>>);
+struct RecordingVerifier(parking_lot::Mutex<Vec<u8>>);
 
-impl ServerCertVerifier for Seen {
+impl ServerCertVerifier for RecordingVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        *self.0.lock() = shown.to_vec();
+        *self.0.lock() = certificate.to_vec();
         Ok(ServerCertVerified::assertion())
     }
 
@@ -262,10 +267,10 @@ impl ServerCertVerifier for Seen {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verify_tls12_signature(message, shown, signature)
+        self.verify_tls12_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -275,73 +280,73 @@ impl ServerCertVerifier for Seen {
 
 // Promise: proxy-certificate
 #[tokio::test]
-async fn an_authority_is_shown_what_it_wants_to_see() {
-    let world = World::new().await;
-    let seen = Arc::new(Seen(parking_lot::Mutex::default()));
+async fn serves_tls_alpn_challenge() {
+    let world = TestProxy::new().await;
+    let recorder = Arc::new(RecordingVerifier(parking_lot::Mutex::default()));
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let verifier = Arc::clone(&seen) as Arc<dyn ServerCertVerifier>;
+    let verifier = Arc::clone(&recorder) as Arc<dyn ServerCertVerifier>;
     let mut config = config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
-    let looking = async {
-        let stream = TcpStream::connect(world.tls_at).await.unwrap();
+    let validating = async {
+        let stream = TcpStream::connect(world.https_address).await.unwrap();
         let stream = TlsConnector::from(Arc::new(config)).connect("c.org".try_into().unwrap(), stream).await.unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"acme-tls/1"[..]));
     };
-    let telling = async {
+    let configuring = async {
         // The authority may be quicker than the managers.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let answers = [("c.org:443".to_owned(), "token.key".to_owned())].into();
-        world.proxy.tell(Config { answers, ..Config::default() });
+        world.proxy.configure(Config { acme_responses: answers, ..Config::default() });
     };
-    tokio::join!(looking, telling);
+    tokio::join!(validating, configuring);
     // RFC 8737, 3: SHA-256 of the key authorization, in an octet string.
     let digest = ring::digest::digest(&ring::digest::SHA256, b"token.key");
     let expected = [&[0x04, 0x20][..], digest.as_ref()].concat();
-    assert!(seen.0.lock().windows(expected.len()).any(|part| part == expected));
+    assert!(recorder.0.lock().windows(expected.len()).any(|part| part == expected));
 }
 
 // Promise: proxy-grpc
 #[tokio::test]
-async fn a_call_of_grpc_gets_its_trailers() {
-    let world = World::new().await;
+async fn grpc_trailers_reach_the_client() {
+    let world = TestProxy::new().await;
     let listener = TcpListener::bind(("127.80.4.1", PORT)).await.unwrap();
     let address = listener.local_addr().unwrap().ip();
     let tasks = world.tasks.clone();
     world.tasks.spawn("task", async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tasks.spawn("connection", answer_calls(stream));
+            tasks.spawn("connection", serve_grpc(stream));
         }
     });
     world.route(1, &[address]);
-    call(&world, TcpStream::connect(world.at).await.unwrap(), "http", "http").await;
+    call(&world, TcpStream::connect(world.http_address).await.unwrap(), "http", "http").await;
     let pem = ca::self_signed("a.org", SystemClock.unix_now(), &OsRand).unwrap();
     let labels = [("swarmlite.route".to_owned(), "a.org".to_owned())].into();
-    let tasks = vec![TaskAddress { address, is_here: true }];
+    let tasks = vec![TaskAddress { address, is_local: true }];
     let services = vec![Service { name: "rpc".into(), labels, port: PORT, tasks }];
-    world.proxy.tell(Config { services, certificates: vec![Pem(pem.clone())], ..Config::default() });
+    world.proxy.configure(Config { services, certificates: vec![Pem(pem.clone())], ..Config::default() });
     call(&world, world.tls("a.org", &[&pem], "h2").await.unwrap(), "https", "http").await;
 }
 
 /// A task's part: says what it was asked for.
-async fn answer_calls(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
-    let answer = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async move {
-        let said = format!("{} {:?} {:?}", request.uri(), request.version(), request.headers().get("te"));
+async fn serve_grpc(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
+    let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async move {
+        let text = format!("{} {:?} {:?}", request.uri(), request.version(), request.headers().get("te"));
         let trailers: http::HeaderMap = [("grpc-status".parse().unwrap(), "0".parse().unwrap())].into_iter().collect();
         let frames = [
-            Ok::<_, std::io::Error>(http_body::Frame::data(bytes::Bytes::from(said))),
+            Ok::<_, std::io::Error>(http_body::Frame::data(bytes::Bytes::from(text))),
             Ok(http_body::Frame::trailers(trailers)),
         ];
         let body = http_body_util::StreamBody::new(futures::stream::iter(frames));
         Ok::<_, std::io::Error>(http::Response::new(body))
     });
     let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-    drop(serving.serve_connection(TokioIo::new(stream), answer).await);
+    drop(serving.serve_connection(TokioIo::new(stream), service).await);
 }
 
 /// Calls a task three times on one connection, which speaks the first scheme; the task is to hear the second.
 async fn call(
-    world: &World,
+    world: &TestProxy,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     scheme: &str,
     to_task: &str,
@@ -352,20 +357,21 @@ async fn call(
     for _ in 0..3 {
         let request = http::Request::post(format!("{scheme}://a.org/pkg.Service/Call"));
         let request = request.header("content-type", "application/grpc+proto").header("te", "trailers");
-        let got = client.send_request(request.body("call".to_owned()).unwrap()).await.unwrap();
-        let got = http_body_util::BodyExt::collect(got.into_body()).await.unwrap();
-        assert_eq!(got.trailers().unwrap()["grpc-status"], "0");
-        let body = String::from_utf8(got.to_bytes().to_vec()).unwrap();
+        let response = client.send_request(request.body("call".to_owned()).unwrap()).await.unwrap();
+        let response = http_body_util::BodyExt::collect(response.into_body()).await.unwrap();
+        assert_eq!(response.trailers().unwrap()["grpc-status"], "0");
+        let body = String::from_utf8(response.to_bytes().to_vec()).unwrap();
         assert_eq!(body, format!("{to_task}://a.org/pkg.Service/Call HTTP/2.0 Some(\"trailers\")"));
     }
 }
 
 // Promise: proxy-tasks
 #[tokio::test]
-async fn a_request_goes_to_a_task_that_takes_it() {
-    let world = World::new().await;
-    let (one, two) = (world.task(|_| answer("one")).await, world.task(|_| answer("two")).await);
-    let nobody: IpAddr = "127.80.1.1".parse().unwrap();
+async fn prefers_local_task_and_fails_over() {
+    let world = TestProxy::new().await;
+    let (one, two) =
+        (world.spawn_backend(|_| ok_response("one")).await, world.spawn_backend(|_| ok_response("two")).await);
+    let unreachable: IpAddr = "127.80.1.1".parse().unwrap();
     let get = || async { world.get("GET / HTTP/1.1\nHost: a.org\n\n").await.body };
     world.route(1, &[one, two]);
     for _ in 0..4 {
@@ -375,7 +381,7 @@ async fn a_request_goes_to_a_task_that_takes_it() {
     let mut others = vec![get().await, get().await];
     others.sort();
     assert_eq!(others, ["one", "two"], "by turns");
-    world.route(1, &[nobody, two]);
+    world.route(1, &[unreachable, two]);
     for _ in 0..4 {
         assert_eq!(get().await, "two", "the nearer one takes no connections");
     }
@@ -383,22 +389,22 @@ async fn a_request_goes_to_a_task_that_takes_it() {
 
 // Promise: proxy-tasks
 #[tokio::test]
-async fn a_request_waits_while_the_only_task_is_replaced() {
-    let world = World::new().await;
-    let task = world.task(|_| answer("new")).await;
+async fn request_waits_for_replacement_task() {
+    let world = TestProxy::new().await;
+    let task = world.spawn_backend(|_| ok_response("new")).await;
     world.route(0, &[]);
-    let asking = world.get("GET / HTTP/1.1\nHost: a.org\n\n");
+    let requesting = world.get("GET / HTTP/1.1\nHost: a.org\n\n");
     let replacing = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
         world.route(0, &[task]);
     };
-    assert_eq!(tokio::join!(asking, replacing).0.body, "new");
+    assert_eq!(tokio::join!(requesting, replacing).0.body, "new");
 }
 
 // Promise: proxy-tasks
 #[tokio::test]
-async fn a_connection_that_a_task_has_closed_costs_no_request() {
-    let world = World::new().await;
+async fn closed_backend_connection_loses_no_request() {
+    let world = TestProxy::new().await;
     // It says that it goes on, and does not.
     let listener = TcpListener::bind(("127.80.2.1", PORT)).await.unwrap();
     let address = listener.local_addr().unwrap().ip();
@@ -406,22 +412,22 @@ async fn a_connection_that_a_task_has_closed_costs_no_request() {
         while let Ok((stream, _)) = listener.accept().await {
             let mut stream = BufReader::new(stream);
             Message::read(&mut stream).await.unwrap();
-            stream.write_all(answer("x").as_bytes()).await.unwrap();
+            stream.write_all(ok_response("x").as_bytes()).await.unwrap();
         }
     });
     world.route(0, &[address]);
-    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     for _ in 0..20 {
-        let got = ask(&mut client, "POST / HTTP/1.1\nHost: a.org\nContent-Length: 1\n\nx").await;
-        assert_eq!(got.status(), "200", "{}", got.body);
+        let response = send_request(&mut client, "POST / HTTP/1.1\nHost: a.org\nContent-Length: 1\n\nx").await;
+        assert_eq!(response.status(), "200", "{}", response.body);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 // Promise: proxy-upgrade
 #[tokio::test]
-async fn an_answer_begins_before_the_request_has_ended() {
-    let world = World::new().await;
+async fn request_and_response_stream_concurrently() {
+    let world = TestProxy::new().await;
     let address = IpAddr::from([127, 81, 0, 2]);
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
     world.tasks.spawn("echo", async move {
@@ -432,7 +438,7 @@ async fn an_answer_begins_before_the_request_has_ended() {
         tokio::io::copy(&mut from, &mut to).await.unwrap();
     });
     world.route(1, &[address]);
-    let mut stream = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let mut stream = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     stream.write_all(b"POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: 10\r\n\r\n").await.unwrap();
     while stream.read_line(&mut String::new()).await.unwrap() > 2 {}
     for piece in [b"hello", b"world"] {
@@ -445,8 +451,8 @@ async fn an_answer_begins_before_the_request_has_ended() {
 
 // Promise: proxy-early
 #[tokio::test]
-async fn a_task_that_answers_early_and_reads_no_more_holds_nobody() {
-    let world = World::new().await;
+async fn early_response_does_not_block_upload() {
+    let world = TestProxy::new().await;
     let address = IpAddr::from([127, 81, 0, 4]);
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
     let (answered, answer_read) = tokio::sync::oneshot::channel();
@@ -463,42 +469,42 @@ async fn a_task_that_answers_early_and_reads_no_more_holds_nobody() {
     world.route(1, &[address]);
     // More than all buffers on the way take.
     let body = vec![b'x'; 64 << 20];
-    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     let head = format!("POST / HTTP/1.1\r\nHost: a.org\r\nContent-Length: {}\r\n\r\n", body.len());
     client.write_all(head.as_bytes()).await.unwrap();
     client.write_all(&body).await.unwrap();
-    let got = Message::read(&mut client).await.unwrap();
-    assert_eq!((got.status(), got.body.as_str()), ("413", "too long"));
+    let response = Message::read(&mut client).await.unwrap();
+    assert_eq!((response.status(), response.body.as_str()), ("413", "too long"));
     answered.send(()).unwrap();
     end.await.unwrap();
 }
 
 #[tokio::test]
-async fn a_connection_that_no_request_comes_for_is_closed() {
-    let world = World::new().await;
+async fn idle_backend_connection_is_closed() {
+    let world = TestProxy::new().await;
     let address = IpAddr::from([127, 81, 0, 3]);
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
     let (ended, end) = tokio::sync::oneshot::channel();
     world.tasks.spawn("task", async move {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         while let Some(request) = Message::read(&mut stream).await {
-            stream.write_all(all_of_it(&request).as_bytes()).await.unwrap();
+            stream.write_all(echo_request(&request).as_bytes()).await.unwrap();
         }
         ended.send(()).unwrap();
     });
     world.route(1, &[address]);
-    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
+    let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
     for _ in 0..3 {
-        assert_eq!(ask(&mut client, "GET / HTTP/1.1\nHost: a.org\n\n").await.status(), "200");
+        assert_eq!(send_request(&mut client, "GET / HTTP/1.1\nHost: a.org\n\n").await.status(), "200");
     }
     end.await.unwrap();
 }
 
 #[tokio::test]
-async fn another_protocol_goes_on_both_ways() {
-    let world = World::new().await;
+async fn upgraded_connection_is_bidirectional() {
+    let world = TestProxy::new().await;
     let task = world
-        .task(|request| {
+        .spawn_backend(|request| {
             // What follows is no head of a request: the next one is what the client says then.
             match request.header("upgrade") {
                 Some(protocol) => {
@@ -509,9 +515,10 @@ async fn another_protocol_goes_on_both_ways() {
         })
         .await;
     world.route(0, &[task]);
-    let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
-    let got = ask(&mut client, "GET / HTTP/1.1\nHost: a.org\nConnection: Upgrade\nUpgrade: echo\n\n").await;
-    assert_eq!((got.status(), got.header("upgrade")), ("101", Some("echo")));
+    let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
+    let response =
+        send_request(&mut client, "GET / HTTP/1.1\nHost: a.org\nConnection: Upgrade\nUpgrade: echo\n\n").await;
+    assert_eq!((response.status(), response.header("upgrade")), ("101", Some("echo")));
     client.write_all(b"hello\r\n\r\n").await.unwrap();
     let mut line = String::new();
     client.read_line(&mut line).await.unwrap();
@@ -520,13 +527,13 @@ async fn another_protocol_goes_on_both_ways() {
 
 // Promise: proxy-tasks
 #[tokio::test]
-async fn who_goes_on_with_another_protocol_keeps_its_task_busy() {
+async fn upgraded_connection_counts_as_load() {
     fn switch(task: &str) -> String {
         let head = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: echo";
         format!("{head}\r\nx-task: {task}\r\n\r\n")
     }
-    let world = World::new().await;
-    let (here, there) = (world.task(|_| switch("here")).await, world.task(|_| switch("there")).await);
+    let world = TestProxy::new().await;
+    let (here, there) = (world.spawn_backend(|_| switch("here")).await, world.spawn_backend(|_| switch("there")).await);
     world.route(1, &[here, there]);
     let mut clients = Vec::new();
     for (turn, expected) in ["here", "there", "here", "there", "here", "there"].into_iter().enumerate() {
@@ -535,20 +542,21 @@ async fn who_goes_on_with_another_protocol_keeps_its_task_busy() {
             world.route(0, &[there]);
             world.route(1, &[here, there]);
         }
-        let mut client = BufReader::new(TcpStream::connect(world.at).await.unwrap());
-        let got = ask(&mut client, "GET / HTTP/1.1\nHost: a.org\nConnection: Upgrade\nUpgrade: echo\n\n").await;
-        assert_eq!((got.status(), got.header("x-task")), ("101", Some(expected)));
+        let mut client = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
+        let response =
+            send_request(&mut client, "GET / HTTP/1.1\nHost: a.org\nConnection: Upgrade\nUpgrade: echo\n\n").await;
+        assert_eq!((response.status(), response.header("x-task")), ("101", Some(expected)));
         clients.push(client);
     }
 }
 
 // Promise: rollout-lost
 #[tokio::test]
-async fn whoever_waits_for_a_task_that_is_gone_hears_so() {
-    let world = World::new().await;
+async fn requests_fail_when_container_is_gone() {
+    let world = TestProxy::new().await;
     let address = IpAddr::from([127, 81, 0, 5]);
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
-    let (asked, mut requests) = tokio::sync::mpsc::unbounded_channel();
+    let (received, mut requests) = tokio::sync::mpsc::unbounded_channel();
     world.tasks.spawn("task", async move {
         let mut silent = Vec::new();
         while let Ok((stream, _)) = listener.accept().await {
@@ -557,54 +565,55 @@ async fn whoever_waits_for_a_task_that_is_gone_hears_so() {
                 let head = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
                 stream.write_all(head.as_bytes()).await.unwrap();
             }
-            asked.send(()).unwrap();
+            received.send(()).unwrap();
             silent.push(stream);
         }
     });
     world.route(0, &[address]);
-    let mut tunnel = BufReader::new(TcpStream::connect(world.at).await.unwrap());
-    let got = ask(&mut tunnel, "GET / HTTP/1.1\nHost: a.org\nConnection: Upgrade\nUpgrade: echo\n\n").await;
-    assert_eq!(got.status(), "101");
+    let mut tunnel = BufReader::new(TcpStream::connect(world.http_address).await.unwrap());
+    let response =
+        send_request(&mut tunnel, "GET / HTTP/1.1\nHost: a.org\nConnection: Upgrade\nUpgrade: echo\n\n").await;
+    assert_eq!(response.status(), "101");
     requests.recv().await.unwrap();
     let losing = async {
         requests.recv().await.unwrap();
-        world.proxy.tell(Config::default());
-        world.proxy.tell_containers(Some(&BTreeSet::new()));
+        world.proxy.configure(Config::default());
+        world.proxy.set_containers(Some(&BTreeSet::new()));
     };
-    let (got, ()) = tokio::join!(world.get("GET / HTTP/1.1\nHost: a.org\n\n"), losing);
-    assert_eq!(got.status(), "502");
+    let (response, ()) = tokio::join!(world.get("GET / HTTP/1.1\nHost: a.org\n\n"), losing);
+    assert_eq!(response.status(), "502");
     assert_eq!(tunnel.read_line(&mut String::new()).await.unwrap(), 0, "it has ended, too");
 }
 
 // Promise: proxy-update
 #[tokio::test]
-async fn what_is_under_way_ends_before_the_proxy_does() {
-    let world = World::new().await;
+async fn shutdown_waits_for_requests_in_flight() {
+    let world = TestProxy::new().await;
     let listener = TcpListener::bind(("127.80.3.1", PORT)).await.unwrap();
     let address = listener.local_addr().unwrap().ip();
-    let asked = Arc::new(tokio::sync::Notify::new());
-    let says = Arc::clone(&asked);
+    let received = Arc::new(tokio::sync::Notify::new());
+    let notifier = Arc::clone(&received);
     world.tasks.spawn("task", async move {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         Message::read(&mut stream).await.unwrap();
-        says.notify_one();
+        notifier.notify_one();
         tokio::time::sleep(Duration::from_millis(300)).await;
-        stream.write_all(answer("late").as_bytes()).await.unwrap();
+        stream.write_all(ok_response("late").as_bytes()).await.unwrap();
     });
     world.route(0, &[address]);
     let stopping = async {
-        asked.notified().await;
+        received.notified().await;
         world.proxy.stop(Duration::from_secs(10)).await;
     };
-    let asking = world.get("GET / HTTP/1.1\nHost: a.org\n\n");
-    assert_eq!(tokio::join!(asking, stopping).0.body, "late");
+    let requesting = world.get("GET / HTTP/1.1\nHost: a.org\n\n");
+    assert_eq!(tokio::join!(requesting, stopping).0.body, "late");
 }
 
 // Promise: proxy-certificate
 #[tokio::test]
-async fn a_host_is_served_with_its_certificate_and_without_tls_no_more() {
-    let world = World::new().await;
-    let task = world.task(all_of_it).await;
+async fn certificate_enables_https_and_redirect() {
+    let world = TestProxy::new().await;
+    let task = world.spawn_backend(echo_request).await;
     world.route(0, &[task]);
     let plain = "GET /x?y=z HTTP/1.1\nHost: a.org\n\n";
     assert_eq!(world.get(plain).await.status(), "200", "until there is a certificate");
@@ -614,35 +623,35 @@ async fn a_host_is_served_with_its_certificate_and_without_tls_no_more() {
         name: host.into(),
         labels: [("swarmlite.route".to_owned(), host.to_owned())].into(),
         port: PORT,
-        tasks: vec![TaskAddress { address: task, is_here: true }],
+        tasks: vec![TaskAddress { address: task, is_local: true }],
     };
     let certificates = vec![Pem(a.clone()), Pem(b.clone()), Pem("noise".into())];
     let answers = [("token".to_owned(), "token.key".to_owned())].into();
     let services = vec![route("a.org"), route("b.org")];
-    world.proxy.tell(Config { services, certificates, answers, ..Config::default() });
-    let asked = world.get("GET /.well-known/acme-challenge/token HTTP/1.1\nHost: c.org\n\n").await;
-    assert_eq!((asked.status(), asked.body.trim()), ("200", "token.key"), "an authority comes without TLS");
+    world.proxy.configure(Config { services, certificates, acme_responses: answers, ..Config::default() });
+    let challenge = world.get("GET /.well-known/acme-challenge/token HTTP/1.1\nHost: c.org\n\n").await;
+    assert_eq!((challenge.status(), challenge.body.trim()), ("200", "token.key"), "an authority comes without TLS");
 
-    let got = world.get(plain).await;
-    assert_eq!((got.status(), got.header("location")), ("308", Some("https://a.org/x?y=z")));
+    let response = world.get(plain).await;
+    assert_eq!((response.status(), response.header("location")), ("308", Some("https://a.org/x?y=z")));
     let mut stream = BufReader::new(world.tls("a.org", &[&a], "http/1.1").await.unwrap());
-    let got = ask(&mut stream, plain).await;
-    let asked = ask(&mut stream, "GET /.well-known/acme-challenge/token HTTP/1.1\nHost: a.org\n\n").await;
-    assert_eq!((asked.status(), asked.body.trim()), ("200", "token.key"), "or is sent to the page with it");
+    let response = send_request(&mut stream, plain).await;
+    let challenge = send_request(&mut stream, "GET /.well-known/acme-challenge/token HTTP/1.1\nHost: a.org\n\n").await;
+    assert_eq!((challenge.status(), challenge.body.trim()), ("200", "token.key"), "or is sent to the page with it");
     assert!(
-        got.body.contains("x-forwarded-proto: https") && got.body.contains("x-forwarded-port: 443"),
+        response.body.contains("x-forwarded-proto: https") && response.body.contains("x-forwarded-port: 443"),
         "{}",
-        got.body
+        response.body
     );
-    let other = ask(&mut stream, "GET / HTTP/1.1\nHost: b.org\n\n").await;
+    let other = send_request(&mut stream, "GET / HTTP/1.1\nHost: b.org\n\n").await;
     assert_eq!(other.status(), "421", "another host has another certificate");
 
     let stream = TokioIo::new(world.tls("b.org", &[&a, &b], "h2").await.unwrap());
     let (mut client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
     world.tasks.spawn("connection", async move { connection.await.unwrap() });
     let request = http::Request::get("https://b.org/h2").header("cookie", "a=1").header("cookie", "b=2");
-    let got = client.send_request(request.body(String::new()).unwrap()).await.unwrap();
-    let body = http_body_util::BodyExt::collect(got.into_body()).await.unwrap().to_bytes();
+    let response = client.send_request(request.body(String::new()).unwrap()).await.unwrap();
+    let body = http_body_util::BodyExt::collect(response.into_body()).await.unwrap().to_bytes();
     let body = String::from_utf8(body.to_vec()).unwrap();
     for expected in ["GET /h2 HTTP/1.1", "host: b.org", "cookie: a=1; b=2"] {
         assert!(body.contains(expected), "{expected}: {body}");

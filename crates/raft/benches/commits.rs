@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use support::{AtRest, Cluster, LIMIT};
 use swarmlite_raft::RaftConfig;
 
-const FOR: Duration = Duration::from_secs(3);
+const RUN_TIME: Duration = Duration::from_secs(3);
 
 /// User and system time of this process so far.
 fn cpu_time() -> Duration {
@@ -21,12 +21,12 @@ fn cpu_time() -> Duration {
 
 async fn writes(cluster: &Cluster, clients: usize) {
     let raft = cluster.node(cluster.leader().await).raft.clone();
-    let begun = Instant::now();
+    let started = Instant::now();
     let client = |_| {
         let raft = raft.clone();
         tokio::spawn(async move {
             let mut times = Vec::new();
-            while begun.elapsed() < FOR {
+            while started.elapsed() < RUN_TIME {
                 let sent = Instant::now();
                 raft.propose(Bytes::from(vec![7; 300]), LIMIT).await.unwrap();
                 times.push(sent.elapsed());
@@ -39,32 +39,34 @@ async fn writes(cluster: &Cluster, clients: usize) {
         times.extend(client.await.unwrap());
     }
     times.sort();
-    let per_second = times.len() as f64 / begun.elapsed().as_secs_f64();
+    let per_second = times.len() as f64 / started.elapsed().as_secs_f64();
     let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize];
     println!("  {clients:3} clients: {per_second:7.0} writes/s, p50 {:?}, p99 {:?}", at(0.5), at(0.99));
 }
 
 async fn reads(cluster: &Cluster) {
     let raft = cluster.node(cluster.leader().await).raft.clone();
-    let (begun, mut count) = (Instant::now(), 0);
-    while begun.elapsed() < FOR / 2 {
+    let (started, mut count) = (Instant::now(), 0);
+    while started.elapsed() < RUN_TIME / 2 {
         raft.read_index(LIMIT).await.unwrap();
         count += 1;
     }
-    println!("  linearizable reads, 1 client: {:.0}/s", f64::from(count) / begun.elapsed().as_secs_f64());
+    println!("  linearizable reads, 1 client: {:.0}/s", f64::from(count) / started.elapsed().as_secs_f64());
 }
 
 async fn idle() {
-    let (cpu, begun) = (cpu_time(), Instant::now());
-    tokio::time::sleep(FOR).await;
-    let share = (cpu_time() - cpu).as_secs_f64() / begun.elapsed().as_secs_f64() * 100.0;
+    let (cpu, started) = (cpu_time(), Instant::now());
+    tokio::time::sleep(RUN_TIME).await;
+    let share = (cpu_time() - cpu).as_secs_f64() / started.elapsed().as_secs_f64() * 100.0;
     println!("  idle: {share:.1} % of a core for all members");
 }
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        for (members, at_rest) in [(1, AtRest::Plain), (1, AtRest::Sealed), (3, AtRest::Plain), (3, AtRest::Sealed)] {
+        for (members, at_rest) in
+            [(1, AtRest::Plain), (1, AtRest::Encrypted), (3, AtRest::Plain), (3, AtRest::Encrypted)]
+        {
             let cluster = Cluster::with(members, RaftConfig::default(), at_rest).await;
             println!("{members} members, 300-byte commands, {at_rest:?}");
             idle().await;

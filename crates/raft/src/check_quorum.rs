@@ -9,8 +9,8 @@
 //!
 //! Safety does not depend on this module: an append that is held back is the same as one that the network lost.
 
+use crate::adaptive_clock::AdaptiveInstant;
 use crate::config::RaftConfig;
-use crate::patience::Moment;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub(crate) struct CheckQuorum {
 struct Leadership {
     term: u64,
     /// The last confirmation by a majority, or the start of the term.
-    confirmed: Moment,
+    confirmed: AdaptiveInstant,
     /// During a pause: the members that have asked for a pre-vote since it began.
     candidates: Option<BTreeSet<u64>>,
 }
@@ -63,7 +63,7 @@ impl CheckQuorum {
 
     /// Starts or ends a pause. `term` is set while this member leads and needs others; `confirmed` is when it sent the last append that a
     /// majority acknowledged. Returns true during a pause.
-    pub(crate) fn update(&self, now: Moment, term: Option<u64>, confirmed: Option<Moment>) -> bool {
+    pub(crate) fn update(&self, now: AdaptiveInstant, term: Option<u64>, confirmed: Option<AdaptiveInstant>) -> bool {
         let mut leadership = self.leadership.lock();
         leadership.take_if(|known| Some(known.term) != term);
         let Some(term) = term else { return false };
@@ -101,8 +101,8 @@ impl CheckQuorum {
 mod tests {
     use super::*;
 
-    fn after(leases: u32) -> Moment {
-        Moment::default() + RaftConfig::default().election_max * leases
+    fn after(leases: u32) -> AdaptiveInstant {
+        AdaptiveInstant::default() + RaftConfig::default().election_max * leases
     }
 
     fn paused_in_term_1() -> CheckQuorum {

@@ -6,7 +6,7 @@ use openraft_rt::{AsyncRuntime, WatchReceiver as _};
 use std::time::Duration;
 
 /// How often the progress is looked at, and what is missing asked for again.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 // === impl Raft (compaction) ===
 
@@ -33,7 +33,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
                 let index = |id: Option<crate::types::LogId<RT>>| id.map(|id| id.index);
                 (index(m.last_applied), index(m.snapshot), index(m.purged))
             };
-            if let Some(reason) = self.stopped() {
+            if let Some(reason) = self.stop_reason() {
                 return Err(stopped(reason));
             }
             if reached(purged) {
@@ -44,7 +44,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
             } else if reached(applied) {
                 self.inner.trigger().snapshot().await.map_err(|e| stopped(e.to_string()))?;
             }
-            RT::sleep(POLL).await;
+            RT::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -63,7 +63,7 @@ impl RaftConfig {
     /// long as the pause to the next one, so an election that came sooner would be lost in the way and repeated. Fewer than ten
     /// election ticks for each heartbeat tick count as ten.
     #[must_use]
-    pub fn slowed(self, heartbeat_tick: u32, election_tick: u32) -> RaftConfig {
+    pub fn with_ticks(self, heartbeat_tick: u32, election_tick: u32) -> RaftConfig {
         let beats = heartbeat_tick.max(1);
         let tenths = election_tick.max(beats.saturating_mul(10));
         let heartbeat = self.heartbeat.saturating_mul(beats);
@@ -81,7 +81,7 @@ impl RaftConfig {
     }
 
     /// A leader that no majority has answered for so long has probably been replaced.
-    pub fn quorum_silence_max(&self) -> Duration {
+    pub fn quorum_timeout(&self) -> Duration {
         self.election_max.saturating_mul(5) / 2
     }
 
@@ -127,14 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_valid_and_a_bad_order_is_refused() {
+    fn defaults_are_valid_and_bad_timeouts_are_rejected() {
         assert!(RaftConfig::default().to_openraft().is_ok());
         let bad = RaftConfig { election_min: Duration::from_millis(50), ..RaftConfig::default() };
         assert!(bad.to_openraft().unwrap_err().contains("election"));
     }
 
     #[test]
-    fn the_log_is_purged_in_batches_and_keeps_what_followers_may_need() {
+    fn purge_is_batched_and_keeps_trailing_entries() {
         let config = RaftConfig { snapshot_every: 50, keep_behind_snapshot: 20, ..RaftConfig::default() };
         for (snapshot, purged, due) in [
             (0, 0, None),
@@ -153,22 +153,22 @@ mod tests {
 
     // Promise: raft-ticks
     #[test]
-    fn a_slowed_group_keeps_the_proportions_that_make_elections_succeed() {
+    fn scaled_timeouts_keep_safe_proportions() {
         let ms = Duration::from_millis;
         let base = RaftConfig::default();
-        assert_eq!(base.clone().slowed(1, 10), base);
-        let slow = base.clone().slowed(3, 40);
+        assert_eq!(base.clone().with_ticks(1, 10), base);
+        let slow = base.clone().with_ticks(3, 40);
         assert_eq!((slow.heartbeat, slow.election_min, slow.election_max), (ms(450), ms(640), ms(1600)));
-        assert_eq!(base.clone().slowed(1, 3), base, "ten for each tick of the heartbeat at least");
-        assert_eq!(base.clone().slowed(2, 11), base.clone().slowed(2, 20));
+        assert_eq!(base.clone().with_ticks(1, 3), base, "ten for each tick of the heartbeat at least");
+        assert_eq!(base.clone().with_ticks(2, 11), base.clone().with_ticks(2, 20));
         for heartbeat in 0..=5 {
             for election in 0..=50 {
-                let slow = base.clone().slowed(heartbeat, election);
+                let slow = base.clone().with_ticks(heartbeat, election);
                 assert!(slow.to_openraft().is_ok(), "{heartbeat} {election}");
                 // Two heartbeats may be lost within the lease, and a member that is well answers in time to count as such.
                 assert!(slow.heartbeat * 2 < slow.election_max, "{heartbeat} {election}");
                 assert!(
-                    slow.heartbeat * 3 < slow.unreachable_after.min(slow.quorum_silence_max() * 2),
+                    slow.heartbeat * 3 < slow.unreachable_after.min(slow.quorum_timeout() * 2),
                     "{heartbeat} {election}"
                 );
             }

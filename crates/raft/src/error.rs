@@ -60,7 +60,7 @@ pub enum StartError {
     #[error(
         "cannot start Raft from its disk: the newest snapshot covers the log up to entry {covered}, and the log lacks everything up to entry {purged}: a snapshot is missing. Put it back; or remove this manager from the swarm on another one (node demote, node rm), delete its Raft directory and join again; if it is the only manager, restore the swarm from a backup (the operator's guide says what is left to do without one, under Disks)"
     )]
-    Missing {
+    MissingSnapshot {
         /// The last entry that the log has let go of.
         purged: u64,
         /// The last entry that the newest snapshot covers; zero without one.
@@ -91,7 +91,7 @@ pub enum ProposeError {
     /// It leads and accepts nothing for now: it is handing its leadership over, or has not heard a majority for too long. It may
     /// go on in the same term. Nothing was appended.
     #[error("this manager leads, but takes no proposals just now")]
-    NotNow {
+    NotAccepting {
         /// Who may lead next, as far as known.
         leader: Option<(u64, Member)>,
     },

@@ -1,17 +1,17 @@
 //! The handle to a Raft member.
 
+use crate::adaptive_clock::MemberStatus;
 use crate::check_quorum::CheckQuorum;
 use crate::config::RaftConfig;
 use crate::error::{InitializeError, ProposeError, ReadError, StartError, WaitError};
-use crate::life::Life;
-use crate::log::{Log, LogStore};
-use crate::machine::{Machine, StateMachine};
-use crate::panics::{last_word, reason};
-use crate::patience::Look;
-use crate::peer::{Book, PeerCall, PeerError, PeerNetwork, PeerTransport, read_header};
+use crate::log::{LogAdapter, LogStore};
+use crate::panics::{describe_fatal, final_metrics};
+use crate::peer::{PeerAddresses, PeerCall, PeerError, PeerNetwork, PeerTransport, decode_header};
+use crate::runtime::ClockHandle;
 use crate::snapshot_file::SnapshotFiles;
+use crate::state_machine::{StateMachine, StateMachineAdapter};
 use crate::types::{Command, LogId, Member, Snapshot, TypeConfig, decode, encode};
-use crate::view::{RaftView, Role, Seen, Stuck, look};
+use crate::view::{RaftView, Role, StallTracker, ViewFingerprint, track_stalls};
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, select};
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
@@ -30,24 +30,24 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How often a read that waits sees whether the group has changed.
-const LOOK_AT_GROUP: Duration = Duration::from_millis(50);
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What openraft answers to a read that it refuses.
-type Unconfirmed<RT> = RaftError<TypeConfig<RT>, LinearizableReadError<TypeConfig<RT>>>;
+type ReadIndexError<RT> = RaftError<TypeConfig<RT>, LinearizableReadError<TypeConfig<RT>>>;
 
 /// A Raft member of this process; clones are the same member.
 pub struct Raft<RT: AsyncRuntime = TokioRuntime> {
-    pub(crate) inner: openraft::Raft<TypeConfig<RT>, Machine<RT>>,
+    pub(crate) inner: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     pub(crate) config: Arc<RaftConfig>,
-    pub(crate) stuck: Arc<Stuck<RT>>,
-    pub(crate) life: Arc<Life>,
+    pub(crate) stalls: Arc<StallTracker<RT>>,
+    pub(crate) clock: Arc<ClockHandle>,
     check_quorum: Arc<CheckQuorum>,
     /// Gone when nobody has a handle any more.
-    held: Arc<()>,
+    handles: Arc<()>,
 }
 
 /// What a member is made of.
-pub struct Parts {
+pub struct RaftParts {
     /// Its id: random, never zero, and never used again once the member was removed or has lost its disk.
     pub raft_id: u64,
     /// Its settings.
@@ -75,9 +75,9 @@ pub struct Applied {
 
 impl<RT: AsyncRuntime> Clone for Raft<RT> {
     fn clone(&self) -> Self {
-        let (config, stuck) = (self.config.clone(), self.stuck.clone());
-        let (life, check_quorum) = (self.life.clone(), self.check_quorum.clone());
-        Raft { inner: self.inner.clone(), config, stuck, life, check_quorum, held: self.held.clone() }
+        let (config, stalls) = (self.config.clone(), self.stalls.clone());
+        let (clock, check_quorum) = (self.clock.clone(), self.check_quorum.clone());
+        Raft { inner: self.inner.clone(), config, stalls, clock, check_quorum, handles: self.handles.clone() }
     }
 }
 
@@ -93,15 +93,24 @@ impl<RT: AsyncRuntime> Raft<RT> {
     ///
     /// # Errors
     /// When the settings contradict each other, or the log or the snapshot is damaged.
-    pub async fn start_with_transport(parts: Parts, transport: Arc<dyn PeerTransport>) -> Result<Raft<RT>, StartError> {
-        let (book, check_quorum) = (Book::default(), Arc::new(CheckQuorum::new(&parts.config)));
-        Raft::start_on(parts, PeerNetwork::new(transport, book.clone(), check_quorum.clone()), book, check_quorum).await
+    pub async fn start_with_transport(
+        parts: RaftParts,
+        transport: Arc<dyn PeerTransport>,
+    ) -> Result<Raft<RT>, StartError> {
+        let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
+        Raft::start_with_network(
+            parts,
+            PeerNetwork::new(transport, addresses.clone(), check_quorum.clone()),
+            addresses,
+            check_quorum,
+        )
+        .await
     }
 
-    pub(crate) async fn start_on<N>(
-        parts: Parts,
+    pub(crate) async fn start_with_network<N>(
+        parts: RaftParts,
         network: N,
-        book: Book,
+        addresses: PeerAddresses,
         check_quorum: Arc<CheckQuorum>,
     ) -> Result<Raft<RT>, StartError>
     where
@@ -110,21 +119,21 @@ impl<RT: AsyncRuntime> Raft<RT> {
     {
         let config = parts.config.to_openraft().map_err(StartError::Config)?;
         let files = SnapshotFiles::new(parts.disk, parts.snapshot_dir);
-        let log = Log::new(parts.log);
-        sound(&files, log.clone()).await?;
-        let machine = Machine::new(parts.machine, files, book);
-        let life = Life::begin::<RT>(&parts.config);
-        let inner = life.scope(openraft::Raft::new(parts.raft_id, config, network, log, machine));
+        let log = LogAdapter::new(parts.log);
+        check_storage(&files, log.clone()).await?;
+        let machine = StateMachineAdapter::new(parts.machine, files, addresses);
+        let clock = ClockHandle::start::<RT>(&parts.config);
+        let inner = clock.scope(openraft::Raft::new(parts.raft_id, config, network, log, machine));
         let inner = inner.await.map_err(|e| StartError::Storage(e.to_string()))?;
-        let (config, held) = (Arc::new(parts.config), Arc::new(()));
-        drop(RT::spawn(attend::<RT>(
+        let (config, handles) = (Arc::new(parts.config), Arc::new(()));
+        drop(RT::spawn(run_maintenance::<RT>(
             inner.clone(),
             config.clone(),
-            life.clone(),
+            clock.clone(),
             check_quorum.clone(),
-            Arc::downgrade(&held),
+            Arc::downgrade(&handles),
         )));
-        Ok(Raft { inner, config, stuck: Arc::default(), life, check_quorum, held })
+        Ok(Raft { inner, config, stalls: Arc::default(), clock, check_quorum, handles })
     }
 
     /// This member's id.
@@ -163,7 +172,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// [`ProposeError::Unknown`] when it may have been or may yet be applied; with any other error it was not appended.
     pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
-        self.propose_by(None, command, limit).await
+        self.propose_inner(None, command, limit).await
     }
 
     /// As [`Raft::propose`], but the command is appended in this `term` or never: a member that leads again in a later one
@@ -173,28 +182,28 @@ impl<RT: AsyncRuntime> Raft<RT> {
     ///
     /// # Errors
     /// As for [`Raft::propose`]; [`ProposeError::NotLeader`] says that the term is over, for good.
-    pub async fn propose_in(&self, term: u64, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
-        self.propose_by(Some(term), command, limit).await
+    pub async fn propose_in_term(&self, term: u64, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
+        self.propose_inner(Some(term), command, limit).await
     }
 
-    async fn propose_by(&self, term: Option<u64>, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
+    async fn propose_inner(&self, term: Option<u64>, command: Bytes, limit: Duration) -> Result<Applied, ProposeError> {
         if command.len() > crate::COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len() });
         }
         // Known now: it has stopped before anything was sent. Learnt later, it may have been sent.
-        if let Some(reason) = self.stopped() {
+        if let Some(reason) = self.stop_reason() {
             return Err(ProposeError::Stopped(reason));
         }
         let written = async {
             // A leader that has just woken hears first who followed it meanwhile. Until then it would refuse.
-            self.life.rouse::<RT>().await;
+            self.clock.wait_after_stall::<RT>().await;
             self.write(term, command).await
         };
         match RT::timeout(limit, written).await {
             Ok(Some(Ok(done))) => Ok(Applied { index: done.log_id.index, response: done.data.0 }),
             Ok(Some(Err(e))) => Err(self.write_error(e)),
             Ok(None) => {
-                let why = self.stopped().unwrap_or_else(|| "it gave no answer".into());
+                let why = self.stop_reason().unwrap_or_else(|| "it gave no answer".into());
                 Err(ProposeError::Unknown { reason: format!("Raft stopped: {why}") })
             }
             Err(_) => Err(ProposeError::Unknown { reason: format!("no acknowledgement within {limit:?}") }),
@@ -216,9 +225,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
     fn write_error(&self, error: ClientWriteError<TypeConfig<RT>>) -> ProposeError {
         match error {
             ClientWriteError::ForwardToLeader(to) => match to.reason {
-                ForwardReason::NotLeader => ProposeError::NotLeader { leader: self.forward(&to) },
+                ForwardReason::NotLeader => ProposeError::NotLeader { leader: self.leader_hint(&to) },
                 ForwardReason::LeadershipTransfer | ForwardReason::LeaseExpired => {
-                    ProposeError::NotNow { leader: self.forward(&to) }
+                    ProposeError::NotAccepting { leader: self.leader_hint(&to) }
                 }
             },
             ClientWriteError::LogEntryDiscarded(_) => {
@@ -231,14 +240,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     /// The leader that an error names; never this member, which has just said that it is none.
-    pub(crate) fn forward(&self, to: &ForwardToLeader<TypeConfig<RT>>) -> Option<(u64, Member)> {
+    pub(crate) fn leader_hint(&self, to: &ForwardToLeader<TypeConfig<RT>>) -> Option<(u64, Member)> {
         to.leader_id.zip(to.leader_node.clone()).filter(|(id, _)| *id != self.raft_id())
     }
 
     /// Waits for what others answer, at most for `limit` of this member's own time, which stands still while the process does and
     /// passes more slowly when managers are late: an answer that lies in the socket already is not given up.
-    pub async fn patiently<F: Future + Send>(&self, limit: Duration, answer: F) -> Option<F::Output> {
-        self.life.within::<RT, F>(limit, answer).await
+    pub async fn adaptive_timeout<F: Future + Send>(&self, limit: Duration, response: F) -> Option<F::Output> {
+        self.clock.timeout::<RT, F>(limit, response).await
     }
 
     /// The log index that a linearizable read must have seen, confirmed with a majority after the call. Concurrent callers
@@ -247,15 +256,15 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// When this member does not lead, or no majority confirms it within `limit`, by its [patience](Raft::patiently).
     pub async fn read_index(&self, limit: Duration) -> Result<u64, ReadError> {
-        if let Some(reason) = self.stopped() {
+        if let Some(reason) = self.stop_reason() {
             return Err(ReadError::Stopped(reason));
         }
         // A majority has to answer what is sent from now on. It is waited for in one go: whoever asks again needs a newer answer.
         let majority = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(limit);
-        match self.patiently(limit, self.confirmed(majority)).await {
+        match self.adaptive_timeout(limit, self.confirm_read_index(majority)).await {
             Some(Ok(index)) => Ok(index),
             Some(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => {
-                Err(ReadError::NotLeader { leader: self.forward(&to) })
+                Err(ReadError::NotLeader { leader: self.leader_hint(&to) })
             }
             Some(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) | None => {
                 Err(ReadError::NoQuorum { waited: limit })
@@ -266,18 +275,18 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     /// The log index that a majority confirms. openraft looks for one when somebody answers: when the others have left the group
     /// meanwhile, nobody does, and a new question needs nobody.
-    async fn confirmed(&self, majority: LinearizerOption) -> Result<u64, Unconfirmed<RT>> {
-        let group = || *self.inner.metrics().borrow_watched().membership_config.log_id();
+    async fn confirm_read_index(&self, majority: LinearizerOption) -> Result<u64, ReadIndexError<RT>> {
+        let membership_id = || *self.inner.metrics().borrow_watched().membership_config.log_id();
         loop {
-            let asked_of = group();
-            let answer = pin!(self.inner.get_read_linearizer(majority.clone()));
+            let membership_at_start = membership_id();
+            let response = pin!(self.inner.get_read_linearizer(majority.clone()));
             let changed = pin!(async {
-                while group() == asked_of {
-                    RT::sleep(LOOK_AT_GROUP).await;
+                while membership_id() == membership_at_start {
+                    RT::sleep(MEMBERSHIP_POLL_INTERVAL).await;
                 }
             });
-            if let Either::Left((answer, _)) = select(answer, changed).await {
-                return answer.map(|linearizer| linearizer.read_log_id().index());
+            if let Either::Left((response, _)) = select(response, changed).await {
+                return response.map(|linearizer| linearizer.read_log_id().index());
             }
         }
     }
@@ -295,14 +304,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
         match RT::timeout(limit, progress.wait_until(reached)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(WaitError::Stopped(self.stopped().unwrap_or_else(|| "it was shut down".into()))),
+            Ok(Err(_)) => Err(WaitError::Stopped(self.stop_reason().unwrap_or_else(|| "it was shut down".into()))),
             Err(_) => Err(WaitError::Timeout { what: format!("log entry {index} to be applied"), waited: limit }),
         }
     }
 
     /// What this member knows now.
     pub fn view(&self) -> RaftView {
-        self.told(|metrics| RaftView::new::<RT>(metrics, &self.stuck, self.life.now()))
+        self.with_metrics(|metrics| RaftView::new::<RT>(metrics, &self.stalls, self.clock.now()))
     }
 
     /// Waits until the view meets a condition, and gives that view.
@@ -337,12 +346,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     /// The term in which this member leads, if it does.
     pub fn leading_term(&self) -> Option<u64> {
-        self.told(|m| (m.state == openraft::ServerState::Leader && m.running_state.is_ok()).then_some(m.current_term))
+        self.with_metrics(|m| {
+            (m.state == openraft::ServerState::Leader && m.running_state.is_ok()).then_some(m.current_term)
+        })
     }
 
     /// Why the member has stopped, when it has.
-    pub(crate) fn stopped(&self) -> Option<String> {
-        self.told(|m| m.running_state.as_ref().err().map(reason::<RT>))
+    pub(crate) fn stop_reason(&self) -> Option<String> {
+        self.with_metrics(|m| m.running_state.as_ref().err().map(describe_fatal::<RT>))
     }
 
     /// Purges the log up to and including `index`, as far as a snapshot covers it, without waiting for it. A leader does it when no
@@ -393,8 +404,8 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     /// Takes note of a leader's message.
-    pub(crate) fn heard(&self, append: &AppendEntriesRequest<TypeConfig<RT>>) {
-        self.life.heard(append.vote.leader_id.term);
+    pub(crate) fn on_leader_message(&self, append: &AppendEntriesRequest<TypeConfig<RT>>) {
+        self.clock.on_leader_message(append.vote.leader_id.term);
     }
 
     /// Answers a peer's request.
@@ -402,70 +413,70 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// When the bytes are no such request, or this member has stopped.
     pub async fn handle(&self, call: PeerCall) -> Result<Bytes, PeerError> {
-        self.life.scope(self.answer(call)).await
+        self.clock.scope(self.dispatch(call)).await
     }
 
-    async fn answer(&self, call: PeerCall) -> Result<Bytes, PeerError> {
+    async fn dispatch(&self, call: PeerCall) -> Result<Bytes, PeerError> {
         match call {
             PeerCall::Append(body) => {
                 let append = parse(&body)?;
-                self.heard(&append);
-                answer(self.inner.append_entries(append).await)
+                self.on_leader_message(&append);
+                encode_response(self.inner.append_entries(append).await)
             }
-            PeerCall::Vote(body) => answer(self.inner.vote(parse(&body)?).await),
+            PeerCall::Vote(body) => encode_response(self.inner.vote(parse(&body)?).await),
             PeerCall::PreVote(body) => {
                 let request: VoteRequest<TypeConfig<RT>> = parse(&body)?;
                 self.check_quorum.pre_vote_from(request.vote.leader_id.voted_for);
-                answer(self.inner.pre_vote(request).await)
+                encode_response(self.inner.pre_vote(request).await)
             }
-            PeerCall::TransferLeader(body) => answer(self.inner.handle_transfer_leader(parse(&body)?).await),
+            PeerCall::TransferLeader(body) => encode_response(self.inner.handle_transfer_leader(parse(&body)?).await),
             PeerCall::Snapshot { header, state } => {
-                let (vote, meta) = read_header::<RT>(&header).map_err(|e| PeerError::Failed(e.to_string()))?;
+                let (vote, meta) = decode_header::<RT>(&header).map_err(|e| PeerError::Failed(e.to_string()))?;
                 let snapshot = Snapshot::<RT> { meta, snapshot: state };
-                answer(self.inner.install_full_snapshot(vote, snapshot).await)
+                encode_response(self.inner.install_full_snapshot(vote, snapshot).await)
             }
         }
     }
 }
 
 /// Looks after a member's patience, its majority and the length of its log, until it stops or nobody has a handle to it.
-async fn attend<RT: AsyncRuntime>(
-    raft: openraft::Raft<TypeConfig<RT>, Machine<RT>>,
+async fn run_maintenance<RT: AsyncRuntime>(
+    raft: openraft::Raft<TypeConfig<RT>, StateMachineAdapter<RT>>,
     config: Arc<RaftConfig>,
-    life: Arc<Life>,
+    clock: Arc<ClockHandle>,
     check_quorum: Arc<CheckQuorum>,
-    held: Weak<()>,
+    handles: Weak<()>,
 ) {
     let metrics = raft.metrics();
-    let mut pause = config.election_max;
+    let mut interval = config.election_max;
     loop {
-        RT::sleep(pause).await;
-        let (look, leads, purge) = {
+        RT::sleep(interval).await;
+        let (status, leads, purge) = {
             let m: &RaftMetrics<TypeConfig<RT>> = &metrics.borrow_watched();
-            if m.running_state.is_err() || held.strong_count() == 0 {
+            if m.running_state.is_err() || handles.strong_count() == 0 {
                 return;
             }
             let voters = || m.membership_config.membership().voter_ids();
             let leads = m.state == openraft::ServerState::Leader;
-            let look = Look {
+            let status = MemberStatus {
                 term: m.current_term,
-                led: m.current_leader.is_some(),
+                has_leader: m.current_leader.is_some(),
                 needs_others: voters().any(|id| id == m.id) && voters().count() > 1,
                 confirmed: m.last_quorum_acked.filter(|_| leads).map(|at| at.into_inner()),
             };
             let index = |id: &Option<LogId<RT>>| id.as_ref().map(|id| id.index).unwrap_or_default();
-            (look, leads, config.purge_due(index(&m.snapshot), index(&m.purged)))
+            (status, leads, config.purge_due(index(&m.snapshot), index(&m.purged)))
         };
         if let Some(through) = purge
             && raft.trigger().purge_log(through).await.is_err()
         {
             return;
         }
-        let beats = life.look(look);
-        let leading_term = (leads && look.needs_others).then_some(look.term);
-        let is_paused = check_quorum.update(life.now(), leading_term, look.confirmed);
-        pause = if beats || is_paused { config.heartbeat } else { config.election_max };
-        if beats && !is_paused && raft.trigger().heartbeat().await.is_err() {
+        let needs_heartbeat = clock.update(status);
+        let leading_term = (leads && status.needs_others).then_some(status.term);
+        let is_paused = check_quorum.update(clock.now(), leading_term, status.confirmed);
+        interval = if needs_heartbeat || is_paused { config.heartbeat } else { config.election_max };
+        if needs_heartbeat && !is_paused && raft.trigger().heartbeat().await.is_err() {
             return;
         }
     }
@@ -473,14 +484,14 @@ async fn attend<RT: AsyncRuntime>(
 
 /// Looks at the disk before openraft does: its own error hides what is wrong with a damaged snapshot, and it may overlook that the
 /// newest one is gone. From an older one it would go on with a hole in its state.
-async fn sound<RT: AsyncRuntime>(files: &SnapshotFiles, mut log: Log<RT>) -> Result<(), StartError> {
+async fn check_storage<RT: AsyncRuntime>(files: &SnapshotFiles, mut log: LogAdapter<RT>) -> Result<(), StartError> {
     let storage = |e: std::io::Error| StartError::Storage(e.to_string());
     let newest = files.newest::<RT>().await.map_err(storage)?;
     let covered = newest.and_then(|s| s.meta.last_log_id).map(|id| id.index);
     let purged = log.get_log_state().await.map_err(storage)?.last_purged_log_id.map(|id| id.index);
     match purged {
         Some(purged) if covered < Some(purged) => {
-            Err(StartError::Missing { purged, covered: covered.unwrap_or_default() })
+            Err(StartError::MissingSnapshot { purged, covered: covered.unwrap_or_default() })
         }
         _ => Ok(()),
     }
@@ -490,7 +501,7 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, PeerError> {
     decode("a peer's request", body).map_err(|e| PeerError::Failed(e.to_string()))
 }
 
-fn answer<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> Result<Bytes, PeerError> {
+fn encode_response<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> Result<Bytes, PeerError> {
     let value = result.map_err(|e| PeerError::Failed(format!("the peer's Raft has stopped: {e}")))?;
     encode(&value).map(Bytes::from).map_err(|e| PeerError::Failed(e.to_string()))
 }
@@ -502,47 +513,51 @@ impl Raft<TokioRuntime> {
     ///
     /// # Errors
     /// As [`Raft::start_with_transport`].
-    pub fn start(parts: Parts, dial: Arc<dyn crate::Dial>) -> BoxFuture<'static, Result<Raft, StartError>> {
+    pub fn start(parts: RaftParts, dial: Arc<dyn crate::Dial>) -> BoxFuture<'static, Result<Raft, StartError>> {
         Box::pin(async move {
-            let (book, check_quorum) = (Book::default(), Arc::new(CheckQuorum::new(&parts.config)));
-            let network = crate::grpc::Network::new(&parts.config, dial, book.clone(), check_quorum.clone());
-            let raft = Raft::start_on(parts, network.clone(), book, check_quorum).await?;
-            drop(TokioRuntime::spawn(crate::grpc::keep(network, raft.inner.clone(), Arc::downgrade(&raft.held))));
+            let (addresses, check_quorum) = (PeerAddresses::default(), Arc::new(CheckQuorum::new(&parts.config)));
+            let network = crate::grpc::GrpcNetwork::new(&parts.config, dial, addresses.clone(), check_quorum.clone());
+            let raft = Raft::start_with_network(parts, network.clone(), addresses, check_quorum).await?;
+            drop(TokioRuntime::spawn(crate::grpc::maintain_connections(
+                network,
+                raft.inner.clone(),
+                Arc::downgrade(&raft.handles),
+            )));
             Ok(raft)
         })
     }
 
     /// The gRPC service through which peers reach this member.
-    pub fn service(&self) -> rpc::proto::raft::raft_server::RaftServer<crate::grpc::Service> {
-        crate::grpc::Service::new(self.clone()).into_server()
+    pub fn service(&self) -> rpc::proto::raft::raft_server::RaftServer<crate::grpc::RaftService> {
+        crate::grpc::RaftService::new(self.clone()).into_server()
     }
 
     /// The view as it changes, until the group of tasks stops or the member does. Time that merely passes is no change: how
     /// long somebody has been silent is as of the last change; ask [`Raft::view`] for that.
     pub fn watch(&self, tasks: &seams::Tasks) -> tokio::sync::watch::Receiver<RaftView> {
-        let (mut metrics, life) = (self.inner.metrics(), self.life.clone());
-        let (first, mut seen) = {
+        let (mut metrics, clock) = (self.inner.metrics(), self.clock.clone());
+        let (first, mut fingerprint) = {
             let m = metrics.borrow_and_update();
-            (RaftView::new::<TokioRuntime>(&m, &self.stuck, life.now()), Seen::new(&m))
+            (RaftView::new::<TokioRuntime>(&m, &self.stalls, clock.now()), ViewFingerprint::new(&m))
         };
         let (out, receiver) = tokio::sync::watch::channel(first);
-        let stuck = self.stuck.clone();
+        let stalls = self.stalls.clone();
         tasks.spawn("raft view", async move {
             // openraft reports after each of its ticks, fifty times a second. Whoever follows the view is woken, on an idle
             // manager too, so it is renewed only for what somebody could act upon.
             while metrics.changed().await.is_ok() {
                 let changed = {
                     let m = metrics.borrow_and_update();
-                    look(&m, &stuck, life.now());
-                    seen.update(&m).then(|| RaftView::new::<TokioRuntime>(&m, &stuck, life.now()))
+                    track_stalls(&m, &stalls, clock.now());
+                    fingerprint.update(&m).then(|| RaftView::new::<TokioRuntime>(&m, &stalls, clock.now()))
                 };
                 if changed.is_some_and(|view| out.send(view).is_err()) {
                     return;
                 }
             }
-            let last = last_word::<TokioRuntime>(&metrics.borrow_watched()).into_owned();
-            if seen.update(&last) {
-                out.send(RaftView::new::<TokioRuntime>(&last, &stuck, life.now())).ok();
+            let last = final_metrics::<TokioRuntime>(&metrics.borrow_watched()).into_owned();
+            if fingerprint.update(&last) {
+                out.send(RaftView::new::<TokioRuntime>(&last, &stalls, clock.now())).ok();
             }
         });
         receiver

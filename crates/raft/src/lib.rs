@@ -13,8 +13,8 @@
 //! * `check_quorum` pauses the appends of a leader that has lost its majority.
 //! * [`StateMachine`] is what commands are applied to.
 //! * [`LogStore`] is the disk under the log: [`SledLog`] in production, [`MemoryLog`] in tests; a simulation brings a model
-//!   with latency and loss of what was not synced. [`SealedLog`] seals what goes to any of them.
-//! * [`Offline`] works on the disk of a member that does not run: disaster recovery.
+//!   with latency and loss of what was not synced. [`EncryptedLog`] seals what goes to any of them.
+//! * [`OfflineStorage`] works on the disk of a member that does not run: disaster recovery.
 //! * [`Dial`] gives the gRPC transport its channels; [`PeerTransport`] replaces gRPC altogether (simulation).
 //!
 //! # What an acknowledgement means
@@ -24,46 +24,46 @@
 //! `Unknown`, and is never reported as a failure.
 #![forbid(unsafe_code)]
 
+mod adaptive_clock;
 mod check_quorum;
 mod compact;
 mod config;
+mod encrypted_log;
+mod entry_cache;
 mod error;
 mod grpc;
 mod handle;
-mod life;
 mod log;
-mod machine;
 mod membership;
 mod memory_log;
 mod offline;
 mod panics;
-mod patience;
 mod peer;
-mod recent;
-mod sealed_log;
+mod runtime;
 mod sled_log;
 mod snapshot_file;
+mod state_machine;
 #[cfg(test)]
 mod suite;
 mod types;
 mod view;
 
 pub use config::RaftConfig;
+pub use encrypted_log::EncryptedLog;
 pub use error::{
     ApplyError, InitializeError, MembershipError, OpenLogError, ProposeError, ReadError, StartError, WaitError,
 };
-pub use grpc::{Dial, Service};
-pub use handle::{Applied, Parts, Raft};
-pub use log::{LogStore, Meta, Synced};
-pub use machine::{SnapshotFn, StateMachine};
+pub use grpc::{Dial, RaftService};
+pub use handle::{Applied, Raft, RaftParts};
+pub use log::{LogStore, MetaKey, SyncCallback};
 pub use memory_log::MemoryLog;
-pub use offline::{LogPosition, Offline, OfflineError};
+pub use offline::{LogPosition, OfflineError, OfflineStorage};
 pub use openraft_rt::AsyncRuntime;
 pub use openraft_rt_tokio::TokioRuntime;
 pub use peer::{PeerCall, PeerError, PeerTransport};
-pub use sealed_log::SealedLog;
 pub use sled_log::SledLog;
 pub use snapshot_file::old_snapshots;
+pub use state_machine::{SnapshotFn, StateMachine};
 pub use types::Member;
 pub use view::{Follower, RaftView, Role};
 

@@ -1,6 +1,6 @@
 //! The disk under the Raft log, and openraft's storage on top of it.
 
-use crate::recent::Recent;
+use crate::entry_cache::EntryCache;
 use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,11 +15,11 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 /// Called once, from any thread, when what was appended is on stable storage, or could not be brought there.
-pub type Synced = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub type SyncCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Small records beside the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Meta {
+pub enum MetaKey {
     /// Term and vote: what this member has promised.
     Vote,
     /// How far the log was known to be committed.
@@ -41,50 +41,50 @@ pub trait LogStore: Send + Sync + 'static {
     /// when there is one. An entry whose checksum is wrong is an error.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Bytes>>;
     /// Appends entries from `first` on; readable when this returns, durable when `synced` is called.
-    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: Synced) -> io::Result<()>;
+    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()>;
     /// Removes the entries from an index on; durable when this returns.
     async fn truncate(&self, from: u64) -> io::Result<()>;
     /// Writes `purged` durably, then removes the entries up to and including an index when it suits.
     async fn purge(&self, up_to: u64, purged: Bytes) -> io::Result<()>;
     /// Reads a record.
-    async fn read_meta(&self, key: Meta) -> io::Result<Option<Bytes>>;
+    async fn read_meta(&self, key: MetaKey) -> io::Result<Option<Bytes>>;
     /// Writes a record; durable when this returns.
-    async fn write_meta(&self, key: Meta, value: Bytes) -> io::Result<()>;
+    async fn write_meta(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
     /// Writes a record with the next sync that something else needs; losing it costs work, not correctness.
-    async fn write_meta_lazily(&self, key: Meta, value: Bytes) -> io::Result<()>;
+    async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()>;
 }
 
 /// Bytes of entries in one append to a follower: with the largest entry added, it fits a gRPC message. Small enough for a slow link to
 /// get on, since what an interruption leaves unanswered is sent again.
-const READ_BYTES_MAX: usize = 128 << 10;
+const MAX_READ_BYTES: usize = 128 << 10;
 
 /// openraft's log storage and reader over a [`LogStore`].
-pub(crate) struct Log<RT: AsyncRuntime> {
+pub(crate) struct LogAdapter<RT: AsyncRuntime> {
     store: Arc<dyn LogStore>,
-    recent: Recent<RT>,
+    cache: EntryCache<RT>,
 }
 
-// === impl Log ===
+// === impl LogAdapter ===
 
-impl<RT: AsyncRuntime> Clone for Log<RT> {
+impl<RT: AsyncRuntime> Clone for LogAdapter<RT> {
     fn clone(&self) -> Self {
-        Log { store: self.store.clone(), recent: self.recent.clone() }
+        LogAdapter { store: self.store.clone(), cache: self.cache.clone() }
     }
 }
 
-impl<RT: AsyncRuntime> Log<RT> {
-    pub(crate) fn new(store: Arc<dyn LogStore>) -> Log<RT> {
-        Log { store, recent: Recent::new() }
+impl<RT: AsyncRuntime> LogAdapter<RT> {
+    pub(crate) fn new(store: Arc<dyn LogStore>) -> LogAdapter<RT> {
+        LogAdapter { store, cache: EntryCache::new() }
     }
 
     /// One that reads every entry from the store.
     #[cfg(test)]
-    pub(crate) fn forgetful(store: Arc<dyn LogStore>) -> Log<RT> {
-        Log { store, recent: Recent::of_at_most(0) }
+    pub(crate) fn uncached(store: Arc<dyn LogStore>) -> LogAdapter<RT> {
+        LogAdapter { store, cache: EntryCache::with_capacity(0) }
     }
 
     async fn entries(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry<RT>>> {
-        if let Some(entries) = self.recent.read(&range, bytes_max) {
+        if let Some(entries) = self.cache.read(&range, bytes_max) {
             return Ok(entries);
         }
         let first = range.start;
@@ -92,7 +92,7 @@ impl<RT: AsyncRuntime> Log<RT> {
         rows.iter().zip(first..).map(|(row, index)| decode_entry::<RT>(index, row)).collect()
     }
 
-    async fn meta<T: serde::de::DeserializeOwned>(&self, key: Meta, what: &str) -> io::Result<Option<T>> {
+    async fn meta<T: serde::de::DeserializeOwned>(&self, key: MetaKey, what: &str) -> io::Result<Option<T>> {
         self.store.read_meta(key).await?.map(|bytes| decode(what, &bytes)).transpose()
     }
 }
@@ -119,7 +119,7 @@ fn half_open(range: impl RangeBounds<u64>) -> Range<u64> {
     start..end.max(start)
 }
 
-impl<RT: AsyncRuntime> RaftLogReader<TypeConfig<RT>> for Log<RT> {
+impl<RT: AsyncRuntime> RaftLogReader<TypeConfig<RT>> for LogAdapter<RT> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -130,19 +130,19 @@ impl<RT: AsyncRuntime> RaftLogReader<TypeConfig<RT>> for Log<RT> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<RT>>, io::Error> {
-        self.entries(start..end, READ_BYTES_MAX).await
+        self.entries(start..end, MAX_READ_BYTES).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<RT>>, io::Error> {
-        self.meta(Meta::Vote, "the Raft vote").await
+        self.meta(MetaKey::Vote, "the Raft vote").await
     }
 }
 
-impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for Log<RT> {
+impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for LogAdapter<RT> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig<RT>>, io::Error> {
-        let purged: Option<LogId<RT>> = self.meta(Meta::Purged, "the end of the purged Raft log").await?;
+        let purged: Option<LogId<RT>> = self.meta(MetaKey::Purged, "the end of the purged Raft log").await?;
         let last = match self.store.bounds().await? {
             Some((_, last)) => self.entries(last..last + 1, usize::MAX).await?.pop().map(|e| e.log_id()),
             None => None,
@@ -156,15 +156,15 @@ impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for Log<RT> {
     }
 
     async fn save_vote(&mut self, vote: &Vote<RT>) -> Result<(), io::Error> {
-        self.store.write_meta(Meta::Vote, encode(vote)?.into()).await
+        self.store.write_meta(MetaKey::Vote, encode(vote)?.into()).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<TypeConfig<RT>>>) -> Result<(), io::Error> {
-        self.store.write_meta_lazily(Meta::Committed, encode(&committed)?.into()).await
+        self.store.write_meta_lazily(MetaKey::Committed, encode(&committed)?.into()).await
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<RT>>, io::Error> {
-        Ok(self.meta::<Option<LogId<RT>>>(Meta::Committed, "the committed index").await?.flatten())
+        Ok(self.meta::<Option<LogId<RT>>>(MetaKey::Committed, "the committed index").await?.flatten())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig<RT>>) -> Result<(), io::Error>
@@ -172,33 +172,33 @@ impl<RT: AsyncRuntime> RaftLogStorage<TypeConfig<RT>> for Log<RT> {
         I: IntoIterator<Item = Entry<RT>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut kept, mut rows) = (Vec::new(), Vec::new());
+        let (mut cached, mut rows) = (Vec::new(), Vec::new());
         for entry in entries {
             let row = Bytes::from(encode(&entry)?);
-            kept.push((entry, row.len()));
+            cached.push((entry, row.len()));
             rows.push(row);
         }
-        let Some(first) = kept.first().map(|(entry, _)| entry.log_id.index) else {
+        let Some(first) = cached.first().map(|(entry, _)| entry.log_id.index) else {
             callback.io_completed(Ok(()));
             return Ok(());
         };
         // Nobody reads what he was not told of, so they may be here a moment before they are in the store.
-        self.recent.append(kept);
+        self.cache.append(cached);
         let appended = self.store.append(first, rows, Box::new(move |result| callback.io_completed(result))).await;
         if appended.is_err() {
-            self.recent.clear();
+            self.cache.clear();
         }
         appended
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId<RT>>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |id| id.index + 1);
-        self.recent.truncate(from);
+        self.cache.truncate(from);
         self.store.truncate(from).await
     }
 
     async fn purge(&mut self, log_id: LogId<RT>) -> Result<(), io::Error> {
-        self.recent.purge(log_id.index);
+        self.cache.purge(log_id.index);
         self.store.purge(log_id.index, encode(&log_id)?.into()).await
     }
 }

@@ -11,13 +11,13 @@ use openraft_rt::{AsyncRuntime, Instant as _, WatchReceiver as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-type Changed<RT> =
+type ChangeResult<RT> =
     Result<ClientWriteResponse<TypeConfig<RT>>, RaftError<TypeConfig<RT>, ClientWriteError<TypeConfig<RT>>>>;
 
 /// How often the progress of a learner, or of another change, is looked at.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A member that has stopped publishes nothing more; the change is committed all the same.
-const SEEN_WITHIN: Duration = Duration::from_secs(1);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 // === impl Raft (membership) ===
 
@@ -28,7 +28,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// When the id belongs to somebody else, or this member does not lead.
     pub async fn add_learner(&self, id: u64, member: Member, limit: Duration) -> Result<u64, MembershipError> {
-        let view = self.leading()?;
+        let view = self.leader_view()?;
         match view.nodes.get(&id) {
             Some(known) if known.node_id != member.node_id => {
                 Err(MembershipError::IdTaken { id, node_id: known.node_id.clone(), addr: known.addr.clone() })
@@ -46,18 +46,18 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// [`MembershipError::NotCaughtUp`] when it has not within `limit`; [`MembershipError::QuorumWouldBeLost`] when the
     /// larger group would have no reachable majority.
     pub async fn promote_to_voter(&self, id: u64, limit: Duration) -> Result<u64, MembershipError> {
-        let view = self.leading()?;
+        let view = self.leader_view()?;
         if view.voters.contains(&id) {
             return Ok(view.last_log.unwrap_or_default());
         }
         if !view.nodes.contains_key(&id) {
             return Err(MembershipError::NotFound { id });
         }
-        let begun = RT::Instant::now();
+        let started = RT::Instant::now();
         let view = self.wait_caught_up(id, limit).await?;
         let voters: BTreeSet<u64> = view.voters.iter().copied().chain([id]).collect();
-        self.keep_quorum(&view, &voters)?;
-        let left = limit.saturating_sub(begun.elapsed()).max(Duration::from_secs(1));
+        self.check_quorum_kept(&view, &voters)?;
+        let left = limit.saturating_sub(started.elapsed()).max(Duration::from_secs(1));
         self.change(&view, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true, left).await
     }
 
@@ -67,13 +67,13 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// [`MembershipError::QuorumWouldBeLost`] when the voters that would remain have no reachable majority.
     pub async fn remove_member(&self, id: u64, limit: Duration) -> Result<u64, MembershipError> {
-        let view = self.leading()?;
+        let view = self.leader_view()?;
         if view.voters.contains(&id) {
             let left: BTreeSet<u64> = view.voters.iter().copied().filter(|v| *v != id).collect();
             if left.is_empty() {
                 return Err(MembershipError::LastVoter);
             }
-            self.keep_quorum(&view, &left)?;
+            self.check_quorum_kept(&view, &left)?;
             return self.change(&view, ChangeMembers::RemoveVoters(BTreeSet::from([id])), false, limit).await;
         }
         if !view.nodes.contains_key(&id) {
@@ -87,7 +87,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// When there is no such member, or this one does not lead.
     pub async fn set_addr(&self, id: u64, addr: String, limit: Duration) -> Result<u64, MembershipError> {
-        let view = self.leading()?;
+        let view = self.leader_view()?;
         let Some(known) = view.nodes.get(&id) else { return Err(MembershipError::NotFound { id }) };
         if known.addr == addr {
             return Ok(view.last_log.unwrap_or_default());
@@ -101,14 +101,14 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// # Errors
     /// When nobody is fit, or the successor does not take over within `limit`.
     pub async fn transfer_leadership(&self, limit: Duration) -> Result<u64, MembershipError> {
-        let view = self.leading()?;
+        let view = self.leader_view()?;
         let Some(to) = successor(&view, self.config.unreachable_after) else {
             return Err(MembershipError::NoSuccessor);
         };
-        let asked = self.inner.trigger().transfer_leader(to).await;
-        asked.map_err(|e| MembershipError::Stopped(e.to_string()))?;
-        let over = |v: &RaftView| v.term > view.term && v.leader.is_some_and(|l| l != v.raft_id);
-        match self.wait_view("another leader", limit, over).await {
+        let triggered = self.inner.trigger().transfer_leader(to).await;
+        triggered.map_err(|e| MembershipError::Stopped(e.to_string()))?;
+        let has_new_leader = |v: &RaftView| v.term > view.term && v.leader.is_some_and(|l| l != v.raft_id);
+        match self.wait_view("another leader", limit, has_new_leader).await {
             Ok(v) => Ok(v.leader.unwrap_or(to)),
             Err(WaitError::Timeout { waited, .. }) => Err(MembershipError::TransferTimeout { id: to, waited }),
             Err(WaitError::Stopped(reason)) => Err(MembershipError::Stopped(reason)),
@@ -123,13 +123,13 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     /// The members that do not keep up, when this one leads.
-    pub fn behind(&self) -> BTreeSet<u64> {
+    pub fn lagging_members(&self) -> BTreeSet<u64> {
         let view = self.view();
         let others = view.nodes.keys().copied().filter(|_| view.role == Role::Leader);
         others.filter(|id| !view.keeps_up(*id, self.config.unreachable_after)).collect()
     }
 
-    fn leading(&self) -> Result<RaftView, MembershipError> {
+    fn leader_view(&self) -> Result<RaftView, MembershipError> {
         let view = self.view();
         match (view.role, &view.stopped) {
             (Role::Leader, _) => Ok(view),
@@ -138,7 +138,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
         }
     }
 
-    fn keep_quorum(&self, view: &RaftView, voters: &BTreeSet<u64>) -> Result<(), MembershipError> {
+    fn check_quorum_kept(&self, view: &RaftView, voters: &BTreeSet<u64>) -> Result<(), MembershipError> {
         let reachable = voters.iter().filter(|v| view.keeps_up(**v, self.config.unreachable_after)).count();
         let needed = voters.len() / 2 + 1;
         match reachable >= needed {
@@ -148,21 +148,21 @@ impl<RT: AsyncRuntime> Raft<RT> {
     }
 
     async fn wait_caught_up(&self, id: u64, limit: Duration) -> Result<RaftView, MembershipError> {
-        let begun = RT::Instant::now();
+        let started = RT::Instant::now();
         loop {
-            let view = self.leading()?;
+            let view = self.leader_view()?;
             let matched = view.followers.get(&id).and_then(|f| f.matched).unwrap_or_default();
             let behind = view.last_log.unwrap_or_default().saturating_sub(matched);
             let reachable = view.keeps_up(id, self.config.unreachable_after);
             if matched > 0 && reachable && behind <= self.config.promote_lag_max {
                 return Ok(view);
             }
-            let waited = begun.elapsed();
+            let waited = started.elapsed();
             if waited >= limit {
                 return Err(MembershipError::NotCaughtUp { id, behind, waited });
             }
             // The heartbeat's answer does not change the watched metrics at once, so this looks at intervals.
-            RT::sleep(POLL).await;
+            RT::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -170,20 +170,20 @@ impl<RT: AsyncRuntime> Raft<RT> {
     /// reached, who has caught up) is what the leader of the view's term knew, so it is begun in that term or not at all.
     async fn change(
         &self,
-        judged_by: &RaftView,
+        view: &RaftView,
         change: ChangeMembers<NodeId, Member>,
         retain: bool,
         limit: Duration,
     ) -> Result<u64, MembershipError> {
-        let begun = RT::Instant::now();
+        let started = RT::Instant::now();
         loop {
-            let left = limit.saturating_sub(begun.elapsed());
-            match self.try_change(judged_by.term, change.clone(), retain, left).await {
-                Err(MembershipError::InProgress) if begun.elapsed() < limit => {
-                    RT::sleep(POLL).await;
+            let left = limit.saturating_sub(started.elapsed());
+            match self.try_change(view.term, change.clone(), retain, left).await {
+                Err(MembershipError::InProgress) if started.elapsed() < limit => {
+                    RT::sleep(POLL_INTERVAL).await;
                 }
                 Ok(index) => {
-                    self.seen(index).await;
+                    self.wait_for_membership(index).await;
                     return Ok(index);
                 }
                 outcome => return outcome,
@@ -193,15 +193,15 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     /// Waits until the view shows the membership of an entry that is committed. It is published a moment after the answer, and whoever
     /// makes one change after another judges the next one by it.
-    async fn seen(&self, index: u64) {
-        let begun = RT::Instant::now();
-        let shown = || {
+    async fn wait_for_membership(&self, index: u64) {
+        let started = RT::Instant::now();
+        let is_visible = || {
             let metrics = self.inner.metrics();
             let m: &RaftMetrics<TypeConfig<RT>> = &metrics.borrow_watched();
             m.membership_config.log_id().as_ref().is_some_and(|id| id.index >= index)
         };
-        while !shown() && begun.elapsed() < SEEN_WITHIN {
-            RT::sleep(POLL).await;
+        while !is_visible() && started.elapsed() < METRICS_TIMEOUT {
+            RT::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -221,11 +221,11 @@ impl<RT: AsyncRuntime> Raft<RT> {
         // leaving out its own leader.
         if self.is_joint() {
             let nothing = ChangeMembers::AddVoterIds(BTreeSet::new());
-            let _looked_at_again = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;
+            let _rechecked_by_caller = RT::timeout(limit, self.inner.change_membership(nothing, false)).await;
             return Err(MembershipError::InProgress);
         }
         let in_term = Precondition::CommittedLeaderId { committed_leader_id: term.into() };
-        let changed: Result<Changed<RT>, _> =
+        let changed: Result<ChangeResult<RT>, _> =
             RT::timeout(limit, self.inner.change_membership_if(change, retain, [in_term])).await;
         match changed {
             Ok(Ok(done)) => Ok(done.log_id.index),
@@ -243,7 +243,7 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
     fn change_error(&self, error: ClientWriteError<TypeConfig<RT>>) -> MembershipError {
         match error {
-            ClientWriteError::ForwardToLeader(to) => MembershipError::NotLeader { leader: self.forward(&to) },
+            ClientWriteError::ForwardToLeader(to) => MembershipError::NotLeader { leader: self.leader_hint(&to) },
             ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
             ) => MembershipError::InProgress,
@@ -260,9 +260,9 @@ impl<RT: AsyncRuntime> Raft<RT> {
 
 /// The voter with the longest matching log among those that answered lately; the smallest id among equals.
 fn successor(view: &RaftView, unreachable_after: Duration) -> Option<u64> {
-    let fit = |id: &&u64| **id != view.raft_id && view.keeps_up(**id, unreachable_after);
+    let is_eligible = |id: &&u64| **id != view.raft_id && view.keeps_up(**id, unreachable_after);
     let matched = |id: &u64| view.followers.get(id).and_then(|f| f.matched);
-    view.voters.iter().filter(fit).max_by_key(|id| (matched(id), std::cmp::Reverse(**id))).copied()
+    view.voters.iter().filter(is_eligible).max_by_key(|id| (matched(id), std::cmp::Reverse(**id))).copied()
 }
 
 #[cfg(test)]
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_successor_keeps_up_and_most_up_to_date() {
+    fn successor_is_healthy_and_most_up_to_date() {
         let limit = Duration::from_millis(500);
         for (followers, expected) in [
             (vec![], None),

@@ -1,6 +1,6 @@
 //! A log in memory, for tests.
 
-use crate::log::{LogStore, Meta, Synced};
+use crate::log::{LogStore, MetaKey, SyncCallback};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ pub struct MemoryLog {
 #[derive(Debug, Default)]
 struct State {
     entries: BTreeMap<u64, Bytes>,
-    meta: BTreeMap<Meta, Bytes>,
+    meta: BTreeMap<MetaKey, Bytes>,
 }
 
 // === impl MemoryLog ===
@@ -54,7 +54,7 @@ impl LogStore for MemoryLog {
         Ok(out)
     }
 
-    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: Synced) -> io::Result<()> {
+    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
         self.state.lock().entries.extend((first..).zip(entries));
         synced(Ok(()));
         Ok(())
@@ -67,21 +67,21 @@ impl LogStore for MemoryLog {
 
     async fn purge(&self, up_to: u64, purged: Bytes) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.meta.insert(Meta::Purged, purged);
+        state.meta.insert(MetaKey::Purged, purged);
         state.entries = state.entries.split_off(&up_to.saturating_add(1));
         Ok(())
     }
 
-    async fn read_meta(&self, key: Meta) -> io::Result<Option<Bytes>> {
+    async fn read_meta(&self, key: MetaKey) -> io::Result<Option<Bytes>> {
         Ok(self.state.lock().meta.get(&key).cloned())
     }
 
-    async fn write_meta(&self, key: Meta, value: Bytes) -> io::Result<()> {
+    async fn write_meta(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
         self.state.lock().meta.insert(key, value);
         Ok(())
     }
 
-    async fn write_meta_lazily(&self, key: Meta, value: Bytes) -> io::Result<()> {
+    async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
         self.write_meta(key, value).await
     }
 }

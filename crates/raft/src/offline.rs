@@ -1,14 +1,14 @@
 //! Work on the disk of a member that does not run: reading its state, and making it the founder of a group of its own after
 //! the majority of the old one is lost.
 //!
-//! [`Offline::refound`] writes in an order in which every prefix is a sound disk. A vote in a far term for nobody but
+//! [`OfflineStorage::force_new_group`] writes in an order in which every prefix is a sound disk. A vote in a far term for nobody but
 //! itself comes first: the member may still come back into its old group with it. Then the snapshot, whose membership
 //! is this member alone: this one atomic write is what decides. Removing the log behind it is tidying up, which openraft
 //! does by itself at the next start should it have been missed.
 
-use crate::log::{Log, LogStore};
-use crate::machine::StateMachine;
+use crate::log::{LogAdapter, LogStore};
 use crate::snapshot_file::SnapshotFiles;
+use crate::state_machine::StateMachine;
 use crate::types::{LogId, Member, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use bytes::Bytes;
 use openraft::alias::CommittedLeaderIdOf;
@@ -38,7 +38,7 @@ const TERMS_PER_MS: u64 = 1;
 /// to 2^53: enough until the year 2248.
 const INDEXES_PER_MS: u64 = 1 << 10;
 /// Entries read at a time, by their bytes (the log reader's own limit).
-const BATCH: u64 = 4096;
+const READ_BATCH_ENTRIES: u64 = 4096;
 
 /// A place in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -70,12 +70,12 @@ pub enum OfflineError {
     #[error("cannot rebuild the state: {0}")]
     State(String),
     /// The new group would not be ahead of what the disk holds.
-    #[error("the new group would begin at {asked:?}, which is not ahead of what the disk holds ({held:?})")]
+    #[error("the new group would begin at {requested:?}, which is not ahead of what the disk holds ({on_disk:?})")]
     NotAhead {
         /// Where it was to begin.
-        asked: LogPosition,
+        requested: LogPosition,
         /// What is there.
-        held: LogPosition,
+        on_disk: LogPosition,
     },
     /// The disk refused a write; it holds the old group or the new one. Replay it and try again.
     #[error("cannot write the Raft state to the disk: {0}")]
@@ -83,8 +83,8 @@ pub enum OfflineError {
 }
 
 /// The disk of a member that does not run. Nobody else may have it open.
-pub struct Offline {
-    log: Log<RT>,
+pub struct OfflineStorage {
+    log: LogAdapter<RT>,
     store: Arc<dyn LogStore>,
     files: SnapshotFiles,
 }
@@ -104,12 +104,12 @@ impl LogPosition {
     }
 }
 
-// === impl Offline ===
+// === impl OfflineStorage ===
 
-impl Offline {
+impl OfflineStorage {
     /// The disk: the log, and the directory of the snapshot files.
-    pub fn new(log: Arc<dyn LogStore>, disk: Arc<dyn Disk>, snapshot_dir: PathBuf) -> Offline {
-        Offline { log: Log::new(log.clone()), store: log, files: SnapshotFiles::new(disk, snapshot_dir) }
+    pub fn new(log: Arc<dyn LogStore>, disk: Arc<dyn Disk>, snapshot_dir: PathBuf) -> OfflineStorage {
+        OfflineStorage { log: LogAdapter::new(log.clone()), store: log, files: SnapshotFiles::new(disk, snapshot_dir) }
     }
 
     /// Brings an empty state machine to the end of what the disk holds: the snapshot, then every entry of the log, also
@@ -132,7 +132,7 @@ impl Offline {
         let mut next = if applied == 0 { first } else { applied + 1 };
         let mut log = self.log.clone();
         while next <= last {
-            let until = last.saturating_add(1).min(next.saturating_add(BATCH));
+            let until = last.saturating_add(1).min(next.saturating_add(READ_BATCH_ENTRIES));
             let entries = log.limited_get_log_entries(next, until).await.map_err(OfflineError::Read)?;
             if entries.is_empty() {
                 let missing = io::Error::other(format!("log entry {next} is missing"));
@@ -175,10 +175,16 @@ impl Offline {
     ///
     /// # Errors
     /// When the disk refuses, or holds something that is newer than `at`.
-    pub async fn refound(&self, raft_id: u64, me: Member, at: LogPosition, state: &Bytes) -> Result<(), OfflineError> {
-        let held = self.position().await?;
-        if held.term >= at.term || held.index >= at.index {
-            return Err(OfflineError::NotAhead { asked: at, held });
+    pub async fn force_new_group(
+        &self,
+        raft_id: u64,
+        me: Member,
+        at: LogPosition,
+        state: &Bytes,
+    ) -> Result<(), OfflineError> {
+        let on_disk = self.position().await?;
+        if on_disk.term >= at.term || on_disk.index >= at.index {
+            return Err(OfflineError::NotAhead { requested: at, on_disk });
         }
         let leader = CommittedLeaderIdOf::<TypeConfig<RT>>::new(at.term);
         let log_id = LogId::<RT>::new(leader, at.index);
@@ -220,7 +226,7 @@ mod tests {
 
     // Promise: force-new-order
     #[test]
-    fn a_new_group_is_ahead_of_every_earlier_one() {
+    fn new_group_is_ahead_of_all_earlier_ones() {
         let at = |term, index| LogPosition { term, index };
         let ahead = |a: LogPosition, b: LogPosition| a.term > b.term && a.index > b.index;
         let years = |n: u64| Duration::from_secs(n * 365 * 24 * 3600);
@@ -234,7 +240,7 @@ mod tests {
         }
         // From the same old copy again, after the first one went on for a day at full speed.
         let first = at(3, 42).of_next_group(years(57));
-        let went_on = at(first.term + 1000, first.index + 86_400 * 10_000);
-        assert!(ahead(at(3, 42).of_next_group(years(57) + Duration::from_secs(86_400)), went_on));
+        let later = at(first.term + 1000, first.index + 86_400 * 10_000);
+        assert!(ahead(at(3, 42).of_next_group(years(57) + Duration::from_secs(86_400)), later));
     }
 }

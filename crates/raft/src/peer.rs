@@ -63,15 +63,15 @@ pub trait PeerTransport: Send + Sync + 'static {
 /// Where members are, by the latest membership seen. openraft keeps its way to a member when only its address changes, so
 /// every call looks here.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Book(Arc<Mutex<BTreeMap<u64, Member>>>);
+pub(crate) struct PeerAddresses(Arc<Mutex<BTreeMap<u64, Member>>>);
 
 /// Members remembered, far more than a group has at a time.
-const BOOK_MAX: usize = 256;
+const MAX_PEER_ADDRESSES: usize = 256;
 
 /// openraft's network over a [`PeerTransport`].
 pub(crate) struct PeerNetwork<RT> {
     transport: Arc<dyn PeerTransport>,
-    book: Book,
+    addresses: PeerAddresses,
     check_quorum: Arc<CheckQuorum>,
     runtime: PhantomData<fn() -> RT>,
 }
@@ -81,38 +81,38 @@ pub(crate) struct Peer<RT> {
     transport: Arc<dyn PeerTransport>,
     target: u64,
     lane: Lane,
-    book: Book,
+    addresses: PeerAddresses,
     check_quorum: Arc<CheckQuorum>,
     runtime: PhantomData<fn() -> RT>,
 }
 
-pub(crate) fn header<RT: AsyncRuntime>(vote: &Vote<RT>, meta: &SnapshotMeta<RT>) -> std::io::Result<Vec<u8>> {
+pub(crate) fn encode_header<RT: AsyncRuntime>(vote: &Vote<RT>, meta: &SnapshotMeta<RT>) -> std::io::Result<Vec<u8>> {
     encode(&(vote, meta))
 }
 
-pub(crate) fn read_header<RT: AsyncRuntime>(bytes: &[u8]) -> std::io::Result<(Vote<RT>, SnapshotMeta<RT>)> {
+pub(crate) fn decode_header<RT: AsyncRuntime>(bytes: &[u8]) -> std::io::Result<(Vote<RT>, SnapshotMeta<RT>)> {
     decode("a snapshot's header", bytes)
 }
 
-// === impl Book ===
+// === impl PeerAddresses ===
 
-impl Book {
+impl PeerAddresses {
     /// Notes one member.
-    pub(crate) fn note(&self, id: u64, member: &Member) {
+    pub(crate) fn insert(&self, id: u64, member: &Member) {
         self.0.lock().insert(id, member.clone());
     }
 
     /// Notes a whole membership. Who is not in it stays until there are too many: it may be in a newer one that is on its way.
-    pub(crate) fn note_all<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
-        let mut book = self.0.lock();
-        if book.len() > BOOK_MAX {
-            book.clear();
+    pub(crate) fn insert_all<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
+        let mut addresses = self.0.lock();
+        if addresses.len() > MAX_PEER_ADDRESSES {
+            addresses.clear();
         }
-        book.extend(members.map(|(id, member)| (*id, member.clone())));
+        addresses.extend(members.map(|(id, member)| (*id, member.clone())));
     }
 
     /// Where a member is.
-    pub(crate) fn find(&self, id: u64) -> Option<Member> {
+    pub(crate) fn get(&self, id: u64) -> Option<Member> {
         self.0.lock().get(&id).cloned()
     }
 }
@@ -122,16 +122,16 @@ impl Book {
 impl<RT: AsyncRuntime> PeerNetwork<RT> {
     pub(crate) fn new(
         transport: Arc<dyn PeerTransport>,
-        book: Book,
+        addresses: PeerAddresses,
         check_quorum: Arc<CheckQuorum>,
     ) -> PeerNetwork<RT> {
-        PeerNetwork { transport, book, check_quorum, runtime: PhantomData }
+        PeerNetwork { transport, addresses, check_quorum, runtime: PhantomData }
     }
 
     fn peer(&self, target: u64, member: &Member, lane: Lane) -> Peer<RT> {
-        self.book.note(target, member);
-        let (book, check_quorum) = (self.book.clone(), self.check_quorum.clone());
-        Peer { transport: self.transport.clone(), target, lane, book, check_quorum, runtime: PhantomData }
+        self.addresses.insert(target, member);
+        let (addresses, check_quorum) = (self.addresses.clone(), self.check_quorum.clone());
+        Peer { transport: self.transport.clone(), target, lane, addresses, check_quorum, runtime: PhantomData }
     }
 }
 
@@ -153,11 +153,11 @@ type Rpc<RT> = RPCError<TypeConfig<RT>>;
 
 impl<RT: AsyncRuntime> Peer<RT> {
     async fn exchange<R: DeserializeOwned>(&self, limit: Duration, call: PeerCall) -> Result<R, Rpc<RT>> {
-        let Some(member) = self.book.find(self.target) else {
+        let Some(member) = self.addresses.get(self.target) else {
             return Err(RPCError::Unreachable(Unreachable::from_string("it is no member any more")));
         };
-        let answer = self.transport.call(self.target, &member, call);
-        match TypeConfig::<RT>::timeout(limit, answer).await {
+        let response = self.transport.call(self.target, &member, call);
+        match TypeConfig::<RT>::timeout(limit, response).await {
             Ok(Ok(bytes)) => decode("a peer's answer", &bytes).map_err(|e| RPCError::Network(NetworkError::new(&e))),
             Ok(Err(e @ PeerError::Unreachable(_))) => Err(RPCError::Unreachable(Unreachable::new(&e))),
             Ok(Err(e @ PeerError::Failed(_))) => Err(RPCError::Network(NetworkError::new(&e))),
@@ -217,12 +217,13 @@ impl<RT: AsyncRuntime> RaftNetworkV2<TypeConfig<RT>> for Peer<RT> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig<RT>>, StreamingError<TypeConfig<RT>>> {
-        let header = header::<RT>(&vote, &snapshot.meta).map_err(|e| StreamingError::Network(NetworkError::new(&e)))?;
+        let header =
+            encode_header::<RT>(&vote, &snapshot.meta).map_err(|e| StreamingError::Network(NetworkError::new(&e)))?;
         let call = PeerCall::Snapshot { header: header.into(), state: snapshot.snapshot };
         let sent = Box::pin(self.exchange(option.hard_ttl(), call));
         match TypeConfig::<RT>::select2(Box::pin(cancel), sent).await {
             Select2::First(closed) => Err(StreamingError::Closed(closed)),
-            Select2::Second(answer) => Ok(answer?),
+            Select2::Second(response) => Ok(response?),
         }
     }
 }

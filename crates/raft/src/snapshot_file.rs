@@ -45,7 +45,7 @@ impl SnapshotFiles {
         state: &Bytes,
         keep_old: usize,
     ) -> io::Result<()> {
-        let _one_at_a_time = self.writing.lock().await;
+        let _guard = self.writing.lock().await;
         let path = self.dir.join(file_name::<RT>(meta));
         self.remove_unfinished().await?;
         let files = self.files().await?;
@@ -163,7 +163,7 @@ mod tests {
 
     // Promise: rest-litter
     #[tokio::test]
-    async fn what_a_crash_left_of_a_snapshot_goes_with_the_next_one() {
+    async fn write_removes_leftover_temporary_files() {
         let dir = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(Arc::new(FileDisk), dir.path().to_owned());
         let meta = SnapshotMeta::<TokioRuntime>::default();
@@ -182,7 +182,7 @@ mod tests {
 
     // Promise: raft-kept
     #[tokio::test]
-    async fn as_many_old_snapshots_as_are_wanted_stay_beside_the_newest() {
+    async fn configured_number_of_old_snapshots_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(Arc::new(FileDisk), dir.path().to_owned());
         for (index, keep_old, left) in [
@@ -206,7 +206,7 @@ mod tests {
 
     // Promise: raft-old
     #[tokio::test]
-    async fn an_old_snapshot_never_stands_in_for_a_damaged_one() {
+    async fn damaged_snapshot_has_no_fallback() {
         let dir = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(Arc::new(FileDisk), dir.path().to_owned());
         for index in 1..=3 {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_is_unpacked_and_every_flipped_byte_is_found() {
+    fn pack_round_trips_and_detects_corruption() {
         let packed = pack(b"header", b"the state");
         assert_eq!(unpack(packed.clone()).unwrap(), (Bytes::from("header"), Bytes::from("the state")));
         for at in 0..packed.len() {

@@ -1,11 +1,11 @@
 //! openraft's own storage suite, on every store.
 
-use crate::log::{Log, LogStore};
-use crate::machine::{Machine, SnapshotFn, StateMachine};
-use crate::peer::Book;
+use crate::log::{LogAdapter, LogStore};
+use crate::peer::PeerAddresses;
 use crate::snapshot_file::SnapshotFiles;
+use crate::state_machine::{SnapshotFn, StateMachine, StateMachineAdapter};
 use crate::types::TypeConfig;
-use crate::{ApplyError, MemoryLog, SealedLog, SledLog};
+use crate::{ApplyError, EncryptedLog, MemoryLog, SledLog};
 use bytes::Bytes;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -16,12 +16,12 @@ use tempfile::TempDir;
 type C = TypeConfig<TokioRuntime>;
 
 /// Ignores what it is told: the suite looks at the log and at the adapter.
-struct Nothing;
+struct NoopMachine;
 
 /// Opens a store, and puts openraft's storage on it.
-struct Builder<F>(F, fn(Arc<dyn LogStore>) -> Log<TokioRuntime>);
+struct Builder<F>(F, fn(Arc<dyn LogStore>) -> LogAdapter<TokioRuntime>);
 
-impl StateMachine for Nothing {
+impl StateMachine for NoopMachine {
     fn apply(&self, _: u64, _: &[u8]) -> Result<Bytes, ApplyError> {
         Ok(Bytes::new())
     }
@@ -34,41 +34,43 @@ impl StateMachine for Nothing {
     }
 }
 
-impl<F, Fut> StoreBuilder<C, Log<TokioRuntime>, Machine<TokioRuntime>, TempDir> for Builder<F>
+impl<F, Fut> StoreBuilder<C, LogAdapter<TokioRuntime>, StateMachineAdapter<TokioRuntime>, TempDir> for Builder<F>
 where
     F: Fn(std::path::PathBuf) -> Fut + Send + Sync,
     Fut: Future<Output = Arc<dyn LogStore>> + Send,
 {
-    async fn build(&self) -> Result<(TempDir, Log<TokioRuntime>, Machine<TokioRuntime>), StorageError<C>> {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, LogAdapter<TokioRuntime>, StateMachineAdapter<TokioRuntime>), StorageError<C>> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let log = (self.0)(dir.path().join("raft")).await;
         let files = SnapshotFiles::new(Arc::new(seams::real::FileDisk), dir.path().join("snapshots"));
-        Ok((dir, (self.1)(log), Machine::new(Arc::new(Nothing), files, Book::default())))
+        Ok((dir, (self.1)(log), StateMachineAdapter::new(Arc::new(NoopMachine), files, PeerAddresses::default())))
     }
 }
 
 // Promise: raft-storage
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_passes_on_sled() {
+async fn sled_log_passes_the_suite() {
     let open = |dir: std::path::PathBuf| async move {
         Arc::new(SledLog::open(&dir).await.expect("a fresh log opens")) as Arc<dyn LogStore>
     };
-    Suite::test_all(Builder(open, Log::forgetful)).await.expect("openraft's storage suite");
+    Suite::test_all(Builder(open, LogAdapter::uncached)).await.expect("openraft's storage suite");
 }
 
 // Promise: raft-storage
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_passes_in_memory() {
+async fn memory_log_passes_the_suite() {
     let open = |_| async { Arc::new(MemoryLog::new()) as Arc<dyn LogStore> };
-    Suite::test_all(Builder(open, Log::new)).await.expect("openraft's storage suite");
+    Suite::test_all(Builder(open, LogAdapter::new)).await.expect("openraft's storage suite");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_suite_passes_sealed() {
+async fn encrypted_log_passes_the_suite() {
     let open = |_| async {
         let keyring = seal::Keyring::ephemeral(Arc::new(seams::real::OsRand));
-        let log = SealedLog::open(Arc::new(MemoryLog::new()), keyring, std::path::Path::new("memory")).await;
+        let log = EncryptedLog::open(Arc::new(MemoryLog::new()), keyring, std::path::Path::new("memory")).await;
         Arc::new(log.expect("a fresh log opens")) as Arc<dyn LogStore>
     };
-    Suite::test_all(Builder(open, Log::forgetful)).await.expect("openraft's storage suite");
+    Suite::test_all(Builder(open, LogAdapter::uncached)).await.expect("openraft's storage suite");
 }

@@ -51,7 +51,7 @@ impl<RT: AsyncRuntime> RaftTypeConfig for TypeConfig<RT> {
     type Vote = openraft::impls::Vote<LeaderId>;
     type Payload = Payload;
     type Entry = openraft::Entry<<LeaderId as openraft::vote::RaftLeaderId>::Committed, Payload>;
-    type AsyncRuntime = crate::life::Patient<RT>;
+    type AsyncRuntime = crate::runtime::AdaptiveRuntime<RT>;
     type Responder<T>
         = openraft::impls::OneshotResponder<Self, T>
     where

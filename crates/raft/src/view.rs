@@ -1,6 +1,6 @@
 //! What a Raft member knows about its group, as plain data.
 
-use crate::patience::Moment;
+use crate::adaptive_clock::AdaptiveInstant;
 use crate::types::{LogId, Member, StoredMembership, TypeConfig};
 use openraft::errors::Fatal;
 use openraft::{RaftMetrics, ServerState};
@@ -39,11 +39,11 @@ pub struct Follower {
 }
 
 /// Since when followers lack entries and got no further: the last entry that each is known to have, and since when.
-pub(crate) type Stuck<RT> = Mutex<BTreeMap<u64, (Option<LogId<RT>>, Moment)>>;
+pub(crate) type StallTracker<RT> = Mutex<BTreeMap<u64, (Option<LogId<RT>>, AdaptiveInstant)>>;
 
 /// A follower that gets no further for so many times as long as one may be silent does not keep up. The largest entry takes a slow link
 /// some seconds.
-const STUCK_PATIENCE: u32 = 5;
+const STALL_TIMEOUT_FACTOR: u32 = 5;
 
 /// What a member knows about its group at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub struct RaftView {
 
 /// What a view was made from, without what changes by time alone.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Seen {
+pub(crate) struct ViewFingerprint {
     term: u64,
     state: ServerState,
     leader: Option<u64>,
@@ -96,11 +96,11 @@ pub(crate) struct Seen {
     stopped: bool,
 }
 
-// === impl Seen ===
+// === impl ViewFingerprint ===
 
-impl Seen {
-    pub(crate) fn new(m: &RaftMetrics<TypeConfig<TokioRuntime>>) -> Seen {
-        Seen {
+impl ViewFingerprint {
+    pub(crate) fn new(m: &RaftMetrics<TypeConfig<TokioRuntime>>) -> ViewFingerprint {
+        ViewFingerprint {
             term: m.current_term,
             state: m.state,
             leader: m.current_leader,
@@ -116,7 +116,7 @@ impl Seen {
 
     /// Takes note of newer metrics; true when they make another view.
     pub(crate) fn update(&mut self, m: &RaftMetrics<TypeConfig<TokioRuntime>>) -> bool {
-        let now = Seen::new(m);
+        let now = ViewFingerprint::new(m);
         let changed = *self != now;
         *self = now;
         changed
@@ -126,9 +126,13 @@ impl Seen {
 // === impl RaftView ===
 
 impl RaftView {
-    pub(crate) fn new<RT: AsyncRuntime>(m: &RaftMetrics<TypeConfig<RT>>, stuck: &Stuck<RT>, now: Moment) -> RaftView {
+    pub(crate) fn new<RT: AsyncRuntime>(
+        m: &RaftMetrics<TypeConfig<RT>>,
+        stalls: &StallTracker<RT>,
+        now: AdaptiveInstant,
+    ) -> RaftView {
         let membership = m.membership_config.membership();
-        let stopped = m.running_state.as_ref().err().map(crate::panics::reason::<RT>);
+        let stopped = m.running_state.as_ref().err().map(crate::panics::describe_fatal::<RT>);
         let role = match m.state {
             _ if stopped.is_some() => Role::Stopped,
             ServerState::Leader => Role::Leader,
@@ -149,8 +153,8 @@ impl RaftView {
             voters: membership.voter_ids().collect(),
             learners: membership.learner_ids().collect(),
             nodes: membership.nodes().map(|(id, node)| (*id, node.clone())).collect(),
-            followers: followers(m, stuck, now),
-            quorum_silent_for: m.last_quorum_acked.as_ref().map(|at| now.lived_since(at)),
+            followers: followers(m, stalls, now),
+            quorum_silent_for: m.last_quorum_acked.as_ref().map(|at| now.running_since(at)),
             stopped,
             broken: m.running_state.as_ref().is_err_and(|e| !matches!(e, Fatal::Stopped)),
         }
@@ -184,41 +188,45 @@ impl RaftView {
     pub fn keeps_up(&self, id: u64, limit: Duration) -> bool {
         let keeps_up = |f: &Follower| {
             f.silent_for.is_some_and(|silent| silent <= limit)
-                && f.stuck_for.is_none_or(|stuck| stuck <= limit.saturating_mul(STUCK_PATIENCE))
+                && f.stuck_for.is_none_or(|stalls| stalls <= limit.saturating_mul(STALL_TIMEOUT_FACTOR))
         };
         id == self.raft_id || self.followers.get(&id).is_some_and(keeps_up)
     }
 }
 
 /// Looks at how far the followers are. Whoever asks for a view hears of the time since looks like this, so there have to be some.
-pub(crate) fn look<RT: AsyncRuntime>(m: &RaftMetrics<TypeConfig<RT>>, stuck: &Stuck<RT>, now: Moment) {
-    let mut stuck = stuck.lock();
-    let Some(replication) = &m.replication else { return stuck.clear() };
-    stuck.retain(|id, _| replication.contains_key(id));
+pub(crate) fn track_stalls<RT: AsyncRuntime>(
+    m: &RaftMetrics<TypeConfig<RT>>,
+    stalls: &StallTracker<RT>,
+    now: AdaptiveInstant,
+) {
+    let mut stalls = stalls.lock();
+    let Some(replication) = &m.replication else { return stalls.clear() };
+    stalls.retain(|id, _| replication.contains_key(id));
     for (id, matched) in replication {
         if matched.map(|id| id.index) >= m.last_log_index {
-            stuck.remove(id);
-        } else if stuck.get(id).is_none_or(|(before, _)| before != matched) {
-            stuck.insert(*id, (*matched, now));
+            stalls.remove(id);
+        } else if stalls.get(id).is_none_or(|(before, _)| before != matched) {
+            stalls.insert(*id, (*matched, now));
         }
     }
 }
 
 fn followers<RT: AsyncRuntime>(
     m: &RaftMetrics<TypeConfig<RT>>,
-    stuck: &Stuck<RT>,
-    now: Moment,
+    stalls: &StallTracker<RT>,
+    now: AdaptiveInstant,
 ) -> BTreeMap<u64, Follower> {
-    look(m, stuck, now);
-    let stuck = stuck.lock();
+    track_stalls(m, stalls, now);
+    let stalls = stalls.lock();
     let mut followers: BTreeMap<u64, Follower> = BTreeMap::new();
     for (id, matched) in m.replication.iter().flatten() {
         let follower = followers.entry(*id).or_default();
         follower.matched = matched.map(|id| id.index);
-        follower.stuck_for = stuck.get(id).map(|(_, since)| now.lived_since(since));
+        follower.stuck_for = stalls.get(id).map(|(_, since)| now.running_since(since));
     }
     for (id, at) in m.heartbeat.iter().flatten() {
-        followers.entry(*id).or_default().silent_for = at.as_ref().map(|at| now.lived_since(at));
+        followers.entry(*id).or_default().silent_for = at.as_ref().map(|at| now.running_since(at));
     }
     followers.remove(&m.id);
     followers
@@ -231,33 +239,33 @@ mod tests {
     use openraft::vote::RaftLeaderIdExt as _;
 
     #[test]
-    fn passing_time_makes_no_other_view_and_everything_else_does() {
+    fn view_changes_except_for_elapsed_time() {
         let mut m = RaftMetrics::<TypeConfig<TokioRuntime>>::new_initial(1);
-        let mut seen = Seen::new(&m);
-        assert!(!seen.update(&m));
+        let mut fingerprint = ViewFingerprint::new(&m);
+        assert!(!fingerprint.update(&m));
         m.heartbeat = Some(BTreeMap::from([(2, None)]));
-        assert!(!seen.update(&m), "silence is told by asking");
+        assert!(!fingerprint.update(&m), "silence is told by asking");
         m.replication = Some(BTreeMap::from([(2, None)]));
-        assert!(seen.update(&m));
+        assert!(fingerprint.update(&m));
         m.last_log_index = Some(1);
-        assert!(seen.update(&m));
+        assert!(fingerprint.update(&m));
         m.current_leader = Some(2);
-        assert!(seen.update(&m));
+        assert!(fingerprint.update(&m));
         m.state = ServerState::Follower;
-        assert!(seen.update(&m));
+        assert!(fingerprint.update(&m));
         m.running_state = Err(Fatal::Stopped);
-        assert!(seen.update(&m) && !seen.update(&m));
+        assert!(fingerprint.update(&m) && !fingerprint.update(&m));
     }
 
     // Promise: raft-stuck
     #[test]
-    fn who_answers_and_gets_no_further_does_not_keep_up() {
+    fn stalled_follower_is_unhealthy() {
         let id = |index| LogId::<TokioRuntime>::new(LeaderId::new_committed(1, 1), index);
         let (second, limit) = (Duration::from_secs(1), Duration::from_secs(2));
-        let stuck = Stuck::<TokioRuntime>::default();
+        let stalls = StallTracker::<TokioRuntime>::default();
         let mut m = RaftMetrics::<TypeConfig<TokioRuntime>>::new_initial(1);
         m.last_log_index = Some(9);
-        let mut now = Moment::default();
+        let mut now = AdaptiveInstant::default();
         // (entries that it has after each second, whether it keeps up then)
         for (matched, keeps_up) in [
             (vec![9; 30], true),
@@ -267,14 +275,14 @@ mod tests {
             ([vec![5; 20], vec![6]].concat(), true),
             ([vec![5; 20], vec![9]].concat(), true),
         ] {
-            stuck.lock().clear();
+            stalls.lock().clear();
             for index in &matched {
                 now += second;
                 m.replication = Some([(2, Some(id(*index)))].into());
                 m.heartbeat = Some([(2, Some(now.into()))].into());
-                look(&m, &stuck, now);
+                track_stalls(&m, &stalls, now);
             }
-            let view = RaftView::new(&m, &stuck, now);
+            let view = RaftView::new(&m, &stalls, now);
             assert_eq!(view.keeps_up(2, limit), keeps_up, "{matched:?} {:?}", view.followers);
             assert!(view.keeps_up(1, limit) && !view.keeps_up(3, limit));
         }

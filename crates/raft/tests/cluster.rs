@@ -1,13 +1,13 @@
 //! Members over gRPC on loopback, with their real disks.
 #![allow(clippy::disallowed_methods)] // measures with the real clock
 
-use crate::support::{AtRest, Cluster, LIMIT, List, Node, Plain};
+use crate::support::{AtRest, Cluster, LIMIT, ListMachine, Node, PlainDialer};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use swarmlite_raft::{
-    COMMAND_BYTES_MAX, Member, MembershipError, Parts, ProposeError, Raft, RaftConfig, ReadError, Role, SledLog,
+    COMMAND_BYTES_MAX, Member, MembershipError, ProposeError, Raft, RaftConfig, RaftParts, ReadError, Role, SledLog,
 };
 
 fn commands(cluster: &Cluster) -> Vec<Bytes> {
@@ -16,7 +16,7 @@ fn commands(cluster: &Cluster) -> Vec<Bytes> {
 
 // Promise: bench-1
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_is_replaced_and_comes_back_from_its_disk() {
+async fn killed_leader_is_replaced_and_restarts() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     for i in 0..20 {
         cluster.write(format!("before {i}")).await;
@@ -26,15 +26,15 @@ async fn a_killed_leader_is_replaced_and_comes_back_from_its_disk() {
     for round in 0..rounds {
         let leader = cluster.leader().await;
         let term = cluster.node(leader).raft.leading_term().unwrap();
-        let who = cluster.kill(leader);
-        let begun = Instant::now();
+        let member_info = cluster.kill(leader);
+        let started = Instant::now();
         let applied = cluster.write(format!("after {round}")).await;
-        pauses.push(begun.elapsed());
+        pauses.push(started.elapsed());
         assert!(cluster.alive().all(|n| n.raft.view().term > term));
-        cluster.restart(leader, who).await;
-        cluster.settled(applied.index).await;
+        cluster.restart(leader, member_info).await;
+        cluster.wait_all_applied(applied.index).await;
     }
-    cluster.same_everywhere().await;
+    cluster.assert_consistent().await;
     let commands = commands(&cluster);
     for i in 0..20 {
         assert!(commands.contains(&Bytes::from(format!("before {i}"))), "before {i}");
@@ -46,8 +46,8 @@ async fn a_killed_leader_is_replaced_and_comes_back_from_its_disk() {
 
 // Promise: raft-ticks
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slowed_group_is_patient_and_members_of_different_patience_go_together() {
-    let (quick, slow) = (RaftConfig::default(), RaftConfig::default().slowed(3, 30));
+async fn members_with_different_timeouts_interoperate() {
+    let (quick, slow) = (RaftConfig::default(), RaftConfig::default().with_ticks(3, 30));
     let mut cluster = Cluster::new(3, quick.clone()).await;
     // One after the other becomes patient, the leader last; then impatient again, the leader first.
     for (config, leader_last) in [(slow.clone(), true), (quick, false), (slow, true)] {
@@ -57,37 +57,37 @@ async fn a_slowed_group_is_patient_and_members_of_different_patience_go_together
         order.sort_by_key(|at| (*at == leader) == leader_last);
         for at in order {
             let before = cluster.write(format!("with {at}")).await;
-            let who = cluster.kill(at);
+            let member_info = cluster.kill(at);
             cluster.write(format!("without {at}")).await;
-            cluster.restart(at, who).await;
-            cluster.settled(before.index).await;
+            cluster.restart(at, member_info).await;
+            cluster.wait_all_applied(before.index).await;
         }
-        cluster.same_everywhere().await;
+        cluster.assert_consistent().await;
     }
     // A leader that is lost now is missed later: nobody campaigns before the lease is over.
     let leader = cluster.leader().await;
     let last_heartbeat_before = Duration::from_millis(600);
-    let patience = cluster.config.election_max + cluster.config.election_min - last_heartbeat_before;
-    let begun = Instant::now();
+    let min_failover = cluster.config.election_max + cluster.config.election_min - last_heartbeat_before;
+    let started = Instant::now();
     cluster.kill(leader);
     cluster.write("after").await;
-    println!("patient leader killed to next acknowledged write: {:?}", begun.elapsed());
-    assert!(begun.elapsed() > patience, "{:?}", begun.elapsed());
+    println!("patient leader killed to next acknowledged write: {:?}", started.elapsed());
+    assert!(started.elapsed() > min_failover, "{:?}", started.elapsed());
 }
 
 // Promise: raft-dials
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_down_is_not_dialled_without_a_pause() {
+async fn dead_member_is_dialed_with_backoff() {
     const WATCHED: Duration = Duration::from_secs(2);
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let (_, member) = cluster.kill((leader + 1) % 3);
     // In its place somebody who hangs up on everybody, and counts.
-    let begun = Instant::now();
+    let started = Instant::now();
     let listener = loop {
         match tokio::net::TcpListener::bind(&member.addr).await {
             Ok(listener) => break listener,
-            Err(e) => assert!(begun.elapsed() < LIMIT, "its port is not free: {e}"),
+            Err(e) => assert!(started.elapsed() < LIMIT, "its port is not free: {e}"),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
@@ -106,29 +106,29 @@ async fn a_member_that_is_down_is_not_dialled_without_a_pause() {
 
 // Promise: bench-2
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_over_on_request_and_on_shutdown() {
+async fn leadership_transfers_on_request_and_shutdown() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     cluster.write("first").await;
     let leader = cluster.leader().await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let to = cluster.node(leader).raft.transfer_leadership(LIMIT).await.unwrap();
     cluster.write("second").await;
-    println!("transfer to next acknowledged write: {:?}", begun.elapsed());
+    println!("transfer to next acknowledged write: {:?}", started.elapsed());
     assert_ne!(to, cluster.node(leader).id);
     let leader = cluster.leader().await;
     assert_eq!(cluster.node(leader).id, to);
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.node(leader).raft.shutdown(LIMIT).await;
     cluster.kill(leader);
     cluster.write("third").await;
-    println!("graceful stop to next acknowledged write: {:?}", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(3));
-    cluster.same_everywhere().await;
+    println!("graceful stop to next acknowledged write: {:?}", started.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(3));
+    cluster.assert_consistent().await;
 }
 
 // Promise: raft-snapshot
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_fell_far_behind_gets_a_snapshot() {
+async fn lagging_member_receives_a_snapshot() {
     let config = RaftConfig { snapshot_every: 50, keep_behind_snapshot: 5, ..RaftConfig::default() };
     let mut cluster = Cluster::new(3, config).await;
     let behind = (0..3).find(|at| cluster.node(*at).raft.leading_term().is_none()).unwrap();
@@ -136,15 +136,15 @@ async fn a_member_that_fell_far_behind_gets_a_snapshot() {
     let command = Bytes::from(vec![5; 20_000]);
     // On a busy machine another leader may still have all of the log: then the member falls behind once more.
     for _ in 0..5 {
-        let who = cluster.kill(behind);
+        let member_info = cluster.kill(behind);
         for _ in 0..200 {
             cluster.write(command.clone()).await;
         }
         let leader = cluster.leader().await;
         let purged = |v: &swarmlite_raft::RaftView| v.purged.is_some_and(|p| p > 100);
         cluster.node(leader).raft.wait_view("a purged log", LIMIT, purged).await.unwrap();
-        cluster.restart(behind, who).await;
-        cluster.same_everywhere().await;
+        cluster.restart(behind, member_info).await;
+        cluster.assert_consistent().await;
         if cluster.node(behind).state().restored > 0 {
             break;
         }
@@ -153,14 +153,14 @@ async fn a_member_that_fell_far_behind_gets_a_snapshot() {
     let snapshots = std::fs::read_dir(cluster.dir.path().join(format!("node{behind}/snapshots"))).unwrap().count();
     assert_eq!(snapshots, 1, "only the newest snapshot is kept");
     // And it starts from it.
-    let who = cluster.kill(behind);
-    cluster.restart(behind, who).await;
-    cluster.same_everywhere().await;
+    let member_info = cluster.kill(behind);
+    cluster.restart(behind, member_info).await;
+    cluster.assert_consistent().await;
 }
 
 // Promise: manager-learner
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_reaches_a_new_member() {
+async fn new_member_receives_a_snapshot() {
     let config = RaftConfig { snapshot_every: 50, keep_behind_snapshot: 5, ..RaftConfig::default() };
     let mut cluster = Cluster::new(1, config).await;
     for i in 0..120 {
@@ -174,14 +174,14 @@ async fn a_snapshot_reaches_a_new_member() {
     // Adding it again does nothing.
     raft.add_learner(id, member, LIMIT).await.unwrap();
     raft.promote_to_voter(id, LIMIT).await.unwrap();
-    cluster.same_everywhere().await;
+    cluster.assert_consistent().await;
     assert!(cluster.node(at).state().restored > 0);
     assert!(raft.view().voters.contains(&7));
 }
 
 // Promise: manager-quorum
 #[tokio::test(flavor = "multi_thread")]
-async fn membership_changes_that_would_lose_quorum_are_refused() {
+async fn changes_that_lose_quorum_are_rejected() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let raft = cluster.node(leader).raft.clone();
@@ -206,9 +206,9 @@ async fn membership_changes_that_would_lose_quorum_are_refused() {
     let alive_id = cluster.node(3 - leader - follower).id;
     let (dead, _) = cluster.kill(follower);
     let unreachable = RaftConfig::default().unreachable_after;
-    let begun = Instant::now();
+    let started = Instant::now();
     while raft.view().keeps_up(dead, unreachable) {
-        assert!(begun.elapsed() < LIMIT);
+        assert!(started.elapsed() < LIMIT);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(raft.failures_tolerated(), 0);
@@ -224,7 +224,7 @@ async fn membership_changes_that_would_lose_quorum_are_refused() {
 
 // Promise: manager-quorum
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_go_on_when_the_last_other_member_leaves() {
+async fn reads_continue_when_the_last_peer_leaves() {
     for _ in 0..5 {
         let cluster = Cluster::new(2, RaftConfig::default()).await;
         let leader = cluster.leader().await;
@@ -235,9 +235,9 @@ async fn reads_go_on_when_the_last_other_member_leaves() {
             tokio::spawn(async move {
                 let mut longest = Duration::ZERO;
                 while !removed.load(Ordering::Relaxed) {
-                    let begun = Instant::now();
+                    let started = Instant::now();
                     raft.read_index(LIMIT).await.expect("the group has a majority all the time");
-                    longest = longest.max(begun.elapsed());
+                    longest = longest.max(started.elapsed());
                 }
                 longest
             })
@@ -253,7 +253,7 @@ async fn reads_go_on_when_the_last_other_member_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_address_of_a_member_can_change() {
+async fn member_address_can_change() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let moving = (0..3).find(|at| *at != leader).unwrap();
@@ -262,31 +262,31 @@ async fn the_address_of_a_member_can_change() {
     cluster.restart(moving, (id, anywhere)).await;
     let addr = cluster.node(moving).member.addr.clone();
     cluster.node(leader).raft.set_addr(id, addr.clone(), LIMIT).await.unwrap();
-    cluster.same_everywhere().await;
+    cluster.assert_consistent().await;
     assert_eq!(cluster.node(moving).raft.view().nodes[&id].addr, addr);
 }
 
 // Promise: api-unknown
 #[tokio::test(flavor = "multi_thread")]
-async fn outcomes_are_told_honestly() {
+async fn proposal_outcomes_are_reported_accurately() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let raft = cluster.node(leader).raft.clone();
     let applied = raft.propose(Bytes::from(vec![1; COMMAND_BYTES_MAX]), LIMIT).await.unwrap();
     assert_eq!(applied.response, format!("applied {}", applied.index));
-    cluster.settled(applied.index).await;
+    cluster.wait_all_applied(applied.index).await;
     let error = raft.propose(Bytes::from(vec![1; COMMAND_BYTES_MAX + 1]), LIMIT).await.unwrap_err();
     assert_eq!(error, ProposeError::TooLarge { bytes: COMMAND_BYTES_MAX + 1 });
     assert!(raft.read_index(LIMIT).await.unwrap() >= applied.index);
 
     let follower = (0..3).find(|at| *at != leader).unwrap();
     let other = cluster.node(follower).raft.clone();
-    let told = (raft.raft_id(), cluster.node(leader).member.clone());
+    let leader_hint = (raft.raft_id(), cluster.node(leader).member.clone());
     assert_eq!(
         other.propose(Bytes::from("x"), LIMIT).await,
-        Err(ProposeError::NotLeader { leader: Some(told.clone()) })
+        Err(ProposeError::NotLeader { leader: Some(leader_hint.clone()) })
     );
-    assert_eq!(other.read_index(LIMIT).await, Err(ReadError::NotLeader { leader: Some(told) }));
+    assert_eq!(other.read_index(LIMIT).await, Err(ReadError::NotLeader { leader: Some(leader_hint) }));
     let error = other.wait_applied(applied.index + 1000, Duration::from_millis(50)).await.unwrap_err();
     assert!(error.to_string().contains("still waiting"), "{error}");
 
@@ -297,12 +297,15 @@ async fn outcomes_are_told_honestly() {
     let limit = Duration::from_millis(300);
     for _ in 0..5 {
         let outcome = raft.propose(Bytes::from("nobody hears it"), limit).await;
-        assert!(matches!(outcome, Err(ProposeError::Unknown { .. } | ProposeError::NotNow { .. })), "{outcome:?}");
+        assert!(
+            matches!(outcome, Err(ProposeError::Unknown { .. } | ProposeError::NotAccepting { .. })),
+            "{outcome:?}"
+        );
         assert!(raft.read_index(limit).await.is_err());
     }
     // Its term is not over for that: a majority may come back.
-    let outcome = raft.propose_in(raft.leading_term().unwrap(), Bytes::from("nor that"), limit).await;
-    assert!(matches!(outcome, Err(ProposeError::NotNow { .. })), "{outcome:?}");
+    let outcome = raft.propose_in_term(raft.leading_term().unwrap(), Bytes::from("nor that"), limit).await;
+    assert!(matches!(outcome, Err(ProposeError::NotAccepting { .. })), "{outcome:?}");
     assert!(!raft.view().leads_with_quorum(limit));
     raft.abort().await;
     assert!(matches!(raft.propose(Bytes::new(), limit).await, Err(ProposeError::Stopped(_))));
@@ -312,7 +315,7 @@ async fn outcomes_are_told_honestly() {
 // Promise: raft-patience
 /// Where members are slow to answer, whoever gives up and asks again waits longer: each question needs newer answers.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_waits_for_a_majority_that_is_late() {
+async fn read_waits_for_a_slow_majority() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
@@ -326,8 +329,8 @@ async fn a_read_waits_for_a_majority_that_is_late() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(!read.is_finished());
-    for (at, who) in gone {
-        cluster.restart(at, who).await;
+    for (at, member_info) in gone {
+        cluster.restart(at, member_info).await;
     }
     // Those who come back may elect another one.
     let outcome = read.await.unwrap();
@@ -338,15 +341,15 @@ async fn a_read_waits_for_a_majority_that_is_late() {
 /// before: others may have decided meanwhile.
 // Promise: S31
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_of_a_term_is_appended_in_that_term_or_never() {
+async fn propose_in_term_rejects_other_terms() {
     let cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let raft = cluster.node(leader).raft.clone();
     let term = raft.leading_term().unwrap();
-    let applied = raft.propose_in(term, Bytes::from("of the first term"), LIMIT).await.unwrap();
-    cluster.settled(applied.index).await;
+    let applied = raft.propose_in_term(term, Bytes::from("of the first term"), LIMIT).await.unwrap();
+    cluster.wait_all_applied(applied.index).await;
     for wrong in [term - 1, term + 1] {
-        let outcome = raft.propose_in(wrong, Bytes::from("of no term"), LIMIT).await;
+        let outcome = raft.propose_in_term(wrong, Bytes::from("of no term"), LIMIT).await;
         assert!(matches!(outcome, Err(ProposeError::NotLeader { .. })), "{outcome:?}");
     }
     // Leadership is handed on until it is back where it was.
@@ -360,11 +363,11 @@ async fn a_command_of_a_term_is_appended_in_that_term_or_never() {
             now.wait_view("the successor", LIMIT, |v| v.leader == Some(to)).await.unwrap();
         }
     }
-    let outcome = raft.propose_in(term, Bytes::from("too late"), LIMIT).await;
+    let outcome = raft.propose_in_term(term, Bytes::from("too late"), LIMIT).await;
     assert!(matches!(outcome, Err(ProposeError::NotLeader { .. })), "{outcome:?}");
     let again = raft.leading_term().unwrap();
-    let applied = raft.propose_in(again, Bytes::from("of a later term"), LIMIT).await.unwrap();
-    cluster.settled(applied.index).await;
+    let applied = raft.propose_in_term(again, Bytes::from("of a later term"), LIMIT).await.unwrap();
+    cluster.wait_all_applied(applied.index).await;
     for at in 0..3 {
         let commands: Vec<Bytes> = cluster.node(at).state().commands.into_iter().map(|(_, c)| c).collect();
         assert_eq!(commands, ["of the first term", "of a later term"]);
@@ -373,31 +376,31 @@ async fn a_command_of_a_term_is_appended_in_that_term_or_never() {
 
 // Promise: raft-new-disk
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lost_its_disk_does_not_answer_for_its_former_self() {
+async fn wiped_member_rejects_calls_for_its_old_id() {
     let mut cluster = Cluster::new(3, RaftConfig::default()).await;
     let leader = cluster.leader().await;
     let lost = (0..3).find(|at| *at != leader).unwrap();
     let (former, member) = cluster.kill(lost);
     let dir = tempfile::tempdir().unwrap();
     let addr = member.addr.parse().unwrap();
-    let anew = Node::start(77, dir.path().to_owned(), addr, RaftConfig::default(), AtRest::Plain).await;
+    let replacement = Node::start(77, dir.path().to_owned(), addr, RaftConfig::default(), AtRest::Plain).await;
     let applied = cluster.write("without it").await;
     let raft = cluster.node(leader).raft.clone();
     let limit = RaftConfig::default().unreachable_after;
-    let begun = Instant::now();
+    let started = Instant::now();
     while raft.view().keeps_up(former, limit) {
-        assert!(begun.elapsed() < LIMIT);
+        assert!(started.elapsed() < LIMIT);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert_eq!(anew.raft.view().last_log, None, "it took entries that were for another member");
+    assert_eq!(replacement.raft.view().last_log, None, "it took entries that were for another member");
     raft.remove_member(former, LIMIT).await.unwrap();
-    raft.add_learner(77, anew.member.clone(), LIMIT).await.unwrap();
+    raft.add_learner(77, replacement.member.clone(), LIMIT).await.unwrap();
     raft.promote_to_voter(77, LIMIT).await.unwrap();
-    anew.raft.wait_applied(applied.index, LIMIT).await.unwrap();
+    replacement.raft.wait_applied(applied.index, LIMIT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_that_cannot_be_applied_stops_the_member() {
+async fn unknown_command_stops_the_member() {
     let cluster = Cluster::new(1, RaftConfig::default()).await;
     cluster.write("fine").await;
     let raft = cluster.node(0).raft.clone();
@@ -409,7 +412,7 @@ async fn a_command_that_cannot_be_applied_stops_the_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_is_founded_once() {
+async fn initialize_succeeds_only_once() {
     let cluster = Cluster::new(1, RaftConfig::default()).await;
     let node = cluster.node(0);
     assert!(node.raft.is_initialized().await.unwrap());
@@ -418,7 +421,7 @@ async fn a_group_is_founded_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_watched_view_follows_the_member() {
+async fn watched_view_tracks_the_member() {
     let cluster = Cluster::new(1, RaftConfig::default()).await;
     let tasks = seams::Tasks::new();
     let mut views = cluster.node(0).raft.watch(&tasks);
@@ -429,7 +432,7 @@ async fn the_watched_view_follows_the_member() {
 
 // Promise: daemon-errors
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_snapshot_says_what_to_do() {
+async fn damaged_snapshot_error_explains_recovery() {
     let config = RaftConfig { snapshot_every: 20, keep_behind_snapshot: 5, ..RaftConfig::default() };
     let mut cluster = Cluster::new(1, config.clone()).await;
     for i in 0..60 {
@@ -445,14 +448,14 @@ async fn a_damaged_snapshot_says_what_to_do() {
     let mut bytes = std::fs::read(&snapshot).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&snapshot, bytes).unwrap();
-    let parts = Parts {
+    let parts = RaftParts {
         raft_id: 1,
         config,
         log: Arc::new(SledLog::open(&dir.join("raft")).await.unwrap()),
-        machine: Arc::new(List::default()),
+        machine: Arc::new(ListMachine::default()),
         disk: Arc::new(seams::real::FileDisk),
         snapshot_dir: dir.join("snapshots"),
     };
-    let error = Raft::start(parts, Arc::new(Plain)).await.unwrap_err().to_string();
+    let error = Raft::start(parts, Arc::new(PlainDialer)).await.unwrap_err().to_string();
     assert!(error.contains("checksum of its state is wrong") && error.contains("join again"), "{error}");
 }

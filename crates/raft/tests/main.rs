@@ -1,8 +1,8 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
-mod broken;
 mod cluster;
+mod encryption;
 mod offline;
-mod sealed;
+mod panics;
 mod slow_links;
 mod support;

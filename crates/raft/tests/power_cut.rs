@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use swarmlite_raft::{LogStore as _, Meta, SledLog};
+use swarmlite_raft::{LogStore as _, MetaKey, SledLog};
 use tokio::sync::Semaphore;
 
 const WRITER: &str = "POWER_CUT_WRITER";
@@ -25,7 +25,7 @@ const STEPS_MS: [u64; 12] = [0, 2, 3, 5, 5, 10, 15, 20, 40, 60, 90, 150];
 
 /// What the writer does.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Work {
+enum Workload {
     /// Everything, without a pause.
     Mixed,
     /// Purges a long log of small entries, and goes idle.
@@ -40,8 +40,14 @@ enum Work {
     SledAlone,
 }
 
-const ALL: [Work; 6] =
-    [Work::Mixed, Work::Compaction, Work::LargeCompaction, Work::Truncation, Work::Reopening, Work::SledAlone];
+const ALL: [Workload; 6] = [
+    Workload::Mixed,
+    Workload::Compaction,
+    Workload::LargeCompaction,
+    Workload::Truncation,
+    Workload::Reopening,
+    Workload::SledAlone,
+];
 
 fn run(program: &str, args: &[&str]) {
     let out = Command::new(program).args(args).output().unwrap_or_else(|e| panic!("cannot run {program}: {e}"));
@@ -54,13 +60,13 @@ fn text(path: &Path) -> &str {
 }
 
 /// Looks again until there is an answer.
-fn wait<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+fn wait<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(begun.elapsed() < LIMIT, "waited in vain for {what}");
+        assert!(started.elapsed() < LIMIT, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -109,8 +115,8 @@ impl Acked {
     }
 
     fn take(&mut self, line: &str) {
-        let mut words = line.split(' ');
-        let (kind, number) = (words.next(), words.next().and_then(|n| n.parse().ok()).unwrap_or_default());
+        let mut message = line.split(' ');
+        let (kind, number) = (message.next(), message.next().and_then(|n| n.parse().ok()).unwrap_or_default());
         self.lines += 1;
         match kind {
             Some("entry") => self.entry = self.entry.max(number),
@@ -123,10 +129,10 @@ impl Acked {
     }
 }
 
-fn content(work: Work, index: u64) -> Bytes {
+fn content(work: Workload, index: u64) -> Bytes {
     let small = 20 + (index as usize * 31) % 600;
     let len = match (work, index % 97) {
-        (Work::LargeCompaction, n) => {
+        (Workload::LargeCompaction, n) => {
             if n % 3 == 0 {
                 400_000
             } else {
@@ -134,11 +140,11 @@ fn content(work: Work, index: u64) -> Bytes {
             }
         }
         // As large as the news of a few tasks.
-        (Work::Compaction, _) => 4 * small,
+        (Workload::Compaction, _) => 4 * small,
         // Mostly small, as the real ones are; every so often up to 1 MB.
-        (Work::Mixed, 0) => 1_000_000,
-        (Work::Mixed, 13) => 200_000 + (index as usize * 7919) % 360_000,
-        (Work::Mixed | Work::Truncation, 50) => 12_000,
+        (Workload::Mixed, 0) => 1_000_000,
+        (Workload::Mixed, 13) => 200_000 + (index as usize * 7919) % 360_000,
+        (Workload::Mixed | Workload::Truncation, 50) => 12_000,
         _ => small,
     };
     let mut bytes = vec![(index % 251) as u8; len];
@@ -161,17 +167,17 @@ fn writer() {
     let work = ALL.into_iter().find(|w| format!("{w:?}") == name).expect("a kind of work");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     match work {
-        Work::Mixed => runtime.block_on(write(&dir)),
-        Work::Compaction => runtime.block_on(compact(&dir, work, 10_000, 9_500)),
-        Work::LargeCompaction => runtime.block_on(compact(&dir, work, 120, 115)),
-        Work::Truncation => runtime.block_on(truncate(&dir)),
-        Work::Reopening => runtime.block_on(reopen(&dir)),
-        Work::SledAlone => write_unsynced(&dir),
+        Workload::Mixed => runtime.block_on(write(&dir)),
+        Workload::Compaction => runtime.block_on(compact(&dir, work, 10_000, 9_500)),
+        Workload::LargeCompaction => runtime.block_on(compact(&dir, work, 120, 115)),
+        Workload::Truncation => runtime.block_on(truncate(&dir)),
+        Workload::Reopening => runtime.block_on(reopen(&dir)),
+        Workload::SledAlone => write_unsynced(&dir),
     }
 }
 
 /// Appends entries in batches until the log ends with `last`.
-async fn fill(log: &SledLog, work: Work, last: u64) {
+async fn fill(log: &SledLog, work: Workload, last: u64) {
     let mut next = log.bounds().await.unwrap().map_or(1, |(_, last)| last + 1);
     while next <= last {
         let batch: Vec<Bytes> = (next..=last.min(next + 99)).map(|index| content(work, index)).collect();
@@ -189,7 +195,7 @@ async fn purge(log: &SledLog, up_to: u64) {
     note(&format!("purged {up_to}"));
 }
 
-async fn compact(dir: &Path, work: Work, last: u64, up_to: u64) {
+async fn compact(dir: &Path, work: Workload, last: u64, up_to: u64) {
     let log = SledLog::open(&dir.join("raft")).await.unwrap();
     fill(&log, work, last).await;
     note("now");
@@ -199,7 +205,7 @@ async fn compact(dir: &Path, work: Work, last: u64, up_to: u64) {
 
 async fn truncate(dir: &Path) {
     let log = SledLog::open(&dir.join("raft")).await.unwrap();
-    fill(&log, Work::Truncation, 6_000).await;
+    fill(&log, Workload::Truncation, 6_000).await;
     note("truncate 501");
     note("now");
     log.truncate(501).await.unwrap();
@@ -211,7 +217,7 @@ async fn reopen(dir: &Path) {
         let log = SledLog::open(&dir.join("raft")).await.unwrap();
         // Long at first, so that there are segments to use again.
         let last = 5_000 + 40 * round;
-        fill(&log, Work::Reopening, last).await;
+        fill(&log, Workload::Reopening, last).await;
         purge(&log, last - 60).await;
         drop(log);
         if round == 1 {
@@ -226,7 +232,7 @@ async fn write(dir: &Path) {
     let (mut next, mut votes) = (1_u64, 0_u64);
     for round in 1_u64.. {
         let permit = in_flight.clone().acquire_owned().await.unwrap();
-        let entries: Vec<Bytes> = (next..next + 1 + next % 4).map(|index| content(Work::Mixed, index)).collect();
+        let entries: Vec<Bytes> = (next..next + 1 + next % 4).map(|index| content(Workload::Mixed, index)).collect();
         let last = next + entries.len() as u64 - 1;
         let synced = move |result: std::io::Result<()>| {
             result.unwrap();
@@ -234,11 +240,11 @@ async fn write(dir: &Path) {
             drop(permit);
         };
         log.append(next, entries, Box::new(synced)).await.unwrap();
-        log.write_meta_lazily(Meta::Committed, Bytes::from(last.to_string())).await.unwrap();
+        log.write_meta_lazily(MetaKey::Committed, Bytes::from(last.to_string())).await.unwrap();
         next = last + 1;
         if round % 25 == 0 {
             votes += 1;
-            log.write_meta(Meta::Vote, Bytes::from(votes.to_string())).await.unwrap();
+            log.write_meta(MetaKey::Vote, Bytes::from(votes.to_string())).await.unwrap();
             note(&format!("vote {votes}"));
         }
         if round % 80 == 0 {
@@ -287,7 +293,7 @@ impl Drop for Writer {
 }
 
 impl Writer {
-    fn start(dir: &Path, work: Work) -> Writer {
+    fn start(dir: &Path, work: Workload) -> Writer {
         let image = dir.join("disk.ext4");
         std::fs::File::create(&image).unwrap().set_len(512 << 20).unwrap();
         run("mkfs.ext4", &["-q", "-F", text(&image)]);
@@ -305,7 +311,7 @@ impl Writer {
     }
 
     /// Waits until the writer has come to what matters.
-    fn wait_until_now(&self) {
+    fn wait_for_event(&self) {
         let notes = self.dir.join("notes");
         wait("the writer", || std::fs::read_to_string(&notes).ok()?.lines().any(|l| l == "now").then_some(()));
     }
@@ -332,17 +338,17 @@ impl Writer {
         Cut { acked: self.acked(), disk: Mounted::new(&copy, &self.dir.join("copy")) }
     }
 
-    fn go_on(&self) {
+    fn resume(&self) {
         self.signal("-CONT");
     }
 }
 
-async fn check(cut: Cut, work: Work) {
+async fn check(cut: Cut, work: Workload) {
     let Cut { acked, disk } = cut;
     // Twice: what the first opening repairs must hold, too.
     for _ in 0..2 {
         let log = SledLog::open(&disk.0.join("raft")).await.unwrap_or_else(|e| panic!("{work:?}, {acked:?}: {e}"));
-        let purged = log.read_meta(Meta::Purged).await.unwrap();
+        let purged = log.read_meta(MetaKey::Purged).await.unwrap();
         // The last purge may be on the disk though nobody was told yet: the log's own record says how far it may begin.
         let purged: u64 = purged.map_or(0, |v| String::from_utf8_lossy(&v).parse().unwrap());
         assert!(purged >= acked.purged, "purged up to {} was acknowledged, {purged} is there", acked.purged);
@@ -354,7 +360,7 @@ async fn check(cut: Cut, work: Work) {
         for (index, entry) in (first..).zip(&entries) {
             assert!(*entry == content(work, index), "entry {index} has changed");
         }
-        let vote = log.read_meta(Meta::Vote).await.unwrap();
+        let vote = log.read_meta(MetaKey::Vote).await.unwrap();
         let vote: u64 = vote.map_or(0, |v| String::from_utf8_lossy(&v).parse().unwrap());
         assert!(vote >= acked.vote, "vote {} was acknowledged, {vote} is there", acked.vote);
         let blobs = std::fs::read_dir(disk.0.join("raft/log/blobs")).map_or(0, Iterator::count);
@@ -368,30 +374,30 @@ fn cuts() -> u64 {
 
 // Promise: raft-writes
 #[tokio::test]
-async fn nothing_acknowledged_is_lost() {
+async fn acknowledged_writes_survive_power_cuts() {
     for n in 0..cuts() {
         let dir = tempfile::tempdir().unwrap();
-        let writer = Writer::start(dir.path(), Work::Mixed);
+        let writer = Writer::start(dir.path(), Workload::Mixed);
         wait("the writer", || (writer.acked().lines >= 20).then_some(()));
         std::thread::sleep(Duration::from_millis((n * 677) % 2400));
         let cut = writer.cut();
         assert!(cut.acked.entry > 0, "nothing was acknowledged before the cut");
         println!("cut {n}: {:?}", cut.acked);
-        check(cut, Work::Mixed).await;
+        check(cut, Workload::Mixed).await;
     }
 }
 
 /// Cuts the power again and again in what follows one event.
-async fn cut_after(work: Work) {
+async fn cut_after(work: Workload) {
     // More than one writer when there is time: where their segments lie differs.
     for _ in 0..=cuts() / 10 {
         let dir = tempfile::tempdir().unwrap();
         let writer = Writer::start(dir.path(), work);
-        writer.wait_until_now();
+        writer.wait_for_event();
         for step in STEPS_MS {
             std::thread::sleep(Duration::from_millis(step));
             check(writer.cut(), work).await;
-            writer.go_on();
+            writer.resume();
         }
     }
 }
@@ -399,33 +405,33 @@ async fn cut_after(work: Work) {
 // Promise: raft-compaction
 #[tokio::test]
 async fn nothing_is_lost_after_a_compaction() {
-    cut_after(Work::Compaction).await;
+    cut_after(Workload::Compaction).await;
 }
 
 // Promise: raft-compaction
 #[tokio::test]
 async fn nothing_is_lost_after_a_compaction_of_large_entries() {
-    cut_after(Work::LargeCompaction).await;
+    cut_after(Workload::LargeCompaction).await;
 }
 
 // Promise: raft-compaction
 #[tokio::test]
 async fn nothing_is_lost_after_a_truncation() {
-    cut_after(Work::Truncation).await;
+    cut_after(Workload::Truncation).await;
 }
 
 // Promise: raft-compaction
 #[tokio::test]
 async fn nothing_is_lost_while_a_log_is_opened() {
-    cut_after(Work::Reopening).await;
+    cut_after(Workload::Reopening).await;
 }
 
 /// The method must be able to see a loss: sled without our sync loses what it called flushed.
 // Promise: raft-method
 #[tokio::test]
-async fn the_method_sees_what_sled_alone_loses() {
+async fn plain_sled_loses_data_in_a_power_cut() {
     let dir = tempfile::tempdir().unwrap();
-    let writer = Writer::start(dir.path(), Work::SledAlone);
+    let writer = Writer::start(dir.path(), Workload::SledAlone);
     wait("the writer", || (writer.acked().lines >= 20).then_some(()));
     std::thread::sleep(Duration::from_millis(1000));
     let Cut { acked, disk } = writer.cut();

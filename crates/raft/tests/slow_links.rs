@@ -1,7 +1,7 @@
 //! Members with slow links between them, gRPC and all, on a clock that runs as fast as they allow.
 #![allow(clippy::disallowed_methods)] // the world that the members live in has tasks of its own
 
-use crate::support::List;
+use crate::support::ListMachine;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use swarmlite_raft::{Dial, Member, MemoryLog, Parts, Raft, RaftConfig, Role};
+use swarmlite_raft::{Dial, Member, MemoryLog, Raft, RaftConfig, RaftParts, Role};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -42,24 +42,24 @@ struct Net {
 }
 
 /// The network as one member sees it.
-struct From(u64, Arc<Net>);
+struct SimDialer(u64, Arc<Net>);
 
 /// Three voters; the first one leads.
 struct Group {
     net: Arc<Net>,
-    members: Vec<(Raft, Arc<List>)>,
+    members: Vec<(Raft, Arc<ListMachine>)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Release {
-    This,
+    Current,
     /// Members give no receipts, and take whole messages only.
-    Before,
+    Previous,
 }
 
 // === impl Link ===
 
-async fn carry(mut queue: mpsc::Receiver<Packet>, mut bits_per_second: watch::Receiver<u64>) {
+async fn run_link(mut queue: mpsc::Receiver<Packet>, mut bits_per_second: watch::Receiver<u64>) {
     let mut free_at = Instant::now();
     while let Some((bytes, to)) = queue.recv().await {
         loop {
@@ -79,11 +79,11 @@ async fn carry(mut queue: mpsc::Receiver<Packet>, mut bits_per_second: watch::Re
                 }
             }
         }
-        let _nobody_listens_any_more = to.send(bytes);
+        let _receiver_may_be_gone = to.send(bytes);
     }
 }
 
-async fn cross(mut from: ReadHalf<DuplexStream>, link: Arc<Link>, mut to: WriteHalf<DuplexStream>) {
+async fn forward(mut from: ReadHalf<DuplexStream>, link: Arc<Link>, mut to: WriteHalf<DuplexStream>) {
     let (arrive, mut arrived) = mpsc::unbounded_channel();
     let send = async move {
         let mut packet = [0; PACKET];
@@ -110,7 +110,7 @@ impl Net {
     fn link(&self, from: u64, to: u64) -> Arc<Link> {
         let link = || {
             let ((queue, packets), (bits_per_second, rate)) = (mpsc::channel(QUEUE), watch::channel(FAST));
-            tokio::spawn(carry(packets, rate));
+            tokio::spawn(run_link(packets, rate));
             Arc::new(Link { queue, bits_per_second })
         };
         self.links.lock().entry((from, to)).or_insert_with(link).clone()
@@ -130,15 +130,15 @@ impl Net {
     async fn connect(&self, from: u64, to: u64) -> io::Result<DuplexStream> {
         let ((near, a), (b, far)) = (duplex(SOCKET), duplex(SOCKET));
         let ((a_reads, a_writes), (b_reads, b_writes)) = (split(a), split(b));
-        tokio::spawn(cross(a_reads, self.link(from, to), b_writes));
-        tokio::spawn(cross(b_reads, self.link(to, from), a_writes));
+        tokio::spawn(forward(a_reads, self.link(from, to), b_writes));
+        tokio::spawn(forward(b_reads, self.link(to, from), a_writes));
         let listener = self.listeners.lock().get(&to).cloned().ok_or(io::ErrorKind::ConnectionRefused)?;
         listener.send(Ok(far)).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(near)
     }
 }
 
-impl Dial for From {
+impl Dial for SimDialer {
     fn channel(&self, to: u64, _: &Member) -> io::Result<Channel> {
         let (from, net) = (self.0, self.1.clone());
         let connector = tower::service_fn(move |_| {
@@ -161,8 +161,8 @@ impl Group {
         let net = Arc::new(Net::default());
         let mut members = Vec::new();
         for id in 1..=3 {
-            let list = Arc::new(List::default());
-            let parts = Parts {
+            let list = Arc::new(ListMachine::default());
+            let parts = RaftParts {
                 raft_id: id,
                 config: config.clone(),
                 log: Arc::new(MemoryLog::new()),
@@ -170,11 +170,11 @@ impl Group {
                 disk: Arc::new(seams::MemoryDisk::default()),
                 snapshot_dir: "/snapshots".into(),
             };
-            let raft = Raft::start(parts, Arc::new(From(id, net.clone()))).await.unwrap();
+            let raft = Raft::start(parts, Arc::new(SimDialer(id, net.clone()))).await.unwrap();
             let (listener, incoming) = mpsc::channel(16);
             net.listeners.lock().insert(id, listener);
             let service = InterceptedService::new(raft.service(), move |mut request: tonic::Request<()>| {
-                if release == Release::Before {
+                if release == Release::Previous {
                     request.metadata_mut().remove("swarmlite-raft-receipts");
                 }
                 Ok(request)
@@ -205,7 +205,7 @@ impl Group {
     }
 
     /// Does something that takes a while, during which the leader always hears a majority.
-    async fn steadily<T>(&self, work: impl Future<Output = T>) -> T {
+    async fn with_stable_leader<T>(&self, work: impl Future<Output = T>) -> T {
         let leader = self.raft(1);
         let term = leader.leading_term().expect("the first one leads");
         let watch = async {
@@ -213,7 +213,7 @@ impl Group {
                 sleep(Duration::from_millis(50)).await;
                 let view = leader.view();
                 assert!(view.leads_in(term), "{view:?}");
-                assert!(view.leads_with_quorum(leader.config().quorum_silence_max()), "{view:?}");
+                assert!(view.leads_with_quorum(leader.config().quorum_timeout()), "{view:?}");
             }
         };
         tokio::select! {
@@ -230,22 +230,22 @@ fn member(id: u64) -> Member {
 
 // Promise: raft-slow-link
 #[tokio::test(start_paused = true)]
-async fn a_large_entry_is_committed_over_a_slow_link_and_heartbeats_do_not_wait_behind_it() {
-    let group = Group::new(&RaftConfig::default(), Release::This).await;
+async fn large_entry_does_not_delay_heartbeats() {
+    let group = Group::new(&RaftConfig::default(), Release::Current).await;
     group.write(10, LIMIT).await;
     // The second one is needed.
     group.net.cut_off(3);
     group.net.set(1, 2, 3 * MBIT);
-    let begun = Instant::now();
-    group.steadily(group.write(LARGE, LIMIT)).await;
+    let started = Instant::now();
+    group.with_stable_leader(group.write(LARGE, LIMIT)).await;
     // 2.4 s for the bytes alone.
-    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 }
 
 // Promise: raft-slow-link
 #[tokio::test(start_paused = true)]
-async fn a_member_that_is_behind_catches_up_over_a_slow_link() {
-    let group = Group::new(&RaftConfig::default(), Release::This).await;
+async fn lagging_member_catches_up_over_a_slow_link() {
+    let group = Group::new(&RaftConfig::default(), Release::Current).await;
     group.net.cut_off(2);
     for _ in 0..4 {
         group.write(LARGE, LIMIT).await;
@@ -253,18 +253,18 @@ async fn a_member_that_is_behind_catches_up_over_a_slow_link() {
     let last = group.write(10, LIMIT).await;
     group.net.set(2, 3, FAST);
     group.net.set(1, 2, 3 * MBIT);
-    let begun = Instant::now();
-    group.steadily(group.raft(2).wait_applied(last, LIMIT)).await.unwrap();
-    println!("3.6 MB at 3 Mbit/s: {:?}", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
+    let started = Instant::now();
+    group.with_stable_leader(group.raft(2).wait_applied(last, LIMIT)).await.unwrap();
+    println!("3.6 MB at 3 Mbit/s: {:?}", started.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
 }
 
 // Promise: raft-slow-link
 #[tokio::test(start_paused = true)]
-async fn every_write_is_answered_after_a_link_was_slow_for_a_while() {
+async fn writes_complete_after_a_link_recovers() {
     // Silent; too slow for a ping behind anything; slow enough for an answer to be late, and for nothing else.
     for slow in [0, MBIT / 50, 2 * MBIT] {
-        for release in [Release::This, Release::Before] {
+        for release in [Release::Current, Release::Previous] {
             let group = Group::new(&RaftConfig::default(), release).await;
             for _ in 0..2 {
                 group.net.set(1, 2, slow);
@@ -288,10 +288,10 @@ async fn every_write_is_answered_after_a_link_was_slow_for_a_while() {
 
 // Promise: raft-slow-link
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_crosses_a_slow_link_however_long_it_takes() {
+async fn snapshot_transfer_has_no_overall_timeout() {
     let config = RaftConfig { snapshot_every: 20, keep_behind_snapshot: 2, ..RaftConfig::default() };
     // For who gives no receipts as much is under way as HTTP/2 lets pass, and a ping has to get through behind it.
-    for (release, link) in [(Release::This, MBIT / 2), (Release::Before, MBIT)] {
+    for (release, link) in [(Release::Current, MBIT / 2), (Release::Previous, MBIT)] {
         let group = Group::new(&config, release).await;
         group.net.cut_off(2);
         let mut last = 0;
@@ -302,21 +302,21 @@ async fn a_snapshot_crosses_a_slow_link_however_long_it_takes() {
         group.raft(1).wait_view("a snapshot", LIMIT, compacted).await.unwrap();
         group.net.set(2, 3, FAST);
         group.net.set(1, 2, link);
-        let begun = Instant::now();
+        let started = Instant::now();
         let caught_up = group.raft(2).wait_applied(last, 5 * LIMIT);
         match release {
-            Release::This => group.steadily(caught_up).await.unwrap(),
-            Release::Before => caught_up.await.unwrap(),
+            Release::Current => group.with_stable_leader(caught_up).await.unwrap(),
+            Release::Previous => caught_up.await.unwrap(),
         }
-        println!("9 MB at {link} bits a second: {:?}", begun.elapsed());
-        assert!(begun.elapsed() > LIMIT && group.members[1].1.0.lock().restored > 0);
+        println!("9 MB at {link} bits a second: {:?}", started.elapsed());
+        assert!(started.elapsed() > LIMIT && group.members[1].1.0.lock().restored > 0);
     }
 }
 
 // Promise: raft-slow-link
 #[tokio::test(start_paused = true)]
-async fn members_of_the_release_before_get_whole_messages_and_time_for_them() {
-    let group = Group::new(&RaftConfig::default(), Release::Before).await;
+async fn previous_release_gets_whole_messages() {
+    let group = Group::new(&RaftConfig::default(), Release::Previous).await;
     group.net.cut_off(3);
     group.net.set(1, 2, 3 * MBIT);
     let written = timeout(LIMIT, group.write(LARGE, LIMIT)).await;
@@ -325,8 +325,8 @@ async fn members_of_the_release_before_get_whole_messages_and_time_for_them() {
 
 // Promise: raft-stuck
 #[tokio::test(start_paused = true)]
-async fn who_answers_but_does_not_get_the_log_is_not_counted_on() {
-    let group = Group::new(&RaftConfig::default(), Release::This).await;
+async fn stalled_follower_reduces_fault_tolerance() {
+    let group = Group::new(&RaftConfig::default(), Release::Current).await;
     let leader = group.raft(1);
     let limit = leader.config().unreachable_after;
     assert_eq!(leader.failures_tolerated(), 1);
@@ -339,9 +339,9 @@ async fn who_answers_but_does_not_get_the_log_is_not_counted_on() {
         sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(leader.failures_tolerated(), 0);
-    assert_eq!(leader.behind(), [2].into());
+    assert_eq!(leader.lagging_members(), [2].into());
     group.net.set(1, 2, FAST);
-    while !leader.behind().is_empty() {
+    while !leader.lagging_members().is_empty() {
         sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(leader.failures_tolerated(), 1);

@@ -1,10 +1,10 @@
 //! The cookie that leads a client back to its task.
 
-use crate::values::truth;
+use crate::values::parse_bool;
 use std::collections::BTreeMap;
 
 /// How the names begin that the swarm gives. Once it was the whole name, and all services of a host shared it.
-const NAME: &str = "swarmlite-task";
+const DEFAULT_NAME_PREFIX: &str = "swarmlite-task";
 
 /// Its name, and what a browser is told of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,22 +27,22 @@ impl Default for Cookie {
 impl Cookie {
     /// With a name of its own for whoever takes the requests, unless labels give it one. A browser keeps one cookie of a
     /// name for all services of a host.
-    pub(crate) fn of(mut self, server: &str) -> Cookie {
+    pub(crate) fn with_default_name(mut self, server: &str) -> Cookie {
         if self.name.is_empty() {
             // FNV-1a: what people call their services need not be the name of a cookie.
             let mix = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-            self.name = format!("{NAME}-{:08x}", server.bytes().fold(0x811c_9dc5, mix));
+            self.name = format!("{DEFAULT_NAME_PREFIX}-{:08x}", server.bytes().fold(0x811c_9dc5, mix));
         }
         self
     }
 
     /// The name under which browsers may have it from an earlier version, where no label gives it one.
-    pub fn former_name(&self) -> Option<&'static str> {
-        self.name.strip_prefix(NAME)?.starts_with('-').then_some(NAME)
+    pub fn legacy_name(&self) -> Option<&'static str> {
+        self.name.strip_prefix(DEFAULT_NAME_PREFIX)?.starts_with('-').then_some(DEFAULT_NAME_PREFIX)
     }
 
     /// What `Set-Cookie` says to give it this value.
-    pub fn with(&self, value: &str) -> String {
+    pub fn set_cookie_value(&self, value: &str) -> String {
         let attribute = |(name, value): (&&str, &String)| match value.as_str() {
             "" => format!("; {name}"),
             value => format!("; {name}={value}"),
@@ -52,16 +52,16 @@ impl Cookie {
 
     /// Sets what follows `sticky.cookie.` in a label, as Traefik does.
     pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
-        let no = |what: &str| Err(format!("`{value}` is no {what}"));
-        let is = || truth(value).ok_or_else(|| format!("`{value}` is neither `true` nor `false`"));
-        let (attribute, said) = match option {
-            "name" if is_plain(value) && !value.is_empty() => {
+        let invalid = |kind: &str| Err(format!("`{value}` is no {kind}"));
+        let flag = || parse_bool(value).ok_or_else(|| format!("`{value}` is neither `true` nor `false`"));
+        let (attribute, setting) = match option {
+            "name" if is_token(value) && !value.is_empty() => {
                 value.clone_into(&mut self.name);
                 return Ok(());
             }
-            "name" => return no("name of a cookie"),
-            "secure" => ("Secure", is()?.then(String::new)),
-            "httponly" => ("HttpOnly", is()?.then(String::new)),
+            "name" => return invalid("name of a cookie"),
+            "secure" => ("Secure", flag()?.then(String::new)),
+            "httponly" => ("HttpOnly", flag()?.then(String::new)),
             "samesite" => match value.to_ascii_lowercase().as_str() {
                 "none" => ("SameSite", Some("None".to_owned())),
                 "lax" => ("SameSite", Some("Lax".to_owned())),
@@ -71,23 +71,23 @@ impl Cookie {
             // Without a time it ends with the browser; a negative one ends it at once.
             "maxage" => match value.parse::<i64>() {
                 Ok(seconds) => ("Max-Age", Some(seconds.max(0).to_string()).filter(|_| seconds != 0)),
-                Err(_) => return no("number of seconds"),
+                Err(_) => return invalid("number of seconds"),
             },
-            "domain" if is_plain(value) => ("Domain", Some(value.to_owned()).filter(|domain| !domain.is_empty())),
-            "domain" => return no("domain"),
-            "path" if value.starts_with('/') && value.split('/').all(is_plain) => ("Path", Some(value.to_owned())),
-            "path" => return no("path of a cookie"),
+            "domain" if is_token(value) => ("Domain", Some(value.to_owned()).filter(|domain| !domain.is_empty())),
+            "domain" => return invalid("domain"),
+            "path" if value.starts_with('/') && value.split('/').all(is_token) => ("Path", Some(value.to_owned())),
+            "path" => return invalid("path of a cookie"),
             _ => return Err("this is not understood".to_owned()),
         };
-        match said {
-            Some(said) => drop(self.attributes.insert(attribute, said)),
+        match setting {
+            Some(setting) => drop(self.attributes.insert(attribute, setting)),
             None => drop(self.attributes.remove(attribute)),
         }
         Ok(())
     }
 }
 
-fn is_plain(text: &str) -> bool {
+fn is_token(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
@@ -96,17 +96,20 @@ mod tests {
     use super::Cookie;
 
     #[test]
-    fn a_cookie_says_what_its_labels_do() {
-        let mut cookie = Cookie::default().of("a");
-        assert_eq!(cookie.with("1"), "swarmlite-task-e40c292c=1; HttpOnly; Path=/");
-        assert_eq!(cookie.former_name(), Some("swarmlite-task"));
+    fn cookie_attributes_follow_labels() {
+        let mut cookie = Cookie::default().with_default_name("a");
+        assert_eq!(cookie.set_cookie_value("1"), "swarmlite-task-e40c292c=1; HttpOnly; Path=/");
+        assert_eq!(cookie.legacy_name(), Some("swarmlite-task"));
         for (option, value) in
             [("name", "io"), ("secure", "true"), ("samesite", "none"), ("maxage", "60"), ("domain", "a.org")]
         {
             cookie.set(option, value).unwrap();
         }
-        assert_eq!(cookie.former_name(), None);
-        assert_eq!(cookie.with("1"), "io=1; Domain=a.org; HttpOnly; Max-Age=60; Path=/; SameSite=None; Secure");
+        assert_eq!(cookie.legacy_name(), None);
+        assert_eq!(
+            cookie.set_cookie_value("1"),
+            "io=1; Domain=a.org; HttpOnly; Max-Age=60; Path=/; SameSite=None; Secure"
+        );
         for (option, value) in [
             ("httponly", "false"),
             ("secure", "0"),
@@ -117,7 +120,7 @@ mod tests {
         ] {
             cookie.set(option, value).unwrap();
         }
-        assert_eq!(cookie.clone().of("b").with("1"), "io=1; Path=/x; SameSite=Lax");
+        assert_eq!(cookie.clone().with_default_name("b").set_cookie_value("1"), "io=1; Path=/x; SameSite=Lax");
         for (option, value) in
             [("name", "a;b"), ("secure", "yes"), ("samesite", "x"), ("domain", "a;b"), ("path", "/;"), ("maxage", "1h")]
         {

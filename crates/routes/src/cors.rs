@@ -1,6 +1,6 @@
 //! Which pages of other sites may ask, as browsers want to be told (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
 
-use crate::values::{list, truth};
+use crate::values::{parse_bool, split_list};
 
 /// What a browser is told of a route before, or after, a page of another site has asked.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -20,7 +20,7 @@ pub struct Cors {
 }
 
 /// Headers of an answer.
-type Said = Vec<(&'static str, String)>;
+type CorsHeaders = Vec<(&'static str, String)>;
 
 const ORIGIN: &str = "access-control-allow-origin";
 const CREDENTIALS: &str = "access-control-allow-credentials";
@@ -30,13 +30,13 @@ const CREDENTIALS: &str = "access-control-allow-credentials";
 impl Cors {
     /// One of Traefik's options; `None` when it is none of these, or its value is not understood.
     pub(crate) fn set(&mut self, option: &str, value: &str) -> Option<()> {
-        let all = || list(value).map(str::to_owned).collect();
+        let all = || split_list(value).map(str::to_owned).collect();
         match option {
             "accesscontrolalloworiginlist" => self.origins = all(),
             "accesscontrolallowmethods" => self.methods = all(),
             "accesscontrolallowheaders" => self.headers = all(),
             "accesscontrolexposeheaders" => self.exposed = all(),
-            "accesscontrolallowcredentials" => self.with_credentials = truth(value)?,
+            "accesscontrolallowcredentials" => self.with_credentials = parse_bool(value)?,
             "accesscontrolmaxage" => self.max_age = value.parse().ok()?,
             // That an answer depends on who asks is said wherever it does.
             "addvaryheader" => {}
@@ -46,33 +46,34 @@ impl Cors {
     }
 
     /// What a browser is told that asks, before a page of this site does, whether it may.
-    pub fn before(&self, origin: &str) -> Said {
-        let mut said = self.of(origin);
-        if !said.is_empty() {
+    pub fn preflight_headers(&self, origin: &str) -> CorsHeaders {
+        let mut headers = self.origin_headers(origin);
+        if !headers.is_empty() {
             let lists =
                 [("access-control-allow-methods", &self.methods), ("access-control-allow-headers", &self.headers)];
-            said.extend(lists.into_iter().filter(|(_, all)| !all.is_empty()).map(|(name, all)| (name, all.join(","))));
-            said.push(("access-control-max-age", self.max_age.to_string()));
+            headers
+                .extend(lists.into_iter().filter(|(_, all)| !all.is_empty()).map(|(name, all)| (name, all.join(","))));
+            headers.push(("access-control-max-age", self.max_age.to_string()));
         }
-        said
+        headers
     }
 
     /// What goes with the answer to a page of this site.
-    pub fn after(&self, origin: &str) -> Said {
-        let mut said = self.of(origin);
-        if !said.is_empty() && !self.exposed.is_empty() {
-            said.push(("access-control-expose-headers", self.exposed.join(",")));
+    pub fn response_headers(&self, origin: &str) -> CorsHeaders {
+        let mut headers = self.origin_headers(origin);
+        if !headers.is_empty() && !self.exposed.is_empty() {
+            headers.push(("access-control-expose-headers", self.exposed.join(",")));
         }
-        said
+        headers
     }
 
     /// Whether an answer depends on who asks, which those who keep answers have to know.
-    pub fn differs(&self) -> bool {
+    pub fn varies_by_origin(&self) -> bool {
         !self.origins.iter().any(|known| known == "*")
     }
 
-    fn of(&self, origin: &str) -> Said {
-        let allowed = match self.differs() {
+    fn origin_headers(&self, origin: &str) -> CorsHeaders {
+        let allowed = match self.varies_by_origin() {
             false => "*",
             true if self.origins.iter().any(|known| known == origin) => origin,
             true => return Vec::new(),
@@ -94,12 +95,15 @@ mod tests {
         cors
     }
 
-    fn lines(said: Vec<(&str, String)>) -> String {
-        said.iter().map(|(name, value)| format!("{}: {value}\n", name.trim_start_matches("access-control-"))).collect()
+    fn lines(headers: Vec<(&str, String)>) -> String {
+        headers
+            .iter()
+            .map(|(name, value)| format!("{}: {value}\n", name.trim_start_matches("access-control-")))
+            .collect()
     }
 
     #[test]
-    fn a_known_site_may_ask_and_another_hears_nothing() {
+    fn only_allowed_origins_get_cors_headers() {
         let api = cors(&[
             ("accesscontrolalloworiginlist", "https://app.a.org, https://b.org"),
             ("accesscontrolallowmethods", "GET,PUT"),
@@ -110,12 +114,18 @@ mod tests {
             ("addvaryheader", "true"),
         ]);
         let before = "allow-origin: https://b.org\nallow-credentials: true\nallow-methods: GET,PUT\nallow-headers: x-token\nmax-age: 100\n";
-        assert_eq!(lines(api.before("https://b.org")), before);
+        assert_eq!(lines(api.preflight_headers("https://b.org")), before);
         let after = "allow-origin: https://b.org\nallow-credentials: true\nexpose-headers: x-page\n";
-        assert_eq!(lines(api.after("https://b.org")), after);
-        assert_eq!((api.before("https://c.org"), api.after("null"), api.differs()), (vec![], vec![], true));
+        assert_eq!(lines(api.response_headers("https://b.org")), after);
+        assert_eq!(
+            (api.preflight_headers("https://c.org"), api.response_headers("null"), api.varies_by_origin()),
+            (vec![], vec![], true)
+        );
         let all = cors(&[("accesscontrolalloworiginlist", "*")]);
-        assert_eq!((lines(all.after("https://c.org")), all.differs()), ("allow-origin: *\n".into(), false));
+        assert_eq!(
+            (lines(all.response_headers("https://c.org")), all.varies_by_origin()),
+            ("allow-origin: *\n".into(), false)
+        );
         assert_eq!(Cors::default().set("accesscontrolmaxage", "soon"), None);
         assert_eq!(Cors::default().set("accesscontrolalloworiginlistregex", ".*"), None);
     }

@@ -1,7 +1,9 @@
 //! Labels must never admit a request that Traefik blocks.
 
-use crate::tests::{labels, of};
-use crate::{AUTHENTICATOR_PREFIX, Asked, Labels, Resolution, Table, authenticator_hosts, inactive_labels, read};
+use crate::tests::{labels, parse_labels};
+use crate::{
+    AUTHENTICATOR_PREFIX, Labels, Resolution, RouteRequest, RouteTable, authenticator_hosts, inactive_labels, read,
+};
 
 const SITE: &str = "routers.site.rule=Host(`a.org`)";
 const LOGIN: &str = "middlewares.login.basicauth.users=ann:{SHA}x";
@@ -11,16 +13,16 @@ fn http(lines: &[&str]) -> Labels {
     labels(&lines.iter().map(|line| format!("traefik.http.{line}\n")).collect::<String>())
 }
 
-fn table(services: &[Labels]) -> Table {
-    Table::new(read(services)).0
+fn table(services: &[Labels]) -> RouteTable {
+    RouteTable::new(read(services)).0
 }
 
-fn get<'a>(host: &'a str, path: &'a str) -> Asked<'a> {
-    Asked { host, path, method: "GET" }
+fn get<'a>(host: &'a str, path: &'a str) -> RouteRequest<'a> {
+    RouteRequest { host, path, method: "GET" }
 }
 
 /// The name of the route for a request on port 443.
-fn winner<'a>(table: &'a Table, host: &str, path: &str) -> &'a str {
+fn winner<'a>(table: &'a RouteTable, host: &str, path: &str) -> &'a str {
     table.find(true, &get(host, path)).map_or("", |(_, route)| &route.name)
 }
 
@@ -86,7 +88,7 @@ fn router_for_all_hosts_spares_native_routes_of_other_services() {
 fn stricter_router_wins_equal_priority() {
     for restriction in ["middlewares=login", "service=noop@internal", "middlewares=login@file"] {
         let strict = http(&["routers.z.rule=Host(`a.org`)", &format!("routers.z.{restriction}"), LOGIN]);
-        let (table, taken) = Table::new(read(&[http(&[SITE]), strict]));
+        let (table, taken) = RouteTable::new(read(&[http(&[SITE]), strict]));
         assert_eq!(winner(&table, "a.org", "/"), "z", "{restriction}");
         assert!(taken[0].is_stricter && !taken[0].is_shared, "{restriction}");
     }
@@ -126,17 +128,17 @@ fn unserved_entry_point_has_no_route() {
         "traefik.http.routers.office.rule=Host(`a.org`)\ntraefik.http.routers.office.entrypoints=office",
         "traefik.frontend.rule=Host:a.org\ntraefik.frontend.entryPoints=office",
     ] {
-        let reading = of(text);
-        assert_eq!((reading.routes.len(), reading.troubles.len()), (0, 1), "{text}");
-        assert!(reading.troubles[0].text.contains("neither serves nor protects"), "{text}");
+        let parsed = parse_labels(text);
+        assert_eq!((parsed.routes.len(), parsed.errors.len()), (0, 1), "{text}");
+        assert!(parsed.errors[0].message.contains("neither serves nor protects"), "{text}");
     }
 }
 
 #[test]
 fn misspelled_router_option_closes_the_service() {
-    let reading = read(&[http(&[SITE, "routers.admin.rules=Host(`a.org`) && Path(`/x`)"])]).remove(0);
-    assert!(!reading.routes[0].is_open, "{reading:?}");
-    assert!(reading.troubles.iter().any(|trouble| trouble.text.contains("unknown router option `rules`")));
+    let parsed = read(&[http(&[SITE, "routers.admin.rules=Host(`a.org`) && Path(`/x`)"])]).remove(0);
+    assert!(!parsed.routes[0].is_open, "{parsed:?}");
+    assert!(parsed.errors.iter().any(|error| error.message.contains("unknown router option `rules`")));
 }
 
 #[test]
@@ -146,15 +148,15 @@ fn rules_match_no_more_than_in_traefik() {
     let dot = table(&[http(&["routers.a.rule=Host(`a.org`) && PathPrefix(`/.`)"])]);
     assert_eq!([winner(&dot, "a.org", "/.git"), winner(&dot, "a.org", "/x")], ["a", ""]);
     for rule in ["Path(`/.`)", "PathPrefix(`/x/../`)", "PathPrefix(`//`)"] {
-        let reading = read(&[http(&[&format!("routers.a.rule=Host(`a.org`) && {rule}")])]).remove(0);
-        assert!(!reading.routes[0].is_open, "{rule}");
+        let parsed = read(&[http(&[&format!("routers.a.rule=Host(`a.org`) && {rule}")])]).remove(0);
+        assert!(!parsed.routes[0].is_open, "{rule}");
     }
 }
 
 #[test]
 fn advice_for_file_middleware_leads_to_an_open_route() {
     let advice =
-        |lines: &[&str]| read(&[http(&[&[SITE], lines].concat())]).remove(0).troubles.pop().map(|t| t.to_string());
+        |lines: &[&str]| read(&[http(&[&[SITE], lines].concat())]).remove(0).errors.pop().map(|t| t.to_string());
     let (reference, definition) = ("routers.site.middlewares=zip@file", "middlewares.zip.compress=true");
     let undefined = advice(&[reference]).unwrap();
     assert!(
@@ -174,7 +176,7 @@ fn nested_chains_are_limited() {
     let chains: Vec<String> = (0..7).map(chain).collect();
     let mut lines: Vec<&str> = chains.iter().map(String::as_str).collect();
     lines.extend([SITE, "routers.site.middlewares=m0", "middlewares.m7.compress=true"]);
-    assert!(read(&[http(&lines)])[0].troubles[0].text.contains("at most 100 middlewares"));
+    assert!(read(&[http(&lines)])[0].errors[0].message.contains("at most 100 middlewares"));
 }
 
 #[test]
@@ -185,5 +187,5 @@ fn authenticator_is_resolved_where_the_middleware_is_defined() {
     let mut user = http(&[SITE, "routers.site.middlewares=sso"]);
     user.insert(format!("{AUTHENTICATOR_PREFIX}gate"), "shop_gate".into());
     let route = read(&[definer, user]).remove(1).routes.remove(0);
-    assert_eq!(route.on_the_way.authenticators().next().unwrap().resolution, Resolution::Service("sso_gate".into()));
+    assert_eq!(route.middlewares.authenticators().next().unwrap().resolution, Resolution::Service("sso_gate".into()));
 }

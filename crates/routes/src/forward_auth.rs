@@ -1,7 +1,7 @@
 //! Traefik's `forwardauth`: a service is asked of each request whether it may pass.
 
-use crate::middleware::is_header;
-use crate::values::{list, truth};
+use crate::middleware::is_forwardable_header;
+use crate::values::{parse_bool, split_list};
 use crate::{Labels, Protocol};
 
 /// The prefix of the labels in which a manager passes the resolved addresses of a service's `forwardauth` middlewares to the proxies.
@@ -12,9 +12,9 @@ pub const AUTHENTICATOR_PREFIX: &str = "swarmlite.route.authenticator.";
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ForwardAuth {
     /// Who is asked.
-    pub judge: Judge,
+    pub service: AuthService,
     /// For which page, with what follows a `?`.
-    pub page: String,
+    pub path_and_query: String,
     /// Headers of the request that are passed on, beside those that say who asks for what; all of them when there are none.
     pub request_headers: Vec<String>,
     /// Headers of the answer that the task gets, and nobody else's in their place.
@@ -23,7 +23,7 @@ pub struct ForwardAuth {
 
 /// A port of a service that is known by its name in the swarm's networks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Judge {
+pub struct AuthService {
     /// The service's name, or what it is called in its stack.
     pub host: String,
     /// The port of its tasks.
@@ -50,22 +50,23 @@ pub enum Resolution {
 
 impl ForwardAuth {
     pub(crate) fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
-        let headers = || list(value).map(header).collect::<Result<_, _>>();
+        let headers = || split_list(value).map(parse_header_name).collect::<Result<_, _>>();
         match option {
-            "address" => (self.judge, self.page) = address(value)?,
+            "address" => (self.service, self.path_and_query) = parse_address(value)?,
             "authresponseheaders" => self.response_headers = headers()?,
             "authrequestheaders" => self.request_headers = headers()?,
             // What proxies in front say counts where the swarm trusts them, and whose certificate the service shows counts for nothing.
-            "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader" if truth(value).is_some() => {}
-            "forwardbody" | "preserverequestmethod" if truth(value) == Some(false) => {}
+            "trustforwardheader" | "tls.insecureskipverify" | "preservelocationheader"
+                if parse_bool(value).is_some() => {}
+            "forwardbody" | "preserverequestmethod" if parse_bool(value) == Some(false) => {}
             _ => return Err(format!("`{value}` is not understood here")),
         }
         Ok(())
     }
 }
 
-fn header(name: &str) -> Result<String, String> {
-    if is_header(name) {
+fn parse_header_name(name: &str) -> Result<String, String> {
+    if is_forwardable_header(name) {
         Ok(name.to_ascii_lowercase())
     } else {
         Err(format!("`{name}` is no header that can be passed on"))
@@ -73,33 +74,34 @@ fn header(name: &str) -> Result<String, String> {
 }
 
 /// Traefik would ask anybody. Here it is a service of the swarm: whoever writes labels could look around in the nodes' networks else.
-fn address(text: &str) -> Result<(Judge, String), String> {
-    let what =
+fn parse_address(text: &str) -> Result<(AuthService, String), String> {
+    let invalid =
         || format!("`{text}` names no service of the swarm: write an address such as http://authelia:9091/api/verify");
-    let (scheme, rest) = text.split_once("://").ok_or_else(what)?;
+    let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
     let (protocol, port) = match scheme {
         "http" => (Protocol::Http, 80),
         "https" => (Protocol::Https, 443),
-        _ => return Err(what()),
+        _ => return Err(invalid()),
     };
     // What follows a `#` is for browsers.
     let rest = rest.split_once('#').map_or(rest, |(rest, _)| rest);
-    let (authority, page) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (authority, path_and_query) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (host, port) = match authority.split_once(':') {
-        Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0).ok_or_else(what)?),
+        Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0).ok_or_else(invalid)?),
         None => (authority, port),
     };
     let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    if !is_name || host == "localhost" || !page.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(what());
+    if !is_name || host == "localhost" || !path_and_query.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(invalid());
     }
-    let page = if page.starts_with('/') { page.to_owned() } else { format!("/{page}") };
-    Ok((Judge { host: host.to_owned(), port, protocol, resolution: Resolution::Unavailable }, page))
+    let path_and_query =
+        if path_and_query.starts_with('/') { path_and_query.to_owned() } else { format!("/{path_and_query}") };
+    Ok((AuthService { host: host.to_owned(), port, protocol, resolution: Resolution::Unavailable }, path_and_query))
 }
 
-// === impl Judge ===
+// === impl AuthService ===
 
-impl Judge {
+impl AuthService {
     /// Reads the manager's result from the labels of the service that defines the middleware.
     pub(crate) fn resolve(&mut self, labels: &Labels) {
         self.resolution = match labels.get(&format!("{AUTHENTICATOR_PREFIX}{}", self.host)) {
@@ -126,11 +128,11 @@ impl Judge {
 
 #[cfg(test)]
 mod tests {
-    use super::address;
+    use super::parse_address;
     use crate::Protocol;
 
     #[test]
-    fn only_services_of_the_swarm_are_asked() {
+    fn address_must_name_a_swarm_service() {
         for (text, expected) in [
             (
                 "http://authelia:9091/api/verify?rd=https://a.org/#/",
@@ -148,23 +150,25 @@ mod tests {
             ("ftp://auth/", None),
             ("authelia:9091", None),
         ] {
-            let read = address(text).ok();
-            let read = read.as_ref().map(|(judge, page)| (judge.host.as_str(), judge.port, page.as_str()));
+            let read = parse_address(text).ok();
+            let read = read.as_ref().map(|(auth_service, path_and_query)| {
+                (auth_service.host.as_str(), auth_service.port, path_and_query.as_str())
+            });
             assert_eq!(read, expected, "{text}");
         }
-        assert_eq!(address("https://auth").unwrap().0.protocol, Protocol::Https);
+        assert_eq!(parse_address("https://auth").unwrap().0.protocol, Protocol::Https);
     }
 
     #[test]
-    fn a_service_is_known_by_its_name_in_the_stack() {
-        let judge = address("http://auth/").unwrap().0;
+    fn host_matches_service_name_within_stack() {
+        let auth_service = parse_address("http://auth/").unwrap().0;
         for (names, expected) in [
             (&["web", "sso_auth"][..], Some(1)),
             (&["sso_auth", "auth"], Some(1)),
             (&["sso_auth", "other_auth"], None),
             (&["oauth", "auth_x"], None),
         ] {
-            assert_eq!(judge.find(names.iter().copied().enumerate()), expected, "{names:?}");
+            assert_eq!(auth_service.find(names.iter().copied().enumerate()), expected, "{names:?}");
         }
     }
 }

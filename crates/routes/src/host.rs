@@ -5,9 +5,9 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The longest name that DNS has.
-const BYTES_MAX: usize = 253;
+const MAX_NAME_BYTES: usize = 253;
 /// The longest part between two dots.
-const PART_MAX: usize = 63;
+const MAX_LABEL_BYTES: usize = 63;
 
 /// A host's name in lower case, without a dot at its end; `*.example.org` stands for all names with one part more.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -36,8 +36,8 @@ impl FromStr for Host {
         let parts = name.strip_prefix("*.").unwrap_or(&name);
         // Underscores are no part of a host's name, and in many.
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-        let is_part = |part: &str| (1..=PART_MAX).contains(&part.len()) && part.bytes().all(is_letter);
-        if name.len() > BYTES_MAX || !parts.split('.').all(is_part) {
+        let is_part = |part: &str| (1..=MAX_LABEL_BYTES).contains(&part.len()) && part.bytes().all(is_letter);
+        if name.len() > MAX_NAME_BYTES || !parts.split('.').all(is_part) {
             return Err(HostError::Invalid(text.to_owned()));
         }
         Ok(Host(name))
@@ -66,19 +66,19 @@ impl fmt::Display for Host {
 
 impl Host {
     /// Whether a request for this host, without its port, is meant.
-    pub fn is(&self, asked: &str) -> bool {
-        let asked = asked.strip_suffix('.').unwrap_or(asked);
+    pub fn matches(&self, requested: &str) -> bool {
+        let requested = requested.strip_suffix('.').unwrap_or(requested);
         match self.0.strip_prefix("*.") {
-            Some(end) => {
-                asked.split_once('.').is_some_and(|(first, rest)| !first.is_empty() && rest.eq_ignore_ascii_case(end))
-            }
-            None => asked.eq_ignore_ascii_case(&self.0),
+            Some(end) => requested
+                .split_once('.')
+                .is_some_and(|(first, rest)| !first.is_empty() && rest.eq_ignore_ascii_case(end)),
+            None => requested.eq_ignore_ascii_case(&self.0),
         }
     }
 
     /// Whether requests for one of them can be for the other.
-    pub fn meets(&self, other: &Host) -> bool {
-        self == other || self.is(&other.0) || other.is(&self.0)
+    pub fn overlaps(&self, other: &Host) -> bool {
+        self == other || self.matches(&other.0) || other.matches(&self.0)
     }
 
     /// Whether it stands for many.
@@ -92,32 +92,32 @@ mod tests {
     use super::Host;
 
     #[test]
-    fn names_are_the_same_whatever_their_case_and_last_dot() {
+    fn matching_ignores_case_and_trailing_dot() {
         let host: Host = "App.Example.org.".parse().unwrap();
         assert_eq!(host.to_string(), "app.example.org");
-        for (asked, expected) in
+        for (requested, expected) in
             [("APP.example.org", true), ("app.example.org.", true), ("example.org", false), ("xapp.example.org", false)]
         {
-            assert_eq!(host.is(asked), expected, "{asked}");
+            assert_eq!(host.matches(requested), expected, "{requested}");
         }
     }
 
     #[test]
-    fn a_star_is_one_part() {
+    fn wildcard_matches_one_label() {
         let host: Host = "*.example.org".parse().unwrap();
-        for (asked, expected) in [
+        for (requested, expected) in [
             ("a.example.org", true),
             ("A.EXAMPLE.ORG.", true),
             ("example.org", false),
             (".example.org", false),
             ("a.b.example.org", false),
         ] {
-            assert_eq!(host.is(asked), expected, "{asked}");
+            assert_eq!(host.matches(requested), expected, "{requested}");
         }
     }
 
     #[test]
-    fn what_is_none_is_said() {
+    fn invalid_hosts_are_rejected() {
         let long = format!("{}.org", "a".repeat(64));
         for text in ["", ".", "a..b", "a b", "http://a.org", "a.org/x", "a.org:80", "*", "a.*.org", "**.org", &long] {
             let error = text.parse::<Host>().unwrap_err().to_string();

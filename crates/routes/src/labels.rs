@@ -1,10 +1,10 @@
 //! All labels of a swarm's services together: middlewares of one are used by others.
 
-use crate::middleware::{Known, Middlewares};
-use crate::own::{OwnRoute, ROUTE_LABEL};
-use crate::reading::{Labels, Reading};
-use crate::values::{list, truth};
-use crate::{Doors, Limits, OnTheWay, Protocol, Route, traefik, traefik1};
+use crate::middleware::{MiddlewareScope, Middlewares};
+use crate::native::{NativeRoute, ROUTE_LABEL};
+use crate::parsed::{Labels, ParsedLabels};
+use crate::values::{parse_bool, split_list};
+use crate::{EntryPoints, Limits, MiddlewareChain, Protocol, Route, traefik, traefik1};
 use std::collections::BTreeSet;
 
 /// How the swarm itself says which port routes lead to that name none.
@@ -15,14 +15,14 @@ const ENABLE: &str = "traefik.enable";
 const INACTIVE_PREFIX: &str = "swarmlite.route.inactive.";
 
 /// Reads the labels of all services, in their order.
-pub fn read<'a>(services: impl IntoIterator<Item = &'a Labels> + Clone) -> Vec<Reading> {
+pub fn read<'a>(services: impl IntoIterator<Item = &'a Labels> + Clone) -> Vec<ParsedLabels> {
     let mut all = Middlewares::default();
-    services.clone().into_iter().filter(|labels| is_seen(labels)).for_each(|labels| all.add(labels));
-    services.into_iter().map(|labels| of_service(labels, &all)).collect()
+    services.clone().into_iter().filter(|labels| is_traefik_enabled(labels)).for_each(|labels| all.add(labels));
+    services.into_iter().map(|labels| read_service(labels, &all)).collect()
 }
 
 /// Traefik's labels among those of a service. Without `all`, those alone that routes of other services may need.
-pub fn of_traefik(labels: &Labels, all: bool) -> Labels {
+pub fn traefik_labels(labels: &Labels, all: bool) -> Labels {
     let is_needed = |label: &str| {
         let label = label.to_ascii_lowercase();
         let is_for_others = label == ENABLE || label.starts_with("traefik.http.middlewares.");
@@ -34,9 +34,9 @@ pub fn of_traefik(labels: &Labels, all: bool) -> Labels {
 /// Returns the labels for a service whose routers must not serve requests. They still block the requests that they match, because
 /// one of them may guard a part of another service.
 pub fn inactive_labels(labels: &Labels) -> Labels {
-    let all = of_traefik(labels, true);
+    let all = traefik_labels(labels, true);
     let has_rule = all.keys().any(|label| label.to_ascii_lowercase().ends_with(".rule"));
-    let all = all.into_iter().filter(|_| has_rule && is_seen(labels));
+    let all = all.into_iter().filter(|_| has_rule && is_traefik_enabled(labels));
     all.map(|(label, value)| (format!("{INACTIVE_PREFIX}{label}"), value)).collect()
 }
 
@@ -47,69 +47,69 @@ pub fn authenticator_hosts(labels: &Labels) -> BTreeSet<String> {
         label.as_bytes().rchunks(OPTION.len()).next().is_some_and(|end| end.eq_ignore_ascii_case(OPTION))
     };
     let mut middlewares = Middlewares::default();
-    if labels.keys().any(is_address) && is_seen(labels) {
+    if labels.keys().any(is_address) && is_traefik_enabled(labels) {
         middlewares.add(labels);
     }
     middlewares.authenticator_hosts()
 }
 
-fn read_traefik(labels: &Labels, known: &Known<'_>, reading: &mut Reading) {
-    traefik::refuse_others(labels, reading);
+fn read_traefik(labels: &Labels, known: &MiddlewareScope<'_>, parsed: &mut ParsedLabels) {
+    traefik::reject_non_http_routers(labels, parsed);
     // Traefik reads the labels of its own version and passes over the others, so people leave them there.
     if traefik::is_used(labels) {
-        traefik::read(labels, known, reading);
+        traefik::read(labels, known, parsed);
     } else {
-        traefik1::read(labels, reading);
+        traefik1::read(labels, parsed);
     }
 }
 
-fn of_service(labels: &Labels, all: &Middlewares) -> Reading {
-    let mut reading = Reading::default();
-    for text in labels.get(ROUTE_LABEL).into_iter().flat_map(|routes| list(routes)) {
-        match text.parse::<OwnRoute>() {
-            Ok(route) => reading.routes.push(own(&route)),
-            Err(error) => reading.refuse(ROUTE_LABEL, error, text),
+fn read_service(labels: &Labels, all: &Middlewares) -> ParsedLabels {
+    let mut parsed = ParsedLabels::default();
+    for text in labels.get(ROUTE_LABEL).into_iter().flat_map(|routes| split_list(routes)) {
+        match text.parse::<NativeRoute>() {
+            Ok(route) => parsed.routes.push(native_route(&route)),
+            Err(error) => parsed.add_error(ROUTE_LABEL, error, text),
         }
     }
     let unmarked =
         |(label, value): (&String, &String)| Some((label.strip_prefix(INACTIVE_PREFIX)?.to_owned(), value.clone()));
     let inactive: Labels = labels.iter().filter_map(unmarked).collect();
     if !inactive.is_empty() {
-        read_traefik(&inactive, &Known::to(labels, all), &mut reading);
-        let blocks = |route: &&mut Route| !route.is_own && !route.is_https_redirect();
-        reading.routes.iter_mut().filter(blocks).for_each(|route| route.is_active = false);
-    } else if is_seen(labels) {
-        read_traefik(labels, &Known::to(labels, all), &mut reading);
+        read_traefik(&inactive, &MiddlewareScope::new(labels, all), &mut parsed);
+        let blocks = |route: &&mut Route| !route.is_native && !route.is_https_redirect();
+        parsed.routes.iter_mut().filter(blocks).for_each(|route| route.is_active = false);
+    } else if is_traefik_enabled(labels) {
+        read_traefik(labels, &MiddlewareScope::new(labels, all), &mut parsed);
     }
     let limits = Limits::read(labels);
     let port = labels.get(PORT_LABEL).and_then(|port| port.parse().ok());
-    for route in &mut reading.routes {
+    for route in &mut parsed.routes {
         route.port = route.port.or(port);
-        route.on_the_way.limits = route.on_the_way.limits.and(limits);
+        route.middlewares.limits = route.middlewares.limits.intersect(limits);
     }
-    reading
+    parsed
 }
 
 /// A route for both ports: who comes without TLS is sent to the same page with it.
-fn own(route: &OwnRoute) -> Route {
+fn native_route(route: &NativeRoute) -> Route {
     Route {
         name: format!("{}{}", route.host, route.path),
-        is_own: true,
+        is_native: true,
         rule: route.rule(),
         is_open: true,
         is_active: true,
         is_noop: false,
         priority: route.priority(),
-        doors: Doors::ALL,
-        server: None,
+        entry_points: EntryPoints::ALL,
+        traefik_service: None,
         port: route.port,
         protocol: Protocol::Http,
-        on_the_way: OnTheWay { to_https: Some(crate::Redirect::Permanent), ..OnTheWay::default() },
+        middlewares: MiddlewareChain { to_https: Some(crate::Redirect::Permanent), ..MiddlewareChain::default() },
     }
 }
 
 /// Whether Traefik shall look at a service: it does unless the service says otherwise, and anything but a clear yes is a no.
-fn is_seen(labels: &Labels) -> bool {
-    let said = labels.iter().find(|(name, _)| name.eq_ignore_ascii_case(ENABLE));
-    said.is_none_or(|(_, value)| truth(value) == Some(true))
+fn is_traefik_enabled(labels: &Labels) -> bool {
+    let enable = labels.iter().find(|(name, _)| name.eq_ignore_ascii_case(ENABLE));
+    enable.is_none_or(|(_, value)| parse_bool(value) == Some(true))
 }

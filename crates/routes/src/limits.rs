@@ -24,7 +24,7 @@ pub struct Limits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     /// In the long run, one request in this time.
-    pub every: Duration,
+    pub interval: Duration,
     /// So many at once.
     pub burst: u32,
 }
@@ -51,11 +51,14 @@ impl Limits {
     }
 
     /// The narrower of both.
-    pub(crate) fn and(self, other: Limits) -> Limits {
-        fn less<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    pub(crate) fn intersect(self, other: Limits) -> Limits {
+        fn min_limit<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
             one.into_iter().chain(other).min()
         }
-        Limits { body_bytes: less(self.body_bytes, other.body_bytes), timeout: less(self.timeout, other.timeout) }
+        Limits {
+            body_bytes: min_limit(self.body_bytes, other.body_bytes),
+            timeout: min_limit(self.timeout, other.timeout),
+        }
     }
 }
 
@@ -65,12 +68,12 @@ pub fn is_allowed(networks: &[IpNet], address: IpAddr) -> bool {
 }
 
 /// Networks, or addresses alone, with commas between them.
-pub(crate) fn networks(text: &str) -> Result<Vec<IpNet>, String> {
+pub(crate) fn parse_networks(text: &str) -> Result<Vec<IpNet>, String> {
     let one = |part: &str| {
         let network = part.parse::<IpNet>().or_else(|_| part.parse::<IpAddr>().map(IpNet::from));
         network.map_err(|_| format!("`{part}` is no network, such as 10.0.0.0/8 or 192.0.2.7"))
     };
-    crate::values::list(text).map(one).collect()
+    crate::values::split_list(text).map(one).collect()
 }
 
 #[cfg(test)]
@@ -78,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_travel_as_labels() {
+    fn limits_round_trip_through_labels() {
         for limits in [
             Limits::default(),
             Limits { body_bytes: Some(10 << 20), timeout: None },
@@ -88,12 +91,12 @@ mod tests {
         }
         let one = Limits { body_bytes: Some(5), timeout: None };
         let other = Limits { body_bytes: Some(9), timeout: Some(Duration::from_secs(1)) };
-        assert_eq!(one.and(other), Limits { body_bytes: Some(5), timeout: Some(Duration::from_secs(1)) });
+        assert_eq!(one.intersect(other), Limits { body_bytes: Some(5), timeout: Some(Duration::from_secs(1)) });
     }
 
     #[test]
-    fn clients_are_known_by_their_networks() {
-        let only = |text| networks(text).unwrap();
+    fn allow_list_matches_client_address() {
+        let only = |text| parse_networks(text).unwrap();
         let office = only("10.0.0.0/8, 192.0.2.7, 2001:db8::/32");
         for (address, expected) in [
             ("10.1.2.3", true),
@@ -105,6 +108,6 @@ mod tests {
             assert_eq!(is_allowed(&office, address.parse().unwrap()), expected, "{address}");
         }
         assert!(!is_allowed(&only(""), [10, 0, 0, 1].into()), "nobody is named");
-        assert!(networks("10.0.0.0/40").is_err() && networks("office").is_err());
+        assert!(parse_networks("10.0.0.0/40").is_err() && parse_networks("office").is_err());
     }
 }

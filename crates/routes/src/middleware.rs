@@ -1,23 +1,25 @@
 //! Traefik's middlewares: what happens to requests on the way, defined in one service's labels and used by any.
 
-use crate::key::{Key, local};
-use crate::limits::networks;
-use crate::reading::Labels;
-use crate::values::{Fault, list, truth};
-use crate::{Cors, ForwardAuth, Limits, OnTheWay, PathChange, Rate, Redirect, Rewrite, Step, normal_path};
+use crate::key::{LabelKey, local_name};
+use crate::limits::parse_networks;
+use crate::parsed::Labels;
+use crate::values::{LabelProblem, parse_bool, split_list};
+use crate::{
+    Cors, ForwardAuth, Limits, MiddlewareChain, MiddlewareStep, PathChange, Rate, Redirect, Rewrite, normal_path,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
 /// How many chains may stand in each other.
-const CHAIN_MAX: usize = 8;
+const MAX_CHAIN_DEPTH: usize = 8;
 /// The most middlewares of one router, including those in chains.
-const PER_ROUTER_MAX: usize = 100;
+const MAX_PER_ROUTER: usize = 100;
 /// The greatest work that a hash may ask for: it doubles with each step, and 14 takes a second.
-const COST_MAX: u32 = 14;
+const MAX_BCRYPT_COST: u32 = 14;
 
 /// Those that are understood, in whole or in part.
-const KINDS: [&str; 17] = [
+const SUPPORTED_KINDS: [&str; 17] = [
     "addprefix",
     "basicauth",
     "buffering",
@@ -42,7 +44,7 @@ const KINDS: [&str; 17] = [
 pub(crate) struct Middlewares(BTreeMap<String, Middleware>);
 
 /// Those that a service's routes can name: where others have one of the same name, its own counts.
-pub(crate) struct Known<'a> {
+pub(crate) struct MiddlewareScope<'a> {
     own: Middlewares,
     all: &'a Middlewares,
 }
@@ -52,7 +54,7 @@ pub(crate) struct Middleware {
     /// `basicauth`, `headers` …
     kind: String,
     /// Its action, where a single option defines that.
-    step: Option<Step>,
+    step: Option<MiddlewareStep>,
     to_https: Option<Redirect>,
     auth: Option<ForwardAuth>,
     cors: Cors,
@@ -65,10 +67,10 @@ pub(crate) struct Middleware {
     rewrite: (Option<String>, Option<String>),
     is_permanent: bool,
     /// What `Strict-Transport-Security` says, by option.
-    strict: BTreeMap<String, String>,
+    hsts_options: BTreeMap<String, String>,
     /// How often a client may ask: so often in this time, and so many at once.
     rate: (u32, Duration, u32),
-    faults: Vec<Fault>,
+    errors: Vec<LabelProblem>,
 }
 
 // === impl Middlewares ===
@@ -78,55 +80,56 @@ impl Middlewares {
     pub(crate) fn add(&mut self, labels: &Labels) {
         let mut of_service: BTreeMap<String, Middleware> = BTreeMap::new();
         for (label, value) in labels {
-            if let Some(Key::Middleware { name, option }) = Key::of(label) {
+            if let Some(LabelKey::Middleware { name, option }) = LabelKey::parse(label) {
                 of_service.entry(name).or_default().set(&option, label, value);
             }
         }
         for (name, mut middleware) in of_service {
-            middleware.auth.iter_mut().for_each(|auth| auth.judge.resolve(labels));
+            middleware.auth.iter_mut().for_each(|auth| auth.service.resolve(labels));
             let known = self.0.entry(name.clone()).or_insert_with(|| middleware.clone());
             if *known != middleware {
                 let text = "the labels of two other services say different things: define it beside this route";
-                known.faults.push((format!("traefik.http.middlewares.{name}.{}", middleware.kind), text.to_owned()));
+                known.errors.push((format!("traefik.http.middlewares.{name}.{}", middleware.kind), text.to_owned()));
             }
         }
     }
 
     /// The hosts in the addresses of the `forwardauth` middlewares.
     pub(crate) fn authenticator_hosts(self) -> BTreeSet<String> {
-        let hosts = self.0.into_values().filter_map(|middleware| Some(middleware.auth?.judge.host));
+        let hosts = self.0.into_values().filter_map(|middleware| Some(middleware.auth?.service.host));
         hosts.filter(|host| !host.is_empty()).collect()
     }
 }
 
-// === impl Known ===
+// === impl MiddlewareScope ===
 
-impl<'a> Known<'a> {
-    pub(crate) fn to(labels: &Labels, all: &'a Middlewares) -> Known<'a> {
+impl<'a> MiddlewareScope<'a> {
+    pub(crate) fn new(labels: &Labels, all: &'a Middlewares) -> MiddlewareScope<'a> {
         let mut own = Middlewares::default();
         own.add(labels);
-        Known { own, all }
+        MiddlewareScope { own, all }
     }
 
     /// Appends the steps of the middlewares that `label` lists, and returns the errors.
-    pub(crate) fn apply(&self, names: &str, label: &str, to: &mut OnTheWay) -> Vec<Fault> {
-        let (mut faults, mut left) = (Vec::new(), PER_ROUTER_MAX);
-        for name in list(names).take(PER_ROUTER_MAX + 1) {
-            faults.extend(self.apply_within(name, label, to, CHAIN_MAX, &mut left).err().unwrap_or_default());
+    pub(crate) fn apply(&self, names: &str, label: &str, to: &mut MiddlewareChain) -> Vec<LabelProblem> {
+        let (mut errors, mut remaining) = (Vec::new(), MAX_PER_ROUTER);
+        for name in split_list(names).take(MAX_PER_ROUTER + 1) {
+            errors
+                .extend(self.apply_within(name, label, to, MAX_CHAIN_DEPTH, &mut remaining).err().unwrap_or_default());
         }
-        faults.dedup();
-        faults
+        errors.dedup();
+        errors
     }
 
     fn get(&self, name: &str) -> Option<&Middleware> {
-        local(name).and_then(|name| self.own.0.get(&name).or(self.all.0.get(&name)))
+        local_name(name).and_then(|name| self.own.0.get(&name).or(self.all.0.get(&name)))
     }
 
     /// Explains how to fix a reference to a middleware that no label defines.
     fn missing(&self, name: &str) -> String {
         let (short, provider) = name.split_once('@').unwrap_or((name, ""));
         let define = format!("define it with labels `traefik.http.middlewares.{short}.*` on any service");
-        let advice = match (local(name), self.get(short)) {
+        let advice = match (local_name(name), self.get(short)) {
             (Some(_), _) => define,
             (None, Some(_)) => format!("labels define `{short}`, so remove `@{provider}` from the name"),
             (None, None) => format!(
@@ -140,35 +143,35 @@ impl<'a> Known<'a> {
         &self,
         name: &str,
         label: &str,
-        to: &mut OnTheWay,
+        to: &mut MiddlewareChain,
         depth: usize,
-        left: &mut usize,
-    ) -> Result<(), Vec<Fault>> {
+        remaining: &mut usize,
+    ) -> Result<(), Vec<LabelProblem>> {
         let fail = |text: String| Err(vec![(label.to_owned(), text)]);
-        let Some(fewer) = left.checked_sub(1) else {
-            return fail(format!("a router can have at most {PER_ROUTER_MAX} middlewares, including those in chains"));
+        let Some(fewer) = remaining.checked_sub(1) else {
+            return fail(format!("a router can have at most {MAX_PER_ROUTER} middlewares, including those in chains"));
         };
-        *left = fewer;
+        *remaining = fewer;
         let Some(middleware) = self.get(name) else { return fail(self.missing(name)) };
-        if !middleware.faults.is_empty() {
-            return Err(middleware.faults.clone());
+        if !middleware.errors.is_empty() {
+            return Err(middleware.errors.clone());
         }
         if middleware.kind == "chain" {
             let Some(depth) = depth.checked_sub(1) else { return fail(format!("the chain `{name}` has no end")) };
-            let label = format!("traefik.http.middlewares.{}.chain.middlewares", local(name).unwrap_or_default());
-            return middleware.chain.iter().try_for_each(|name| self.apply_within(name, &label, to, depth, left));
+            let label = format!("traefik.http.middlewares.{}.chain.middlewares", local_name(name).unwrap_or_default());
+            return middleware.chain.iter().try_for_each(|name| self.apply_within(name, &label, to, depth, remaining));
         }
         if middleware.kind == "basicauth" && middleware.step.is_none() {
             return fail(format!("the middleware `{name}` names no users: give it `basicauth.users`"));
         }
-        if middleware.auth.as_ref().is_some_and(|auth| auth.judge.host.is_empty()) {
+        if middleware.auth.as_ref().is_some_and(|auth| auth.service.host.is_empty()) {
             return fail(format!("the middleware `{name}` does not say who decides: give it `forwardauth.address`"));
         }
         if to.cors().is_some() && middleware.cors != Cors::default() {
             return fail(format!("two middlewares of the kind `{}` are not understood", middleware.kind));
         }
         to.steps.extend(middleware.steps().map_err(|text| vec![(label.to_owned(), text)])?);
-        to.limits = to.limits.and(middleware.limits);
+        to.limits = to.limits.intersect(middleware.limits);
         Ok(())
     }
 }
@@ -177,37 +180,43 @@ impl<'a> Known<'a> {
 
 impl Middleware {
     /// The steps that its options define together.
-    pub(crate) fn steps(&self) -> Result<Vec<Step>, String> {
-        let mut steps: Vec<Step> = self.step.iter().cloned().collect();
-        steps.extend(self.to_https.map(Step::RedirectToHttps));
-        steps.extend(self.auth.clone().map(Step::ForwardAuth));
+    pub(crate) fn steps(&self) -> Result<Vec<MiddlewareStep>, String> {
+        let mut steps: Vec<MiddlewareStep> = self.step.iter().cloned().collect();
+        steps.extend(self.to_https.map(MiddlewareStep::RedirectToHttps));
+        steps.extend(self.auth.clone().map(MiddlewareStep::ForwardAuth));
         match &self.rewrite {
             (None, None) => {}
             (Some(from), Some(to)) if self.kind == "replacepathregex" => {
-                steps.push(Step::Path(PathChange::Replace(Rewrite::new(from.trim(), to.trim())?)));
+                steps.push(MiddlewareStep::Path(PathChange::Replace(Rewrite::new(from.trim(), to.trim())?)));
             }
             (Some(from), Some(to)) => {
                 let how = if self.is_permanent { Redirect::Permanent } else { Redirect::Temporary };
-                steps.push(Step::Redirect(Rewrite::new(from, to)?, how));
+                steps.push(MiddlewareStep::Redirect(Rewrite::new(from, to)?, how));
             }
             _ => return Err(format!("`{}` needs both `regex` and `replacement`", self.kind)),
         }
         // Options that switch something off leave the answer to the service.
-        steps.extend((self.cors != Cors::default()).then(|| Step::Preflight(self.cors.clone())));
+        steps.extend((self.cors != Cors::default()).then(|| MiddlewareStep::Preflight(self.cors.clone())));
         let (average, period, burst) = self.rate;
         // Traefik's defaults: a second, and one at once. Without an average there is no limit.
         let period = if period.is_zero() { Duration::from_secs(1) } else { period };
-        steps.extend(period.checked_div(average).map(|every| Step::RateLimit(Rate { every, burst: burst.max(1) })));
+        steps.extend(
+            period
+                .checked_div(average)
+                .map(|every| MiddlewareStep::RateLimit(Rate { interval: every, burst: burst.max(1) })),
+        );
         let mut response_headers = self.response_headers.clone();
-        response_headers.extend(self.strict_transport());
-        steps.extend((!self.request_headers.is_empty()).then(|| Step::RequestHeaders(self.request_headers.clone())));
-        steps.extend((!response_headers.is_empty()).then_some(Step::ResponseHeaders(response_headers)));
+        response_headers.extend(self.hsts_header());
+        steps.extend(
+            (!self.request_headers.is_empty()).then(|| MiddlewareStep::RequestHeaders(self.request_headers.clone())),
+        );
+        steps.extend((!response_headers.is_empty()).then_some(MiddlewareStep::ResponseHeaders(response_headers)));
         Ok(steps)
     }
 
     /// What is wrong with it.
-    pub(crate) fn faults(&self) -> &[Fault] {
-        &self.faults
+    pub(crate) fn errors(&self) -> &[LabelProblem] {
+        &self.errors
     }
 
     pub(crate) fn set(&mut self, option: &str, label: &str, value: &str) {
@@ -217,80 +226,85 @@ impl Middleware {
         }
         let known = if self.kind != kind {
             Err(format!("a middleware does one thing, and this one is `{}`: give this another name", self.kind))
-        } else if !KINDS.contains(&kind) {
-            if !self.faults.is_empty() {
+        } else if !SUPPORTED_KINDS.contains(&kind) {
+            if !self.errors.is_empty() {
                 // Its first option has said so for all.
                 return;
             }
             Err(format!("the swarm's routes have no `{kind}`"))
         } else if kind == "headers" {
-            self.headers(option, label, value)
+            self.set_headers_option(option, label, value)
         } else {
-            self.effect(kind, option, value)
+            self.set_option(kind, option, value)
         };
         if let Err(text) = known {
-            self.faults.push((label.to_owned(), text));
+            self.errors.push((label.to_owned(), text));
         }
     }
 
-    fn effect(&mut self, kind: &str, option: &str, value: &str) -> Result<(), String> {
+    fn set_option(&mut self, kind: &str, option: &str, value: &str) -> Result<(), String> {
         match (kind, option) {
             ("redirectscheme", "scheme") if value == "https" => {
                 self.to_https.get_or_insert(Redirect::Temporary);
             }
-            ("redirectscheme", "permanent") if truth(value) == Some(true) => {
+            ("redirectscheme", "permanent") if parse_bool(value) == Some(true) => {
                 self.to_https = Some(Redirect::Permanent);
             }
-            ("redirectscheme", "permanent") if truth(value) == Some(false) => {}
+            ("redirectscheme", "permanent") if parse_bool(value) == Some(false) => {}
             ("redirectscheme", "port") if value == "443" => {}
             ("redirectregex" | "replacepathregex", "regex") => self.rewrite.0 = Some(value.to_owned()),
             ("redirectregex" | "replacepathregex", "replacement") => self.rewrite.1 = Some(value.to_owned()),
-            ("redirectregex", "permanent") if truth(value).is_some() => self.is_permanent = truth(value) == Some(true),
+            ("redirectregex", "permanent") if parse_bool(value).is_some() => {
+                self.is_permanent = parse_bool(value) == Some(true)
+            }
             // The swarm asks another task where nothing of a request has left.
             ("retry", _) | ("contenttype", _) => {}
-            ("basicauth", "users") => self.step = Some(Step::BasicAuth(users(value)?)),
+            ("basicauth", "users") => self.step = Some(MiddlewareStep::BasicAuth(parse_users(value)?)),
             ("basicauth", "realm") => {}
-            ("basicauth", "removeheader") if truth(value) == Some(true) => {
+            ("basicauth", "removeheader") if parse_bool(value) == Some(true) => {
                 self.request_headers.insert("Authorization".to_owned(), String::new());
             }
-            ("basicauth", "removeheader") if truth(value) == Some(false) => {}
+            ("basicauth", "removeheader") if parse_bool(value) == Some(false) => {}
             ("stripprefix", "prefixes") => {
-                self.step = Some(Step::Path(PathChange::Strip(list(value).map(str::to_owned).collect())));
+                self.step =
+                    Some(MiddlewareStep::Path(PathChange::Strip(split_list(value).map(str::to_owned).collect())));
             }
             ("stripprefix", "forceslash") => {}
-            ("addprefix", "prefix") => self.step = Some(Step::Path(PathChange::Add(whole_path(value)?))),
+            ("addprefix", "prefix") => self.step = Some(MiddlewareStep::Path(PathChange::Add(absolute_path(value)?))),
             ("replacepath", "path") => {
-                let all = Rewrite::new("^.*$", &whole_path(value)?.replace('$', "$$"))?;
-                self.step = Some(Step::Path(PathChange::Replace(all)));
+                let all = Rewrite::new("^.*$", &absolute_path(value)?.replace('$', "$$"))?;
+                self.step = Some(MiddlewareStep::Path(PathChange::Replace(all)));
             }
-            ("chain", "middlewares") => self.chain = list(value).map(str::to_owned).collect(),
+            ("chain", "middlewares") => self.chain = split_list(value).map(str::to_owned).collect(),
             ("forwardauth", _) => self.auth.get_or_insert_default().set(option, value)?,
             // Only the answer's size is another one.
             ("compress", _) => {}
             // The second is the name in version 2.
-            ("ipallowlist" | "ipwhitelist", "sourcerange") => self.step = Some(Step::AllowList(networks(value)?)),
-            ("ratelimit", "average") => self.rate.0 = number(value)?,
-            ("ratelimit", "burst") => self.rate.2 = number(value)?,
+            ("ipallowlist" | "ipwhitelist", "sourcerange") => {
+                self.step = Some(MiddlewareStep::AllowList(parse_networks(value)?))
+            }
+            ("ratelimit", "average") => self.rate.0 = parse_number(value)?,
+            ("ratelimit", "burst") => self.rate.2 = parse_number(value)?,
             ("ratelimit", "period") => {
-                self.rate.1 = duration(value).ok_or_else(|| format!("`{value}` is no time, such as 1s or 1m"))?;
+                self.rate.1 = parse_duration(value).ok_or_else(|| format!("`{value}` is no time, such as 1s or 1m"))?;
             }
             ("buffering", "maxrequestbodybytes") => {
                 // None, in Traefik's words.
-                let bytes = Some(number(value)?).filter(|bytes| *bytes > 0);
+                let bytes = Some(parse_number(value)?).filter(|bytes| *bytes > 0);
                 self.limits = Limits { body_bytes: bytes, timeout: None };
             }
             // How much of a request, and of an answer, lies where on the way.
             ("buffering", "memrequestbodybytes" | "memresponsebodybytes") => {}
-            _ => return Err(not_understood(value)),
+            _ => return Err(unsupported_value(value)),
         }
         Ok(())
     }
 
-    fn headers(&mut self, option: &str, label: &str, value: &str) -> Result<(), String> {
+    fn set_headers_option(&mut self, option: &str, label: &str, value: &str) -> Result<(), String> {
         if let Some((direction, _)) = option.split_once('.').filter(|(direction, _)| *direction != "sslproxyheaders") {
             // A header's name is as the label has it.
             let name = label.rsplit_once('.').map_or(label, |(_, name)| name);
-            if !is_header(name) || value.contains(|letter: char| letter.is_control()) {
+            if !is_forwardable_header(name) || value.contains(|character: char| character.is_control()) {
                 let text = "this is no header: its name has letters, digits and hyphens, and its value is one line";
                 return Err(text.to_owned());
             }
@@ -303,13 +317,13 @@ impl Middleware {
             return Ok(());
         }
         if option.starts_with("sts") {
-            self.strict.insert(option.to_owned(), value.to_owned());
+            self.hsts_options.insert(option.to_owned(), value.to_owned());
             return Ok(());
         }
         if self.cors.set(option, value).is_some() {
             return Ok(());
         }
-        let (name, value) = match (option, truth(value)) {
+        let (name, value) = match (option, parse_bool(value)) {
             // The exact one counts.
             ("framedeny", Some(true)) if self.response_headers.contains_key("X-Frame-Options") => return Ok(()),
             ("browserxssfilter", Some(true)) if self.response_headers.contains_key("X-XSS-Protection") => {
@@ -337,16 +351,16 @@ impl Middleware {
             ("contentsecuritypolicyreportonly", _) => ("Content-Security-Policy-Report-Only", value),
             _ => return Err("this is not understood".to_owned()),
         };
-        if value.contains(|letter: char| letter.is_control()) {
+        if value.contains(|character: char| character.is_control()) {
             return Err("the value of a header is one line".to_owned());
         }
         self.response_headers.insert(name.to_owned(), value.to_owned());
         Ok(())
     }
 
-    fn strict_transport(&self) -> Option<(String, String)> {
-        let is = |option: &str| self.strict.get(option).is_some_and(|value| truth(value) == Some(true));
-        let seconds = self.strict.get("stsseconds")?.parse::<u32>().ok().filter(|seconds| *seconds > 0)?;
+    fn hsts_header(&self) -> Option<(String, String)> {
+        let is = |option: &str| self.hsts_options.get(option).is_some_and(|value| parse_bool(value) == Some(true));
+        let seconds = self.hsts_options.get("stsseconds")?.parse::<u32>().ok().filter(|seconds| *seconds > 0)?;
         let mut value = format!("max-age={seconds}");
         value.extend(is("stsincludesubdomains").then_some("; includeSubDomains"));
         value.extend(is("stspreload").then_some("; preload"));
@@ -354,29 +368,29 @@ impl Middleware {
     }
 }
 
-fn not_understood(value: &str) -> String {
+fn unsupported_value(value: &str) -> String {
     format!("`{value}` is not understood here")
 }
 
 /// A path, with a slash at its beginning whether or not the label has it.
-fn whole_path(text: &str) -> Result<String, String> {
+fn absolute_path(text: &str) -> Result<String, String> {
     let path = if text.starts_with('/') { text.to_owned() } else { format!("/{text}") };
     normal_path(&path).filter(|_| !text.is_empty()).ok_or_else(|| format!("`{text}` is no path"))
 }
 
-fn number<T: FromStr>(value: &str) -> Result<T, String> {
-    value.parse().map_err(|_| not_understood(value))
+fn parse_number<T: FromStr>(value: &str) -> Result<T, String> {
+    value.parse().map_err(|_| unsupported_value(value))
 }
 
 /// A time as Go writes it, such as `1m30s`, or a number of seconds.
-fn duration(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }
-    let is_number = |letter: char| letter.is_ascii_digit() || letter == '.';
+    let is_number = |character: char| character.is_ascii_digit() || character == '.';
     let (mut rest, mut all) = (text, Duration::ZERO);
     while !rest.is_empty() {
-        let (number, more) = rest.split_at(rest.find(|letter| !is_number(letter))?);
+        let (number, more) = rest.split_at(rest.find(|character| !is_number(character))?);
         let (unit, more) = more.split_at(more.find(is_number).unwrap_or(more.len()));
         let seconds = match unit {
             "ms" => 0.001,
@@ -392,29 +406,29 @@ fn duration(text: &str) -> Option<Duration> {
 }
 
 /// Headers that say how a message is marked off: another one would be read in it than was sent.
-const OF_CONNECTION: [&str; 8] =
+const HOP_BY_HOP_HEADERS: [&str; 8] =
     ["connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
-pub(crate) fn is_header(name: &str) -> bool {
+pub(crate) fn is_forwardable_header(name: &str) -> bool {
     !name.is_empty()
-        && !OF_CONNECTION.iter().any(|known| name.eq_ignore_ascii_case(known))
+        && !HOP_BY_HOP_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known))
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-^_`|~".contains(&byte))
 }
 
 /// `name:hash` for each user, with the kinds of hashes that Traefik knows.
-pub(crate) fn users(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn parse_users(text: &str) -> Result<Vec<String>, String> {
     const HASHES: [&str; 7] = ["$apr1$", "$1$", "{SHA}", "$2a$", "$2b$", "$2x$", "$2y$"];
-    let users: Vec<String> = list(text).map(str::to_owned).collect();
+    let users: Vec<String> = split_list(text).map(str::to_owned).collect();
     let cost = |user: &String| user.split_once(":$2")?.1.split('$').nth(1)?.parse::<u32>().ok();
-    if let Some(cost) = users.iter().filter_map(cost).find(|cost| *cost > COST_MAX) {
+    if let Some(cost) = users.iter().filter_map(cost).find(|cost| *cost > MAX_BCRYPT_COST) {
         return Err(format!("a hash of cost {cost} takes too long for each login: `htpasswd -B -C 10` makes another"));
     }
-    let is_whole = |user: &String| {
+    let is_valid = |user: &String| {
         user.split_once(':').is_some_and(|(name, hash)| {
             !name.is_empty() && !hash.contains(':') && HASHES.iter().any(|kind| hash.starts_with(kind))
         })
     };
-    if users.is_empty() || !users.iter().all(is_whole) {
+    if users.is_empty() || !users.iter().all(is_valid) {
         let text = "this is no list of `name:hash`, as `htpasswd -B` prints it; in a Compose file each `$` is `$$`";
         return Err(text.to_owned());
     }
@@ -423,10 +437,10 @@ pub(crate) fn users(text: &str) -> Result<Vec<String>, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::duration;
+    use super::parse_duration;
 
     #[test]
-    fn times_are_as_in_go() {
+    fn durations_use_go_syntax() {
         for (text, ms) in [
             ("1s", Some(1000)),
             ("1m30s", Some(90_000)),
@@ -441,7 +455,7 @@ mod tests {
             ("-1s", None),
             ("1.2.3s", None),
         ] {
-            assert_eq!(duration(text).map(|time| time.as_millis()), ms, "{text}");
+            assert_eq!(parse_duration(text).map(|time| time.as_millis()), ms, "{text}");
         }
     }
 }

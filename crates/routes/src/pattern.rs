@@ -1,10 +1,10 @@
 //! Regular expressions in rules: those of Traefik 3, and the `{name:regex}` templates of Traefik 1 and 2.
 
-use crate::Asked;
+use crate::RouteRequest;
 use regex::bytes::{Regex, RegexBuilder};
 
 /// The memory that one compiled expression may use.
-const BYTES_MAX: usize = 256 << 10;
+const MAX_REGEX_BYTES: usize = 256 << 10;
 
 /// A regular expression for the host or the path of a request.
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ impl Pattern {
     /// Compiles a value of `HostRegexp`. Returns `None` if it is invalid.
     pub(crate) fn host(text: &str) -> Option<Pattern> {
         // `{2}` and `\p{L}` are parts of a regular expression.
-        let starts_variable = |rest: &str| rest.starts_with(|letter: char| !letter.is_ascii_digit());
+        let starts_variable = |rest: &str| rest.starts_with(|character: char| !character.is_ascii_digit());
         let is_template = text.split('{').skip(1).any(starts_variable) && !text.contains("\\p");
         let regex = if is_template { format!("^{}$", expand(text, "[^.]+")?) } else { text.to_owned() };
         Pattern::new(true, &format!("(?i){regex}"))
@@ -34,13 +34,13 @@ impl Pattern {
     }
 
     fn new(is_for_host: bool, regex: &str) -> Option<Pattern> {
-        let regex = RegexBuilder::new(regex).unicode(false).size_limit(BYTES_MAX).build().ok()?;
+        let regex = RegexBuilder::new(regex).unicode(false).size_limit(MAX_REGEX_BYTES).build().ok()?;
         Some(Pattern { is_for_host, regex })
     }
 
     /// Returns `None` for a path with escapes, which Traefik's versions decode differently.
-    pub(crate) fn matches(&self, asked: &Asked<'_>) -> Option<bool> {
-        let text = if self.is_for_host { asked.host.strip_suffix('.').unwrap_or(asked.host) } else { asked.path };
+    pub(crate) fn matches(&self, request: &RouteRequest<'_>) -> Option<bool> {
+        let text = if self.is_for_host { request.host.strip_suffix('.').unwrap_or(request.host) } else { request.path };
         (!text.contains('%')).then(|| self.regex.is_match(text.as_bytes()))
     }
 }
@@ -58,8 +58,8 @@ fn expand(template: &str, default: &str) -> Option<String> {
     let (mut regex, mut rest) = (String::new(), template);
     while let Some((literal, variable)) = rest.split_once('{') {
         let mut depth = 1;
-        let end = variable.find(|letter| {
-            depth += i32::from(letter == '{') - i32::from(letter == '}');
+        let end = variable.find(|character| {
+            depth += i32::from(character == '{') - i32::from(character == '}');
             depth == 0
         })?;
         let expression = variable.get(..end)?.split_once(':').map_or(default, |(_, expression)| expression);

@@ -3,13 +3,13 @@
 use regex::{Regex, RegexBuilder};
 
 /// The memory that a pattern may take.
-const BYTES_MAX: usize = 1 << 20;
+const MAX_REGEX_BYTES: usize = 1 << 20;
 
 /// Makes another text of one that fits a pattern. Its language is that of Traefik's labels, as far as Go and Rust agree.
 #[derive(Debug, Clone)]
 pub struct Rewrite {
-    from: Regex,
-    to: String,
+    regex: Regex,
+    replacement: String,
 }
 
 /// What becomes of a request's path before a task gets it.
@@ -28,24 +28,24 @@ pub enum PathChange {
 impl Rewrite {
     /// `to` can have parts of the text, as `${1}`.
     pub(crate) fn new(from: &str, to: &str) -> Result<Rewrite, String> {
-        let from = RegexBuilder::new(from).size_limit(BYTES_MAX).build();
+        let from = RegexBuilder::new(from).size_limit(MAX_REGEX_BYTES).build();
         let from = from.map_err(|error| {
             let error = error.to_string();
             format!("the pattern cannot be read: {}", error.lines().last().unwrap_or_default())
         })?;
-        Ok(Rewrite { from, to: to.to_owned() })
+        Ok(Rewrite { regex: from, replacement: to.to_owned() })
     }
 
     /// What becomes of this text; `None` when it stays as it is.
-    pub fn of(&self, text: &str) -> Option<String> {
-        let other = self.from.replace_all(text, &self.to);
+    pub fn apply(&self, text: &str) -> Option<String> {
+        let other = self.regex.replace_all(text, &self.replacement);
         (other != text).then(|| other.into_owned())
     }
 }
 
 impl PartialEq for Rewrite {
     fn eq(&self, other: &Rewrite) -> bool {
-        (self.from.as_str(), &self.to) == (other.from.as_str(), &other.to)
+        (self.regex.as_str(), &self.replacement) == (other.regex.as_str(), &other.replacement)
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
 
     /// As guides have them.
     #[test]
-    fn a_host_with_www_and_one_without() {
+    fn common_redirect_patterns_work() {
         for (from, to, address, expected) in [
             (r"^https?://www\.(.+)", "https://${1}", "http://www.a.org/x?y", Some("https://a.org/x?y")),
             (r"^https?://www\.(.+)", "https://${1}", "https://a.org/www.", None),
@@ -70,7 +70,7 @@ mod tests {
             ),
         ] {
             let rewrite = Rewrite::new(from, to).unwrap();
-            assert_eq!(rewrite.of(address).as_deref(), expected, "{address}");
+            assert_eq!(rewrite.apply(address).as_deref(), expected, "{address}");
         }
         assert!(Rewrite::new("(", "").unwrap_err().contains("unclosed group"));
         assert!(Rewrite::new("(x{1000}){1000}", "").is_err());

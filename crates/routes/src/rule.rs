@@ -5,12 +5,12 @@ use crate::path::normal_path;
 use crate::pattern::Pattern;
 
 /// The longest rule, in bytes.
-const BYTES_MAX: usize = 16 << 10;
+const MAX_RULE_BYTES: usize = 16 << 10;
 /// How many brackets may stand in each other.
-const DEPTH_MAX: usize = 32;
+const MAX_DEPTH: usize = 32;
 
 /// Conditions of Traefik's that are not understood; the last ones are of version 1.
-const NOT_UNDERSTOOD: [&str; 13] = [
+const UNSUPPORTED_MATCHERS: [&str; 13] = [
     "Header",
     "Headers",
     "HeaderRegexp",
@@ -28,7 +28,7 @@ const NOT_UNDERSTOOD: [&str; 13] = [
 /// What people write for all hosts, mostly to send everybody to https; in versions 1 and 2 as `{name:…}`.
 const ANY_HOST: [&str; 8] = [".+", ".*", "(.+)", "(.*)", "[a-z-.]+", "[a-z0-9-.]+", "[a-zA-Z0-9.-]+", "[a-z0-9.-]+"];
 /// What people put into brackets for any letter of a part of a host's name.
-const LETTERS: [&str; 7] = ["a-z", "A-Z", "0-9", "\\w", "\\-", "-", "_"];
+const LABEL_CHAR_CLASSES: [&str; 7] = ["a-z", "A-Z", "0-9", "\\w", "\\-", "-", "_"];
 
 /// Which requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum Rule {
     /// Requests whose host or path matches a regular expression.
     Pattern(Pattern),
     /// Some, by a condition that Traefik knows and this does not.
-    Unclear(String),
+    Unsupported(String),
     /// All others.
     Not(Box<Rule>),
     /// Those that all of these mean.
@@ -55,7 +55,7 @@ pub enum Rule {
 
 /// What a rule looks at of a request.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct RouteRequest<'a> {
     /// Without a port.
     pub host: &'a str,
     /// In its [normal form](crate::normal_path).
@@ -88,24 +88,24 @@ pub enum RuleError {
     #[error(transparent)]
     Host(#[from] HostError),
     /// Nobody writes such a rule by hand.
-    #[error("it is longer than {BYTES_MAX} bytes, or has more than {DEPTH_MAX} brackets in each other")]
+    #[error("it is longer than {MAX_RULE_BYTES} bytes, or has more than {MAX_DEPTH} brackets in each other")]
     TooLarge,
 }
 
 impl Rule {
     /// Whether it means this request, or may mean it.
-    pub fn matches(&self, asked: &Asked<'_>) -> bool {
-        self.decide(asked).unwrap_or(true)
+    pub fn matches(&self, request: &RouteRequest<'_>) -> bool {
+        self.evaluate(request).unwrap_or(true)
     }
 
     /// `None` when that depends on what is not understood.
-    fn decide(&self, asked: &Asked<'_>) -> Option<bool> {
+    fn evaluate(&self, request: &RouteRequest<'_>) -> Option<bool> {
         // What each says, until one of them settles it.
-        let settled = |rules: &[Rule], by: bool| {
-            let mut all = Some(!by);
+        let short_circuit = |rules: &[Rule], decisive: bool| {
+            let mut all = Some(!decisive);
             for rule in rules {
-                match rule.decide(asked) {
-                    Some(said) if said == by => return Some(by),
+                match rule.evaluate(request) {
+                    Some(result) if result == decisive => return Some(decisive),
                     Some(_) => {}
                     None => all = None,
                 }
@@ -113,24 +113,24 @@ impl Rule {
             all
         };
         match self {
-            Rule::Host(host) => Some(host.is(asked.host)),
-            Rule::Path(path) => Some(asked.path == path),
-            Rule::PathPrefix(start) => Some(asked.path.starts_with(start.as_str())),
-            Rule::Method(method) => Some(asked.method == method),
-            Rule::Pattern(pattern) => pattern.matches(asked),
-            Rule::Unclear(_) => None,
-            Rule::Not(rule) => rule.decide(asked).map(|said| !said),
-            Rule::All(rules) => settled(rules, false),
-            Rule::Any(rules) => settled(rules, true),
+            Rule::Host(host) => Some(host.matches(request.host)),
+            Rule::Path(path) => Some(request.path == path),
+            Rule::PathPrefix(start) => Some(request.path.starts_with(start.as_str())),
+            Rule::Method(method) => Some(request.method == method),
+            Rule::Pattern(pattern) => pattern.matches(request),
+            Rule::Unsupported(_) => None,
+            Rule::Not(rule) => rule.evaluate(request).map(|result| !result),
+            Rule::All(rules) => short_circuit(rules, false),
+            Rule::Any(rules) => short_circuit(rules, true),
         }
     }
 
     /// The first condition that is not understood.
-    pub fn unclear(&self) -> Option<&str> {
+    pub fn unsupported_matcher(&self) -> Option<&str> {
         match self {
-            Rule::Unclear(condition) => Some(condition),
-            Rule::Not(rule) => rule.unclear(),
-            Rule::All(rules) | Rule::Any(rules) => rules.iter().find_map(Rule::unclear),
+            Rule::Unsupported(condition) => Some(condition),
+            Rule::Not(rule) => rule.unsupported_matcher(),
+            Rule::All(rules) | Rule::Any(rules) => rules.iter().find_map(Rule::unsupported_matcher),
             Rule::Host(_) | Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) => None,
         }
     }
@@ -142,7 +142,9 @@ impl Rule {
             Rule::All(rules) | Rule::Any(rules) => rules.iter().flat_map(Rule::hosts).collect(),
             // Those are the hosts that it does not mean.
             Rule::Not(_) => Vec::new(),
-            Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) | Rule::Unclear(_) => Vec::new(),
+            Rule::Path(_) | Rule::PathPrefix(_) | Rule::Method(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {
+                Vec::new()
+            }
         }
     }
 
@@ -157,7 +159,7 @@ impl Rule {
             | Rule::PathPrefix(_)
             | Rule::Method(_)
             | Rule::Pattern(_)
-            | Rule::Unclear(_) => false,
+            | Rule::Unsupported(_) => false,
         }
     }
 
@@ -168,7 +170,7 @@ impl Rule {
             Rule::Method(method) => methods.push(method),
             Rule::Not(rule) => rule.samples(paths, methods),
             Rule::All(rules) | Rule::Any(rules) => rules.iter().for_each(|rule| rule.samples(paths, methods)),
-            Rule::Host(_) | Rule::Pattern(_) | Rule::Unclear(_) => {}
+            Rule::Host(_) | Rule::Pattern(_) | Rule::Unsupported(_) => {}
         }
     }
 
@@ -178,12 +180,12 @@ impl Rule {
     }
 
     fn parse_with(text: &str, is_lenient: bool) -> Result<Rule, RuleError> {
-        if text.len() > BYTES_MAX {
+        if text.len() > MAX_RULE_BYTES {
             return Err(RuleError::TooLarge);
         }
-        let mut reader = Reader { rest: text, depth: 0, is_lenient };
-        let rule = reader.any()?;
-        if skip_space(reader.rest).is_empty() { Ok(rule) } else { Err(reader.missing("`&&` or `||`")) }
+        let mut parser = RuleParser { rest: text, depth: 0, is_lenient };
+        let rule = parser.parse_or()?;
+        if skip_space(parser.rest).is_empty() { Ok(rule) } else { Err(parser.missing("`&&` or `||`")) }
     }
 
     /// The condition of this name, with these values: one of them must hold.
@@ -197,13 +199,13 @@ impl Rule {
                 return Ok(Rule::All(Vec::new()));
             }
             "hostregexp" => {
-                let hosts = patterns(values).map(|hosts| Rule::Any(hosts).simplified());
+                let hosts = host_patterns(values).map(|hosts| Rule::Any(hosts).simplified());
                 return Ok(hosts.unwrap_or_else(|| unsupported(name, values, Pattern::host)));
             }
             "hostheader" => return Ok(unsupported_hosts(name, values)),
             "pathregexp" => return Ok(unsupported(name, values, Pattern::path)),
-            _ if NOT_UNDERSTOOD.iter().any(|known| name.eq_ignore_ascii_case(known)) => {
-                return Ok(Rule::Unclear(name.to_owned()));
+            _ if UNSUPPORTED_MATCHERS.iter().any(|known| name.eq_ignore_ascii_case(known)) => {
+                return Ok(Rule::Unsupported(name.to_owned()));
             }
             _ => return Err(RuleError::Unknown(name.to_owned())),
         };
@@ -232,16 +234,16 @@ impl Rule {
 
     /// Returns a rule that matches at least the requests that Traefik matches, for a text that [`Rule::parse`] rejects. If Traefik
     /// rejects the text too, the rule covers the hosts in it, and is `None` without any.
-    pub(crate) fn vague(text: &str) -> Option<Rule> {
-        let unclear = Rule::Unclear(text.to_owned());
+    pub(crate) fn conservative(text: &str) -> Option<Rule> {
+        let unsupported_rule = Rule::Unsupported(text.to_owned());
         let has_only_hosts =
             || !text.contains('!') && text.matches('(').count() == text.to_ascii_lowercase().matches("host(").count();
         match Rule::parse_with(text, true) {
-            Ok(rule) => Some(Rule::All(vec![rule, unclear])),
-            Err(RuleError::TooLarge) if !has_only_hosts() => Some(unclear),
+            Ok(rule) => Some(Rule::All(vec![rule, unsupported_rule])),
+            Err(RuleError::TooLarge) if !has_only_hosts() => Some(unsupported_rule),
             Err(_) => {
                 let hosts = hosts_in(text);
-                (!hosts.is_empty()).then(|| Rule::All(vec![Rule::Any(hosts), unclear]))
+                (!hosts.is_empty()).then(|| Rule::All(vec![Rule::Any(hosts), unsupported_rule]))
             }
         }
     }
@@ -257,14 +259,14 @@ impl Rule {
 
 /// The words of a text that look like host names.
 fn hosts_in(text: &str) -> Vec<Rule> {
-    let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-._*".contains(letter));
+    let words = text.split(|character: char| !character.is_ascii_alphanumeric() && !"-._*".contains(character));
     words.filter(|word| word.contains('.')).filter_map(|word| word.parse().ok()).map(Rule::Host).collect()
 }
 
 /// A condition that closes its route. Its patterns limit which requests the route blocks.
 fn unsupported(name: &str, values: &[String], compile: fn(&str) -> Option<Pattern>) -> Rule {
     let patterns: Option<Vec<Rule>> = values.iter().map(|value| compile(value).map(Rule::Pattern)).collect();
-    Rule::All(patterns.map(Rule::Any).into_iter().chain([Rule::Unclear(name.to_owned())]).collect()).simplified()
+    Rule::All(patterns.map(Rule::Any).into_iter().chain([Rule::Unsupported(name.to_owned())]).collect()).simplified()
 }
 
 /// A list of hosts that closes its route, which then blocks only those hosts.
@@ -274,7 +276,7 @@ fn unsupported_hosts(name: &str, values: &[String]) -> Rule {
         Err(_) if value == "*" => vec![Rule::All(Vec::new())],
         Err(_) => hosts_in(value),
     };
-    Rule::All(vec![Rule::Any(values.iter().flat_map(hosts).collect()), Rule::Unclear(name.to_owned())])
+    Rule::All(vec![Rule::Any(values.iter().flat_map(hosts).collect()), Rule::Unsupported(name.to_owned())])
 }
 
 /// Skips white space and comments: Traefik parses a rule as a Go expression.
@@ -295,23 +297,23 @@ fn is_any_host(pattern: &str) -> bool {
 }
 
 /// The hosts that all of these patterns stand for.
-fn patterns(values: &[String]) -> Option<Vec<Rule>> {
+fn host_patterns(values: &[String]) -> Option<Vec<Rule>> {
     // Where braces are patterns, in versions 1 and 2, all else is as it stands there.
     let has_braces = values.iter().any(|value| value.starts_with('{'));
-    let as_it_stands = |value: &String| value.parse().ok().filter(|host: &Host| has_braces && !host.is_wildcard());
+    let literal = |value: &String| value.parse().ok().filter(|host: &Host| has_braces && !host.is_wildcard());
     // The wildcard selects the certificate, and the pattern decides: `[a-z]+` matches no digits.
     let exact =
         |value: &String| Some(Rule::All(vec![Rule::Host(wildcard(value)?), Rule::Pattern(Pattern::host(value)?)]));
-    let hosts = values.iter().map(|value| exact(value).or_else(|| as_it_stands(value).map(Rule::Host)));
+    let hosts = values.iter().map(|value| exact(value).or_else(|| literal(value).map(Rule::Host)));
     hosts.collect::<Option<Vec<Rule>>>().filter(|hosts| !hosts.is_empty())
 }
 
 /// Whether a pattern fits any one part of a host's name.
-fn is_any_part(pattern: &str) -> bool {
+fn matches_any_label(pattern: &str) -> bool {
     let letters = pattern.strip_prefix('[').and_then(|rest| rest.strip_suffix("]+"));
     pattern == "[^.]+"
         || letters.is_some_and(|letters| {
-            let others = LETTERS.iter().fold(letters.to_owned(), |rest, known| rest.replace(known, ""));
+            let others = LABEL_CHAR_CLASSES.iter().fold(letters.to_owned(), |rest, known| rest.replace(known, ""));
             others.is_empty() && (letters.contains("a-z") || letters.contains("\\w"))
         })
 }
@@ -321,97 +323,97 @@ fn wildcard(pattern: &str) -> Option<Host> {
     let rest = match pattern.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
         Some((part, rest)) => {
             let (_, part) = part.split_once(':')?;
-            rest.strip_prefix('.').filter(|_| is_any_part(part))?.to_owned()
+            rest.strip_prefix('.').filter(|_| matches_any_label(part))?.to_owned()
         }
         None => {
             let pattern = pattern.strip_prefix('^')?.strip_suffix('$')?.replace("[.]", "\\.");
             let (part, rest) = pattern.split_once("\\.")?;
             // Each dot has to be one.
-            (is_any_part(part) && !rest.replace("\\.", "").contains('.')).then(|| rest.replace("\\.", "."))?
+            (matches_any_label(part) && !rest.replace("\\.", "").contains('.')).then(|| rest.replace("\\.", "."))?
         }
     };
     format!("*.{rest}").parse().ok()
 }
 
 /// What is still to be read.
-struct Reader<'a> {
+struct RuleParser<'a> {
     rest: &'a str,
     depth: usize,
     /// Values that only Traefik accepts become unclear conditions instead of errors.
     is_lenient: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RuleParser<'a> {
     fn missing(&self, expected: &'static str) -> RuleError {
         let rest = skip_space(self.rest);
         let shown: String = rest.chars().take(40).collect();
         RuleError::Missing { expected, rest: if shown.is_empty() { "the end".to_owned() } else { shown } }
     }
 
-    fn take(&mut self, token: &str) -> bool {
+    fn consume(&mut self, token: &str) -> bool {
         let found = skip_space(self.rest).strip_prefix(token);
         found.inspect(|rest| self.rest = rest).is_some()
     }
 
-    fn any(&mut self) -> Result<Rule, RuleError> {
-        let mut rules = vec![self.all()?];
-        while self.take("||") {
-            rules.push(self.all()?);
+    fn parse_or(&mut self) -> Result<Rule, RuleError> {
+        let mut rules = vec![self.parse_and()?];
+        while self.consume("||") {
+            rules.push(self.parse_and()?);
         }
         Ok(Rule::Any(rules).simplified())
     }
 
-    fn all(&mut self) -> Result<Rule, RuleError> {
-        let mut rules = vec![self.one()?];
-        while self.take("&&") {
-            rules.push(self.one()?);
+    fn parse_and(&mut self) -> Result<Rule, RuleError> {
+        let mut rules = vec![self.parse_operand()?];
+        while self.consume("&&") {
+            rules.push(self.parse_operand()?);
         }
         Ok(Rule::All(rules).simplified())
     }
 
-    fn one(&mut self) -> Result<Rule, RuleError> {
+    fn parse_operand(&mut self) -> Result<Rule, RuleError> {
         self.depth += 1;
-        if self.depth > DEPTH_MAX {
+        if self.depth > MAX_DEPTH {
             return Err(RuleError::TooLarge);
         }
-        let rule = if self.take("!") {
-            Rule::Not(Box::new(self.one()?))
-        } else if self.take("(") {
-            let rule = self.any()?;
-            if !self.take(")") {
+        let rule = if self.consume("!") {
+            Rule::Not(Box::new(self.parse_operand()?))
+        } else if self.consume("(") {
+            let rule = self.parse_or()?;
+            if !self.consume(")") {
                 return Err(self.missing("`)`"));
             }
             rule
         } else {
-            self.condition()?
+            self.parse_matcher()?
         };
         self.depth -= 1;
         Ok(rule)
     }
 
-    fn condition(&mut self) -> Result<Rule, RuleError> {
+    fn parse_matcher(&mut self) -> Result<Rule, RuleError> {
         let rest = skip_space(self.rest);
-        let end = rest.find(|letter: char| !letter.is_ascii_alphanumeric()).unwrap_or(rest.len());
+        let end = rest.find(|character: char| !character.is_ascii_alphanumeric()).unwrap_or(rest.len());
         let (name, rest) = rest.split_at(end);
         if name.is_empty() {
             return Err(self.missing("a condition such as Host(`app.example.org`)"));
         }
         self.rest = rest;
-        if !self.take("(") {
+        if !self.consume("(") {
             return Err(self.missing("`(`"));
         }
         let mut values = Vec::new();
-        while !self.take(")") {
-            if !values.is_empty() && !self.take(",") {
+        while !self.consume(")") {
+            if !values.is_empty() && !self.consume(",") {
                 return Err(self.missing("`)`"));
             }
-            if !values.is_empty() && self.take(")") {
+            if !values.is_empty() && self.consume(")") {
                 break;
             }
-            values.push(self.value()?);
+            values.push(self.parse_value()?);
         }
         if values.contains(&None) {
-            return Ok(Rule::Unclear(name.to_owned()));
+            return Ok(Rule::Unsupported(name.to_owned()));
         }
         let values: Vec<String> = values.into_iter().flatten().collect();
         match Rule::condition(name, &values) {
@@ -420,7 +422,7 @@ impl<'a> Reader<'a> {
                 let start = |value: &String| normal_path(value.split('%').next()?).map(Rule::PathPrefix);
                 Ok(Rule::All(vec![
                     Rule::Any(values.iter().filter_map(start).collect()),
-                    Rule::Unclear(name.to_owned()),
+                    Rule::Unsupported(name.to_owned()),
                 ]))
             }
             result => result,
@@ -429,26 +431,26 @@ impl<'a> Reader<'a> {
 
     /// A text in backticks, or in double quotes, where a backslash takes the next letter as it is. `None` for a text with a numeric
     /// escape such as `\x61`.
-    fn value(&mut self) -> Result<Option<String>, RuleError> {
+    fn parse_value(&mut self) -> Result<Option<String>, RuleError> {
         let rest = skip_space(self.rest);
-        let mut letters = rest.char_indices();
-        let quote = match letters.next() {
+        let mut chars = rest.char_indices();
+        let quote = match chars.next() {
             Some((_, quote @ ('`' | '"'))) => quote,
             _ => return Err(self.missing("a value in backticks")),
         };
         let (mut value, mut is_exact) = (String::new(), true);
-        while let Some((at, letter)) = letters.next() {
-            match letter {
-                _ if letter == quote => {
-                    self.rest = rest.get(at + letter.len_utf8()..).unwrap_or_default();
+        while let Some((at, character)) = chars.next() {
+            match character {
+                _ if character == quote => {
+                    self.rest = rest.get(at + character.len_utf8()..).unwrap_or_default();
                     return Ok(is_exact.then_some(value));
                 }
                 '\\' if quote == '"' => {
-                    let escaped = letters.next().map(|(_, letter)| letter);
+                    let escaped = chars.next().map(|(_, character)| character);
                     is_exact &= !matches!(escaped, Some('x' | 'u' | 'U' | '0'..='7'));
                     value.extend(escaped);
                 }
-                letter => value.push(letter),
+                character => value.push(character),
             }
         }
         Err(self.missing("the value's second quote"))
@@ -457,32 +459,32 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Asked, Rule};
+    use super::{RouteRequest, Rule};
     use proptest::prelude::*;
 
-    fn meant(rule: &str, host: &str, path: &str) -> bool {
-        Rule::parse(rule).unwrap().matches(&Asked { host, path, method: "GET" })
+    fn rule_matches(rule: &str, host: &str, path: &str) -> bool {
+        Rule::parse(rule).unwrap().matches(&RouteRequest { host, path, method: "GET" })
     }
 
     #[test]
-    fn conditions_are_joined_as_in_go() {
+    fn operators_have_go_precedence() {
         let rule = "Host(`a.org`) || Host(`b.org`) && PathPrefix(`/x`)";
         for (host, path, expected) in
             [("a.org", "/", true), ("a.org", "/x", true), ("b.org", "/", false), ("b.org", "/xy", true)]
         {
-            assert_eq!(meant(rule, host, path), expected, "{host}{path}");
+            assert_eq!(rule_matches(rule, host, path), expected, "{host}{path}");
         }
         let rule = "(Host(`a.org`) || host(\"b.org\")) && !PathPrefix(`/x`)&&METHOD(`get`)";
         for (host, path, expected) in
             [("A.org", "/", true), ("a.org", "/x", false), ("b.org", "/", true), ("c.org", "/", false)]
         {
-            assert_eq!(meant(rule, host, path), expected, "{host}{path}");
+            assert_eq!(rule_matches(rule, host, path), expected, "{host}{path}");
         }
-        assert!(meant("Host(`a.org`, `b.org`)", "b.org", "/"), "as version 2 has it");
+        assert!(rule_matches("Host(`a.org`, `b.org`)", "b.org", "/"), "as version 2 has it");
     }
 
     #[test]
-    fn hosts_are_those_that_a_request_can_be_for() {
+    fn hosts_excludes_negated_hosts() {
         for (rule, hosts, names_hosts) in [
             ("Host(`a.org`) && Path(`/x`)", "a.org", true),
             ("Host(`a.org`) || Path(`/x`)", "a.org", false),
@@ -496,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_may_be_meant() {
+    fn unsupported_matcher_may_match() {
         for (rule, path, expected) in [
             ("ClientIP(`10.0.0.0/8`)", "/", true),
             ("!ClientIP(`10.0.0.0/8`)", "/", true),
@@ -506,18 +508,18 @@ mod tests {
             ("HostRegexp(`{host:.+}`)", "/", true),
             ("hostregexp(`{host:[a-z-.]+}`)", "/", true),
         ] {
-            assert_eq!(meant(rule, "a.org", path), expected, "{rule}");
+            assert_eq!(rule_matches(rule, "a.org", path), expected, "{rule}");
             assert_eq!(
-                Rule::parse(rule).unwrap().unclear().is_none(),
+                Rule::parse(rule).unwrap().unsupported_matcher().is_none(),
                 rule.to_lowercase().starts_with("hostregexp"),
                 "{rule}"
             );
         }
-        assert!(meant("Path(`/ü`)", "a.org", "/%C3%BC"), "as requests have it");
+        assert!(rule_matches("Path(`/ü`)", "a.org", "/%C3%BC"), "as requests have it");
     }
 
     #[test]
-    fn usual_patterns_of_hosts_are_wildcards() {
+    fn common_host_patterns_become_wildcards() {
         for (pattern, expected) in [
             ("{sub:[a-z]+}.a.org", true),
             (r"^[a-z0-9-]+\.a\.org$", true),
@@ -534,19 +536,19 @@ mod tests {
             (r"^[a-z]+\.(a|b)\.org$", false),
         ] {
             let rule = Rule::parse(&format!("HostRegexp(`{pattern}`)")).unwrap();
-            assert_eq!(rule.unclear().is_none(), expected, "{pattern}");
-            let matches = |host| rule.matches(&Asked { host, path: "/", method: "GET" });
+            assert_eq!(rule.unsupported_matcher().is_none(), expected, "{pattern}");
+            let matches = |host| rule.matches(&RouteRequest { host, path: "/", method: "GET" });
             assert!(["x.a.org", "1.a.org", "xyz.a.org", "y-x.a.org"].into_iter().any(matches), "{pattern}");
             assert!(!expected || matches("x.a.org"), "{pattern}");
             assert!(!matches("x.example.com"), "{pattern}");
         }
-        assert!(!meant("HostRegexp(`{s:[a-z]+}.a.org`)", "a.org", "/"));
+        assert!(!rule_matches("HostRegexp(`{s:[a-z]+}.a.org`)", "a.org", "/"));
     }
 
     #[test]
-    fn mistakes_say_where_and_what() {
+    fn errors_give_position_and_cause() {
         let deep = format!("{}Path(`/`)", "!".repeat(40));
-        for (rule, says) in [
+        for (rule, expected_text) in [
             ("", "a condition such as Host(`app.example.org`) is missing at `the end`"),
             ("Host(a.org)", "a value in backticks is missing at `a.org)`"),
             ("Host('a.org')", "a value in backticks"),
@@ -560,7 +562,7 @@ mod tests {
             (&deep, "more than 32 brackets"),
         ] {
             let error = Rule::parse(rule).unwrap_err().to_string();
-            assert!(error.contains(says), "{rule}: {error}");
+            assert!(error.contains(expected_text), "{rule}: {error}");
         }
     }
 
@@ -568,9 +570,9 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_text_is_a_rule_or_an_error(text in "(Host|Path|[(`\"!&|, )\\\\]|/|a\\.org|ü){0,24}") {
+        fn parser_never_panics(text in "(Host|Path|[(`\"!&|, )\\\\]|/|a\\.org|ü){0,24}") {
             if let Ok(rule) = Rule::parse(&text) {
-                rule.matches(&Asked { host: "a.org", path: "/", method: "GET" });
+                rule.matches(&RouteRequest { host: "a.org", path: "/", method: "GET" });
             }
         }
     }

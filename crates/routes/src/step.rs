@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// One action of a middleware. Steps run in declared order, and the first one that responds ends the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum MiddlewareStep {
     /// Redirects a client without TLS to the same URL with TLS.
     RedirectToHttps(Redirect),
     /// Redirects a request whose URL matches the pattern.
@@ -29,9 +29,9 @@ pub enum Step {
     ResponseHeaders(BTreeMap<String, String>),
 }
 
-impl Step {
+impl MiddlewareStep {
     /// Returns true if the step restricts access to certain clients.
     pub fn is_access_check(&self) -> bool {
-        matches!(self, Step::AllowList(_) | Step::BasicAuth(_) | Step::ForwardAuth(_))
+        matches!(self, MiddlewareStep::AllowList(_) | MiddlewareStep::BasicAuth(_) | MiddlewareStep::ForwardAuth(_))
     }
 }

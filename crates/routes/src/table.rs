@@ -1,28 +1,28 @@
 //! All routes of a swarm, found by request.
 
-use crate::reading::Reading;
-use crate::{Asked, Host, Route};
+use crate::parsed::ParsedLabels;
+use crate::{Host, Route, RouteRequest};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// The most hosts, paths and methods that [`Table::overrides`] samples for two routes.
-const SAMPLES_MAX: usize = 8;
+/// The most hosts, paths and methods that [`RouteTable::overrides`] samples for two routes.
+const MAX_SAMPLES: usize = 8;
 
 /// The routes, and which of them each host has to do with.
 #[derive(Debug, Default)]
-pub struct Table {
+pub struct RouteTable {
     /// The first one that means a request has it.
     routes: Vec<(usize, Route)>,
     /// Positions of those that can mean requests for a host, in order: by the host's name, and by `*.` and what follows the first
     /// dot.
     by_host: BTreeMap<String, Vec<usize>>,
     /// The same for all other hosts.
-    others: Vec<usize>,
+    any_host: Vec<usize>,
 }
 
 /// A route that an older service has, too.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Taken {
+pub struct RouteConflict {
     /// The younger service.
     pub service: usize,
     /// Its route.
@@ -48,33 +48,33 @@ pub struct Override<'a> {
     pub is_redirect: bool,
 }
 
-impl Table {
+impl RouteTable {
     /// Puts the routes of all services together, the oldest service first; services are known by their positions.
-    pub fn new(readings: impl IntoIterator<Item = Reading>) -> (Table, Vec<Taken>) {
+    pub fn new(readings: impl IntoIterator<Item = ParsedLabels>) -> (RouteTable, Vec<RouteConflict>) {
         let services = readings.into_iter().enumerate();
         let mut routes: Vec<(usize, Route)> =
-            services.flat_map(|(at, reading)| reading.routes.into_iter().map(move |route| (at, route))).collect();
+            services.flat_map(|(at, parsed)| parsed.routes.into_iter().map(move |route| (at, route))).collect();
         // Traefik does not define the order of routers with equal priority, so the stricter one comes first.
         routes.sort_by_cached_key(|(service, route)| {
             (Reverse((route.priority, route.strictness(), route.is_active)), *service, route.name.clone())
         });
-        let table = Table { by_host: BTreeMap::new(), others: Vec::new(), routes }.indexed();
-        let taken = (0..table.routes.len()).filter_map(|at| table.taken(at)).collect();
-        (table, taken)
+        let table = RouteTable { by_host: BTreeMap::new(), any_host: Vec::new(), routes }.indexed();
+        let conflicts = (0..table.routes.len()).filter_map(|at| table.conflict_at(at)).collect();
+        (table, conflicts)
     }
 
-    fn indexed(mut self) -> Table {
+    fn indexed(mut self) -> RouteTable {
         let mut named: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (at, (_, route)) in self.routes.iter().enumerate() {
             if route.rule.names_hosts() {
                 route.rule.hosts().iter().for_each(|host| named.entry(host.to_string()).or_default().push(at));
             } else {
-                self.others.push(at);
+                self.any_host.push(at);
             }
         }
         for (host, own) in &named {
             let by_wildcard = wildcard(host).and_then(|wildcard| named.get(&wildcard)).into_iter().flatten();
-            let mut all: Vec<usize> = own.iter().chain(by_wildcard).chain(&self.others).copied().collect();
+            let mut all: Vec<usize> = own.iter().chain(by_wildcard).chain(&self.any_host).copied().collect();
             all.sort_unstable();
             all.dedup();
             self.by_host.insert(host.clone(), all);
@@ -83,21 +83,26 @@ impl Table {
     }
 
     /// Finds an earlier route of another service with the same rule as the route at this position.
-    fn taken(&self, at: usize) -> Option<Taken> {
+    fn conflict_at(&self, at: usize) -> Option<RouteConflict> {
         let (service, route) = self.routes.get(at)?;
         let host = route.rule.hosts().first().map(ToString::to_string).unwrap_or_default();
         let earlier = self.candidates(&host).iter().take_while(|other| **other < at);
         let (by_service, other) = earlier.filter_map(|at| self.routes.get(*at)).find(|(older, other)| {
-            let doors = (other.doors.http || !route.doors.http) && (other.doors.https || !route.doors.https);
-            older != service && other.is_active && other.priority == route.priority && doors && other.rule == route.rule
+            let entry_points = (other.entry_points.http || !route.entry_points.http)
+                && (other.entry_points.https || !route.entry_points.https);
+            older != service
+                && other.is_active
+                && other.priority == route.priority
+                && entry_points
+                && other.rule == route.rule
         })?;
-        Some(Taken {
+        Some(RouteConflict {
             service: *service,
             route: route.name.clone(),
             by_service: *by_service,
             by_route: other.name.clone(),
             // Each has a port of its own.
-            is_shared: route.server.is_some() && Route { port: other.port, ..route.clone() } == *other,
+            is_shared: route.traefik_service.is_some() && Route { port: other.port, ..route.clone() } == *other,
             is_stricter: other.strictness() > route.strictness(),
         })
     }
@@ -105,21 +110,21 @@ impl Table {
     /// The positions of the routes that can match requests for a host, in order.
     fn candidates(&self, host: &str) -> &[usize] {
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
-        self.by_host.get(&host).or_else(|| self.by_host.get(&wildcard(&host)?)).unwrap_or(&self.others)
+        self.by_host.get(&host).or_else(|| self.by_host.get(&wildcard(&host)?)).unwrap_or(&self.any_host)
     }
 
     /// The service and the route that a request is for.
-    pub fn find(&self, with_tls: bool, asked: &Asked<'_>) -> Option<(usize, &Route)> {
-        let is_asked = |(_, route): &&(usize, Route)| {
-            let door = if with_tls { route.doors.https } else { route.doors.http };
-            door && route.rule.matches(asked)
+    pub fn find(&self, with_tls: bool, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
+        let is_match = |(_, route): &&(usize, Route)| {
+            let is_on_port = if with_tls { route.entry_points.https } else { route.entry_points.http };
+            is_on_port && route.rule.matches(request)
         };
-        let mut routes = self.candidates(asked.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_asked);
+        let mut routes = self.candidates(request.host).iter().filter_map(|at| self.routes.get(*at)).filter(is_match);
         let mut found = routes.next()?;
         // Traefik never saw `swarmlite.route`, so inactive routers and routers for all hosts were not written to guard it.
         let is_general = |route: &Route| !route.is_active || !route.rule.names_hosts();
         if is_general(&found.1)
-            && let Some((owner, _)) = routes.clone().find(|(_, route)| route.is_own)
+            && let Some((owner, _)) = routes.clone().find(|(_, route)| route.is_native)
         {
             let applies = |(service, route): &&(usize, Route)| {
                 !is_general(route) || service == owner && route.is_active && !route.is_open
@@ -131,8 +136,8 @@ impl Table {
 
     /// Returns the route on port 443 for a request on port 80, if it is stricter than `plain`. Traefik's own settings usually redirect
     /// all of port 80, so the labels do not show that `plain` was unreachable.
-    pub fn stricter_with_tls(&self, plain: &Route, asked: &Asked<'_>) -> Option<(usize, &Route)> {
-        self.find(true, asked).filter(|(_, secure)| secure.is_stricter_than(plain) && !plain.is_https_redirect())
+    pub fn stricter_with_tls(&self, plain: &Route, request: &RouteRequest<'_>) -> Option<(usize, &Route)> {
+        self.find(true, request).filter(|(_, secure)| secure.is_stricter_than(plain) && !plain.is_https_redirect())
     }
 
     /// Lists the overrides that involve a service, as far as sample requests built from the rules reveal them.
@@ -140,7 +145,7 @@ impl Table {
         let mut found = Vec::new();
         for (owner, route) in self.routes.iter().filter(|(_, route)| !route.is_blocked()) {
             let first = found.len();
-            for host in route.rule.hosts().into_iter().take(SAMPLES_MAX).flat_map(|host| self.sample_hosts(host)) {
+            for host in route.rule.hosts().into_iter().take(MAX_SAMPLES).flat_map(|host| self.sample_hosts(host)) {
                 let others = self.candidates(&host).iter().filter_map(|at| self.routes.get(*at));
                 for (by_service, by) in others.filter(|(other, _)| [*owner, *other].contains(&service)) {
                     let one = self.sample((*owner, route), (*by_service, by), &host);
@@ -155,37 +160,38 @@ impl Table {
     fn sample_hosts(&self, host: &Host) -> Vec<String> {
         let mut hosts = vec![host.to_string().replace('*', "any")];
         if host.is_wildcard() {
-            hosts.extend(self.by_host.keys().filter(|name| !name.starts_with('*') && host.is(name)).cloned());
+            hosts.extend(self.by_host.keys().filter(|name| !name.starts_with('*') && host.matches(name)).cloned());
         }
         hosts
     }
 
     fn sample<'a>(&self, route: (usize, &'a Route), by: (usize, &'a Route), host: &str) -> Option<Override<'a>> {
         let may_block = by.1.is_blocked() && by.0 != route.0 && by.1.priority >= route.1.priority;
-        let way = &route.1.on_the_way;
-        let may_redirect = route.1.doors.http && way.to_https.is_none() && !way.requires_https();
+        let middlewares = &route.1.middlewares;
+        let may_redirect = route.1.entry_points.http && middlewares.to_https.is_none() && !middlewares.requires_https();
         if !(may_block || may_redirect && by.1.is_stricter_than(route.1)) {
             return None;
         }
         let (mut paths, mut methods) = (vec!["/"], vec!["GET"]);
         by.1.rule.samples(&mut paths, &mut methods);
         route.1.rule.samples(&mut paths, &mut methods);
-        let is = |found: Option<(usize, &Route)>, wanted: &Route| {
-            found.is_some_and(|(_, found)| std::ptr::eq(found, wanted))
+        let is = |found: Option<(usize, &Route)>, expected: &Route| {
+            found.is_some_and(|(_, found)| std::ptr::eq(found, expected))
         };
         // A third route may take a path itself, and not the paths below it.
         let below = |path: &&str| [(*path).to_owned(), format!("{}/any", path.trim_end_matches('/'))];
-        let paths: Vec<String> = paths.iter().take(SAMPLES_MAX).flat_map(below).collect();
+        let paths: Vec<String> = paths.iter().take(MAX_SAMPLES).flat_map(below).collect();
         let requests = paths
             .iter()
-            .flat_map(|path| methods.iter().take(SAMPLES_MAX).map(move |method| Asked { host, path, method }));
-        requests.filter(|asked| route.1.rule.matches(asked)).find_map(|asked| {
-            let (plain, secure) = (self.find(false, &asked), self.find(true, &asked));
-            let is_rejected = route.1.doors.http && is(plain, by.1) || route.1.doors.https && is(secure, by.1);
+            .flat_map(|path| methods.iter().take(MAX_SAMPLES).map(move |method| RouteRequest { host, path, method }));
+        requests.filter(|request| route.1.rule.matches(request)).find_map(|request| {
+            let (plain, secure) = (self.find(false, &request), self.find(true, &request));
+            let is_rejected =
+                route.1.entry_points.http && is(plain, by.1) || route.1.entry_points.https && is(secure, by.1);
             if may_block && is_rejected {
                 return Some(Override { route, by, is_redirect: false });
             }
-            let is_redirect = may_redirect && is(plain, route.1) && is(self.stricter_with_tls(route.1, &asked), by.1);
+            let is_redirect = may_redirect && is(plain, route.1) && is(self.stricter_with_tls(route.1, &request), by.1);
             is_redirect.then_some(Override { route, by, is_redirect })
         })
     }
@@ -198,24 +204,24 @@ fn wildcard(host: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Table, Taken};
-    use crate::{Asked, Labels, ROUTE_LABEL, read};
+    use super::{RouteConflict, RouteTable};
+    use crate::{Labels, ROUTE_LABEL, RouteRequest, read};
     use proptest::prelude::*;
 
-    fn table(routes: &[&str]) -> (Table, Vec<Taken>) {
+    fn table(routes: &[&str]) -> (RouteTable, Vec<RouteConflict>) {
         let label = |route: &&str| -> Labels { [(ROUTE_LABEL.to_owned(), (*route).to_owned())].into() };
         let labels: Vec<Labels> = routes.iter().map(label).collect();
-        Table::new(read(&labels))
+        RouteTable::new(read(&labels))
     }
 
-    fn found(table: &Table, host: &str, path: &str) -> Option<usize> {
-        table.find(true, &Asked { host, path, method: "GET" }).map(|(service, _)| service)
+    fn found(table: &RouteTable, host: &str, path: &str) -> Option<usize> {
+        table.find(true, &RouteRequest { host, path, method: "GET" }).map(|(service, _)| service)
     }
 
     #[test]
-    fn the_nearest_route_has_a_request() {
-        let (table, taken) = table(&["a.org", "a.org/api", "*.a.org", "x.a.org"]);
-        assert_eq!(taken, []);
+    fn most_specific_route_wins() {
+        let (table, conflicts) = table(&["a.org", "a.org/api", "*.a.org", "x.a.org"]);
+        assert_eq!(conflicts, []);
         for (host, path, expected) in [
             ("a.org", "/", Some(0)),
             ("A.org.", "/api/x", Some(1)),
@@ -230,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_for_all_hosts_leaves_the_swarms_own_routes_alone() {
+    fn global_redirect_spares_native_routes() {
         let all: Labels = [
             ("traefik.http.routers.all.rule", "HostRegexp(`{host:[a-z-.]+}`)"),
             ("traefik.http.routers.all.entrypoints", "web"),
@@ -241,17 +247,18 @@ mod tests {
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into();
         let own: Labels = [("swarmlite.route".to_owned(), "a.org".to_owned())].into();
-        let (table, _) = Table::new(read([&all, &own]));
-        let found = |host| table.find(false, &Asked { host, path: "/", method: "GET" }).map(|(_, route)| &*route.name);
+        let (table, _) = RouteTable::new(read([&all, &own]));
+        let found =
+            |host| table.find(false, &RouteRequest { host, path: "/", method: "GET" }).map(|(_, route)| &*route.name);
         assert_eq!((found("a.org"), found("b.org"), found("c.org")), (Some("a.org"), Some("all"), Some("all")));
     }
 
     #[test]
-    fn the_older_service_has_what_two_want() {
-        let (table, taken) = table(&["a.org", "b.org,a.org", "a.org/x"]);
+    fn older_service_wins_a_conflict() {
+        let (table, conflicts) = table(&["a.org", "b.org,a.org", "a.org/x"]);
         assert_eq!((found(&table, "a.org", "/"), found(&table, "b.org", "/")), (Some(0), Some(1)));
         let route = "a.org".to_owned();
-        let expected = Taken {
+        let expected = RouteConflict {
             service: 1,
             route: route.clone(),
             by_service: 0,
@@ -259,11 +266,11 @@ mod tests {
             is_shared: false,
             is_stricter: false,
         };
-        assert_eq!(taken, [expected]);
+        assert_eq!(conflicts, [expected]);
     }
 
     #[test]
-    fn services_that_are_one_for_traefik_share_their_route() {
+    fn same_traefik_service_shares_route() {
         let label = |service: &str, port: &str| -> Labels {
             [
                 ("traefik.http.routers.a.rule".to_owned(), "Host(`a.org`)".to_owned()),
@@ -271,8 +278,9 @@ mod tests {
             ]
             .into()
         };
-        let (_, taken) = Table::new(read([&label("a", "80"), &label("a", "8080"), &label("b", "80")]));
-        let shared: Vec<(usize, bool)> = taken.iter().map(|taken| (taken.service, taken.is_shared)).collect();
+        let (_, conflicts) = RouteTable::new(read([&label("a", "80"), &label("a", "8080"), &label("b", "80")]));
+        let shared: Vec<(usize, bool)> =
+            conflicts.iter().map(|conflicts| (conflicts.service, conflicts.is_shared)).collect();
         assert_eq!(shared, [(1, true), (2, false)]);
     }
 
@@ -280,18 +288,18 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn looking_by_host_finds_what_looking_at_all_finds(
+        fn host_index_agrees_with_linear_search(
             rules in prop::collection::vec("(!?(Host\\(`(\\*\\.)?[ab]\\.c`\\)|PathPrefix\\(`/[ab]`\\)|ClientIP\\(`1`\\))( && | \\|\\| )){0,3}Host\\(`[ab]\\.c`\\)", 1..8),
             host in "([ab]\\.)?[abd]\\.c",
             path in "/[abd]",
         ) {
             let label = |(at, rule): (usize, &String)| (format!("traefik.http.routers.r{at}.rule"), rule.clone());
             let labels: Labels = rules.iter().enumerate().map(label).collect();
-            let (table, _) = Table::new(read([&labels]));
-            let asked = Asked { host: &host, path: &path, method: "GET" };
+            let (table, _) = RouteTable::new(read([&labels]));
+            let request = RouteRequest { host: &host, path: &path, method: "GET" };
             // All are one service's.
-            let expected = table.routes.iter().find(|(_, route)| route.rule.matches(&asked)).map(|(_, route)| &route.name);
-            prop_assert_eq!(table.find(true, &asked).map(|(_, route)| &route.name), expected);
+            let expected = table.routes.iter().find(|(_, route)| route.rule.matches(&request)).map(|(_, route)| &route.name);
+            prop_assert_eq!(table.find(true, &request).map(|(_, route)| &route.name), expected);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Labels as people have them.
 
-use crate::{Asked, Doors, Labels, Limits, PathChange, Protocol, Rate, Reading, Redirect, Route, Step, read};
+use crate::{
+    EntryPoints, Labels, Limits, MiddlewareStep, ParsedLabels, PathChange, Protocol, Rate, Redirect, Route,
+    RouteRequest, read,
+};
 use std::time::Duration;
 
 /// Labels written as in a Compose file, a line each.
@@ -9,69 +12,75 @@ pub(crate) fn labels(text: &str) -> Labels {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-pub(crate) fn of(text: &str) -> Reading {
+pub(crate) fn parse_labels(text: &str) -> ParsedLabels {
     read([&labels(text)]).remove(0)
 }
 
-fn takes(route: &Route, host: &str, path: &str) -> bool {
-    route.rule.matches(&Asked { host, path, method: "GET" })
+fn route_matches(route: &Route, host: &str, path: &str) -> bool {
+    route.rule.matches(&RouteRequest { host, path, method: "GET" })
 }
 
-fn strip(prefixes: &[&str]) -> Step {
-    Step::Path(PathChange::Strip(prefixes.iter().map(|prefix| (*prefix).to_owned()).collect()))
+fn strip(prefixes: &[&str]) -> MiddlewareStep {
+    MiddlewareStep::Path(PathChange::Strip(prefixes.iter().map(|prefix| (*prefix).to_owned()).collect()))
 }
 
-fn response_headers(headers: &[(&str, &str)]) -> Step {
-    Step::ResponseHeaders(headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
+fn response_headers(headers: &[(&str, &str)]) -> MiddlewareStep {
+    MiddlewareStep::ResponseHeaders(
+        headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+    )
 }
 
-const TEMPORARY: Step = Step::RedirectToHttps(Redirect::Temporary);
-const PERMANENT: Step = Step::RedirectToHttps(Redirect::Permanent);
+const TEMPORARY: MiddlewareStep = MiddlewareStep::RedirectToHttps(Redirect::Temporary);
+const PERMANENT: MiddlewareStep = MiddlewareStep::RedirectToHttps(Redirect::Permanent);
 
-const HTTP: Doors = Doors { http: true, https: false };
-const HTTPS: Doors = Doors { http: false, https: true };
+const HTTP: EntryPoints = EntryPoints { http: true, https: false };
+const HTTPS: EntryPoints = EntryPoints { http: false, https: true };
 
 #[test]
-fn own_routes_are_for_both_ports() {
-    let reading = of("swarmlite.route=app.example.org, www.example.org/blog=8080");
-    assert_eq!(reading.troubles, []);
-    let [app, blog] = &reading.routes[..] else { panic!("{reading:?}") };
-    assert!(takes(app, "app.example.org", "/x") && !takes(app, "www.example.org", "/x"));
-    assert!(takes(blog, "www.example.org", "/blog/1") && !takes(blog, "www.example.org", "/"));
-    assert_eq!((app.port, blog.port, blog.doors), (None, Some(8080), Doors::ALL));
-    assert_eq!(blog.on_the_way.to_https, Some(Redirect::Permanent));
+fn native_routes_use_both_ports() {
+    let parsed = parse_labels("swarmlite.route=app.example.org, www.example.org/blog=8080");
+    assert_eq!(parsed.errors, []);
+    let [app, blog] = &parsed.routes[..] else { panic!("{parsed:?}") };
+    assert!(route_matches(app, "app.example.org", "/x") && !route_matches(app, "www.example.org", "/x"));
+    assert!(route_matches(blog, "www.example.org", "/blog/1") && !route_matches(blog, "www.example.org", "/"));
+    assert_eq!((app.port, blog.port, blog.entry_points), (None, Some(8080), EntryPoints::ALL));
+    assert_eq!(blog.middlewares.to_https, Some(Redirect::Permanent));
 }
 
 #[test]
-fn own_routes_and_those_of_traefik_find_their_order() {
-    let reading = of("swarmlite.route=a.org/api,*.a.org,x.a.org
-        traefik.http.routers.all.rule=Host(`a.org`)");
-    let priority = |name: &str| reading.routes.iter().find(|route| route.name == name).expect(name).priority;
+fn native_and_traefik_priorities_compare() {
+    let parsed = parse_labels(
+        "swarmlite.route=a.org/api,*.a.org,x.a.org
+        traefik.http.routers.all.rule=Host(`a.org`)",
+    );
+    let priority = |name: &str| parsed.routes.iter().find(|route| route.name == name).expect(name).priority;
     assert!(priority("a.org/api") > priority("all"));
     assert!(priority("x.a.org") > priority("*.a.org"));
 }
 
 #[test]
-fn the_ports_have_the_names_that_people_give_them() {
-    for (name, doors) in [("port80", HTTP), ("plainhttp", HTTP), ("port443", HTTPS), ("encryptedhttp", HTTPS)] {
-        let reading =
-            of(&format!("traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.entrypoints={name}"));
-        assert_eq!((&reading.troubles[..], reading.routes[0].doors), (&[][..], doors), "{name}");
+fn common_entry_point_names_are_accepted() {
+    for (name, entry_points) in [("port80", HTTP), ("plainhttp", HTTP), ("port443", HTTPS), ("encryptedhttp", HTTPS)] {
+        let parsed = parse_labels(&format!(
+            "traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.entrypoints={name}"
+        ));
+        assert_eq!((&parsed.errors[..], parsed.routes[0].entry_points), (&[][..], entry_points), "{name}");
     }
 }
 
 #[test]
-fn a_mistake_costs_only_its_own_route() {
-    let reading = of("swarmlite.route=https://a.org,b.org");
-    assert_eq!(reading.routes.len(), 1);
-    let said = reading.troubles[0].to_string();
-    assert!(said.starts_with("label swarmlite.route: `https://a.org` begins with a scheme"), "{said}");
-    assert!(said.ends_with("; nobody gets through route https://a.org"), "{said}");
+fn invalid_route_does_not_affect_others() {
+    let parsed = parse_labels("swarmlite.route=https://a.org,b.org");
+    assert_eq!(parsed.routes.len(), 1);
+    let message = parsed.errors[0].to_string();
+    assert!(message.starts_with("label swarmlite.route: `https://a.org` begins with a scheme"), "{message}");
+    assert!(message.ends_with("; nobody gets through route https://a.org"), "{message}");
 }
 
 #[test]
-fn what_people_write_for_traefik_2_and_3() {
-    let reading = of("traefik.enable=true
+fn parses_typical_traefik_2_and_3_labels() {
+    let parsed = parse_labels(
+        "traefik.enable=true
         traefik.docker.network=public
         traefik.constraint-label=traefik-public
         traefik.http.routers.shop-http.rule=Host(`shop.example.org`)
@@ -90,24 +99,25 @@ fn what_people_write_for_traefik_2_and_3() {
         traefik.http.middlewares.auth.basicauth.users=ann:$apr1$H6uskkkW$IgXLP6ewTrSuBkTrqE8wj/
         traefik.http.middlewares.strip.stripprefix.prefixes=/admin
         traefik.http.middlewares.headers.headers.customResponseHeaders.X-Robots-Tag=none
-        traefik.http.middlewares.headers.headers.stsSeconds=31536000");
-    assert_eq!(reading.troubles, []);
-    let [shop, plain] = &reading.routes[..] else { panic!("{reading:?}") };
-    assert_eq!((plain.doors, &plain.on_the_way.steps[..]), (HTTP, &[PERMANENT][..]));
-    assert_eq!((shop.doors, shop.port, shop.protocol), (HTTPS, Some(8080), Protocol::H2c));
+        traefik.http.middlewares.headers.headers.stsSeconds=31536000",
+    );
+    assert_eq!(parsed.errors, []);
+    let [shop, plain] = &parsed.routes[..] else { panic!("{parsed:?}") };
+    assert_eq!((plain.entry_points, &plain.middlewares.steps[..]), (HTTP, &[PERMANENT][..]));
+    assert_eq!((shop.entry_points, shop.port, shop.protocol), (HTTPS, Some(8080), Protocol::H2c));
     assert!(shop.priority > plain.priority, "the longer rule comes first");
-    let login = Step::BasicAuth(vec!["ann:$apr1$H6uskkkW$IgXLP6ewTrSuBkTrqE8wj/".into()]);
+    let login = MiddlewareStep::BasicAuth(vec!["ann:$apr1$H6uskkkW$IgXLP6ewTrSuBkTrqE8wj/".into()]);
     let headers = response_headers(&[("Strict-Transport-Security", "max-age=31536000"), ("X-Robots-Tag", "none")]);
-    assert_eq!(shop.on_the_way.steps, [login, strip(&["/admin"]), headers]);
+    assert_eq!(shop.middlewares.steps, [login, strip(&["/admin"]), headers]);
 }
 
 #[test]
-fn middlewares_of_one_service_are_for_all() {
+fn middlewares_are_shared_across_services() {
     let traefik = labels("traefik.http.middlewares.https.redirectscheme.scheme=https");
     let web = labels("traefik.http.routers.web.rule=Host(`a.org`)\ntraefik.http.routers.web.middlewares=https");
     let readings = read([&traefik, &web]);
-    assert_eq!(readings[1].routes[0].on_the_way.steps, [TEMPORARY]);
-    assert_eq!(readings[0], Reading::default());
+    assert_eq!(readings[1].routes[0].middlewares.steps, [TEMPORARY]);
+    assert_eq!(readings[0], ParsedLabels::default());
 
     let other = labels(
         "traefik.http.middlewares.https.redirectscheme.scheme=https
@@ -115,37 +125,40 @@ fn middlewares_of_one_service_are_for_all() {
     );
     let readings = read([&traefik, &web, &other]);
     assert!(!readings[1].routes[0].is_open);
-    assert!(readings[1].troubles[0].text.contains("two other services say different things"), "{readings:?}");
+    assert!(readings[1].errors[0].message.contains("two other services say different things"), "{readings:?}");
 }
 
 #[test]
-fn paths_change_in_the_order_of_the_middlewares() {
-    let reading = of("traefik.http.routers.a.rule=Host(`a.org`)
+fn path_changes_follow_middleware_order() {
+    let parsed = parse_labels(
+        "traefik.http.routers.a.rule=Host(`a.org`)
         traefik.http.routers.a.middlewares=dav,cut,cut,admin,one
         traefik.http.middlewares.dav.replacepathregex.regex=^/.well-known/ca(l|rd)dav
         traefik.http.middlewares.dav.replacepathregex.replacement=/remote.php/dav/
         traefik.http.middlewares.cut.stripprefix.prefixes=/x
         traefik.http.middlewares.admin.addprefix.prefix=admin
-        traefik.http.middlewares.one.replacepath.path=/$1");
-    assert_eq!(reading.troubles, []);
+        traefik.http.middlewares.one.replacepath.path=/$1",
+    );
+    assert_eq!(parsed.errors, []);
     let [
-        Step::Path(PathChange::Replace(dav)),
+        MiddlewareStep::Path(PathChange::Replace(dav)),
         cut,
         again,
-        Step::Path(PathChange::Add(admin)),
-        Step::Path(PathChange::Replace(one)),
-    ] = &reading.routes[0].on_the_way.steps[..]
+        MiddlewareStep::Path(PathChange::Add(admin)),
+        MiddlewareStep::Path(PathChange::Replace(one)),
+    ] = &parsed.routes[0].middlewares.steps[..]
     else {
-        panic!("{reading:?}")
+        panic!("{parsed:?}")
     };
-    assert_eq!(dav.of("/.well-known/carddav").as_deref(), Some("/remote.php/dav/"));
+    assert_eq!(dav.apply("/.well-known/carddav").as_deref(), Some("/remote.php/dav/"));
     assert_eq!((cut, again, admin.as_str()), (&strip(&["/x"]), &strip(&["/x"]), "/admin"));
-    assert_eq!(one.of("/x/y").as_deref(), Some("/$1"));
+    assert_eq!(one.apply("/x/y").as_deref(), Some("/$1"));
 }
 
 #[test]
-fn middlewares_can_stand_for_others() {
-    let reading = of("traefik.http.routers.a.rule=Host(`a.org`)
+fn chain_expands_to_its_middlewares() {
+    let parsed = parse_labels(
+        "traefik.http.routers.a.rule=Host(`a.org`)
         traefik.http.routers.a.middlewares=all
         traefik.http.middlewares.all.chain.middlewares=cut,safe
         traefik.http.middlewares.cut.stripprefix.prefixes=/x
@@ -153,15 +166,16 @@ fn middlewares_can_stand_for_others() {
         traefik.http.middlewares.safe.headers.frameDeny=true
         traefik.http.middlewares.safe.headers.CustomBrowserXSSValue=0
         traefik.http.middlewares.safe.headers.browserXssFilter=true
-        traefik.http.middlewares.safe.headers.contentSecurityPolicyReportOnly=default-src 'self'");
-    assert_eq!(reading.troubles, []);
+        traefik.http.middlewares.safe.headers.contentSecurityPolicyReportOnly=default-src 'self'",
+    );
+    assert_eq!(parsed.errors, []);
     let headers = [
         ("X-XSS-Protection", "0"),
         ("Content-Security-Policy-Report-Only", "default-src 'self'"),
         ("X-Frame-Options", "SAMEORIGIN"),
     ];
-    assert_eq!(reading.routes[0].on_the_way.steps, [strip(&["/x"]), response_headers(&headers)]);
-    for (middleware, says) in [
+    assert_eq!(parsed.routes[0].middlewares.steps, [strip(&["/x"]), response_headers(&headers)]);
+    for (middleware, expected_text) in [
         ("chain.middlewares=m", "has no end"),
         ("basicauth.realm=x", "names no users"),
         ("forwardauth.trustforwardheader=true", "does not say who decides"),
@@ -169,25 +183,29 @@ fn middlewares_can_stand_for_others() {
         ("basicauth.users=ann:$2y$20$x", "cost 20"),
         ("digestauth.users=ann:x:1\ntraefik.http.middlewares.m.digestauth.realm=x", "have no `digestauth`"),
     ] {
-        let reading = of(&format!(
+        let parsed = parse_labels(&format!(
             "traefik.http.routers.a.rule=Host(`a.org`)\ntraefik.http.routers.a.middlewares=m\ntraefik.http.middlewares.m.{middleware}"
         ));
-        assert!(!reading.routes[0].is_open && reading.troubles[0].text.contains(says), "{reading:?}");
-        assert_eq!(reading.troubles.len(), 1);
+        assert!(!parsed.routes[0].is_open && parsed.errors[0].message.contains(expected_text), "{parsed:?}");
+        assert_eq!(parsed.errors.len(), 1);
     }
 }
 
 /// Traefik looks at all that do not say otherwise.
 #[test]
-fn who_is_seen() {
+fn traefik_is_enabled_by_default() {
     for (enable, expected) in [("traefik.enable=true\n", 1), ("", 1), ("traefik.enable=no\n", 0)] {
-        assert_eq!(of(&format!("{enable}traefik.frontend.rule=Host:a.org")).routes.len(), expected, "{enable}");
+        assert_eq!(
+            parse_labels(&format!("{enable}traefik.frontend.rule=Host:a.org")).routes.len(),
+            expected,
+            "{enable}"
+        );
     }
 }
 
 /// Two stacks define `https`, each for itself.
 #[test]
-fn a_services_own_middleware_counts() {
+fn own_middleware_takes_precedence() {
     let stack = |permanent: &str| {
         labels(&format!(
             "traefik.http.routers.a.rule=Host(`a.org`)
@@ -197,13 +215,14 @@ fn a_services_own_middleware_counts() {
         ))
     };
     let readings = read([&stack("true"), &stack("false")]);
-    let how: Vec<_> = readings.iter().map(|reading| &reading.routes[0].on_the_way.steps[..]).collect();
+    let how: Vec<_> = readings.iter().map(|parsed| &parsed.routes[0].middlewares.steps[..]).collect();
     assert_eq!(how, [[PERMANENT], [TEMPORARY]]);
 }
 
 #[test]
-fn who_may_ask_how_often_and_how_much() {
-    let reading = of("swarmlite.route=b.org
+fn parses_allow_list_rate_and_size_limits() {
+    let parsed = parse_labels(
+        "swarmlite.route=b.org
         swarmlite.route.timeout=1500ms
         swarmlite.route.body-max=2000
         traefik.http.routers.a.rule=Host(`a.org`)
@@ -213,51 +232,58 @@ fn who_may_ask_how_often_and_how_much() {
         traefik.http.middlewares.slowly.ratelimit.period=1m
         traefik.http.middlewares.slowly.ratelimit.burst=5
         traefik.http.middlewares.small.buffering.maxRequestBodyBytes=1000
-        traefik.http.middlewares.api.headers.accesscontrolalloworiginlist=https://b.org");
-    assert_eq!(reading.troubles, []);
-    let [own, theirs] = &reading.routes[..] else { panic!("{reading:?}") };
+        traefik.http.middlewares.api.headers.accesscontrolalloworiginlist=https://b.org",
+    );
+    assert_eq!(parsed.errors, []);
+    let [own, theirs] = &parsed.routes[..] else { panic!("{parsed:?}") };
     let (timeout, half) = (Some(Duration::from_millis(1500)), Duration::from_millis(500));
-    assert_eq!(own.on_the_way.limits, Limits { body_bytes: Some(2000), timeout });
-    assert_eq!(theirs.on_the_way.limits, Limits { body_bytes: Some(1000), timeout });
-    let [Step::AllowList(office), Step::RateLimit(rate), Step::Preflight(_)] = &theirs.on_the_way.steps[..] else {
+    assert_eq!(own.middlewares.limits, Limits { body_bytes: Some(2000), timeout });
+    assert_eq!(theirs.middlewares.limits, Limits { body_bytes: Some(1000), timeout });
+    let [MiddlewareStep::AllowList(office), MiddlewareStep::RateLimit(rate), MiddlewareStep::Preflight(_)] =
+        &theirs.middlewares.steps[..]
+    else {
         panic!("{theirs:?}")
     };
-    assert_eq!((office.len(), *rate), (2, Rate { every: half, burst: 5 }));
-    assert_eq!(own.on_the_way.steps, []);
-    let old = of("traefik.frontend.rule=Host:a.org\ntraefik.frontend.whiteList.sourceRange=10.0.0.0/8");
-    assert_eq!(old.routes[0].on_the_way.steps, [Step::AllowList(vec!["10.0.0.0/8".parse().unwrap()])]);
+    assert_eq!((office.len(), *rate), (2, Rate { interval: half, burst: 5 }));
+    assert_eq!(own.middlewares.steps, []);
+    let old = parse_labels("traefik.frontend.rule=Host:a.org\ntraefik.frontend.whiteList.sourceRange=10.0.0.0/8");
+    assert_eq!(old.routes[0].middlewares.steps, [MiddlewareStep::AllowList(vec!["10.0.0.0/8".parse().unwrap()])]);
 }
 
 #[test]
-fn a_cookie_and_a_host_with_www() {
-    let two = of("traefik.http.routers.a.rule=Host(`a.org`, `www.a.org`)
+fn parses_sticky_cookie_and_regex_redirect() {
+    let two = parse_labels(
+        "traefik.http.routers.a.rule=Host(`a.org`, `www.a.org`)
         traefik.http.routers.a.middlewares=www
         traefik.http.middlewares.www.redirectregex.regex=^https?://www\\.(.+)
         traefik.http.middlewares.www.redirectregex.replacement=https://${1}
         traefik.http.services.a.loadbalancer.sticky.cookie=true
-        traefik.http.services.a.loadbalancer.sticky.cookie.name=io");
-    let one = of("traefik.frontend.rule=Host:a.org,www.a.org
+        traefik.http.services.a.loadbalancer.sticky.cookie.name=io",
+    );
+    let one = parse_labels(
+        "traefik.frontend.rule=Host:a.org,www.a.org
         traefik.frontend.redirect.regex=^https?://www\\.(.+)
         traefik.frontend.redirect.replacement=https://${1}
         traefik.frontend.redirect.permanent=true
         traefik.frontend.headers.STSSeconds=60
         traefik.frontend.headers.customResponseHeaders=X-A:1||X-B:2
         traefik.backend.loadbalancer.stickiness=true
-        traefik.backend.loadbalancer.stickiness.cookieName=sid");
-    for (reading, cookie) in [(&two, "io"), (&one, "sid")] {
-        assert_eq!(reading.troubles, []);
-        let way = &reading.routes[0].on_the_way;
-        let Step::Redirect(rewrite, _) = &way.steps[0] else { panic!("{way:?}") };
-        assert_eq!(rewrite.of("https://www.a.org/x").as_deref(), Some("https://a.org/x"));
-        assert_eq!(way.cookie.as_ref().map(|cookie| cookie.name.as_str()), Some(cookie));
+        traefik.backend.loadbalancer.stickiness.cookieName=sid",
+    );
+    for (parsed, cookie) in [(&two, "io"), (&one, "sid")] {
+        assert_eq!(parsed.errors, []);
+        let middlewares = &parsed.routes[0].middlewares;
+        let MiddlewareStep::Redirect(rewrite, _) = &middlewares.steps[0] else { panic!("{middlewares:?}") };
+        assert_eq!(rewrite.apply("https://www.a.org/x").as_deref(), Some("https://a.org/x"));
+        assert_eq!(middlewares.cookie.as_ref().map(|cookie| cookie.name.as_str()), Some(cookie));
     }
     let headers = [("Strict-Transport-Security", "max-age=60"), ("X-A", "1"), ("X-B", "2")];
-    assert_eq!(one.routes[0].on_the_way.steps[1..], [response_headers(&headers)]);
+    assert_eq!(one.routes[0].middlewares.steps[1..], [response_headers(&headers)]);
 }
 
 /// They would replace each other in the browser.
 #[test]
-fn services_of_one_host_have_cookies_of_their_own() {
+fn services_on_one_host_get_distinct_cookies() {
     let later = |name: &str| {
         format!(
             "traefik.http.routers.{name}.rule=Host(`a.org`) && PathPrefix(`/{name}`)
@@ -270,7 +296,7 @@ fn services_of_one_host_have_cookies_of_their_own() {
             traefik.backend.loadbalancer.stickiness=true{more}"
         )
     };
-    let cookie = |text: String| of(&text).routes.remove(0).on_the_way.cookie.unwrap().name;
+    let cookie = |text: String| parse_labels(&text).routes.remove(0).middlewares.cookie.unwrap().name;
     assert_ne!(cookie(later("shop")), cookie(later("blog")));
     assert_ne!(cookie(first("shop", "")), cookie(first("blog", "")));
     let backend = "\ntraefik.backend=web";
@@ -279,92 +305,110 @@ fn services_of_one_host_have_cookies_of_their_own() {
 
 /// Its requests must not fall to a weaker one.
 #[test]
-fn a_closed_route_takes_its_requests() {
-    let reading = of("traefik.http.routers.shop.rule=Host(`a.org`)
+fn closed_route_still_matches_requests() {
+    let parsed = parse_labels(
+        "traefik.http.routers.shop.rule=Host(`a.org`)
         traefik.http.routers.Admin.rule=Host(`a.org`) && PathPrefix(`/admin`)
-        traefik.http.routers.admin.middlewares=auth@file");
-    let [admin, shop] = &reading.routes[..] else { panic!("{reading:?}") };
+        traefik.http.routers.admin.middlewares=auth@file",
+    );
+    let [admin, shop] = &parsed.routes[..] else { panic!("{parsed:?}") };
     assert!(!admin.is_open && shop.is_open && admin.priority > shop.priority);
-    assert!(takes(admin, "a.org", "/admin") && !takes(admin, "a.org", "/"));
-    let reading = of("traefik.http.router.shop.middlewares=auth
-        traefik.http.routers.shop.rule=Host(`a.org`)");
-    assert!(!reading.routes[0].is_open, "the misspelt label may be the one that asks for a password: {reading:?}");
+    assert!(route_matches(admin, "a.org", "/admin") && !route_matches(admin, "a.org", "/"));
+    let parsed = parse_labels(
+        "traefik.http.router.shop.middlewares=auth
+        traefik.http.routers.shop.rule=Host(`a.org`)",
+    );
+    assert!(!parsed.routes[0].is_open, "the misspelt label may be the one that asks for a password: {parsed:?}");
 }
 
 /// Traefik 3 has them for pages that answer what nobody else does.
 #[test]
-fn a_priority_can_be_below_all_others() {
-    let reading = of("traefik.http.routers.all.rule=Host(`a.org`)
+fn priority_can_be_negative() {
+    let parsed = parse_labels(
+        "traefik.http.routers.all.rule=Host(`a.org`)
         traefik.http.routers.all.priority=-1
         traefik.http.routers.none.rule=Host(`a.org`)
         traefik.http.routers.none.priority=0
         traefik.http.routers.odd.rule=Host(`a.org`)
-        traefik.http.routers.odd.priority=low");
-    let priorities: Vec<i64> = reading.routes.iter().map(|route| route.priority).collect();
+        traefik.http.routers.odd.priority=low",
+    );
+    let priorities: Vec<i64> = parsed.routes.iter().map(|route| route.priority).collect();
     assert_eq!(priorities, [-1, 13, i64::MAX]);
-    let labels: Vec<&str> = reading.troubles.iter().map(|trouble| trouble.label.as_str()).collect();
+    let labels: Vec<&str> = parsed.errors.iter().map(|error| error.label.as_str()).collect();
     assert_eq!(labels, ["traefik.http.routers.odd.priority"; 3], "Traefik ignores all routers of the service");
 }
 
 /// A router that sends everybody on to https, beside one that speaks of TLS, must not answer there.
 #[test]
-fn a_router_without_tls_leaves_that_door_to_the_one_with_it() {
-    let reading = of("traefik.http.routers.a.rule=Host(`a.org`)
+fn plain_router_leaves_https_to_tls_router() {
+    let parsed = parse_labels(
+        "traefik.http.routers.a.rule=Host(`a.org`)
         traefik.http.routers.b.rule=Host(`a.org`)
-        traefik.http.routers.b.tls=");
-    let doors: Vec<Doors> = reading.routes.iter().map(|route| route.doors).collect();
-    assert_eq!(doors, [HTTP, HTTPS]);
-    let everybody = of("traefik.http.routers.all.rule=HostRegexp(`{host:.+}`)
+        traefik.http.routers.b.tls=",
+    );
+    let entry_points: Vec<EntryPoints> = parsed.routes.iter().map(|route| route.entry_points).collect();
+    assert_eq!(entry_points, [HTTP, HTTPS]);
+    let global_redirect = parse_labels(
+        "traefik.http.routers.all.rule=HostRegexp(`{host:.+}`)
         traefik.http.routers.all.entrypoints=web
         traefik.http.routers.all.middlewares=https
-        traefik.http.middlewares.https.redirectscheme.scheme=https");
-    assert_eq!((everybody.troubles.len(), everybody.routes[0].is_open), (0, true), "{everybody:?}");
+        traefik.http.middlewares.https.redirectscheme.scheme=https",
+    );
+    assert_eq!((global_redirect.errors.len(), global_redirect.routes[0].is_open), (0, true), "{global_redirect:?}");
 }
 
 /// As a Dutch manual of 2018 has it, for Portainer.
 #[test]
-fn what_people_wrote_for_traefik_1() {
-    let reading = of("traefik.frontend.rule=Host:portainer.example.org
+fn parses_typical_traefik_1_labels() {
+    let parsed = parse_labels(
+        "traefik.frontend.rule=Host:portainer.example.org
         traefik.enable=true
         traefik.port=9000
         traefik.tags=public
         traefik.docker.network=public
         traefik.redirectorservice.frontend.entryPoints=http
         traefik.redirectorservice.frontend.redirect.entryPoint=https
-        traefik.webservice.frontend.entryPoints=https");
-    assert_eq!(reading.troubles, []);
-    let [redirector, web] = &reading.routes[..] else { panic!("{reading:?}") };
+        traefik.webservice.frontend.entryPoints=https",
+    );
+    assert_eq!(parsed.errors, []);
+    let [redirector, web] = &parsed.routes[..] else { panic!("{parsed:?}") };
     assert_eq!((redirector.name.as_str(), web.name.as_str()), ("redirectorservice", "webservice"));
-    assert_eq!((redirector.doors, web.doors), (HTTP, HTTPS));
-    assert_eq!(redirector.on_the_way.steps, [TEMPORARY]);
-    assert_eq!(web.on_the_way, crate::OnTheWay::default());
+    assert_eq!((redirector.entry_points, web.entry_points), (HTTP, HTTPS));
+    assert_eq!(redirector.middlewares.steps, [TEMPORARY]);
+    assert_eq!(web.middlewares, crate::MiddlewareChain::default());
     for route in [redirector, web] {
-        assert!(takes(route, "portainer.example.org", "/") && !takes(route, "example.org", "/"));
+        assert!(route_matches(route, "portainer.example.org", "/") && !route_matches(route, "example.org", "/"));
         assert_eq!(route.port, Some(9000));
     }
 }
 
 #[test]
-fn rules_and_segments_of_traefik_1() {
-    let route = of("traefik.frontend.rule=Host:a.org,b.org;PathPrefixStrip:/a,/api").routes.remove(0);
-    assert!(takes(&route, "b.org", "/api/x") && !takes(&route, "b.org", "/"));
-    assert_eq!(route.on_the_way.steps, [strip(&["/api", "/a"])]);
-    let route = of("traefik.a.b.frontend.rule=Host:a.org;Path:/x
-        traefik.a.b.frontend.auth.basic=ann:$2y$05$x")
+fn parses_traefik_1_rules_and_segments() {
+    let route = parse_labels("traefik.frontend.rule=Host:a.org,b.org;PathPrefixStrip:/a,/api").routes.remove(0);
+    assert!(route_matches(&route, "b.org", "/api/x") && !route_matches(&route, "b.org", "/"));
+    assert_eq!(route.middlewares.steps, [strip(&["/api", "/a"])]);
+    let route = parse_labels(
+        "traefik.a.b.frontend.rule=Host:a.org;Path:/x
+        traefik.a.b.frontend.auth.basic=ann:$2y$05$x",
+    )
     .routes
     .remove(0);
     assert_eq!(
-        (route.name.as_str(), &route.on_the_way.steps),
-        ("a.b", &vec![Step::BasicAuth(vec!["ann:$2y$05$x".into()])])
+        (route.name.as_str(), &route.middlewares.steps),
+        ("a.b", &vec![MiddlewareStep::BasicAuth(vec!["ann:$2y$05$x".into()])])
     );
-    assert!(takes(&route, "a.org", "/x") && takes(&route, "a.org", "/x/") && !takes(&route, "a.org", "/x/y"));
+    assert!(
+        route_matches(&route, "a.org", "/x")
+            && route_matches(&route, "a.org", "/x/")
+            && !route_matches(&route, "a.org", "/x/y")
+    );
 }
 
 #[test]
-fn what_is_not_understood_opens_no_route() {
+fn unsupported_labels_close_the_route() {
     let router = "traefik.http.routers.a.rule=Host(`a.org`)\n";
     let middleware = "routers.a.middlewares=m\ntraefik.http.middlewares.m";
-    for (more, label, says) in [
+    for (more, label, expected_text) in [
         (
             &*format!("{middleware}.ipallowlist.ipstrategy.depth=1"),
             "middlewares.m.ipallowlist.ipstrategy.depth",
@@ -398,14 +442,14 @@ fn what_is_not_understood_opens_no_route() {
         ),
         ("services.x.loadbalancer.server.weight=1", "services.x.loadbalancer.server.weight", "not understood"),
     ] {
-        let reading = of(&format!("{router}traefik.http.{more}"));
-        assert!(reading.routes.iter().all(|route| !route.is_open), "{more}");
-        let trouble = &reading.troubles[0];
-        assert_eq!(trouble.label, format!("traefik.http.{label}"), "{more}");
-        assert!(trouble.text.contains(says), "{more}: {trouble}");
-        assert_eq!(trouble.route, "a");
+        let parsed = parse_labels(&format!("{router}traefik.http.{more}"));
+        assert!(parsed.routes.iter().all(|route| !route.is_open), "{more}");
+        let error = &parsed.errors[0];
+        assert_eq!(error.label, format!("traefik.http.{label}"), "{more}");
+        assert!(error.message.contains(expected_text), "{more}: {error}");
+        assert_eq!(error.route, "a");
     }
-    for (text, says) in [
+    for (text, expected_text) in [
         ("traefik.http.services.x.loadbalancer.server.port=80", "label traefik.http.routers.x.rule: this is missing"),
         (
             "traefik.frontend.rule=Host:a.org\ntraefik.frontend.auth.basic.usersFile=/etc/htpasswd",
@@ -416,9 +460,9 @@ fn what_is_not_understood_opens_no_route() {
         ("traefik.frontend.rule=Host:*.a.org", "no wildcards"),
         ("traefik.tcp.routers.db.rule=HostSNI(`*`)", "`--publish`"),
     ] {
-        let reading = of(text);
-        assert!(reading.routes.iter().all(|route| !route.is_open), "{text}");
-        assert!(reading.troubles[0].to_string().contains(says), "{text}: {}", reading.troubles[0]);
+        let parsed = parse_labels(text);
+        assert!(parsed.routes.iter().all(|route| !route.is_open), "{text}");
+        assert!(parsed.errors[0].to_string().contains(expected_text), "{text}: {}", parsed.errors[0]);
     }
-    assert_eq!(of("traefik.port=80\ntraefik.docker.network=public\nother=1"), Reading::default());
+    assert_eq!(parse_labels("traefik.port=80\ntraefik.docker.network=public\nother=1"), ParsedLabels::default());
 }

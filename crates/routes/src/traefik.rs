@@ -1,10 +1,10 @@
 //! The labels of Traefik 2 and 3: `traefik.http.routers.NAME.rule` and its like.
 
-use crate::key::{Key, local};
-use crate::middleware::Known;
-use crate::reading::{Labels, Reading};
-use crate::values::{Fault, doors, protocol, truth};
-use crate::{Cookie, Doors, OnTheWay, Protocol, Redirect, Route, Rule};
+use crate::key::{LabelKey, local_name};
+use crate::middleware::MiddlewareScope;
+use crate::parsed::{Labels, ParsedLabels};
+use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_protocol};
+use crate::{Cookie, EntryPoints, MiddlewareChain, Protocol, Redirect, Route, Rule};
 use std::collections::BTreeMap;
 
 /// The router options of Traefik 2 and 3.
@@ -17,78 +17,79 @@ const NOOP: &str = "noop@internal";
 #[derive(Default)]
 struct Router<'a> {
     rule: Option<(&'a str, &'a str)>,
-    doors: Option<Doors>,
+    entry_points: Option<EntryPoints>,
     /// Set if the router is only on entry points that the swarm does not serve.
-    unserved: Option<Fault>,
+    unserved: Option<LabelProblem>,
     tls: Option<bool>,
     priority: Option<i64>,
     service: Option<&'a str>,
     middlewares: Option<(&'a str, &'a str)>,
-    faults: Vec<Fault>,
+    errors: Vec<LabelProblem>,
 }
 
 /// Where a router's requests go.
 #[derive(Default)]
-struct Server {
+struct TraefikService {
     port: Option<u16>,
     protocol: Protocol,
     /// Whether a client comes back to the same task, and by which cookie.
     sticky: Option<bool>,
     cookie: Option<Cookie>,
-    faults: Vec<Fault>,
+    errors: Vec<LabelProblem>,
 }
 
 /// The tasks' only port.
-static ANY: Server = Server { port: None, protocol: Protocol::Http, sticky: None, cookie: None, faults: Vec::new() };
+static DEFAULT_SERVICE: TraefikService =
+    TraefikService { port: None, protocol: Protocol::Http, sticky: None, cookie: None, errors: Vec::new() };
 
 /// All labels of a service that are about HTTP.
 #[derive(Default)]
-struct Service<'a> {
+struct HttpLabels<'a> {
     routers: BTreeMap<String, Router<'a>>,
-    servers: BTreeMap<String, Server>,
+    services: BTreeMap<String, TraefikService>,
     /// They could be part of any router.
-    faults: Vec<Fault>,
+    errors: Vec<LabelProblem>,
 }
 
 /// Whether a service has any of these labels.
 pub(crate) fn is_used(labels: &Labels) -> bool {
-    labels.keys().any(|label| Key::of(label).is_some())
+    labels.keys().any(|label| LabelKey::parse(label).is_some())
 }
 
 /// Says of routes for other things than HTTP that there are none.
-pub(crate) fn refuse_others(labels: &Labels, reading: &mut Reading) {
+pub(crate) fn reject_non_http_routers(labels: &Labels, parsed: &mut ParsedLabels) {
     for label in labels.keys() {
         let keys: Vec<&str> = label.split('.').collect();
         if let [_, "tcp" | "udp", "routers", name, "rule" | "entrypoints"] = keys[..] {
-            reading.refuse(label, "only HTTP has routes: open a port for this with `--publish`", name);
+            parsed.add_error(label, "only HTTP has routes: open a port for this with `--publish`", name);
         }
     }
 }
 
 /// Adds the routes of a service that has these labels.
-pub(crate) fn read(labels: &Labels, middlewares: &Known<'_>, reading: &mut Reading) {
-    let mut service = Service::default();
+pub(crate) fn read(labels: &Labels, middlewares: &MiddlewareScope<'_>, parsed: &mut ParsedLabels) {
+    let mut service = HttpLabels::default();
     for (label, value) in labels {
-        match Key::of(label) {
-            Some(Key::Router { name, option }) => {
+        match LabelKey::parse(label) {
+            Some(LabelKey::Router { name, option }) => {
                 service.routers.entry(name).or_default().set(&option, label, value);
-                service.faults.extend(invalid_for_traefik(&option, value).map(|text| (label.clone(), text)));
+                service.errors.extend(invalid_for_traefik(&option, value).map(|text| (label.clone(), text)));
             }
-            Some(Key::Server { name, option }) => {
-                service.servers.entry(name).or_default().set(&option, label, value);
+            Some(LabelKey::Service { name, option }) => {
+                service.services.entry(name).or_default().set(&option, label, value);
             }
-            Some(Key::Other) => service.faults.push((label.clone(), "this is not understood".to_owned())),
-            Some(Key::Middleware { .. }) | None => {}
+            Some(LabelKey::Other) => service.errors.push((label.clone(), "this is not understood".to_owned())),
+            Some(LabelKey::Middleware { .. }) | None => {}
         }
     }
-    if let Some(name) = service.servers.keys().next().filter(|_| service.routers.is_empty()) {
+    if let Some(name) = service.services.keys().next().filter(|_| service.routers.is_empty()) {
         // Traefik would take the service's name for the host.
         service.routers.insert(name.clone(), Router::default());
     }
     for (name, router) in &service.routers {
-        let (route, faults) = service.route(name, router, middlewares);
-        faults.into_iter().for_each(|(label, text)| reading.refuse(&label, text, name));
-        reading.routes.extend(route);
+        let (route, errors) = service.route(name, router, middlewares);
+        errors.into_iter().for_each(|(label, text)| parsed.add_error(&label, text, name));
+        parsed.routes.extend(route);
     }
 }
 
@@ -118,94 +119,99 @@ fn unknown_service(name: Option<&str>) -> String {
     }
 }
 
-// === impl Service ===
+// === impl HttpLabels ===
 
-impl Service<'_> {
+impl HttpLabels<'_> {
     /// A router's route, which is closed when anything is wrong with it. One without a rule takes no requests in Traefik either.
-    fn route(&self, name: &str, router: &Router<'_>, middlewares: &Known<'_>) -> (Option<Route>, Vec<Fault>) {
-        if let Some(fault) = &router.unserved {
-            return (None, vec![fault.clone()]);
+    fn route(
+        &self,
+        name: &str,
+        router: &Router<'_>,
+        middlewares: &MiddlewareScope<'_>,
+    ) -> (Option<Route>, Vec<LabelProblem>) {
+        if let Some(problem) = &router.unserved {
+            return (None, vec![problem.clone()]);
         }
-        let mut faults = [self.faults.clone(), router.faults.clone()].concat();
-        let own = |option: &str| format!("traefik.http.routers.{name}.{option}");
+        let mut errors = [self.errors.clone(), router.errors.clone()].concat();
+        let router_label = |option: &str| format!("traefik.http.routers.{name}.{option}");
         let Some((rule_label, rule_text)) = router.rule else {
-            return (None, vec![(own("rule"), "this is missing: write Host(`app.example.org`)".to_owned())]);
+            return (None, vec![(router_label("rule"), "this is missing: write Host(`app.example.org`)".to_owned())]);
         };
         let rule = match Rule::parse(rule_text) {
             Ok(rule) => rule,
             Err(error) => {
-                faults.push((rule_label.to_owned(), error.to_string()));
-                let Some(rule) = Rule::vague(rule_text) else { return (None, faults) };
+                errors.push((rule_label.to_owned(), error.to_string()));
+                let Some(rule) = Rule::conservative(rule_text) else { return (None, errors) };
                 rule
             }
         };
-        let mut on_the_way = OnTheWay::default();
+        let mut chain = MiddlewareChain::default();
         if let Some((label, names)) = router.middlewares {
-            faults.extend(middlewares.apply(names, label, &mut on_the_way));
+            errors.extend(middlewares.apply(names, label, &mut chain));
         }
-        let doors = self.doors(router);
-        if doors == (Doors { http: false, https: false }) {
-            faults.push((own("tls"), "a router with TLS needs the entry point `websecure`".to_owned()));
+        let entry_points = self.entry_points(router);
+        if entry_points == (EntryPoints { http: false, https: false }) {
+            errors.push((router_label("tls"), "a router with TLS needs the entry point `websecure`".to_owned()));
         }
-        let (server_name, server) = self.server(router).unwrap_or_else(|| {
-            faults.push((own("service"), unknown_service(router.service)));
-            (None, &ANY)
+        let (service_name, traefik_service) = self.service_for(router).unwrap_or_else(|| {
+            errors.push((router_label("service"), unknown_service(router.service)));
+            (None, &DEFAULT_SERVICE)
         });
-        faults.extend(server.faults.iter().cloned());
-        on_the_way.cookie = server.cookie().zip(server_name).map(|(cookie, name)| cookie.of(name));
+        errors.extend(traefik_service.errors.iter().cloned());
+        chain.cookie = traefik_service.cookie().zip(service_name).map(|(cookie, name)| cookie.with_default_name(name));
         let mut route = Route {
             name: name.to_owned(),
-            is_own: false,
+            is_native: false,
             rule,
             is_open: true,
             is_active: true,
             is_noop: router.service == Some(NOOP),
             priority: router.priority.filter(|priority| *priority != 0).unwrap_or(rule_text.len() as i64),
-            doors,
-            server: server_name.cloned(),
-            port: server.port,
-            protocol: server.protocol,
-            on_the_way,
+            entry_points,
+            traefik_service: service_name.cloned(),
+            port: traefik_service.port,
+            protocol: traefik_service.protocol,
+            middlewares: chain,
         };
-        if faults.iter().all(|(label, _)| label != rule_label)
+        if errors.iter().all(|(label, _)| label != rule_label)
             && let Err(text) = route.check_rule("Host(`app.example.org`) to each side of `||`")
         {
-            faults.push((rule_label.to_owned(), text));
+            errors.push((rule_label.to_owned(), text));
         }
-        route.is_open = faults.is_empty();
-        if router.doors.is_none() {
+        route.is_open = errors.is_empty();
+        if router.entry_points.is_none() {
             // Traefik's own settings may enable TLS for all routers, so a guard without `tls` applies on port 443 too.
             let is_twin = |other: &Router<'_>| {
                 other.tls == Some(true)
                     && other.priority == router.priority
                     && other.rule.is_some_and(|(_, text)| text == rule_text)
             };
-            route.doors.https |= route.strictness() > 0 && !self.routers.values().any(is_twin);
+            route.entry_points.https |= route.strictness() > 0 && !self.routers.values().any(is_twin);
             // Most people say it for all routers at once, in Traefik's own settings.
-            route.on_the_way.to_https = (route.doors == Doors::ALL).then_some(Redirect::Temporary);
+            route.middlewares.to_https = (route.entry_points == EntryPoints::ALL).then_some(Redirect::Temporary);
         }
-        (Some(route), faults)
+        (Some(route), errors)
     }
 
     /// With TLS, a router has no part in what comes without. One that says nothing of either has both doors to itself, or leaves
     /// the one with TLS to the router beside it that speaks of it.
-    fn doors(&self, router: &Router<'_>) -> Doors {
+    fn entry_points(&self, router: &Router<'_>) -> EntryPoints {
         let others = self.routers.values().any(|router| router.tls == Some(true));
-        match (router.tls, router.doors) {
-            (Some(true), doors) => Doors { http: false, ..doors.unwrap_or(Doors::ALL) },
-            (_, Some(doors)) => doors,
-            (_, None) => Doors { https: !others, ..Doors::ALL },
+        match (router.tls, router.entry_points) {
+            (Some(true), entry_points) => EntryPoints { http: false, ..entry_points.unwrap_or(EntryPoints::ALL) },
+            (_, Some(entry_points)) => entry_points,
+            (_, None) => EntryPoints { https: !others, ..EntryPoints::ALL },
         }
     }
 
     /// The one that a router names, or the only one, and its name where it has one.
-    fn server(&self, router: &Router<'_>) -> Option<(Option<&String>, &Server)> {
-        let named = |(name, server)| (Some(name), server);
-        match router.service.map(local) {
-            Some(None) if router.service == Some(NOOP) => Some((None, &ANY)),
-            Some(name) => self.servers.get_key_value(&name?).map(named),
-            None if self.servers.is_empty() => Some((None, &ANY)),
-            None => self.servers.iter().next().filter(|_| self.servers.len() == 1).map(named),
+    fn service_for(&self, router: &Router<'_>) -> Option<(Option<&String>, &TraefikService)> {
+        let named = |(name, traefik_service)| (Some(name), traefik_service);
+        match router.service.map(local_name) {
+            Some(None) if router.service == Some(NOOP) => Some((None, &DEFAULT_SERVICE)),
+            Some(name) => self.services.get_key_value(&name?).map(named),
+            None if self.services.is_empty() => Some((None, &DEFAULT_SERVICE)),
+            None => self.services.iter().next().filter(|_| self.services.len() == 1).map(named),
         }
     }
 }
@@ -214,18 +220,18 @@ impl Service<'_> {
 
 impl<'a> Router<'a> {
     fn set(&mut self, option: &str, label: &'a str, value: &'a str) {
-        let mut fail = |text: String| self.faults.push((label.to_owned(), text));
+        let mut fail = |text: String| self.errors.push((label.to_owned(), text));
         match option {
             "rule" => self.rule = Some((label, value)),
             // Which certificate is the swarm's matter.
             "tls" if value.is_empty() => self.tls = Some(true),
-            "tls" if truth(value).is_some() => self.tls = truth(value),
+            "tls" if parse_bool(value).is_some() => self.tls = parse_bool(value),
             "tls.certresolver" => self.tls = Some(true),
             // Those that count without it, too.
             "tls.options" if value == "default" => self.tls = Some(true),
             _ if option.starts_with("tls.domains[") => self.tls = Some(true),
-            "entrypoints" => match doors(value) {
-                Ok(doors) => self.doors = Some(doors),
+            "entrypoints" => match parse_entry_points(value) {
+                Ok(entry_points) => self.entry_points = Some(entry_points),
                 // An empty list means all entry points.
                 Err(_) if value.trim().is_empty() => {}
                 Err(text) => self.unserved = Some((label.to_owned(), text)),
@@ -243,16 +249,16 @@ impl<'a> Router<'a> {
     }
 }
 
-// === impl Server ===
+// === impl TraefikService ===
 
-impl Server {
+impl TraefikService {
     fn cookie(&self) -> Option<Cookie> {
         let is_sticky = self.sticky.unwrap_or(self.cookie.is_some());
         is_sticky.then(|| self.cookie.clone().unwrap_or_default())
     }
 
     fn set(&mut self, option: &str, label: &str, value: &str) {
-        let mut fail = |text: String| self.faults.push((label.to_owned(), text));
+        let mut fail = |text: String| self.errors.push((label.to_owned(), text));
         if let Some(option) = option.strip_prefix("loadbalancer.sticky.cookie.") {
             let done = self.cookie.get_or_insert_default().set(option, value);
             return done.err().into_iter().for_each(fail);
@@ -262,16 +268,16 @@ impl Server {
                 Ok(port) if port > 0 => self.port = Some(port),
                 _ => fail(format!("`{value}` is no port: write a number from 1 to 65535")),
             },
-            "loadbalancer.server.scheme" => match protocol(value) {
+            "loadbalancer.server.scheme" => match parse_protocol(value) {
                 Ok(protocol) => self.protocol = protocol,
                 Err(text) => fail(text),
             },
-            "loadbalancer.sticky" | "loadbalancer.sticky.cookie" if truth(value).is_some() || value.is_empty() => {
-                self.sticky = Some(truth(value) != Some(false));
+            "loadbalancer.sticky" | "loadbalancer.sticky.cookie" if parse_bool(value).is_some() || value.is_empty() => {
+                self.sticky = Some(parse_bool(value) != Some(false));
             }
             // Which certificates Traefik believes: here none is looked at, as the way to tasks is the swarm's own.
             "loadbalancer.serverstransport" => {}
-            "loadbalancer.passhostheader" if truth(value) == Some(true) => {}
+            "loadbalancer.passhostheader" if parse_bool(value) == Some(true) => {}
             // Tasks that are not well get no requests anyway.
             _ if option.starts_with("loadbalancer.healthcheck.") => {}
             // Answers go on as they come.

@@ -1,30 +1,30 @@
 //! The labels of Traefik 1: `traefik.frontend.rule=Host:a.org;PathPrefix:/x`, and segments such as `traefik.admin.port`.
 
-use crate::limits::networks;
-use crate::middleware::{Middleware, users};
-use crate::reading::{Labels, Reading};
-use crate::values::{Fault, doors, list, protocol, truth};
-use crate::{Doors, OnTheWay, PathChange, Protocol, Redirect, Route, Rule, Step};
+use crate::limits::parse_networks;
+use crate::middleware::{Middleware, parse_users};
+use crate::parsed::{Labels, ParsedLabels};
+use crate::values::{LabelProblem, parse_bool, parse_entry_points, parse_protocol, split_list};
+use crate::{EntryPoints, MiddlewareChain, MiddlewareStep, PathChange, Protocol, Redirect, Route, Rule};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Keys by which Traefik knows a segment's label.
-const OF_SEGMENT: [&str; 5] = ["port", "portIndex", "weight", "protocol", "backend"];
+const SEGMENT_KEYS: [&str; 5] = ["port", "portIndex", "weight", "protocol", "backend"];
 
 /// The labels of a segment: their key, without `traefik.` and the segment's name, their whole name, and their value.
 type Segment<'a> = BTreeMap<&'a str, (&'a str, &'a str)>;
 
 /// Adds the routes of a service that has these labels.
-pub(crate) fn read(labels: &Labels, reading: &mut Reading) {
+pub(crate) fn read(labels: &Labels, parsed: &mut ParsedLabels) {
     for (name, segment) in segments(labels) {
         // A port alone, or only a network, asks for nothing.
         if !segment.keys().any(|key| key.starts_with("frontend.")) {
             continue;
         }
         let name = if name.is_empty() { "frontend" } else { name };
-        let (route, faults) = route(name, &segment);
-        faults.into_iter().for_each(|(label, text)| reading.refuse(&label, text, name));
-        reading.routes.extend(route);
+        let (route, errors) = route(name, &segment);
+        errors.into_iter().for_each(|(label, text)| parsed.add_error(&label, text, name));
+        parsed.routes.extend(route);
     }
 }
 
@@ -47,7 +47,7 @@ fn segments(labels: &Labels) -> BTreeMap<&str, Segment<'_>> {
 
 /// A segment's name, which may have dots itself: it ends where the first known key begins.
 fn segment_of(key: &str) -> (&str, &str) {
-    let is_key = |rest: &str| OF_SEGMENT.contains(&rest) || rest.starts_with("frontend.");
+    let is_key = |rest: &str| SEGMENT_KEYS.contains(&rest) || rest.starts_with("frontend.");
     let is_for_all = key.starts_with("frontend.") || key.starts_with("backend.");
     let mut ends = key.match_indices('.').filter_map(|(at, _)| key.split_at_checked(at));
     let found =
@@ -56,79 +56,83 @@ fn segment_of(key: &str) -> (&str, &str) {
 }
 
 /// A segment's route, which is closed when anything is wrong with it. One without a rule takes no requests in Traefik either.
-fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<Fault>) {
+fn route(name: &str, segment: &Segment<'_>) -> (Option<Route>, Vec<LabelProblem>) {
     let Some((rule_label, rule_text)) = segment.get("frontend.rule") else {
         let text = "this is missing: write Host:app.example.org".to_owned();
         return (None, vec![("traefik.frontend.rule".to_owned(), text)]);
     };
     if let Some((label, names)) = segment.get("frontend.entryPoints").filter(|(_, names)| !names.trim().is_empty())
-        && let Err(text) = doors(names)
+        && let Err(text) = parse_entry_points(names)
     {
         return (None, vec![((*label).to_owned(), text)]);
     }
-    let mut on_the_way = OnTheWay::default();
-    let mut faults = Vec::new();
-    let rule = match rule(rule_text, &mut on_the_way.steps) {
+    let mut chain = MiddlewareChain::default();
+    let mut errors = Vec::new();
+    let rule = match rule(rule_text, &mut chain.steps) {
         Ok(rule) => rule,
         Err(text) => {
-            faults.push(((*rule_label).to_owned(), text));
-            let Some(rule) = Rule::vague(rule_text) else { return (None, faults) };
+            errors.push(((*rule_label).to_owned(), text));
+            let Some(rule) = Rule::conservative(rule_text) else { return (None, errors) };
             rule
         }
     };
-    let has_faults = !faults.is_empty();
-    faults.extend(as_later(segment, rule_label, &mut on_the_way));
+    let has_errors = !errors.is_empty();
+    errors.extend(apply_header_and_redirect_labels(segment, rule_label, &mut chain));
     let mut route = Route {
         name: name.to_owned(),
-        is_own: false,
+        is_native: false,
         rule,
         is_open: true,
         is_active: true,
         is_noop: false,
         priority: rule_text.len() as i64,
-        doors: Doors::ALL,
-        server: None,
+        entry_points: EntryPoints::ALL,
+        traefik_service: None,
         port: None,
         protocol: Protocol::Http,
-        on_the_way,
+        middlewares: chain,
     };
     for (key, (label, value)) in segment {
         if let Err(text) = set(&mut route, key, value) {
-            faults.push(((*label).to_owned(), text));
+            errors.push(((*label).to_owned(), text));
         }
     }
-    let way = &mut route.on_the_way;
-    way.steps.extend(way.to_https.take().map(Step::RedirectToHttps));
-    way.steps.sort_by_key(position);
+    let middlewares = &mut route.middlewares;
+    middlewares.steps.extend(middlewares.to_https.take().map(MiddlewareStep::RedirectToHttps));
+    middlewares.steps.sort_by_key(position);
     // Without a name of their own, those behind a route are told from others of its host by its rule.
     let server = segment.get("backend").map_or(*rule_text, |(_, backend)| *backend);
-    route.on_the_way.cookie = route.on_the_way.cookie.map(|cookie| cookie.of(server));
-    if !has_faults && let Err(text) = route.check_rule("Host:app.example.org") {
-        faults.push(((*rule_label).to_owned(), text));
+    route.middlewares.cookie = route.middlewares.cookie.map(|cookie| cookie.with_default_name(server));
+    if !has_errors && let Err(text) = route.check_rule("Host:app.example.org") {
+        errors.push(((*rule_label).to_owned(), text));
     }
     if !segment.contains_key("frontend.entryPoints") {
         // As most people have it, in Traefik's own settings.
-        route.on_the_way.to_https.get_or_insert(Redirect::Temporary);
+        route.middlewares.to_https.get_or_insert(Redirect::Temporary);
     }
-    route.is_open = faults.is_empty();
-    (Some(route), faults)
+    route.is_open = errors.is_empty();
+    (Some(route), errors)
 }
 
 /// The position of a step in Traefik 1, where the order is fixed.
-fn position(step: &Step) -> u8 {
+fn position(step: &MiddlewareStep) -> u8 {
     match step {
-        Step::AllowList(_) => 0,
-        Step::Redirect(..) => 1,
-        Step::RedirectToHttps(_) => 2,
-        Step::Preflight(_) | Step::ResponseHeaders(_) => 3,
-        Step::RateLimit(_) | Step::BasicAuth(_) | Step::ForwardAuth(_) => 4,
-        Step::Path(_) | Step::RequestHeaders(_) => 5,
+        MiddlewareStep::AllowList(_) => 0,
+        MiddlewareStep::Redirect(..) => 1,
+        MiddlewareStep::RedirectToHttps(_) => 2,
+        MiddlewareStep::Preflight(_) | MiddlewareStep::ResponseHeaders(_) => 3,
+        MiddlewareStep::RateLimit(_) | MiddlewareStep::BasicAuth(_) | MiddlewareStep::ForwardAuth(_) => 4,
+        MiddlewareStep::Path(_) | MiddlewareStep::RequestHeaders(_) => 5,
     }
 }
 
 /// Headers, and redirects by a pattern, are as later versions have them, but for their names. Returns what is wrong with them.
-fn as_later(segment: &Segment<'_>, rule_label: &str, on_the_way: &mut OnTheWay) -> Vec<Fault> {
-    let (mut faults, has_rewrite) = (Vec::new(), segment.contains_key("frontend.redirect.regex"));
+fn apply_header_and_redirect_labels(
+    segment: &Segment<'_>,
+    rule_label: &str,
+    chain: &mut MiddlewareChain,
+) -> Vec<LabelProblem> {
+    let (mut errors, has_rewrite) = (Vec::new(), segment.contains_key("frontend.redirect.regex"));
     let (mut headers, mut rewrite) = (Middleware::default(), Middleware::default());
     for (key, (label, value)) in segment {
         if let Some(option) = key.strip_prefix("frontend.headers.").filter(|option| *option != "SSLRedirect") {
@@ -151,20 +155,20 @@ fn as_later(segment: &Segment<'_>, rule_label: &str, on_the_way: &mut OnTheWay) 
         }
     }
     for middleware in [headers, rewrite] {
-        faults.extend(middleware.faults().iter().cloned());
+        errors.extend(middleware.errors().iter().cloned());
         match middleware.steps() {
-            Ok(steps) => on_the_way.steps.extend(steps),
-            Err(text) => faults.push((rule_label.to_owned(), text)),
+            Ok(steps) => chain.steps.extend(steps),
+            Err(text) => errors.push((rule_label.to_owned(), text)),
         }
     }
-    faults
+    errors
 }
 
 fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
-    let way = &mut route.on_the_way;
+    let middlewares = &mut route.middlewares;
     match key {
         "frontend.rule" => {}
-        "frontend.entryPoints" => route.doors = doors(value)?,
+        "frontend.entryPoints" => route.entry_points = parse_entry_points(value)?,
         "frontend.priority" => match value.parse() {
             Ok(0) => {}
             Ok(priority) => route.priority = priority,
@@ -176,35 +180,38 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
         },
         "frontend.redirect.entryPoint" => {
             // Both of them: who comes without TLS is sent on, and who has it stays.
-            if !doors(value)?.https {
+            if !parse_entry_points(value)?.https {
                 return Err(format!("requests are sent on to https alone, and `{value}` is not that"));
             }
-            way.to_https.get_or_insert(Redirect::Temporary);
+            middlewares.to_https.get_or_insert(Redirect::Temporary);
         }
         "frontend.redirect.regex" | "frontend.redirect.replacement" => {}
-        "frontend.redirect.permanent" if way.steps.iter().any(|step| matches!(step, Step::Redirect(..))) => {}
-        "frontend.redirect.permanent" | "frontend.headers.SSLRedirect" => match truth(value) {
-            Some(true) => way.to_https = Some(Redirect::Permanent),
+        "frontend.redirect.permanent"
+            if middlewares.steps.iter().any(|step| matches!(step, MiddlewareStep::Redirect(..))) => {}
+        "frontend.redirect.permanent" | "frontend.headers.SSLRedirect" => match parse_bool(value) {
+            Some(true) => middlewares.to_https = Some(Redirect::Permanent),
             Some(false) => {}
             None => return Err(format!("`{value}` is neither `true` nor `false`")),
         },
         "frontend.auth.basic" | "frontend.auth.basic.users" => {
-            way.steps.retain(|step| !matches!(step, Step::BasicAuth(_)));
-            way.steps.push(Step::BasicAuth(users(value)?));
+            middlewares.steps.retain(|step| !matches!(step, MiddlewareStep::BasicAuth(_)));
+            middlewares.steps.push(MiddlewareStep::BasicAuth(parse_users(value)?));
         }
-        "frontend.whiteList.sourceRange" => way.steps.push(Step::AllowList(networks(value)?)),
-        "frontend.passHostHeader" if truth(value) == Some(true) => {}
+        "frontend.whiteList.sourceRange" => middlewares.steps.push(MiddlewareStep::AllowList(parse_networks(value)?)),
+        "frontend.passHostHeader" if parse_bool(value) == Some(true) => {}
         "port" => {
             let port = value.parse().ok().filter(|port| *port > 0);
             route.port = Some(port.ok_or_else(|| format!("`{value}` is no port: write a number from 1 to 65535"))?);
         }
-        "protocol" => route.protocol = protocol(value)?,
+        "protocol" => route.protocol = parse_protocol(value)?,
         // How tasks share requests is the swarm's matter.
         "backend" | "weight" => {}
-        "backend.loadbalancer.sticky" | "backend.loadbalancer.stickiness" if truth(value) == Some(true) => {
-            way.cookie.get_or_insert_default();
+        "backend.loadbalancer.sticky" | "backend.loadbalancer.stickiness" if parse_bool(value) == Some(true) => {
+            middlewares.cookie.get_or_insert_default();
         }
-        "backend.loadbalancer.stickiness.cookieName" => way.cookie.get_or_insert_default().set("name", value)?,
+        "backend.loadbalancer.stickiness.cookieName" => {
+            middlewares.cookie.get_or_insert_default().set("name", value)?
+        }
         _ if key.starts_with("backend.") || key.starts_with("frontend.headers.") => {}
         _ if key.starts_with("frontend.") || key == "portIndex" => {
             return Err("this is not understood".to_owned());
@@ -216,11 +223,11 @@ fn set(route: &mut Route, key: &str, value: &str) -> Result<(), String> {
 }
 
 /// `Host:a.org,b.org;PathPrefix:/x`: each part must hold, with any of its values.
-fn rule(text: &str, steps: &mut Vec<Step>) -> Result<Rule, String> {
+fn rule(text: &str, steps: &mut Vec<MiddlewareStep>) -> Result<Rule, String> {
     let (mut rules, mut strip) = (Vec::new(), Vec::new());
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, values) = part.split_once(':').ok_or_else(|| format!("`{part}` has no `:`, as in Host:a.org"))?;
-        let mut values: Vec<String> = list(values).map(str::to_owned).collect();
+        let mut values: Vec<String> = split_list(values).map(str::to_owned).collect();
         let (name, strips) = match name.trim() {
             "PathPrefixStrip" => ("PathPrefix", true),
             "PathStrip" => ("Path", true),
@@ -242,6 +249,6 @@ fn rule(text: &str, steps: &mut Vec<Step>) -> Result<Rule, String> {
     }
     // The longest first: a shorter one may begin it.
     strip.sort_by_key(|path: &String| Reverse(path.len()));
-    steps.extend((!strip.is_empty()).then_some(Step::Path(PathChange::Strip(strip))));
+    steps.extend((!strip.is_empty()).then_some(MiddlewareStep::Path(PathChange::Strip(strip))));
     Ok(Rule::All(rules).simplified())
 }

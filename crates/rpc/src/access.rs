@@ -1,25 +1,25 @@
 //! The authorisation table: every RPC, and who may call it. What has no row is denied.
 
-use ca::{Issued, Peer};
+use ca::{IssuanceClaim, Peer};
 use model::{ClusterId, NodeId, Role};
 
 /// Who may call an RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Who {
+pub enum RequiredRole {
     /// Anybody who can open a connection.
     Anonymous,
     /// A node with a certificate of this cluster that is still a member of it, worker or manager.
     Member,
     /// A node whose certificate says manager and whose current role is manager.
     Manager,
-    /// As [`Who::Manager`], but judged by [`Admission::raft_peer`]: Raft has to reach a manager whose copy of the state is
+    /// As [`RequiredRole::Manager`], but judged by [`Admission::is_raft_peer`]: Raft has to reach a manager whose copy of the state is
     /// too old to know its caller.
     RaftPeer,
 }
 
 /// The shape of an RPC, which decides how long it may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum RpcKind {
     /// One message each way: the server bounds the whole call.
     Unary,
     /// A stream in either direction: its ends bound it.
@@ -28,46 +28,46 @@ pub enum Shape {
 
 /// One RPC's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Row {
+pub struct AccessRule {
     /// `/package.Service/Method`, as in the HTTP/2 request.
     pub path: &'static str,
     /// Who may call it.
-    pub who: Who,
+    pub required_role: RequiredRole,
     /// Its shape.
-    pub shape: Shape,
+    pub kind: RpcKind,
 }
 
-const fn row(path: &'static str, who: Who, shape: Shape) -> Row {
-    Row { path, who, shape }
+const fn rule(path: &'static str, required_role: RequiredRole, kind: RpcKind) -> AccessRule {
+    AccessRule { path, required_role, kind }
 }
 
 /// All rows.
-pub const TABLE: &[Row] = &[
-    row("/swarmlite.ca.v1.NodeCa/GetRootCertificate", Who::Anonymous, Shape::Unary),
+pub const TABLE: &[AccessRule] = &[
+    rule("/swarmlite.ca.v1.NodeCa/GetRootCertificate", RequiredRole::Anonymous, RpcKind::Unary),
     // Authorised by the join token in the request.
-    row("/swarmlite.ca.v1.NodeCa/IssueNodeCertificate", Who::Anonymous, Shape::Unary),
-    row("/swarmlite.ca.v1.NodeCa/RenewNodeCertificate", Who::Member, Shape::Unary),
-    row("/swarmlite.cluster.v1.Cluster/Propose", Who::Manager, Shape::Unary),
-    row("/swarmlite.cluster.v1.Cluster/ReadIndex", Who::Manager, Shape::Unary),
-    row("/swarmlite.cluster.v1.Cluster/Join", Who::Manager, Shape::Unary),
-    row("/swarmlite.cluster.v1.Cluster/Leave", Who::Manager, Shape::Unary),
-    row("/swarmlite.cluster.v1.Cluster/Report", Who::Manager, Shape::Unary),
-    row("/swarmlite.dispatcher.v1.Dispatcher/Session", Who::Member, Shape::Streaming),
-    row("/swarmlite.dispatcher.v1.Dispatcher/Assignments", Who::Member, Shape::Streaming),
-    row("/swarmlite.dispatcher.v1.Dispatcher/UpdateTaskStatus", Who::Member, Shape::Unary),
-    row("/swarmlite.dispatcher.v1.Dispatcher/GiveAddress", Who::Member, Shape::Unary),
-    row("/swarmlite.dispatcher.v1.Dispatcher/ReportPlaces", Who::Member, Shape::Unary),
-    row("/swarmlite.logs.v1.Logs/Listen", Who::Member, Shape::Streaming),
-    row("/swarmlite.logs.v1.Logs/Publish", Who::Member, Shape::Streaming),
-    row("/swarmlite.logs.v1.Logs/Relay", Who::Manager, Shape::Streaming),
-    row("/swarmlite.exec.v1.Exec/Listen", Who::Member, Shape::Streaming),
-    row("/swarmlite.exec.v1.Exec/Answer", Who::Member, Shape::Streaming),
-    row("/swarmlite.exec.v1.Exec/Relay", Who::Manager, Shape::Streaming),
-    row("/swarmlite.raft.v1.Raft/StreamAppend", Who::RaftPeer, Shape::Streaming),
-    row("/swarmlite.raft.v1.Raft/Vote", Who::RaftPeer, Shape::Unary),
-    row("/swarmlite.raft.v1.Raft/PreVote", Who::RaftPeer, Shape::Unary),
-    row("/swarmlite.raft.v1.Raft/InstallSnapshot", Who::RaftPeer, Shape::Streaming),
-    row("/swarmlite.raft.v1.Raft/TransferLeader", Who::RaftPeer, Shape::Unary),
+    rule("/swarmlite.ca.v1.NodeCa/IssueNodeCertificate", RequiredRole::Anonymous, RpcKind::Unary),
+    rule("/swarmlite.ca.v1.NodeCa/RenewNodeCertificate", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.cluster.v1.Cluster/Propose", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.cluster.v1.Cluster/ReadIndex", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.cluster.v1.Cluster/Join", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.cluster.v1.Cluster/Leave", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.cluster.v1.Cluster/Report", RequiredRole::Manager, RpcKind::Unary),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/Session", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/Assignments", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/UpdateTaskStatus", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/GiveAddress", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.dispatcher.v1.Dispatcher/ReportPlaces", RequiredRole::Member, RpcKind::Unary),
+    rule("/swarmlite.logs.v1.Logs/Listen", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.logs.v1.Logs/Publish", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.logs.v1.Logs/Relay", RequiredRole::Manager, RpcKind::Streaming),
+    rule("/swarmlite.exec.v1.Exec/Listen", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.exec.v1.Exec/Answer", RequiredRole::Member, RpcKind::Streaming),
+    rule("/swarmlite.exec.v1.Exec/Relay", RequiredRole::Manager, RpcKind::Streaming),
+    rule("/swarmlite.raft.v1.Raft/StreamAppend", RequiredRole::RaftPeer, RpcKind::Streaming),
+    rule("/swarmlite.raft.v1.Raft/Vote", RequiredRole::RaftPeer, RpcKind::Unary),
+    rule("/swarmlite.raft.v1.Raft/PreVote", RequiredRole::RaftPeer, RpcKind::Unary),
+    rule("/swarmlite.raft.v1.Raft/InstallSnapshot", RequiredRole::RaftPeer, RpcKind::Streaming),
+    rule("/swarmlite.raft.v1.Raft/TransferLeader", RequiredRole::RaftPeer, RpcKind::Unary),
 ];
 
 /// What the cluster's state says of a node *now*. A certificate lives for months; this is how removing or demoting a node
@@ -75,10 +75,10 @@ pub const TABLE: &[Row] = &[
 ///
 /// `issued` says from which state the caller's certificate was granted. A state of that index or a later one knows at least
 /// what the certificate knows; an earlier one may not know the node, or its role, yet. Whether any state granted it is the
-/// implementation's to judge ([`Issued::from_state`]).
+/// implementation's to judge ([`IssuanceClaim::from_state`]).
 pub trait Admission: Send + Sync + 'static {
     /// The role that a node with such a certificate has by the applied state; `None` when it is not (or no longer) a node.
-    fn current_role(&self, node: &NodeId, issued: &Issued) -> Option<Role>;
+    fn current_role(&self, node: &NodeId, issued: &IssuanceClaim) -> Option<Role>;
 
     /// Whether a node whose certificate says manager may speak Raft to this one.
     ///
@@ -86,7 +86,7 @@ pub trait Admission: Send + Sync + 'static {
     /// does not know a manager that joined meanwhile; if that one is elected and refused here, this copy can never catch
     /// up. So an implementation should refuse those that it *knows* to be removed or demoted, and accept the unknown
     /// while it cannot know better.
-    fn raft_peer(&self, node: &NodeId, issued: &Issued) -> bool {
+    fn is_raft_peer(&self, node: &NodeId, issued: &IssuanceClaim) -> bool {
         self.current_role(node, issued) == Some(Role::Manager)
     }
 
@@ -98,7 +98,7 @@ pub trait Admission: Send + Sync + 'static {
 
 /// A call that was not let through.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AccessDenied {
     /// No row in the table.
     #[error("permission denied: this RPC is not open to anybody")]
     Unlisted,
@@ -112,7 +112,7 @@ pub enum Denied {
     #[error(
         "permission denied: the certificate of node {0} is of a root that this swarm does not trust any more; renew it"
     )]
-    OldRoot(NodeId),
+    UntrustedRoot(NodeId),
     /// A certificate of another cluster.
     #[error("permission denied: the node certificate belongs to cluster {theirs}, this is cluster {ours}")]
     OtherCluster {
@@ -129,21 +129,23 @@ pub enum Denied {
     NotManager(NodeId),
 }
 
-// === impl Denied ===
+// === impl AccessDenied ===
 
-impl Denied {
+impl AccessDenied {
     /// What the caller is told. A certificate that is worth nothing any more makes the caller somebody unknown, who should
     /// come again with another one; who is known and may not do this should not.
     pub fn status(&self) -> tonic::Status {
         match self {
-            Denied::Expired(_) | Denied::OldRoot(_) => tonic::Status::unauthenticated(self.to_string()),
+            AccessDenied::Expired(_) | AccessDenied::UntrustedRoot(_) => {
+                tonic::Status::unauthenticated(self.to_string())
+            }
             _ => tonic::Status::permission_denied(self.to_string()),
         }
     }
 }
 
 /// The row of a path.
-pub fn find(path: &str) -> Option<&'static Row> {
+pub fn find(path: &str) -> Option<&'static AccessRule> {
     TABLE.iter().find(|row| row.path == path)
 }
 
@@ -151,30 +153,30 @@ pub fn find(path: &str) -> Option<&'static Row> {
 /// state say so.
 ///
 /// # Errors
-/// [`Denied`].
-pub fn decide(
-    who: Who,
-    caller: Option<(&Peer, &Issued)>,
+/// [`AccessDenied`].
+pub fn authorize(
+    required_role: RequiredRole,
+    caller: Option<(&Peer, &IssuanceClaim)>,
     our_cluster: &ClusterId,
     admission: &dyn Admission,
-) -> Result<Option<Peer>, Denied> {
-    if who == Who::Anonymous {
+) -> Result<Option<Peer>, AccessDenied> {
+    if required_role == RequiredRole::Anonymous {
         return Ok(None);
     }
-    let (peer, issued) = caller.ok_or(Denied::NoCertificate)?;
+    let (peer, issued) = caller.ok_or(AccessDenied::NoCertificate)?;
     if peer.cluster_id != *our_cluster {
-        return Err(Denied::OtherCluster { theirs: peer.cluster_id.clone(), ours: our_cluster.clone() });
+        return Err(AccessDenied::OtherCluster { theirs: peer.cluster_id.clone(), ours: our_cluster.clone() });
     }
     let node = &peer.node_id;
-    let says_manager = peer.role == Role::Manager;
-    if who == Who::RaftPeer {
-        let admitted = says_manager && admission.raft_peer(node, issued);
-        return if admitted { Ok(Some(peer.clone())) } else { Err(Denied::NotManager(node.clone())) };
+    let has_manager_cert = peer.role == Role::Manager;
+    if required_role == RequiredRole::RaftPeer {
+        let admitted = has_manager_cert && admission.is_raft_peer(node, issued);
+        return if admitted { Ok(Some(peer.clone())) } else { Err(AccessDenied::NotManager(node.clone())) };
     }
-    let current = admission.current_role(node, issued).ok_or_else(|| Denied::NotMember(node.clone()))?;
-    let role = if says_manager && current == Role::Manager { Role::Manager } else { Role::Worker };
-    if who == Who::Manager && role != Role::Manager {
-        return Err(Denied::NotManager(node.clone()));
+    let current = admission.current_role(node, issued).ok_or_else(|| AccessDenied::NotMember(node.clone()))?;
+    let role = if has_manager_cert && current == Role::Manager { Role::Manager } else { Role::Worker };
+    if required_role == RequiredRole::Manager && role != Role::Manager {
+        return Err(AccessDenied::NotManager(node.clone()));
     }
     Ok(Some(Peer { role, ..peer.clone() }))
 }
@@ -187,7 +189,7 @@ mod tests {
     struct State(BTreeMap<NodeId, Role>);
 
     impl Admission for State {
-        fn current_role(&self, node: &NodeId, _issued: &Issued) -> Option<Role> {
+        fn current_role(&self, node: &NodeId, _issued: &IssuanceClaim) -> Option<Role> {
             self.0.get(node).copied()
         }
     }
@@ -218,13 +220,13 @@ mod tests {
 
     // Promise: rpc-table
     #[test]
-    fn every_rpc_has_one_row_and_every_row_an_rpc() {
+    fn table_matches_the_schemas() {
         let rpcs = all_rpcs();
         assert!(rpcs.len() > 10);
         for (path, streaming) in &rpcs {
             let rows: Vec<_> = TABLE.iter().filter(|row| row.path == path).collect();
             assert_eq!(rows.len(), 1, "{path} needs one row in the authorisation table");
-            assert_eq!(rows[0].shape == Shape::Streaming, *streaming, "{path} has the wrong shape");
+            assert_eq!(rows[0].kind == RpcKind::Streaming, *streaming, "{path} has the wrong shape");
         }
         for row in TABLE {
             assert!(rpcs.iter().any(|(path, _)| path == row.path), "{} is no RPC", row.path);
@@ -233,8 +235,9 @@ mod tests {
 
     // Promise: rpc-table
     #[test]
-    fn nothing_but_joining_is_anonymous() {
-        let open: Vec<_> = TABLE.iter().filter(|r| r.who == Who::Anonymous).map(|r| r.path).collect();
+    fn only_join_rpcs_are_anonymous() {
+        let open: Vec<_> =
+            TABLE.iter().filter(|r| r.required_role == RequiredRole::Anonymous).map(|r| r.path).collect();
         assert_eq!(
             open,
             ["/swarmlite.ca.v1.NodeCa/GetRootCertificate", "/swarmlite.ca.v1.NodeCa/IssueNodeCertificate"]
@@ -243,7 +246,7 @@ mod tests {
 
     // Promise: rpc-table
     #[test]
-    fn what_has_no_row_is_not_found() {
+    fn unlisted_paths_have_no_rule() {
         for path in
             ["", "/", "/swarmlite.raft.v1.Raft/", "/swarmlite.raft.v1.Raft/vote", "/grpc.health.v1.Health/Check"]
         {
@@ -254,10 +257,10 @@ mod tests {
     // Promise: rpc-table
     #[test]
     fn certificate_and_state_must_both_agree() {
-        let (ours, at_first): (ClusterId, Issued) = (id('c'), Issued::unmarked(0));
+        let (ours, issued): (ClusterId, IssuanceClaim) = (id('c'), IssuanceClaim::unattested(0));
         let state = State(BTreeMap::from([(id('m'), Role::Manager), (id('w'), Role::Worker)]));
         let peer = |node: char, role| Peer { node_id: id(node), role, cluster_id: ours.clone() };
-        let stranger = Peer { cluster_id: id('x'), ..peer('m', Role::Manager) };
+        let foreign = Peer { cluster_id: id('x'), ..peer('m', Role::Manager) };
         let (manager, worker) = (Role::Manager, Role::Worker);
         let (yes, no) = (true, false);
         // (who calls, member RPC, manager RPC, raft RPC)
@@ -269,16 +272,19 @@ mod tests {
             ("promoted worker, old certificate", Some(peer('m', worker)), yes, no, no),
             ("removed manager", Some(peer('r', manager)), no, no, no),
             ("removed worker", Some(peer('r', worker)), no, no, no),
-            ("manager of another cluster", Some(stranger), no, no, no),
+            ("manager of another cluster", Some(foreign), no, no, no),
         ] {
-            for (who, allowed) in
-                [(Who::Anonymous, yes), (Who::Member, member), (Who::Manager, managers), (Who::RaftPeer, raft)]
-            {
-                let decision = decide(who, caller.as_ref().map(|c| (c, &at_first)), &ours, &state);
-                assert_eq!(decision.is_ok(), allowed, "{what} on {who:?}: {decision:?}");
+            for (required_role, allowed) in [
+                (RequiredRole::Anonymous, yes),
+                (RequiredRole::Member, member),
+                (RequiredRole::Manager, managers),
+                (RequiredRole::RaftPeer, raft),
+            ] {
+                let decision = authorize(required_role, caller.as_ref().map(|c| (c, &issued)), &ours, &state);
+                assert_eq!(decision.is_ok(), allowed, "{what} on {required_role:?}: {decision:?}");
             }
         }
-        let demoted = decide(Who::Member, Some((&peer('w', manager), &at_first)), &ours, &state).unwrap();
+        let demoted = authorize(RequiredRole::Member, Some((&peer('w', manager), &issued)), &ours, &state).unwrap();
         assert_eq!(demoted.map(|p| p.role), Some(Role::Worker), "the handler sees the rights of now");
     }
 }

@@ -5,10 +5,10 @@ use crate::proto::ca::GetRootCertificateRequest;
 use crate::server::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::services::node_ca_client;
 use crate::status::describe;
-use ca::{ExpectedServer, Identity, JoinToken, TlsError, WrongRoot};
-use model::{GrantKey, NodeId};
+use ca::{ExpectedServer, Identity, JoinToken, RootMismatch, TlsError};
+use model::{AttestationKey, NodeId};
 use parking_lot::Mutex;
-use seams::Seams;
+use seams::Env;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
 /// Channels kept. A cluster has at most a dozen managers; beyond this the cache starts over.
-const CHANNELS_MAX: usize = 128;
+const MAX_CACHED_CHANNELS: usize = 128;
 /// A root certificate has about 600 bytes.
-const ROOT_ANSWER_BYTES_MAX: usize = 64 * 1024;
+const MAX_ROOT_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// Makes channels to managers and keeps them. Cheap to clone; clones share the channels.
 ///
@@ -33,19 +33,19 @@ pub struct Channels {
 }
 
 struct Shared {
-    seams: Seams,
+    seams: Env,
     identity: watch::Receiver<Option<Arc<Identity>>>,
     timings: ChannelTimings,
-    kept: Mutex<BTreeMap<Key, Kept>>,
+    cache: Mutex<BTreeMap<CacheKey, CachedChannel>>,
     /// A manager's own: the key of the marks in certificates.
-    marks: watch::Sender<Option<GrantKey>>,
+    attestation_key: watch::Sender<Option<AttestationKey>>,
     /// Where channels do their work. It would be wherever the first caller is, and that may be among a manager's thousands of workers.
     runtime: Option<Handle>,
 }
 
-type Key = (SocketAddr, Option<NodeId>);
+type CacheKey = (SocketAddr, Option<NodeId>);
 
-struct Kept {
+struct CachedChannel {
     /// The identity it was made under; `None` when there was none yet.
     identity: Option<Arc<Identity>>,
     channel: Channel,
@@ -90,14 +90,14 @@ pub enum JoinError {
     Address(#[from] InvalidAddress),
     /// It is another cluster's.
     #[error(transparent)]
-    WrongRoot(#[from] WrongRoot),
+    WrongRoot(#[from] RootMismatch),
     /// The manager did not answer.
-    #[error("cannot get the root certificate from {addr}: {why}")]
-    NoAnswer {
+    #[error("cannot get the root certificate from {addr}: {reason}")]
+    NoResponse {
         /// The manager.
         addr: String,
         /// In words.
-        why: String,
+        reason: String,
     },
 }
 
@@ -105,14 +105,14 @@ pub enum JoinError {
 
 impl Channels {
     /// Channels that show the identity in `identity` (its latest value, at each new connection).
-    pub fn new(seams: Seams, identity: watch::Receiver<Option<Arc<Identity>>>, timings: ChannelTimings) -> Channels {
+    pub fn new(env: Env, identity: watch::Receiver<Option<Arc<Identity>>>, timings: ChannelTimings) -> Channels {
         Channels {
             shared: Arc::new(Shared {
-                seams,
+                seams: env,
                 identity,
                 timings,
-                kept: Mutex::default(),
-                marks: watch::Sender::new(None),
+                cache: Mutex::default(),
+                attestation_key: watch::Sender::new(None),
                 runtime: Handle::try_current().ok(),
             }),
         }
@@ -124,7 +124,7 @@ impl Channels {
     /// # Errors
     /// [`InvalidAddress`].
     pub fn manager(&self, addr: &str) -> Result<Channel, InvalidAddress> {
-        Ok(self.kept(parse(addr)?, None))
+        Ok(self.get_or_open(parse(addr)?, None))
     }
 
     /// As [`Channels::manager`], but the other end must be this very node.
@@ -132,7 +132,7 @@ impl Channels {
     /// # Errors
     /// [`InvalidAddress`].
     pub fn manager_node(&self, addr: &str, node: &NodeId) -> Result<Channel, InvalidAddress> {
-        Ok(self.kept(parse(addr)?, Some(node.clone())))
+        Ok(self.get_or_open(parse(addr)?, Some(node.clone())))
     }
 
     /// As [`Channels::manager_node`], but a connection of its own that is not kept: for a caller whose messages must not wait
@@ -140,33 +140,33 @@ impl Channels {
     ///
     /// # Errors
     /// [`InvalidAddress`].
-    pub fn own_manager_node(&self, addr: &str, node: &NodeId) -> Result<Channel, InvalidAddress> {
+    pub fn dedicated_manager_node(&self, addr: &str, node: &NodeId) -> Result<Channel, InvalidAddress> {
         let to = parse(addr)?;
-        Ok(self.open(to, self.member_settings(to, Some(node.clone()))))
+        Ok(self.open(to, self.member_tls_source(to, Some(node.clone()))))
     }
 
     /// For a manager: from now on new connections are judged by this key of the marks in certificates, too (docs/internals/adr/0009).
-    pub fn judge_by(&self, marks: Option<GrantKey>) {
-        let changed = self.shared.marks.send_if_modified(|known| {
-            let changed = *known != marks;
-            *known = marks;
+    pub fn set_attestation_key(&self, attestation_key: Option<AttestationKey>) {
+        let changed = self.shared.attestation_key.send_if_modified(|known| {
+            let changed = *known != attestation_key;
+            *known = attestation_key;
             changed
         });
         if changed {
-            self.shared.kept.lock().clear();
+            self.shared.cache.lock().clear();
         }
     }
 
     /// Changes with the key that new connections are judged by: whoever keeps a channel of its own has to open another one then, since
     /// connections that stand were judged by the key of before, or by none.
-    pub fn judged_by(&self) -> watch::Receiver<Option<GrantKey>> {
-        self.shared.marks.subscribe()
+    pub fn watch_attestation_key(&self) -> watch::Receiver<Option<AttestationKey>> {
+        self.shared.attestation_key.subscribe()
     }
 
     /// Forgets the channels to an address, so that the next one connects afresh. Calls under way are not disturbed.
-    pub fn forget(&self, addr: &str) {
+    pub fn evict(&self, addr: &str) {
         if let Ok(addr) = parse(addr) {
-            self.shared.kept.lock().retain(|(kept, _), _| *kept != addr);
+            self.shared.cache.lock().retain(|(cached, _), _| *cached != addr);
         }
     }
 
@@ -177,19 +177,19 @@ impl Channels {
     /// [`JoinError`].
     pub async fn fetch_root(&self, addr: &str, token: &JoinToken) -> Result<String, JoinError> {
         let to = parse(addr)?;
-        let no_answer = |why: String| JoinError::NoAnswer { addr: addr.to_owned(), why };
+        let no_response = |reason: String| JoinError::NoResponse { addr: addr.to_owned(), reason };
         let clock = self.shared.seams.clock.clone();
-        let channel = self.open(to, settings(to, move || ca::unverified_client_config(clock.clone())));
-        let mut client = node_ca_client(channel).max_decoding_message_size(ROOT_ANSWER_BYTES_MAX);
-        let bound = self.shared.timings.fetch_root_timeout;
-        let answer = match tokio::time::timeout(bound, client.get_root_certificate(GetRootCertificateRequest {})).await
-        {
-            Ok(Ok(answer)) => answer.into_inner(),
-            Ok(Err(status)) => return Err(no_answer(describe(&status))),
-            Err(_elapsed) => return Err(no_answer(format!("no answer within {} s", bound.as_secs()))),
-        };
-        token.check_root(&answer.certificate_pem)?;
-        Ok(answer.certificate_pem)
+        let channel = self.open(to, tls_source(to, move || ca::unverified_client_config(clock.clone())));
+        let mut client = node_ca_client(channel).max_decoding_message_size(MAX_ROOT_RESPONSE_BYTES);
+        let timeout = self.shared.timings.fetch_root_timeout;
+        let response =
+            match tokio::time::timeout(timeout, client.get_root_certificate(GetRootCertificateRequest {})).await {
+                Ok(Ok(response)) => response.into_inner(),
+                Ok(Err(status)) => return Err(no_response(describe(&status))),
+                Err(_elapsed) => return Err(no_response(format!("no answer within {} s", timeout.as_secs()))),
+            };
+        token.check_root(&response.certificate_pem)?;
+        Ok(response.certificate_pem)
     }
 
     /// For a joiner that knows the root: a channel without a client certificate to a manager of that root's cluster.
@@ -200,47 +200,49 @@ impl Channels {
     pub fn anonymous(&self, addr: &str, root_pem: &str) -> Result<Channel, InvalidAddress> {
         let to = parse(addr)?;
         let (clock, root_pem) = (self.shared.seams.clock.clone(), root_pem.to_owned());
-        Ok(self.open(to, settings(to, move || ca::anonymous_client_config(&root_pem, clock.clone()))))
+        Ok(self.open(to, tls_source(to, move || ca::anonymous_client_config(&root_pem, clock.clone()))))
     }
 
-    fn kept(&self, to: SocketAddr, node: Option<NodeId>) -> Channel {
+    fn get_or_open(&self, to: SocketAddr, node: Option<NodeId>) -> Channel {
         let identity = self.shared.identity.borrow().clone();
-        let mut kept = self.shared.kept.lock();
+        let mut cache = self.shared.cache.lock();
         let key = (to, node);
-        if let Some(found) = kept.get(&key)
-            && same(&found.identity, &identity)
+        if let Some(found) = cache.get(&key)
+            && is_same_identity(&found.identity, &identity)
         {
             return found.channel.clone();
         }
-        if kept.len() >= CHANNELS_MAX {
-            kept.clear();
+        if cache.len() >= MAX_CACHED_CHANNELS {
+            cache.clear();
         }
-        let channel = self.open(to, self.member_settings(to, key.1.clone()));
-        kept.insert(key, Kept { identity, channel: channel.clone() });
+        let channel = self.open(to, self.member_tls_source(to, key.1.clone()));
+        cache.insert(key, CachedChannel { identity, channel: channel.clone() });
         channel
     }
 
-    fn member_settings(&self, to: SocketAddr, node: Option<NodeId>) -> TlsSource {
+    fn member_tls_source(&self, to: SocketAddr, node: Option<NodeId>) -> TlsSource {
         let (identity, clock) = (self.shared.identity.clone(), self.shared.seams.clock.clone());
         let expected = node.map_or(ExpectedServer::AnyManager, ExpectedServer::Manager);
         let shared = Arc::downgrade(&self.shared);
         Arc::new(move || {
-            let marks = shared.upgrade().and_then(|shared| shared.marks.borrow().clone());
+            let attestation_key = shared.upgrade().and_then(|shared| shared.attestation_key.borrow().clone());
             let identity = identity.borrow().clone().ok_or(ConnectError::NoIdentity { to })?;
-            let whose = format!("this node ({})", identity.node_id);
+            let subject = format!("this node ({})", identity.node_id);
             // One whose time has not come is as good: members bear with clocks that were ahead.
-            if let Some(why) = ca::not_valid(&whose, (Duration::ZERO, identity.validity().1), clock.unix_now()) {
-                return Err(ConnectError::NotValid { to, why });
+            if let Some(reason) =
+                ca::validity_error(&subject, (Duration::ZERO, identity.validity().1), clock.unix_now())
+            {
+                return Err(ConnectError::NotValid { to, reason });
             }
-            ca::judging_client_config(&identity, clock.clone(), &expected, marks)
-                .map_err(|source| ConnectError::Settings { to, source })
+            ca::manager_client_config(&identity, clock.clone(), &expected, attestation_key)
+                .map_err(|source| ConnectError::TlsConfig { to, source })
         })
     }
 
     fn open(&self, to: SocketAddr, tls: TlsSource) -> Channel {
         let ChannelTimings { connect_timeout, keep_alive_interval, keep_alive_timeout, .. } = self.shared.timings;
         let net = self.shared.seams.net.clone();
-        let _there = self.shared.runtime.as_ref().map(Handle::enter);
+        let _entered = self.shared.runtime.as_ref().map(Handle::enter);
         // TLS is the connector's, so the scheme is plain as far as tonic knows. The authority is not used by anybody.
         Endpoint::from_static("http://swarm-manager")
             .http2_keep_alive_interval(keep_alive_interval)
@@ -258,18 +260,18 @@ impl fmt::Debug for Channels {
     }
 }
 
-fn settings<F>(to: SocketAddr, make: F) -> TlsSource
+fn tls_source<F>(to: SocketAddr, make: F) -> TlsSource
 where
     F: Fn() -> Result<Arc<rustls::ClientConfig>, TlsError> + Send + Sync + 'static,
 {
-    Arc::new(move || make().map_err(|source| ConnectError::Settings { to, source }))
+    Arc::new(move || make().map_err(|source| ConnectError::TlsConfig { to, source }))
 }
 
 fn parse(addr: &str) -> Result<SocketAddr, InvalidAddress> {
     addr.parse().map_err(|_| InvalidAddress(addr.chars().take(256).collect()))
 }
 
-fn same(a: &Option<Arc<Identity>>, b: &Option<Arc<Identity>>) -> bool {
+fn is_same_identity(a: &Option<Arc<Identity>>, b: &Option<Arc<Identity>>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => Arc::ptr_eq(a, b),
         (None, None) => true,

@@ -51,16 +51,16 @@ pub enum ConnectError {
         to: SocketAddr,
     },
     /// This node's certificate is not valid now: when it is, and what the clock shows.
-    #[error("cannot connect to {to}: {why}")]
+    #[error("cannot connect to {to}: {reason}")]
     NotValid {
         /// The address.
         to: SocketAddr,
         /// In words.
-        why: String,
+        reason: String,
     },
     /// This node's certificate is unusable.
     #[error("cannot connect to {to}")]
-    Settings {
+    TlsConfig {
         /// The address.
         to: SocketAddr,
         /// Why.
@@ -81,10 +81,10 @@ pub(crate) struct Connector {
     pub(crate) tls: TlsSource,
 }
 
-type Io = TokioIo<Opened>;
+type Io = TokioIo<EstablishedStream>;
 
 /// A connection on which the other end has spoken.
-pub(crate) struct Opened {
+pub(crate) struct EstablishedStream {
     /// What it said first, and has not been read yet.
     first: Bytes,
     tls: TlsStream<BoxStream>,
@@ -92,25 +92,25 @@ pub(crate) struct Opened {
 
 /// A machine that has taken the connection is there, and may be short of CPU: TLS and the first word, for which both ends have to work
 /// twice, are waited for so many times as long.
-const BUSY: u32 = 4;
+const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 /// HTTP/2 settings have some tens of bytes.
 const FIRST_BYTES_MAX: usize = 1024;
 
-// === impl Opened ===
+// === impl EstablishedStream ===
 
-impl Opened {
+impl EstablishedStream {
     /// Waits for the first bytes of the other end, which speaks first in HTTP/2. In TLS 1.3 a client is through with its side of
     /// the handshake before the server has judged its certificate: only these bytes, or an alert in their place, tell.
-    async fn new(mut tls: TlsStream<BoxStream>) -> io::Result<Opened> {
+    async fn new(mut tls: TlsStream<BoxStream>) -> io::Result<EstablishedStream> {
         let mut first = BytesMut::with_capacity(FIRST_BYTES_MAX);
         if tls.read_buf(&mut first).await? == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection without a word"));
         }
-        Ok(Opened { first: first.freeze(), tls })
+        Ok(EstablishedStream { first: first.freeze(), tls })
     }
 }
 
-impl AsyncRead for Opened {
+impl AsyncRead for EstablishedStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.first.is_empty() {
             return Pin::new(&mut self.tls).poll_read(cx, buf);
@@ -121,7 +121,7 @@ impl AsyncRead for Opened {
     }
 }
 
-impl AsyncWrite for Opened {
+impl AsyncWrite for EstablishedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.tls).poll_write(cx, buf)
     }
@@ -153,15 +153,17 @@ impl Connector {
     async fn connect(self) -> Result<Io, ConnectError> {
         let to = self.to;
         let config = (self.tls)()?;
-        let tcp = self.within(1, self.net.connect(to)).await?.map_err(|source| ConnectError::Tcp { to, source })?;
+        let tcp =
+            self.with_timeout(1, self.net.connect(to)).await?.map_err(|source| ConnectError::Tcp { to, source })?;
         let connector = TlsConnector::from(config);
-        let opened = async { Opened::new(connector.connect(ca::manager_server_name(), tcp).await?).await };
-        let opened = self.within(BUSY, opened).await?;
-        opened.map(TokioIo::new).map_err(|e| ConnectError::Tls { to, source: in_words(e, to) })
+        let established =
+            async { EstablishedStream::new(connector.connect(ca::manager_server_name(), tcp).await?).await };
+        let established = self.with_timeout(HANDSHAKE_TIMEOUT_FACTOR, established).await?;
+        established.map(TokioIo::new).map_err(|e| ConnectError::Tls { to, source: clarify_tls_error(e, to) })
     }
 
-    async fn within<T>(&self, times: u32, step: impl Future<Output = T>) -> Result<T, ConnectError> {
-        let after = self.timeout * times;
+    async fn with_timeout<T>(&self, factor: u32, step: impl Future<Output = T>) -> Result<T, ConnectError> {
+        let after = self.timeout * factor;
         let done = tokio::time::timeout(after, step).await;
         done.map_err(|_elapsed| ConnectError::Timeout { to: self.to, after })
     }
@@ -169,10 +171,10 @@ impl Connector {
 
 /// rustls prints our verifier's verdict in debug form; this puts the words themselves in its place. Of times it says how far
 /// they are apart; this says which they are.
-fn in_words(error: io::Error, to: SocketAddr) -> io::Error {
+fn clarify_tls_error(error: io::Error, to: SocketAddr) -> io::Error {
     let inner = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
-    if let Some(words) = inner.and_then(|e| ca::time_error(e, &format!("the manager at {to}"))) {
-        return io::Error::other(words);
+    if let Some(message) = inner.and_then(|e| ca::time_error(e, &format!("the manager at {to}"))) {
+        return io::Error::other(message);
     }
     match inner {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(ours)))) => {

@@ -10,16 +10,16 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
-mod authorise;
+mod authorize;
 mod channels;
 mod connector;
+mod log_throttle;
 mod redacted;
-mod seldom;
 mod server;
 mod services;
 mod status;
 
-pub use access::{Admission, Denied, Who};
+pub use access::{AccessDenied, Admission, RequiredRole};
 pub use channels::{ChannelTimings, Channels, InvalidAddress, JoinError};
 pub use connector::ConnectError;
 pub use server::{ServeConfig, ServerLimits, serve};

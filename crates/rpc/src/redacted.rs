@@ -144,40 +144,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nor_is_what_goes_through_a_terminal() {
+    fn debug_redacts_terminal_data() {
         let secret = b"hunter2".to_vec();
         let env = vec!["PASSWORD=hunter2".to_owned()];
-        let shown = [
+        let printed = [
             format!("{:?}", Create { env, command: vec!["hunter2".into()], ..Default::default() }),
             format!("{:?}", ManagerMessage { body: Some(manager_message::Body::Input(secret.clone())) }),
             format!("{:?}", AgentMessage { body: Some(agent_message::Body::Output(secret.clone())) }),
             format!("{:?}", AgentMessage { body: Some(agent_message::Body::Container(secret)) }),
         ];
-        assert!(shown.iter().all(|s| !s.contains("hunter2") && !s.contains("104, 117")), "{shown:?}");
+        assert!(printed.iter().all(|s| !s.contains("hunter2") && !s.contains("104, 117")), "{printed:?}");
     }
 
     // Promise: secret-memory
     #[test]
-    fn what_is_secret_is_not_printed() {
+    fn debug_redacts_secret_data() {
         let secret = b"hunter2".to_vec();
         let bytes = || vec![secret.clone().into()];
         let message = AssignmentsMessage { grant: bytes(), put: bytes(), ..Default::default() };
         let change = NetworkChange { keys: secret.clone().into(), ..Default::default() };
-        let shown = format!("{message:?} {change:?} {:?}", GossipKey { id: 7, key: secret.clone() });
-        assert!(!shown.contains(&format!("{secret:?}")) && !shown.contains("104, 117"), "{shown}");
-        assert!(shown.contains("grant: 1") && shown.contains("id: 7"), "{shown}");
+        let printed = format!("{message:?} {change:?} {:?}", GossipKey { id: 7, key: secret.clone() });
+        assert!(!printed.contains(&format!("{secret:?}")) && !printed.contains("104, 117"), "{printed}");
+        assert!(printed.contains("grant: 1") && printed.contains("id: 7"), "{printed}");
     }
 
     #[test]
-    fn neither_are_tokens_keys_and_the_state() {
+    fn debug_redacts_tokens_keys_and_state() {
         let secret = b"hunter2".to_vec();
-        let shown = [
+        let printed = [
             format!("{:?}", JoinersGossipKey { id: 7, key: secret.clone() }),
             format!("{:?}", IssueNodeCertificateRequest { token: "hunter2".into(), ..Default::default() }),
             format!("{:?}", ProposeRequest { transaction: secret.clone() }),
             format!("{:?}", AppendRequest { body: secret.clone(), more: false }),
             format!("{:?}", SnapshotChunk { data: secret.clone(), header: secret, ..Default::default() }),
         ];
-        assert!(shown.iter().all(|s| !s.contains("hunter2") && !s.contains("104, 117")), "{shown:?}");
+        assert!(printed.iter().all(|s| !s.contains("hunter2") && !s.contains("104, 117")), "{printed:?}");
     }
 }

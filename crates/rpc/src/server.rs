@@ -1,8 +1,8 @@
 //! Accepts connections and serves HTTP/2 on them.
 
 use crate::access::Admission;
-use crate::authorise::{Authorise, Connection, Shown};
-use crate::seldom::Seldom;
+use crate::authorize::{Authorize, ClientCert, Connection};
+use crate::log_throttle::LogThrottle;
 use ca::Identity;
 use hyper::rt::Executor;
 use hyper::server::conn::http2;
@@ -10,8 +10,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use model::Role;
 use parking_lot::Mutex;
-use seams::{Aside, BoxStream, Clock, Listener, Tasks, Unopened};
-use sources::{Slot, Slots};
+use seams::{BoxStream, Clock, DedicatedRuntime, DetachedStream, Listener, Tasks};
+use sources::{ConnectionLimiter, ConnectionSlot};
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ pub struct ServeConfig {
     pub limits: ServerLimits,
     /// Where workers are served once there are many. Managers are not: their connections carry Raft, whose heartbeats must not wait
     /// behind thousands of others.
-    pub workers: Aside,
+    pub workers: DedicatedRuntime,
 }
 
 /// Bounds on what others can take from a server.
@@ -45,7 +45,7 @@ pub struct ServerLimits {
     /// Connections in all. A worker has one or two to one manager, and all may have the same.
     pub connections_max: usize,
     /// Connections that are too few to be in each other's way. Those of workers that come later go to [`ServeConfig::workers`].
-    pub few: usize,
+    pub main_runtime_connections: usize,
     /// Connections that have not shown a certificate (handshakes under way included); as many again from the managers' addresses.
     pub anonymous_max: usize,
     /// The same, from one IP address.
@@ -63,14 +63,14 @@ pub struct ServerLimits {
     /// For the answer to a ping.
     pub keep_alive_timeout: Duration,
     /// For calls under way when the server stops.
-    pub drain: Duration,
+    pub drain_timeout: Duration,
 }
 
 impl Default for ServerLimits {
     fn default() -> Self {
         ServerLimits {
             connections_max: 2 * model::limits::NODES_MAX + ANONYMOUS_MAX,
-            few: 32,
+            main_runtime_connections: 32,
             anonymous_max: ANONYMOUS_MAX,
             anonymous_per_source_max: 64,
             anonymous_lifetime: Duration::from_secs(60),
@@ -79,7 +79,7 @@ impl Default for ServerLimits {
             unary_timeout: Duration::from_secs(60),
             keep_alive_interval: Duration::from_secs(5),
             keep_alive_timeout: Duration::from_secs(5),
-            drain: Duration::from_secs(1),
+            drain_timeout: Duration::from_secs(1),
         }
     }
 }
@@ -103,11 +103,11 @@ pub fn serve(listener: Box<dyn Listener>, config: ServeConfig, routes: Routes, t
     let server = Arc::new(Server {
         routes: routes.prepare(),
         connections: Arc::new(Semaphore::new(limits.connections_max)),
-        anonymous: Slots::new(limits.anonymous_max, limits.anonymous_per_source_max),
-        from_managers: Slots::new(limits.anonymous_max, limits.anonymous_per_source_max),
-        settings: Mutex::new(None),
-        of_times: Seldom::default(),
-        of_bounds: Seldom::default(),
+        anonymous: ConnectionLimiter::new(limits.anonymous_max, limits.anonymous_per_source_max),
+        from_managers: ConnectionLimiter::new(limits.anonymous_max, limits.anonymous_per_source_max),
+        tls_acceptor: Mutex::new(None),
+        validity_warnings: LogThrottle::default(),
+        limit_warnings: LogThrottle::default(),
         tasks: tasks.clone(),
         config,
     });
@@ -118,15 +118,15 @@ struct Server {
     config: ServeConfig,
     routes: Routes,
     connections: Arc<Semaphore>,
-    anonymous: Slots,
+    anonymous: ConnectionLimiter,
     /// When a manager is lost, all its workers come to the others at once; and so does it, when it is back.
-    from_managers: Slots,
+    from_managers: ConnectionLimiter,
     /// TLS settings, and the identity that they were made from.
-    settings: Mutex<Option<(Arc<Identity>, TlsAcceptor)>>,
+    tls_acceptor: Mutex<Option<(Arc<Identity>, TlsAcceptor)>>,
     /// Warnings that a certificate's time is over, or has not come.
-    of_times: Seldom,
+    validity_warnings: LogThrottle,
     /// Warnings that there is no room for a connection.
-    of_bounds: Seldom,
+    limit_warnings: LogThrottle,
     tasks: Tasks,
 }
 
@@ -136,11 +136,11 @@ struct StreamExecutor(Tasks);
 
 /// Why a connection came to nothing.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum AcceptError {
     #[error("this node has no certificate")]
     NoIdentity,
     #[error(transparent)]
-    Settings(#[from] ca::TlsError),
+    TlsConfig(#[from] ca::TlsError),
     #[error("no TLS handshake within {} s", .0.as_secs())]
     HandshakeTimeout(Duration),
     #[error("TLS handshake failed: {0}")]
@@ -154,26 +154,26 @@ enum Refused {
 impl Server {
     async fn accept(self: Arc<Self>, listener: Box<dyn Listener>) {
         loop {
-            let (tcp, remote) = seams::accepted("a connection", || listener.accept_unopened()).await;
+            let (tcp, remote) = seams::accept_with_retry("a connection", || listener.accept_detached()).await;
             // Over a bound the connection is closed before it costs anything.
             let Ok(permit) = self.connections.clone().try_acquire_owned() else {
                 let max = self.config.limits.connections_max;
-                warn(&self.of_bounds, remote, format_args!("too many, at most {max}"));
+                warn_refused(&self.limit_warnings, remote, format_args!("too many, at most {max}"));
                 continue;
             };
             let is_from_manager = self.config.admission.has_manager_at(remote.ip());
             let slots = if is_from_manager { &self.from_managers } else { &self.anonymous };
-            let Some(slot) = slots.take(remote.ip()) else {
-                warn(&self.of_bounds, remote, format_args!("too many without a certificate"));
+            let Some(slot) = slots.try_acquire(remote.ip()) else {
+                warn_refused(&self.limit_warnings, remote, format_args!("too many without a certificate"));
                 continue;
             };
             let open = self.config.limits.connections_max - self.connections.available_permits();
-            let stays_here = is_from_manager || open <= self.config.limits.few;
-            let threads = if stays_here { Aside::default() } else { self.config.workers.clone() };
+            let on_main_runtime = is_from_manager || open <= self.config.limits.main_runtime_connections;
+            let runtime = if on_main_runtime { DedicatedRuntime::default() } else { self.config.workers.clone() };
             let server = self.clone();
-            self.tasks.spawn_to_end("rpc connection", async move {
-                if let Err(refused) = server.connection(tcp, remote, &threads, permit, slot).await {
-                    server.complain(remote, &refused);
+            self.tasks.spawn_graceful("rpc connection", async move {
+                if let Err(error) = server.connection(tcp, remote, &runtime, permit, slot).await {
+                    server.log_failure(remote, &error);
                 }
             });
         }
@@ -181,28 +181,28 @@ impl Server {
 
     async fn connection(
         self: &Arc<Self>,
-        tcp: Unopened,
+        tcp: DetachedStream,
         remote: SocketAddr,
-        threads: &Aside,
+        runtime: &DedicatedRuntime,
         _permit: OwnedSemaphorePermit,
-        slot: Slot,
-    ) -> Result<(), Refused> {
-        let (identity, acceptor) = self.settings()?;
-        let bound = self.config.limits.handshake_timeout;
-        let handshake = threads.run(Box::pin(async move { acceptor.accept(tcp()?).await }));
+        slot: ConnectionSlot,
+    ) -> Result<(), AcceptError> {
+        let (identity, acceptor) = self.tls_acceptor()?;
+        let timeout = self.config.limits.handshake_timeout;
+        let handshake = runtime.run(Box::pin(async move { acceptor.accept(tcp()?).await }));
         let tls = tokio::select! {
             biased;
             () = self.tasks.stopped() => return Ok(()),
-            done = tokio::time::timeout(bound, handshake) => done.map_err(|_elapsed| Refused::HandshakeTimeout(bound))??,
+            done = tokio::time::timeout(timeout, handshake) => done.map_err(|_elapsed| AcceptError::HandshakeTimeout(timeout))??,
         };
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
-        let shown = Shown::new(chain, identity.clone())?;
+        let client_cert = ClientCert::new(chain, identity.clone())?;
         // Who has shown a certificate is in nobody's way any more. (Not moved here the slot would live as long as the connection does.)
-        let slot = Some(slot).filter(|_| shown.is_none());
-        let is_manager = shown.as_ref().is_some_and(|shown| shown.role() == Role::Manager);
+        let slot = Some(slot).filter(|_| client_cert.is_none());
+        let is_manager = client_cert.as_ref().is_some_and(|client_cert| client_cert.role() == Role::Manager);
         let connection = Connection {
             remote,
-            shown,
+            client_cert,
             our_cluster: identity.cluster_id.clone(),
             admission: self.config.admission.clone(),
             clock: self.config.clock.clone(),
@@ -215,21 +215,21 @@ impl Server {
         // One that is behind a router, or new, may come from any address.
         match is_manager {
             true => served.await,
-            false => threads.run(served).await,
+            false => runtime.run(served).await,
         }
         Ok(())
     }
 
     /// Serves a connection; one without a certificate for as long as it may stand, and as there is room for it.
-    async fn serve_http2(&self, tls: TlsStream<BoxStream>, connection: Connection, slot: Option<Slot>) {
+    async fn serve_http2(&self, tls: TlsStream<BoxStream>, connection: Connection, slot: Option<ConnectionSlot>) {
         let limits = &self.config.limits;
         let streams = Tasks::new();
         let remote = connection.remote;
-        let (streams_max, window) = match connection.shown {
+        let (streams_max, window) = match connection.client_cert {
             Some(_) => (limits.streams_max, CONNECTION_WINDOW),
             None => (ANONYMOUS_STREAMS_MAX, ANONYMOUS_WINDOW),
         };
-        let service = Authorise { inner: self.routes.clone(), connection: Arc::new(connection) };
+        let service = Authorize { inner: self.routes.clone(), connection: Arc::new(connection) };
         let mut served = pin!(
             http2::Builder::new(StreamExecutor(streams.clone()))
                 .timer(TokioTimer::new())
@@ -242,11 +242,11 @@ impl Server {
                 .keep_alive_timeout(limits.keep_alive_timeout)
                 .serve_connection(TokioIo::new(tls), TowerToHyperService::new(service))
         );
-        let over = async {
+        let evicted_or_expired = async {
             let Some(slot) = &slot else { return std::future::pending().await };
             tokio::select! {
                 biased;
-                () = slot.gives_way() => "another needs its place",
+                () = slot.wait_for_eviction() => "another needs its place",
                 () = tokio::time::sleep(limits.anonymous_lifetime) => "too long open",
             }
         };
@@ -255,36 +255,36 @@ impl Server {
             () = self.tasks.stopped() => {
                 served.as_mut().graceful_shutdown();
                 // What is not done by then is cut off; its caller sees an unknown outcome.
-                let _ = tokio::time::timeout(limits.drain, served).await;
+                let _ = tokio::time::timeout(limits.drain_timeout, served).await;
             }
             done = &mut served => {
                 if let Err(error) = done {
                     tracing::debug!(%remote, %error, "connection ended");
                 }
             }
-            why = over => tracing::debug!(%remote, "connection without a certificate closed: {why}"),
+            reason = evicted_or_expired => tracing::debug!(%remote, "connection without a certificate closed: {reason}"),
         }
         streams.stop();
     }
 
     /// Says why a connection came to nothing: aloud when it is about time, since that is for a person to mend.
-    fn complain(&self, remote: SocketAddr, refused: &Refused) {
-        let why = match refused {
-            Refused::Handshake(e) => time_error(e, remote),
+    fn log_failure(&self, remote: SocketAddr, error: &AcceptError) {
+        let reason = match error {
+            AcceptError::Handshake(e) => time_error(e, remote),
             _ => None,
         };
-        match why {
-            Some(why) => warn(&self.of_times, remote, format_args!("{why}")),
-            None => tracing::debug!(%remote, %refused, "connection refused"),
+        match reason {
+            Some(reason) => warn_refused(&self.validity_warnings, remote, format_args!("{reason}")),
+            None => tracing::debug!(%remote, %error, "connection refused"),
         }
     }
 
     /// The TLS settings for the identity of now.
-    fn settings(&self) -> Result<(Arc<Identity>, TlsAcceptor), Refused> {
-        let identity = self.config.identity.borrow().clone().ok_or(Refused::NoIdentity)?;
-        let mut settings = self.settings.lock();
-        if let Some((of, acceptor)) = settings.as_ref()
-            && Arc::ptr_eq(of, &identity)
+    fn tls_acceptor(&self) -> Result<(Arc<Identity>, TlsAcceptor), AcceptError> {
+        let identity = self.config.identity.borrow().clone().ok_or(AcceptError::NoIdentity)?;
+        let mut settings = self.tls_acceptor.lock();
+        if let Some((cached_identity, acceptor)) = settings.as_ref()
+            && Arc::ptr_eq(cached_identity, &identity)
         {
             return Ok((identity, acceptor.clone()));
         }
@@ -295,11 +295,13 @@ impl Server {
 }
 
 /// Says that a connection was refused, but not more often than a person reads: thousands may be in a second.
-fn warn(seldom: &Seldom, remote: SocketAddr, why: fmt::Arguments<'_>) {
-    match seldom.turn() {
-        Some(0) => tracing::warn!(%remote, "connection refused: {why}"),
-        Some(unsaid) => tracing::warn!(%remote, "connection refused: {why} (and {unsaid} more since the last warning)"),
-        None => tracing::debug!(%remote, "connection refused: {why}"),
+fn warn_refused(throttle: &LogThrottle, remote: SocketAddr, reason: fmt::Arguments<'_>) {
+    match throttle.record() {
+        Some(0) => tracing::warn!(%remote, "connection refused: {reason}"),
+        Some(suppressed) => {
+            tracing::warn!(%remote, "connection refused: {reason} (and {suppressed} more since the last warning)")
+        }
+        None => tracing::debug!(%remote, "connection refused: {reason}"),
     }
 }
 

@@ -27,13 +27,13 @@ pub fn remote_addr<T>(request: &Request<T>) -> Option<SocketAddr> {
 
 /// `INTERNAL`, with an error's whole chain of causes.
 pub fn internal(error: &dyn Error) -> Status {
-    Status::internal(chain(error))
+    Status::internal(error_chain(error))
 }
 
 /// A status in words, with the causes that tonic's own text hides (which address, which timeout).
 pub fn describe(status: &Status) -> String {
     if let Some(error) = find_connect_error(status) {
-        return chain(error);
+        return error_chain(error);
     }
     let message = status.message();
     let text = if message.is_empty() { status.code().description() } else { message };
@@ -57,17 +57,17 @@ fn find_connect_error(status: &Status) -> Option<&ConnectError> {
     None
 }
 
-fn chain(error: &dyn Error) -> String {
+fn error_chain(error: &dyn Error) -> String {
     with_causes(error.to_string(), error.source())
 }
 
 /// Appends what the causes say, leaving out what was said already: each layer of the transport repeats its cause.
 fn with_causes(mut text: String, mut cause: Option<&(dyn Error + 'static)>) -> String {
     while let Some(error) = cause {
-        let said = error.to_string();
-        if !text.contains(&said) {
+        let message = error.to_string();
+        if !text.contains(&message) {
             text.push_str(": ");
-            text.push_str(&said);
+            text.push_str(&message);
         }
         cause = error.source();
     }

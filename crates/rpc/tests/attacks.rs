@@ -1,6 +1,6 @@
 //! Attacks on the port that nodes talk on, named after the points of the attack list.
 
-use crate::common::{self, MANAGER_ADDR, START, World};
+use crate::common::{self, MANAGER_ADDR, START, TestCluster};
 use model::Role;
 use parking_lot::Mutex;
 use seams::Net as _;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use swarmlite_rpc::access::TABLE;
 use swarmlite_rpc::proto::ca::node_ca_server::NodeCa;
 use swarmlite_rpc::proto::ca::*;
-use swarmlite_rpc::{JoinError, ServerLimits, Who, node_ca_client, node_ca_server};
+use swarmlite_rpc::{JoinError, RequiredRole, ServerLimits, node_ca_client, node_ca_server};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::service::Routes;
@@ -19,18 +19,18 @@ use tonic_prost::ProstCodec;
 
 /// Shows a root certificate, and notes everything that it is sent.
 #[derive(Clone, Default)]
-struct Listening {
+struct RecordingCa {
     root_pem: String,
-    heard: Arc<Mutex<Vec<String>>>,
+    received: Arc<Mutex<Vec<String>>>,
 }
 
 #[tonic::async_trait]
-impl NodeCa for Listening {
+impl NodeCa for RecordingCa {
     async fn get_root_certificate(
         &self,
         _: Request<GetRootCertificateRequest>,
     ) -> Result<Response<GetRootCertificateResponse>, Status> {
-        self.heard.lock().push("root".into());
+        self.received.lock().push("root".into());
         let certificate_pem = self.root_pem.clone();
         Ok(Response::new(GetRootCertificateResponse { certificate_pem }))
     }
@@ -39,7 +39,7 @@ impl NodeCa for Listening {
         &self,
         request: Request<IssueNodeCertificateRequest>,
     ) -> Result<Response<IssueNodeCertificateResponse>, Status> {
-        self.heard.lock().push(request.into_inner().token);
+        self.received.lock().push(request.into_inner().token);
         Ok(Response::new(IssueNodeCertificateResponse::default()))
     }
 
@@ -47,33 +47,33 @@ impl NodeCa for Listening {
         &self,
         _: Request<RenewNodeCertificateRequest>,
     ) -> Result<Response<RenewNodeCertificateResponse>, Status> {
-        self.heard.lock().push("renew".into());
+        self.received.lock().push("renew".into());
         Ok(Response::new(RenewNodeCertificateResponse::default()))
     }
 }
 
-async fn world(limits: ServerLimits) -> (World, Listening) {
-    let world = World::new();
-    let service = Listening { root_pem: world.root.cert_pem.clone(), ..Listening::default() };
+async fn world(limits: ServerLimits) -> (TestCluster, RecordingCa) {
+    let world = TestCluster::new();
+    let service = RecordingCa { root_pem: world.root.cert_pem.clone(), ..RecordingCa::default() };
     let routes = Routes::new(node_ca_server(service.clone()));
     world.serve(MANAGER_ADDR, world.member('m', Role::Manager), routes, limits).await;
     (world, service)
 }
 
 #[tokio::test]
-async fn attack_05_a_joiner_tells_nobody_its_token_who_has_not_the_root_that_it_names() {
+async fn attack_05_token_is_not_sent_to_an_impostor() {
     let (world, ours) = world(ServerLimits::default()).await;
     let token = ca::generate_join_tokens(&world.root.cert_pem, &OsRand).manager;
     // In the middle: with a root of its own, and with ours but without its key.
     let evil_root = ca::generate_root(START, &OsRand).unwrap();
-    let heard: Arc<Mutex<Vec<String>>> = Arc::default();
+    let received: Arc<Mutex<Vec<String>>> = Arc::default();
     let channels = world.channels(None);
-    for (addr, shown) in [("10.0.0.66:2377", &evil_root.cert_pem), ("10.0.0.67:2377", &world.root.cert_pem)] {
-        let service = Listening { root_pem: shown.clone(), heard: heard.clone() };
+    for (addr, root_pem) in [("10.0.0.66:2377", &evil_root.cert_pem), ("10.0.0.67:2377", &world.root.cert_pem)] {
+        let service = RecordingCa { root_pem: root_pem.clone(), received: received.clone() };
         let identity = world.identity('e', Role::Manager, 'c', &evil_root, common::HOUR);
         world.serve(addr, identity, Routes::new(node_ca_server(service)), ServerLimits::default()).await;
         match channels.fetch_root(addr, &token.parse().unwrap()).await {
-            Err(refused) => assert!(matches!(refused, JoinError::WrongRoot(_)), "{refused}"),
+            Err(error) => assert!(matches!(error, JoinError::WrongRoot(_)), "{error}"),
             Ok(root) => {
                 let mut client = node_ca_client(channels.anonymous(addr, &root).unwrap());
                 let request = IssueNodeCertificateRequest { token: token.clone(), ..Default::default() };
@@ -81,28 +81,28 @@ async fn attack_05_a_joiner_tells_nobody_its_token_who_has_not_the_root_that_it_
             }
         }
     }
-    assert_eq!(*heard.lock(), ["root", "root"], "the token was sent to nobody");
-    assert!(ours.heard.lock().is_empty());
+    assert_eq!(*received.lock(), ["root", "root"], "the token was sent to nobody");
+    assert!(ours.received.lock().is_empty());
 }
 
 #[tokio::test]
-async fn attack_06_a_workers_certificate_opens_no_managers_door() {
+async fn attack_06_worker_cannot_call_manager_rpcs() {
     let (world, service) = world(ServerLimits::default()).await;
     let channel = world.channels(Some(world.member('w', Role::Worker))).manager(MANAGER_ADDR).unwrap();
-    let mut tried = 0;
-    for row in TABLE.iter().filter(|row| matches!(row.who, Who::Manager | Who::RaftPeer)) {
+    let mut checked = 0;
+    for row in TABLE.iter().filter(|row| matches!(row.required_role, RequiredRole::Manager | RequiredRole::RaftPeer)) {
         let mut grpc = tonic::client::Grpc::new(channel.clone());
         grpc.ready().await.unwrap();
         let path = PathAndQuery::try_from(row.path).unwrap();
         let status = grpc.unary::<(), (), _>(Request::new(()), path, ProstCodec::default()).await.unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied, "{}: {status:?}", row.path);
-        tried += 1;
+        checked += 1;
     }
-    assert!(tried >= 10 && service.heard.lock().is_empty());
+    assert!(checked >= 10 && service.received.lock().is_empty());
 }
 
 #[tokio::test]
-async fn attack_14_messages_and_heads_that_are_too_large_reach_no_handler() {
+async fn attack_14_oversized_requests_reach_no_handler() {
     let (world, service) = world(ServerLimits::default()).await;
     let mut client = node_ca_client(world.channels(None).anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap());
     for bytes in [65 * 1024, 17 << 20] {
@@ -113,13 +113,13 @@ async fn attack_14_messages_and_heads_that_are_too_large_reach_no_handler() {
     let mut request = Request::new(IssueNodeCertificateRequest::default());
     request.metadata_mut().insert("x-long", "y".repeat(100 << 10).parse().unwrap());
     client.issue_node_certificate(request).await.unwrap_err();
-    assert!(service.heard.lock().is_empty());
+    assert!(service.received.lock().is_empty());
     client.issue_node_certificate(IssueNodeCertificateRequest::default()).await.expect("others are served");
 }
 
 // Promise: limit-compressed
 #[tokio::test]
-async fn attack_17_compressed_messages_are_refused_before_anything_is_unpacked() {
+async fn attack_17_compressed_messages_are_rejected() {
     let (world, service) = world(ServerLimits::default()).await;
     let mut client = node_ca_client(world.channels(None).anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap());
     for encoding in ["gzip", "zstd", "deflate", "snappy"] {
@@ -128,12 +128,12 @@ async fn attack_17_compressed_messages_are_refused_before_anything_is_unpacked()
         let status = client.issue_node_certificate(request).await.unwrap_err();
         assert_eq!(status.code(), Code::Unimplemented, "{encoding}: {status:?}");
     }
-    assert!(service.heard.lock().is_empty());
+    assert!(service.received.lock().is_empty());
 }
 
 // Promise: limit-strangers
 #[tokio::test(start_paused = true)]
-async fn attack_18_ten_thousand_idle_connections_are_closed_and_members_are_served_after_them() {
+async fn attack_18_idle_connection_flood_is_closed() {
     let limits = ServerLimits::default();
     let (world, _) = world(limits).await;
     let addr = MANAGER_ADDR.parse().unwrap();
@@ -159,7 +159,7 @@ async fn attack_18_ten_thousand_idle_connections_are_closed_and_members_are_serv
 }
 
 #[tokio::test(start_paused = true)]
-async fn attack_18_connections_are_bounded_for_members_too_and_what_is_closed_is_free() {
+async fn attack_18_connection_limit_applies_to_members() {
     let (world, _) = world(ServerLimits { connections_max: 2, ..ServerLimits::default() }).await;
     let renew = async |channels: &swarmlite_rpc::Channels| {
         let mut client = node_ca_client(channels.manager(MANAGER_ADDR).unwrap());
@@ -168,8 +168,8 @@ async fn attack_18_connections_are_bounded_for_members_too_and_what_is_closed_is
     let [one, two, three] = ['u', 'v', 'w'].map(|node| world.channels(Some(world.member(node, Role::Worker))));
     renew(&one).await.unwrap();
     renew(&two).await.unwrap();
-    let refused = renew(&three).await.unwrap_err();
-    assert!(swarmlite_rpc::not_sent(&refused), "{refused:?}");
+    let error = renew(&three).await.unwrap_err();
+    assert!(swarmlite_rpc::not_sent(&error), "{error:?}");
     renew(&one).await.expect("those that stand are served");
     drop(one);
     let served = async {
@@ -182,7 +182,7 @@ async fn attack_18_connections_are_bounded_for_members_too_and_what_is_closed_is
 
 // Promise: limit-strangers
 #[tokio::test(start_paused = true)]
-async fn attack_18_a_stranger_has_few_streams_at_once() {
+async fn attack_18_anonymous_streams_are_limited() {
     let (world, service) = world(ServerLimits::default()).await;
     let channel = world.channels(None).anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap();
     // Requests whose body does not end hold their streams ...
@@ -203,5 +203,5 @@ async fn attack_18_a_stranger_has_few_streams_at_once() {
     // ... and the ninth waits for one of them.
     let waited = tokio::time::timeout(Duration::from_secs(30), ninth).await;
     assert!(waited.is_err(), "{waited:?}");
-    assert!(service.heard.lock().is_empty());
+    assert!(service.received.lock().is_empty());
 }

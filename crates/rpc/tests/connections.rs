@@ -1,10 +1,10 @@
 //! Joining, limits, timeouts, partitions, stopping.
 
-use crate::common::{HOUR, MANAGER_ADDR, OTHER_MANAGER, START, World, id};
+use crate::common::{HOUR, MANAGER_ADDR, OTHER_MANAGER, START, TestCluster, id};
 use model::Role;
 use parking_lot::Mutex;
 use seams::real::OsRand;
-use seams::{Aside, Net as _};
+use seams::{DedicatedRuntime, Net as _};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,13 +23,13 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 /// Writes down what it was called with.
 #[derive(Clone, Default)]
-struct Authority {
+struct RecordingCa {
     root_pem: String,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
 #[tonic::async_trait]
-impl NodeCa for Authority {
+impl NodeCa for RecordingCa {
     async fn get_root_certificate(
         &self,
         request: Request<GetRootCertificateRequest>,
@@ -58,10 +58,10 @@ impl NodeCa for Authority {
 }
 
 /// Streams that never say anything, and a Publish that counts bytes.
-struct Silent;
+struct IdleLogs;
 
 #[tonic::async_trait]
-impl Logs for Silent {
+impl Logs for IdleLogs {
     type ListenStream = Pin<Box<dyn Stream<Item = Result<SubscriptionMessage, Status>> + Send>>;
     type RelayStream = Pin<Box<dyn Stream<Item = Result<LogBatch, Status>> + Send>>;
 
@@ -80,18 +80,18 @@ impl Logs for Silent {
     }
 }
 
-async fn world(limits: ServerLimits) -> (World, Authority) {
-    let world = World::new();
-    let authority = Authority { root_pem: world.root.cert_pem.clone(), ..Authority::default() };
-    let routes = Routes::new(node_ca_server(authority.clone())).add_service(logs_server(Silent));
+async fn world(limits: ServerLimits) -> (TestCluster, RecordingCa) {
+    let world = TestCluster::new();
+    let ca_service = RecordingCa { root_pem: world.root.cert_pem.clone(), ..RecordingCa::default() };
+    let routes = Routes::new(node_ca_server(ca_service.clone())).add_service(logs_server(IdleLogs));
     world.serve(MANAGER_ADDR, world.member('m', Role::Manager), routes, limits).await;
-    (world, authority)
+    (world, ca_service)
 }
 
 // Promise: join-digest
 #[tokio::test]
-async fn a_joiner_checks_the_digest_before_it_sends_its_token() {
-    let (world, authority) = world(ServerLimits::default()).await;
+async fn join_checks_root_digest_before_sending_token() {
+    let (world, ca_service) = world(ServerLimits::default()).await;
     let tokens = ca::generate_join_tokens(&world.root.cert_pem, &OsRand);
     let channels = world.channels(None);
     let root = channels.fetch_root(MANAGER_ADDR, &tokens.worker.parse().unwrap()).await.unwrap();
@@ -99,24 +99,24 @@ async fn a_joiner_checks_the_digest_before_it_sends_its_token() {
     let mut client = node_ca_client(channels.anonymous(MANAGER_ADDR, &root).unwrap());
     let request = IssueNodeCertificateRequest { token: "a-token".into(), ..Default::default() };
     client.issue_node_certificate(request).await.unwrap();
-    assert_eq!(*authority.calls.lock(), ["root", "issue a-token"]);
+    assert_eq!(*ca_service.calls.lock(), ["root", "issue a-token"]);
 }
 
 #[tokio::test]
-async fn a_manager_with_another_root_gets_nothing() {
+async fn impostor_manager_receives_no_token() {
     let (world, _) = world(ServerLimits::default()).await;
     let tokens = ca::generate_join_tokens(&world.root.cert_pem, &OsRand);
     let evil_root = ca::generate_root(START, &OsRand).unwrap();
-    let evil = Authority { root_pem: evil_root.cert_pem.clone(), ..Authority::default() };
+    let evil = RecordingCa { root_pem: evil_root.cert_pem.clone(), ..RecordingCa::default() };
     let addr = "10.0.0.66:2377";
     let routes = Routes::new(node_ca_server(evil.clone()));
     world.serve(addr, world.identity('e', Role::Manager, 'c', &evil_root, HOUR), routes, ServerLimits::default()).await;
 
     let channels = world.channels(None);
-    let refused = channels.fetch_root(addr, &tokens.worker.parse().unwrap()).await.unwrap_err();
-    assert!(matches!(refused, JoinError::WrongRoot(_)), "{refused}");
+    let error = channels.fetch_root(addr, &tokens.worker.parse().unwrap()).await.unwrap_err();
+    assert!(matches!(error, JoinError::WrongRoot(_)), "{error}");
     // Even when it shows the right root certificate, it does not have its key.
-    let relayed = Authority { root_pem: world.root.cert_pem.clone(), calls: evil.calls.clone() };
+    let relayed = RecordingCa { root_pem: world.root.cert_pem.clone(), calls: evil.calls.clone() };
     let addr = "10.0.0.67:2377";
     let routes = Routes::new(node_ca_server(relayed));
     world.serve(addr, world.identity('e', Role::Manager, 'c', &evil_root, HOUR), routes, ServerLimits::default()).await;
@@ -128,68 +128,68 @@ async fn a_manager_with_another_root_gets_nothing() {
 }
 
 #[tokio::test]
-async fn the_handler_sees_who_calls() {
+async fn handler_sees_the_caller() {
     let (world, _) = world(ServerLimits::default()).await;
     let mut client =
         node_ca_client(world.channels(Some(world.member('w', Role::Worker))).manager(MANAGER_ADDR).unwrap());
-    let answer = client.renew_node_certificate(RenewNodeCertificateRequest::default()).await.unwrap().into_inner();
-    assert_eq!(answer.role, format!("Worker {}", id::<model::NodeId>('w')));
+    let response = client.renew_node_certificate(RenewNodeCertificateRequest::default()).await.unwrap().into_inner();
+    assert_eq!(response.role, format!("Worker {}", id::<model::NodeId>('w')));
 }
 
 /// Never gives its thread back to a worker before it is told to.
-struct Busy {
-    has_begun: Arc<tokio::sync::Notify>,
-    may_go_on: Mutex<std::sync::mpsc::Receiver<()>>,
+struct BlockingLogs {
+    started: Arc<tokio::sync::Notify>,
+    resume_rx: Mutex<std::sync::mpsc::Receiver<()>>,
 }
 
 #[tonic::async_trait]
-impl Logs for Busy {
-    type ListenStream = <Silent as Logs>::ListenStream;
-    type RelayStream = <Silent as Logs>::RelayStream;
+impl Logs for BlockingLogs {
+    type ListenStream = <IdleLogs as Logs>::ListenStream;
+    type RelayStream = <IdleLogs as Logs>::RelayStream;
 
     async fn listen(&self, request: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
-        self.has_begun.notify_one();
-        self.may_go_on.lock().recv_timeout(Duration::from_secs(60)).map_err(|_| Status::aborted("all stood still"))?;
-        Silent.listen(request).await
+        self.started.notify_one();
+        self.resume_rx.lock().recv_timeout(Duration::from_secs(60)).map_err(|_| Status::aborted("all stood still"))?;
+        IdleLogs.listen(request).await
     }
 
     async fn publish(&self, request: Request<Streaming<PublishRequest>>) -> Result<Response<PublishResponse>, Status> {
-        Silent.publish(request).await
+        IdleLogs.publish(request).await
     }
 
     async fn relay(&self, request: Request<Subscription>) -> Result<Response<Self::RelayStream>, Status> {
-        Silent.relay(request).await
+        IdleLogs.relay(request).await
     }
 }
 
 // Promise: raft-first
 #[tokio::test]
-async fn managers_are_answered_however_busy_workers_keep_their_threads() {
-    let world = World { workers: Aside::new("workers", 1), ..World::new() };
-    let (has_begun, (go_on, may_go_on)) = (Arc::new(tokio::sync::Notify::new()), std::sync::mpsc::channel());
-    let busy = Busy { has_begun: has_begun.clone(), may_go_on: Mutex::new(may_go_on) };
-    let limits = ServerLimits { few: 0, anonymous_max: 1, ..ServerLimits::default() };
+async fn busy_workers_do_not_block_managers() {
+    let world = TestCluster { workers: DedicatedRuntime::new("workers", 1), ..TestCluster::new() };
+    let (started, (resume_tx, resume_rx)) = (Arc::new(tokio::sync::Notify::new()), std::sync::mpsc::channel());
+    let busy = BlockingLogs { started: started.clone(), resume_rx: Mutex::new(resume_rx) };
+    let limits = ServerLimits { main_runtime_connections: 0, anonymous_max: 1, ..ServerLimits::default() };
     world.serve(MANAGER_ADDR, world.member('m', Role::Manager), Routes::new(logs_server(busy)), limits).await;
     let client =
         |node, role| logs_client(world.channels(Some(world.member(node, role))).manager(MANAGER_ADDR).unwrap());
-    let (mut worker, mut behind_a_router) = (client('w', Role::Worker), client('n', Role::Manager));
-    behind_a_router.relay(Subscription::default()).await.unwrap();
+    let (mut worker, mut manager_behind_nat) = (client('w', Role::Worker), client('n', Role::Manager));
+    manager_behind_nat.relay(Subscription::default()).await.unwrap();
     let meanwhile = async {
-        has_begun.notified().await;
-        behind_a_router.relay(Subscription::default()).await.unwrap();
+        started.notified().await;
+        manager_behind_nat.relay(Subscription::default()).await.unwrap();
         // It has the one place for a handshake.
-        let _stranger = world.net.connect(MANAGER_ADDR.parse().unwrap()).await.unwrap();
+        let _anonymous = world.net.connect(MANAGER_ADDR.parse().unwrap()).await.unwrap();
         *world.net.source.lock() = Some(OTHER_MANAGER);
         client('o', Role::Manager).relay(Subscription::default()).await.unwrap();
-        go_on.send(()).unwrap();
+        resume_tx.send(()).unwrap();
     };
     tokio::join!(worker.listen(ListenRequest::default()), meanwhile).0.unwrap();
 }
 
 // Promise: limit-message
 #[tokio::test]
-async fn messages_over_the_limit_are_refused() {
-    let (world, authority) = world(ServerLimits::default()).await;
+async fn oversized_messages_are_rejected() {
+    let (world, ca_service) = world(ServerLimits::default()).await;
     let channels = world.channels(None);
     let mut client = node_ca_client(channels.anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap());
     let request = |bytes| IssueNodeCertificateRequest { token: "x".repeat(bytes), ..Default::default() };
@@ -197,11 +197,11 @@ async fn messages_over_the_limit_are_refused() {
         let status = client.issue_node_certificate(request(bytes)).await.unwrap_err();
         assert_eq!(status.code(), Code::OutOfRange, "{status:?}");
     }
-    assert!(authority.calls.lock().is_empty());
+    assert!(ca_service.calls.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn addresses_that_cannot_be_reached_say_so() {
+async fn unreachable_address_errors_are_descriptive() {
     let (world, _) = world(ServerLimits::default()).await;
     let channels = world.channels(Some(world.member('w', Role::Worker)));
     let call = async |addr: &str| {
@@ -213,7 +213,7 @@ async fn addresses_that_cannot_be_reached_say_so() {
     assert_eq!(describe(&status), "cannot connect to 10.0.0.2:2377: connection refused");
 
     // Accepts, and never says a word.
-    let _deaf = world.net.listen("10.0.0.3:2377".parse().unwrap()).await.unwrap();
+    let _unresponsive = world.net.listen("10.0.0.3:2377".parse().unwrap()).await.unwrap();
     let status = call("10.0.0.3:2377").await;
     assert!(not_sent(&status), "{status:?}");
     assert_eq!(describe(&status), "cannot connect to 10.0.0.3:2377: no answer within 12000 ms");
@@ -228,26 +228,26 @@ async fn addresses_that_cannot_be_reached_say_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_half_dead_connection_is_found_and_replaced() {
+async fn half_open_connection_is_detected_and_replaced() {
     let (world, _) = world(ServerLimits::default()).await;
     let channels = world.channels(Some(world.member('w', Role::Worker)));
     let mut client = logs_client(channels.manager(MANAGER_ADDR).unwrap());
     let mut stream = client.listen(ListenRequest::default()).await.unwrap().into_inner();
     let cut_at = tokio::time::Instant::now();
-    world.net.cut.store(true, Ordering::SeqCst);
+    world.net.partitioned.store(true, Ordering::SeqCst);
     let ended = tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("keep-alive notices");
-    let words = describe(&ended.unwrap_err());
-    assert!(words.contains("stream closed"), "{words}");
+    let message = describe(&ended.unwrap_err());
+    assert!(message.contains("stream closed"), "{message}");
     assert!(cut_at.elapsed() <= Duration::from_secs(6), "{:?}", cut_at.elapsed());
 
-    world.net.cut.store(false, Ordering::SeqCst);
+    world.net.partitioned.store(false, Ordering::SeqCst);
     let mut client = node_ca_client(channels.manager(MANAGER_ADDR).unwrap());
     client.renew_node_certificate(RenewNodeCertificateRequest::default()).await.unwrap();
 }
 
 // Promise: limit-strangers
 #[tokio::test(start_paused = true)]
-async fn silent_and_idle_strangers_are_bounded_in_number_and_time() {
+async fn anonymous_connections_have_count_and_time_limits() {
     let limits = ServerLimits { anonymous_max: 3, anonymous_per_source_max: 3, ..ServerLimits::default() };
     let (world, _) = world(limits).await;
     // Three connections that never start TLS take all places ...
@@ -278,7 +278,7 @@ async fn silent_and_idle_strangers_are_bounded_in_number_and_time() {
 
 // Promise: limit-strangers
 #[tokio::test(start_paused = true)]
-async fn strangers_that_hold_all_places_lock_nobody_out() {
+async fn anonymous_clients_cannot_lock_out_members() {
     let limits = ServerLimits { anonymous_max: 3, anonymous_per_source_max: 4, ..ServerLimits::default() };
     let (world, _) = world(limits).await;
     let mut idle = Vec::new();
@@ -294,7 +294,7 @@ async fn strangers_that_hold_all_places_lock_nobody_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_behind_one_address_do_not_take_each_others_places() {
+async fn members_can_share_one_source_address() {
     let limits = ServerLimits { anonymous_max: 2, anonymous_per_source_max: 1, ..ServerLimits::default() };
     let (world, _) = world(limits).await;
     let mut clients = Vec::new();
@@ -312,7 +312,7 @@ async fn members_behind_one_address_do_not_take_each_others_places() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_never_ends_does() {
+async fn endless_request_times_out() {
     let (world, _) = world(ServerLimits::default()).await;
     let channel = world.channels(None).anonymous(MANAGER_ADDR, &world.root.cert_pem).unwrap();
     let mut grpc = tonic::client::Grpc::new(channel);
@@ -327,7 +327,7 @@ async fn a_request_that_never_ends_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stopping_ends_streams_within_the_drain_time() {
+async fn shutdown_ends_streams_within_drain_timeout() {
     let (world, _) = world(ServerLimits::default()).await;
     let channels = world.channels(Some(world.member('w', Role::Worker)));
     let mut client = logs_client(channels.manager(MANAGER_ADDR).unwrap());
@@ -335,6 +335,6 @@ async fn stopping_ends_streams_within_the_drain_time() {
     assert!(world.tasks.shutdown(Duration::from_secs(2)).await, "all connections ended");
     assert!(!matches!(stream.message().await, Ok(Some(_))));
     let mut client = node_ca_client(channels.manager(MANAGER_ADDR).unwrap());
-    let refused = client.renew_node_certificate(RenewNodeCertificateRequest::default()).await.unwrap_err();
-    assert!(not_sent(&refused), "{refused:?}");
+    let error = client.renew_node_certificate(RenewNodeCertificateRequest::default()).await.unwrap_err();
+    assert!(not_sent(&error), "{error:?}");
 }

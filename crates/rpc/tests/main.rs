@@ -1,8 +1,8 @@
 //! All integration tests of this crate, in one program: one for each file takes minutes to link.
 
 mod attacks;
-mod authorisation;
+mod authorization;
 mod certificates;
 mod common;
 mod connections;
-mod windows;
+mod flow_control;

@@ -12,9 +12,9 @@ use swarmlite_seal::Keyring;
 fn best(mut round: impl FnMut()) -> Duration {
     const TIMES: u32 = 1000;
     let one = |_| {
-        let begun = Instant::now();
+        let start = Instant::now();
         (0..TIMES).for_each(|_| round());
-        begun.elapsed() / TIMES
+        start.elapsed() / TIMES
     };
     (0..20).map(one).min().unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! A key, and how it is written for people.
 
-use crate::sealed::{self, Around, Cipher};
-use crate::{KeyId, OpenError};
+use crate::aead::{self, Cipher, Framing};
+use crate::{DecryptError, KeyId};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ pub struct Key(Zeroizing<[u8; KEY_BYTES]>);
 
 /// How a key is written for people: what it unlocks, then 43 characters of base64 without padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyForm {
+pub enum KeyFormat {
     /// `SWMKEY-1-…`: unlocks managers (SwarmKit `manager/encryption`).
     Unlock,
     /// `SWMBAK-1-…`: opens a backup.
@@ -31,20 +31,20 @@ pub enum KeyForm {
 pub enum InvalidKey {
     /// It begins otherwise.
     #[error("invalid key string: it must begin with `{}`", .0.prefix())]
-    Prefix(KeyForm),
+    Prefix(KeyFormat),
     /// What follows is not 32 bytes of base64.
     #[error("invalid key string: after `{}` there must be 43 characters of base64; was it copied whole?", .0.prefix())]
-    Base64(KeyForm),
+    Base64(KeyFormat),
 }
 
-// === impl KeyForm ===
+// === impl KeyFormat ===
 
-impl KeyForm {
+impl KeyFormat {
     /// The beginning of the text.
     pub fn prefix(self) -> &'static str {
         match self {
-            KeyForm::Unlock => "SWMKEY-1-",
-            KeyForm::Backup => "SWMBAK-1-",
+            KeyFormat::Unlock => "SWMKEY-1-",
+            KeyFormat::Backup => "SWMBAK-1-",
         }
     }
 }
@@ -70,40 +70,40 @@ impl Key {
     }
 
     /// Its text: a secret.
-    pub fn to_text(&self, form: KeyForm) -> String {
-        format!("{}{}", form.prefix(), STANDARD_NO_PAD.encode(*self.0))
+    pub fn to_text(&self, format: KeyFormat) -> String {
+        format!("{}{}", format.prefix(), STANDARD_NO_PAD.encode(*self.0))
     }
 
     /// Reads a text; white space around it is forgiven, as it comes with copying.
     ///
     /// # Errors
     /// [`InvalidKey`] says what is wrong.
-    pub fn parse(form: KeyForm, text: &str) -> Result<Key, InvalidKey> {
-        let code = text.trim().strip_prefix(form.prefix()).ok_or(InvalidKey::Prefix(form))?;
-        let bytes = Zeroizing::new(STANDARD_NO_PAD.decode(code).map_err(|_| InvalidKey::Base64(form))?);
-        let bytes = <[u8; KEY_BYTES]>::try_from(bytes.as_slice()).map_err(|_| InvalidKey::Base64(form))?;
+    pub fn parse(format: KeyFormat, text: &str) -> Result<Key, InvalidKey> {
+        let code = text.trim().strip_prefix(format.prefix()).ok_or(InvalidKey::Prefix(format))?;
+        let bytes = Zeroizing::new(STANDARD_NO_PAD.decode(code).map_err(|_| InvalidKey::Base64(format))?);
+        let bytes = <[u8; KEY_BYTES]>::try_from(bytes.as_slice()).map_err(|_| InvalidKey::Base64(format))?;
         Ok(Key::from_bytes(bytes))
     }
 
     /// Seals a piece. It opens only with the same key and the same context: say there what the piece is and where it belongs.
     /// The result is [`crate::OVERHEAD_BYTES`] longer than `plain`.
-    pub fn seal(&self, rand: &dyn Rand, context: &[u8], plain: &[u8]) -> Vec<u8> {
-        sealed::seal(&self.cipher(), KeyId::NONE, rand, Around { prefix: b"", context }, plain)
+    pub fn seal(&self, rand: &dyn Rand, context: &[u8], plaintext: &[u8]) -> Vec<u8> {
+        aead::seal(&self.cipher(), KeyId::NONE, rand, Framing { prefix: b"", context }, plaintext)
     }
 
     /// Opens what [`Key::seal`] made.
     ///
     /// # Errors
-    /// [`OpenError::Broken`] when key or context is another one, or anything was changed.
-    pub fn open(&self, context: &[u8], sealed: Bytes) -> Result<Bytes, OpenError> {
-        match sealed::key_id(&sealed)? {
-            KeyId::NONE => sealed::open(&self.cipher(), context, sealed),
-            other => Err(OpenError::UnknownKey(other)),
+    /// [`DecryptError::Broken`] when key or context is another one, or anything was changed.
+    pub fn open(&self, context: &[u8], ciphertext: Bytes) -> Result<Bytes, DecryptError> {
+        match aead::key_id(&ciphertext)? {
+            KeyId::NONE => aead::open(&self.cipher(), context, ciphertext),
+            other => Err(DecryptError::UnknownKey(other)),
         }
     }
 
     pub(crate) fn cipher(&self) -> Cipher {
-        sealed::cipher(&self.0)
+        aead::cipher(&self.0)
     }
 }
 
@@ -128,25 +128,25 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_survives_its_text(bytes: [u8; KEY_BYTES]) {
+        fn key_text_round_trips(bytes: [u8; KEY_BYTES]) {
             let key = Key::from_bytes(bytes);
-            for form in [KeyForm::Unlock, KeyForm::Backup] {
-                let text = key.to_text(form);
+            for format in [KeyFormat::Unlock, KeyFormat::Backup] {
+                let text = key.to_text(format);
                 prop_assert_eq!(text.len(), 9 + 43);
-                prop_assert_eq!(&Key::parse(form, &format!(" {text}\n")).unwrap(), &key);
+                prop_assert_eq!(&Key::parse(format, &format!(" {text}\n")).unwrap(), &key);
             }
         }
 
         #[test]
-        fn noise_is_no_key(text in ".{0,80}") {
-            prop_assert!(Key::parse(KeyForm::Unlock, &text).is_err());
+        fn random_text_is_rejected(text in ".{0,80}") {
+            prop_assert!(Key::parse(KeyFormat::Unlock, &text).is_err());
         }
     }
 
     // Promise: rest-shown
     #[test]
-    fn a_text_that_is_no_key_is_told_why() {
-        let text = Key::generate(&OsRand).to_text(KeyForm::Unlock);
+    fn invalid_key_text_reports_reason() {
+        let text = Key::generate(&OsRand).to_text(KeyFormat::Unlock);
         for (bad, starts) in [
             (String::new(), "invalid key string: it must begin with `SWMKEY-1-`"),
             (text.replace("SWMKEY", "SWMTKN"), "invalid key string: it must begin"),
@@ -154,15 +154,15 @@ mod tests {
             (format!("{text}A"), "invalid key string: after"),
             (format!("{text}="), "invalid key string: after"),
         ] {
-            let said = Key::parse(KeyForm::Unlock, &bad).unwrap_err().to_string();
-            assert!(said.starts_with(starts), "{said}");
+            let message = Key::parse(KeyFormat::Unlock, &bad).unwrap_err().to_string();
+            assert!(message.starts_with(starts), "{message}");
         }
-        assert!(Key::parse(KeyForm::Backup, &text).is_err(), "an unlock key opens no backup");
+        assert!(Key::parse(KeyFormat::Backup, &text).is_err(), "an unlock key opens no backup");
     }
 
     // Promise: rest-shown
     #[test]
-    fn a_key_never_shows_itself() {
+    fn debug_output_hides_key() {
         assert_eq!(format!("{:?}", Key::generate(&OsRand)), "Key(..)");
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct DataKey {
 /// What a key file holds.
 pub(crate) enum KeyFile {
     /// The keys, rising ids, at least one.
-    Open(Vec<DataKey>),
+    Unlocked(Vec<DataKey>),
     Locked(LockedKeys),
 }
 
@@ -40,7 +40,7 @@ pub(crate) enum KeyFile {
 #[derive(Debug, Clone)]
 pub(crate) struct LockedKeys {
     pub(crate) generation: u64,
-    sealed: Bytes,
+    ciphertext: Bytes,
 }
 
 /// A text that is no key file.
@@ -79,8 +79,8 @@ struct JsonLocked {
     keys: String,
 }
 
-fn damaged(what: impl std::fmt::Display) -> KeyFileError {
-    KeyFileError::Damaged(what.to_string())
+fn damaged(reason: impl std::fmt::Display) -> KeyFileError {
+    KeyFileError::Damaged(reason.to_string())
 }
 
 /// The file's bytes.
@@ -92,8 +92,8 @@ pub(crate) fn encode(keys: &[DataKey], lock: Option<(u64, &Key)>, rand: &dyn Ran
     let json = match lock {
         None => Json { format: FORMAT, keys: Some(list), locked: None },
         Some((generation, key)) => {
-            let clear = Zeroizing::new(to_vec(&list));
-            let keys = STANDARD.encode(key.seal(rand, &context(generation), &clear));
+            let plaintext = Zeroizing::new(to_vec(&list));
+            let keys = STANDARD.encode(key.seal(rand, &context(generation), &plaintext));
             Json { format: FORMAT, keys: None, locked: Some(JsonLocked { generation, keys }) }
         }
     };
@@ -111,28 +111,28 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<KeyFile, KeyFileError> {
         format: u32,
     }
     // serde's texts may quote what they trip over, which here may be a key.
-    let head: Head = serde_json::from_slice(bytes).map_err(place)?;
+    let head: Head = serde_json::from_slice(bytes).map_err(syntax_error)?;
     if head.format != FORMAT {
         return Err(KeyFileError::Format(head.format));
     }
-    let json: Json = serde_json::from_slice(bytes).map_err(place)?;
+    let json: Json = serde_json::from_slice(bytes).map_err(syntax_error)?;
     match (json.keys, json.locked) {
-        (Some(list), None) => Ok(KeyFile::Open(checked(list)?)),
+        (Some(list), None) => Ok(KeyFile::Unlocked(validate_keys(list)?)),
         (None, Some(locked)) => {
-            let sealed = STANDARD.decode(locked.keys).map_err(|_| damaged("the locked keys are not base64"))?;
-            Ok(KeyFile::Locked(LockedKeys { generation: locked.generation, sealed: sealed.into() }))
+            let ciphertext = STANDARD.decode(locked.keys).map_err(|_| damaged("the locked keys are not base64"))?;
+            Ok(KeyFile::Locked(LockedKeys { generation: locked.generation, ciphertext: ciphertext.into() }))
         }
         _ => Err(damaged("it holds neither keys nor locked keys, or both")),
     }
 }
 
-fn place(e: serde_json::Error) -> KeyFileError {
+fn syntax_error(e: serde_json::Error) -> KeyFileError {
     damaged(format_args!("line {}, column {} is not as it should be", e.line(), e.column()))
 }
 
-fn checked(list: Vec<JsonKey>) -> Result<Vec<DataKey>, KeyFileError> {
-    let rising = list.windows(2).all(|w| w[0].id < w[1].id) && list.first().is_some_and(|k| k.id > 0);
-    if !rising || list.len() > KEYS_MAX {
+fn validate_keys(list: Vec<JsonKey>) -> Result<Vec<DataKey>, KeyFileError> {
+    let ascending = list.windows(2).all(|w| w[0].id < w[1].id) && list.first().is_some_and(|k| k.id > 0);
+    if !ascending || list.len() > KEYS_MAX {
         return Err(damaged(format_args!("it must hold 1 to {KEYS_MAX} keys in the order of their ids")));
     }
     let key = |k: JsonKey| {
@@ -158,8 +158,8 @@ fn to_vec(value: &impl Serialize) -> Vec<u8> {
 impl LockedKeys {
     /// The keys; `None` when the unlock key is another one.
     pub(crate) fn unlock(&self, key: &Key) -> Option<Result<Vec<DataKey>, KeyFileError>> {
-        let clear = key.open(&context(self.generation), self.sealed.clone()).ok()?;
-        Some(serde_json::from_slice(&clear).map_err(place).and_then(checked))
+        let plaintext = key.open(&context(self.generation), self.ciphertext.clone()).ok()?;
+        Some(serde_json::from_slice(&plaintext).map_err(syntax_error).and_then(validate_keys))
     }
 }
 
@@ -180,10 +180,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn key_file_round_trips() {
         for n in 1..=3 {
             let keys = keys(n);
-            let Ok(KeyFile::Open(read)) = parse(&encode(&keys, None, &OsRand)) else { panic!("it is open") };
+            let Ok(KeyFile::Unlocked(read)) = parse(&encode(&keys, None, &OsRand)) else { panic!("it is open") };
             assert!(same(&keys, &read));
             let kek = Key::generate(&OsRand);
             let Ok(KeyFile::Locked(locked)) = parse(&encode(&keys, Some((4, &kek)), &OsRand)) else {
@@ -197,7 +197,7 @@ mod tests {
 
     // Promise: rest-locked
     #[test]
-    fn attack_25_a_locked_file_shows_no_key() {
+    fn attack_25_locked_file_reveals_no_key() {
         let keys = keys(1);
         let file = encode(&keys, Some((1, &Key::generate(&OsRand))), &OsRand);
         let text = String::from_utf8(file.to_vec()).unwrap();
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_files_are_told_apart() {
+    fn invalid_files_report_distinct_errors() {
         let good = String::from_utf8(encode(&keys(2), None, &OsRand).to_vec()).unwrap();
         for (bad, expected) in [
             (String::new(), "damaged"),
@@ -219,15 +219,15 @@ mod tests {
             (good.replace("\"Keys\"", "\"Kyes\""), "damaged"),
             (" ".repeat(100_000), "too many"),
         ] {
-            let said = parse(bad.as_bytes()).err().map(|e| e.to_string()).unwrap_or_default();
-            assert!(said.contains(expected), "{bad}: {said}");
+            let message = parse(bad.as_bytes()).err().map(|e| e.to_string()).unwrap_or_default();
+            assert!(message.contains(expected), "{bad}: {message}");
         }
     }
 
     proptest! {
         #[test]
-        fn noise_is_refused_without_a_panic(noise in prop::collection::vec(any::<u8>(), 0..300)) {
-            prop_assert!(parse(&noise).is_err());
+        fn random_input_is_rejected_without_panic(input in prop::collection::vec(any::<u8>(), 0..300)) {
+            prop_assert!(parse(&input).is_err());
         }
     }
 }

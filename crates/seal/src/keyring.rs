@@ -1,6 +1,6 @@
 //! A node's data keys: one to seal with, older ones to open with.
 
-use crate::sealed::{self, Around, Cipher, OpenError};
+use crate::aead::{self, Cipher, DecryptError, Framing};
 use crate::{Key, key_file::DataKey};
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -43,17 +43,17 @@ impl Keyring {
     /// A ring of one new key that nobody else knows and no file holds: for tests and measurements.
     pub fn ephemeral(rand: Arc<dyn Rand>) -> Arc<Keyring> {
         let first = DataKey { id: KeyId(1), created_unix_s: 0, key: Key::generate(&*rand) };
-        Keyring::of(std::slice::from_ref(&first), rand)
+        Keyring::from_keys(std::slice::from_ref(&first), rand)
     }
 
     /// The ring of these keys; the newest seals.
-    pub(crate) fn of(keys: &[DataKey], rand: Arc<dyn Rand>) -> Arc<Keyring> {
-        Arc::new(Keyring { ring: RwLock::new(Ring::of(keys)), rand })
+    pub(crate) fn from_keys(keys: &[DataKey], rand: Arc<dyn Rand>) -> Arc<Keyring> {
+        Arc::new(Keyring { ring: RwLock::new(Ring::from_keys(keys)), rand })
     }
 
     /// Takes these keys in place of what there was; the newest seals from now on.
     pub(crate) fn replace(&self, keys: &[DataKey]) {
-        *self.ring.write() = Ring::of(keys);
+        *self.ring.write() = Ring::from_keys(keys);
     }
 
     /// The key that seals.
@@ -67,26 +67,26 @@ impl Keyring {
     }
 
     /// Seals a piece with the current key. It opens only with the same context: say there what it is and where it belongs.
-    pub fn seal(&self, context: &[u8], plain: &[u8]) -> (KeyId, Bytes) {
-        self.seal_around(Around { prefix: b"", context }, plain)
+    pub fn seal(&self, context: &[u8], plaintext: &[u8]) -> (KeyId, Bytes) {
+        self.seal_framed(Framing { prefix: b"", context }, plaintext)
     }
 
-    pub(crate) fn seal_around(&self, around: Around<'_>, plain: &[u8]) -> (KeyId, Bytes) {
+    pub(crate) fn seal_framed(&self, framing: Framing<'_>, plaintext: &[u8]) -> (KeyId, Bytes) {
         let (id, cipher) = {
             let ring = self.ring.read();
             (ring.current, ring.ciphers[&ring.current].clone())
         };
-        (id, sealed::seal(&cipher, id, &*self.rand, around, plain).into())
+        (id, aead::seal(&cipher, id, &*self.rand, framing, plaintext).into())
     }
 
     /// Opens a piece, in place when nobody else holds its bytes.
     ///
     /// # Errors
-    /// [`OpenError`] when it is damaged, belongs elsewhere, or needs a key that is not here.
-    pub fn open(&self, context: &[u8], sealed: Bytes) -> Result<Bytes, OpenError> {
-        let id = sealed::key_id(&sealed)?;
-        let cipher = self.ring.read().ciphers.get(&id).cloned().ok_or(OpenError::UnknownKey(id))?;
-        sealed::open(&cipher, context, sealed)
+    /// [`DecryptError`] when it is damaged, belongs elsewhere, or needs a key that is not here.
+    pub fn open(&self, context: &[u8], ciphertext: Bytes) -> Result<Bytes, DecryptError> {
+        let id = aead::key_id(&ciphertext)?;
+        let cipher = self.ring.read().ciphers.get(&id).cloned().ok_or(DecryptError::UnknownKey(id))?;
+        aead::open(&cipher, context, ciphertext)
     }
 }
 
@@ -99,7 +99,7 @@ impl fmt::Debug for Keyring {
 // === impl Ring ===
 
 impl Ring {
-    fn of(keys: &[DataKey]) -> Ring {
+    fn from_keys(keys: &[DataKey]) -> Ring {
         let ciphers: BTreeMap<_, _> = keys.iter().map(|k| (k.id, Arc::new(k.key.cipher()))).collect();
         let current = ciphers.last_key_value().map(|(id, _)| *id).expect("a key file holds at least one key");
         Ring { current, ciphers }

@@ -7,12 +7,12 @@
 //!
 //! # Parts
 //!
-//! * [`Key`] seals and opens single pieces: a backup, a key file. [`KeyForm`] is how a key is written for people.
+//! * [`Key`] seals and opens single pieces: a backup, a key file. [`KeyFormat`] is how a key is written for people.
 //! * [`Keyring`] seals with the newest data key and opens with any that is still there; every sealed piece says which one it
 //!   needs. The Raft log's rows are sealed with it one by one.
 //! * [`KeyStore`] is the keyring with its file: it changes both so that a crash at any moment leaves a file with every key
 //!   that something on the disk needs.
-//! * [`SealedDisk`] seals files as they are written.
+//! * [`EncryptedDisk`] seals files as they are written.
 //!
 //! # What it is good for
 //!
@@ -21,16 +21,16 @@
 //! piece of the same place back. And with the key file in the clear (autolock off), whoever reads the whole directory reads all.
 #![forbid(unsafe_code)]
 
+mod aead;
 mod disk;
 mod key;
 mod key_file;
 mod keyring;
-mod sealed;
 mod store;
 
-pub use disk::SealedDisk;
-pub use key::{InvalidKey, KEY_BYTES, Key, KeyForm};
+pub use aead::{DecryptError, OVERHEAD_BYTES, key_id_of};
+pub use disk::EncryptedDisk;
+pub use key::{InvalidKey, KEY_BYTES, Key, KeyFormat};
 pub use key_file::{KEYS_MAX, KeyFileError};
 pub use keyring::{KeyId, Keyring};
-pub use sealed::{OVERHEAD_BYTES, OpenError, key_id_of};
-pub use store::{KeyStore, KeyStoreError, Loaded, Lock, LockedStore, WrongKey};
+pub use store::{KeyFileLock, KeyStore, KeyStoreError, LoadedKeyStore, LockedStore, WrongKey};

@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, watch};
 
 /// What a key file is locked under: the cluster's unlock key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lock {
+pub struct KeyFileLock {
     /// Which one: it rises with every rotation.
     pub generation: u64,
     /// The key.
@@ -25,7 +25,7 @@ pub struct Lock {
 /// Every change is written before it takes effect, and a key leaves the file only when nothing needs it any more. So whenever a
 /// crash comes, the file has every key that the disk needs.
 pub struct KeyStore {
-    place: Place,
+    file: KeyFileLocation,
     keyring: Arc<Keyring>,
     /// Held while the file is written.
     state: Mutex<State>,
@@ -35,20 +35,20 @@ pub struct KeyStore {
 
 /// A key file that needs the unlock key.
 pub struct LockedStore {
-    place: Place,
+    file: KeyFileLocation,
     keys: LockedKeys,
 }
 
 /// What [`KeyStore::load`] found.
-pub enum Loaded {
+pub enum LoadedKeyStore {
     /// Keys in the clear.
-    Open(Arc<KeyStore>),
+    Unlocked(Arc<KeyStore>),
     /// Locked keys.
     Locked(Arc<LockedStore>),
 }
 
 #[derive(Clone)]
-struct Place {
+struct KeyFileLocation {
     disk: Arc<dyn Disk>,
     rand: Arc<dyn Rand>,
     path: PathBuf,
@@ -57,7 +57,7 @@ struct Place {
 #[derive(Clone)]
 struct State {
     keys: Vec<DataKey>,
-    lock: Option<Lock>,
+    lock: Option<KeyFileLock>,
     /// A write has failed, or its caller went away before its end: the file may say this, or what was to be.
     in_doubt: bool,
 }
@@ -108,14 +108,14 @@ impl KeyStore {
         disk: Arc<dyn Disk>,
         rand: Arc<dyn Rand>,
         path: PathBuf,
-        lock: Option<Lock>,
+        lock: Option<KeyFileLock>,
         now: Duration,
     ) -> Result<Arc<KeyStore>, KeyStoreError> {
-        let place = Place { disk, rand, path };
-        let first = DataKey { id: KeyId(1), created_unix_s: now.as_secs(), key: Key::generate(&*place.rand) };
+        let file = KeyFileLocation { disk, rand, path };
+        let first = DataKey { id: KeyId(1), created_unix_s: now.as_secs(), key: Key::generate(&*file.rand) };
         let state = State { keys: vec![first], lock, in_doubt: false };
-        place.write(&state).await?;
-        Ok(KeyStore::new(place, state))
+        file.write(&state).await?;
+        Ok(KeyStore::new(file, state))
     }
 
     /// Reads the file; `None` when there is none.
@@ -126,21 +126,23 @@ impl KeyStore {
         disk: Arc<dyn Disk>,
         rand: Arc<dyn Rand>,
         path: PathBuf,
-    ) -> Result<Option<Loaded>, KeyStoreError> {
-        let place = Place { disk, rand, path };
-        let read = place.disk.read(&place.path).await;
-        let bytes = read.map_err(|source| KeyStoreError::Io { verb: "read", path: place.path.clone(), source })?;
+    ) -> Result<Option<LoadedKeyStore>, KeyStoreError> {
+        let file = KeyFileLocation { disk, rand, path };
+        let read = file.disk.read(&file.path).await;
+        let bytes = read.map_err(|source| KeyStoreError::Io { verb: "read", path: file.path.clone(), source })?;
         let Some(bytes) = bytes else { return Ok(None) };
-        Ok(Some(match key_file::parse(&bytes).map_err(|reason| place.unusable(reason))? {
-            KeyFile::Open(keys) => Loaded::Open(KeyStore::new(place, State { keys, lock: None, in_doubt: false })),
-            KeyFile::Locked(keys) => Loaded::Locked(Arc::new(LockedStore { place, keys })),
+        Ok(Some(match key_file::parse(&bytes).map_err(|reason| file.unusable(reason))? {
+            KeyFile::Unlocked(keys) => {
+                LoadedKeyStore::Unlocked(KeyStore::new(file, State { keys, lock: None, in_doubt: false }))
+            }
+            KeyFile::Locked(keys) => LoadedKeyStore::Locked(Arc::new(LockedStore { file, keys })),
         }))
     }
 
-    fn new(place: Place, state: State) -> Arc<KeyStore> {
-        let keyring = Keyring::of(&state.keys, place.rand.clone());
+    fn new(file: KeyFileLocation, state: State) -> Arc<KeyStore> {
+        let keyring = Keyring::from_keys(&state.keys, file.rand.clone());
         let (changes, _) = watch::channel(0);
-        Arc::new(KeyStore { place, keyring, state: Mutex::new(state), changes })
+        Arc::new(KeyStore { file, keyring, state: Mutex::new(state), changes })
     }
 
     /// The keys, to seal and open with; it follows every change.
@@ -150,7 +152,7 @@ impl KeyStore {
 
     /// Where the file is.
     pub fn path(&self) -> &Path {
-        &self.place.path
+        &self.file.path
     }
 
     /// Counts the changes of the keys: wakes whoever has to bring the disk up to the newest one.
@@ -164,7 +166,7 @@ impl KeyStore {
     }
 
     /// Whether the file is known to be locked under exactly this (`None`: in the clear).
-    pub async fn is_locked_under(&self, lock: Option<&Lock>) -> bool {
+    pub async fn is_locked_with(&self, lock: Option<&KeyFileLock>) -> bool {
         let state = self.state.lock().await;
         !state.in_doubt && state.lock.as_ref() == lock
     }
@@ -182,7 +184,7 @@ impl KeyStore {
     ///
     /// # Errors
     /// When the file cannot be written; then nothing has changed, or all of it has after a restart.
-    pub async fn relock(&self, lock: Option<Lock>, now: Duration) -> Result<bool, KeyStoreError> {
+    pub async fn relock(&self, lock: Option<KeyFileLock>, now: Duration) -> Result<bool, KeyStoreError> {
         let mut state = self.state.lock().await;
         if state.lock == lock && !state.in_doubt {
             return Ok(false);
@@ -190,9 +192,9 @@ impl KeyStore {
         let mut next = State { lock, ..state.clone() };
         // With too many keys already, the lock is what matters more; the caller is busy retiring them.
         if next.lock.is_some() && next.keys.len() < KEYS_MAX {
-            next.keys.push(next.new_key(&*self.place.rand, now));
+            next.keys.push(next.new_key(&*self.file.rand, now));
         }
-        self.take(&mut state, next).await.map(|()| true)
+        self.commit(&mut state, next).await.map(|()| true)
     }
 
     /// Makes a new data key. It seals from now on; the older ones only open, until [`KeyStore::retire_older`].
@@ -202,11 +204,11 @@ impl KeyStore {
     pub async fn rotate(&self, now: Duration) -> Result<KeyId, KeyStoreError> {
         let mut state = self.state.lock().await;
         if state.keys.len() >= KEYS_MAX {
-            return Err(KeyStoreError::TooMany(self.place.path.clone()));
+            return Err(KeyStoreError::TooMany(self.file.path.clone()));
         }
         let mut next = state.clone();
-        next.keys.push(next.new_key(&*self.place.rand, now));
-        self.take(&mut state, next).await?;
+        next.keys.push(next.new_key(&*self.file.rand, now));
+        self.commit(&mut state, next).await?;
         Ok(self.keyring.current())
     }
 
@@ -221,13 +223,13 @@ impl KeyStore {
         if next.keys.is_empty() || (next.keys.len() == state.keys.len() && !state.in_doubt) {
             return Ok(());
         }
-        self.take(&mut state, next).await
+        self.commit(&mut state, next).await
     }
 
     /// The file first: what is sealed with a key that it lacks would be lost.
-    async fn take(&self, state: &mut State, next: State) -> Result<(), KeyStoreError> {
+    async fn commit(&self, state: &mut State, next: State) -> Result<(), KeyStoreError> {
         state.in_doubt = true;
-        self.place.write(&next).await?;
+        self.file.write(&next).await?;
         self.keyring.replace(&next.keys);
         *state = State { in_doubt: false, ..next };
         self.changes.send_modify(|n| *n += 1);
@@ -238,7 +240,7 @@ impl KeyStore {
 impl fmt::Debug for KeyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeyStore")
-            .field("path", &self.place.path)
+            .field("path", &self.file.path)
             .field("keyring", &self.keyring)
             .finish_non_exhaustive()
     }
@@ -260,10 +262,10 @@ impl LockedStore {
         let generation = self.keys.generation;
         match self.keys.unlock(key) {
             None => Ok(Err(WrongKey { generation })),
-            Some(Err(reason)) => Err(self.place.unusable(reason)),
+            Some(Err(reason)) => Err(self.file.unusable(reason)),
             Some(Ok(keys)) => {
-                let lock = Some(Lock { generation, key: key.clone() });
-                Ok(Ok(KeyStore::new(self.place.clone(), State { keys, lock, in_doubt: false })))
+                let lock = Some(KeyFileLock { generation, key: key.clone() });
+                Ok(Ok(KeyStore::new(self.file.clone(), State { keys, lock, in_doubt: false })))
             }
         }
     }
@@ -271,7 +273,7 @@ impl LockedStore {
 
 impl fmt::Debug for LockedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LockedStore").field("path", &self.place.path).field("generation", &self.generation()).finish()
+        f.debug_struct("LockedStore").field("path", &self.file.path).field("generation", &self.generation()).finish()
     }
 }
 
@@ -284,9 +286,9 @@ impl State {
     }
 }
 
-// === impl Place ===
+// === impl KeyFileLocation ===
 
-impl Place {
+impl KeyFileLocation {
     async fn write(&self, state: &State) -> Result<(), KeyStoreError> {
         let lock = state.lock.as_ref().map(|l| (l.generation, &l.key));
         let bytes = key_file::encode(&state.keys, lock, &*self.rand);

@@ -7,23 +7,23 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy)]
 pub struct Backoff {
     /// The pause after the first failure.
-    pub first: Duration,
+    pub initial: Duration,
     /// The longest pause.
-    pub longest: Duration,
+    pub max: Duration,
 }
 
 // === impl Backoff ===
 
 impl Backoff {
     /// The pause after so many failures in a row.
-    pub fn after(self, failures: u32) -> Duration {
-        self.first.saturating_mul(1 << failures.saturating_sub(1).min(31)).min(self.longest)
+    pub fn delay(self, failures: u32) -> Duration {
+        self.initial.saturating_mul(1 << failures.saturating_sub(1).min(31)).min(self.max)
     }
 
     /// A random part of that pause, so that those who fail together do not come back together.
-    pub fn part_after(self, failures: u32, rand: &dyn Rand) -> Duration {
-        let pause = self.after(failures).as_micros();
-        Duration::from_micros(rand.below(u64::try_from(pause).unwrap_or(u64::MAX)))
+    pub fn jittered_delay(self, failures: u32, rand: &dyn Rand) -> Duration {
+        let delay = self.delay(failures).as_micros();
+        Duration::from_micros(rand.below(u64::try_from(delay).unwrap_or(u64::MAX)))
     }
 }
 
@@ -32,22 +32,22 @@ mod tests {
     use super::*;
     use crate::real::OsRand;
 
-    const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
+    const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
 
     #[test]
-    fn pauses_double_up_to_the_longest() {
-        let pauses = [1, 2, 3, 5, 6, 7, 40, u32::MAX].map(|failures| BACKOFF.after(failures).as_millis());
-        assert_eq!(pauses, [100, 200, 400, 1600, 2000, 2000, 2000, 2000]);
-        let endless = Backoff { first: Duration::from_secs(1 << 40), longest: Duration::MAX };
-        assert_eq!(endless.after(u32::MAX), Duration::from_secs(1 << 40).saturating_mul(1 << 31));
+    fn delay_doubles_up_to_the_maximum() {
+        let delays = [1, 2, 3, 5, 6, 7, 40, u32::MAX].map(|failures| BACKOFF.delay(failures).as_millis());
+        assert_eq!(delays, [100, 200, 400, 1600, 2000, 2000, 2000, 2000]);
+        let endless = Backoff { initial: Duration::from_secs(1 << 40), max: Duration::MAX };
+        assert_eq!(endless.delay(u32::MAX), Duration::from_secs(1 << 40).saturating_mul(1 << 31));
     }
 
     #[test]
-    fn a_part_of_a_pause_is_anything_below_it() {
-        let parts: Vec<Duration> = (0..100).map(|_| BACKOFF.part_after(3, &OsRand)).collect();
-        assert!(parts.iter().all(|part| *part < BACKOFF.after(3)), "{parts:?}");
-        assert!(parts.iter().any(|part| *part > BACKOFF.after(1)), "{parts:?}");
-        let none = Backoff { first: Duration::ZERO, longest: Duration::ZERO };
-        assert_eq!(none.part_after(1, &OsRand), Duration::ZERO);
+    fn jittered_delay_stays_below_the_delay() {
+        let delays: Vec<Duration> = (0..100).map(|_| BACKOFF.jittered_delay(3, &OsRand)).collect();
+        assert!(delays.iter().all(|delay| *delay < BACKOFF.delay(3)), "{delays:?}");
+        assert!(delays.iter().any(|delay| *delay > BACKOFF.delay(1)), "{delays:?}");
+        let none = Backoff { initial: Duration::ZERO, max: Duration::ZERO };
+        assert_eq!(none.jittered_delay(1, &OsRand), Duration::ZERO);
     }
 }

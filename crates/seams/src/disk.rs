@@ -34,7 +34,7 @@ async fn blocking<T: Send + 'static>(f: impl FnOnce() -> io::Result<T> + Send + 
     tokio::task::spawn_blocking(f).await.map_err(io::Error::other)?
 }
 
-fn missing_is<T>(r: io::Result<T>, default: T) -> io::Result<T> {
+fn default_if_missing<T>(r: io::Result<T>, default: T) -> io::Result<T> {
     match r {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(default),
         r => r,
@@ -46,7 +46,7 @@ fn missing_is<T>(r: io::Result<T>, default: T) -> io::Result<T> {
 impl Disk for FileDisk {
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
         let path = path.to_owned();
-        blocking(move || missing_is(std::fs::read(path).map(|b| Some(b.into())), None)).await
+        blocking(move || default_if_missing(std::fs::read(path).map(|b| Some(b.into())), None)).await
     }
 
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {
@@ -56,13 +56,15 @@ impl Disk for FileDisk {
 
     async fn remove(&self, path: &Path) -> io::Result<()> {
         let path = path.to_owned();
-        blocking(move || missing_is(std::fs::remove_file(path), ())).await
+        blocking(move || default_if_missing(std::fs::remove_file(path), ())).await
     }
 
     async fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
         let dir = dir.to_owned();
         blocking(move || {
-            let Some(entries) = missing_is(std::fs::read_dir(dir).map(Some), None)? else { return Ok(Vec::new()) };
+            let Some(entries) = default_if_missing(std::fs::read_dir(dir).map(Some), None)? else {
+                return Ok(Vec::new());
+            };
             let mut paths = entries.map(|e| e.map(|e| e.path())).collect::<io::Result<Vec<_>>>()?;
             paths.sort();
             Ok(paths)
@@ -81,7 +83,7 @@ impl Disk for FileDisk {
 
     async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = dir.to_owned();
-        blocking(move || missing_is(std::fs::remove_dir_all(dir), ())).await
+        blocking(move || default_if_missing(std::fs::remove_dir_all(dir), ())).await
     }
 }
 
@@ -95,7 +97,7 @@ fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     tmp.push(".tmp");
     let tmp = PathBuf::from(tmp);
     // A left-over from a crash may have another mode; a fresh file gets the one that was asked for.
-    missing_is(std::fs::remove_file(&tmp), ())?;
+    default_if_missing(std::fs::remove_file(&tmp), ())?;
     let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&tmp)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| std::fs::rename(&tmp, path));
     if let Err(e) = written {

@@ -4,15 +4,15 @@
 //! tasks, with one implementation of each for the real world ([`real`]) and a disk in memory for
 //! whoever has none ([`MemoryDisk`]); and the pauses between attempts at what the world refuses ([`Backoff`]).
 //!
-//! **Must never** hold logic, or know what travels through it. Whoever needs the world takes a [`Seams`] (or one of its
+//! **Must never** hold logic, or know what travels through it. Whoever needs the world takes a [`Env`] (or one of its
 //! parts) from the composition root, so that the simulation can run production code in a world of its own. Measuring
 //! durations and sleeping is done with `tokio::time`, which the simulation controls as it is.
 
 #![forbid(unsafe_code)]
 
-mod aside;
 mod backoff;
 mod clock;
+mod dedicated_runtime;
 mod disk;
 mod memory;
 mod net;
@@ -20,21 +20,21 @@ mod rand;
 mod tasks;
 mod threads;
 
-pub use aside::Aside;
 pub use backoff::Backoff;
 pub use clock::Clock;
+pub use dedicated_runtime::DedicatedRuntime;
 pub use disk::Disk;
 pub use memory::MemoryDisk;
-pub use net::{BoxStream, Datagrams, Listener, Net, Stream, Unopened, accepted};
+pub use net::{BoxStream, DatagramSocket, DetachedStream, Listener, Net, Stream, accept_with_retry};
 pub use rand::{Rand, RandExt};
 pub use tasks::Tasks;
-pub use threads::Threads;
+pub use threads::ThreadPerCore;
 
 use std::sync::Arc;
 
 /// The world of one node, handed down from the composition root.
 #[derive(Clone)]
-pub struct Seams {
+pub struct Env {
     /// Wall-clock time, for records that people read and for certificate validity; never for measuring durations.
     pub clock: Arc<dyn Clock>,
     /// Randomness for ids, tokens, jitter.
@@ -54,8 +54,8 @@ pub mod real {
     use std::sync::Arc;
 
     /// All seams of a production node.
-    pub fn seams() -> crate::Seams {
-        crate::Seams {
+    pub fn env() -> crate::Env {
+        crate::Env {
             clock: Arc::new(SystemClock),
             rand: Arc::new(OsRand),
             net: Arc::new(TokioNet),

@@ -14,7 +14,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 pub type BoxStream = Box<dyn Stream>;
 
 /// A connection that was accepted, and that belongs to the runtime in which this is called.
-pub type Unopened = Box<dyn FnOnce() -> io::Result<BoxStream> + Send>;
+pub type DetachedStream = Box<dyn FnOnce() -> io::Result<BoxStream> + Send>;
 
 /// Opens sockets.
 #[async_trait]
@@ -24,7 +24,7 @@ pub trait Net: Send + Sync + 'static {
     /// Listens on a TCP address.
     async fn listen(&self, on: SocketAddr) -> io::Result<Box<dyn Listener>>;
     /// Binds a UDP address.
-    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn Datagrams>>;
+    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>>;
     /// The addresses of a host name, best first, each with `port`. A network without names knows none.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let _ = port;
@@ -38,7 +38,7 @@ pub trait Listener: Send + Sync + 'static {
     /// The next connection and the peer's address.
     async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)>;
     /// The same for another runtime.
-    async fn accept_unopened(&self) -> io::Result<(Unopened, SocketAddr)> {
+    async fn accept_detached(&self) -> io::Result<(DetachedStream, SocketAddr)> {
         let (stream, peer) = self.accept().await?;
         Ok((Box::new(move || Ok(stream)), peer))
     }
@@ -47,22 +47,22 @@ pub trait Listener: Send + Sync + 'static {
 }
 
 /// How long accepting rests after an error.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The next connection of a port or socket. After an error (out of file descriptors, say), which the log has, accepting rests for a moment.
-pub async fn accepted<T, F: Future<Output = io::Result<T>>>(what: &str, accept: impl Fn() -> F) -> T {
+pub async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(what: &str, accept: impl Fn() -> F) -> T {
     loop {
         match accept().await {
             Ok(connection) => return connection,
             Err(error) => tracing::warn!(%error, "cannot accept {what}"),
         }
-        tokio::time::sleep(ACCEPT_PAUSE).await;
+        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
     }
 }
 
 /// Sends and receives datagrams.
 #[async_trait]
-pub trait Datagrams: Send + Sync + 'static {
+pub trait DatagramSocket: Send + Sync + 'static {
     /// Sends one datagram.
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()>;
     /// Receives one datagram into `buf`; what does not fit is cut off.
@@ -76,7 +76,7 @@ pub trait Datagrams: Send + Sync + 'static {
 pub struct TokioNet;
 
 struct TokioListener(tokio::net::TcpListener);
-struct TokioDatagrams(tokio::net::UdpSocket);
+struct TokioDatagramSocket(tokio::net::UdpSocket);
 
 // === impl TokioNet ===
 
@@ -93,8 +93,8 @@ impl Net for TokioNet {
         Ok(Box::new(TokioListener(tokio::net::TcpListener::bind(on).await?)))
     }
 
-    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
-        Ok(Box::new(TokioDatagrams(tokio::net::UdpSocket::bind(on).await?)))
+    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
+        Ok(Box::new(TokioDatagramSocket(tokio::net::UdpSocket::bind(on).await?)))
     }
 
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
@@ -110,7 +110,7 @@ impl Listener for TokioListener {
         Ok((Box::new(stream), peer))
     }
 
-    async fn accept_unopened(&self) -> io::Result<(Unopened, SocketAddr)> {
+    async fn accept_detached(&self) -> io::Result<(DetachedStream, SocketAddr)> {
         let (stream, peer) = self.0.accept().await?;
         stream.set_nodelay(true)?;
         let stream = stream.into_std()?;
@@ -123,7 +123,7 @@ impl Listener for TokioListener {
 }
 
 #[async_trait]
-impl Datagrams for TokioDatagrams {
+impl DatagramSocket for TokioDatagramSocket {
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         self.0.send_to(bytes, to).await.map(drop)
     }
@@ -143,12 +143,12 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[tokio::test]
-    async fn what_cannot_be_accepted_once_is_accepted_later() {
-        let tries = AtomicUsize::new(0);
-        let accept = async || match tries.fetch_add(1, Ordering::Relaxed) {
-            tried @ 2.. => Ok(tried),
+    async fn accept_is_retried_after_an_error() {
+        let attempts = AtomicUsize::new(0);
+        let accept = async || match attempts.fetch_add(1, Ordering::Relaxed) {
+            attempt @ 2.. => Ok(attempt),
             _ => Err(io::Error::from_raw_os_error(24)),
         };
-        assert_eq!(accepted("a connection", accept).await, 2);
+        assert_eq!(accept_with_retry("a connection", accept).await, 2);
     }
 }

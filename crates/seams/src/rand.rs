@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_25_base36_digits_and_no_two_are_equal() {
+    fn ids_are_unique_and_25_base36_digits() {
         let ids: std::collections::BTreeSet<String> = (0..1000).map(|_| OsRand.id25()).collect();
         assert_eq!(ids.len(), 1000);
         assert!(ids.iter().all(|i| i.len() == 25 && i.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase())));

@@ -27,11 +27,11 @@ impl Tasks {
         Tasks { tracker: TaskTracker::new(), stop: self.stop.child_token() }
     }
 
-    /// Starts a task. It is dropped at its next await point when the group stops; use [`Tasks::spawn_to_end`] for one that
+    /// Starts a task. It is dropped at its next await point when the group stops; use [`Tasks::spawn_graceful`] for one that
     /// wants to clean up.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let stop = self.stop.clone();
-        self.spawn_to_end(name, async move {
+        self.spawn_graceful(name, async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}
@@ -42,7 +42,11 @@ impl Tasks {
 
     /// Starts a task that watches [`Tasks::stopped`] itself and is awaited to its end.
     #[allow(clippy::disallowed_methods)] // this is the seam
-    pub fn spawn_to_end(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    pub fn spawn_graceful(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
         tracing::trace!(task = name, "task started");
         tokio::spawn(self.tracker.track_future(task))
     }
@@ -75,7 +79,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_child_stops_with_its_parent_and_alone() {
+    async fn child_stops_with_its_parent_or_independently() {
         let parent = Tasks::new();
         let (a, b) = (parent.child(), parent.child());
         a.spawn("a", std::future::pending());

@@ -10,24 +10,24 @@ use tokio_util::sync::CancellationToken;
 
 /// Threads with a runtime each: what one of them serves wakes none of the others. Without any, all runs where it is given.
 #[derive(Debug, Default)]
-pub struct Threads {
-    all: Vec<Handle>,
+pub struct ThreadPerCore {
+    runtimes: Vec<Handle>,
     /// Ends them.
     stop: CancellationToken,
 }
 
-// === impl Threads ===
+// === impl ThreadPerCore ===
 
-impl Threads {
+impl ThreadPerCore {
     /// One for each processor. The first is the caller's own, which should have a runtime for itself.
     ///
     /// # Errors
     /// The system gives no more threads or files.
-    pub fn start(name: &str) -> io::Result<Threads> {
+    pub fn start(name: &str) -> io::Result<ThreadPerCore> {
         let count = available_parallelism().map_or(1, NonZero::get);
-        let mut threads = Threads { all: vec![Handle::current()], stop: CancellationToken::new() };
+        let mut threads = ThreadPerCore { runtimes: vec![Handle::current()], stop: CancellationToken::new() };
         for _ in 1..count {
-            let (stop, (ready, made)) = (threads.stop.clone(), mpsc::sync_channel(1));
+            let (stop, (ready, started)) = (threads.stop.clone(), mpsc::sync_channel(1));
             // The simulation has no threads. (A runtime must not end in another one, as it would where no thread is given.)
             Builder::new().name(name.to_owned()).spawn(move || {
                 match runtime::Builder::new_current_thread().enable_all().build() {
@@ -38,20 +38,20 @@ impl Threads {
                     Err(error) => drop(ready.send(Err(error))),
                 }
             })?;
-            threads.all.push(made.recv().map_err(io::Error::other)??);
+            threads.runtimes.push(started.recv().map_err(io::Error::other)??);
         }
         Ok(threads)
     }
 
-    /// Starts a task of a group as [`Tasks::spawn_to_end`] does, in the thread that has the fewest. What it starts itself stays there, and
+    /// Starts a task of a group as [`Tasks::spawn_graceful`] does, in the thread that has the fewest. What it starts itself stays there, and
     /// counts.
-    pub fn spawn_to_end(&self, tasks: &Tasks, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let _there = self.all.iter().min_by_key(|thread| thread.metrics().num_alive_tasks()).map(Handle::enter);
-        tasks.spawn_to_end(name, task);
+    pub fn spawn_graceful(&self, tasks: &Tasks, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.runtimes.iter().min_by_key(|thread| thread.metrics().num_alive_tasks()).map(Handle::enter);
+        tasks.spawn_graceful(name, task);
     }
 }
 
-impl Drop for Threads {
+impl Drop for ThreadPerCore {
     fn drop(&mut self) {
         self.stop.cancel();
     }
@@ -66,30 +66,31 @@ mod tests {
     use tokio::sync::{Barrier, mpsc};
 
     #[tokio::test]
-    async fn tasks_are_divided_among_all_threads() {
-        let (threads, tasks) = (Threads::start("test").unwrap(), Tasks::new());
-        let count = 3 * threads.all.len();
-        let (all_run, (said, mut heard)) = (Arc::new(Barrier::new(count)), mpsc::unbounded_channel());
+    async fn tasks_are_spread_across_all_threads() {
+        let (threads, tasks) = (ThreadPerCore::start("test").unwrap(), Tasks::new());
+        let count = 3 * threads.runtimes.len();
+        let (barrier, (sender, mut receiver)) = (Arc::new(Barrier::new(count)), mpsc::unbounded_channel());
         for _ in 0..count {
-            let (all_run, said) = (Arc::clone(&all_run), said.clone());
-            threads.spawn_to_end(&tasks, "a task", async move {
-                said.send(format!("{:?}", thread::current().id())).unwrap();
-                all_run.wait().await;
+            let (barrier, sender) = (Arc::clone(&barrier), sender.clone());
+            threads.spawn_graceful(&tasks, "a task", async move {
+                sender.send(format!("{:?}", thread::current().id())).unwrap();
+                barrier.wait().await;
             });
         }
-        drop(said);
+        drop(sender);
         let mut by_thread: BTreeMap<String, usize> = BTreeMap::new();
-        while let Some(thread) = heard.recv().await {
+        while let Some(thread) = receiver.recv().await {
             *by_thread.entry(thread).or_default() += 1;
         }
-        assert_eq!(by_thread.into_values().collect::<Vec<_>>(), vec![3; threads.all.len()]);
+        assert_eq!(by_thread.into_values().collect::<Vec<_>>(), vec![3; threads.runtimes.len()]);
     }
 
     #[tokio::test]
-    async fn without_any_a_task_runs_where_it_is_given() {
+    async fn empty_pool_runs_tasks_on_the_calling_thread() {
         let (tasks, here) = (Tasks::new(), thread::current().id());
-        let (said, heard) = tokio::sync::oneshot::channel();
-        Threads::default().spawn_to_end(&tasks, "a task", async move { said.send(thread::current().id()).unwrap() });
-        assert_eq!(heard.await.unwrap(), here);
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        ThreadPerCore::default()
+            .spawn_graceful(&tasks, "a task", async move { sender.send(thread::current().id()).unwrap() });
+        assert_eq!(receiver.await.unwrap(), here);
     }
 }

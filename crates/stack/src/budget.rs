@@ -4,7 +4,7 @@ use crate::tree::{Node, Value};
 use std::collections::BTreeMap;
 
 /// What all values of a stack may weigh. A thousand services weigh about a tenth of that.
-const WEIGHT_MAX: usize = 64 << 20;
+const MAX_WEIGHT: usize = 64 << 20;
 
 /// What a value costs besides its text.
 const NODE_WEIGHT: usize = 64;
@@ -20,7 +20,7 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub(crate) fn new() -> Budget {
-        Budget::of(WEIGHT_MAX)
+        Budget::of(MAX_WEIGHT)
     }
 
     /// Creates a budget of `bytes`.
@@ -29,7 +29,7 @@ impl Budget {
     }
 
     /// Pays for a value, before it is made.
-    pub(crate) fn take(&mut self, weight: usize) -> Result<(), String> {
+    pub(crate) fn charge(&mut self, weight: usize) -> Result<(), String> {
         self.left = self.left.and_then(|left| left.checked_sub(weight));
         self.left.map(|_| ()).ok_or_else(|| {
             "this is too much for one stack; check what its aliases, `extends`, variables and port ranges repeat, or make several stacks"

@@ -1,10 +1,10 @@
 //! One Compose file in itself: read, filled with variables, and in the form in which it can be merged.
 
-use crate::forms::unify;
-use crate::reading::Reading;
+use crate::key_path::KeyPath;
+use crate::loader::Loader;
+use crate::normalize::normalize;
 use crate::tree::{Node, Value};
-use crate::variables::fill;
-use crate::way::Way;
+use crate::variables::interpolate_tree;
 use crate::yaml::{self, Document};
 use std::sync::Arc;
 
@@ -18,29 +18,29 @@ pub struct Source {
 }
 
 /// What a Compose file says, or faults.
-pub(crate) fn read(name: &Arc<str>, bytes: &[u8], reading: &mut Reading<'_>) -> Option<Document> {
-    let text = reading.decode(name, bytes)?;
-    let parsed = yaml::parse(name, &text, &mut reading.budget);
-    let mut document = parsed.map_err(|fault| reading.faults.push(fault)).ok()?;
+pub(crate) fn read(name: &Arc<str>, bytes: &[u8], loader: &mut Loader<'_>) -> Option<Document> {
+    let text = loader.decode(name, bytes)?;
+    let parsed = yaml::parse(name, &text, &mut loader.budget);
+    let mut document = parsed.map_err(|diagnostic| loader.errors.push(diagnostic)).ok()?;
     if !matches!(document.tree.value, Value::Map(_) | Value::Null) {
         let text = "this is no Compose file; it begins with `services:`, and a service's name below that";
-        reading.fail(&document.tree.place, String::new(), text.to_string());
+        loader.fail(&document.tree.location, String::new(), text.to_string());
         return None;
     }
-    drop_version(&mut document.tree, reading);
+    drop_version(&mut document.tree, loader);
     drop_extensions(&mut document.tree);
-    fill(&mut document.tree, &Way::Top, reading);
-    unify(&mut document.tree, &Way::Top);
+    interpolate_tree(&mut document.tree, &KeyPath::Root, loader);
+    normalize(&mut document.tree, &KeyPath::Root);
     Some(document)
 }
 
 /// `version` says how old the file is, not what it means. What is older than 3 means something else, though.
-fn drop_version(tree: &mut Node, reading: &mut Reading<'_>) {
+fn drop_version(tree: &mut Node, loader: &mut Loader<'_>) {
     let Some(version) = tree.take("version") else { return };
     let text = version.value.text().unwrap_or_default();
     if text.split('.').next() != Some("3") {
         let text = format!("version `{text}` is ignored, and the file read as one of version 3");
-        reading.note(Some(&version.place), "version", text);
+        loader.note(Some(&version.location), "version", text);
     }
 }
 

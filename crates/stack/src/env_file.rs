@@ -26,7 +26,7 @@ pub(crate) fn parse(
     known: &mut BTreeMap<String, String>,
     budget: &mut Budget,
 ) -> Result<Vec<Assignment>, (usize, String)> {
-    let mut reader = Reader { rest: text, line: 1 };
+    let mut reader = EnvFileParser { rest: text, line: 1 };
     let mut assignments: Vec<Assignment> = Vec::new();
     while let Some(start) = reader.next_statement() {
         let line = reader.line;
@@ -46,14 +46,14 @@ pub(crate) fn parse(
         if name.is_empty() {
             return Err(fail("a value without a name; write `NAME=value`".to_string()));
         }
-        budget.take(weight_of_text(name)).map_err(fail)?;
+        budget.charge(weight_of_text(name)).map_err(fail)?;
         if !statement[end..].starts_with(['=', ':']) {
             reader.rest = &statement[end..];
             assignments.push(Assignment { name: name.to_string(), value: None, line, missing: Vec::new() });
             continue;
         }
         reader.rest = &statement[end + 1..];
-        let mut earlier = Earlier { known, outer, budget, missing: Vec::new() };
+        let mut earlier = EnvFileLookup { known, outer, budget, missing: Vec::new() };
         let value = reader.value(&mut earlier).map_err(fail)?;
         let missing = earlier.missing;
         known.insert(name.to_string(), value.clone());
@@ -75,22 +75,22 @@ pub(crate) fn parse_raw(text: &str) -> Vec<Assignment> {
     assignments.collect()
 }
 
-struct Reader<'a> {
+struct EnvFileParser<'a> {
     rest: &'a str,
     line: usize,
 }
 
 /// The variables of the lines before, and those from elsewhere.
-struct Earlier<'a> {
+struct EnvFileLookup<'a> {
     known: &'a BTreeMap<String, String>,
     outer: &'a dyn Fn(&str) -> Option<String>,
     budget: &'a mut Budget,
     missing: Vec<String>,
 }
 
-// === impl Reader ===
+// === impl EnvFileParser ===
 
-impl<'a> Reader<'a> {
+impl<'a> EnvFileParser<'a> {
     /// Skips empty lines and comments.
     fn next_statement(&mut self) -> Option<&'a str> {
         loop {
@@ -160,12 +160,12 @@ fn unescape(c: char, value: &mut String) {
     }
 }
 
-// === impl Earlier ===
+// === impl EnvFileLookup ===
 
-impl Lookup for Earlier<'_> {
+impl Lookup for EnvFileLookup<'_> {
     fn value(&mut self, name: &str) -> Result<Option<String>, String> {
         let value = (self.outer)(name).or_else(|| self.known.get(name).cloned());
-        self.budget.take(value.as_ref().map_or(0, String::len))?;
+        self.budget.charge(value.as_ref().map_or(0, String::len))?;
         Ok(value)
     }
 
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_as_compose_does() {
+    fn values_parse_like_compose() {
         for (text, expected) in [
             ("A=b", "b"),
             ("A = b c ", "b c"),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_build_on_earlier_ones() {
+    fn values_can_use_earlier_lines() {
         let values = read("A=1\nB=${A}2\nC\nD=\"$B\"\n");
         assert_eq!(values[1].1.as_deref(), Some("12"));
         assert_eq!(values[2], ("C".to_string(), None));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_their_line() {
+    fn errors_include_the_line_number() {
         for (text, line, expected) in [
             ("A=1\nmy name=b", 2, "` ` cannot stand in the name"),
             ("A=\"x\ny\"\nB='c", 3, "never closed"),
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_raw_file_is_taken_by_the_letter() {
+    fn raw_file_is_read_literally() {
         let assignments = parse_raw("# c\nA=\"$x\" # y\nB\n\n");
         let values: Vec<_> =
             assignments.iter().map(|one| (one.name.as_str(), one.value.as_deref(), one.line)).collect();
@@ -253,7 +253,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_has_an_answer(text in "(A|=|\"|'|\\\\|[$]|[{]|[}]|#| |\n|\r|é|export|.)*") {
+        fn random_input_never_panics(text in "(A|=|\"|'|\\\\|[$]|[{]|[}]|#| |\n|\r|é|export|.)*") {
             let _ = parse(&text);
             parse_raw(&text);
         }

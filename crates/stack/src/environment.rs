@@ -2,15 +2,15 @@
 
 use crate::budget::weight_of_text;
 use crate::env_file::{self, Assignment};
-use crate::parts;
-use crate::reading::Reading;
-use crate::tree::{Entry, Node, Place, Value};
-use crate::way::shortened;
+use crate::include_scope;
+use crate::key_path::shortened;
+use crate::loader::Loader;
+use crate::tree::{Entry, Location, Node, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A file that `env_file` names.
-struct Named<'a> {
+struct EnvFileEntry<'a> {
     path: String,
     required: bool,
     raw: bool,
@@ -18,7 +18,7 @@ struct Named<'a> {
 }
 
 /// What the values in files of variables may use, beside the variables of the command.
-struct Known {
+struct EnvFileScope {
     /// What the service says itself: it is worth more than what any file does.
     own: BTreeMap<String, String>,
     /// What the files have set so far.
@@ -26,7 +26,7 @@ struct Known {
 }
 
 /// Makes `environment` of both, and takes `env_file` away.
-pub(crate) fn resolve(service: &mut Node, key: &str, reading: &mut Reading<'_>) {
+pub(crate) fn resolve(service: &mut Node, key: &str, loader: &mut Loader<'_>) {
     let files = service.take("env_file");
     let Value::Map(entries) = &mut service.value else { return };
     let at = entries.iter().position(|entry| entry.key == "environment");
@@ -39,26 +39,26 @@ pub(crate) fn resolve(service: &mut Node, key: &str, reading: &mut Reading<'_>) 
     if at.is_none() && files.is_none() {
         return;
     }
-    let mut variables = Merged::default();
+    let mut variables = MergedVariables::default();
     if let Some(files) = files {
         let texts = own.iter().filter_map(|entry| Some((entry.key.clone(), entry.node.value.text()?)));
-        let mut known = Known { own: texts.collect(), earlier: BTreeMap::new() };
-        for file in named(&files, &format!("{key}.env_file"), reading) {
-            parts::within(file.item, reading, |reading| {
-                read(&file, &format!("{key}.env_file"), reading, &mut known, &mut variables);
+        let mut known = EnvFileScope { own: texts.collect(), earlier: BTreeMap::new() };
+        for file in env_file_entries(&files, &format!("{key}.env_file"), loader) {
+            include_scope::with_defaults_of(file.item, loader, |loader| {
+                read(&file, &format!("{key}.env_file"), loader, &mut known, &mut variables);
             });
         }
     }
     own.into_iter().for_each(|entry| variables.add(entry));
     for entry in &mut variables.entries {
         let value = match &entry.node.value {
-            _ if reading.is_stopped() => break,
-            Value::Null => reading.variables.get(&entry.key),
+            _ if loader.is_stopped() => break,
+            Value::Null => loader.variables.get(&entry.key),
             // As `docker` has it, which knows no `.env`: that one switches nothing on again.
-            Value::Text(text) if text.is_empty() => reading.variables.surroundings.variable(&entry.key),
+            Value::Text(text) if text.is_empty() => loader.variables.file_source.variable(&entry.key),
             _ => None,
         };
-        if let Some(value) = value.filter(|value| reading.spend(value.len(), &entry.node.place, key)) {
+        if let Some(value) = value.filter(|value| loader.spend(value.len(), &entry.node.location, key)) {
             entry.node.value = Value::Text(value);
         }
     }
@@ -66,22 +66,21 @@ pub(crate) fn resolve(service: &mut Node, key: &str, reading: &mut Reading<'_>) 
     match at {
         Some(at) => entries[at].node.value = value,
         None => {
-            let node = Node { value, place: service.place.clone() };
+            let node = Node { value, location: service.location.clone() };
             entries.push(Entry { key: "environment".to_string(), node });
         }
     }
 }
 
 /// Gives the variables that services, secrets and configs only name the values that they have here: elsewhere they may have others, or none.
-pub(crate) fn pass_on(tree: &mut Node, reading: &mut Reading<'_>) {
+pub(crate) fn inline_variables(tree: &mut Node, loader: &mut Loader<'_>) {
     for kind in ["secrets", "configs"] {
         let Some(Value::Map(objects)) = tree.get_mut(kind).map(|node| &mut node.value) else { continue };
         for object in objects {
             let Value::Map(fields) = &mut object.node.value else { continue };
             for field in fields.iter_mut().filter(|field| field.key == "environment") {
-                let name =
-                    field.node.value.text().filter(|name| reading.variables.surroundings.variable(name).is_none());
-                if let Some(value) = name.and_then(|name| copy_variable(&name, &field.node.place, reading)) {
+                let name = field.node.value.text().filter(|name| loader.variables.file_source.variable(name).is_none());
+                if let Some(value) = name.and_then(|name| copy_variable(&name, &field.node.location, loader)) {
                     field.key = "content".to_owned();
                     field.node.value = Value::Text(value);
                 }
@@ -92,32 +91,32 @@ pub(crate) fn pass_on(tree: &mut Node, reading: &mut Reading<'_>) {
     for service in services {
         let Some(Value::Map(own)) = service.node.get_mut("environment").map(|node| &mut node.value) else { continue };
         for entry in own.iter_mut().filter(|entry| entry.node.value == Value::Null) {
-            entry.node.value = copy_variable(&entry.key, &entry.node.place, reading).map_or(Value::Null, Value::Text);
+            entry.node.value = copy_variable(&entry.key, &entry.node.location, loader).map_or(Value::Null, Value::Text);
         }
     }
 }
 
 /// Returns the value of a variable, and charges the budget for the copy.
-fn copy_variable(name: &str, place: &Place, reading: &mut Reading<'_>) -> Option<String> {
-    let value = if reading.is_stopped() { None } else { reading.variables.get(name) };
-    value.filter(|value| reading.spend(value.len(), place, ""))
+fn copy_variable(name: &str, location: &Location, loader: &mut Loader<'_>) -> Option<String> {
+    let value = if loader.is_stopped() { None } else { loader.variables.get(name) };
+    value.filter(|value| loader.spend(value.len(), location, ""))
 }
 
 /// Variables in the order in which they were first named, each with its last value.
 #[derive(Default)]
-struct Merged {
+struct MergedVariables {
     entries: Vec<Entry>,
-    places: BTreeMap<String, usize>,
+    positions: BTreeMap<String, usize>,
 }
 
-// === impl Merged ===
+// === impl MergedVariables ===
 
-impl Merged {
+impl MergedVariables {
     fn add(&mut self, entry: Entry) {
-        match self.places.get(&entry.key) {
+        match self.positions.get(&entry.key) {
             Some(&at) => self.entries[at] = entry,
             None => {
-                self.places.insert(entry.key.clone(), self.entries.len());
+                self.positions.insert(entry.key.clone(), self.entries.len());
                 self.entries.push(entry);
             }
         }
@@ -125,10 +124,10 @@ impl Merged {
 }
 
 /// `env_file: a`, `- a`, or `- path: a`.
-fn named<'a>(files: &'a Node, key: &str, reading: &mut Reading<'_>) -> Vec<Named<'a>> {
+fn env_file_entries<'a>(files: &'a Node, key: &str, loader: &mut Loader<'_>) -> Vec<EnvFileEntry<'a>> {
     let mut result = Vec::new();
     for item in files.items() {
-        reading.note_unknown_keys(item, key, &["path", "required", "format"]);
+        loader.note_unknown_keys(item, key, &["path", "required", "format"]);
         let (path, required, format) = match &item.value {
             Value::Map(_) => (item.get("path"), item.get("required"), item.get("format")),
             _ => (Some(item), None, None),
@@ -145,45 +144,51 @@ fn named<'a>(files: &'a Node, key: &str, reading: &mut Reading<'_>) -> Vec<Named
         };
         match (path.map(|node| &node.value), required, raw) {
             (Some(Value::Text(path)), Some(required), Some(raw)) if !path.is_empty() => {
-                result.push(Named { path: path.clone(), required, raw, item });
+                result.push(EnvFileEntry { path: path.clone(), required, raw, item });
             }
             _ => {
                 let text =
                     "this names no file; write `- web.env`, or `- {path: web.env, required: false, format: raw}`";
-                reading.fail(&item.place, key.to_string(), text.to_string());
+                loader.fail(&item.location, key.to_string(), text.to_string());
             }
         }
     }
     result
 }
 
-fn read(file: &Named<'_>, key: &str, reading: &mut Reading<'_>, known: &mut Known, variables: &mut Merged) {
-    if reading.is_stopped() {
+fn read(
+    file: &EnvFileEntry<'_>,
+    key: &str,
+    loader: &mut Loader<'_>,
+    known: &mut EnvFileScope,
+    variables: &mut MergedVariables,
+) {
+    if loader.is_stopped() {
         return;
     }
-    let path = reading.path(&file.path);
-    let Some(content) = reading.read(&path, &file.item.place, key) else { return };
+    let path = loader.path(&file.path);
+    let Some(content) = loader.read(&path, &file.item.location, key) else { return };
     let bytes = match content {
         Ok(bytes) => bytes,
         Err(_) if !file.required => return,
-        Err(why) => {
+        Err(reason) => {
             let text = format!(
-                "cannot read `{path}`: {why}; create it, or write `- {{path: {}, required: false}}` if it may be missing",
+                "cannot read `{path}`: {reason}; create it, or write `- {{path: {}, required: false}}` if it may be missing",
                 file.path
             );
-            reading.fail(&file.item.place, key.to_string(), text);
+            loader.fail(&file.item.location, key.to_string(), text);
             return;
         }
     };
     let name: Arc<str> = Arc::from(path.as_str());
-    for assignment in assignments(&name, &bytes, file.raw, known, reading) {
-        let place = Place { file: name.clone(), line: assignment.line };
+    for assignment in assignments(&name, &bytes, file.raw, known, loader) {
+        let location = Location { file: name.clone(), line: assignment.line };
         // Without a value it is passed on where there is one, and else says nothing: the image's own stays.
-        let Some(value) = assignment.value.or_else(|| copy_variable(&assignment.name, &place, reading)) else {
+        let Some(value) = assignment.value.or_else(|| copy_variable(&assignment.name, &location, loader)) else {
             continue;
         };
         let value = Value::Text(value);
-        variables.add(Entry { key: assignment.name, node: Node { value, place } });
+        variables.add(Entry { key: assignment.name, node: Node { value, location } });
     }
 }
 
@@ -192,10 +197,10 @@ pub(crate) fn add_defaults(
     path: String,
     bytes: &[u8],
     defaults: &mut BTreeMap<String, String>,
-    reading: &mut Reading<'_>,
+    loader: &mut Loader<'_>,
 ) {
-    let mut known = Known { own: BTreeMap::new(), earlier: std::mem::take(defaults) };
-    assignments(&Arc::from(path), bytes, false, &mut known, reading);
+    let mut known = EnvFileScope { own: BTreeMap::new(), earlier: std::mem::take(defaults) };
+    assignments(&Arc::from(path), bytes, false, &mut known, loader);
     *defaults = known.earlier;
 }
 
@@ -204,29 +209,29 @@ fn assignments(
     name: &Arc<str>,
     bytes: &[u8],
     raw: bool,
-    Known { own, earlier }: &mut Known,
-    reading: &mut Reading<'_>,
+    EnvFileScope { own, earlier }: &mut EnvFileScope,
+    loader: &mut Loader<'_>,
 ) -> Vec<Assignment> {
-    let Some(text) = reading.decode(name, bytes) else { return Vec::new() };
-    let at = |line| Place { file: name.clone(), line };
-    let variables = &reading.variables;
+    let Some(text) = loader.decode(name, bytes) else { return Vec::new() };
+    let at = |line| Location { file: name.clone(), line };
+    let variables = &loader.variables;
     let outer = |name: &str| variables.get(name).or_else(|| own.get(name).cloned());
     let result = match raw {
-        true => reading.budget.take(text.lines().count() * weight_of_text("")).map_err(|text| (1, text)).map(|()| {
+        true => loader.budget.charge(text.lines().count() * weight_of_text("")).map_err(|text| (1, text)).map(|()| {
             let found = env_file::parse_raw(&text);
             earlier.extend(found.iter().filter_map(|one| Some((one.name.clone(), one.value.clone()?))));
             found
         }),
-        false => env_file::parse(&text, &outer, earlier, &mut reading.budget),
+        false => env_file::parse(&text, &outer, earlier, &mut loader.budget),
     };
     let assignments = result.unwrap_or_else(|(line, text)| {
-        reading.fail(&at(line), String::new(), text);
+        loader.fail(&at(line), String::new(), text);
         Vec::new()
     });
     for assignment in &assignments {
         for missing in &assignment.missing {
             let advice = "set it, or put the value into single quotes if the `$` is a part of it";
-            reading.tell_missing(missing, &at(assignment.line), shortened(&assignment.name), advice);
+            loader.note_missing(missing, &at(assignment.line), shortened(&assignment.name), advice);
         }
     }
     assignments

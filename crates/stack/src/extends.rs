@@ -2,43 +2,43 @@
 
 use crate::budget::{weight, weight_of_relocation, weight_of_text};
 use crate::document;
-use crate::merge::{merge, uncover};
+use crate::key_path::{KeyPath, shortened};
+use crate::loader::Loader;
+use crate::merge::{apply_resets, merge};
 use crate::paths::{clean, directory, join, relocate};
-use crate::reading::Reading;
-use crate::tree::{Node, Place, Value};
-use crate::way::{Way, shortened};
+use crate::tree::{Location, Node, Value};
 use crate::yaml::Document;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 /// How many services may stand on each other.
-const CHAIN_MAX: usize = 32;
+const MAX_CHAIN_LEN: usize = 32;
 
 /// Completes all services of a file that extend others.
-pub(crate) fn resolve(document: &mut Document, reading: &mut Reading<'_>) {
+pub(crate) fn resolve(document: &mut Document, loader: &mut Loader<'_>) {
     let Some(Value::Map(services)) = document.tree.get("services").map(|node| &node.value) else { return };
     let extends = |service: &Node| service.get("extends").is_some();
     if !services.iter().any(|service| extends(&service.node)) {
         return;
     }
     let own = Rc::new(ServiceIndex::of(document.clone()));
-    let mut files = Files { known: BTreeMap::from([(String::new(), Some(own))]), reading };
+    let mut resolver = ExtendsResolver { known: BTreeMap::from([(String::new(), Some(own))]), loader };
     let Some(Value::Map(services)) = document.tree.get_mut("services").map(|node| &mut node.value) else { return };
     for service in services.iter_mut().filter(|service| extends(&service.node)) {
-        if files.reading.is_stopped() {
+        if resolver.loader.is_stopped() {
             return;
         }
-        if let Some(complete) = files.service("", &service.key, &mut Vec::new()) {
+        if let Some(complete) = resolver.service("", &service.key, &mut Vec::new()) {
             service.node = complete;
         }
     }
 }
 
-struct Files<'a, 'b> {
+struct ExtendsResolver<'a, 'b> {
     /// By path from the file where it began, which itself has none. Those that cannot be read are `None`.
     known: BTreeMap<String, Option<Rc<ServiceIndex>>>,
-    reading: &'a mut Reading<'b>,
+    loader: &'a mut Loader<'b>,
 }
 
 /// The services of one file, by name.
@@ -56,83 +56,83 @@ impl ServiceIndex {
         if let Some(Value::Map(entries)) = document.tree.take("services").map(|node| node.value) {
             services.extend(entries.into_iter().map(|entry| (entry.key, (entry.node, Vec::new()))));
         }
-        for keys in document.cuts {
+        for keys in document.resets {
             if let [section, name, rest @ ..] = keys.as_slice()
                 && section == "services"
                 && !rest.is_empty()
-                && let Some((_, cuts)) = services.get_mut(name)
+                && let Some((_, resets)) = services.get_mut(name)
             {
-                cuts.push(rest.to_vec());
+                resets.push(rest.to_vec());
             }
         }
-        ServiceIndex { file: document.tree.place.file, services }
+        ServiceIndex { file: document.tree.location.file, services }
     }
 }
 
-// === impl Files ===
+// === impl ExtendsResolver ===
 
-impl Files<'_, '_> {
+impl ExtendsResolver<'_, '_> {
     /// A service with everything that it extends. `chain` is what extends it.
     fn service(&mut self, file: &str, name: &str, chain: &mut Vec<(String, String)>) -> Option<Node> {
         let index = self.known.get(file)?.clone()?;
-        let (service, cuts) = index.services.get(name)?;
+        let (service, resets) = index.services.get(name)?;
         let mut service = service.clone();
         relocate(&mut service, directory(file));
         let Some(extends) = service.take("extends") else { return Some(service) };
 
         let key = format!("services.{}.extends", shortened(name));
         if chain.is_empty() {
-            self.reading.note_unknown_keys(&extends, &key, &["service", "file"]);
+            self.loader.note_unknown_keys(&extends, &key, &["service", "file"]);
         }
         let Some((base_file, base_name)) = target(&extends) else {
             let text = "this names no service; write `extends: {service: name}`, with `file: other.yml` if it is in another file";
-            self.reading.fail(&extends.place, key, text.to_string());
+            self.loader.fail(&extends.location, key, text.to_string());
             return None;
         };
         let base_file = base_file.map_or(file.to_string(), |path| clean(&join(directory(file), &path)));
         chain.push((file.to_string(), name.to_string()));
         if chain.contains(&(base_file.clone(), base_name.clone())) {
             let text = format!("`{base_name}` extends this service in turn; take one `extends` away");
-            self.reading.fail(&extends.place, key, text);
+            self.loader.fail(&extends.location, key, text);
             return None;
         }
-        if chain.len() > CHAIN_MAX {
+        if chain.len() > MAX_CHAIN_LEN {
             let text =
-                format!("more than {CHAIN_MAX} services extend each other; let this one extend the last directly");
-            self.reading.fail(&extends.place, key, text);
+                format!("more than {MAX_CHAIN_LEN} services extend each other; let this one extend the last directly");
+            self.loader.fail(&extends.location, key, text);
             return None;
         }
-        if !self.read(&base_file, &extends.place, &key) {
+        if !self.read(&base_file, &extends.location, &key) {
             return None;
         }
         let known = self.known.get(&base_file)?.as_ref()?;
-        let Some((found, found_cuts)) = known.services.get(&base_name) else {
+        let Some((found, found_resets)) = known.services.get(&base_name) else {
             let text = format!("there is no service `{base_name}` in {}; check the name", known.file);
-            self.reading.fail(&extends.place, key, text);
+            self.loader.fail(&extends.location, key, text);
             return None;
         };
-        let cuts_weight: usize = found_cuts.iter().flatten().map(|key| weight_of_text(key)).sum();
-        let cost = weight(found) + weight_of_relocation(found, directory(&base_file)) + cuts_weight;
-        if !self.reading.spend(cost, &extends.place, &key) {
+        let resets_weight: usize = found_resets.iter().flatten().map(|key| weight_of_text(key)).sum();
+        let cost = weight(found) + weight_of_relocation(found, directory(&base_file)) + resets_weight;
+        if !self.loader.spend(cost, &extends.location, &key) {
             return None;
         }
         let base = self.service(&base_file, &base_name, chain)?;
         chain.pop();
-        Some(merge(uncover(base, cuts), service, &Way::Key(&Way::Key(&Way::Top, "services"), name)))
+        Some(merge(apply_resets(base, resets), service, &KeyPath::Key(&KeyPath::Key(&KeyPath::Root, "services"), name)))
     }
 
     /// Sees to it that a file is known, and says whether it could be read.
-    fn read(&mut self, file: &str, place: &Place, key: &str) -> bool {
+    fn read(&mut self, file: &str, location: &Location, key: &str) -> bool {
         if let Some(known) = self.known.get(file) {
             return known.is_some();
         }
-        let path = self.reading.path(file);
-        let Some(content) = self.reading.read(&path, place, key) else { return false };
+        let path = self.loader.path(file);
+        let Some(content) = self.loader.read(&path, location, key) else { return false };
         let document = match content {
-            Ok(bytes) => document::read(&Arc::from(path), &bytes, self.reading),
-            Err(why) => {
-                let text = format!("cannot read `{path}`: {why}; paths start at the file that names them");
-                self.reading.fail(place, key.to_string(), text);
+            Ok(bytes) => document::read(&Arc::from(path), &bytes, self.loader),
+            Err(reason) => {
+                let text = format!("cannot read `{path}`: {reason}; paths start at the file that names them");
+                self.loader.fail(location, key.to_string(), text);
                 None
             }
         };

@@ -2,30 +2,30 @@
 //! is worth more than what it includes.
 
 use crate::budget::weight_of_relocation;
-use crate::merge::{merge, merge_cost, uncover};
+use crate::key_path::KeyPath;
+use crate::loader::Loader;
+use crate::merge::{apply_resets, merge, merge_cost};
 use crate::paths::{clean, directory, join, relocate_all};
-use crate::reading::Reading;
-use crate::tree::{Node, Place, Value};
-use crate::way::Way;
+use crate::tree::{Location, Node, Value};
 use crate::yaml::Document;
-use crate::{document, environment, extends, parts};
+use crate::{document, environment, extends, include_scope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How many files a file may include, with what those include, and so on.
-const FILES_MAX: usize = 500;
+const MAX_FILES: usize = 500;
 
 /// Brings the files together that are one application.
 pub(crate) struct Includer<'a, 'b> {
-    reading: &'a mut Reading<'b>,
+    loader: &'a mut Loader<'b>,
     /// The files that include what is being read, the outermost first.
-    within: Vec<String>,
+    ancestors: Vec<String>,
     /// How many were read.
     files: usize,
 }
 
 /// An item of `include`.
-struct Wanted {
+struct IncludeEntry {
     /// Several are one, the later ones over the earlier.
     paths: Vec<String>,
     /// Where their paths start, unless that is where the first one is.
@@ -38,81 +38,87 @@ struct Wanted {
 
 impl<'a, 'b> Includer<'a, 'b> {
     /// For what the file of this name includes.
-    pub(crate) fn new(file: &str, reading: &'a mut Reading<'b>) -> Includer<'a, 'b> {
-        Includer { reading, within: vec![clean(file)], files: 0 }
+    pub(crate) fn new(file: &str, loader: &'a mut Loader<'b>) -> Includer<'a, 'b> {
+        Includer { loader, ancestors: vec![clean(file)], files: 0 }
     }
 
     /// Puts a file over what it includes. `project` is where its paths start, from the first file's directory.
     pub(crate) fn resolve(&mut self, document: &mut Document, project: &str) {
         let Some(include) = document.tree.take("include") else { return };
         for item in include.items() {
-            if self.reading.is_stopped() {
+            if self.loader.is_stopped() {
                 return;
             }
-            self.reading.note_unknown_keys(item, "include", &["path", "project_directory", "env_file"]);
-            let Some(wanted) = Wanted::of(item) else {
+            self.loader.note_unknown_keys(item, "include", &["path", "project_directory", "env_file"]);
+            let Some(entry) = IncludeEntry::of(item) else {
                 let text = "this names no file; write `- other/compose.yml`, or `- {path: other/compose.yml, env_file: other.env}`";
-                self.fail(&item.place, text.into());
+                self.fail(&item.location, text.into());
                 continue;
             };
-            if let Some(included) = self.read(&wanted, project, &item.place) {
-                if !self.reading.spend(
-                    merge_cost(&included, &document.tree) + document.cuts.len(),
-                    &item.place,
+            if let Some(included) = self.read(&entry, project, &item.location) {
+                if !self.loader.spend(
+                    merge_cost(&included, &document.tree) + document.resets.len(),
+                    &item.location,
                     "include",
                 ) {
                     return;
                 }
-                let empty = Node { value: Value::Null, place: document.tree.place.clone() };
+                let empty = Node { value: Value::Null, location: document.tree.location.clone() };
                 let own = std::mem::replace(&mut document.tree, empty);
-                document.tree = merge(uncover(included, &document.cuts), own, &Way::Top);
+                document.tree = merge(apply_resets(included, &document.resets), own, &KeyPath::Root);
             }
         }
     }
 
-    fn fail(&mut self, place: &Place, text: String) {
-        self.reading.fail(place, "include".into(), text);
+    fn fail(&mut self, location: &Location, text: String) {
+        self.loader.fail(location, "include".into(), text);
     }
 
-    fn read(&mut self, wanted: &Wanted, project: &str, place: &Place) -> Option<Node> {
+    fn read(&mut self, entry: &IncludeEntry, project: &str, location: &Location) -> Option<Node> {
         let relative = |path: &String| clean(&join(project, path));
-        let inner = match &wanted.directory {
+        let inner = match &entry.directory {
             Some(other) => relative(other),
-            None => directory(&relative(wanted.paths.first()?)).to_owned(),
+            None => directory(&relative(entry.paths.first()?)).to_owned(),
         };
         // The application's own variables are worth more than those of its parts.
-        let mut own = self.defaults(wanted, project, &inner, place);
-        own.retain(|name, _| !self.reading.variables.defaults.contains_key(name));
-        self.reading.variables.defaults.extend(own.clone());
-        let mut tree = Node { value: Value::Null, place: place.clone() };
-        for path in &wanted.paths {
-            if self.reading.is_stopped() {
+        let mut own = self.defaults(entry, project, &inner, location);
+        own.retain(|name, _| !self.loader.variables.defaults.contains_key(name));
+        self.loader.variables.defaults.extend(own.clone());
+        let mut tree = Node { value: Value::Null, location: location.clone() };
+        for path in &entry.paths {
+            if self.loader.is_stopped() {
                 break;
             }
-            let Some(document) = self.document(&relative(path), &inner, place) else { continue };
-            if self.reading.spend(merge_cost(&tree, &document.tree), place, "include") {
-                tree = merge(uncover(tree, &document.cuts), document.tree, &Way::Top);
+            let Some(document) = self.document(&relative(path), &inner, location) else { continue };
+            if self.loader.spend(merge_cost(&tree, &document.tree), location, "include") {
+                tree = merge(apply_resets(tree, &document.resets), document.tree, &KeyPath::Root);
             }
         }
         for name in own.keys() {
-            self.reading.variables.defaults.remove(name);
+            self.loader.variables.defaults.remove(name);
         }
         Some(tree)
     }
 
     /// What the files of variables say that are for this part.
-    fn defaults(&mut self, wanted: &Wanted, project: &str, inner: &str, place: &Place) -> BTreeMap<String, String> {
-        let is_named = !wanted.env_files.is_empty();
-        let named = wanted.env_files.iter().map(|path| join(project, path));
+    fn defaults(
+        &mut self,
+        entry: &IncludeEntry,
+        project: &str,
+        inner: &str,
+        location: &Location,
+    ) -> BTreeMap<String, String> {
+        let is_named = !entry.env_files.is_empty();
+        let named = entry.env_files.iter().map(|path| join(project, path));
         let files = named.chain((!is_named).then(|| join(inner, ".env")));
         let mut found = BTreeMap::new();
         for file in files {
-            let path = self.reading.path(&file);
-            let Some(content) = self.reading.read(&path, place, "include") else { break };
+            let path = self.loader.path(&file);
+            let Some(content) = self.loader.read(&path, location, "include") else { break };
             match content {
-                Ok(bytes) => environment::add_defaults(path, &bytes, &mut found, self.reading),
-                Err(why) if is_named => {
-                    self.fail(place, format!("cannot read `{path}`: {why}; create it, or take `env_file` out"));
+                Ok(bytes) => environment::add_defaults(path, &bytes, &mut found, self.loader),
+                Err(reason) if is_named => {
+                    self.fail(location, format!("cannot read `{path}`: {reason}; create it, or take `env_file` out"));
                 }
                 Err(_) => {}
             }
@@ -120,45 +126,45 @@ impl<'a, 'b> Includer<'a, 'b> {
         found
     }
 
-    fn document(&mut self, relative: &str, inner: &str, place: &Place) -> Option<Document> {
-        let path = clean(&self.reading.path(relative));
-        if self.within.contains(&path) {
-            self.fail(place, format!("`{path}` includes this file in turn; take one `include` away"));
+    fn document(&mut self, relative: &str, inner: &str, location: &Location) -> Option<Document> {
+        let path = clean(&self.loader.path(relative));
+        if self.ancestors.contains(&path) {
+            self.fail(location, format!("`{path}` includes this file in turn; take one `include` away"));
             return None;
         }
         self.files += 1;
-        if self.files > FILES_MAX {
-            self.fail(place, format!("this includes more than {FILES_MAX} files; make several stacks"));
+        if self.files > MAX_FILES {
+            self.fail(location, format!("this includes more than {MAX_FILES} files; make several stacks"));
             return None;
         }
-        let bytes = match self.reading.read(&path, place, "include")? {
+        let bytes = match self.loader.read(&path, location, "include")? {
             Ok(bytes) => bytes,
-            Err(why) => {
+            Err(reason) => {
                 let advice = "paths start at the file that names them, and none is on the web";
-                self.fail(place, format!("cannot read `{path}`: {why}; {advice}"));
+                self.fail(location, format!("cannot read `{path}`: {reason}; {advice}"));
                 return None;
             }
         };
-        let mut document = document::read(&Arc::from(path.as_str()), &bytes, self.reading)?;
+        let mut document = document::read(&Arc::from(path.as_str()), &bytes, self.loader)?;
         let _ = document.tree.take("name");
-        if !self.reading.spend(weight_of_relocation(&document.tree, inner), place, "include") {
+        if !self.loader.spend(weight_of_relocation(&document.tree, inner), location, "include") {
             return None;
         }
         relocate_all(&mut document.tree, inner);
-        self.within.push(path);
+        self.ancestors.push(path);
         self.resolve(&mut document, inner);
-        self.within.pop();
-        extends::resolve(&mut document, self.reading);
-        environment::pass_on(&mut document.tree, self.reading);
-        parts::mark(&mut document.tree, self.reading);
+        self.ancestors.pop();
+        extends::resolve(&mut document, self.loader);
+        environment::inline_variables(&mut document.tree, self.loader);
+        include_scope::tag_env_files(&mut document.tree, self.loader);
         Some(document)
     }
 }
 
-// === impl Wanted ===
+// === impl IncludeEntry ===
 
-impl Wanted {
-    fn of(item: &Node) -> Option<Wanted> {
+impl IncludeEntry {
+    fn of(item: &Node) -> Option<IncludeEntry> {
         let (path, directory, env_file) = match &item.value {
             Value::Map(_) => (item.get("path")?, item.get("project_directory"), item.get("env_file")),
             Value::Text(_) => (item, None, None),
@@ -170,7 +176,7 @@ impl Wanted {
             Some(_) => return None,
         };
         let env_files = env_file.map_or(Some(Vec::new()), texts)?;
-        texts(path).filter(|paths| !paths.is_empty()).map(|paths| Wanted { paths, directory, env_files })
+        texts(path).filter(|paths| !paths.is_empty()).map(|paths| IncludeEntry { paths, directory, env_files })
     }
 }
 

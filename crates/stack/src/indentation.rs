@@ -9,31 +9,32 @@
 //! Docker reads that. YAML 1.2, and our parser with it, wants the last line further to the right.
 
 /// Indentation that is deep enough below everything that a file may hold.
-const DEEP: usize = 256;
+const MAX_INDENT: usize = 256;
 
 /// What the text may become.
-const LENGTH_MAX: usize = 16 << 20;
+const MAX_TEXT_BYTES: usize = 16 << 20;
 
 /// The text with the lines that go on in brackets or quotes indented below what they belong to. It means the same, line by line.
 ///
 /// This is for text that the parser refuses, so it may be wrong about what few people write. `None` if nothing changes, or
 /// the text gets too long.
-pub(crate) fn deepen(text: &str) -> Option<String> {
-    let mut lines = Lines { result: String::with_capacity(text.len()), state: State::Block, brackets: 0, pad: 0 };
-    let mut block_text: Option<BlockText> = None;
+pub(crate) fn reindent(text: &str) -> Option<String> {
+    let mut lines =
+        Reindenter { result: String::with_capacity(text.len()), state: ScanState::Block, brackets: 0, pad: 0 };
+    let mut block_text: Option<BlockScalar> = None;
     for line in text.split_inclusive('\n') {
         let indentation = line.len() - line.trim_start_matches(' ').len();
         if let Some(block) = &mut block_text {
-            if block.takes(line, indentation) {
+            if block.contains_line(line, indentation) {
                 lines.result.push_str(line);
                 continue;
             }
             block_text = None;
         }
         if lines.read(line) {
-            block_text = Some(BlockText { above: indentation, first: None });
+            block_text = Some(BlockScalar { above: indentation, first: None });
         }
-        if lines.result.len() > LENGTH_MAX {
+        if lines.result.len() > MAX_TEXT_BYTES {
             return None;
         }
     }
@@ -41,7 +42,7 @@ pub(crate) fn deepen(text: &str) -> Option<String> {
 }
 
 /// The lines after a `|` or `>`.
-struct BlockText {
+struct BlockScalar {
     /// The indentation of the line with the `|`.
     above: usize,
     /// That of the first line of the text.
@@ -49,7 +50,7 @@ struct BlockText {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum State {
+enum ScanState {
     /// Outside of quotes; a value may begin here.
     Block,
     /// In a word without quotes, which may hold any of them.
@@ -57,36 +58,36 @@ enum State {
     Quoted(char),
 }
 
-struct Lines {
+struct Reindenter {
     result: String,
-    state: State,
+    state: ScanState,
     /// How many brackets are open.
     brackets: usize,
     /// How far the following lines are moved.
     pad: usize,
 }
 
-// === impl BlockText ===
+// === impl BlockScalar ===
 
-impl BlockText {
-    fn takes(&mut self, line: &str, indentation: usize) -> bool {
+impl BlockScalar {
+    fn contains_line(&mut self, line: &str, indentation: usize) -> bool {
         line.trim().is_empty() || indentation >= *self.first.get_or_insert(indentation.max(self.above + 1))
     }
 }
 
-// === impl Lines ===
+// === impl Reindenter ===
 
-impl Lines {
+impl Reindenter {
     /// Reads one line, and says whether the text of a `|` or `>` follows.
     fn read(&mut self, line: &str) -> bool {
-        let goes_on = self.brackets > 0 || matches!(self.state, State::Quoted(_));
+        let is_continuation = self.brackets > 0 || matches!(self.state, ScanState::Quoted(_));
         // An empty line in quotes is a line break, and needs no indentation.
-        if goes_on && !line.trim().is_empty() {
+        if is_continuation && !line.trim().is_empty() {
             self.result.extend(std::iter::repeat_n(' ', self.pad));
         }
         self.result.push_str(line);
-        if !matches!(self.state, State::Quoted(_)) {
-            self.state = State::Block;
+        if !matches!(self.state, ScanState::Quoted(_)) {
+            self.state = ScanState::Block;
         }
 
         let mut before = ' ';
@@ -94,37 +95,37 @@ impl Lines {
         while let Some((at, c)) = characters.next() {
             let next = characters.peek().map_or('\n', |(_, next)| *next);
             match (self.state, c) {
-                (State::Quoted('"'), '\\') => {
+                (ScanState::Quoted('"'), '\\') => {
                     characters.next();
                 }
                 // A doubled quote is one in the text.
-                (State::Quoted('\''), '\'') if next == '\'' => {
+                (ScanState::Quoted('\''), '\'') if next == '\'' => {
                     characters.next();
                 }
-                (State::Quoted(quote), c) if c == quote => self.state = State::Word,
-                (State::Quoted(_), _) => {}
+                (ScanState::Quoted(quote), c) if c == quote => self.state = ScanState::Word,
+                (ScanState::Quoted(_), _) => {}
                 (_, '#') if before.is_whitespace() => return false,
                 (_, ']' | '}') if self.brackets > 0 => {
                     self.brackets -= 1;
-                    self.state = State::Word;
+                    self.state = ScanState::Word;
                 }
-                (_, ',') if self.brackets > 0 => self.state = State::Block,
+                (_, ',') if self.brackets > 0 => self.state = ScanState::Block,
                 (_, ':') if next.is_whitespace() || (self.brackets > 0 && matches!(before, '"' | '\'')) => {
-                    self.state = State::Block;
+                    self.state = ScanState::Block;
                 }
-                (State::Word, _) => {}
-                (State::Block, '[' | '{' | '"' | '\'') => {
+                (ScanState::Word, _) => {}
+                (ScanState::Block, '[' | '{' | '"' | '\'') => {
                     if self.brackets == 0 {
-                        self.pad = (at + 1).min(DEEP);
+                        self.pad = (at + 1).min(MAX_INDENT);
                     }
-                    if matches!(c, '[' | '{') { self.brackets += 1 } else { self.state = State::Quoted(c) }
+                    if matches!(c, '[' | '{') { self.brackets += 1 } else { self.state = ScanState::Quoted(c) }
                 }
-                (State::Block, '|' | '>') if self.brackets == 0 => return true,
-                (State::Block, '-' | '?') if next.is_whitespace() => {}
+                (ScanState::Block, '|' | '>') if self.brackets == 0 => return true,
+                (ScanState::Block, '-' | '?') if next.is_whitespace() => {}
                 // An anchor or a tag goes before the value.
-                (State::Block, '&' | '!') => while characters.next_if(|(_, c)| !c.is_whitespace()).is_some() {},
-                (State::Block, c) if c.is_whitespace() => {}
-                (State::Block, _) => self.state = State::Word,
+                (ScanState::Block, '&' | '!') => while characters.next_if(|(_, c)| !c.is_whitespace()).is_some() {},
+                (ScanState::Block, c) if c.is_whitespace() => {}
+                (ScanState::Block, _) => self.state = ScanState::Word,
             }
             before = c;
         }
@@ -138,7 +139,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn only_lines_in_brackets_and_quotes_are_moved() {
+    fn only_continuation_lines_are_indented() {
         for (text, expected) in [
             ("a: [\n  b\n]\nc: d\n", "a: [\n      b\n    ]\nc: d\n"),
             ("a: {b: \"]\nc\", d: [e]\n}\nf:\n", "a: {b: \"]\n    c\", d: [e]\n    }\nf:\n"),
@@ -150,15 +151,15 @@ mod tests {
             ("- a: >\n    {\n  b: {\n}", "- a: >\n    {\n  b: {\n      }"),
             ("a: &b !!seq [\nc]", "a: &b !!seq [\n             c]"),
         ] {
-            assert_eq!(deepen(text).unwrap_or(text.to_string()), expected, "{text}");
+            assert_eq!(reindent(text).unwrap_or(text.to_string()), expected, "{text}");
         }
     }
 
     proptest! {
         #[test]
-        fn nothing_but_spaces_is_added(text in "([a-z]|: |- |\n| |[\\[\\]{},]|\"|'|#|[|]|>|\\\\|é)*") {
+        fn only_spaces_are_added(text in "([a-z]|: |- |\n| |[\\[\\]{},]|\"|'|#|[|]|>|\\\\|é)*") {
             let without = |text: &str| text.replace(' ', "");
-            prop_assert_eq!(without(&deepen(&text).unwrap_or(text.clone())), without(&text));
+            prop_assert_eq!(without(&reindent(&text).unwrap_or(text.clone())), without(&text));
         }
     }
 }

@@ -1,16 +1,16 @@
 //! `$NAME` and `${NAME:-default}` in one text.
 
 /// How deep defaults may stand in defaults.
-const DEPTH_MAX: usize = 16;
+const MAX_DEPTH: usize = 16;
 
 /// What one text may become. What is larger belongs into a config.
-const LENGTH_MAX: usize = 1 << 20;
+const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// Replaces the variables in a text. `lookup` gives their values, and learns which ones were asked for without a default.
 ///
 /// The values themselves are not looked through for variables.
 pub(crate) fn interpolate(text: &str, lookup: &mut dyn Lookup) -> Result<String, String> {
-    let mut reader = Reader { rest: text, lookup, result: String::new() };
+    let mut reader = Interpolator { rest: text, lookup, result: String::new() };
     reader.text(0, true)?;
     Ok(reader.result)
 }
@@ -24,7 +24,7 @@ pub(crate) trait Lookup {
     fn missing(&mut self, name: &str) -> String;
 }
 
-struct Reader<'a> {
+struct Interpolator<'a> {
     rest: &'a str,
     lookup: &'a mut dyn Lookup,
     result: String,
@@ -34,53 +34,53 @@ struct Reader<'a> {
 struct Operator {
     /// With a `:`, an empty value is as good as none.
     empty_is_unset: bool,
-    kind: Kind,
+    kind: OperatorKind,
 }
 
-enum Kind {
+enum OperatorKind {
     Default,
     Required,
     Alternative,
 }
 
-// === impl Reader ===
+// === impl Interpolator ===
 
-impl<'a> Reader<'a> {
+impl<'a> Interpolator<'a> {
     /// Reads on to the end; in braces, which are `depth` deep, to the one that closes them. Where the text does not count, as a
     /// default does not if there is a value, it is only read.
-    fn text(&mut self, depth: usize, counts: bool) -> Result<(), String> {
+    fn text(&mut self, depth: usize, emit: bool) -> Result<(), String> {
         let mut open = 0_usize;
         while let Some(at) = self.rest.find(|c: char| c == '$' || (depth > 0 && matches!(c, '{' | '}'))) {
-            self.push(at, counts)?;
+            self.push(at, emit)?;
             match self.rest.as_bytes().first() {
                 Some(b'{') => open += 1,
                 Some(b'}') if open == 0 => return Ok(()),
                 Some(b'}') => open -= 1,
                 _ => {
-                    self.variable(depth, counts)?;
+                    self.variable(depth, emit)?;
                     continue;
                 }
             }
-            self.push(1, counts)?;
+            self.push(1, emit)?;
         }
         if depth > 0 {
             return Err("a `${` is never closed; write the `}` after it, or `$$` for a mere dollar sign".to_string());
         }
-        self.push(self.rest.len(), counts)
+        self.push(self.rest.len(), emit)
     }
 
     /// Takes over so many bytes as they are.
-    fn push(&mut self, length: usize, counts: bool) -> Result<(), String> {
+    fn push(&mut self, length: usize, emit: bool) -> Result<(), String> {
         let (taken, rest) = self.rest.split_at(length);
         self.rest = rest;
-        self.add(taken, counts)
+        self.add(taken, emit)
     }
 
-    fn add(&mut self, text: &str, counts: bool) -> Result<(), String> {
-        if !counts {
+    fn add(&mut self, text: &str, emit: bool) -> Result<(), String> {
+        if !emit {
             return Ok(());
         }
-        if self.result.len() + text.len() > LENGTH_MAX {
+        if self.result.len() + text.len() > MAX_VALUE_BYTES {
             return Err(
                 "with its variables this is longer than 1 MiB; put it into a config, and mount that".to_string()
             );
@@ -90,62 +90,62 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads what begins with a `$`.
-    fn variable(&mut self, depth: usize, counts: bool) -> Result<(), String> {
+    fn variable(&mut self, depth: usize, emit: bool) -> Result<(), String> {
         let after = &self.rest[1..];
         if let Some(rest) = after.strip_prefix('$') {
             self.rest = rest;
-            return self.add("$", counts);
+            return self.add("$", emit);
         }
         if let Some(braced) = after.strip_prefix('{') {
             let (name, rest) = split_name(braced);
             if name.is_empty() {
-                return Err(format!("`{}` names no variable; {ADVICE}", excerpt(self.rest)));
+                return Err(format!("`{}` names no variable; {SYNTAX_HINT}", excerpt(self.rest)));
             }
-            if depth >= DEPTH_MAX {
-                return Err(format!("defaults stand in defaults more than {DEPTH_MAX} deep; write fewer"));
+            if depth >= MAX_DEPTH {
+                return Err(format!("defaults stand in defaults more than {MAX_DEPTH} deep; write fewer"));
             }
             let begin = self.rest;
             self.rest = rest;
-            return self.braced(name, begin, depth, counts);
+            return self.braced(name, begin, depth, emit);
         }
         let (name, rest) = split_name(after);
         self.rest = rest;
         // As in Compose, a `$` that starts no variable is literal: `$(date)`, `$1`, `^name$`.
         if name.is_empty() {
-            return self.add("$", counts);
+            return self.add("$", emit);
         }
-        self.substitute(name, counts)
+        self.substitute(name, emit)
     }
 
     /// Adds the value of a variable that has no default.
-    fn substitute(&mut self, name: &str, counts: bool) -> Result<(), String> {
-        if !counts {
+    fn substitute(&mut self, name: &str, emit: bool) -> Result<(), String> {
+        if !emit {
             return Ok(());
         }
         let value = self.lookup.value(name)?.unwrap_or_else(|| self.lookup.missing(name));
-        self.add(&value, counts)
+        self.add(&value, emit)
     }
 
     /// Reads what follows the name in `${NAME…}`.
-    fn braced(&mut self, name: &str, begin: &str, depth: usize, counts: bool) -> Result<(), String> {
+    fn braced(&mut self, name: &str, begin: &str, depth: usize, emit: bool) -> Result<(), String> {
         if let Some(rest) = self.rest.strip_prefix('}') {
             self.rest = rest;
-            return self.substitute(name, counts);
+            return self.substitute(name, emit);
         }
         let value = self.lookup.value(name)?;
         let Some((operator, rest)) = split_operator(self.rest) else {
             let text = excerpt(begin);
-            return Err(format!("`{text}` cannot be read after `{name}`; {ADVICE}"));
+            return Err(format!("`{text}` cannot be read after `{name}`; {SYNTAX_HINT}"));
         };
         self.rest = rest;
         let value = value.filter(|value| !(operator.empty_is_unset && value.is_empty()));
-        let word_counts = counts && value.is_some() == matches!(operator.kind, Kind::Alternative);
+        let emit_word = emit && value.is_some() == matches!(operator.kind, OperatorKind::Alternative);
         let length = self.result.len();
-        self.text(depth + 1, word_counts)?;
+        self.text(depth + 1, emit_word)?;
         self.rest = &self.rest[1..];
         match (operator.kind, value) {
-            (Kind::Default | Kind::Required, Some(value)) => self.add(&value, counts),
-            (Kind::Required, None) if counts => {
+            (OperatorKind::Default | OperatorKind::Required, Some(value)) => self.add(&value, emit),
+            (OperatorKind::Required, None) if emit => {
                 let message = self.result.split_off(length);
                 let colon = if message.is_empty() { "" } else { ": " };
                 let state = if operator.empty_is_unset { "not set, or empty" } else { "not set" };
@@ -156,11 +156,11 @@ impl<'a> Reader<'a> {
     }
 }
 
-const ADVICE: &str = "write `$$` for a dollar sign, or `${NAME}` or `${NAME:-default}` for a variable";
+const SYNTAX_HINT: &str = "write `$$` for a dollar sign, or `${NAME}` or `${NAME:-default}` for a variable";
 
 fn split_name(text: &str) -> (&str, &str) {
     let is_name = |(at, c): (usize, char)| c == '_' || c.is_ascii_alphabetic() || (at > 0 && c.is_ascii_digit());
-    let end = text.char_indices().find(|&place| !is_name(place)).map_or(text.len(), |(at, _)| at);
+    let end = text.char_indices().find(|&indexed_char| !is_name(indexed_char)).map_or(text.len(), |(at, _)| at);
     text.split_at(end)
 }
 
@@ -170,9 +170,9 @@ fn split_operator(text: &str) -> Option<(Operator, &str)> {
         None => (false, text),
     };
     let kind = match text.as_bytes().first()? {
-        b'-' => Kind::Default,
-        b'?' => Kind::Required,
-        b'+' => Kind::Alternative,
+        b'-' => OperatorKind::Default,
+        b'?' => OperatorKind::Required,
+        b'+' => OperatorKind::Alternative,
         _ => return None,
     };
     Some((Operator { empty_is_unset, kind }, &text[1..]))
@@ -191,11 +191,11 @@ mod tests {
     use proptest::prelude::*;
 
     #[derive(Default)]
-    struct Fixed {
+    struct FakeLookup {
         missing: Vec<String>,
     }
 
-    impl Lookup for Fixed {
+    impl Lookup for FakeLookup {
         fn value(&mut self, name: &str) -> Result<Option<String>, String> {
             Ok(match name {
                 "SET" => Some("$value".to_string()),
@@ -210,8 +210,8 @@ mod tests {
         }
     }
 
-    fn ask(text: &str) -> Result<String, String> {
-        interpolate(text, &mut Fixed::default())
+    fn expand(text: &str) -> Result<String, String> {
+        interpolate(text, &mut FakeLookup::default())
     }
 
     #[test]
@@ -230,20 +230,20 @@ mod tests {
             ("{}}{", "{}}{"),
             ("${NONE:-$$}", "$"),
         ] {
-            assert_eq!(ask(text).as_deref(), Ok(expected), "{text}");
+            assert_eq!(expand(text).as_deref(), Ok(expected), "{text}");
         }
     }
 
     #[test]
     fn dollar_sign_without_a_name_is_literal() {
         for text in ["$", "^report$", "costs $5", "echo $(date); exit $?", "$ $- $é $@ $}"] {
-            assert_eq!(ask(text).as_deref(), Ok(text));
+            assert_eq!(expand(text).as_deref(), Ok(text));
         }
-        assert_eq!(ask("${NONE:-a$} ${NONE:-$(b)} $$$").as_deref(), Ok("a$ $(b) $$"));
+        assert_eq!(expand("${NONE:-a$} ${NONE:-$(b)} $$$").as_deref(), Ok("a$ $(b) $$"));
     }
 
     #[test]
-    fn what_is_no_variable_is_explained() {
+    fn invalid_syntax_is_explained() {
         for (text, expected) in [
             ("costs ${5}", "write `$$` for a dollar sign"),
             ("${}", "names no variable"),
@@ -253,32 +253,32 @@ mod tests {
             ("${NONE:?no password}", "`NONE` is not set, or empty: no password; set it"),
             ("${NONE?}", "`NONE` is not set; set it"),
         ] {
-            let error = ask(text).unwrap_err();
+            let error = expand(text).unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn variables_without_a_value_or_a_default_are_told_of() {
-        let mut lookup = Fixed::default();
+    fn unset_variables_are_reported() {
+        let mut lookup = FakeLookup::default();
         interpolate("$A ${B} ${C-x} ${D+x} ${SET:-$E} ${F:-$G}", &mut lookup).unwrap();
         assert_eq!(lookup.missing, ["A", "B", "G"]);
     }
 
     proptest! {
         #[test]
-        fn text_without_a_dollar_sign_stays_as_it_is(text in "[^$]*") {
-            prop_assert_eq!(ask(&text), Ok(text));
+        fn text_without_dollar_sign_is_unchanged(text in "[^$]*") {
+            prop_assert_eq!(expand(&text), Ok(text));
         }
 
         #[test]
-        fn doubled_dollar_signs_are_dollar_signs(text in any::<String>()) {
-            prop_assert_eq!(ask(&text.replace('$', "$$")), Ok(text));
+        fn doubled_dollar_sign_is_literal(text in any::<String>()) {
+            prop_assert_eq!(expand(&text.replace('$', "$$")), Ok(text));
         }
 
         #[test]
-        fn any_text_has_an_answer(text in "([$]|[{]|[}]|:|-|[?]|[+]|SET|A|é|.)*") {
-            let _ = ask(&text);
+        fn random_input_never_panics(text in "([$]|[{]|[}]|:|-|[?]|[+]|SET|A|é|.)*") {
+            let _ = expand(&text);
         }
     }
 }

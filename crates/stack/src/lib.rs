@@ -8,36 +8,37 @@
 #![forbid(unsafe_code)]
 
 mod budget;
+mod convert;
 mod document;
 mod env_file;
 mod environment;
 mod extends;
-mod forms;
+mod file_source;
 mod include;
+mod include_scope;
 mod indentation;
 mod interpolate;
+mod key_path;
 mod load;
-mod meaning;
+mod loader;
 mod merge;
-mod mistake;
-mod parts;
+mod normalize;
 mod paths;
-mod reading;
 mod scalar;
 mod settings;
-mod surroundings;
+mod syntax_error;
 mod tree;
 mod variables;
-mod way;
 mod write;
 mod yaml;
 
-pub use document::Source;
-pub use load::{LoadOptions, Loaded, load, load_with};
-pub use meaning::{
-    Condition, DEPENDS_ON_LABEL, Directory, IMAGE_LABEL, Origin, STACK_LABEL, Stack, StackService, stack,
+pub use convert::{
+    DEPENDS_ON_LABEL, DependencyCondition, IMAGE_LABEL, Origin, ProjectDirectory, STACK_LABEL, Stack, StackService,
+    convert,
 };
-pub use paths::with_whole_paths;
-pub use surroundings::Surroundings;
-pub use tree::{Entry, Fault, Node, Place, Value};
+pub use document::Source;
+pub use file_source::FileSource;
+pub use load::{LoadOptions, LoadedProject, load, load_with};
+pub use paths::with_absolute_paths;
+pub use tree::{Diagnostic, Entry, Location, Node, Value};
 pub use write::to_yaml;

@@ -10,13 +10,13 @@
 //! - a date stays as it was written.
 
 use crate::document::Source;
+use crate::file_source::{FileSource, Variables};
 use crate::include::Includer;
-use crate::merge::{merge, merge_cost, uncover};
+use crate::key_path::{KeyPath, shortened};
+use crate::loader::Loader;
+use crate::merge::{apply_resets, merge, merge_cost};
 use crate::paths::directory;
-use crate::reading::Reading;
-use crate::surroundings::{Surroundings, Variables};
-use crate::tree::{Fault, Node, Place, Value};
-use crate::way::{Way, shortened};
+use crate::tree::{Diagnostic, Location, Node, Value};
 use crate::{document, environment, extends, settings};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,11 +32,11 @@ pub struct LoadOptions<'a> {
 
 /// What the files say together.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Loaded {
+pub struct LoadedProject {
     /// All values, with variables replaced.
     pub tree: Node,
     /// What the user should know, though it does not keep the stack from being deployed.
-    pub notes: Vec<Fault>,
+    pub notes: Vec<Diagnostic>,
     /// The name of the first file. Relative paths start in its directory.
     pub first_file: String,
     /// What `.env` says.
@@ -49,58 +49,62 @@ pub struct Loaded {
 /// are done with and gone, and so are `version` and all `x-` keys. What can be a list of `name=value` or a map is a map now
 /// (`environment`, `labels`, `sysctls`), as are `networks` and `depends_on`; `extra_hosts` is a list. Paths are as they were
 /// written: relative to the first file. What makes no sense is still there, for whoever knows what would.
-pub fn load(sources: &[Source], profiles: &[String], surroundings: &dyn Surroundings) -> Result<Loaded, Vec<Fault>> {
-    load_with(sources, LoadOptions { profiles, stack_name: None }, surroundings)
+pub fn load(
+    sources: &[Source],
+    profiles: &[String],
+    file_source: &dyn FileSource,
+) -> Result<LoadedProject, Vec<Diagnostic>> {
+    load_with(sources, LoadOptions { profiles, stack_name: None }, file_source)
 }
 
 /// Like [`load`], with all options. If `sources` is empty, loads the files in `COMPOSE_FILE` or the default file.
 pub fn load_with(
     sources: &[Source],
     options: LoadOptions<'_>,
-    surroundings: &dyn Surroundings,
-) -> Result<Loaded, Vec<Fault>> {
+    file_source: &dyn FileSource,
+) -> Result<LoadedProject, Vec<Diagnostic>> {
     let first_of = |sources: &[Source]| sources.first().map(|source| source.name.clone()).unwrap_or_default();
-    let variables = Variables { surroundings, defaults: BTreeMap::new() };
-    let mut reading = Reading::new(variables, directory(&first_of(sources)));
-    reading.stack_name = options.stack_name;
-    settings::read_defaults(&mut reading);
-    let found = if sources.is_empty() { settings::find_sources(&mut reading) } else { Vec::new() };
+    let variables = Variables { file_source, defaults: BTreeMap::new() };
+    let mut loader = Loader::new(variables, directory(&first_of(sources)));
+    loader.stack_name = options.stack_name;
+    settings::read_defaults(&mut loader);
+    let found = if sources.is_empty() { settings::find_sources(&mut loader) } else { Vec::new() };
     let sources = if sources.is_empty() { &found } else { sources };
     let first_file = first_of(sources);
-    if directory(&first_file) != reading.directory {
-        reading.directory = directory(&first_file).to_owned();
-        settings::read_dot_env(&mut reading);
+    if directory(&first_file) != loader.directory {
+        loader.directory = directory(&first_file).to_owned();
+        settings::read_dot_env(&mut loader);
     }
-    let mut tree = Node { value: Value::Null, place: Place { file: Arc::from(first_file.as_str()), line: 1 } };
+    let mut tree = Node { value: Value::Null, location: Location { file: Arc::from(first_file.as_str()), line: 1 } };
     for source in sources {
-        if reading.is_stopped() {
+        if loader.is_stopped() {
             break;
         }
         let name: Arc<str> = Arc::from(source.name.as_str());
-        let Some(mut document) = document::read(&name, &source.text, &mut reading) else { continue };
-        Includer::new(&source.name, &mut reading).resolve(&mut document, "");
-        extends::resolve(&mut document, &mut reading);
-        if reading.spend(merge_cost(&tree, &document.tree), &document.tree.place, "") {
-            tree = merge(uncover(tree, &document.cuts), document.tree, &Way::Top);
+        let Some(mut document) = document::read(&name, &source.text, &mut loader) else { continue };
+        Includer::new(&source.name, &mut loader).resolve(&mut document, "");
+        extends::resolve(&mut document, &mut loader);
+        if loader.spend(merge_cost(&tree, &document.tree), &document.tree.location, "") {
+            tree = merge(apply_resets(tree, &document.resets), document.tree, &KeyPath::Root);
         }
     }
-    if reading.faults.is_empty() {
-        settings::note_ignored(&tree, &mut reading);
-        choose(&mut tree, &settings::profiles(options.profiles, &reading));
+    if loader.errors.is_empty() {
+        settings::note_ignored(&tree, &mut loader);
+        apply_profiles(&mut tree, &settings::profiles(options.profiles, &loader));
         if let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) {
             for service in services {
-                environment::resolve(&mut service.node, &format!("services.{}", shortened(&service.key)), &mut reading);
+                environment::resolve(&mut service.node, &format!("services.{}", shortened(&service.key)), &mut loader);
             }
         }
     }
-    if !reading.faults.is_empty() {
-        return Err(reading.faults);
+    if !loader.errors.is_empty() {
+        return Err(loader.errors);
     }
-    Ok(Loaded { tree, notes: reading.notes, first_file, defaults: reading.variables.defaults })
+    Ok(LoadedProject { tree, notes: loader.notes, first_file, defaults: loader.variables.defaults })
 }
 
 /// Leaves out the services whose profiles nobody asked for.
-fn choose(tree: &mut Node, profiles: &BTreeSet<String>) {
+fn apply_profiles(tree: &mut Node, profiles: &BTreeSet<String>) {
     let Some(Value::Map(services)) = tree.get_mut("services").map(|node| &mut node.value) else { return };
     services.retain_mut(|service| {
         let own = match service.node.take("profiles").map(|node| node.value) {
@@ -117,9 +121,9 @@ mod tests {
     use proptest::prelude::*;
 
     /// A directory and an environment, both made up.
-    struct Fixed(&'static [(&'static str, &'static str)]);
+    struct FakeFiles(&'static [(&'static str, &'static str)]);
 
-    impl Surroundings for Fixed {
+    impl FileSource for FakeFiles {
         fn read(&self, path: &str) -> Result<Vec<u8>, String> {
             let found = self.0.iter().find(|(name, _)| *name == path);
             found.map(|(_, text)| text.as_bytes().to_vec()).ok_or_else(|| "no such file".to_string())
@@ -137,43 +141,47 @@ mod tests {
     /// What one file says, in short: the services' fields that have a value as `service.field=value`.
     fn fields(files: &'static [(&'static str, &'static str)], text: &str, profiles: &[&str]) -> String {
         let profiles: Vec<String> = profiles.iter().map(|name| name.to_string()).collect();
-        let loaded = load(&[source("dir/stack.yml", text)], &profiles, &Fixed(files)).unwrap();
+        let loaded = load(&[source("dir/stack.yml", text)], &profiles, &FakeFiles(files)).unwrap();
         let mut lines = Vec::new();
         walk(&loaded.tree, "", &mut lines);
         lines.join("; ")
     }
 
-    fn walk(node: &Node, way: &str, lines: &mut Vec<String>) {
+    fn walk(node: &Node, key_path: &str, lines: &mut Vec<String>) {
         match &node.value {
             Value::Map(entries) => {
                 for entry in entries {
-                    let way = if way == "services" || way.is_empty() { String::new() } else { format!("{way}.") };
-                    walk(&entry.node, &format!("{way}{}", entry.key), lines);
+                    let key_path = if key_path == "services" || key_path.is_empty() {
+                        String::new()
+                    } else {
+                        format!("{key_path}.")
+                    };
+                    walk(&entry.node, &format!("{key_path}{}", entry.key), lines);
                 }
             }
-            Value::List(items) => items.iter().for_each(|item| walk(item, way, lines)),
-            value => lines.push(format!("{way}={}", value.text().unwrap_or("null".to_string()))),
+            Value::List(items) => items.iter().for_each(|item| walk(item, key_path, lines)),
+            value => lines.push(format!("{key_path}={}", value.text().unwrap_or("null".to_string()))),
         }
     }
 
-    fn faults(files: &'static [(&'static str, &'static str)], text: &str) -> String {
-        let faults = load(&[source("stack.yml", text)], &[], &Fixed(files)).unwrap_err();
-        faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+    fn load_errors(files: &'static [(&'static str, &'static str)], text: &str) -> String {
+        let errors = load(&[source("stack.yml", text)], &[], &FakeFiles(files)).unwrap_err();
+        errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     }
 
     #[test]
-    fn variables_come_from_the_environment_before_the_file_beside_the_first() {
+    fn environment_overrides_dot_env() {
         let files = &[("dir/.env", "A=file\nB=file"), ("$A", "shell"), ("$RO", "yes"), ("$MODE", "0440")];
         let text = "services: {web: {image: '$A-$B-$C', read_only: $RO, secrets: [{mode: $MODE}], hostname: $RO}}";
         let expected = "web.image=shell-file-; web.read_only=true; web.secrets.mode=288; web.hostname=yes";
         assert_eq!(fields(files, text, &[]), expected);
-        let notes = load(&[source("stack.yml", text)], &[], &Fixed(&[])).unwrap().notes;
+        let notes = load(&[source("stack.yml", text)], &[], &FakeFiles(&[])).unwrap().notes;
         assert!(notes[0].to_string().starts_with("stack.yml:1: services.web.image: `A` is not set"), "{}", notes[0]);
         assert_eq!(notes.len(), 5);
     }
 
     #[test]
-    fn environment_is_worth_more_than_env_file() {
+    fn environment_overrides_env_file() {
         let files = &[
             ("dir/a.env", "A=a\nB=a\nE"),
             ("dir/b.env", "B=\"b\"\nC='$x'\n"),
@@ -188,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_env_file_may_use_what_was_said_before() {
+    fn env_file_can_use_earlier_variables() {
         let files = &[
             ("dir/.env", "HOST=command"),
             ("dir/common.env", "export DB_HOST=db\r\nHOST=file\r\nUSER=file\r\nPORT=1\r\n"),
@@ -209,8 +217,8 @@ mod tests {
     }
 
     #[test]
-    fn dollar_signs_in_passwords_are_noticed() {
-        let files = Fixed(&[("a.env", "A=1\nPASSWORD=s3$cret\n")]);
+    fn dollar_sign_in_password_gets_a_note() {
+        let files = FakeFiles(&[("a.env", "A=1\nPASSWORD=s3$cret\n")]);
         let notes = load(&[source("a.yml", "services: {a: {env_file: a.env}}")], &[], &files).unwrap().notes;
         assert!(notes[0].to_string().starts_with("a.env:2: PASSWORD: `cret` is not set"), "{}", notes[0]);
     }
@@ -233,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn files_include_others_with_what_is_their_own() {
+    fn included_files_keep_own_paths_and_defaults() {
         let files = &[
             ("dir/.env", "A=outer"),
             (
@@ -262,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn env_files_of_included_files_use_the_variables_there() {
+    fn included_env_files_use_their_own_defaults() {
         let files = &[
             ("dir/.env", "A=outer"),
             ("dir/db/compose.yml", "{include: [log/compose.yml], services: {db: {env_file: [db.env, ../common.env]}}}"),
@@ -283,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_as_on_any_system() {
+    fn all_line_endings_are_accepted() {
         let text = "services:\n  web:\n    image: a\n    hostname: b\n";
         for end in ["\r\n", "\r"] {
             assert_eq!(fields(&[], &text.replace('\n', end), &[]), "web.image=a; web.hostname=b");
@@ -291,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_of_included_files_have_the_variables_there() {
+    fn included_secrets_use_their_own_defaults() {
         let files = &[
             ("dir/a/a.yml", "secrets: {a: {environment: PASSWORD}, home: {environment: HOME}}"),
             ("dir/a/.env", "PASSWORD=a\nHOME=a"),
@@ -308,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_included_is_a_base() {
+    fn including_file_overrides_included_one() {
         let files = &[
             ("dir/a/a.yml", "include: [../common/c.yml]"),
             ("dir/b/b.yml", "include: [../common/c.yml]"),
@@ -328,11 +336,11 @@ mod tests {
         assert_eq!(fields(files, text, &[]), format!("{}; {}", c("c"), c("own")));
         // A file may be given beside one that includes it.
         let sources = [source("dir/x.yml", "include: y.yml"), source("dir/y.yml", "services: {y: {image: y}}")];
-        assert!(load(&sources, &[], &Fixed(&[("dir/y.yml", "services: {y: {image: y}}")])).is_ok());
+        assert!(load(&sources, &[], &FakeFiles(&[("dir/y.yml", "services: {y: {image: y}}")])).is_ok());
     }
 
     #[test]
-    fn what_cannot_be_included_is_said() {
+    fn include_errors_are_reported() {
         let files = &[
             ("a.yml", "include: ./x/../b.yml"),
             ("b.yml", "include: a.yml"),
@@ -350,13 +358,13 @@ mod tests {
             ("include: {path: '5', env_file: x.env}", "include: cannot read `x.env`: no such file; create it"),
             ("include: '1'", "this includes more than 500 files"),
         ] {
-            let found = faults(files, text);
+            let found = load_errors(files, text);
             assert!(found.contains(expected), "{text}: {found}");
         }
     }
 
     #[test]
-    fn services_wait_for_their_profiles() {
+    fn profiles_select_services() {
         let text = "services: {a: {image: a}, b: {image: b, profiles: [debug]}, c: {image: c, profiles: [x, y]}}";
         assert_eq!(fields(&[], text, &[]), "a.image=a");
         assert_eq!(fields(&[], text, &["y"]), "a.image=a; c.image=c");
@@ -364,25 +372,25 @@ mod tests {
     }
 
     #[test]
-    fn later_files_take_away() {
+    fn later_files_can_reset_and_override() {
         let base = source("a.yml", "services: {web: {image: a, ports: [80, 81], dns: [1.1.1.1]}}");
         let over = source("b.yml", "services: {web: {ports: !override [82], dns: !reset }}");
-        let tree = load(&[base, over], &[], &Fixed(&[])).unwrap().tree;
+        let tree = load(&[base, over], &[], &FakeFiles(&[])).unwrap().tree;
         let mut lines = Vec::new();
         walk(&tree, "", &mut lines);
         assert_eq!(lines, ["web.image=a", "web.ports=82"]);
     }
 
     #[test]
-    fn what_is_for_others_is_left_out() {
+    fn version_and_extension_keys_are_dropped() {
         let text = "{version: '3.8', x-a: $b, services: {x-b: {x-c: 1, image: a, labels: {x-d: 2}}}}";
         assert_eq!(fields(&[], text, &[]), "x-b.image=a; x-b.labels.x-d=2");
-        let notes = load(&[source("a", "version: 2.4")], &[], &Fixed(&[])).unwrap().notes;
+        let notes = load(&[source("a", "version: 2.4")], &[], &FakeFiles(&[])).unwrap().notes;
         assert!(notes[0].text.contains("`2.4` is ignored"));
     }
 
     #[test]
-    fn faults_say_where_and_what_to_write() {
+    fn errors_give_location_and_advice() {
         for (text, expected) in [
             ("services", "stack.yml:1: this is no Compose file"),
             (
@@ -399,32 +407,32 @@ mod tests {
             ("services:\n  a: {extends: b}\n  b: {extends: a}", "extends this service in turn"),
             ("services:\n  a: {extends: [b]}", "this names no service"),
         ] {
-            let found = faults(&[("bad.env", "A=1\nno name=2")], text);
+            let found = load_errors(&[("bad.env", "A=1\nno name=2")], text);
             assert!(found.contains(expected), "{text}: {found}");
         }
     }
 
     #[test]
-    fn repetition_has_an_end() {
+    fn repeated_extends_hits_the_size_limit() {
         let mut text = format!("services:\n  a: {{labels: {{a: {}}}}}\n", "x".repeat(1 << 20));
         for at in 0..200 {
             text.push_str(&format!("  b{at}: {{extends: a}}\n"));
         }
-        assert!(faults(&[], &text).contains("too much for one stack"));
+        assert!(load_errors(&[], &text).contains("too much for one stack"));
     }
 
     proptest! {
         #[test]
-        fn any_bytes_have_an_answer(bytes in any::<Vec<u8>>()) {
-            let _ = load(&[Source { name: "a".to_string(), text: bytes }], &[], &Fixed(&[]));
+        fn random_bytes_never_panic(bytes in any::<Vec<u8>>()) {
+            let _ = load(&[Source { name: "a".to_string(), text: bytes }], &[], &FakeFiles(&[]));
         }
 
         #[test]
-        fn any_service_has_an_answer(
+        fn random_services_never_panic(
             text in "((extends|env_file|environment|profiles|ports|volumes|networks|labels|service|file|path|x-a): |a|b|[$]A|[\\[\\]{},]|:|'|!reset |\n  )*"
         ) {
             let text = format!("services: {{a: {{{text}}}, b: {{image: b}}}}");
-            let _ = load(&[source("a", &text), source("b", &text)], &[], &Fixed(&[("a", "services: {a: 1}")]));
+            let _ = load(&[source("a", &text), source("b", &text)], &[], &FakeFiles(&[("a", "services: {a: 1}")]));
         }
     }
 }

@@ -1,60 +1,60 @@
 //! One tree over another, as Compose has it: maps grow together, lists grow longer, and everything else is replaced.
 
 use crate::budget::weight;
+use crate::key_path::KeyPath;
 use crate::paths::join;
 use crate::tree::{Entry, Node, Value};
-use crate::way::Way;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Lists that are one statement: the later one counts alone.
 const REPLACED: &[&str] = &["services.*.command", "services.*.entrypoint", "services.*.healthcheck.test"];
 /// What may be one text or a list of them: two texts are a list, too.
-const LISTED: &[&str] =
+const STRING_OR_LIST: &[&str] =
     &["services.*.dns", "services.*.dns_opt", "services.*.dns_search", "services.*.env_file", "services.*.tmpfs"];
 
 /// Where the data of a secret or a config comes from: the last of these that a file names counts alone.
 const SOURCES: &[&str] = &["content", "environment", "file"];
 
 /// Puts `over` over `base`.
-pub(crate) fn merge(base: Node, over: Node, way: &Way<'_>) -> Node {
-    let Node { value, place } = over;
+pub(crate) fn merge(base: Node, over: Node, key_path: &KeyPath<'_>) -> Node {
+    let Node { value, location } = over;
     match (base.value, value) {
         // In `environment`, nothing is a value: that of the user's own environment.
-        (base_value, Value::Null) if !way.is("services.*.environment.*") => {
-            Node { value: base_value, place: base.place }
+        (base_value, Value::Null) if !key_path.matches("services.*.environment.*") => {
+            Node { value: base_value, location: base.location }
         }
-        (Value::Map(base_entries), Value::Map(entries)) if !changes_driver(way, &base_entries, &entries) => {
-            Node { value: Value::Map(merge_maps(base_entries, entries, way)), place: base.place }
+        (Value::Map(base_entries), Value::Map(entries)) if !changes_driver(key_path, &base_entries, &entries) => {
+            Node { value: Value::Map(merge_maps(base_entries, entries, key_path)), location: base.location }
         }
-        (Value::List(base_items), Value::List(items)) if !way.is_any(REPLACED) => {
-            Node { value: Value::List(merge_lists(base_items, items, way)), place: base.place }
+        (Value::List(base_items), Value::List(items)) if !key_path.matches_any(REPLACED) => {
+            Node { value: Value::List(merge_lists(base_items, items, key_path)), location: base.location }
         }
         // `dns: 1.1.1.1` is a list of one, if it is written as a list elsewhere.
-        (Value::List(base_items), Value::Text(text)) if !way.is_any(REPLACED) => {
-            let items = vec![Node { value: Value::Text(text), place }];
-            Node { value: Value::List(merge_lists(base_items, items, way)), place: base.place }
+        (Value::List(base_items), Value::Text(text)) if !key_path.matches_any(REPLACED) => {
+            let items = vec![Node { value: Value::Text(text), location }];
+            Node { value: Value::List(merge_lists(base_items, items, key_path)), location: base.location }
         }
-        (Value::Text(text), Value::List(items)) if !way.is_any(REPLACED) => {
-            let base_items = vec![Node { value: Value::Text(text), place: base.place.clone() }];
-            Node { value: Value::List(merge_lists(base_items, items, way)), place: base.place }
+        (Value::Text(text), Value::List(items)) if !key_path.matches_any(REPLACED) => {
+            let base_items = vec![Node { value: Value::Text(text), location: base.location.clone() }];
+            Node { value: Value::List(merge_lists(base_items, items, key_path)), location: base.location }
         }
-        (Value::Text(text), Value::Text(later)) if text != later && way.is_any(LISTED) => {
-            let [base_items, items] = [(text, &base.place), (later, &place)]
-                .map(|(text, place)| vec![Node { value: Value::Text(text), place: place.clone() }]);
-            Node { value: Value::List(merge_lists(base_items, items, way)), place: base.place }
+        (Value::Text(text), Value::Text(later)) if text != later && key_path.matches_any(STRING_OR_LIST) => {
+            let [base_items, items] = [(text, &base.location), (later, &location)]
+                .map(|(text, location)| vec![Node { value: Value::Text(text), location: location.clone() }]);
+            Node { value: Value::List(merge_lists(base_items, items, key_path)), location: base.location }
         }
-        (_, value) => Node { value, place },
+        (_, value) => Node { value, location },
     }
 }
 
 /// Takes away what a file wants gone before it is put over this.
-pub(crate) fn uncover(mut base: Node, cuts: &[Vec<String>]) -> Node {
-    cut(&mut base, cuts.iter().map(Vec::as_slice).collect());
+pub(crate) fn apply_resets(mut base: Node, resets: &[Vec<String>]) -> Node {
+    remove_paths(&mut base, resets.iter().map(Vec::as_slice).collect());
     base
 }
 
 /// Removes the values at all `paths`, in one pass over each map.
-fn cut(tree: &mut Node, paths: Vec<&[String]>) {
+fn remove_paths(tree: &mut Node, paths: Vec<&[String]>) {
     let Value::Map(entries) = &mut tree.value else { return };
     let mut by_key: BTreeMap<&str, Vec<&[String]>> = BTreeMap::new();
     for (first, rest) in paths.into_iter().filter_map(<[String]>::split_first) {
@@ -63,7 +63,7 @@ fn cut(tree: &mut Node, paths: Vec<&[String]>) {
     entries.retain_mut(|entry| match by_key.remove(entry.key.as_str()) {
         Some(below) if below.iter().any(|rest| rest.is_empty()) => false,
         Some(below) => {
-            cut(&mut entry.node, below);
+            remove_paths(&mut entry.node, below);
             true
         }
         None => true,
@@ -88,41 +88,41 @@ pub(crate) fn merge_cost(base: &Node, over: &Node) -> usize {
     }
 }
 
-fn merge_maps(mut base: Vec<Entry>, over: Vec<Entry>, way: &Way<'_>) -> Vec<Entry> {
+fn merge_maps(mut base: Vec<Entry>, over: Vec<Entry>, key_path: &KeyPath<'_>) -> Vec<Entry> {
     let is_source = |entry: &&Entry| SOURCES.contains(&entry.key.as_str());
-    if let Some(source) = over.iter().find(is_source).filter(|_| way.is_any(&["secrets.*", "configs.*"])) {
+    if let Some(source) = over.iter().find(is_source).filter(|_| key_path.matches_any(&["secrets.*", "configs.*"])) {
         base.retain(|entry| entry.key == source.key || !is_source(&entry));
     }
-    let mut places: BTreeMap<String, usize> =
+    let mut positions: BTreeMap<String, usize> =
         base.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect();
     for entry in over {
-        let Some(at) = places.get(&entry.key).copied() else {
-            places.insert(entry.key.clone(), base.len());
+        let Some(at) = positions.get(&entry.key).copied() else {
+            positions.insert(entry.key.clone(), base.len());
             base.push(entry);
             continue;
         };
-        let empty = Node { value: Value::Null, place: entry.node.place.clone() };
+        let empty = Node { value: Value::Null, location: entry.node.location.clone() };
         let before = std::mem::replace(&mut base[at].node, empty);
-        base[at].node = merge(before, entry.node, &Way::Key(way, &entry.key));
+        base[at].node = merge(before, entry.node, &KeyPath::Key(key_path, &entry.key));
     }
     base
 }
 
 /// Adds what is new. What is another word on the same thing (the same port, say) takes its place.
-fn merge_lists(mut base: Vec<Node>, over: Vec<Node>, way: &Way<'_>) -> Vec<Node> {
+fn merge_lists(mut base: Vec<Node>, over: Vec<Node>, key_path: &KeyPath<'_>) -> Vec<Node> {
     let known: BTreeSet<String> = base.iter().map(fingerprint).collect();
     let kept: BTreeSet<String> = over.iter().map(fingerprint).collect();
-    let mut places: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
+    let mut positions: BTreeMap<String, VecDeque<usize>> = BTreeMap::new();
     for (at, item) in base.iter().enumerate() {
-        if let Some(identity) = identity(item, way).filter(|_| !kept.contains(&fingerprint(item))) {
-            places.entry(identity).or_default().push_back(at);
+        if let Some(identity) = identity(item, key_path).filter(|_| !kept.contains(&fingerprint(item))) {
+            positions.entry(identity).or_default().push_back(at);
         }
     }
     for item in over {
         if known.contains(&fingerprint(&item)) {
             continue;
         }
-        match identity(&item, way).and_then(|identity| places.get_mut(&identity)?.pop_front()) {
+        match identity(&item, key_path).and_then(|identity| positions.get_mut(&identity)?.pop_front()) {
             Some(at) => base[at] = item,
             None => base.push(item),
         }
@@ -135,11 +135,11 @@ fn is_map(node: &Node) -> bool {
 }
 
 /// Options of one logging driver say nothing to another.
-fn changes_driver(way: &Way<'_>, base: &[Entry], over: &[Entry]) -> bool {
+fn changes_driver(key_path: &KeyPath<'_>, base: &[Entry], over: &[Entry]) -> bool {
     let driver = |entries: &[Entry]| {
         entries.iter().find(|entry| entry.key == "driver").and_then(|entry| entry.node.value.text())
     };
-    way.is("services.*.logging") && driver(over).is_some_and(|new| driver(base).is_some_and(|old| old != new))
+    key_path.matches("services.*.logging") && driver(over).is_some_and(|new| driver(base).is_some_and(|old| old != new))
 }
 
 /// A text that two values share if they say the same, wherever they stand and however they are quoted.
@@ -174,15 +174,15 @@ fn write_fingerprint(node: &Node, out: &mut String) {
 }
 
 /// What makes two items of a list words on the same thing.
-fn identity(item: &Node, way: &Way<'_>) -> Option<String> {
-    if way.is("services.*.ports") {
+fn identity(item: &Node, key_path: &KeyPath<'_>) -> Option<String> {
+    if key_path.matches("services.*.ports") {
         port(item)
-    } else if way.is("services.*.volumes") {
+    } else if key_path.matches("services.*.volumes") {
         mount_target(item)
-    } else if way.is("services.*.configs") {
-        granted(item, "/")
-    } else if way.is("services.*.secrets") {
-        granted(item, "/run/secrets")
+    } else if key_path.matches("services.*.configs") {
+        reference_target(item, "/")
+    } else if key_path.matches("services.*.secrets") {
+        reference_target(item, "/run/secrets")
     } else {
         None
     }
@@ -215,7 +215,7 @@ fn mount_target(node: &Node) -> Option<String> {
 
 /// As which file a container has a config or secret. Without a target it is called as its source; what is no whole path is below
 /// `directory`.
-fn granted(node: &Node, directory: &str) -> Option<String> {
+fn reference_target(node: &Node, directory: &str) -> Option<String> {
     let part = |key: &str| node.get(key).and_then(|node| node.value.text()).filter(|text| !text.is_empty());
     let target = if is_map(node) { part("target").or_else(|| part("source")) } else { node.value.text() };
     Some(join(directory, &target?))
@@ -225,24 +225,24 @@ fn granted(node: &Node, directory: &str) -> Option<String> {
 mod tests {
     use super::*;
     use crate::budget::Budget;
-    use crate::forms::unify;
+    use crate::normalize::normalize;
     use crate::yaml::parse;
     use proptest::prelude::*;
 
     fn tree(text: &str) -> Node {
         let mut tree = parse(&"f".into(), text, &mut Budget::new()).unwrap().tree;
-        unify(&mut tree, &Way::Top);
+        normalize(&mut tree, &KeyPath::Root);
         tree
     }
 
     /// Two services' fields, merged.
     fn service(base: &str, over: &str) -> String {
-        let whole = |fields: &str| tree(&format!("services: {{web: {{{fields}}}}}"));
-        fingerprint(&merge(whole(base), whole(over), &Way::Top))
+        let document = |fields: &str| tree(&format!("services: {{web: {{{fields}}}}}"));
+        fingerprint(&merge(document(base), document(over), &KeyPath::Root))
     }
 
     #[test]
-    fn fields_merge_by_composes_rules() {
+    fn fields_merge_like_compose() {
         for (base, over, expected) in [
             ("image: a, tty: true", "tty: false", "image: a, tty: false"),
             ("image: a", "image:", "image: a"),
@@ -311,15 +311,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_is_gone() {
-        let cuts = [["a", "b", "c"], ["a", "x", "c"]].map(|keys| keys.map(String::from).to_vec());
-        let node = uncover(tree("a: {b: {c: 1, d: 2}}"), &cuts);
+    fn reset_paths_are_removed() {
+        let resets = [["a", "b", "c"], ["a", "x", "c"]].map(|keys| keys.map(String::from).to_vec());
+        let node = apply_resets(tree("a: {b: {c: 1, d: 2}}"), &resets);
         assert_eq!(fingerprint(&node), fingerprint(&tree("a: {b: {d: 2}}")));
     }
 
     /// Trees that look like Compose files, right or wrong.
     fn any_tree() -> impl Strategy<Value = Node> {
-        let node = |value| Node { value, place: crate::Place { file: "f".into(), line: 1 } };
+        let node = |value| Node { value, location: crate::Location { file: "f".into(), line: 1 } };
         let single = prop_oneof![
             Just(Value::Null),
             any::<bool>().prop_map(Value::Bool),
@@ -337,16 +337,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_tree_over_itself_is_itself(inner in any_tree()) {
-            let place = inner.place.clone();
+        fn merge_is_idempotent(inner in any_tree()) {
+            let location = inner.location.clone();
             let service = Entry { key: "web".to_string(), node: inner };
-            let services = Entry { key: "services".to_string(), node: Node { value: Value::Map(vec![service]), place: place.clone() } };
-            let mut tree = Node { value: Value::Map(vec![services]), place: place.clone() };
-            unify(&mut tree, &Way::Top);
-            prop_assert_eq!(&merge(tree.clone(), tree.clone(), &Way::Top), &tree);
-            let empty = Node { value: Value::Null, place };
-            prop_assert_eq!(&merge(tree.clone(), empty.clone(), &Way::Top), &tree);
-            prop_assert_eq!(&merge(empty, tree.clone(), &Way::Top), &tree);
+            let services = Entry { key: "services".to_string(), node: Node { value: Value::Map(vec![service]), location: location.clone() } };
+            let mut tree = Node { value: Value::Map(vec![services]), location: location.clone() };
+            normalize(&mut tree, &KeyPath::Root);
+            prop_assert_eq!(&merge(tree.clone(), tree.clone(), &KeyPath::Root), &tree);
+            let empty = Node { value: Value::Null, location };
+            prop_assert_eq!(&merge(tree.clone(), empty.clone(), &KeyPath::Root), &tree);
+            prop_assert_eq!(&merge(empty, tree.clone(), &KeyPath::Root), &tree);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Paths in Compose files: those of a file in another directory start in the first file's, once that is read.
 
-use crate::meaning::Directory;
+use crate::convert::ProjectDirectory;
 use crate::tree::{Node, Value};
 
 /// The directory of a file, empty for the working directory.
@@ -40,7 +40,7 @@ pub(crate) fn clean(path: &str) -> String {
 }
 
 /// The same with absolute paths, for whoever reads it elsewhere.
-pub fn with_whole_paths(tree: &Node, directory: &Directory) -> Node {
+pub fn with_absolute_paths(tree: &Node, directory: &ProjectDirectory) -> Node {
     let mut tree = tree.clone();
     relocate_all(&mut tree, &directory.path);
     tree
@@ -58,7 +58,7 @@ pub(crate) fn relocate_all(tree: &mut Node, directory: &str) {
                 object.node.get_mut("file")
             };
             if let Some(Value::Text(path)) = file.map(|node| &mut node.value) {
-                *path = moved(directory, path);
+                *path = rebase(directory, path);
             }
         }
     }
@@ -74,7 +74,7 @@ pub(crate) fn relocate(service: &mut Node, directory: &str) {
         for file in files {
             let path = if matches!(file.value, Value::Map(_)) { file.get_mut("path") } else { Some(file) };
             if let Some(Value::Text(path)) = path.map(|node| &mut node.value) {
-                *path = moved(directory, path);
+                *path = rebase(directory, path);
             }
         }
     }
@@ -85,17 +85,17 @@ pub(crate) fn relocate(service: &mut Node, directory: &str) {
         if let Some(Value::Text(text)) = source.map(|node| &mut node.value) {
             // Without the dot it would be a volume's name.
             if is_bind {
-                *text = moved(directory, text);
+                *text = rebase(directory, text);
             } else if text.starts_with('.') {
                 let (path, rest) = text.split_at(text.find(':').unwrap_or(text.len()));
-                *text = format!("{}{rest}", moved(directory, path));
+                *text = format!("{}{rest}", rebase(directory, path));
             }
         }
     }
 }
 
 /// A path from another directory, as one that looks like a path.
-fn moved(directory: &str, path: &str) -> String {
+fn rebase(directory: &str, path: &str) -> String {
     if path.starts_with('~') || directory.is_empty() {
         return path.to_string();
     }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_as_short_as_they_can_be() {
+    fn clean_normalizes_paths() {
         for (path, expected) in [
             ("a/b", "a/b"),
             ("./a//b/.", "a/b"),
@@ -123,11 +123,11 @@ mod tests {
     }
 
     #[test]
-    fn paths_move_with_their_file() {
+    fn paths_are_rebased_onto_their_file() {
         for (path, expected) in
             [("./b", "./a/b"), ("b", "./a/b"), ("../b", "./b"), ("../../b", "../b"), ("/b", "/b"), ("~/b", "~/b")]
         {
-            assert_eq!(moved("a", path), expected, "{path}");
+            assert_eq!(rebase("a", path), expected, "{path}");
         }
     }
 }

@@ -10,12 +10,12 @@ pub(crate) fn resolve(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Valu
     let value = match tag {
         Some("str") => Value::Text(text.to_string()),
         Some("binary") => return Err("`!!binary` cannot be used here; put the data into a file of its own".to_string()),
-        Some("float") => match of_plain(text) {
+        Some("float") => match resolve_plain(text) {
             Value::Int(number) => Value::Float(number as f64),
             other => other,
         },
-        Some(_) => of_plain(text),
-        None if plain => of_plain(text),
+        Some(_) => resolve_plain(text),
+        None if plain => resolve_plain(text),
         None => Value::Text(text.to_string()),
     };
     match value {
@@ -26,7 +26,7 @@ pub(crate) fn resolve(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Valu
     }
 }
 
-fn of_plain(text: &str) -> Value {
+fn resolve_plain(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
         "true" | "True" | "TRUE" => return Value::Bool(true),
@@ -40,7 +40,7 @@ fn of_plain(text: &str) -> Value {
         return Value::Text(text.to_string());
     }
     let digits = text.replace('_', "");
-    match whole(&digits) {
+    match integer(&digits) {
         Some(number) => match i64::try_from(number) {
             Ok(number) => Value::Int(number),
             // As text it keeps all its digits.
@@ -52,7 +52,7 @@ fn of_plain(text: &str) -> Value {
 }
 
 /// A whole number: decimal, `0x`, `0b`, `0o`, or octal with a mere `0` before it.
-fn whole(text: &str) -> Option<i128> {
+fn integer(text: &str) -> Option<i128> {
     let (negative, digits) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_mean_what_the_docker_command_takes_them_for() {
+    fn scalars_resolve_like_docker() {
         let text = |text: &str| Value::Text(text.to_string());
         for (word, expected) in [
             ("yes", text("yes")),

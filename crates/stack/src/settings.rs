@@ -2,9 +2,9 @@
 
 use crate::document::Source;
 use crate::environment;
-use crate::reading::Reading;
-use crate::surroundings::PROJECT_NAME;
-use crate::tree::{Fault, Node, Place};
+use crate::file_source::PROJECT_NAME;
+use crate::loader::Loader;
+use crate::tree::{Diagnostic, Location, Node};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The files that are looked for when none is named, in order of preference.
@@ -36,67 +36,68 @@ const IGNORED: &[(&str, &str)] = &[
 ];
 
 /// Reads the defaults of variables from the files in `COMPOSE_ENV_FILES`, or else from `.env`.
-pub(crate) fn read_defaults(reading: &mut Reading<'_>) {
-    let Some(list) = from_environment(reading, ENV_FILES) else { return read_dot_env(reading) };
+pub(crate) fn read_defaults(loader: &mut Loader<'_>) {
+    let Some(list) = from_environment(loader, ENV_FILES) else { return read_dot_env(loader) };
     let mut defaults = BTreeMap::new();
     for path in split(&list, ",") {
-        match reading.read(path, &start_of(path), ENV_FILES) {
-            Some(Ok(bytes)) => environment::add_defaults(path.to_owned(), &bytes, &mut defaults, reading),
-            Some(Err(why)) => {
-                fail(reading, ENV_FILES, format!("cannot read `{path}`: {why}; create it, or unset the variable"))
+        match loader.read(path, &start_of(path), ENV_FILES) {
+            Some(Ok(bytes)) => environment::add_defaults(path.to_owned(), &bytes, &mut defaults, loader),
+            Some(Err(reason)) => {
+                fail(loader, ENV_FILES, format!("cannot read `{path}`: {reason}; create it, or unset the variable"))
             }
             None => break,
         }
     }
-    reading.variables.defaults = defaults;
+    loader.variables.defaults = defaults;
 }
 
 /// Reads `.env` beside the first file, unless a variable turns that off. Defaults that are already set win.
-pub(crate) fn read_dot_env(reading: &mut Reading<'_>) {
+pub(crate) fn read_dot_env(loader: &mut Loader<'_>) {
     let is_true = |value: String| ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str());
-    if from_environment(reading, ENV_FILES).is_some()
-        || from_environment(reading, DISABLE_ENV_FILE).is_some_and(is_true)
+    if from_environment(loader, ENV_FILES).is_some() || from_environment(loader, DISABLE_ENV_FILE).is_some_and(is_true)
     {
         return;
     }
-    let path = reading.path(".env");
-    let Some(Ok(bytes)) = reading.read(&path, &start_of(&path), "") else { return };
+    let path = loader.path(".env");
+    let Some(Ok(bytes)) = loader.read(&path, &start_of(&path), "") else { return };
     let mut defaults = BTreeMap::new();
-    environment::add_defaults(path, &bytes, &mut defaults, reading);
-    defaults.append(&mut reading.variables.defaults);
-    reading.variables.defaults = defaults;
+    environment::add_defaults(path, &bytes, &mut defaults, loader);
+    defaults.append(&mut loader.variables.defaults);
+    loader.variables.defaults = defaults;
 }
 
 /// Returns the files to load when the command line names none: those in `COMPOSE_FILE`, or else the first default file.
-pub(crate) fn find_sources(reading: &mut Reading<'_>) -> Vec<Source> {
-    let Some(list) = setting(reading, FILE) else { return find_default_file(reading).into_iter().collect() };
-    let separator = setting(reading, "COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
+pub(crate) fn find_sources(loader: &mut Loader<'_>) -> Vec<Source> {
+    let Some(list) = setting(loader, FILE) else { return find_default_file(loader).into_iter().collect() };
+    let separator = setting(loader, "COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
     let mut sources = Vec::new();
     for name in split(&list, &separator) {
-        match reading.read(name, &start_of(name), FILE) {
+        match loader.read(name, &start_of(name), FILE) {
             Some(Ok(text)) => sources.push(Source { name: name.to_owned(), text }),
-            Some(Err(why)) => {
-                fail(reading, FILE, format!("cannot read `{name}`: {why}; correct the variable, or use --compose-file"))
-            }
+            Some(Err(reason)) => fail(
+                loader,
+                FILE,
+                format!("cannot read `{name}`: {reason}; correct the variable, or use --compose-file"),
+            ),
             None => break,
         }
     }
     let names: Vec<&str> = sources.iter().map(|source| source.name.as_str()).collect();
-    reading.note(None, FILE, format_args!("using {}", names.join(", ")));
+    loader.note(None, FILE, format_args!("using {}", names.join(", ")));
     sources
 }
 
-fn find_default_file(reading: &mut Reading<'_>) -> Option<Source> {
-    let surroundings = reading.variables.surroundings;
-    let read = |name: &str| Some(Source { name: name.to_owned(), text: surroundings.read(name).ok()? });
+fn find_default_file(loader: &mut Loader<'_>) -> Option<Source> {
+    let file_source = loader.variables.file_source;
+    let read = |name: &str| Some(Source { name: name.to_owned(), text: file_source.read(name).ok()? });
     let mut found = DEFAULT_FILES.into_iter().filter_map(read);
     let Some(used) = found.next() else {
-        fail(reading, "", "there is no compose.yaml here: name a Compose file with --compose-file".to_owned());
+        fail(loader, "", "there is no compose.yaml here: name a Compose file with --compose-file".to_owned());
         return None;
     };
     let name = &used.name;
     for Source { name: other, .. } in found {
-        reading.note(
+        loader.note(
             None,
             &other,
             format_args!("is ignored because {name} exists; use `-c {other}` to read it instead"),
@@ -104,58 +105,62 @@ fn find_default_file(reading: &mut Reading<'_>) -> Option<Source> {
     }
     for Source { name: other, .. } in OVERRIDE_FILES.into_iter().filter_map(read) {
         let text = format_args!("is not merged automatically; use `-c {name} -c {other}` to apply it");
-        reading.note(None, &other, text);
+        loader.note(None, &other, text);
     }
     Some(used)
 }
 
 /// Returns the active profiles. As in Compose, `--profile` replaces `COMPOSE_PROFILES`.
-pub(crate) fn profiles(flags: &[String], reading: &Reading<'_>) -> BTreeSet<String> {
-    match setting(reading, "COMPOSE_PROFILES") {
+pub(crate) fn profiles(flags: &[String], loader: &Loader<'_>) -> BTreeSet<String> {
+    match setting(loader, "COMPOSE_PROFILES") {
         Some(list) if flags.is_empty() => split(&list, ",").map(str::to_owned).collect(),
         _ => flags.iter().cloned().collect(),
     }
 }
 
 /// Adds a note for each setting that has no effect.
-pub(crate) fn note_ignored(tree: &Node, reading: &mut Reading<'_>) {
-    for (name, why) in IGNORED {
-        if setting(reading, name).is_some() {
-            reading.note(None, name, format_args!("is ignored: {why}"));
+pub(crate) fn note_ignored(tree: &Node, loader: &mut Loader<'_>) {
+    for (name, reason) in IGNORED {
+        if setting(loader, name).is_some() {
+            loader.note(None, name, format_args!("is ignored: {reason}"));
         }
     }
     for name in [ENV_FILES, DISABLE_ENV_FILE] {
-        if from_environment(reading, name).is_none() && setting(reading, name).is_some() {
-            reading.note(None, name, "is ignored in `.env`: set it in the environment");
+        if from_environment(loader, name).is_none() && setting(loader, name).is_some() {
+            loader.note(None, name, "is ignored in `.env`: set it in the environment");
         }
     }
-    let Some(stack) = reading.stack_name else { return };
+    let Some(stack) = loader.stack_name else { return };
     let is_other = |name: &String| name != stack;
-    if setting(reading, PROJECT_NAME).as_ref().is_some_and(is_other) {
-        reading.note(None, PROJECT_NAME, format_args!("does not name the stack: the command line names it `{stack}`"));
+    if setting(loader, PROJECT_NAME).as_ref().is_some_and(is_other) {
+        loader.note(None, PROJECT_NAME, format_args!("does not name the stack: the command line names it `{stack}`"));
     }
     if let Some(name) = tree.get("name").filter(|name| name.value.text().as_ref().is_some_and(is_other)) {
-        reading.note(Some(&name.place), "name", format_args!("is ignored: the command line names the stack `{stack}`"));
+        loader.note(
+            Some(&name.location),
+            "name",
+            format_args!("is ignored: the command line names the stack `{stack}`"),
+        );
     }
 }
 
 /// Returns a variable from the environment or `.env`, unless it is empty.
-fn setting(reading: &Reading<'_>, name: &str) -> Option<String> {
-    reading.variables.get(name).filter(|value| !value.is_empty())
+fn setting(loader: &Loader<'_>, name: &str) -> Option<String> {
+    loader.variables.get(name).filter(|value| !value.is_empty())
 }
 
-fn from_environment(reading: &Reading<'_>, name: &str) -> Option<String> {
-    reading.variables.surroundings.variable(name).filter(|value| !value.is_empty())
+fn from_environment(loader: &Loader<'_>, name: &str) -> Option<String> {
+    loader.variables.file_source.variable(name).filter(|value| !value.is_empty())
 }
 
 fn split<'a>(list: &'a str, separator: &'a str) -> impl Iterator<Item = &'a str> {
     list.split(separator).map(str::trim).filter(|item| !item.is_empty())
 }
 
-fn start_of(file: &str) -> Place {
-    Place { file: file.into(), line: 1 }
+fn start_of(file: &str) -> Location {
+    Location { file: file.into(), line: 1 }
 }
 
-fn fail(reading: &mut Reading<'_>, key: &str, text: String) {
-    reading.faults.push(Fault { place: None, key: key.to_owned(), text });
+fn fail(loader: &mut Loader<'_>, key: &str, text: String) {
+    loader.errors.push(Diagnostic { location: None, key: key.to_owned(), text });
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// Where something is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     /// The file's name, as the user gave it.
     pub file: Arc<str>,
     /// The line, from 1.
@@ -18,7 +18,7 @@ pub struct Node {
     /// What is there.
     pub value: Value,
     /// Where that is.
-    pub place: Place,
+    pub location: Location,
 }
 
 /// What YAML knows.
@@ -51,9 +51,9 @@ pub struct Entry {
 
 /// What is wrong with a Compose file: where, on which key, what, and what to write instead.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub struct Fault {
+pub struct Diagnostic {
     /// Where it is; `None` when it is about a file as a whole.
-    pub place: Option<Place>,
+    pub location: Option<Location>,
     /// The way to the key, as in `services.web.ports[0]`; empty at the top.
     pub key: String,
     /// What is wrong, and what to write instead.
@@ -61,15 +61,15 @@ pub struct Fault {
 }
 
 /// The most notes that one pass over the files reports.
-const NOTES_MAX: usize = 1000;
+const MAX_NOTES: usize = 1000;
 
 /// Adds a note unless the list is full. The last note of a full list says that others were omitted.
-pub(crate) fn add_note(notes: &mut Vec<Fault>, note: impl FnOnce() -> Fault) {
-    if notes.len() < NOTES_MAX {
+pub(crate) fn add_note(notes: &mut Vec<Diagnostic>, note: impl FnOnce() -> Diagnostic) {
+    if notes.len() < MAX_NOTES {
         notes.push(note());
-    } else if notes.len() == NOTES_MAX {
-        let text = format!("only the first {NOTES_MAX} notes are shown");
-        notes.push(Fault { place: None, key: String::new(), text });
+    } else if notes.len() == MAX_NOTES {
+        let text = format!("only the first {MAX_NOTES} notes are shown");
+        notes.push(Diagnostic { location: None, key: String::new(), text });
     }
 }
 
@@ -122,18 +122,18 @@ impl Value {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Diagnostic {
     /// In one line, whatever the file holds: it may be shown in a terminal, or end up in a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let place = self.place.iter().map(|place| format!("{place}: "));
+        let location = self.location.iter().map(|location| format!("{location}: "));
         let key = (!self.key.is_empty()).then(|| format!("{}: ", self.key));
-        for part in place.chain(key).chain([self.text.clone()]) {
+        for part in location.chain(key).chain([self.text.clone()]) {
             for c in part.chars() {
                 if c.is_control() { write!(f, "{}", c.escape_default())? } else { f.write_char(c)? }
             }
@@ -159,14 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_one_line() {
-        let place = Some(Place { file: "a.yml".into(), line: 3 });
-        let fault = Fault { place, key: "services.a\nb".to_string(), text: "no \u{1b}[31m".to_string() };
-        assert_eq!(fault.to_string(), "a.yml:3: services.a\\nb: no \\u{1b}[31m");
+    fn diagnostic_is_one_line() {
+        let location = Some(Location { file: "a.yml".into(), line: 3 });
+        let diagnostic = Diagnostic { location, key: "services.a\nb".to_string(), text: "no \u{1b}[31m".to_string() };
+        assert_eq!(diagnostic.to_string(), "a.yml:3: services.a\\nb: no \\u{1b}[31m");
     }
 
     #[test]
-    fn numbers_are_written_as_the_docker_command_does() {
+    fn floats_format_like_docker() {
         for (number, expected) in [
             (1.1, "1.1"),
             (100_000.0, "100000"),

@@ -1,11 +1,11 @@
 //! Variables in the values of a tree, and what the others become that Docker wants as numbers or as `true`.
 
+use crate::file_source::{PROJECT_NAME, VariableLookup};
 use crate::interpolate::interpolate;
-use crate::reading::Reading;
+use crate::key_path::KeyPath;
+use crate::loader::Loader;
 use crate::scalar;
-use crate::surroundings::{Asked, PROJECT_NAME};
 use crate::tree::{Node, Value};
-use crate::way::Way;
 
 /// Where a variable makes a number.
 const NUMBERS: &[&str] = &[
@@ -27,7 +27,7 @@ const NUMBERS: &[&str] = &[
 ];
 
 /// Where a variable makes `true` or `false`.
-const SWITCHES: &[&str] = &[
+const BOOLEANS: &[&str] = &[
     "services.*.healthcheck.disable",
     "services.*.init",
     "services.*.privileged",
@@ -45,37 +45,38 @@ const SWITCHES: &[&str] = &[
 ];
 
 /// Replaces the variables in all values of a tree.
-pub(crate) fn fill(node: &mut Node, way: &Way<'_>, reading: &mut Reading<'_>) {
+pub(crate) fn interpolate_tree(node: &mut Node, key_path: &KeyPath<'_>, loader: &mut Loader<'_>) {
     match &mut node.value {
-        Value::Text(text) if text.contains('$') && !reading.is_stopped() => {
-            let (variables, budget, stack_name) = (&reading.variables, &mut reading.budget, reading.stack_name);
-            let mut asked = Asked { variables, budget, stack_name, lacks_project_name: false, missing: Vec::new() };
-            let filled = interpolate(text, &mut asked);
-            let Asked { lacks_project_name, missing, .. } = asked;
+        Value::Text(text) if text.contains('$') && !loader.is_stopped() => {
+            let (variables, budget, stack_name) = (&loader.variables, &mut loader.budget, loader.stack_name);
+            let mut lookup =
+                VariableLookup { variables, budget, stack_name, lacks_project_name: false, missing: Vec::new() };
+            let interpolated = interpolate(text, &mut lookup);
+            let VariableLookup { lacks_project_name, missing, .. } = lookup;
             for name in missing {
                 let advice = format!("set it, or write `${{{name}:-default}}`, or `$$` for a dollar sign");
-                reading.tell_missing(&name, &node.place, way, &advice);
+                loader.note_missing(&name, &node.location, key_path, &advice);
             }
             // A default in the file still wins: it may be part of the name of a volume that already holds data.
             if let Some(name) = stack_name.filter(|_| lacks_project_name) {
                 let text =
                     format_args!("`{PROJECT_NAME}` is not set; using `{name}` wherever the file gives no default");
-                reading.note_variable(PROJECT_NAME, &node.place, way, text);
+                loader.note_variable(PROJECT_NAME, &node.location, key_path, text);
             }
-            match filled {
-                Ok(filled) if filled == *text => {}
-                Ok(filled) => node.value = cast(filled, way),
-                Err(text) => reading.fail(&node.place, way.to_string(), text),
+            match interpolated {
+                Ok(interpolated) if interpolated == *text => {}
+                Ok(interpolated) => node.value = cast(interpolated, key_path),
+                Err(text) => loader.fail(&node.location, key_path.to_string(), text),
             }
         }
         Value::List(items) => {
             for (at, item) in items.iter_mut().enumerate() {
-                fill(item, &Way::Item(way, at), reading);
+                interpolate_tree(item, &KeyPath::Item(key_path, at), loader);
             }
         }
         Value::Map(entries) => {
             for entry in entries {
-                fill(&mut entry.node, &Way::Key(way, &entry.key), reading);
+                interpolate_tree(&mut entry.node, &KeyPath::Key(key_path, &entry.key), loader);
             }
         }
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {}
@@ -83,13 +84,13 @@ pub(crate) fn fill(node: &mut Node, way: &Way<'_>, reading: &mut Reading<'_>) {
 }
 
 /// A text with variables is text wherever it stands, but where Docker can use nothing but a number or a switch.
-fn cast(text: String, way: &Way<'_>) -> Value {
-    if way.is_any(NUMBERS) {
+fn cast(text: String, key_path: &KeyPath<'_>) -> Value {
+    if key_path.matches_any(NUMBERS) {
         // As if it stood there itself: `0440` is octal.
         if let Ok(value @ (Value::Int(_) | Value::Float(_))) = scalar::resolve(&text, true, None) {
             return value;
         }
-    } else if way.is_any(SWITCHES) {
+    } else if key_path.matches_any(BOOLEANS) {
         match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "y" => return Value::Bool(true),
             "false" | "no" | "off" | "n" => return Value::Bool(false),

@@ -3,7 +3,7 @@
 use crate::{Node, Value};
 
 /// The longest key that YAML takes for one without a `?` before it.
-const KEY_MAX: usize = 1024;
+const MAX_IMPLICIT_KEY_BYTES: usize = 1024;
 
 /// The tree as a file.
 pub fn to_yaml(tree: &Node) -> String {
@@ -36,12 +36,12 @@ fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
                 if n > 0 || !in_list {
                     indent(text);
                 }
-                let key = word(&entry.key);
-                if key.len() > KEY_MAX {
+                let key = quote_if_needed(&entry.key);
+                if key.len() > MAX_IMPLICIT_KEY_BYTES {
                     text.push_str("? ");
                 }
                 text.push_str(&key);
-                if key.len() > KEY_MAX {
+                if key.len() > MAX_IMPLICIT_KEY_BYTES {
                     text.push('\n');
                     indent(text);
                 }
@@ -56,7 +56,7 @@ fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
                 Value::Int(number) => number.to_string(),
                 Value::Float(number) => format!("{number:?}"),
                 // It is read for variables again.
-                Value::Text(text) => word(&text.replace('$', "$$")),
+                Value::Text(text) => quote_if_needed(&text.replace('$', "$$")),
                 Value::List(_) => "[]".to_owned(),
                 Value::Map(_) => "{}".to_owned(),
             };
@@ -68,12 +68,12 @@ fn write(node: &Node, depth: usize, in_list: bool, text: &mut String) {
 }
 
 /// A text as it is where no reader takes it for anything else, and quoted as in JSON otherwise.
-fn word(text: &str) -> String {
+fn quote_if_needed(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_./-".contains(c);
-    let begins_well = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/' || c == '_');
-    let means_more =
+    let has_safe_start = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/' || c == '_');
+    let is_keyword =
         ["true", "false", "yes", "no", "on", "off", "null", "y", "n"].contains(&&*text.to_ascii_lowercase());
-    if begins_well && !means_more && text.chars().all(is_plain) {
+    if has_safe_start && !is_keyword && text.chars().all(is_plain) {
         text.to_owned()
     } else {
         serde_json::Value::from(text).to_string()
@@ -82,11 +82,11 @@ fn word(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Source, Surroundings, load, to_yaml};
+    use crate::{FileSource, Source, load, to_yaml};
 
-    struct Nothing;
+    struct NoFiles;
 
-    impl Surroundings for Nothing {
+    impl FileSource for NoFiles {
         fn read(&self, path: &str) -> Result<Vec<u8>, String> {
             Err(format!("no such file: {path}"))
         }
@@ -96,10 +96,10 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_the_same_when_it_is_read_again() {
+    fn output_round_trips() {
         let written = |text: &str| {
             let source = Source { name: "a.yml".into(), text: text.into() };
-            to_yaml(&load(&[source], &[], &Nothing).unwrap().tree)
+            to_yaml(&load(&[source], &[], &NoFiles).unwrap().tree)
         };
         let text = "services:\n  a:\n    image: \"a: b\"\n    command: [\"on\", '5', \"$$x\", \"two\\nlines\", [1, [2.50]], {b: }]\n    tty: true\n    x: []\n    y: {}\n";
         let once = written(text);

@@ -3,19 +3,19 @@
 //! What a word or a number means is [`scalar`]'s matter; this file puts the pieces together, and sets the limits.
 
 use crate::budget::{Budget, weight_of_text};
-use crate::indentation::deepen;
-use crate::mistake::locate;
+use crate::indentation::reindent;
 use crate::scalar;
-use crate::tree::{Entry, Fault, Node, Place, Value};
+use crate::syntax_error::diagnose;
+use crate::tree::{Diagnostic, Entry, Location, Node, Value};
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How deep a file may be nested. People's files reach about ten.
-pub(crate) const DEPTH_MAX: usize = 64;
+pub(crate) const MAX_DEPTH: usize = 64;
 
 /// The keys that lead to a value, the innermost first.
-pub(crate) type InnermostFirst = Vec<String>;
+pub(crate) type ReversedKeyPath = Vec<String>;
 
 /// What one file says.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,11 +23,11 @@ pub(crate) struct Document {
     /// The values.
     pub(crate) tree: Node,
     /// What `!reset` and `!override` take away from the files before this one.
-    pub(crate) cuts: Vec<Vec<String>>,
+    pub(crate) resets: Vec<Vec<String>>,
 }
 
 /// Reads the text of a file.
-pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<Document, Fault> {
+pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<Document, Diagnostic> {
     let before = budget.clone();
     let error = match build(file, text, budget) {
         Ok(result) => return result,
@@ -35,34 +35,35 @@ pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<
     };
     // Once more, now that it is known to be worth the trouble.
     *budget = before;
-    let error = match deepen(text).map(|text| build(file, &text, budget)) {
+    let error = match reindent(text).map(|text| build(file, &text, budget)) {
         Some(Ok(result)) => return result,
         // A quote that is not closed ends at the next one, where nothing is wrong.
         Some(Err(second)) if !is_about_quotes(&second) => second,
         _ => error,
     };
-    let (line, text) = locate(text, error.marker().line(), error.info());
-    Err(Fault { place: Some(Place { file: file.clone(), line }), key: String::new(), text })
+    let (line, text) = diagnose(text, error.marker().line(), error.info());
+    Err(Diagnostic { location: Some(Location { file: file.clone(), line }), key: String::new(), text })
 }
 
 /// Makes a tree of what the parser says; the outer error is the parser's.
-fn build(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<Result<Document, Fault>, ScanError> {
-    let mut builder = Builder { file: file.clone(), open: Vec::new(), anchors: BTreeMap::new(), budget, root: None };
+fn build(file: &Arc<str>, text: &str, budget: &mut Budget) -> Result<Result<Document, Diagnostic>, ScanError> {
+    let mut builder =
+        TreeBuilder { file: file.clone(), open: Vec::new(), anchors: BTreeMap::new(), budget, root: None };
     let mut parser = Parser::new_from_str(text);
     while let Some(event) = parser.next_event() {
         let (event, span) = event?;
-        let place = Place { file: file.clone(), line: span.start.line() };
-        if let Err(fault) = builder.take(event, place) {
-            return Ok(Err(fault));
+        let location = Location { file: file.clone(), line: span.start.line() };
+        if let Err(diagnostic) = builder.handle_event(event, location) {
+            return Ok(Err(diagnostic));
         }
     }
-    let place = Place { file: file.clone(), line: 1 };
-    let (tree, cuts) = match builder.root {
-        Some(root) => (root.node, root.cuts),
-        None => (Node { value: Value::Null, place }, Vec::new()),
+    let location = Location { file: file.clone(), line: 1 };
+    let (tree, resets) = match builder.root {
+        Some(root) => (root.node, root.resets),
+        None => (Node { value: Value::Null, location }, Vec::new()),
     };
-    let cuts = cuts.into_iter().map(|keys| keys.into_iter().rev().collect()).collect();
-    Ok(Ok(Document { tree, cuts }))
+    let resets = resets.into_iter().map(|keys| keys.into_iter().rev().collect()).collect();
+    Ok(Ok(Document { tree, resets }))
 }
 
 fn is_about_quotes(error: &ScanError) -> bool {
@@ -71,18 +72,18 @@ fn is_about_quotes(error: &ScanError) -> bool {
 
 /// A value that is complete, and what its surroundings must know of it.
 #[derive(Debug, Clone)]
-struct Built {
+struct BuiltNode {
     node: Node,
     /// How many levels are below it.
     depth: usize,
     weight: usize,
-    cuts: Vec<InnermostFirst>,
-    fate: Fate,
+    resets: Vec<ReversedKeyPath>,
+    merge_tag: MergeTag,
 }
 
 /// What a tag asks of the merging with other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum MergeTag {
     /// Nothing special.
     Merge,
     /// `!override`: what the files before say of it does not count.
@@ -92,19 +93,19 @@ enum Fate {
 }
 
 /// A list or map that is not complete yet.
-struct Open {
-    place: Place,
+struct OpenCollection {
+    location: Location,
     anchor: usize,
-    fate: Fate,
+    merge_tag: MergeTag,
     depth: usize,
     weight: usize,
-    cuts: Vec<InnermostFirst>,
+    resets: Vec<ReversedKeyPath>,
     content: Content,
 }
 
 enum Content {
     List(Vec<Node>),
-    Map { entries: Vec<Entry>, lines: BTreeMap<String, usize>, key: Option<(Key, Place)>, merged: Vec<Built> },
+    Map { entries: Vec<Entry>, lines: BTreeMap<String, usize>, key: Option<(Key, Location)>, merged: Vec<BuiltNode> },
 }
 
 enum Key {
@@ -113,58 +114,63 @@ enum Key {
     Merge,
 }
 
-struct Builder<'a> {
+struct TreeBuilder<'a> {
     file: Arc<str>,
-    open: Vec<Open>,
-    anchors: BTreeMap<usize, Built>,
+    open: Vec<OpenCollection>,
+    anchors: BTreeMap<usize, BuiltNode>,
     budget: &'a mut Budget,
-    root: Option<Built>,
+    root: Option<BuiltNode>,
 }
 
-// === impl Builder ===
+// === impl TreeBuilder ===
 
-impl Builder<'_> {
-    fn take(&mut self, event: Event<'_>, place: Place) -> Result<(), Fault> {
+impl TreeBuilder<'_> {
+    fn handle_event(&mut self, event: Event<'_>, location: Location) -> Result<(), Diagnostic> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 if self.wants_key() {
-                    return self.key(&text, style, place);
+                    return self.key(&text, style, location);
                 }
                 if style == ScalarStyle::Plain && text.contains(":\u{a0}") {
-                    return Err(self.fault(place, NO_BREAK_SPACE));
+                    return Err(self.error(location, NO_BREAK_SPACE));
                 }
-                let fate = fate(tag.as_deref());
+                let merge_tag = merge_tag_of(tag.as_deref());
                 let value = match scalar::resolve(&text, style == ScalarStyle::Plain, tag.as_deref()) {
                     Ok(value) => value,
-                    Err(why) => return Err(self.fault(place, &why)),
+                    Err(reason) => return Err(self.error(location, &reason)),
                 };
                 let weight = weight_of_text(&text);
-                self.count(weight, &place)?;
-                self.built(anchor, Built { node: Node { value, place }, depth: 0, weight, cuts: Vec::new(), fate })
+                self.charge(weight, &location)?;
+                self.add_node(
+                    anchor,
+                    BuiltNode { node: Node { value, location }, depth: 0, weight, resets: Vec::new(), merge_tag },
+                )
             }
             Event::Alias(anchor) => {
                 let Some(weight) = self.anchors.get(&anchor).map(|built| built.weight) else {
-                    return Err(self.fault(place, "this alias stands inside of what it repeats; write the value out"));
+                    return Err(
+                        self.error(location, "this alias stands inside of what it repeats; write the value out")
+                    );
                 };
-                self.count(weight, &place)?;
+                self.charge(weight, &location)?;
                 let Some(mut built) = self.anchors.get(&anchor).cloned() else { return Ok(()) };
                 if self.wants_key() {
                     let Some(text) = built.node.value.text() else {
-                        return Err(self.fault(place, NO_KEY));
+                        return Err(self.error(location, INVALID_KEY));
                     };
-                    return self.key(&text, ScalarStyle::DoubleQuoted, place);
+                    return self.key(&text, ScalarStyle::DoubleQuoted, location);
                 }
                 // An empty value has no place that would help; everything else keeps the one where it can be changed.
                 if built.node.value == Value::Null {
-                    built.node.place = place;
+                    built.node.location = location;
                 }
-                self.built(0, built)
+                self.add_node(0, built)
             }
-            Event::SequenceStart(anchor, tag) => self.open(place, anchor, tag.as_deref(), Content::List(Vec::new())),
+            Event::SequenceStart(anchor, tag) => self.open(location, anchor, tag.as_deref(), Content::List(Vec::new())),
             Event::MappingStart(anchor, tag) => {
                 let content =
                     Content::Map { entries: Vec::new(), lines: BTreeMap::new(), key: None, merged: Vec::new() };
-                self.open(place, anchor, tag.as_deref(), content)
+                self.open(location, anchor, tag.as_deref(), content)
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(),
             Event::DocumentStart(_) | Event::DocumentEnd | Event::StreamStart | Event::StreamEnd | Event::Nothing => {
@@ -175,86 +181,100 @@ impl Builder<'_> {
 
     /// Whether the next value is a map's key.
     fn wants_key(&self) -> bool {
-        matches!(self.open.last(), Some(Open { content: Content::Map { key: None, .. }, .. }))
+        matches!(self.open.last(), Some(OpenCollection { content: Content::Map { key: None, .. }, .. }))
     }
 
     /// Adds to what the tree weighs, before there is any more of it.
-    fn count(&mut self, weight: usize, place: &Place) -> Result<(), Fault> {
-        self.budget.take(weight).map_err(|text| self.fault(place.clone(), &text))
+    fn charge(&mut self, weight: usize, location: &Location) -> Result<(), Diagnostic> {
+        self.budget.charge(weight).map_err(|text| self.error(location.clone(), &text))
     }
 
-    fn key(&mut self, text: &str, style: ScalarStyle, place: Place) -> Result<(), Fault> {
-        self.count(text.len(), &place)?;
+    fn key(&mut self, text: &str, style: ScalarStyle, location: Location) -> Result<(), Diagnostic> {
+        self.charge(text.len(), &location)?;
         let plain = style == ScalarStyle::Plain;
         if plain && (text.is_empty() || text == "~") {
-            return Err(self.fault(place, "a value without a key; write the key before the `:`"));
+            return Err(self.error(location, "a value without a key; write the key before the `:`"));
         }
         if plain && text.starts_with('\u{a0}') {
-            return Err(self.fault(place, NO_BREAK_SPACE));
+            return Err(self.error(location, NO_BREAK_SPACE));
         }
-        if let Some(Open { content: Content::Map { lines, key, .. }, .. }) = self.open.last_mut() {
+        if let Some(OpenCollection { content: Content::Map { lines, key, .. }, .. }) = self.open.last_mut() {
             if plain && text == "<<" {
-                *key = Some((Key::Merge, place));
+                *key = Some((Key::Merge, location));
                 return Ok(());
             }
-            if let Some(line) = lines.insert(text.to_string(), place.line) {
+            if let Some(line) = lines.insert(text.to_string(), location.line) {
                 let text = format!("`{text}` is here twice, as it is in line {line}, too; keep one of them");
-                return Err(self.fault(place, &text));
+                return Err(self.error(location, &text));
             }
-            *key = Some((Key::Named(text.to_string()), place));
+            *key = Some((Key::Named(text.to_string()), location));
         }
         Ok(())
     }
 
-    fn open(&mut self, place: Place, anchor: usize, tag: Option<&Tag>, content: Content) -> Result<(), Fault> {
+    fn open(
+        &mut self,
+        location: Location,
+        anchor: usize,
+        tag: Option<&Tag>,
+        content: Content,
+    ) -> Result<(), Diagnostic> {
         if self.wants_key() {
-            return Err(self.fault(place, NO_KEY));
+            return Err(self.error(location, INVALID_KEY));
         }
-        if self.open.len() >= DEPTH_MAX {
-            return Err(self.fault(place, &too_deep()));
+        if self.open.len() >= MAX_DEPTH {
+            return Err(self.error(location, &too_deep()));
         }
-        self.count(weight_of_text(""), &place)?;
-        let fate = fate(tag);
-        self.open.push(Open { place, anchor, fate, depth: 0, weight: weight_of_text(""), cuts: Vec::new(), content });
+        self.charge(weight_of_text(""), &location)?;
+        let merge_tag = merge_tag_of(tag);
+        self.open.push(OpenCollection {
+            location,
+            anchor,
+            merge_tag,
+            depth: 0,
+            weight: weight_of_text(""),
+            resets: Vec::new(),
+            content,
+        });
         Ok(())
     }
 
-    fn close(&mut self) -> Result<(), Fault> {
+    fn close(&mut self) -> Result<(), Diagnostic> {
         let Some(open) = self.open.pop() else { return Ok(()) };
-        let Open { place, anchor, fate, depth, weight, mut cuts, content } = open;
+        let OpenCollection { location, anchor, merge_tag, depth, weight, mut resets, content } = open;
         let value = match content {
             Content::List(items) => Value::List(items),
             Content::Map { mut entries, mut lines, merged, .. } => {
                 for built in merged {
                     let Value::Map(more) = built.node.value else { continue };
-                    cuts.extend(
-                        built.cuts.into_iter().filter(|keys| keys.last().is_some_and(|key| !lines.contains_key(key))),
+                    resets.extend(
+                        built.resets.into_iter().filter(|keys| keys.last().is_some_and(|key| !lines.contains_key(key))),
                     );
                     let taken: Vec<Entry> = more.into_iter().filter(|entry| !lines.contains_key(&entry.key)).collect();
-                    lines.extend(taken.iter().map(|entry| (entry.key.clone(), entry.node.place.line)));
+                    lines.extend(taken.iter().map(|entry| (entry.key.clone(), entry.node.location.line)));
                     entries.extend(taken);
                 }
                 Value::Map(entries)
             }
         };
-        self.built(anchor, Built { node: Node { value, place }, depth: depth + 1, weight, cuts, fate })
+        self.add_node(anchor, BuiltNode { node: Node { value, location }, depth: depth + 1, weight, resets, merge_tag })
     }
 
     /// Remembers a value under its anchor, and puts it where it belongs.
-    fn built(&mut self, anchor: usize, built: Built) -> Result<(), Fault> {
-        if self.open.len() + built.depth > DEPTH_MAX {
-            return Err(self.fault(built.node.place, &too_deep()));
+    fn add_node(&mut self, anchor: usize, built: BuiltNode) -> Result<(), Diagnostic> {
+        if self.open.len() + built.depth > MAX_DEPTH {
+            return Err(self.error(built.node.location, &too_deep()));
         }
         // Each cut has its own copy of the keys that lead to it.
         let key_bytes = match self.open.last().map(|open| &open.content) {
             Some(Content::Map { key: Some((Key::Named(key), _)), .. }) => key.len(),
             _ => 0,
         };
-        let weight_of_cut =
-            |keys: &InnermostFirst| keys.iter().map(String::len).sum::<usize>() + key_bytes + weight_of_text("");
-        self.count(built.cuts.iter().map(weight_of_cut).sum(), &built.node.place)?;
+        let weight_of_reset =
+            |keys: &ReversedKeyPath| keys.iter().map(String::len).sum::<usize>() + key_bytes + weight_of_text("");
+        self.charge(built.resets.iter().map(weight_of_reset).sum(), &built.node.location)?;
         if anchor != 0 {
-            self.count(built.weight, &built.node.place)?;
+            self.charge(built.weight, &built.node.location)?;
             self.anchors.insert(anchor, built.clone());
         }
         let Some(open) = self.open.last_mut() else {
@@ -265,27 +285,27 @@ impl Builder<'_> {
         match &mut open.content {
             Content::List(items) => items.push(built.node),
             Content::Map { entries, key, merged, .. } => match key.take() {
-                Some((Key::Named(key), place)) => {
-                    open.cuts.extend(built.cuts.into_iter().map(|mut keys| {
+                Some((Key::Named(key), location)) => {
+                    open.resets.extend(built.resets.into_iter().map(|mut keys| {
                         keys.push(key.clone());
                         keys
                     }));
-                    if built.fate != Fate::Merge {
-                        open.cuts.push(vec![key.clone()]);
+                    if built.merge_tag != MergeTag::Merge {
+                        open.resets.push(vec![key.clone()]);
                     }
                     let mut node = built.node;
                     if node.value == Value::Null {
-                        node.place = place;
+                        node.location = location;
                     }
-                    if built.fate != Fate::Reset {
+                    if built.merge_tag != MergeTag::Reset {
                         entries.push(Entry { key, node });
                     }
                 }
-                Some((Key::Merge, place)) => match merge_key(built) {
+                Some((Key::Merge, location)) => match merge_key(built) {
                     Some(maps) => merged.extend(maps),
                     None => {
                         let text = "`<<` takes a map, or a list of maps; write `<<: *name` with the anchor of a map";
-                        return Err(self.fault(place, text));
+                        return Err(self.error(location, text));
                     }
                 },
                 None => {}
@@ -294,14 +314,14 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn root(&mut self, built: Built) -> Result<(), Fault> {
+    fn root(&mut self, built: BuiltNode) -> Result<(), Diagnostic> {
         match &self.root {
             // A last `---` with nothing after it.
             Some(_) if built.node.value == Value::Null => {}
             Some(root) if root.node.value != Value::Null => {
                 let text =
                     "a second document begins here; make it a file of its own and give both, or take the `---` away";
-                return Err(self.fault(built.node.place, text));
+                return Err(self.error(built.node.location, text));
             }
             _ => self.root = Some(built),
         }
@@ -309,49 +329,51 @@ impl Builder<'_> {
     }
 
     /// What is wrong, on the key that is open.
-    fn fault(&self, place: Place, text: &str) -> Fault {
-        let mut way = String::new();
+    fn error(&self, location: Location, text: &str) -> Diagnostic {
+        let mut key_path = String::new();
         for open in &self.open {
             match &open.content {
-                Content::List(items) => way.push_str(&format!("[{}]", items.len())),
+                Content::List(items) => key_path.push_str(&format!("[{}]", items.len())),
                 Content::Map { key: Some((Key::Named(key), _)), .. } => {
-                    if !way.is_empty() {
-                        way.push('.');
+                    if !key_path.is_empty() {
+                        key_path.push('.');
                     }
-                    way.push_str(key);
+                    key_path.push_str(key);
                 }
                 Content::Map { .. } => {}
             }
         }
-        debug_assert_eq!(place.file, self.file);
-        Fault { place: Some(place), key: way, text: text.to_string() }
+        debug_assert_eq!(location.file, self.file);
+        Diagnostic { location: Some(location), key: key_path, text: text.to_string() }
     }
 }
 
-const NO_KEY: &str =
+const INVALID_KEY: &str =
     "a key must be a word, not a list or a map; if it is a template such as `{{.Node.Hostname}}`, put it into quotes";
 
 const NO_BREAK_SPACE: &str = "a no-break space, as web pages have them; write an ordinary space instead";
 
 fn too_deep() -> String {
-    format!("this is nested deeper than {DEPTH_MAX} levels; check the indentation, and what its aliases repeat")
+    format!("this is nested deeper than {MAX_DEPTH} levels; check the indentation, and what its aliases repeat")
 }
 
-fn fate(tag: Option<&Tag>) -> Fate {
+fn merge_tag_of(tag: Option<&Tag>) -> MergeTag {
     match tag {
-        Some(tag) if tag.handle == "!" && tag.suffix == "reset" => Fate::Reset,
-        Some(tag) if tag.handle == "!" && tag.suffix == "override" => Fate::Override,
-        _ => Fate::Merge,
+        Some(tag) if tag.handle == "!" && tag.suffix == "reset" => MergeTag::Reset,
+        Some(tag) if tag.handle == "!" && tag.suffix == "override" => MergeTag::Override,
+        _ => MergeTag::Merge,
     }
 }
 
 /// The maps that `<<` adds.
-fn merge_key(built: Built) -> Option<Vec<Built>> {
+fn merge_key(built: BuiltNode) -> Option<Vec<BuiltNode>> {
     match built.node.value {
         Value::Map(_) => Some(vec![built]),
         Value::List(items) => {
             let maps = items.into_iter().map(|node| match node.value {
-                Value::Map(_) => Some(Built { node, depth: 0, weight: 0, cuts: Vec::new(), fate: Fate::Merge }),
+                Value::Map(_) => {
+                    Some(BuiltNode { node, depth: 0, weight: 0, resets: Vec::new(), merge_tag: MergeTag::Merge })
+                }
                 _ => None,
             });
             maps.collect()
@@ -365,7 +387,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn read(text: &str) -> Result<Document, Fault> {
+    fn read(text: &str) -> Result<Document, Diagnostic> {
         parse(&Arc::from("stack.yml"), text, &mut Budget::new())
     }
 
@@ -383,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_take_in_others() {
+    fn merge_keys_combine_maps() {
         let text = "a: &a {b: 1, c: 2}\nd: {<<: *a, c: 3}\ne: {c: 4, <<: [{b: 5}, *a]}\nf: {\"<<\": 6}";
         let tree = read(text).unwrap().tree;
         assert_eq!(short(tree.get("d").unwrap()), "{c: Int(3), b: Int(1)}");
@@ -392,32 +414,32 @@ mod tests {
     }
 
     #[test]
-    fn brackets_and_quotes_may_end_anywhere() {
+    fn brackets_and_quotes_ignore_indentation() {
         let document = read("a:\n  b: [\n    c\n  ]\n  d: \"e\nf\"\ng: 1\n").unwrap();
         assert_eq!(short(&document.tree), "{a: {b: [Text(\"c\")], d: Text(\"e f\")}, g: Int(1)}");
-        assert_eq!(document.tree.get("g").unwrap().place.line, 7);
-        let fault = read("a: [\n]\nb: 1\n c: 2").unwrap_err();
-        assert_eq!(fault.place.unwrap().line, 4);
+        assert_eq!(document.tree.get("g").unwrap().location.line, 7);
+        let diagnostic = read("a: [\n]\nb: 1\n c: 2").unwrap_err();
+        assert_eq!(diagnostic.location.unwrap().line, 4);
     }
 
     #[test]
-    fn every_value_has_its_place() {
+    fn every_value_has_a_location() {
         let tree = read("# first\na:\n  b: c\n  d:\n").unwrap().tree;
         let a = tree.get("a").unwrap();
-        assert_eq!(a.get("b").unwrap().place.line, 3);
-        assert_eq!(a.get("d").unwrap().place.to_string(), "stack.yml:4");
+        assert_eq!(a.get("b").unwrap().location.line, 3);
+        assert_eq!(a.get("d").unwrap().location.to_string(), "stack.yml:4");
     }
 
     #[test]
-    fn resets_are_remembered_wherever_they_stand() {
+    fn resets_are_tracked_through_aliases() {
         let document = read("a: &a {b: !reset 1, c: !override [2]}\nd: {<<: *a}\ne: *a").unwrap();
-        let ways: Vec<String> = document.cuts.iter().map(|keys| keys.join(".")).collect();
-        assert_eq!(ways, ["a.b", "a.c", "d.b", "d.c", "e.b", "e.c"]);
+        let paths: Vec<String> = document.resets.iter().map(|keys| keys.join(".")).collect();
+        assert_eq!(paths, ["a.b", "a.c", "d.b", "d.c", "e.b", "e.c"]);
         assert_eq!(short(document.tree.get("a").unwrap()), "{c: [Int(2)]}");
     }
 
     #[test]
-    fn what_has_no_meaning_is_refused_with_its_line() {
+    fn invalid_yaml_is_rejected_with_its_line() {
         for (text, line, expected) in [
             ("a:\n  b: 1\n  b: 2", 3, "a: `b` is here twice"),
             ("a: 1\n---\nb: 2", 3, "a second document"),
@@ -428,15 +450,15 @@ mod tests {
             ("a:\n\u{a0}\u{a0}b: 1", 2, "no-break space"),
             ("a:\n  b:\u{a0}1", 2, "no-break space"),
         ] {
-            let fault = read(text).unwrap_err();
-            assert!(fault.to_string().starts_with(&format!("stack.yml:{line}: ")), "{text}: {fault}");
-            assert!(fault.to_string().contains(expected), "{text}: {fault}");
+            let diagnostic = read(text).unwrap_err();
+            assert!(diagnostic.to_string().starts_with(&format!("stack.yml:{line}: ")), "{text}: {diagnostic}");
+            assert!(diagnostic.to_string().contains(expected), "{text}: {diagnostic}");
         }
         assert!(read("a: 1\n---\n").is_ok());
     }
 
     #[test]
-    fn a_billion_laughs_are_too_many() {
+    fn billion_laughs_hits_the_size_limit() {
         let mut text = "a0: &a0 [lol, lol, lol, lol, lol, lol, lol, lol, lol, lol]\n".to_string();
         for at in 1..10 {
             let before = format!("*a{}", at - 1);
@@ -446,10 +468,10 @@ mod tests {
     }
 
     #[test]
-    fn depth_has_a_limit_for_aliases_too() {
+    fn depth_limit_applies_to_aliases() {
         let deep = |depth: usize| "[".repeat(depth) + &"]".repeat(depth);
-        assert!(read(&deep(DEPTH_MAX)).is_ok());
-        assert!(read(&deep(DEPTH_MAX + 1)).unwrap_err().text.contains("nested deeper"));
+        assert!(read(&deep(MAX_DEPTH)).is_ok());
+        assert!(read(&deep(MAX_DEPTH + 1)).unwrap_err().text.contains("nested deeper"));
         assert!(read(&deep(100_000)).is_err());
         let aliases = format!("a: &a {}\nb: {}*a{}", deep(40), "[".repeat(40), "]".repeat(40));
         assert!(read(&aliases).unwrap_err().text.contains("nested deeper"));
@@ -457,7 +479,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_has_an_answer(text in "(a|b|: |- |\n|  |[\\[\\]{},]|\"|'|&a|[*]a|<<|!|!reset |[|]|>|#|---|\t|\\?|%|.)*") {
+        fn random_input_never_panics(text in "(a|b|: |- |\n|  |[\\[\\]{},]|\"|'|&a|[*]a|<<|!|!reset |[|]|>|#|---|\t|\\?|%|.)*") {
             let _ = read(&text);
         }
     }

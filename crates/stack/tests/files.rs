@@ -1,11 +1,11 @@
 //! What the loader makes of the files in `tests/files`, beside what Docker printed for them.
 
 use std::path::Path;
-use swarmlite_stack::{Node, Source, Surroundings, Value, load};
+use swarmlite_stack::{FileSource, Node, Source, Value, load};
 
-struct Recorded;
+struct RecordedFiles;
 
-impl Surroundings for Recorded {
+impl FileSource for RecordedFiles {
     #[allow(clippy::disallowed_methods, reason = "a test's own files")]
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
         std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files").join(path)).map_err(|e| e.to_string())
@@ -41,46 +41,46 @@ const REWRITTEN: &[&str] = &[
 ];
 
 /// Compares the single values that stand at the same place in both, and says how many did.
-fn compare(ours: &Node, docker: &Node, way: &str) -> usize {
+fn compare(ours: &Node, docker: &Node, key_path: &str) -> usize {
     match (&ours.value, &docker.value) {
         (Value::Map(entries), Value::Map(_)) => {
             let known = entries.iter().filter(|entry| !REWRITTEN.contains(&entry.key.as_str()));
             let pairs = known.filter_map(|entry| Some((entry, docker.get(&entry.key)?)));
-            pairs.map(|(entry, other)| compare(&entry.node, other, &format!("{way}.{}", entry.key))).sum()
+            pairs.map(|(entry, other)| compare(&entry.node, other, &format!("{key_path}.{}", entry.key))).sum()
         }
         (Value::List(ours), Value::List(docker)) if ours.len() == docker.len() => {
-            ours.iter().zip(docker).map(|(ours, docker)| compare(ours, docker, way)).sum()
+            ours.iter().zip(docker).map(|(ours, docker)| compare(ours, docker, key_path)).sum()
         }
         (Value::List(_) | Value::Map(_), _) | (_, Value::List(_) | Value::Map(_)) => 0,
         (ours, docker) => {
-            assert_eq!(ours.text().unwrap_or_default(), docker.text().unwrap_or_default(), "{way}");
+            assert_eq!(ours.text().unwrap_or_default(), docker.text().unwrap_or_default(), "{key_path}");
             1
         }
     }
 }
 
 #[test]
-fn files_say_what_docker_takes_them_to_say() {
+fn loaded_values_match_docker() {
     let mut files = 0;
     for entry in Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/files").read_dir().unwrap() {
         let entry = entry.unwrap().file_name().into_string().unwrap();
         let Some(name) = entry.strip_suffix(".docker.yml") else { continue };
-        let source = |name: String| Some(Source { text: Recorded.read(&name).ok()?, name });
+        let source = |name: String| Some(Source { text: RecordedFiles.read(&name).ok()?, name });
         let sources: Vec<Source> =
             [format!("{name}.yml"), format!("{name}.with.yml")].into_iter().filter_map(source).collect();
-        let ours = load(&sources, &[], &Recorded).unwrap_or_else(|faults| panic!("{faults:?}")).tree;
+        let ours = load(&sources, &[], &RecordedFiles).unwrap_or_else(|errors| panic!("{errors:?}")).tree;
 
         // The same files once more, or an empty one, say nothing new.
         let empty = Source { name: "empty.yml".to_string(), text: Vec::new() };
         let repeated: Vec<Source> = sources.iter().chain(&sources).cloned().chain([empty]).collect();
         if sources.len() == 1 {
-            assert_eq!(load(&repeated, &[], &Recorded).map(|loaded| loaded.tree).as_ref(), Ok(&ours), "{name}");
+            assert_eq!(load(&repeated, &[], &RecordedFiles).map(|loaded| loaded.tree).as_ref(), Ok(&ours), "{name}");
         }
 
         // What Docker prints is a Compose file itself, but without variables.
         let mut printed = source(entry.clone()).unwrap();
         printed.text = String::from_utf8(printed.text).unwrap().replace('$', "$$").into_bytes();
-        let docker = load(&[printed], &[], &Recorded).unwrap_or_else(|faults| panic!("{faults:?}")).tree;
+        let docker = load(&[printed], &[], &RecordedFiles).unwrap_or_else(|errors| panic!("{errors:?}")).tree;
         let names = |tree: &Node| match tree.get("services").map(|node| &node.value) {
             Some(Value::Map(services)) => {
                 let mut names: Vec<String> = services.iter().map(|entry| entry.key.clone()).collect();

@@ -4,7 +4,7 @@
 
 use crate::support::{Project, read_file};
 
-const TOO_MUCH: &str = "too much for one stack";
+const TOO_LARGE: &str = "too much for one stack";
 
 fn repeat(count: usize, item: impl Fn(usize) -> String) -> String {
     (0..count).map(item).collect()
@@ -16,12 +16,12 @@ fn port_ranges_are_limited_per_service_and_per_stack() {
     let one = format!("services: {{a: {{image: a, ports: [{}]}}}}", "'1-65535:1-65535',".repeat(1000));
     assert!(read_file(&one).unwrap_err().contains("more than 65535 ports"));
     let many = format!("services:\n{}", repeat(1000, |n| format!("  s{n}: {{image: a, ports: [1-65535]}}\n")));
-    assert!(read_file(&many).unwrap_err().contains(TOO_MUCH));
+    assert!(read_file(&many).unwrap_err().contains(TOO_LARGE));
 }
 
 // Promise: stack-limits
 #[test]
-fn overlapping_port_ranges_are_one_fault() {
+fn overlapping_port_ranges_are_one_error() {
     let text = "services: {a: {image: a, ports: ['1-60000:1-60000']}, b: {image: a, ports: ['7-60000:7-60000']}}";
     let error = read_file(text).unwrap_err();
     assert!(error.lines().count() == 1 && error.contains("shop_a and shop_b both publish port 7"), "{error:.300}");
@@ -56,7 +56,7 @@ fn every_kind_of_repetition_counts_against_the_limit() {
     let web = |keys: String| format!("services: {{web: {{image: a, {keys}}}}}\n");
     let (variable, comment) = (format!("BIG={big}"), format!("# {big}"));
     let others = [(".env", variable.as_str()), ("comment", &comment), ("name.env", "BIG")];
-    for (what, text) in [
+    for (case, text) in [
         ("keys of an alias", format!("x-a: &a\n  ? {big}\n  : 1\n{}", services("labels: *a"))),
         ("keys above !reset", format!("x-a:\n  ? {big}\n  : {{{}}}\n", repeat(count, |n| format!("k{n}: !reset 1,")))),
         ("inherited variables", services("environment: [BIG]")),
@@ -69,8 +69,8 @@ fn every_kind_of_repetition_counts_against_the_limit() {
         ("port names", web("ports: [{target: 1, published: 1-2000, name: $BIG}]".to_owned())),
     ] {
         let result = Project::of(&[&others[..], &[("compose.yml", &text)]].concat()).read_stack(&[]);
-        let error = result.err().unwrap_or_else(|| panic!("{what}: accepted"));
-        assert!(error.contains(TOO_MUCH) && error.lines().count() == 1, "{what}: {error:.300}");
+        let error = result.err().unwrap_or_else(|| panic!("{case}: accepted"));
+        assert!(error.contains(TOO_LARGE) && error.lines().count() == 1, "{case}: {error:.300}");
     }
 }
 
@@ -89,7 +89,7 @@ fn repeated_includes_count_against_the_limit() {
             ("list.yml", "services: {web: {dns_opt: [y]}}"),
         ];
         let error = Project::of(&files).read_stack(&[]).map(drop).unwrap_err();
-        assert!(error.contains(TOO_MUCH), "{error:.300}");
+        assert!(error.contains(TOO_LARGE), "{error:.300}");
     }
 }
 
@@ -105,10 +105,10 @@ fn secret_data_is_limited() {
 
 // Promise: stack-limits
 #[test]
-fn faults_and_notes_are_limited_in_number_and_length() {
+fn errors_and_notes_are_bounded() {
     let file = |keys: String| format!("services:\n  ? {}\n  : {{image: a, {keys}}}\n", "x".repeat(10_000));
-    let faults = read_file(&file(repeat(2000, |n| format!("k{n}: 1,")))).map(drop).unwrap_err();
+    let errors = read_file(&file(repeat(2000, |n| format!("k{n}: 1,")))).map(drop).unwrap_err();
     let (_, notes) = read_file(&file(format!("hostname: '{}'", repeat(2000, |n| format!("$V{n}"))))).unwrap();
-    assert_eq!((faults.lines().count(), notes.lines().count()), (100, 1001));
-    assert!(faults.lines().chain(notes.lines()).all(|line| line.len() < 300));
+    assert_eq!((errors.lines().count(), notes.lines().count()), (100, 1001));
+    assert!(errors.lines().chain(notes.lines()).all(|line| line.len() < 300));
 }

@@ -1,12 +1,12 @@
 //! An in-memory project directory.
 
 use std::collections::BTreeMap;
-use swarmlite_stack::{Directory, Fault, LoadOptions, Stack, Surroundings, load_with, stack};
+use swarmlite_stack::{Diagnostic, FileSource, LoadOptions, ProjectDirectory, Stack, convert, load_with};
 
 /// Files by path, and environment variables under `$NAME`.
 pub(crate) struct Project(BTreeMap<String, String>);
 
-impl Surroundings for Project {
+impl FileSource for Project {
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
         let found = self.0.get(path.trim_start_matches("/project/"));
         found.map(|text| text.clone().into_bytes()).ok_or_else(|| "no such file".to_owned())
@@ -24,12 +24,13 @@ impl Project {
 
     /// Reads the project as the stack `shop`, without naming a file. Returns the stack and the notes, or the faults.
     pub(crate) fn read_stack(&self, profiles: &[&str]) -> Result<(Stack, String), String> {
-        let lines = |faults: Vec<Fault>| faults.iter().map(|fault| format!("{fault}\n")).collect::<String>();
+        let lines =
+            |errors: Vec<Diagnostic>| errors.iter().map(|diagnostic| format!("{diagnostic}\n")).collect::<String>();
         let profiles: Vec<String> = profiles.iter().map(|name| (*name).to_owned()).collect();
         let loaded =
             load_with(&[], LoadOptions { profiles: &profiles, stack_name: Some("shop") }, self).map_err(lines)?;
-        let directory = Directory { path: "/project".into(), home: "/root".into() };
-        let (stack, notes) = stack("shop", &loaded, &directory, self).map_err(lines)?;
+        let directory = ProjectDirectory { path: "/project".into(), home: "/root".into() };
+        let (stack, notes) = convert("shop", &loaded, &directory, self).map_err(lines)?;
         Ok((stack, lines([loaded.notes, notes].concat())))
     }
 }

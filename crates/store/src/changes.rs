@@ -47,7 +47,7 @@ pub enum Event {
 pub struct Changes(broadcast::Receiver<Option<Arc<Commit>>>);
 
 #[derive(Debug)]
-pub(crate) struct Feed(broadcast::Sender<Option<Arc<Commit>>>);
+pub(crate) struct ChangeFeed(broadcast::Sender<Option<Arc<Commit>>>);
 
 // === impl Delta ===
 
@@ -72,7 +72,7 @@ impl Changes {
 
     /// Resolves when a commit has changed more than tasks, or when some were missed; never once the store is closed. Most commits change
     /// nothing but tasks, and few are interested in both. Cancel-safe.
-    pub async fn other_than_tasks(&mut self) {
+    pub async fn next_non_task_change(&mut self) {
         let is_task = |delta: &Delta| matches!(delta.after.as_ref().or(delta.before.as_ref()), Some(Object::Task(_)));
         loop {
             match self.next().await {
@@ -94,11 +94,11 @@ impl Changes {
     }
 }
 
-// === impl Feed ===
+// === impl ChangeFeed ===
 
-impl Feed {
-    pub(crate) fn new() -> Feed {
-        Feed(broadcast::channel(BACKLOG_COMMITS).0)
+impl ChangeFeed {
+    pub(crate) fn new() -> ChangeFeed {
+        ChangeFeed(broadcast::channel(BACKLOG_COMMITS).0)
     }
 
     pub(crate) fn subscribe(&self) -> Changes {
@@ -106,10 +106,10 @@ impl Feed {
     }
 
     pub(crate) fn publish(&mut self, commit: Commit) {
-        let _nobody_listens = self.0.send(Some(Arc::new(commit)));
+        let _no_receivers = self.0.send(Some(Arc::new(commit)));
     }
 
     pub(crate) fn reset(&mut self) {
-        let _nobody_listens = self.0.send(None);
+        let _no_receivers = self.0.send(None);
     }
 }

@@ -93,7 +93,7 @@ impl StoreClient for LocalStore {
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
         // The encoded form is what a real log would carry; a test should notice what does not survive it.
         let transaction = Transaction::decode(&transaction.encode()?).expect("what we encode, we decode");
-        let _one_at_a_time = self.proposing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _guard = self.proposing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let index = self.store.snapshot().index() + 1;
         self.store.apply(index, &transaction)?;
         Ok(index)

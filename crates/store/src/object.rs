@@ -80,21 +80,21 @@ impl Object {
     }
 
     /// When what users state of the object changed last, once it takes the place of `before`: in the form of [`Meta::stated`].
-    pub(crate) fn stated_after(&self, before: &Object) -> u64 {
-        if self.states_the_same_as(before) { before.meta().stated_at() } else { 0 }
+    pub(crate) fn user_version_after(&self, before: &Object) -> u64 {
+        if self.has_same_user_state(before) { before.meta().last_user_change() } else { 0 }
     }
 
     /// Users state the same of both; what else differs are notes of the swarm's. It compares what users see in a spec, so that
     /// whoever changes that, a user or a rollback, is not overlooked by who read it before.
-    fn states_the_same_as(&self, before: &Object) -> bool {
+    fn has_same_user_state(&self, before: &Object) -> bool {
         match (self, before) {
-            (Object::Cluster(a), Object::Cluster(b)) => a.spec == b.spec && has_keys_of(a, b),
+            (Object::Cluster(a), Object::Cluster(b)) => a.spec == b.spec && has_same_keys(a, b),
             (Object::Node(a), Object::Node(b)) => a.spec == b.spec,
             // An update that changes nothing is one all the same: a job runs again. So is a rollback that changes only data:
             // a second one would bring back what it took away.
             (Object::Service(a), Object::Service(b)) if a.spec_version != b.spec_version => {
-                let goes_back = a.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted);
-                !goes_back && a.spec != b.spec && a.spec.is_same_but_data(&b.spec)
+                let is_rollback = a.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted);
+                !is_rollback && a.spec != b.spec && a.spec.matches_ignoring_data_versions(&b.spec)
             }
             (Object::Service(_), Object::Service(_)) => true,
             _ => {
@@ -107,10 +107,12 @@ impl Object {
     /// What the object uses, by name or by id: a service what its spec names, a task what it has while it runs or may come to, and
     /// the place of a container that is no task its network and its node. Services and placed tasks, stopped ones included, also use their
     /// local volumes, whether or not these have a record.
-    pub(crate) fn uses(&self) -> Vec<ObjectId> {
+    pub(crate) fn references(&self) -> Vec<ObjectId> {
         match self {
             Object::Service(o) => {
-                let specs = [Some(&o.spec), o.earlier().map(|earlier| &earlier.spec)].into_iter().flatten();
+                let specs = [Some(&o.spec), o.revision_before_pending_change().map(|earlier| &earlier.spec)]
+                    .into_iter()
+                    .flatten();
                 let named = specs.flat_map(|spec| {
                     let data = spec.task.dependencies().map(|d| ObjectId::from(&d));
                     data.chain(spec.task.swarm_networks().map(ObjectId::from))
@@ -125,18 +127,18 @@ impl Object {
                 let volumes = o.node_id.iter().flat_map(|_| o.local_mounts()).map(|mount| mount.name.into());
                 data.chain(networks.map(|a| (&a.network).into())).chain(volumes).collect()
             }
-            Object::NetworkAttachment(o) => vec![(&o.place.network).into(), (&o.node).into()],
+            Object::NetworkAttachment(o) => vec![(&o.attachment.network).into(), (&o.node).into()],
             _ => Vec::new(),
         }
     }
 
     /// The addresses that it has on networks: a service its virtual ones, a task its own until it is over.
-    pub fn holds(&self) -> Vec<(NetworkId, IpAddr)> {
+    pub fn addresses(&self) -> Vec<(NetworkId, IpAddr)> {
         let of = |a: &Attachment| a.addresses.iter().map(|net| (a.network.clone(), net.addr())).collect::<Vec<_>>();
         match self {
             Object::Service(o) => o.endpoint.addresses.iter().map(|a| (a.network.clone(), a.address.addr())).collect(),
             Object::Task(o) if !o.status.state.is_terminal() => o.attachments.iter().flat_map(of).collect(),
-            Object::NetworkAttachment(o) => of(&o.place),
+            Object::NetworkAttachment(o) => of(&o.attachment),
             _ => Vec::new(),
         }
     }
@@ -159,13 +161,13 @@ impl From<Dependency> for Object {
 
 /// Nobody has asked for another root, unlock key or join token since `before`. What the swarm renews by itself does not
 /// count.
-fn has_keys_of(cluster: &Cluster, before: &Cluster) -> bool {
+fn has_same_keys(cluster: &Cluster, before: &Cluster) -> bool {
     let (new, old) = (&cluster.security, &before.security);
     // A change of the root ends in the root that was asked for, and with it come join tokens that nobody asked for.
-    let is_new_root_in_place = cluster.root_ca.cert_pem != before.root_ca.cert_pem;
+    let is_rotation_complete = cluster.root_ca.cert_pem != before.root_ca.cert_pem;
     cluster.signing_root() == before.signing_root()
         && new.force_rotate == old.force_rotate
         && new.unlock_key == old.unlock_key
-        && (is_new_root_in_place || cluster.join_tokens == before.join_tokens)
+        && (is_rotation_complete || cluster.join_tokens == before.join_tokens)
         && new.tokens.keys().all(|id| old.tokens.contains_key(id))
 }

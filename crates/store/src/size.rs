@@ -11,9 +11,9 @@ use std::sync::Arc;
 const TASK_BYTES: u64 = 600;
 
 /// Counts what is written to it.
-struct Count(u64);
+struct ByteCounter(u64);
 
-impl Write for Count {
+impl Write for ByteCounter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 += bytes.len() as u64;
         Ok(bytes.len())
@@ -26,19 +26,19 @@ impl Write for Count {
 
 /// Bytes of each task with this spec.
 pub fn bytes_of_task(spec: &TaskSpec) -> u64 {
-    TASK_BYTES + encoded(spec)
+    TASK_BYTES + encoded_len(spec)
 }
 
 /// Bytes of an object.
 pub fn bytes_of(object: &Object) -> u64 {
     match object {
         Object::Task(task) => bytes_of_task(&task.spec),
-        object => encoded(object),
+        object => encoded_len(object),
     }
 }
 
 /// What the state has after an object became another one, or came, or went.
-pub(crate) fn changed(bytes: u64, old: Option<&Object>, new: Option<&Object>) -> u64 {
+pub(crate) fn total_after_change(bytes: u64, old: Option<&Object>, new: Option<&Object>) -> u64 {
     if let (Some(Object::Task(old)), Some(Object::Task(new))) = (old, new)
         && Arc::ptr_eq(&old.spec, &new.spec)
     {
@@ -48,8 +48,8 @@ pub(crate) fn changed(bytes: u64, old: Option<&Object>, new: Option<&Object>) ->
     (bytes + new).saturating_sub(old)
 }
 
-fn encoded(value: &impl Serialize) -> u64 {
-    let mut count = Count(0);
+fn encoded_len(value: &impl Serialize) -> u64 {
+    let mut count = ByteCounter(0);
     rmp_serde::encode::write_named(&mut count, value).expect("objects are plain data, which always encodes");
     count.0
 }

@@ -3,8 +3,8 @@
 use crate::object::Objects;
 use crate::{Delta, Kind, Object, ObjectId, size};
 use model::{
-    Cluster, Dependency, DependencyId, Holding, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId,
-    Service, ServiceId, ServiceName, SlotKey, Task, TaskId, Timestamp, VolumeName,
+    Cluster, Dependency, DependencyId, ManagerStatus, NetworkId, Node, NodeId, NodeUsage, Payload, PayloadId, Service,
+    ServiceId, ServiceName, SlotKey, SlotUsage, Task, TaskId, Timestamp, VolumeName,
 };
 use rpds::RedBlackTreeMapSync as Map;
 use std::net::IpAddr;
@@ -21,9 +21,9 @@ pub struct Snapshot {
     /// By kind and name. Nothing keeps a transaction without a check from using a name twice, and what is true of a name must
     /// follow from the objects alone: a manager that was restored from a snapshot knows nothing else.
     names: Index<(Kind, String)>,
-    /// Who uses an object: see [`Object::uses`].
+    /// Who uses an object: see [`Object::references`].
     users: Index<ObjectId>,
-    tasks_of_service: Map<ServiceId, Map<InService, Arc<Task>>>,
+    tasks_of_service: Map<ServiceId, Map<TaskSortKey, Arc<Task>>>,
     tasks_on_node: Map<NodeId, Map<TaskId, Arc<Task>>>,
     /// What tasks hold of the nodes on which they hold something.
     usage: Map<NodeId, Arc<NodeUsage>>,
@@ -37,23 +37,23 @@ pub struct Snapshot {
     /// The nodes that have a place in the Raft group: every node is told of them.
     managers: Map<NodeId, ()>,
     /// The nodes that take tasks, by the time since when they do.
-    takers: Map<(Timestamp, NodeId), ()>,
+    schedulable_nodes: Map<(Timestamp, NodeId), ()>,
     /// Versions of data that are not those which their secret or config has now.
     outdated_payloads: Map<PayloadId, ()>,
     /// Who holds an address of a network.
     addresses: Index<(NetworkId, IpAddr)>,
     /// The address of each network and family (IPv6 or not) that was given last: the next one is behind it, so that those which were
     /// freed rest. It follows from no object, and is in [`Store::encode`](crate::Store::encode)'s bytes beside them.
-    newest_addresses: Map<(NetworkId, bool), IpAddr>,
+    last_allocated_addresses: Map<(NetworkId, bool), IpAddr>,
 }
 
 /// What is found under a key.
 type Index<K> = Map<K, Map<ObjectId, ()>>;
 
 /// A task in its service: its place there, and its id.
-type InService = (SlotKey, TaskId);
+type TaskSortKey = (SlotKey, TaskId);
 
-fn number(address: &IpAddr) -> u128 {
+fn address_bits(address: &IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => v4.to_bits().into(),
         IpAddr::V6(v6) => v6.to_bits(),
@@ -61,7 +61,7 @@ fn number(address: &IpAddr) -> u128 {
 }
 
 /// No id is lower.
-static LOWEST_TASK: LazyLock<TaskId> = LazyLock::new(|| "0".repeat(25).parse().expect("25 zeros are an id"));
+static MIN_TASK_ID: LazyLock<TaskId> = LazyLock::new(|| "0".repeat(25).parse().expect("25 zeros are an id"));
 
 // === impl Snapshot ===
 
@@ -156,8 +156,8 @@ impl Snapshot {
     }
 
     /// The node that came last to take tasks, of those that do; of several that came at once the one with the highest id.
-    pub fn newest_taker(&self) -> Option<&Arc<Node>> {
-        self.takers.last().and_then(|((_, id), ())| self.node(id))
+    pub fn newest_schedulable_node(&self) -> Option<&Arc<Node>> {
+        self.schedulable_nodes.last().and_then(|((_, id), ())| self.node(id))
     }
 
     /// The versions of data that are not those which their secret or config has now, by id: they are kept only as long as
@@ -167,7 +167,7 @@ impl Snapshot {
     }
 
     /// The services whose spec names the object, by id.
-    pub fn services_naming(&self, id: &ObjectId) -> impl Iterator<Item = &Arc<Service>> {
+    pub fn services_referencing(&self, id: &ObjectId) -> impl Iterator<Item = &Arc<Service>> {
         self.users_of(id).filter_map(|id| if let ObjectId::Service(id) = id { self.service(id) } else { None })
     }
 
@@ -194,12 +194,12 @@ impl Snapshot {
     }
 
     /// The address of the network, of IPv6 or of IPv4, that was given last.
-    pub fn newest_address(&self, network: &NetworkId, is_ipv6: bool) -> Option<IpAddr> {
-        self.newest_addresses.get(&(network.clone(), is_ipv6)).copied()
+    pub fn last_allocated_address(&self, network: &NetworkId, is_ipv6: bool) -> Option<IpAddr> {
+        self.last_allocated_addresses.get(&(network.clone(), is_ipv6)).copied()
     }
 
     /// True when a task that runs, or may come to run, was made with this version of the data.
-    pub fn is_given(&self, id: &PayloadId) -> bool {
+    pub fn is_payload_in_use(&self, id: &PayloadId) -> bool {
         self.users_of(&id.into()).next().is_some()
     }
 
@@ -235,7 +235,7 @@ impl Snapshot {
 
     /// The same object, with its spec shared with an equal one that is here already: each transaction brings specs of its
     /// own, and a service has many tasks.
-    pub(crate) fn share(&self, object: Object) -> Object {
+    pub(crate) fn share_spec(&self, object: Object) -> Object {
         let Object::Task(mut task) = object else { return object };
         let before = self.task(&task.id).map(|t| &t.spec);
         let of_service = self.service(&task.service_id).map(|s| &s.spec.task);
@@ -247,62 +247,63 @@ impl Snapshot {
 
     pub(crate) fn put(&mut self, object: Object) {
         let old = self.remove(&object.id());
-        self.bytes = size::changed(self.bytes, old.as_ref(), Some(&object));
+        self.bytes = size::total_after_change(self.bytes, old.as_ref(), Some(&object));
         if let Object::Task(new) = &object {
             let old = match &old {
                 Some(Object::Task(old)) => Some(old.as_ref()),
                 _ => None,
             };
-            self.account(old, Some(new));
+            self.update_usage(old, Some(new));
         }
         if object.kind() == Kind::Cluster {
             // There is one, whatever its id.
             self.objects.clusters = Map::default();
         }
         self.objects.insert(object.clone());
-        self.note(&object);
+        self.add_to_indexes(&object);
     }
 
     /// Notes which addresses a transaction gave. It says them in no order: the last one is that which is the furthest behind the last
     /// one before.
-    pub(crate) fn note_given(&mut self, deltas: &[Delta]) {
-        let before = self.newest_addresses.clone();
+    pub(crate) fn advance_address_cursors(&mut self, deltas: &[Delta]) {
+        let before = self.last_allocated_addresses.clone();
         // The address of a plain container came from anywhere in the subnet.
-        let is_turn = |delta: &&Delta| !matches!(delta.after, Some(Object::NetworkAttachment(_)));
-        for delta in deltas.iter().filter(is_turn) {
-            let had = delta.before.as_ref().map(Object::holds).unwrap_or_default();
-            let holds = delta.after.as_ref().map(Object::holds).unwrap_or_default();
+        let is_sequential = |delta: &&Delta| !matches!(delta.after, Some(Object::NetworkAttachment(_)));
+        for delta in deltas.iter().filter(is_sequential) {
+            let had = delta.before.as_ref().map(Object::addresses).unwrap_or_default();
+            let holds = delta.after.as_ref().map(Object::addresses).unwrap_or_default();
             for (network, address) in holds.into_iter().filter(|held| !had.contains(held)) {
                 let key = (network, address.is_ipv6());
                 let last = before.get(&key);
                 // Numbers go round, as addresses do. Of the last one itself this is the most.
-                let way = |to: &IpAddr| number(to).wrapping_sub(last.map_or(0, number)).wrapping_sub(1);
-                let newest = self.newest_addresses.get(&key).filter(|newest| Some(*newest) != last);
-                if newest.is_none_or(|newest| way(newest) < way(&address)) {
-                    self.newest_addresses.insert_mut(key, address);
+                let distance =
+                    |to: &IpAddr| address_bits(to).wrapping_sub(last.map_or(0, address_bits)).wrapping_sub(1);
+                let newest = self.last_allocated_addresses.get(&key).filter(|newest| Some(*newest) != last);
+                if newest.is_none_or(|newest| distance(newest) < distance(&address)) {
+                    self.last_allocated_addresses.insert_mut(key, address);
                 }
             }
         }
     }
 
     /// The addresses that were given last.
-    pub(crate) fn newest_addresses(&self) -> impl Iterator<Item = (&NetworkId, IpAddr)> {
-        self.newest_addresses.iter().map(|((network, _), address)| (network, *address))
+    pub(crate) fn last_allocated_addresses(&self) -> impl Iterator<Item = (&NetworkId, IpAddr)> {
+        self.last_allocated_addresses.iter().map(|((network, _), address)| (network, *address))
     }
 
     /// What another manager knows of these.
-    pub(crate) fn set_newest_address(&mut self, network: NetworkId, address: IpAddr) {
-        self.newest_addresses.insert_mut((network, address.is_ipv6()), address);
+    pub(crate) fn set_last_allocated_address(&mut self, network: NetworkId, address: IpAddr) {
+        self.last_allocated_addresses.insert_mut((network, address.is_ipv6()), address);
     }
 
     /// Removes an object and returns it.
     pub(crate) fn take(&mut self, id: &ObjectId) -> Option<Object> {
         let old = self.remove(id)?;
-        self.bytes = size::changed(self.bytes, Some(&old), None);
+        self.bytes = size::total_after_change(self.bytes, Some(&old), None);
         match &old {
-            Object::Task(task) => self.account(Some(task), None),
+            Object::Task(task) => self.update_usage(Some(task), None),
             Object::Network(network) => [false, true].iter().for_each(|is_ipv6| {
-                self.newest_addresses.remove_mut(&(network.id.clone(), *is_ipv6));
+                self.last_allocated_addresses.remove_mut(&(network.id.clone(), *is_ipv6));
             }),
             _ => {}
         }
@@ -313,25 +314,25 @@ impl Snapshot {
     fn remove(&mut self, id: &ObjectId) -> Option<Object> {
         let old = self.get(id)?;
         self.objects.remove(id);
-        self.forget(&old);
+        self.remove_from_indexes(&old);
         Some(old)
     }
 
     /// Notes in the indexes an object that has come.
-    fn note(&mut self, object: &Object) {
+    fn add_to_indexes(&mut self, object: &Object) {
         let id = object.id();
         if let Some(name) = object.name() {
-            add(&mut self.names, (object.kind(), name.to_owned()), &id);
+            index_insert(&mut self.names, (object.kind(), name.to_owned()), &id);
         }
-        object.uses().into_iter().for_each(|used| add(&mut self.users, used, &id));
-        object.holds().into_iter().for_each(|held| add(&mut self.addresses, held, &id));
+        object.references().into_iter().for_each(|used| index_insert(&mut self.users, used, &id));
+        object.addresses().into_iter().for_each(|held| index_insert(&mut self.addresses, held, &id));
         match object {
             Object::Node(o) => {
                 if o.manager.is_some() {
                     self.managers.insert_mut(o.id.clone(), ());
                 }
-                if o.takes_tasks() {
-                    self.takers.insert_mut((o.status.takes_tasks_since, o.id.clone()), ());
+                if o.is_schedulable() {
+                    self.schedulable_nodes.insert_mut((o.status.takes_tasks_since, o.id.clone()), ());
                 }
             }
             Object::Service(o) => {
@@ -341,33 +342,33 @@ impl Snapshot {
                 if o.progress.is_moving() {
                     self.moving_services.insert_mut(o.id.clone(), ());
                 }
-                o.waits_for().for_each(|name| add(&mut self.waiting, name.clone(), &id));
+                o.pending_dependencies().for_each(|name| index_insert(&mut self.waiting, name.clone(), &id));
             }
-            Object::Task(o) => self.note_task(o),
+            Object::Task(o) => self.index_task(o),
             Object::Payload(o) => self.mark_outdated(&o.id.of),
             _ => object.dependency().iter().for_each(|d| self.mark_outdated(&d.id)),
         }
     }
 
     /// The reverse, of an object that has gone.
-    fn forget(&mut self, object: &Object) {
+    fn remove_from_indexes(&mut self, object: &Object) {
         let id = object.id();
         if let Some(name) = object.name() {
-            subtract(&mut self.names, &(object.kind(), name.to_owned()), &id);
+            index_remove(&mut self.names, &(object.kind(), name.to_owned()), &id);
         }
-        object.uses().iter().for_each(|used| subtract(&mut self.users, used, &id));
-        object.holds().iter().for_each(|held| subtract(&mut self.addresses, held, &id));
+        object.references().iter().for_each(|used| index_remove(&mut self.users, used, &id));
+        object.addresses().iter().for_each(|held| index_remove(&mut self.addresses, held, &id));
         match object {
             Object::Node(o) => {
                 self.managers.remove_mut(&o.id);
-                self.takers.remove_mut(&(o.status.takes_tasks_since, o.id.clone()));
+                self.schedulable_nodes.remove_mut(&(o.status.takes_tasks_since, o.id.clone()));
             }
             Object::Service(o) => {
                 self.global_services.remove_mut(&o.id);
                 self.moving_services.remove_mut(&o.id);
-                o.waits_for().for_each(|name| subtract(&mut self.waiting, name, &id));
+                o.pending_dependencies().for_each(|name| index_remove(&mut self.waiting, name, &id));
             }
-            Object::Task(o) => self.forget_task(o),
+            Object::Task(o) => self.unindex_task(o),
             Object::Payload(o) => drop(self.outdated_payloads.remove_mut(&o.id)),
             _ => object.dependency().iter().for_each(|d| self.mark_outdated(&d.id)),
         }
@@ -386,9 +387,9 @@ impl Snapshot {
         }
     }
 
-    fn note_task(&mut self, task: &Arc<Task>) {
+    fn index_task(&mut self, task: &Arc<Task>) {
         let mut of_service = self.tasks_of_service.get(&task.service_id).cloned().unwrap_or_default();
-        of_service.insert_mut(in_service(task), task.clone());
+        of_service.insert_mut(sort_key(task), task.clone());
         self.tasks_of_service.insert_mut(task.service_id.clone(), of_service);
         if let Some(node) = &task.node_id {
             let mut on_node = self.tasks_on_node.get(node).cloned().unwrap_or_default();
@@ -399,10 +400,10 @@ impl Snapshot {
         }
     }
 
-    fn forget_task(&mut self, task: &Task) {
+    fn unindex_task(&mut self, task: &Task) {
         self.unplaced.remove_mut(&task.id);
         if let Some(of_service) = self.tasks_of_service.get(&task.service_id) {
-            let rest = of_service.remove(&in_service(task));
+            let rest = of_service.remove(&sort_key(task));
             if rest.is_empty() {
                 self.tasks_of_service.remove_mut(&task.service_id);
             } else {
@@ -425,32 +426,32 @@ impl Snapshot {
 impl Snapshot {
     /// Brings the usage of nodes up to date with a task that was `old` and becomes `new`, while neither is in the indexes. Only
     /// its slot is looked at, so it costs what the slot has tasks.
-    fn account(&mut self, old: Option<&Task>, new: Option<&Task>) {
-        let place = |t: &Task| (t.service_id.clone(), t.slot_key());
+    fn update_usage(&mut self, old: Option<&Task>, new: Option<&Task>) {
+        let slot_of = |t: &Task| (t.service_id.clone(), t.slot_key());
         if let (Some(old), Some(new)) = (old, new)
-            && old.holds_as(new)
-            && place(old) == place(new)
+            && old.holds_same_resources(new)
+            && slot_of(old) == slot_of(new)
         {
             return;
         }
-        let holding = [old, new].map(|t| t.filter(|t| t.holds_its_node()));
+        let holding = [old, new].map(|t| t.filter(|t| t.holds_resources()));
         let [Some(a), Some(b)] = holding else {
             let one = holding.into_iter().flatten().next();
-            one.into_iter().for_each(|t| self.recount(t, old, new));
+            one.into_iter().for_each(|t| self.recompute_slot_usage(t, old, new));
             return;
         };
         // A task does not move, but what is true of an index must not depend on that.
-        self.recount(a, Some(a), None);
-        self.recount(b, None, Some(b));
+        self.recompute_slot_usage(a, Some(a), None);
+        self.recompute_slot_usage(b, None, Some(b));
     }
 
     /// Replaces what the slot of `like` holds on its node: the other tasks there with `old`, by the others with `new`.
-    fn recount(&mut self, like: &Task, old: Option<&Task>, new: Option<&Task>) {
+    fn recompute_slot_usage(&mut self, like: &Task, old: Option<&Task>, new: Option<&Task>) {
         let Some(node) = &like.node_id else { return };
-        let others: Vec<Arc<Task>> = self.beside(like, node).cloned().collect();
+        let others: Vec<Arc<Task>> = self.slot_siblings(like, node).cloned().collect();
         let with = |task: Option<&Task>| {
-            let task = task.filter(|t| t.holds_its_node());
-            (task.is_some() || !others.is_empty()).then(|| Holding::of(others.iter().map(Arc::as_ref).chain(task)))
+            let task = task.filter(|t| t.holds_resources());
+            (task.is_some() || !others.is_empty()).then(|| SlotUsage::of(others.iter().map(Arc::as_ref).chain(task)))
         };
         let mut usage = self.usage.get(node).map_or_else(NodeUsage::default, |u| u.as_ref().clone());
         with(old).iter().for_each(|h| usage.subtract(h));
@@ -463,28 +464,28 @@ impl Snapshot {
     }
 
     /// The other tasks of its slot that hold something on the node.
-    fn beside(&self, task: &Task, node: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
+    fn slot_siblings(&self, task: &Task, node: &NodeId) -> impl Iterator<Item = &Arc<Task>> {
         let key = task.slot_key();
         let of_service = self.tasks_of_service.get(&task.service_id);
-        let from = (key.clone(), LOWEST_TASK.clone());
+        let from = (key.clone(), MIN_TASK_ID.clone());
         let of_slot = of_service.into_iter().flat_map(move |tasks| tasks.range(from.clone()..));
         let of_slot = of_slot.take_while(move |((k, _), _)| *k == key).map(|(_, t)| t);
-        of_slot.filter(|t| t.id != task.id && t.node_id.as_ref() == Some(node) && t.holds_its_node())
+        of_slot.filter(|t| t.id != task.id && t.node_id.as_ref() == Some(node) && t.holds_resources())
     }
 }
 
-fn in_service(task: &Task) -> InService {
+fn sort_key(task: &Task) -> TaskSortKey {
     (task.slot_key(), task.id.clone())
 }
 
 /// Notes in an index that an object is found under `key`.
-fn add<K: Ord>(index: &mut Index<K>, key: K, id: &ObjectId) {
+fn index_insert<K: Ord>(index: &mut Index<K>, key: K, id: &ObjectId) {
     let ids = index.get(&key).cloned().unwrap_or_default();
     index.insert_mut(key, ids.insert(id.clone(), ()));
 }
 
 /// The reverse; a key under which nothing is found any more goes.
-fn subtract<K: Ord + Clone>(index: &mut Index<K>, key: &K, id: &ObjectId) {
+fn index_remove<K: Ord + Clone>(index: &mut Index<K>, key: &K, id: &ObjectId) {
     let Some(ids) = index.get(key).map(|ids| ids.remove(id)) else { return };
     if ids.is_empty() {
         index.remove_mut(key);

@@ -1,6 +1,6 @@
 //! The state machine.
 
-use crate::changes::{Changes, Commit, Delta, Feed};
+use crate::changes::{ChangeFeed, Changes, Commit, Delta};
 use crate::{Change, Check, Conflict, DecodeError, Object, Snapshot, Transaction};
 use model::persisted::{FORMAT, FORMAT_WITH_NETWORKS, FORMAT_WITH_VOLUMES};
 use model::{Meta, NetworkId};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 pub struct Store {
     current: RwLock<Snapshot>,
     /// Held while applying, so that the stream has the order of the log.
-    feed: Mutex<Feed>,
+    feed: Mutex<ChangeFeed>,
 }
 
 /// A snapshot file that cannot be used.
@@ -31,7 +31,7 @@ pub enum RestoreError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Persisted {
+struct PersistedState {
     format: u32,
     index: u64,
     objects: Vec<Object>,
@@ -41,7 +41,7 @@ struct Persisted {
 }
 
 #[derive(Deserialize)]
-struct Header {
+struct FormatHeader {
     format: u32,
 }
 
@@ -49,7 +49,7 @@ struct Header {
 
 impl Default for Store {
     fn default() -> Self {
-        Store { current: RwLock::new(Snapshot::default()), feed: Mutex::new(Feed::new()) }
+        Store { current: RwLock::new(Snapshot::default()), feed: Mutex::new(ChangeFeed::new()) }
     }
 }
 
@@ -76,14 +76,14 @@ impl Store {
         let mut next = self.snapshot();
         debug_assert!(index > next.index(), "log index {index} applied after {}", next.index());
         next.set_index(index);
-        let outcome = transaction.checks.iter().try_for_each(|check| holds(&next, check));
+        let outcome = transaction.checks.iter().try_for_each(|check| verify_check(&next, check));
         let deltas: Vec<Delta> = match outcome {
             Ok(()) => {
                 transaction.changes.iter().filter_map(|c| apply_change(&mut next, index, transaction, c)).collect()
             }
             Err(_) => Vec::new(),
         };
-        next.note_given(&deltas);
+        next.advance_address_cursors(&deltas);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
         if !deltas.is_empty() {
             feed.publish(Commit { index, at: transaction.at, by: transaction.by.clone(), deltas });
@@ -101,12 +101,12 @@ impl Store {
     pub fn encode(snapshot: &Snapshot) -> Vec<u8> {
         let format = if snapshot.networks().len() == 0 { FORMAT_WITH_NETWORKS - 1 } else { FORMAT_WITH_NETWORKS };
         let format = if snapshot.volumes().len() == 0 { format } else { FORMAT_WITH_VOLUMES };
-        let persisted = Persisted {
+        let persisted = PersistedState {
             format,
             index: snapshot.index(),
             objects: snapshot.objects().collect(),
             newest_addresses: snapshot
-                .newest_addresses()
+                .last_allocated_addresses()
                 .map(|(network, address)| (network.clone(), address))
                 .collect(),
         };
@@ -115,21 +115,21 @@ impl Store {
 
     /// Replaces the state by [`Store::encode`]'s bytes. On an error nothing is changed.
     pub fn restore(&self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let broken = |source| DecodeError { what: "snapshot", bytes: bytes.len(), source };
+        let decode_error = |source| DecodeError { what: "snapshot", bytes: bytes.len(), source };
         // The format first: what another release wrote may not decode at all, and should be called by its name.
-        let header: Header = model::persisted::decode(bytes).map_err(broken)?;
+        let header: FormatHeader = model::persisted::decode(bytes).map_err(decode_error)?;
         if !(1..=FORMAT).contains(&header.format) {
             return Err(RestoreError::Format { found: header.format });
         }
-        let persisted: Persisted = model::persisted::decode(bytes).map_err(broken)?;
+        let persisted: PersistedState = model::persisted::decode(bytes).map_err(decode_error)?;
         let mut next = Snapshot::default();
         next.set_index(persisted.index);
         for object in persisted.objects {
-            let object = next.share(object);
+            let object = next.share_spec(object);
             next.put(object);
         }
         for (network, address) in persisted.newest_addresses {
-            next.set_newest_address(network, address);
+            next.set_last_allocated_address(network, address);
         }
         let mut feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
@@ -138,7 +138,7 @@ impl Store {
     }
 }
 
-fn holds(state: &Snapshot, check: &Check) -> Result<(), Conflict> {
+fn verify_check(state: &Snapshot, check: &Check) -> Result<(), Conflict> {
     match check {
         Check::Unchanged { id, version } => match state.get(id) {
             Some(o) if o.meta().version == *version => Ok(()),
@@ -150,7 +150,7 @@ fn holds(state: &Snapshot, check: &Check) -> Result<(), Conflict> {
         Check::NameFree { kind, name } if state.named(*kind, name).is_some() => {
             Err(Conflict::NameTaken { kind: *kind, name: name.clone() })
         }
-        Check::Unreferenced { id } => match state.services_naming(id).next() {
+        Check::Unreferenced { id } => match state.services_referencing(id).next() {
             Some(by) => Err(Conflict::Referenced { id: id.clone(), by: by.id.clone() }),
             None => Ok(()),
         },
@@ -166,9 +166,14 @@ fn apply_change(state: &mut Snapshot, index: u64, tx: &Transaction, change: &Cha
         Change::Put(object) => {
             let before = state.get(&object.id());
             let created_at = before.as_ref().map_or(tx.at, |b| b.meta().created_at);
-            let stated = before.as_ref().map_or(0, |b| object.stated_after(b));
-            let after = object.clone().with_meta(Meta { version: index, created_at, updated_at: tx.at, stated });
-            let after = state.share(after);
+            let stated = before.as_ref().map_or(0, |b| object.user_version_after(b));
+            let after = object.clone().with_meta(Meta {
+                version: index,
+                created_at,
+                updated_at: tx.at,
+                user_change_index: stated,
+            });
+            let after = state.share_spec(after);
             state.put(after.clone());
             Some(Delta { before, after: Some(after) })
         }
@@ -179,6 +184,6 @@ fn apply_change(state: &mut Snapshot, index: u64, tx: &Transaction, change: &Cha
 /// For tests and tools: a store that is shared.
 impl From<Snapshot> for Arc<Store> {
     fn from(snapshot: Snapshot) -> Self {
-        Arc::new(Store { current: RwLock::new(snapshot), feed: Mutex::new(Feed::new()) })
+        Arc::new(Store { current: RwLock::new(snapshot), feed: Mutex::new(ChangeFeed::new()) })
     }
 }

@@ -14,18 +14,18 @@ fn task(n: u64, address: u8) -> Task {
     }
 }
 
-fn newest(state: &Snapshot) -> Option<String> {
-    state.newest_address(&id(1), false).map(|a| a.to_string())
+fn last_allocated(state: &Snapshot) -> Option<String> {
+    state.last_allocated_address(&id(1), false).map(|a| a.to_string())
 }
 
 #[test]
-fn the_last_address_is_the_furthest_on_whatever_the_order_and_a_restored_manager_knows_it() {
+fn address_cursor_ignores_order_and_survives_restore() {
     let (store, mut index) = (Store::new(), 1);
     let mut put = |store: &Store, tasks: Vec<Task>| {
         index += 1;
         let changes = tasks.into_iter().map(|t| Change::Put(t.into())).collect();
         store.apply(index, &Transaction { changes, ..Transaction::new(Timestamp(index)) }).unwrap();
-        newest(&store.snapshot())
+        last_allocated(&store.snapshot())
     };
     let subnet = "10.0.1.0/24".parse().unwrap();
     let subnets = vec![Subnet { subnet, range: None, gateway: "10.0.1.1".parse().unwrap(), reserved: Vec::new() }];
@@ -33,7 +33,7 @@ fn the_last_address_is_the_furthest_on_whatever_the_order_and_a_restored_manager
     let network = Network { id: id::<NetworkId>(1), meta: Meta::default(), spec, vni: Vni::FIRST, subnets };
     let create = Transaction { changes: vec![Change::Put(network.into())], ..Transaction::new(Timestamp(0)) };
     store.apply(1, &create).unwrap();
-    assert_eq!(newest(&store.snapshot()), None);
+    assert_eq!(last_allocated(&store.snapshot()), None);
     assert_eq!(put(&store, vec![task(12, 4), task(10, 2), task(11, 3)]).as_deref(), Some("10.0.1.4"));
     // Behind the last one it begins anew.
     assert_eq!(put(&store, vec![task(13, 254)]).as_deref(), Some("10.0.1.254"));
@@ -46,5 +46,5 @@ fn the_last_address_is_the_furthest_on_whatever_the_order_and_a_restored_manager
     assert_eq!(put(&store, vec![ended(15, 6), ended(13, 254)]).as_deref(), Some("10.0.1.6"), "who ends gives nothing");
     let restored = Store::new();
     restored.restore(&Store::encode(&store.snapshot())).unwrap();
-    assert_eq!(newest(&restored.snapshot()), newest(&store.snapshot()));
+    assert_eq!(last_allocated(&restored.snapshot()), last_allocated(&store.snapshot()));
 }

@@ -87,12 +87,12 @@ fn old_snapshots_still_restore() {
             assert_eq!(snapshot.index(), 5, "{name}");
             for expected in &objects {
                 let found = snapshot.get(&expected.id()).unwrap_or_else(|| panic!("{name} has no {}", expected.id()));
-                assert!(same_but_meta(found, expected.clone()), "{name}");
+                assert!(eq_ignoring_meta(found, expected.clone()), "{name}");
             }
             let of_web = |o: &&Object| matches!(o, Object::Task(t) if t.service_id == sample::id('s'));
             let tasks = objects.iter().filter(of_web).count();
             assert_eq!(snapshot.tasks_of_service(&sample::id('s')).count(), tasks, "{name}");
-            let users = snapshot.services_naming(&(&sample::id::<model::SecretId>('k')).into()).count();
+            let users = snapshot.services_referencing(&(&sample::id::<model::SecretId>('k')).into()).count();
             assert_eq!(users, usize::from(snapshot.service(&sample::id('u')).is_some()), "{name}");
         }
     }
@@ -101,7 +101,7 @@ fn old_snapshots_still_restore() {
 /// Managers of earlier releases read what this one writes. These kinds have had the same fields since they came.
 // Promise: store-old
 #[test]
-fn secrets_and_configs_are_written_as_they_ever_were() {
+fn secret_and_config_encoding_is_unchanged() {
     let before: Vec<u8> = files("transaction-").into_iter().flat_map(|(_, bytes)| bytes).collect();
     let (secret, config) = (sample::secret(), sample::config());
     let named = Check::NameFree { kind: Kind::Secret, name: "key".into() };
@@ -123,20 +123,20 @@ fn snapshot_has_format_3_only_with_volume_records() {
     assert_eq!(snapshot_of(sample::volumes::objects())[8], 3);
 }
 
-fn same_but_meta(a: Object, b: Object) -> bool {
+fn eq_ignoring_meta(a: Object, b: Object) -> bool {
     a.with_meta(Default::default()) == b.with_meta(Default::default())
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_used_changes_nothing_and_says_why() {
+fn invalid_snapshot_is_rejected_without_changes() {
     let store = Store::new();
     store.restore(&snapshot()).expect("ours");
     let before = Store::encode(&store.snapshot());
-    let mut of_another_release = snapshot();
+    let mut newer_format = snapshot();
     // {"format": 1, ...}: a map of three, a string of six, a one.
-    assert_eq!(&of_another_release[..9], b"\x83\xa6format\x01");
-    of_another_release[8] = 4;
-    let error = store.restore(&of_another_release).expect_err("another format");
+    assert_eq!(&newer_format[..9], b"\x83\xa6format\x01");
+    newer_format[8] = 4;
+    let error = store.restore(&newer_format).expect_err("another format");
     assert!(matches!(error, RestoreError::Format { found: 4 }), "{error}");
     assert!(error.to_string().contains("upgrade this manager"));
     for cut in [0, 1, 20, before.len() / 2, before.len() - 1] {
@@ -147,7 +147,7 @@ fn a_snapshot_that_cannot_be_used_changes_nothing_and_says_why() {
 
 // Promise: store-secrets
 #[test]
-fn secrets_are_in_the_persisted_form_and_not_in_what_is_printed() {
+fn secrets_are_persisted_but_not_debug_printed() {
     let shown = format!("{:?}", sample::objects());
     let stored = snapshot();
     for secret in ["KEY", "SWMTKN-1-w", "SWMTKN-1-m", "credentials", "DATA of secret", "DATA of config"] {

@@ -23,7 +23,7 @@ fn object() -> impl Strategy<Value = Object> {
         (c.clone(), 0..3_u8, any::<bool>(), any::<bool>()).prop_map(|(c, name, global, moves)| {
             let mut service = sample::service();
             service.id = sample::id(c);
-            let moving = moves.then(|| Move { task: sample::id('v'), from: sample::id(c) });
+            let moving = moves.then(|| TaskMove { task: sample::id('v'), from: sample::id(c) });
             service.progress.rebalance = Some(Rebalance { moving, ..Rebalance::default() });
             if global {
                 service.spec.mode = Mode::Global;
@@ -31,7 +31,7 @@ fn object() -> impl Strategy<Value = Object> {
             service.spec.name = format!("s{name}").parse().unwrap();
             service.into()
         }),
-        granted(),
+        dependency_object(),
         (
             prop::sample::select(vec!['a', 'b', 'd', 'e', 'f', 'g']),
             c.clone(),
@@ -39,7 +39,7 @@ fn object() -> impl Strategy<Value = Object> {
             1..3_u64,
             any::<bool>()
         )
-            .prop_map(|(id, service, node, slot, wanted)| {
+            .prop_map(|(id, service, node, slot, active)| {
                 let mut task = sample::task();
                 task.id = sample::id(id);
                 task.service_id = sample::id(service);
@@ -47,17 +47,17 @@ fn object() -> impl Strategy<Value = Object> {
                 task.slot = slot;
                 // Every second one has data of a secret.
                 if slot == 2 {
-                    task.spec = sample::user().spec.task;
+                    task.spec = sample::service_with_secrets().spec.task;
                 }
-                task.desired = if wanted { TaskState::Running } else { TaskState::Shutdown };
-                task.status.state = if wanted { TaskState::Pending } else { TaskState::Failed };
+                task.desired = if active { TaskState::Running } else { TaskState::Shutdown };
+                task.status.state = if active { TaskState::Pending } else { TaskState::Failed };
                 task.into()
             }),
     ]
 }
 
 /// Secrets, configs, their data, and a service that uses some of them or none.
-fn granted() -> impl Strategy<Value = Object> {
+fn dependency_object() -> impl Strategy<Value = Object> {
     let c = prop::sample::select(vec!['k', 'i', 'j']);
     prop_oneof![
         (c.clone(), 0..2_u8, 1..4_u64).prop_map(|(c, name, data_version)| {
@@ -77,7 +77,7 @@ fn granted() -> impl Strategy<Value = Object> {
             sample::payload(PayloadId { of, version }).into()
         }),
         (c, any::<bool>(), any::<bool>()).prop_map(|(c, secrets, configs)| {
-            let mut user = sample::user();
+            let mut user = sample::service_with_secrets();
             let container = std::sync::Arc::make_mut(&mut user.spec.task).container_mut().unwrap();
             container.secrets.retain(|_| secrets);
             container.configs.retain(|_| configs);
@@ -127,14 +127,14 @@ fn assert_indexed(s: &Snapshot) {
     assert_eq!(ids(&mut s.unplaced_tasks()), naive(&|t| t.node_id.is_none() && t.is_active()));
     let with_tasks: BTreeSet<_> = s.services_with_tasks().cloned().collect();
     assert_eq!(with_tasks, s.tasks().map(|t| t.service_id.clone()).collect());
-    assert_granted_indexed(s);
+    assert_dependencies_indexed(s);
     let global: Vec<_> = s.services().filter(|o| o.spec.mode.is_global()).map(|o| &o.id).collect();
     assert_eq!(s.global_services().collect::<Vec<_>>(), global);
     let moving = s.services().filter(|o| o.progress.is_moving());
     assert!(s.moving_services().eq(moving));
     assert!(s.managers().eq(s.nodes().filter_map(|n| Some((n, n.manager.as_ref()?)))));
-    let takers = s.nodes().filter(|n| n.takes_tasks());
-    assert_eq!(s.newest_taker(), takers.max_by_key(|n| (n.status.takes_tasks_since, &n.id)));
+    let schedulable = s.nodes().filter(|n| n.is_schedulable());
+    assert_eq!(s.newest_schedulable_node(), schedulable.max_by_key(|n| (n.status.takes_tasks_since, &n.id)));
     for service in s.services() {
         let first = s.services().find(|o| o.spec.name == service.spec.name);
         assert_eq!(s.service_named(&service.spec.name), first);
@@ -147,18 +147,18 @@ fn assert_indexed(s: &Snapshot) {
 }
 
 /// The same for secrets, configs and their data.
-fn assert_granted_indexed(s: &Snapshot) {
+fn assert_dependencies_indexed(s: &Snapshot) {
     for c in ['k', 'i', 'j'] {
         for of in [DependencyId::Secret(sample::id(c)), DependencyId::Config(sample::id(c))] {
-            let naming: Vec<_> = s.services_naming(&(&of).into()).collect();
+            let referencing: Vec<_> = s.services_referencing(&(&of).into()).collect();
             let naive = s.services().filter(|o| o.spec.task.dependencies().any(|d| d == of));
-            assert_eq!(naming, naive.collect::<Vec<_>>());
+            assert_eq!(referencing, naive.collect::<Vec<_>>());
             let kept: Vec<_> = s.payloads_of(&of).collect();
             assert_eq!(kept, s.payloads().filter(|p| p.id.of == of).collect::<Vec<_>>());
             for version in 1..4 {
                 let id = PayloadId { of: of.clone(), version };
                 let has = |t: &&std::sync::Arc<Task>| t.is_active() && t.spec.payloads().any(|p| p == id);
-                assert_eq!(s.is_given(&id), s.tasks().any(|t| has(&t)));
+                assert_eq!(s.is_payload_in_use(&id), s.tasks().any(|t| has(&t)));
                 assert_eq!(s.payload(&id).is_some(), kept.iter().any(|p| p.id == id));
             }
         }
@@ -176,7 +176,7 @@ proptest! {
 
     // Promise: S4
     #[test]
-    fn equal_logs_make_equal_states_also_from_a_snapshot_on(log in log(), restart in 0..40_usize) {
+    fn equal_logs_give_equal_states_across_restore(log in log(), restart in 0..40_usize) {
         let (a, mut b) = (Store::new(), Store::new());
         for (i, transaction) in log.iter().enumerate() {
             if i == restart {
@@ -196,7 +196,7 @@ proptest! {
 
     // Promise: store-conflict
     #[test]
-    fn a_conflict_changes_nothing_and_success_changes_what_it_says(log in log()) {
+    fn transactions_apply_atomically(log in log()) {
         let store = Store::new();
         let mut changes = store.changes();
         let mut followed: BTreeMap<ObjectId, Object> = BTreeMap::new();
@@ -237,7 +237,7 @@ proptest! {
 
     // Promise: store-snapshot
     #[test]
-    fn an_old_snapshot_is_not_touched_by_later_changes(log in log()) {
+    fn snapshots_are_immutable(log in log()) {
         let store = Store::new();
         let mut kept = Vec::new();
         for (i, transaction) in log.iter().enumerate() {
@@ -251,27 +251,27 @@ proptest! {
     }
 
     #[test]
-    fn a_transaction_survives_its_encoding(transaction in transaction()) {
+    fn transaction_encoding_round_trips(transaction in transaction()) {
         prop_assert_eq!(Transaction::decode(&transaction.encode().unwrap()).unwrap(), transaction);
     }
 
     // Promise: noise-disk
     #[test]
-    fn noise_is_refused_and_nothing_worse(noise in prop::collection::vec(any::<u8>(), 0..200), at in 0..30_000_usize) {
-        let _no_panic = Transaction::decode(&noise);
+    fn malformed_input_is_rejected_without_panic(garbage in prop::collection::vec(any::<u8>(), 0..200), at in 0..30_000_usize) {
+        let _no_panic = Transaction::decode(&garbage);
         let store = Store::new();
-        prop_assert!(store.restore(&noise).is_err());
+        prop_assert!(store.restore(&garbage).is_err());
         // A damaged transaction, too, is refused or is a transaction.
-        let sample = if noise.len() % 2 == 0 { sample::transaction() } else { sample::stated::transaction() };
+        let sample = if garbage.len() % 2 == 0 { sample::transaction() } else { sample::stated::transaction() };
         let mut bytes = sample.encode().unwrap().to_vec();
         let at = at % bytes.len();
-        bytes[at] ^= 1 + noise.first().copied().unwrap_or(0) % 255;
+        bytes[at] ^= 1 + garbage.first().copied().unwrap_or(0) % 255;
         let _no_panic = Transaction::decode(&bytes);
     }
 }
 
 #[test]
-fn an_update_with_an_old_version_is_refused_with_docker_s_words() {
+fn stale_update_fails_with_docker_message() {
     let store = Store::new();
     store.apply(1, Transaction::new(Timestamp(1)).create(sample::service())).unwrap();
     let read = store.snapshot().services().next().unwrap().as_ref().clone();
@@ -283,11 +283,11 @@ fn an_update_with_an_old_version_is_refused_with_docker_s_words() {
     let conflict = store.apply(4, Transaction::new(Timestamp(4)).check(taken)).unwrap_err();
     assert_eq!(conflict.to_string(), "name conflicts with an existing object: service web already exists");
     let meta = store.snapshot().services().next().unwrap().meta.clone();
-    assert_eq!(meta, Meta { version: 2, created_at: Timestamp(1), updated_at: Timestamp(2), stated: 1 });
+    assert_eq!(meta, Meta { version: 2, created_at: Timestamp(1), updated_at: Timestamp(2), user_change_index: 1 });
 }
 
 #[test]
-fn equal_specs_are_kept_once() {
+fn equal_task_specs_are_shared() {
     let mut transaction = Transaction::new(Timestamp(1));
     transaction.create(sample::service());
     for c in ['a', 'b'] {
@@ -306,7 +306,7 @@ fn equal_specs_are_kept_once() {
 }
 
 #[test]
-fn a_renamed_service_frees_its_name() {
+fn renaming_a_service_frees_its_name() {
     let store = Store::new();
     store.apply(1, Transaction::new(Timestamp(1)).create(sample::service())).unwrap();
     let mut service = store.snapshot().services().next().unwrap().as_ref().clone();
@@ -319,7 +319,7 @@ fn a_renamed_service_frees_its_name() {
 
 // Promise: limit-transaction
 #[test]
-fn what_does_not_fit_the_log_is_refused_before_it_gets_there() {
+fn oversized_transaction_fails_to_encode() {
     let mut transaction = Transaction::new(Timestamp(1));
     (0..=limits::TRANSACTION_CHANGES_MAX)
         .for_each(|_| transaction.changes.push(Change::Remove(sample::id::<TaskId>('t').into())));
@@ -333,7 +333,7 @@ fn what_does_not_fit_the_log_is_refused_before_it_gets_there() {
 
 // Promise: store-lag
 #[tokio::test]
-async fn a_reader_that_lags_or_a_state_that_is_replaced_means_resync() {
+async fn lag_or_restore_triggers_resync() {
     let store = Store::new();
     let (mut prompt, mut slow) = (store.changes(), store.changes());
     for index in 1..=1025 {
@@ -353,20 +353,20 @@ async fn a_reader_that_lags_or_a_state_that_is_replaced_means_resync() {
 
 // Promise: secret-largest
 #[test]
-fn the_largest_config_fits_one_transaction() {
-    let data = Data::of_config(vec![0xff; limits::CONFIG_BYTES_END - 1]).unwrap();
+fn largest_config_fits_in_one_transaction() {
+    let data = Data::of_config(vec![0xff; limits::CONFIG_BYTES_LIMIT - 1]).unwrap();
     let mut transaction = Transaction::new(Timestamp(1));
     transaction.create(sample::config());
     transaction.create(Payload { data, ..sample::payload(sample::config().payload_id()) });
     let encoded = transaction.encode().unwrap();
-    assert!(encoded.len() < limits::CONFIG_BYTES_END + 1000, "data is stored as bytes, not as a list of numbers");
+    assert!(encoded.len() < limits::CONFIG_BYTES_LIMIT + 1000, "data is stored as bytes, not as a list of numbers");
     assert_eq!(Transaction::decode(&encoded).unwrap(), transaction);
 }
 
 /// Two clients at once: one removes a secret that nobody uses, the other makes a service that uses it. Whoever is second fails.
 // Promise: S23
 #[test]
-fn what_comes_to_be_used_cannot_be_removed_and_what_is_removed_cannot_come_to_be_used() {
+fn concurrent_use_and_removal_conflict() {
     let secret: ObjectId = (&sample::secret().id).into();
     let base = || {
         let store = Store::new();
@@ -378,7 +378,7 @@ fn what_comes_to_be_used_cannot_be_removed_and_what_is_removed_cannot_come_to_be
     let mut remove = Transaction::new(Timestamp(2));
     remove.check(Check::Unreferenced { id: secret.clone() }).remove(secret.clone(), 1);
     let mut make = Transaction::new(Timestamp(2));
-    make.check(Check::Exists { id: secret.clone() }).create(sample::user());
+    make.check(Check::Exists { id: secret.clone() }).create(sample::service_with_secrets());
 
     let store = base();
     store.apply(2, &make).unwrap();

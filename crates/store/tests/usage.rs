@@ -9,38 +9,38 @@ use swarmlite_store::*;
 
 /// Few ids, slots, nodes and amounts, so that tasks meet each other.
 #[derive(Debug, Clone)]
-struct Made {
+struct TaskParams {
     id: char,
     service: char,
     slot: u64,
     global: bool,
     node: Option<char>,
-    wanted: bool,
-    over: bool,
+    active: bool,
+    ended: bool,
     cpus: i64,
     port: u16,
     gpus: u8,
 }
 
-fn made() -> impl Strategy<Value = Made> {
+fn task_params() -> impl Strategy<Value = TaskParams> {
     let of = |ids: &'static str| prop::sample::select(ids.chars().collect::<Vec<_>>());
-    let place = (of("abcdefgh"), of("xy"), 0..3_u64, any::<bool>(), prop::option::weighted(0.8, of("mn")));
+    let identity = (of("abcdefgh"), of("xy"), 0..3_u64, any::<bool>(), prop::option::weighted(0.8, of("mn")));
     let state = (prop::bool::weighted(0.6), prop::bool::weighted(0.2));
-    (place, state, (-1..4_i64, 0..3_u16, 0..3_u8)).prop_map(|(place, (wanted, over), (cpus, port, gpus))| {
-        let (id, service, slot, global, node) = place;
-        Made { id, service, slot, global: global && slot == 0, node, wanted, over, cpus, port, gpus }
+    (identity, state, (-1..4_i64, 0..3_u16, 0..3_u8)).prop_map(|(identity, (active, ended), (cpus, port, gpus))| {
+        let (id, service, slot, global, node) = identity;
+        TaskParams { id, service, slot, global: global && slot == 0, node, active, ended, cpus, port, gpus }
     })
 }
 
-fn task(m: &Made) -> Task {
+fn task(m: &TaskParams) -> Task {
     let mut task = sample::task();
     task.id = sample::id(m.id);
     task.service_id = sample::id(m.service);
     task.slot = m.slot;
     task.node_id = m.node.map(sample::id);
     task.for_node = task.node_id.clone().filter(|_| m.global);
-    task.desired = if m.wanted { TaskState::Running } else { TaskState::Shutdown };
-    task.status.state = if m.over { TaskState::Failed } else { TaskState::Running };
+    task.desired = if m.active { TaskState::Running } else { TaskState::Shutdown };
+    task.status.state = if m.ended { TaskState::Failed } else { TaskState::Running };
     let spec = Arc::make_mut(&mut task.spec);
     let reservations = Resources { nano_cpus: m.cpus, memory_bytes: m.cpus * 7 };
     spec.resources = Some(ResourceRequirements { reservations: Some(reservations), ..ResourceRequirements::default() });
@@ -60,7 +60,7 @@ fn naive(snapshot: &Snapshot, node: &NodeId) -> NodeUsage {
         slots.entry((&task.service_id, task.slot_key())).or_default().push(task);
     }
     let mut usage = NodeUsage::default();
-    slots.into_values().for_each(|tasks| usage.add(&Holding::of(tasks)));
+    slots.into_values().for_each(|tasks| usage.add(&SlotUsage::of(tasks)));
     usage
 }
 
@@ -69,10 +69,10 @@ proptest! {
 
     // Promise: place-usage
     #[test]
-    fn usage_follows_from_the_tasks(log in prop::collection::vec((made(), prop::bool::weighted(0.8)), 1..60)) {
+    fn usage_index_matches_full_scan(log in prop::collection::vec((task_params(), prop::bool::weighted(0.8)), 1..60)) {
         let store = Store::new();
-        for (i, (made, put)) in log.iter().enumerate() {
-            let task = task(made);
+        for (i, (params, put)) in log.iter().enumerate() {
+            let task = task(params);
             let change = if *put { Change::Put(task.into()) } else { Change::Remove((&task.id).into()) };
             let transaction = Transaction { changes: vec![change], ..Transaction::default() };
             store.apply(i as u64 + 1, &transaction).unwrap();
@@ -93,31 +93,31 @@ proptest! {
 }
 
 #[test]
-fn a_slot_holds_what_runs_side_by_side_or_the_most_of_what_runs_in_turn() {
-    let of = |cpus: i64, wanted: bool| Made {
+fn slot_usage_sums_concurrent_and_maxes_sequential() {
+    let of = |cpus: i64, active: bool| TaskParams {
         id: 'a',
         service: 'x',
         slot: 1,
         global: false,
         node: Some('m'),
-        wanted,
-        over: false,
+        active,
+        ended: false,
         cpus,
         port: 1,
         gpus: 0,
     };
     // (what is wanted, what is being stopped, CPU that is held)
-    for (wanted, stopping, held) in
+    for (active, stopping, held) in
         [(&[2][..], &[][..], 2), (&[2, 3], &[], 5), (&[2], &[3, 1], 3), (&[], &[3, 1], 3), (&[2, 3], &[4], 5)]
     {
-        let tasks = wanted.iter().map(|c| task(&of(*c, true))).chain(stopping.iter().map(|c| task(&of(*c, false))));
+        let tasks = active.iter().map(|c| task(&of(*c, true))).chain(stopping.iter().map(|c| task(&of(*c, false))));
         let tasks: Vec<Task> = tasks.collect();
-        let holding = Holding::of(&tasks);
-        assert_eq!((holding.resources.nano_cpus, holding.active), (held, wanted.len()), "{wanted:?} {stopping:?}");
+        let holding = SlotUsage::of(&tasks);
+        assert_eq!((holding.resources.nano_cpus, holding.active), (held, active.len()), "{active:?} {stopping:?}");
         assert_eq!(holding.ports.len(), 1);
         let mut usage = NodeUsage::default();
         usage.add(&holding);
-        assert_eq!(usage.left_of(Resources { nano_cpus: 4, memory_bytes: 0 }).nano_cpus, 4 - held);
+        assert_eq!(usage.remaining(Resources { nano_cpus: 4, memory_bytes: 0 }).nano_cpus, 4 - held);
         usage.subtract(&holding);
         assert!(usage.is_empty());
     }

@@ -9,7 +9,7 @@
 /// What is wrong with a file's bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
-pub struct NoText {
+pub struct DecodeError {
     /// The line, from 1.
     pub line: usize,
     /// What it is, and what to do.
@@ -20,7 +20,7 @@ pub struct NoText {
 ///
 /// # Errors
 /// It is neither, or holds a NUL character.
-pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
+pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     let text = match bytes {
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
@@ -31,24 +31,24 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
         _ => utf8(bytes),
     }?;
     match text.find('\0') {
-        Some(at) => Err(wrong(&text[..at], "this holds a NUL character; save the file as UTF-8".to_owned())),
+        Some(at) => Err(error_after(&text[..at], "this holds a NUL character; save the file as UTF-8".to_owned())),
         None => Ok(text),
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, NoText> {
+fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let (good, rest) = bytes.split_at(error.valid_up_to());
+        let (valid, rest) = bytes.split_at(error.valid_up_to());
         let byte = rest.first().copied().unwrap_or_default();
         let reason = format!(
             "the byte 0x{byte:02X} is not UTF-8: the file seems to be Latin-1 (Windows-1252), where it is `{}`; save the file as UTF-8",
             char::from(byte)
         );
-        wrong(&String::from_utf8_lossy(good), reason)
+        error_after(&String::from_utf8_lossy(valid), reason)
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (units, rest) = bytes.as_chunks::<2>();
     // Half a character at the end is none.
     let rest = (!rest.is_empty()).then_some(0xdc00);
@@ -56,15 +56,15 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
     for character in char::decode_utf16(units.iter().copied().map(unit).chain(rest)) {
         match character {
             Ok(character) => text.push(character),
-            Err(_) => return Err(wrong(&text, "this is broken UTF-16; save the file as UTF-8".to_owned())),
+            Err(_) => return Err(error_after(&text, "this is broken UTF-16; save the file as UTF-8".to_owned())),
         }
     }
     Ok(text)
 }
 
 /// What is wrong with the line that follows the good part.
-fn wrong(good: &str, reason: String) -> NoText {
-    NoText { line: good.matches('\n').count() + 1, reason }
+fn error_after(valid: &str, reason: String) -> DecodeError {
+    DecodeError { line: valid.matches('\n').count() + 1, reason }
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
 
     // Promise: cli-env-file
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn all_encodings_decode_to_the_same_text() {
         let text = "FIRST=1\r\nÜ=\u{1f980}\r\n";
         let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -92,7 +92,7 @@ mod tests {
 
     // Promise: cli-env-file
     #[test]
-    fn what_is_none_is_told_with_its_line() {
+    fn decode_error_reports_the_line() {
         for (bytes, want) in [
             (
                 &b"A=1\nB=2\nC=\xfc\n"[..],
@@ -109,7 +109,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn noise_never_panics(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..40)) {
             let _ = (decode(&bytes), decode(&[b"\xff\xfe", bytes.as_slice()].concat()));
         }
     }

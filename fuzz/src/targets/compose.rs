@@ -1,7 +1,7 @@
 //! Compose files: whatever they hold, they mean something or are refused, and what is printed of them means the same.
 
-use super::{Taker, Target, must, texts};
-use stack::{Directory, Source, Surroundings, load, stack, to_yaml};
+use super::{InputRunner, Target, ensure, texts};
+use stack::{FileSource, ProjectDirectory, Source, convert, load, to_yaml};
 
 pub(super) const TARGET: Target = Target {
     name: "compose",
@@ -14,7 +14,7 @@ pub(super) const TARGET: Target = Target {
             include_str!("../../../crates/stack/tests/files/variables.yml"),
         ])
     },
-    words: &[
+    dictionary: &[
         b"services:",
         b"\n  ",
         b"- ",
@@ -47,9 +47,9 @@ pub(super) const TARGET: Target = Target {
 };
 
 /// Files and variables that answer a little.
-struct World;
+struct StubFiles;
 
-impl Surroundings for World {
+impl FileSource for StubFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
         if path.len().is_multiple_of(2) { Ok(b"A=1\nB=\"$A\"\n".to_vec()) } else { Err("no such file".to_owned()) }
     }
@@ -59,14 +59,14 @@ impl Surroundings for World {
     }
 }
 
-fn start() -> Taker {
+fn start() -> InputRunner {
     Box::new(|input| {
-        let read = |text: &[u8]| load(&[Source { name: "a.yml".into(), text: text.to_vec() }], &[], &World);
+        let read = |text: &[u8]| load(&[Source { name: "a.yml".into(), text: text.to_vec() }], &[], &StubFiles);
         let Ok(loaded) = read(input) else { return Ok(()) };
-        let directory = Directory { path: "/a".into(), home: "/root".into() };
-        let _ = stack("a", &loaded, &directory, &World);
+        let directory = ProjectDirectory { path: "/a".into(), home: "/root".into() };
+        let _ = convert("a", &loaded, &directory, &StubFiles);
         let printed = to_yaml(&loaded.tree);
-        let again = read(printed.as_bytes()).map(|again| to_yaml(&again.tree));
-        must(again.as_ref() == Ok(&printed), || format!("printed as\n{printed}\nand read as\n{again:?}"))
+        let reparsed = read(printed.as_bytes()).map(|reparsed| to_yaml(&reparsed.tree));
+        ensure(reparsed.as_ref() == Ok(&printed), || format!("printed as\n{printed}\nand read as\n{reparsed:?}"))
     })
 }

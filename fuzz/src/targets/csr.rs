@@ -1,13 +1,13 @@
 //! Certificate requests and certificates.
 
-use super::{Taker, Target, must};
+use super::{InputRunner, Target, ensure};
 use rustls_pki_types::CertificateDer;
 
 pub(super) const TARGET: Target = Target {
     name: "csr",
     about: "certificate requests and certificates: ca::Csr, ca::Peer, ca::describe_root",
     corpus,
-    words: &[
+    dictionary: &[
         b"-----BEGIN CERTIFICATE REQUEST-----\n",
         b"-----END CERTIFICATE REQUEST-----\n",
         b"-----BEGIN CERTIFICATE-----\n",
@@ -36,13 +36,13 @@ fn corpus() -> Vec<Vec<u8>> {
     files.iter().cloned().chain(files.iter().map(der)).collect()
 }
 
-fn start() -> Taker {
+fn start() -> InputRunner {
     Box::new(|input| {
         let text = String::from_utf8_lossy(input);
         let wrapped = |tag: &str| pem::encode(&pem::Pem::new(tag, input));
         for request in [text.clone().into_owned(), wrapped("CERTIFICATE REQUEST")] {
             if let Err(error) = ca::Csr::parse(&request) {
-                must(error.to_string().starts_with("invalid certificate request: "), || error.to_string())?;
+                ensure(error.to_string().starts_with("invalid certificate request: "), || error.to_string())?;
             }
         }
         let leaf = CertificateDer::from(input.to_vec());

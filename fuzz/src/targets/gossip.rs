@@ -1,7 +1,7 @@
 //! Datagrams of gossip.
 
-use super::{Taker, Target, must};
-use ::gossip::fuzzing::{Ear, Heard};
+use super::{InputRunner, Target, ensure};
+use ::gossip::fuzzing::{FuzzReceiver, ReceiveOutcome};
 use ::gossip::{GossipConfig, GossipTimings};
 use model::{NodeId, SharedKey};
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ pub(super) const TARGET: Target = Target {
     name: "gossip",
     about: "datagrams: frames, seals, replay window, reassembly, chitchat's messages",
     corpus,
-    words: &[
+    dictionary: &[
         b"SG\x01",
         b"SG\x02",
         b"SG",
@@ -38,7 +38,7 @@ fn key(id: u32) -> SharedKey {
     SharedKey { id, key: [7; 32] }
 }
 
-fn ear() -> Ear {
+fn new_receiver() -> FuzzReceiver {
     let (_, keys) = watch::channel(vec![key(1), key(2)]);
     let (_, members) = watch::channel(BTreeSet::from([id('a'), id('b')]));
     let addr: SocketAddr = ([10, 0, 0, 1], 7946).into();
@@ -50,15 +50,15 @@ fn ear() -> Ear {
         keys,
         members,
         seeds: BTreeSet::new(),
-        takes_part: true,
+        enabled: true,
         timings: GossipTimings::default(),
     };
-    Ear::new(config, Instant::now())
+    FuzzReceiver::new(config, Instant::now())
 }
 
 /// The first byte says how the rest comes: 0 as a datagram; else sealed well, as a part of a message.
 fn corpus() -> Vec<Vec<u8>> {
-    let whole = ear().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("it is short");
+    let whole = new_receiver().seal(id('b'), &key(1), (NOW_MS, 9), (0, 1), b"hello").expect("it is short");
     let mut inputs = vec![[&[0][..], &whole].concat()];
     // A chitchat message that says nothing: its bad-cluster answer; and beginnings of the others.
     for payload in
@@ -70,24 +70,26 @@ fn corpus() -> Vec<Vec<u8>> {
     inputs
 }
 
-fn start() -> Taker {
-    let (mut ear, mut number) = (ear(), 0);
+fn start() -> InputRunner {
+    let (mut receiver, mut number) = (new_receiver(), 0);
     Box::new(move |input| {
         number += 1;
         let Some((mode, rest)) = input.split_first() else { return Ok(()) };
         let from: SocketAddr = ([10, 0, 0, 2], 7000 + u16::from(*mode)).into();
         if *mode == 0 {
-            let heard = ear.hear(rest, from, NOW_MS);
+            let received = receiver.receive(rest, from, NOW_MS);
             // Who has no key cannot make one message of it but the honest one, once.
-            return must(heard != Heard::Part, || "a bent datagram was taken for a part".into());
+            return ensure(received != ReceiveOutcome::Fragment, || "a bent datagram was taken for a part".into());
         }
         let Some(([index, count], payload)) = rest.split_first_chunk::<2>() else { return Ok(()) };
         let sender = if *mode == 0xff { id('z') } else { id('b') };
         let number = if *mode == 2 { 5 } else { number };
-        if let Some(datagram) = ear.seal(sender, &key(1), (NOW_MS, number), (*index, *count), payload) {
-            let heard = ear.hear(&datagram, from, NOW_MS);
-            must(*mode != 0xff || heard == Heard::Nothing, || "who is no member was heard".into())?;
-            must(ear.hear(&datagram, from, NOW_MS) == Heard::Nothing, || "a datagram was heard twice".into())?;
+        if let Some(datagram) = receiver.seal(sender, &key(1), (NOW_MS, number), (*index, *count), payload) {
+            let received = receiver.receive(&datagram, from, NOW_MS);
+            ensure(*mode != 0xff || received == ReceiveOutcome::Dropped, || "who is no member was heard".into())?;
+            ensure(receiver.receive(&datagram, from, NOW_MS) == ReceiveOutcome::Dropped, || {
+                "a datagram was heard twice".into()
+            })?;
         }
         Ok(())
     })

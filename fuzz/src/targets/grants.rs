@@ -1,6 +1,6 @@
 //! Where secrets and configs are put: targets, names, modes.
 
-use super::{Taker, Target, must, texts};
+use super::{InputRunner, Target, ensure, texts};
 use model::{DependencyName, FileMode, TargetPath};
 use std::path::{Component, Path};
 
@@ -8,7 +8,7 @@ pub(super) const TARGET: Target = Target {
     name: "grants",
     about: "targets, names and modes of secrets and configs: model::TargetPath, model::DependencyName",
     corpus: || texts(&["site.key", "/etc/nginx/nginx.conf", "conf.d/a.conf", "/run/secrets/site.key", "a_b-c.d", "/a"]),
-    words: &[
+    dictionary: &[
         b"..",
         b".",
         b"/",
@@ -36,31 +36,31 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-fn start() -> Taker {
+fn start() -> InputRunner {
     Box::new(|input| {
         let text = String::from_utf8_lossy(input);
         if let Ok(target) = text.parse::<TargetPath>() {
-            must(target.as_str() == text, || format!("`{text}` is read as `{}`", target.as_str()))?;
+            ensure(target.as_str() == text, || format!("`{text}` is read as `{}`", target.as_str()))?;
             for base in ["/run/secrets", "/"] {
-                confined(&target.below(base), if text.starts_with('/') { "/" } else { base })?;
+                check_confined(&target.resolve(base), if text.starts_with('/') { "/" } else { base })?;
             }
         }
         if let Ok(name) = text.parse::<DependencyName>() {
             let name = name.as_str();
-            let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
-            must(name == text && name.len() <= 64 && name.bytes().all(plain), || format!("`{text}` is a name"))?;
+            let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
+            ensure(name == text && name.len() <= 64 && name.bytes().all(allowed), || format!("`{text}` is a name"))?;
         }
         if let Some(bits) = input.first_chunk::<4>() {
             let bits = u32::from_be_bytes(*bits);
-            must(FileMode::try_from(bits).is_ok() == (bits <= 0o7777), || format!("{bits:#o} as a mode"))?;
+            ensure(FileMode::try_from(bits).is_ok() == (bits <= 0o7777), || format!("{bits:#o} as a mode"))?;
         }
         Ok(())
     })
 }
 
 /// An absolute path that stays below `base`, whoever reads it.
-fn confined(path: &str, base: &str) -> Result<(), String> {
+fn check_confined(path: &str, base: &str) -> Result<(), String> {
     let climbs = Path::new(path).components().any(|c| matches!(c, Component::ParentDir | Component::CurDir));
     let inside = Path::new(path).starts_with(base) && Path::new(path) != Path::new(base);
-    must(inside && !climbs && !path.contains(['\0', '\n']), || format!("{path:?} is not confined to {base}"))
+    ensure(inside && !climbs && !path.contains(['\0', '\n']), || format!("{path:?} is not confined to {base}"))
 }

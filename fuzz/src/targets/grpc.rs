@@ -1,6 +1,6 @@
 //! Messages between nodes: gRPC's framing, protobuf, and the MessagePack inside, on the real services.
 
-use super::{Taker, Target, must};
+use super::{InputRunner, Target, ensure};
 use crate::targets::grpc::manager::{Manager, description, id, task};
 use ::store::StoreClient as _;
 use http_body_util::BodyExt as _;
@@ -18,9 +18,9 @@ use tower::ServiceExt as _;
 mod manager;
 
 /// In virtual time. Streams are open as long as their client is.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// In virtual time, too: it passes when nothing is left to do.
-const SOON: Duration = Duration::from_millis(1);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// What an input may be, by its first byte: a call of the dispatcher, or a message that is read and written again.
 const CALLS: [&str; 3] = [
@@ -37,7 +37,7 @@ pub(super) const TARGET: Target = Target {
     name: "grpc",
     about: "messages between nodes: gRPC frames, protobuf, the dispatcher's and the leader's reading of them",
     corpus,
-    words: &[
+    dictionary: &[
         b"\x0a",
         b"\x12",
         b"\x1a",
@@ -68,7 +68,7 @@ pub(super) const TARGET: Target = Target {
 };
 
 fn corpus() -> Vec<Vec<u8>> {
-    let named = |kind: u8, message: Vec<u8>| [&[kind][..], &message].concat();
+    let tagged = |kind: u8, message: Vec<u8>| [&[kind][..], &message].concat();
     let status =
         |state| rmp_serde::to_vec_named(&TaskStatus { state, ..Default::default() }).expect("plain data encodes");
     let update =
@@ -97,14 +97,14 @@ fn corpus() -> Vec<Vec<u8>> {
     let have = Some(pb::Position { term: 1, index: 2 });
     let network = pb::KnownNetwork { network_id: id::<model::NetworkId>(1).to_string(), index: 2, digest: 3 };
     let known = pb::KnownNetworks { known: vec![network] };
-    let message = |n: u8, bytes: Vec<u8>| named(8 + n, bytes);
+    let message = |n: u8, bytes: Vec<u8>| tagged(8 + n, bytes);
     vec![
-        named(0, description("host").encode_to_vec()),
-        named(1, pb::AssignmentsRequest { session_id: "s".into(), have, ..Default::default() }.encode_to_vec()),
-        named(1, pb::AssignmentsRequest { networks: Some(known), ..Default::default() }.encode_to_vec()),
-        named(2, updates.clone()),
-        named(REPORT, report.encode_to_vec()),
-        named(RAW, framed),
+        tagged(0, description("host").encode_to_vec()),
+        tagged(1, pb::AssignmentsRequest { session_id: "s".into(), have, ..Default::default() }.encode_to_vec()),
+        tagged(1, pb::AssignmentsRequest { networks: Some(known), ..Default::default() }.encode_to_vec()),
+        tagged(2, updates.clone()),
+        tagged(REPORT, report.encode_to_vec()),
+        tagged(RAW, framed),
         message(
             0,
             ca_pb::IssueNodeCertificateRequest {
@@ -136,7 +136,7 @@ fn corpus() -> Vec<Vec<u8>> {
     ]
 }
 
-fn start() -> Taker {
+fn start() -> InputRunner {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     let runtime = runtime.expect("a runtime can be built");
     let manager = runtime.block_on(async {
@@ -156,21 +156,21 @@ fn start() -> Taker {
             }
             REPORT => {
                 if let Ok(report) = cluster::ReportRequest::decode(bytes) {
-                    let reports = manager.way.reports.clone();
-                    let _taken_or_refused =
-                        runtime.block_on(async move { tokio::time::timeout(PATIENCE, reports.report(report)).await });
+                    let reports = manager.leader_client.reports.clone();
+                    let _ignored = runtime
+                        .block_on(async move { tokio::time::timeout(CALL_TIMEOUT, reports.report(report)).await });
                 }
             }
             RAW => {
                 let Some((which, body)) = bytes.split_first() else { return Ok(()) };
                 runtime.block_on(call(&routes, CALLS[usize::from(*which) % CALLS.len()], body.to_vec()))?;
             }
-            other => survives(other, bytes)?,
+            other => check_message(other, bytes)?,
         }
         // Whatever node 1 says, the task of node 2 is not touched.
         let state = manager.store.local();
         let foreign = state.task(&id(20)).map(|t| t.status.state);
-        must(foreign == Some(TaskState::Assigned) || *kind == REPORT, || {
+        ensure(foreign == Some(TaskState::Assigned) || *kind == REPORT, || {
             format!("node 1 moved node 2's task to {foreign:?}")
         })
     })
@@ -186,38 +186,40 @@ async fn call(routes: &Routes, path: &str, body: Vec<u8>) -> Result<(), String> 
         .body(Body::new(http_body_util::Full::new(bytes::Bytes::from(body))))
         .map_err(|e| e.to_string())?;
     request.extensions_mut().insert(ca::Peer { node_id: id(1), role: Role::Worker, cluster_id: id(1) });
-    let answer = async {
+    let exchange = async {
         let response = routes.clone().oneshot(request).await.map_err(|e| format!("{path}: {e}"))?;
-        must(response.status() == 200, || format!("{path}: {}", response.status()))?;
+        ensure(response.status() == 200, || format!("{path}: {}", response.status()))?;
         let mut body = response.into_body();
         // What comes before everything waits is read, which lets the service's own tasks run; a stream that stays open is left.
         for _ in 0..4 {
-            match tokio::time::timeout(SOON, body.frame()).await {
+            match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(_frame))) => {}
                 _ => break,
             }
         }
         Ok(())
     };
-    tokio::time::timeout(PATIENCE, answer).await.unwrap_or_else(|_| Err(format!("{path}: no answer in {PATIENCE:?}")))
+    tokio::time::timeout(CALL_TIMEOUT, exchange)
+        .await
+        .unwrap_or_else(|_| Err(format!("{path}: no answer in {CALL_TIMEOUT:?}")))
 }
 
 /// What can be read as a message is the same when it is written and read again.
-fn survives(kind: u8, bytes: &[u8]) -> Result<(), String> {
+fn check_message(kind: u8, bytes: &[u8]) -> Result<(), String> {
     match kind % 8 {
-        0 => again::<ca_pb::IssueNodeCertificateRequest>(bytes),
-        1 => again::<cluster::ProposeRequest>(bytes),
-        2 => again::<cluster::JoinRequest>(bytes),
-        3 => again::<logs::PublishRequest>(bytes),
-        4 => again::<raft::SnapshotChunk>(bytes),
-        5 => again::<pb::SessionMessage>(bytes),
-        6 => again::<pb::AssignmentsMessage>(bytes),
-        _ => again::<logs::Subscription>(bytes),
+        0 => check_round_trip::<ca_pb::IssueNodeCertificateRequest>(bytes),
+        1 => check_round_trip::<cluster::ProposeRequest>(bytes),
+        2 => check_round_trip::<cluster::JoinRequest>(bytes),
+        3 => check_round_trip::<logs::PublishRequest>(bytes),
+        4 => check_round_trip::<raft::SnapshotChunk>(bytes),
+        5 => check_round_trip::<pb::SessionMessage>(bytes),
+        6 => check_round_trip::<pb::AssignmentsMessage>(bytes),
+        _ => check_round_trip::<logs::Subscription>(bytes),
     }
 }
 
-fn again<M: Message + Default + PartialEq>(bytes: &[u8]) -> Result<(), String> {
+fn check_round_trip<M: Message + Default + PartialEq>(bytes: &[u8]) -> Result<(), String> {
     let Ok(message) = M::decode(bytes) else { return Ok(()) };
     let read = M::decode(&*message.encode_to_vec());
-    must(read.as_ref().is_ok_and(|read| *read == message), || "a message does not survive".into())
+    ensure(read.as_ref().is_ok_and(|read| *read == message), || "a message does not survive".into())
 }

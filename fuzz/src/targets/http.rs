@@ -1,13 +1,13 @@
 //! Raw bytes on an API connection: request lines, heads, bodies, queries, filters.
 
-use super::{Taker, Target, must, texts};
+use super::{InputRunner, Target, ensure, texts};
 use crate::targets::json::support::{World, manager};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Runtime;
 
 /// In virtual time; the API's own limits are far below, and streams without end are cut here.
-const PATIENCE: Duration = Duration::from_secs(120);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// What the world's cluster keeps secret (crates/api/tests/support).
 const SECRET: &[u8] = b"SECRET-KEY";
 
@@ -32,7 +32,7 @@ pub(super) const TARGET: Target = Target {
             "POST /v1.44/images/create?fromImage=x HTTP/1.1\r\nHost: docker\r\nX-Registry-Auth: eyJ1IjoieCJ9\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\nabc",
         ])
     },
-    words: &[
+    dictionary: &[
         b"\r\n",
         b"\r\n\r\n",
         b"\n",
@@ -80,20 +80,20 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-fn start() -> Taker {
-    let (runtime, world) = world();
+fn start() -> InputRunner {
+    let (runtime, world) = start_manager();
     let corpus = (TARGET.corpus)();
     Box::new(move |input| {
         let reply = runtime.block_on(exchange(&world, input));
         // An honest request has an answer, or the target tests nothing.
-        must(!reply.is_empty() || !corpus.iter().any(|honest| honest == input), || "no answer".into())?;
-        must(reply.is_empty() || reply.starts_with(b"HTTP/1."), || format!("the reply is {}", reply.escape_ascii()))?;
-        must(!contains(&reply, SECRET), || "the reply holds a secret".into())
+        ensure(!reply.is_empty() || !corpus.iter().any(|valid| valid == input), || "no answer".into())?;
+        ensure(reply.is_empty() || reply.starts_with(b"HTTP/1."), || format!("the reply is {}", reply.escape_ascii()))?;
+        ensure(!contains(&reply, SECRET), || "the reply holds a secret".into())
     })
 }
 
 /// A manager with one service, in a runtime whose time jumps ahead while nothing happens.
-pub(super) fn world() -> (Runtime, World) {
+pub(super) fn start_manager() -> (Runtime, World) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     let runtime = runtime.expect("a runtime can be built");
     let world = runtime.block_on(async {
@@ -116,10 +116,10 @@ pub(super) async fn exchange(world: &World, input: &[u8]) -> Vec<u8> {
             reply.extend_from_slice(&buffer[..n]);
         }
     };
-    let _cut = tokio::time::timeout(PATIENCE, async { tokio::join!(write, read) }).await;
+    let _timed_out = tokio::time::timeout(EXCHANGE_TIMEOUT, async { tokio::join!(write, read) }).await;
     reply
 }
 
-pub(super) fn contains(bytes: &[u8], what: &[u8]) -> bool {
-    bytes.windows(what.len()).any(|window| window == what)
+pub(super) fn contains(bytes: &[u8], needle: &[u8]) -> bool {
+    bytes.windows(needle.len()).any(|window| window == needle)
 }

@@ -1,7 +1,7 @@
 //! JSON bodies, well framed: specs of services, nodes and the swarm, secrets and configs.
 
-use super::http::{contains, exchange, world};
-use super::{Taker, Target, must};
+use super::http::{contains, exchange, start_manager};
+use super::{InputRunner, Target, ensure};
 use serde_json::Value;
 
 // The world of the API's own tests, taken as it is, so that the two never part.
@@ -10,7 +10,7 @@ use serde_json::Value;
 pub(super) mod support;
 
 /// Where bodies are sent. The first byte of an input chooses.
-const DOORS: [&str; 12] = [
+const ENDPOINTS: [&str; 12] = [
     "/v1.44/services/create",
     "/v1.44/services/web/update?version=4",
     "/v1.44/swarm/init",
@@ -32,7 +32,7 @@ pub(super) const TARGET: Target = Target {
     name: "json",
     about: "bodies of the API: service, node, swarm, secret and config specs",
     corpus,
-    words: &[
+    dictionary: &[
         b"{\"a\":", b"[", b"[[[[", b"]", b"}", b"null", b"true", b"\"\"", b"-1", b"1e400", b"18446744073709551615", b"\"\\u0000\"", b"\"\\ud800\"",
         b"\"Name\":", b"\"Labels\":{\"a\":\"b\"}", b"\"TaskTemplate\":", b"\"ContainerSpec\":", b"\"Image\":\"\"", b"\"Mounts\":[{}]",
         b"\"Secrets\":[{\"SecretID\":\"x\",\"SecretName\":\"s\",\"File\":{\"Name\":\"../../etc/passwd\",\"UID\":\"0\",\"GID\":\"0\",\"Mode\":292}}]",
@@ -47,28 +47,28 @@ pub(super) const TARGET: Target = Target {
 };
 
 fn corpus() -> Vec<Vec<u8>> {
-    let named = |door: u8, body: &[u8]| [&[door][..], body].concat();
+    let tagged = |endpoint: u8, body: &[u8]| [&[endpoint][..], body].concat();
     let minimal = support::minimal("api", 2).to_string();
     vec![
-        named(0, SPEC),
-        named(0, minimal.as_bytes()),
-        named(1, minimal.replace("\"api\"", "\"web\"").as_bytes()),
-        named(2, br#"{"ListenAddr":"0.0.0.0:2377","AdvertiseAddr":"10.0.0.1","DefaultAddrPool":["10.0.0.0/8"],"SubnetSize":24,"Spec":{"Labels":{}}}"#),
-        named(3, br#"{"ListenAddr":"0.0.0.0:2377","RemoteAddrs":["10.0.0.1:2377"],"JoinToken":"SWMTKN-1-a-b","Availability":"active"}"#),
-        named(4, br#"{"Name":"default","Labels":{},"Orchestration":{"TaskHistoryRetentionLimit":5},"Raft":{"SnapshotInterval":10000},"Dispatcher":{"HeartbeatPeriod":5000000000},"CAConfig":{"NodeCertExpiry":7776000000000000},"TaskDefaults":{},"EncryptionConfig":{"AutoLockManagers":false}}"#),
-        named(5, br#"{"Name":"","Labels":{"a":"b"},"Role":"manager","Availability":"drain"}"#),
-        named(6, br#"{"Name":"key","Labels":{"a":"b"},"Data":"c3dvcmRmaXNo"}"#),
-        named(7, br#"{"Name":"site","Labels":{},"Data":"aGVsbG8=","Templating":{"Name":"golang"}}"#),
-        named(8, br#"{"UnlockKey":"SWMKEY-1-7c37Cc8654o6p38HnroywCi19pllOnGtbdZEgtKxZu8"}"#),
-        named(10, br#"{"Role":"worker","TTL":3600000000000,"Uses":1,"Labels":{"zone":"a"}}"#),
+        tagged(0, SPEC),
+        tagged(0, minimal.as_bytes()),
+        tagged(1, minimal.replace("\"api\"", "\"web\"").as_bytes()),
+        tagged(2, br#"{"ListenAddr":"0.0.0.0:2377","AdvertiseAddr":"10.0.0.1","DefaultAddrPool":["10.0.0.0/8"],"SubnetSize":24,"Spec":{"Labels":{}}}"#),
+        tagged(3, br#"{"ListenAddr":"0.0.0.0:2377","RemoteAddrs":["10.0.0.1:2377"],"JoinToken":"SWMTKN-1-a-b","Availability":"active"}"#),
+        tagged(4, br#"{"Name":"default","Labels":{},"Orchestration":{"TaskHistoryRetentionLimit":5},"Raft":{"SnapshotInterval":10000},"Dispatcher":{"HeartbeatPeriod":5000000000},"CAConfig":{"NodeCertExpiry":7776000000000000},"TaskDefaults":{},"EncryptionConfig":{"AutoLockManagers":false}}"#),
+        tagged(5, br#"{"Name":"","Labels":{"a":"b"},"Role":"manager","Availability":"drain"}"#),
+        tagged(6, br#"{"Name":"key","Labels":{"a":"b"},"Data":"c3dvcmRmaXNo"}"#),
+        tagged(7, br#"{"Name":"site","Labels":{},"Data":"aGVsbG8=","Templating":{"Name":"golang"}}"#),
+        tagged(8, br#"{"UnlockKey":"SWMKEY-1-7c37Cc8654o6p38HnroywCi19pllOnGtbdZEgtKxZu8"}"#),
+        tagged(10, br#"{"Role":"worker","TTL":3600000000000,"Uses":1,"Labels":{"zone":"a"}}"#),
     ]
 }
 
-fn start() -> Taker {
-    let (runtime, world) = world();
+fn start() -> InputRunner {
+    let (runtime, world) = start_manager();
     Box::new(move |input| {
-        let Some((door, body)) = input.split_first() else { return Ok(()) };
-        let path = DOORS[usize::from(*door) % DOORS.len()];
+        let Some((endpoint, body)) = input.split_first() else { return Ok(()) };
+        let path = ENDPOINTS[usize::from(*endpoint) % ENDPOINTS.len()];
         let mut request = format!(
             "POST {path} HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
             body.len()
@@ -76,21 +76,22 @@ fn start() -> Taker {
         .into_bytes();
         request.extend_from_slice(body);
         let reply = runtime.block_on(exchange(&world, &request));
-        let (status, answer) = read(&reply).ok_or_else(|| format!("{path}: {}", reply.escape_ascii()))?;
+        let (status, response_body) =
+            parse_response(&reply).ok_or_else(|| format!("{path}: {}", reply.escape_ascii()))?;
         match status {
             200..=299 => {}
-            _ => must(answer["message"].as_str().is_some_and(|m| !m.is_empty()), || {
-                format!("{path}: {status} without a message: {answer}")
+            _ => ensure(response_body["message"].as_str().is_some_and(|m| !m.is_empty()), || {
+                format!("{path}: {status} without a message: {response_body}")
             })?,
         }
         // A stale version and a constraint that is none are 500 with Docker, and nothing else is.
-        let message = answer["message"].as_str().unwrap_or_default();
+        let message = response_body["message"].as_str().unwrap_or_default();
         let constraint =
             message.ends_with("' is invalid") || message.ends_with("constraint expected one operator from ==, !=");
-        let is_dockers =
+        let matches_docker =
             message.contains("out of sequence") || message.contains("code = Unknown desc = ") && constraint;
-        must(status != 500 || is_dockers, || format!("{path}: {status} {answer}"))?;
-        must(!contains(&reply, MARKER) || !is_secret(body), || format!("{path}: the reply holds a secret's data"))
+        ensure(status != 500 || matches_docker, || format!("{path}: {status} {response_body}"))?;
+        ensure(!contains(&reply, MARKER) || !is_secret(body), || format!("{path}: the reply holds a secret's data"))
     })
 }
 
@@ -102,7 +103,7 @@ fn is_secret(body: &[u8]) -> bool {
     once && data
 }
 
-fn read(reply: &[u8]) -> Option<(u16, Value)> {
+fn parse_response(reply: &[u8]) -> Option<(u16, Value)> {
     let text = String::from_utf8_lossy(reply);
     let (head, body) = text.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;

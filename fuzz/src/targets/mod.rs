@@ -24,15 +24,15 @@ pub struct Target {
     /// Honest inputs.
     pub corpus: fn() -> Vec<Vec<u8>>,
     /// Words that matter there.
-    pub words: &'static [&'static [u8]],
+    pub dictionary: &'static [&'static [u8]],
     /// Longer inputs are not tried.
     pub bytes_max: usize,
     /// Begins anew: what takes one input after another, and says what is wrong with what became of it.
-    pub start: fn() -> Taker,
+    pub start: fn() -> InputRunner,
 }
 
 /// Takes inputs.
-pub type Taker = Box<dyn FnMut(&[u8]) -> Result<(), String>>;
+pub type InputRunner = Box<dyn FnMut(&[u8]) -> Result<(), String>>;
 
 /// All targets.
 pub fn all() -> &'static [Target] {
@@ -59,13 +59,13 @@ pub fn find(name: &str) -> Option<&'static Target> {
 }
 
 /// The texts of a corpus.
-fn texts(of: &[&str]) -> Vec<Vec<u8>> {
-    of.iter().map(|text| text.as_bytes().to_vec()).collect()
+fn texts(entries: &[&str]) -> Vec<Vec<u8>> {
+    entries.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
 /// An error when a condition does not hold.
-fn must(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(what()) }
+fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message()) }
 }
 
 #[cfg(test)]
@@ -75,23 +75,24 @@ mod tests {
     /// Whatever is honest must pass, and a few hundred bent inputs of each target as well, in every test run.
     // Promise: noise-fuzz
     #[test]
-    fn honest_inputs_and_a_few_hundred_bent_ones_pass() {
+    fn corpus_and_mutated_inputs_pass() {
         for target in all() {
             let corpus = (target.corpus)();
             assert!(!corpus.is_empty(), "{} has no corpus", target.name);
-            let mut take = (target.start)();
+            let mut run_input = (target.start)();
             for (n, input) in corpus.iter().enumerate() {
-                take(input).unwrap_or_else(|why| panic!("{}, honest input {n}: {why}", target.name));
+                run_input(input).unwrap_or_else(|reason| panic!("{}, honest input {n}: {reason}", target.name));
             }
             for iteration in 0..300 {
                 let input = crate::run::input(target, &corpus, 1, iteration);
-                take(&input).unwrap_or_else(|why| panic!("{}, iteration {iteration} of seed 1: {why}", target.name));
+                run_input(&input)
+                    .unwrap_or_else(|reason| panic!("{}, iteration {iteration} of seed 1: {reason}", target.name));
             }
         }
     }
 
     #[test]
-    fn names_are_unique_and_found() {
+    fn target_names_are_unique() {
         for target in all() {
             assert_eq!(all().iter().filter(|t| t.name == target.name).count(), 1);
             assert!(find(target.name).is_some_and(|t| t.about == target.about));

@@ -1,6 +1,6 @@
 //! Texts that become names, ids, times, filters.
 
-use super::{Taker, Target, must, texts};
+use super::{InputRunner, Target, ensure, texts};
 use docker_api::{Filters, GoDuration, GoTime};
 use model::{NodeId, ServiceName};
 
@@ -18,7 +18,7 @@ pub(super) const TARGET: Target = Target {
             "/run/secrets/site.key",
         ])
     },
-    words: &[
+    dictionary: &[
         b"..",
         b"/",
         b"\0",
@@ -49,27 +49,27 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-fn start() -> Taker {
+fn start() -> InputRunner {
     Box::new(|input| {
         let text = String::from_utf8_lossy(input);
         if let Ok(name) = text.parse::<ServiceName>() {
-            must(name.as_str() == text && text.len() <= 63, || format!("`{text}` is a name"))?;
-            must(!text.contains(['/', '\0', ' ', '\n']), || format!("`{text}` is a name"))?;
+            ensure(name.as_str() == text && text.len() <= 63, || format!("`{text}` is a name"))?;
+            ensure(!text.contains(['/', '\0', ' ', '\n']), || format!("`{text}` is a name"))?;
         }
         if let Ok(id) = text.parse::<NodeId>() {
-            must(id.as_str() == text, || format!("`{text}` is read as {id}"))?;
+            ensure(id.as_str() == text, || format!("`{text}` is read as {id}"))?;
         }
         if let Ok(duration) = text.parse::<GoDuration>() {
-            let again = duration.to_string().parse();
-            must(again == Ok(duration), || format!("{duration} is read as {again:?}"))?;
+            let reparsed = duration.to_string().parse();
+            ensure(reparsed == Ok(duration), || format!("{duration} is read as {reparsed:?}"))?;
         }
         if let Ok(time) = text.parse::<GoTime>() {
-            let again = time.to_string().parse::<GoTime>();
-            must(again.as_ref().is_ok_and(|a| *a == time), || format!("{time} is not read as itself"))?;
+            let reparsed = time.to_string().parse::<GoTime>();
+            ensure(reparsed.as_ref().is_ok_and(|a| *a == time), || format!("{time} is not read as itself"))?;
         }
         if let Ok(filters) = Filters::parse(&text) {
-            let again = Filters::parse(&filters.to_json());
-            must(again.as_ref().is_ok_and(|a| *a == filters), || format!("{} is not itself", filters.to_json()))?;
+            let reparsed = Filters::parse(&filters.to_json());
+            ensure(reparsed.as_ref().is_ok_and(|a| *a == filters), || format!("{} is not itself", filters.to_json()))?;
         }
         Ok(())
     })

@@ -1,6 +1,6 @@
 //! What the Raft log and snapshots carry.
 
-use super::{Taker, Target, must};
+use super::{InputRunner, Target, ensure};
 use ::store::{Conflict, Store, Transaction};
 use model::{NodeDescription, Task, TaskStatus, persisted};
 
@@ -11,7 +11,7 @@ pub(super) const TARGET: Target = Target {
     name: "store",
     about: "transactions, snapshots and objects in their persisted form: store::Transaction, store::Store, model",
     corpus,
-    words: &[
+    dictionary: &[
         b"\xdc\xff\xff",
         b"\xdd\xff\xff\xff\xff",
         b"\xde\xff\xff",
@@ -39,13 +39,19 @@ pub(super) const TARGET: Target = Target {
 
 /// The first byte says what the rest is.
 fn corpus() -> Vec<Vec<u8>> {
-    let named = |mode: u8, bytes: &[u8]| [&[mode][..], bytes].concat();
+    let tagged = |mode: u8, bytes: &[u8]| [&[mode][..], bytes].concat();
     let status = rmp_serde::to_vec_named(&TaskStatus::default()).expect("plain data encodes");
     let description = rmp_serde::to_vec_named(&NodeDescription::default()).expect("plain data encodes");
-    vec![named(0, TRANSACTION), named(1, SNAPSHOT), named(2, &status), named(3, &description), named(4, b"\xa4text")]
+    vec![
+        tagged(0, TRANSACTION),
+        tagged(1, SNAPSHOT),
+        tagged(2, &status),
+        tagged(3, &description),
+        tagged(4, b"\xa4text"),
+    ]
 }
 
-fn start() -> Taker {
+fn start() -> InputRunner {
     let store = Store::new();
     store.restore(SNAPSHOT).expect("the golden snapshot restores");
     let mut index = store.snapshot().index();
@@ -56,29 +62,33 @@ fn start() -> Taker {
                 let Ok(transaction) = Transaction::decode(bytes) else { return Ok(()) };
                 index += 1;
                 let before = Store::encode(&store.snapshot());
-                let refused = store.apply(index, &transaction).is_err();
+                let rejected = store.apply(index, &transaction).is_err();
                 let after = store.snapshot();
-                must(after.index() == index, || "the index did not rise".into())?;
-                let again = Store::new();
-                again.restore(&Store::encode(&after)).map_err(|e| format!("what was applied cannot be read: {e}"))?;
-                must(Store::encode(&again.snapshot()) == Store::encode(&after), || "a state does not survive".into())?;
-                if refused {
+                ensure(after.index() == index, || "the index did not rise".into())?;
+                let restored = Store::new();
+                restored
+                    .restore(&Store::encode(&after))
+                    .map_err(|e| format!("what was applied cannot be read: {e}"))?;
+                ensure(Store::encode(&restored.snapshot()) == Store::encode(&after), || {
+                    "a state does not survive".into()
+                })?;
+                if rejected {
                     // But for the index, nothing has changed.
                     let fresh = Store::new();
                     fresh.restore(&before).map_err(|e| e.to_string())?;
                     fresh.advance(index);
-                    must(Store::encode(&fresh.snapshot()) == Store::encode(&after), || "a conflict changed".into())?;
+                    ensure(Store::encode(&fresh.snapshot()) == Store::encode(&after), || "a conflict changed".into())?;
                 }
             }
             1 => {
                 let store = Store::new();
                 if store.restore(bytes).is_ok() {
-                    let again = Store::new();
+                    let restored = Store::new();
                     let encoded = Store::encode(&store.snapshot());
-                    again.restore(&encoded).map_err(|e| format!("what was restored cannot be read: {e}"))?;
-                    must(Store::encode(&again.snapshot()) == encoded, || "a snapshot does not survive".into())?;
+                    restored.restore(&encoded).map_err(|e| format!("what was restored cannot be read: {e}"))?;
+                    ensure(Store::encode(&restored.snapshot()) == encoded, || "a snapshot does not survive".into())?;
                 } else {
-                    must(store.snapshot().objects().next().is_none(), || "half a snapshot was taken".into())?;
+                    ensure(store.snapshot().objects().next().is_none(), || "half a snapshot was taken".into())?;
                 }
             }
             2 => drop(persisted::decode::<TaskStatus>(bytes)),

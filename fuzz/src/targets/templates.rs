@@ -1,6 +1,6 @@
 //! Templates in secrets, configs and containers, as users write them.
 
-use super::{Taker, Target, must, texts};
+use super::{InputRunner, Target, ensure, texts};
 use model::{Template, limits::SEPARATOR_BYTES_MAX};
 use std::convert::Infallible;
 
@@ -16,7 +16,7 @@ pub(super) const TARGET: Target = Target {
             "{{join \"-\" .Service.Name (printf \"%s%%\" .Task.Slot)}}{{.Task.ID | print \"a\"}}",
         ])
     },
-    words: &[
+    dictionary: &[
         b"{{",
         b"}}",
         b"{{- ",
@@ -45,22 +45,22 @@ pub(super) const TARGET: Target = Target {
     start,
 };
 
-fn start() -> Taker {
+fn start() -> InputRunner {
     Box::new(|input| {
         let Ok(template) = Template::parse(input) else { return Ok(()) };
         let mut values = 0;
-        let filled = template.render(|_| {
+        let rendered = template.render(|_| {
             values += 1;
             Ok::<_, Infallible>(Vec::new())
         });
-        let Ok(filled) = filled;
-        must(values <= template.values().count(), || "a value is asked for more than once".into())?;
+        let Ok(rendered) = rendered;
+        ensure(values <= template.values().count(), || "a value is asked for more than once".into())?;
         // A string is shorter than its action, what is trimmed is gone, and separators are bounded. The shortest action that
         // says `true` or `false` is longer than that.
-        must(filled.len() <= input.len() + SEPARATOR_BYTES_MAX, || {
-            format!("{} bytes became {}", input.len(), filled.len())
+        ensure(rendered.len() <= input.len() + SEPARATOR_BYTES_MAX, || {
+            format!("{} bytes became {}", input.len(), rendered.len())
         })?;
         let plain = !input.windows(2).any(|w| w == b"{{");
-        must(!plain || filled == input, || "text without an action did not stay as it was".into())
+        ensure(!plain || rendered == input, || "text without an action did not stay as it was".into())
     })
 }

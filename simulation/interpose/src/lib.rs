@@ -43,7 +43,7 @@ pub fn set_clocks(monotonic_ns: u64, unix_ns: u64) {
     UNIX.set(unix_ns);
 }
 
-fn next() -> u64 {
+fn next_random() -> u64 {
     let state = RANDOM.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
     RANDOM.set(state);
     let mut z = state;
@@ -53,7 +53,7 @@ fn next() -> u64 {
 }
 
 /// True while the thread is armed. A thread that is being torn down has no state any more, and is not.
-fn armed() -> bool {
+fn is_armed() -> bool {
     ARMED.try_with(Cell::get).unwrap_or(false)
 }
 
@@ -67,7 +67,7 @@ pub unsafe extern "C" fn getrandom(
     length: libc::size_t,
     flags: libc::c_uint,
 ) -> libc::ssize_t {
-    if !armed() {
+    if !is_armed() {
         // SAFETY: the kernel checks the pointer itself; the arguments are the caller's.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as libc::ssize_t };
     }
@@ -75,7 +75,7 @@ pub unsafe extern "C" fn getrandom(
     let buffer =
         if length == 0 { &mut [][..] } else { unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) } };
     for chunk in buffer.chunks_mut(8) {
-        chunk.copy_from_slice(&next().to_le_bytes()[..chunk.len()]);
+        chunk.copy_from_slice(&next_random().to_le_bytes()[..chunk.len()]);
     }
     length as libc::ssize_t
 }
@@ -92,11 +92,11 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
             &MONOTONIC
         }
         // Processor time is nobody's business in a simulation, and harmless.
-        _ => return unsafe { real_clock(clock, time) },
+        _ => return unsafe { real_clock_gettime(clock, time) },
     };
-    if !armed() {
+    if !is_armed() {
         // SAFETY: passed on as it came.
-        return unsafe { real_clock(clock, time) };
+        return unsafe { real_clock_gettime(clock, time) };
     }
     let ns = virtual_ns.get();
     let value =
@@ -108,13 +108,13 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
 
 /// # Safety
 /// As `clock_gettime`.
-unsafe fn real_clock(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
+unsafe fn real_clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     // SAFETY: the kernel checks the pointer itself.
     unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as libc::c_int }
 }
 
 /// The C library's `syscall`, as its machine code takes its arguments: a number and up to six words.
-type Syscall = unsafe extern "C" fn(
+type SyscallFn = unsafe extern "C" fn(
     libc::c_long,
     libc::c_long,
     libc::c_long,
@@ -125,7 +125,7 @@ type Syscall = unsafe extern "C" fn(
 ) -> libc::c_long;
 
 /// Where the C library's is; null until it was looked for.
-static SYSCALL: AtomicPtr<libc::c_void> = AtomicPtr::new(std::ptr::null_mut());
+static REAL_SYSCALL: AtomicPtr<libc::c_void> = AtomicPtr::new(std::ptr::null_mut());
 
 /// Replaces the C library's, which takes any number of words. On Linux's 64-bit machines they come in the same registers as these.
 ///
@@ -142,17 +142,17 @@ pub unsafe extern "C" fn syscall(
     e: libc::c_long,
     f: libc::c_long,
 ) -> libc::c_long {
-    if number == libc::SYS_getrandom && armed() {
+    if number == libc::SYS_getrandom && is_armed() {
         // SAFETY: the caller's arguments are those of `getrandom`.
         return unsafe { getrandom(a as *mut libc::c_void, b as libc::size_t, c as libc::c_uint) as libc::c_long };
     }
-    let mut real = SYSCALL.load(Ordering::Relaxed);
+    let mut real = REAL_SYSCALL.load(Ordering::Relaxed);
     if real.is_null() {
         // SAFETY: a name that ends in zero.
         real = unsafe { libc::dlsym(libc::RTLD_NEXT, c"syscall".as_ptr()) };
         assert!(!real.is_null(), "the C library has a function `syscall`");
-        SYSCALL.store(real, Ordering::Relaxed);
+        REAL_SYSCALL.store(real, Ordering::Relaxed);
     }
     // SAFETY: it is the C library's function, which reads no more of the words than the call needs.
-    unsafe { transmute::<*mut libc::c_void, Syscall>(real)(number, a, b, c, d, e, f) }
+    unsafe { transmute::<*mut libc::c_void, SyscallFn>(real)(number, a, b, c, d, e, f) }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// What a thread sees of hash map seeds, of the `rand` crate and of *ring*. A thread each: the first two are cached by thread.
 fn randomness(seed: Option<u64>) -> (Vec<u32>, u64, [u8; 32]) {
-    let look = move || {
+    let sample = move || {
         if let Some(seed) = seed {
             swarmlite_interpose::arm(seed);
         }
@@ -16,12 +16,12 @@ fn randomness(seed: Option<u64>) -> (Vec<u32>, u64, [u8; 32]) {
         SystemRandom::new().fill(&mut key).expect("there is randomness");
         (map.into_keys().collect(), rand::random(), key)
     };
-    std::thread::spawn(look).join().expect("it does not panic")
+    std::thread::spawn(sample).join().expect("it does not panic")
 }
 
 // Promise: house-seams
 #[test]
-fn an_armed_thread_has_the_randomness_of_its_seed() {
+fn armed_thread_derives_randomness_from_seed() {
     assert_eq!(randomness(Some(7)), randomness(Some(7)));
     for [one, other] in [[Some(7), Some(8)], [None, None]].map(|seeds| seeds.map(randomness)) {
         assert!(one.0 != other.0 && one.1 != other.1 && one.2 != other.2);
@@ -30,7 +30,7 @@ fn an_armed_thread_has_the_randomness_of_its_seed() {
 
 // Promise: house-seams
 #[test]
-fn an_armed_thread_has_the_clocks_that_it_was_given() {
+fn armed_thread_uses_simulated_clocks() {
     let other = Instant::now();
     std::thread::spawn(|| {
         swarmlite_interpose::arm(1);

@@ -1,9 +1,9 @@
 //! The machines: agents with engines in memory, hundreds in one process.
 
-use super::hardware::Rack;
-use super::listeners::{Heard, listen};
-use super::protocol::{Answer, Machine, resident_bytes};
-use agent::{Agent, AgentConfig, Link, LinkError, NodeNetworks};
+use super::hardware::ZoneHost;
+use super::listeners::{ReceivedBytes, count_network_updates};
+use super::protocol::{FleetResponse, NodeCredentials, resident_bytes};
+use agent::{Agent, AgentConfig, ManagerConnector, ManagerUnreachable, NodeNetworks};
 use async_trait::async_trait;
 use ca::Identity;
 use clap::Args;
@@ -11,7 +11,7 @@ use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
 use network::MemoryFabric;
 use rpc::{ChannelTimings, Channels};
-use seams::{RandExt as _, Seams, Tasks};
+use seams::{Env, RandExt as _, Tasks};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -27,7 +27,7 @@ pub(super) struct Fleet {
 
 /// A single machine in a process of its own, which has networks as a real one: to see what memory they take. Started by `fleet`.
 #[derive(Debug, Clone, Args)]
-pub struct MachineArgs {
+pub struct FleetNodeArgs {
     /// The file that a manager wrote.
     #[arg(long)]
     file: PathBuf,
@@ -38,24 +38,24 @@ pub struct MachineArgs {
 
 /// What a machine has of networks.
 #[derive(Clone)]
-enum Part {
+enum NetworkSupport {
     /// Nothing: its containers do without.
     None,
     /// It counts what it is told.
-    Listens(Arc<Heard>),
+    CountUpdates(Arc<ReceivedBytes>),
     /// All.
-    Whole,
+    Full,
 }
 
 /// Machines that are lost together.
 struct Zone {
     /// `None` once they are lost. Its threads are all that the machines have: without them they say nothing any more.
-    rack: Option<Rack>,
-    machines: usize,
+    host: Option<ZoneHost>,
+    node_count: usize,
 }
 
 /// A way to some manager.
-struct ToManagers {
+struct ManagerLink {
     channels: Channels,
     addrs: Vec<String>,
     next: AtomicUsize,
@@ -70,94 +70,104 @@ impl Fleet {
         file: &Path,
         zones: usize,
         addrs: Vec<String>,
-        apart: usize,
-        (listeners, heard): (usize, Arc<Heard>),
+        skip: usize,
+        (listeners, received): (usize, Arc<ReceivedBytes>),
     ) -> Result<Fleet, String> {
-        let machines = read(file)?;
+        let nodes = read_credentials(file)?;
         let mut fleet = Fleet { zones: Vec::new() };
         for number in 0..zones {
-            let rack = Rack::start()?;
-            let here = machines.iter().enumerate().skip(apart);
-            let of_zone: Vec<(usize, &Machine)> = here.filter(|(_, m)| m.zone == number).collect();
-            for (n, machine) in &of_zone {
-                let part = if *n < apart + listeners { Part::Listens(heard.clone()) } else { Part::None };
-                rack.runtime.block_on(start(machine, rack.seams(*n), &addrs, part))?;
+            let host = ZoneHost::start()?;
+            let local = nodes.iter().enumerate().skip(skip);
+            let in_zone: Vec<(usize, &NodeCredentials)> = local.filter(|(_, m)| m.zone == number).collect();
+            for (n, credentials) in &in_zone {
+                let network_support = if *n < skip + listeners {
+                    NetworkSupport::CountUpdates(received.clone())
+                } else {
+                    NetworkSupport::None
+                };
+                host.runtime.block_on(start_agent(credentials, host.node_env(*n), &addrs, network_support))?;
             }
-            fleet.zones.push(Zone { rack: Some(rack), machines: of_zone.len() });
+            fleet.zones.push(Zone { host: Some(host), node_count: in_zone.len() });
         }
         Ok(fleet)
     }
 
     /// Switches a zone off, as a power cut does: nobody says goodbye. Returns how many machines it had.
-    pub(super) fn lose(&mut self, zone: usize) -> usize {
+    pub(super) fn fail_zone(&mut self, zone: usize) -> usize {
         let Some(zone) = self.zones.get_mut(zone) else { return 0 };
-        zone.rack.take().into_iter().for_each(|rack| rack.runtime.shutdown_background());
-        zone.machines
+        zone.host.take().into_iter().for_each(|host| host.runtime.shutdown_background());
+        zone.node_count
     }
 }
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        (0..self.zones.len()).for_each(|n| _ = self.lose(n));
+        (0..self.zones.len()).for_each(|n| _ = self.fail_zone(n));
     }
 }
 
 #[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
-fn read(file: &Path) -> Result<Vec<Machine>, String> {
+fn read_credentials(file: &Path) -> Result<Vec<NodeCredentials>, String> {
     let text = std::fs::read_to_string(file).map_err(|e| format!("cannot read {}: {e}", file.display()))?;
     serde_json::from_str(&text).map_err(|e| format!("{}: {e}", file.display()))
 }
 
 /// Is the first machine, and says for each line that it reads how much memory it has.
 #[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
-pub(super) fn main(args: &MachineArgs) -> ExitCode {
-    let rack = Rack::start().expect("threads can be started");
-    let machines = read(&args.file);
-    let first = machines.and_then(|all| all.into_iter().next().ok_or_else(|| "there are no machines".into()));
-    if let Err(why) =
-        first.and_then(|first| rack.runtime.block_on(start(&first, rack.seams(0), &args.addrs, Part::Whole)))
-    {
-        eprintln!("a machine cannot start: {why}");
+pub(super) fn main(args: &FleetNodeArgs) -> ExitCode {
+    let host = ZoneHost::start().expect("threads can be started");
+    let nodes = read_credentials(&args.file);
+    let first = nodes.and_then(|all| all.into_iter().next().ok_or_else(|| "there are no machines".into()));
+    if let Err(reason) = first.and_then(|first| {
+        host.runtime.block_on(start_agent(&first, host.node_env(0), &args.addrs, NetworkSupport::Full))
+    }) {
+        eprintln!("a machine cannot start: {reason}");
         return ExitCode::FAILURE;
     }
     for _ in std::io::stdin().lines().map_while(Result::ok) {
-        let answer = resident_bytes().map_or_else(|why| Answer::Failed { why }, |bytes| Answer::Memory { bytes });
-        println!("{}", serde_json::to_string(&answer).expect("an answer is plain data"));
+        let response = resident_bytes()
+            .map_or_else(|reason| FleetResponse::Failed { why: reason }, |bytes| FleetResponse::Memory { bytes });
+        println!("{}", serde_json::to_string(&response).expect("an answer is plain data"));
     }
     ExitCode::SUCCESS
 }
 
-async fn start(machine: &Machine, seams: Seams, addrs: &[String], part: Part) -> Result<(), String> {
-    let Machine { node_id, cert_chain_pem, key_pem, root_pem, .. } = machine.clone();
+async fn start_agent(
+    credentials: &NodeCredentials,
+    env: Env,
+    addrs: &[String],
+    network_support: NetworkSupport,
+) -> Result<(), String> {
+    let NodeCredentials { node_id, cert_chain_pem, key_pem, root_pem, .. } = credentials.clone();
     let identity = Identity::new(cert_chain_pem, key_pem, root_pem).map_err(|e| e.to_string())?;
     let (sender, identity) = watch::channel(Some(Arc::new(identity)));
-    let channels = Channels::new(seams.clone(), identity, ChannelTimings::default());
-    let first = seams.rand.below(addrs.len() as u64) as usize;
-    let link = Arc::new(ToManagers { channels, addrs: addrs.to_vec(), next: AtomicUsize::new(first) });
+    let channels = Channels::new(env.clone(), identity, ChannelTimings::default());
+    let first = env.rand.below(addrs.len() as u64) as usize;
+    let link = Arc::new(ManagerLink { channels, addrs: addrs.to_vec(), next: AtomicUsize::new(first) });
     let options = EmbeddedOptions {
         hostname: node_id.clone(),
         resources: model::Resources { nano_cpus: 64_000_000_000, memory_bytes: 256 << 30 },
         ..EmbeddedOptions::default()
     };
-    let engine = EmbeddedEngine::new(options, seams.clock.clone(), seams.rand.clone());
+    let engine = EmbeddedEngine::new(options, env.clock.clone(), env.rand.clone());
     let id = node_id.parse().map_err(|e| format!("{node_id}: {e}"))?;
     let tasks = Tasks::new();
     let mut config = AgentConfig::new(id, PathBuf::from("/agent"));
     let mut networks = NodeNetworks::default();
-    if let Part::Whole = part {
+    if let NetworkSupport::Full = network_support {
         config.data_path = Some(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 4789));
         let fabric = Arc::<MemoryFabric>::default();
         // Nobody asks it for anything: its containers are not plugged in.
-        let started = node::start_data_path(fabric, Path::new("/state"), &seams, &mut networks, &tasks).await;
+        let started = node::start_data_path(fabric, Path::new("/state"), &env, &mut networks, &tasks).await;
         let _data_path = started.map_err(|e| e.to_string())?;
     } else {
         networks.unavailable = Some("most machines of a fleet have none".into());
     }
-    let agent = Agent::start(config, seams, Arc::new(engine), link.clone(), Arc::new(networks), &tasks)
+    let agent = Agent::start(config, env, Arc::new(engine), link.clone(), Arc::new(networks), &tasks)
         .await
         .map_err(|e| e.to_string())?;
-    if let Part::Listens(heard) = part {
-        tasks.spawn("listener", listen(agent.session(), link, heard));
+    if let NetworkSupport::CountUpdates(received) = network_support {
+        tasks.spawn("listener", count_network_updates(agent.session(), link, received));
     }
     // It lives as long as the threads of its zone.
     tasks.clone().spawn("machine", async move {
@@ -167,18 +177,18 @@ async fn start(machine: &Machine, seams: Seams, addrs: &[String], part: Part) ->
     Ok(())
 }
 
-// === impl ToManagers ===
+// === impl ManagerLink ===
 
 #[async_trait]
-impl Link for ToManagers {
-    async fn channel(&self) -> Result<Channel, LinkError> {
+impl ManagerConnector for ManagerLink {
+    async fn channel(&self) -> Result<Channel, ManagerUnreachable> {
         let n = self.next.load(Ordering::Relaxed) % self.addrs.len();
-        self.channels.manager(&self.addrs[n]).map_err(|e| LinkError(e.to_string()))
+        self.channels.manager(&self.addrs[n]).map_err(|e| ManagerUnreachable(e.to_string()))
     }
 
     fn failed(&self, _reason: &str) {
         let failed = self.next.fetch_add(1, Ordering::Relaxed) % self.addrs.len();
         // As a node does.
-        self.channels.forget(&self.addrs[failed]);
+        self.channels.evict(&self.addrs[failed]);
     }
 }

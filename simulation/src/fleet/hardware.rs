@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use seams::real::TokioNet;
-use seams::{BoxStream, Datagrams, Disk, Listener, MemoryDisk, Net, Seams};
+use seams::{BoxStream, DatagramSocket, Disk, Env, Listener, MemoryDisk, Net};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,50 +17,51 @@ use tokio::sync::Semaphore;
 /// The first machine's address; the others follow it. All of 127.0.0.0/8 is this computer's.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 201, 0, 1);
 /// What a write to a disk takes. An agent writes all its tasks at once, with what has come since the last time.
-const WRITE: Duration = Duration::from_millis(2);
+const WRITE_LATENCY: Duration = Duration::from_millis(2);
 /// Writes at once in a zone. An agent starts no task that is not on its disk, so this bounds how many machines of a zone work at the
 /// same time: they have one thread, and if all did, heartbeats would wait there for seconds, as on no real machine.
-const WRITES_AT_ONCE: usize = 8;
+const CONCURRENT_WRITES_MAX: usize = 8;
 /// Three threads that are so nice count for as much as one of a manager.
 const NICE: i32 = 5;
 
 /// The thread that the machines of a zone share.
-pub(super) struct Rack {
+pub(super) struct ZoneHost {
     pub(super) runtime: Runtime,
     writes: Arc<Semaphore>,
 }
 
 /// The computer's network, from an address of its own: managers take only so many new connections from one, and know each other's.
-pub(super) struct OwnAddress(pub(super) Ipv4Addr);
+pub(super) struct BoundNet(pub(super) Ipv4Addr);
 
 struct SlowDisk {
     files: MemoryDisk,
     writes: Arc<Semaphore>,
 }
 
-// === impl Rack ===
+// === impl ZoneHost ===
 
-impl Rack {
-    pub(super) fn start() -> Result<Rack, String> {
+impl ZoneHost {
+    pub(super) fn start() -> Result<ZoneHost, String> {
         // Linux has a priority for each thread.
-        let give_way = || _ = rustix::process::nice(NICE);
-        let runtime = Builder::new_multi_thread().worker_threads(1).on_thread_start(give_way).enable_all().build();
+        let lower_priority = || _ = rustix::process::nice(NICE);
+        let runtime =
+            Builder::new_multi_thread().worker_threads(1).on_thread_start(lower_priority).enable_all().build();
         let runtime = runtime.map_err(|e| format!("cannot start threads: {e}"))?;
-        Ok(Rack { runtime, writes: Arc::new(Semaphore::new(WRITES_AT_ONCE)) })
+        Ok(ZoneHost { runtime, writes: Arc::new(Semaphore::new(CONCURRENT_WRITES_MAX)) })
     }
 
     /// The world of the machine with this number in the fleet.
-    pub(super) fn seams(&self, machine: usize) -> Seams {
-        let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + machine as u32);
+    pub(super) fn node_env(&self, node_index: usize) -> Env {
+        let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + node_index as u32);
         let disk = SlowDisk { files: MemoryDisk::default(), writes: Arc::clone(&self.writes) };
-        Seams { net: Arc::new(OwnAddress(address)), disk: Arc::new(disk), ..seams::real::seams() }
+        Env { net: Arc::new(BoundNet(address)), disk: Arc::new(disk), ..seams::real::env() }
     }
 }
 
-// === impl OwnAddress ===
+// === impl BoundNet ===
 
 #[async_trait]
-impl Net for OwnAddress {
+impl Net for BoundNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<BoxStream> {
         let socket = TcpSocket::new_v4()?;
         socket.set_nodelay(true)?;
@@ -72,7 +73,7 @@ impl Net for OwnAddress {
         TokioNet.listen(on).await
     }
 
-    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         TokioNet.bind_udp(on).await
     }
 }
@@ -86,8 +87,8 @@ impl Disk for SlowDisk {
     }
 
     async fn write_atomic(&self, path: &Path, bytes: Bytes, mode: u32) -> io::Result<()> {
-        let _its_turn = self.writes.acquire().await.map_err(io::Error::other)?;
-        tokio::time::sleep(WRITE).await;
+        let _permit = self.writes.acquire().await.map_err(io::Error::other)?;
+        tokio::time::sleep(WRITE_LATENCY).await;
         self.files.write_atomic(path, bytes, mode).await
     }
 

@@ -1,6 +1,6 @@
 //! Machines that are told who is on a network. A thousand of them do not fit one computer, so they count what they hear and forget it.
 
-use agent::{Link, SessionInfo};
+use agent::{ManagerConnector, SessionInfo};
 use bytes::Bytes;
 use rpc::proto::dispatcher::dispatcher_client::DispatcherClient;
 use rpc::proto::dispatcher::{AssignmentsRequest, KnownNetworks, NetworkChange};
@@ -11,43 +11,47 @@ use tokio::sync::watch;
 use tonic::Status;
 
 /// After an end of the stream.
-const AGAIN: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// What all listeners were told together, in bytes.
 #[derive(Default)]
-pub(super) struct Heard(AtomicU64);
+pub(super) struct ReceivedBytes(AtomicU64);
 
-// === impl Heard ===
+// === impl ReceivedBytes ===
 
-impl Heard {
+impl ReceivedBytes {
     pub(super) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// Listens beside a machine's agent, which itself takes no part in networks.
-pub(super) async fn listen(mut session: watch::Receiver<SessionInfo>, link: Arc<dyn Link>, heard: Arc<Heard>) {
+pub(super) async fn count_network_updates(
+    mut session: watch::Receiver<SessionInfo>,
+    link: Arc<dyn ManagerConnector>,
+    received: Arc<ReceivedBytes>,
+) {
     loop {
         let connected = session.wait_for(|info| info.connected).await.map(|info| info.session_id.clone());
         let Ok(session_id) = connected else { return };
-        let _ended = hear(session_id, &*link, &heard).await;
-        tokio::time::sleep(AGAIN).await;
+        let _ended = read_stream(session_id, &*link, &received).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }
 
-async fn hear(session_id: String, link: &dyn Link, heard: &Heard) -> Result<(), Status> {
+async fn read_stream(session_id: String, link: &dyn ManagerConnector, received: &ReceivedBytes) -> Result<(), Status> {
     let channel = link.channel().await.map_err(|e| Status::unavailable(e.to_string()))?;
     let mut client = DispatcherClient::new(channel).max_decoding_message_size(model::limits::RPC_MESSAGE_BYTES_MAX);
     let networks = Some(KnownNetworks::default());
-    let ask = AssignmentsRequest { session_id, networks, ..AssignmentsRequest::default() };
-    let mut messages = client.assignments(ask).await?.into_inner();
+    let request = AssignmentsRequest { session_id, networks, ..AssignmentsRequest::default() };
+    let mut messages = client.assignments(request).await?.into_inner();
     while let Some(message) = messages.message().await? {
-        heard.0.fetch_add(message.networks.iter().map(size).sum(), Ordering::Relaxed);
+        received.0.fetch_add(message.networks.iter().map(encoded_size).sum(), Ordering::Relaxed);
     }
     Ok(())
 }
 
-fn size(change: &NetworkChange) -> u64 {
+fn encoded_size(change: &NetworkChange) -> u64 {
     let records = change.services.iter().chain(&change.endpoints).chain(&change.nodes).chain([&change.network]);
     let gone = change.gone.iter().map(String::len).sum::<usize>();
     (records.map(Bytes::len).sum::<usize>() + gone) as u64

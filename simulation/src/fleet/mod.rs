@@ -11,20 +11,20 @@ mod agents;
 mod hardware;
 mod listeners;
 mod manager;
+mod monitor;
 mod network;
 mod protocol;
-mod watch;
 
 use agents::Fleet;
 use clap::Args;
-use manager::Child;
-use protocol::{Answer, Order};
+use manager::ChildProcess;
+use protocol::{FleetRequest, FleetResponse};
 use serde::Serialize;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use agents::MachineArgs;
+pub use agents::FleetNodeArgs;
 pub use manager::ManagerArgs;
 
 /// Runs a cluster of simulated machines around real managers, and measures it.
@@ -65,7 +65,7 @@ pub struct FleetArgs {
 
 /// What was measured. Times are in milliseconds, sizes in bytes.
 #[derive(Debug, Default, Serialize)]
-struct Figures {
+struct FleetResults {
     nodes: usize,
     managers: u8,
     tasks: u64,
@@ -95,17 +95,17 @@ struct Figures {
 
 /// Does what the command line says.
 pub fn main(args: &FleetArgs) -> ExitCode {
-    log_if_asked();
+    init_logging();
     if args.listeners > 0 {
         return network::main(args);
     }
     match measure(args) {
-        Ok(figures) => {
-            print(&figures, args.json);
+        Ok(results) => {
+            print(&results, args.json);
             ExitCode::SUCCESS
         }
-        Err(why) => {
-            eprintln!("the fleet FAILED: {why}");
+        Err(reason) => {
+            eprintln!("the fleet FAILED: {reason}");
             ExitCode::FAILURE
         }
     }
@@ -113,16 +113,16 @@ pub fn main(args: &FleetArgs) -> ExitCode {
 
 /// The part of a manager's process.
 pub fn manager_main(args: &ManagerArgs) -> ExitCode {
-    log_if_asked();
+    init_logging();
     manager::main(args)
 }
 
 /// The part of a single machine's process.
-pub fn machine_main(args: &MachineArgs) -> ExitCode {
+pub fn node_main(args: &FleetNodeArgs) -> ExitCode {
     agents::main(args)
 }
 
-fn log_if_asked() {
+fn init_logging() {
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _already_set = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init();
@@ -130,85 +130,94 @@ fn log_if_asked() {
 }
 
 #[allow(clippy::disallowed_methods)] // it measures by the machine's own clock, outside any simulated world
-fn measure(args: &FleetArgs) -> Result<Figures, String> {
-    let patience = Duration::from_secs(args.patience_s);
+fn measure(args: &FleetArgs) -> Result<FleetResults, String> {
+    let time_limit = Duration::from_secs(args.patience_s);
     if args.zones == 0 || args.nodes < args.zones * 2 {
         return Err("there must be at least two machines in each zone, and one zone".into());
     }
-    let dir = protocol::Scratch::new()?;
-    let began = Instant::now();
-    let say = |what: &str| eprintln!("[{:7.1} s] {what}", began.elapsed().as_secs_f64());
-    say(&format!("starting {} managers", args.managers));
-    let mut managers = start_managers(args, &dir, patience)?;
-    say(&format!("enrolling {} machines", args.nodes));
+    let dir = protocol::ScratchDir::new()?;
+    let started = Instant::now();
+    let log_progress = |label: &str| eprintln!("[{:7.1} s] {label}", started.elapsed().as_secs_f64());
+    log_progress(&format!("starting {} managers", args.managers));
+    let mut managers = start_managers(args, &dir, time_limit)?;
+    log_progress(&format!("enrolling {} machines", args.nodes));
     let leader = &mut managers[0];
-    let Answer::Enrolled { file } = leader.ask(&Order::Enrol { nodes: args.nodes, zones: args.zones }, patience)?
+    let FleetResponse::Enrolled { file } =
+        leader.call(&FleetRequest::Enrol { nodes: args.nodes, zones: args.zones }, time_limit)?
     else {
         return Err("the manager did not enrol the machines".into());
     };
     let addrs = (1..=args.managers).map(protocol::manager_addr).collect();
-    let switched_on = Instant::now();
+    let nodes_started = Instant::now();
     let mut fleet = Fleet::start(&file, args.zones, addrs, 0, (0, Arc::default()))?;
-    let mut figures = Figures { nodes: args.nodes, managers: args.managers, tasks: args.tasks, ..Figures::default() };
-    leader.ask(&Order::AwaitReady { nodes: args.nodes }, patience)?;
-    figures.ready_ms = manager::millis(switched_on);
-    figures.memory_empty_bytes = memory(leader, patience)?;
-    say("all machines are ready; creating services");
-    let each = args.tasks / args.services.max(1);
-    let create = Order::Services { count: args.services, replicas: each, published: false };
-    let Answer::Placed { assigned_ms, running_ms } = leader.ask(&create, patience)? else {
+    let mut results =
+        FleetResults { nodes: args.nodes, managers: args.managers, tasks: args.tasks, ..FleetResults::default() };
+    leader.call(&FleetRequest::AwaitReady { nodes: args.nodes }, time_limit)?;
+    results.ready_ms = manager::elapsed_ms(nodes_started);
+    results.memory_empty_bytes = memory_usage(leader, time_limit)?;
+    log_progress("all machines are ready; creating services");
+    let replicas = args.tasks / args.services.max(1);
+    let create = FleetRequest::Services { count: args.services, replicas, published: false };
+    let FleetResponse::Placed { assigned_ms, running_ms } = leader.call(&create, time_limit)? else {
         return Err("the manager did not say how tasks were placed".into());
     };
-    (figures.assigned_ms, figures.running_ms, figures.tasks) = (assigned_ms, running_ms, each * args.services);
-    figures.memory_bytes = memory(leader, patience)?;
-    say(&format!("{} tasks run; a zone is lost", figures.tasks));
-    leader.send(&Order::AwaitLoss { zone: args.zones - 1 })?;
-    figures.lost_nodes = fleet.lose(args.zones - 1);
-    let Answer::Replanned { lost_tasks, detected_ms, replanned_ms, running_ms } = leader.answer(patience)? else {
+    (results.assigned_ms, results.running_ms, results.tasks) = (assigned_ms, running_ms, replicas * args.services);
+    results.memory_bytes = memory_usage(leader, time_limit)?;
+    log_progress(&format!("{} tasks run; a zone is lost", results.tasks));
+    leader.send(&FleetRequest::AwaitLoss { zone: args.zones - 1 })?;
+    results.lost_nodes = fleet.fail_zone(args.zones - 1);
+    let FleetResponse::Replanned { lost_tasks, detected_ms, replanned_ms, running_ms } = leader.receive(time_limit)?
+    else {
         return Err("the manager did not say how tasks were planned anew".into());
     };
-    (figures.lost_tasks, figures.detected_ms) = (lost_tasks, detected_ms);
-    (figures.replanned_ms, figures.running_again_ms) = (replanned_ms, running_ms);
+    (results.lost_tasks, results.detected_ms) = (lost_tasks, detected_ms);
+    (results.replanned_ms, results.running_again_ms) = (replanned_ms, running_ms);
     if args.most_tasks > 0 {
-        say(&format!("scaling to {} tasks", args.most_tasks));
-        let each = args.most_tasks / args.services.max(1);
-        let scale = Order::Scale { count: args.services, replicas: each };
-        let Answer::Placed { running_ms, .. } = leader.ask(&scale, patience)? else {
+        log_progress(&format!("scaling to {} tasks", args.most_tasks));
+        let replicas = args.most_tasks / args.services.max(1);
+        let scale = FleetRequest::Scale { count: args.services, replicas };
+        let FleetResponse::Placed { running_ms, .. } = leader.call(&scale, time_limit)? else {
             return Err("the manager did not say how tasks were placed".into());
         };
-        (figures.most_tasks, figures.running_most_ms) = (each * args.services, running_ms);
-        figures.memory_most_bytes = memory(leader, patience)?;
+        (results.most_tasks, results.running_most_ms) = (replicas * args.services, running_ms);
+        results.memory_most_bytes = memory_usage(leader, time_limit)?;
     }
-    let Answer::Upsets { other_leaders, put_down } = leader.ask(&Order::Upsets, patience)? else {
+    let FleetResponse::Upsets { other_leaders, put_down } = leader.call(&FleetRequest::Upsets, time_limit)? else {
         return Err("the manager did not say what it has been through".into());
     };
-    (figures.other_leaders, figures.wrongly_down) = (other_leaders, put_down.saturating_sub(figures.lost_nodes));
-    say("done");
-    Ok(figures)
+    (results.other_leaders, results.wrongly_down) = (other_leaders, put_down.saturating_sub(results.lost_nodes));
+    log_progress("done");
+    Ok(results)
 }
 
-fn start_managers(args: &FleetArgs, dir: &protocol::Scratch, patience: Duration) -> Result<Vec<Child>, String> {
-    let mut founder = Child::start(1, dir)?;
-    let Answer::Token { token } = founder.ask(&Order::Init { heartbeat_s: args.heartbeat_s }, patience)? else {
+fn start_managers(
+    args: &FleetArgs,
+    dir: &protocol::ScratchDir,
+    time_limit: Duration,
+) -> Result<Vec<ChildProcess>, String> {
+    let mut first = ChildProcess::start(1, dir)?;
+    let FleetResponse::Token { token } =
+        first.call(&FleetRequest::Init { heartbeat_s: args.heartbeat_s }, time_limit)?
+    else {
         return Err("the first manager did not make a swarm".into());
     };
-    let mut managers = vec![founder];
+    let mut managers = vec![first];
     for n in 2..=args.managers {
-        let mut other = Child::start(n, dir)?;
-        other.ask(&Order::Join { addr: protocol::manager_addr(1), token: token.clone() }, patience)?;
+        let mut other = ChildProcess::start(n, dir)?;
+        other.call(&FleetRequest::Join { addr: protocol::manager_addr(1), token: token.clone() }, time_limit)?;
         managers.push(other);
     }
     Ok(managers)
 }
 
-fn memory(leader: &mut Child, patience: Duration) -> Result<u64, String> {
-    match leader.ask(&Order::Memory, patience)? {
-        Answer::Memory { bytes } => Ok(bytes),
+fn memory_usage(leader: &mut ChildProcess, time_limit: Duration) -> Result<u64, String> {
+    match leader.call(&FleetRequest::Memory, time_limit)? {
+        FleetResponse::Memory { bytes } => Ok(bytes),
         _ => Err("the manager did not say how much memory it has".into()),
     }
 }
 
-fn print(f: &Figures, json: bool) {
+fn print(f: &FleetResults, json: bool) {
     if json {
         println!("{}", serde_json::to_string_pretty(f).expect("figures are plain data"));
         return;
@@ -240,6 +249,6 @@ fn print(f: &Figures, json: bool) {
 }
 
 fn print_rows(rows: &[(String, String)]) {
-    let width = rows.iter().map(|(what, _)| what.len()).max().unwrap_or(0);
-    rows.iter().for_each(|(what, figure)| println!("{what:width$}  {figure}"));
+    let width = rows.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
+    rows.iter().for_each(|(label, value)| println!("{label:width$}  {value}"));
 }

@@ -1,10 +1,10 @@
 //! What one network of many containers costs: the managers, who tell every machine of all of them, and each machine, which knows them.
 
 use super::agents::Fleet;
-use super::listeners::Heard;
-use super::manager::Child;
-use super::protocol::{Answer, Order, Scratch, manager_addr};
-use super::{FleetArgs, memory, print_rows, start_managers};
+use super::listeners::ReceivedBytes;
+use super::manager::ChildProcess;
+use super::protocol::{FleetRequest, FleetResponse, ScratchDir, manager_addr};
+use super::{FleetArgs, memory_usage, print_rows, start_managers};
 use serde::Serialize;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 /// New tasks of each service, to see what a change costs.
 const NEW_TASKS: u64 = 5;
 /// So long the managers are watched for what they do anyway, and after each change until everybody was told.
-const QUIET: Duration = Duration::from_secs(5);
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
 /// What was measured with so many containers on the network.
 #[derive(Debug, Serialize)]
-struct Figures {
+struct NetworkResults {
     tasks: u64,
     /// Tasks that came then, and what each listener was told because of them, in bytes.
     new_tasks: u64,
@@ -30,22 +30,22 @@ struct Figures {
 
 pub(super) fn main(args: &FleetArgs) -> ExitCode {
     match measure(args) {
-        Ok(figures) if args.json => {
-            println!("{}", serde_json::to_string_pretty(&figures).expect("figures are plain data"));
+        Ok(results) if args.json => {
+            println!("{}", serde_json::to_string_pretty(&results).expect("figures are plain data"));
             ExitCode::SUCCESS
         }
-        Ok(figures) => {
-            print_rows(&figures.iter().flat_map(rows).collect::<Vec<_>>());
+        Ok(results) => {
+            print_rows(&results.iter().flat_map(rows).collect::<Vec<_>>());
             ExitCode::SUCCESS
         }
-        Err(why) => {
-            eprintln!("the fleet FAILED: {why}");
+        Err(reason) => {
+            eprintln!("the fleet FAILED: {reason}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn rows(f: &Figures) -> [(String, String); 3] {
+fn rows(f: &NetworkResults) -> [(String, String); 3] {
     let (tasks, new) = (f.tasks, f.new_tasks);
     [
         (format!("{tasks} tasks on a network, {new} more: each machine is told"), format!("{} bytes", f.told_bytes)),
@@ -55,69 +55,70 @@ fn rows(f: &Figures) -> [(String, String); 3] {
 }
 
 #[allow(clippy::disallowed_methods)] // it measures by the machine's own clock, outside any simulated world
-fn measure(args: &FleetArgs) -> Result<Vec<Figures>, String> {
-    let (patience, began) = (Duration::from_secs(args.patience_s), Instant::now());
-    let say = |what: &str| eprintln!("[{:7.1} s] {what}", began.elapsed().as_secs_f64());
-    let dir = Scratch::new()?;
-    let mut managers = start_managers(args, &dir, patience)?;
-    let Answer::Enrolled { file } =
-        managers[0].ask(&Order::Enrol { nodes: args.nodes, zones: args.zones }, patience)?
+fn measure(args: &FleetArgs) -> Result<Vec<NetworkResults>, String> {
+    let (time_limit, started) = (Duration::from_secs(args.patience_s), Instant::now());
+    let log_progress = |what: &str| eprintln!("[{:7.1} s] {what}", started.elapsed().as_secs_f64());
+    let dir = ScratchDir::new()?;
+    let mut managers = start_managers(args, &dir, time_limit)?;
+    let FleetResponse::Enrolled { file } =
+        managers[0].call(&FleetRequest::Enrol { nodes: args.nodes, zones: args.zones }, time_limit)?
     else {
         return Err("the manager did not enrol the machines".into());
     };
     let addrs: Vec<String> = (1..=args.managers).map(manager_addr).collect();
-    let heard = Arc::<Heard>::default();
-    let _fleet = Fleet::start(&file, args.zones, addrs.clone(), 1, (args.listeners, heard.clone()))?;
-    let mut machine = Child::run(|command| {
+    let received = Arc::<ReceivedBytes>::default();
+    let _fleet = Fleet::start(&file, args.zones, addrs.clone(), 1, (args.listeners, received.clone()))?;
+    let mut node = ChildProcess::spawn(|command| {
         command.args(["fleet-machine", "--file"]).arg(&file).args(addrs.iter().flat_map(|a| ["--addrs", a]))
     })?;
-    managers[0].ask(&Order::AwaitReady { nodes: args.nodes }, patience)?;
-    say("all machines are ready; creating services");
-    let mut each = args.tasks / args.services.max(1);
-    managers[0].ask(&Order::Services { count: args.services, replicas: each, published: true }, patience)?;
-    let mut figures = Vec::new();
+    managers[0].call(&FleetRequest::AwaitReady { nodes: args.nodes }, time_limit)?;
+    log_progress("all machines are ready; creating services");
+    let mut replicas = args.tasks / args.services.max(1);
+    managers[0].call(&FleetRequest::Services { count: args.services, replicas, published: true }, time_limit)?;
+    let mut results = Vec::new();
     loop {
-        let tasks = each * args.services;
-        say(&format!("{tasks} tasks run"));
-        rest(&heard);
-        let idle = cpu(&mut managers, patience)?;
-        std::thread::sleep(QUIET);
-        let (before, told, changed) = (cpu(&mut managers, patience)?, heard.bytes(), Instant::now());
-        each += NEW_TASKS;
-        managers[0].ask(&Order::Scale { count: args.services, replicas: each }, patience)?;
-        rest(&heard);
-        let took = changed.elapsed().as_secs_f64() / QUIET.as_secs_f64();
-        let anyway = ((before - idle) as f64 * took) as u64;
-        figures.push(Figures {
+        let tasks = replicas * args.services;
+        log_progress(&format!("{tasks} tasks run"));
+        wait_until_quiet(&received);
+        let idle = total_cpu_ms(&mut managers, time_limit)?;
+        std::thread::sleep(QUIET_PERIOD);
+        let (before, bytes_before, changed) =
+            (total_cpu_ms(&mut managers, time_limit)?, received.bytes(), Instant::now());
+        replicas += NEW_TASKS;
+        managers[0].call(&FleetRequest::Scale { count: args.services, replicas }, time_limit)?;
+        wait_until_quiet(&received);
+        let periods = changed.elapsed().as_secs_f64() / QUIET_PERIOD.as_secs_f64();
+        let idle_cost = ((before - idle) as f64 * periods) as u64;
+        results.push(NetworkResults {
             tasks,
             new_tasks: NEW_TASKS * args.services,
-            told_bytes: (heard.bytes() - told) / args.listeners as u64,
-            managers_ms: (cpu(&mut managers, patience)? - before).saturating_sub(anyway),
-            machine_bytes: memory(&mut machine, patience)?,
+            told_bytes: (received.bytes() - bytes_before) / args.listeners as u64,
+            managers_ms: (total_cpu_ms(&mut managers, time_limit)? - before).saturating_sub(idle_cost),
+            machine_bytes: memory_usage(&mut node, time_limit)?,
         });
         if tasks >= args.most_tasks {
-            return Ok(figures);
+            return Ok(results);
         }
-        each = args.most_tasks / args.services.max(1);
-        managers[0].ask(&Order::Scale { count: args.services, replicas: each }, patience)?;
+        replicas = args.most_tasks / args.services.max(1);
+        managers[0].call(&FleetRequest::Scale { count: args.services, replicas }, time_limit)?;
     }
 }
 
 /// Until nobody is told anything any more.
 #[allow(clippy::disallowed_methods)] // it measures by the machine's own clock
-fn rest(heard: &Heard) {
+fn wait_until_quiet(received: &ReceivedBytes) {
     loop {
-        let before = heard.bytes();
-        std::thread::sleep(QUIET);
-        if heard.bytes() == before {
+        let before = received.bytes();
+        std::thread::sleep(QUIET_PERIOD);
+        if received.bytes() == before {
             return;
         }
     }
 }
 
-fn cpu(managers: &mut [Child], patience: Duration) -> Result<u64, String> {
-    managers.iter_mut().try_fold(0, |sum, manager| match manager.ask(&Order::Cpu, patience)? {
-        Answer::Cpu { ms } => Ok(sum + ms),
+fn total_cpu_ms(managers: &mut [ChildProcess], time_limit: Duration) -> Result<u64, String> {
+    managers.iter_mut().try_fold(0, |sum, manager| match manager.call(&FleetRequest::Cpu, time_limit)? {
+        FleetResponse::Cpu { ms } => Ok(sum + ms),
         _ => Err("a manager did not say how long it worked".into()),
     })
 }

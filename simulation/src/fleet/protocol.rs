@@ -8,7 +8,7 @@ const TICKS_PER_SECOND: u64 = 100;
 
 /// What a manager is asked to do.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum FleetRequest {
     /// Make a swarm.
     Init { heartbeat_s: Option<u64> },
     /// Join one.
@@ -33,7 +33,7 @@ pub(super) enum Order {
 
 /// What it says then.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum FleetResponse {
     Done,
     Token { token: String },
     Enrolled { file: PathBuf },
@@ -47,7 +47,7 @@ pub(super) enum Answer {
 
 /// A machine that was enrolled: what it needs to speak to managers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Machine {
+pub(super) struct NodeCredentials {
     pub(super) node_id: String,
     pub(super) cert_chain_pem: String,
     pub(super) key_pem: String,
@@ -76,16 +76,16 @@ pub(super) fn cpu_ms() -> Result<u64, String> {
 }
 
 /// A directory that goes when the fleet does.
-pub(super) struct Scratch(PathBuf);
+pub(super) struct ScratchDir(PathBuf);
 
-// === impl Scratch ===
+// === impl ScratchDir ===
 
 #[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
-impl Scratch {
-    pub(super) fn new() -> Result<Scratch, String> {
+impl ScratchDir {
+    pub(super) fn new() -> Result<ScratchDir, String> {
         let path = std::env::temp_dir().join(format!("swarmlite-fleet-{}", std::process::id()));
         std::fs::create_dir_all(&path).map_err(|e| format!("cannot make {}: {e}", path.display()))?;
-        Ok(Scratch(path))
+        Ok(ScratchDir(path))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -93,10 +93,10 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     #[allow(clippy::disallowed_methods)] // a fleet is outside any simulated world
     fn drop(&mut self) {
-        let _nothing_to_do = std::fs::remove_dir_all(&self.0);
+        let _ignored = std::fs::remove_dir_all(&self.0);
     }
 }
 

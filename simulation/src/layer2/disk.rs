@@ -2,12 +2,12 @@
 
 use super::runtime::{sleep, spawn_outside};
 use super::world::World;
-use crate::content::{Change, Content};
+use crate::log_content::{LogChange, LogContent};
 use crate::rng::SeededRand;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::{LogStore, Meta, Synced};
+use raft::{LogStore, MetaKey, SyncCallback};
 use seams::Disk;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 /// How the disk behaves at the moment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Manners {
+pub(super) struct DiskBehavior {
     /// A sync takes at least so long.
     pub(super) sync_min: Duration,
     /// And at most so long.
@@ -32,48 +32,48 @@ pub(super) struct Manners {
 
 /// The disk of one manager; clones are the same disk.
 #[derive(Clone)]
-pub(super) struct ModelDisk(Arc<Mutex<State>>);
+pub(super) struct SimDisk(Arc<Mutex<DiskState>>);
 
-struct State {
-    who: String,
+struct DiskState {
+    name: String,
     world: Weak<World>,
     rand: SeededRand,
-    manners: Manners,
+    behavior: DiskBehavior,
     /// What a reader sees.
-    seen: Content,
+    visible: LogContent,
     /// What survives a crash.
-    durable: Content,
-    unsynced: VecDeque<(Change, Option<Synced>)>,
+    durable: LogContent,
+    unsynced: VecDeque<(LogChange, Option<SyncCallback>)>,
     flushing: bool,
     /// Rises with every crash: what was under way then has no effect.
-    life: u64,
+    generation: u64,
     /// A sync failed in this life.
     failed: bool,
     files: BTreeMap<PathBuf, Bytes>,
 }
 
-// === impl ModelDisk ===
+// === impl SimDisk ===
 
-impl ModelDisk {
-    pub(super) fn new(who: String, world: Weak<World>, rand: SeededRand, manners: Manners) -> ModelDisk {
-        ModelDisk(Arc::new(Mutex::new(State {
-            who,
+impl SimDisk {
+    pub(super) fn new(name: String, world: Weak<World>, rand: SeededRand, behavior: DiskBehavior) -> SimDisk {
+        SimDisk(Arc::new(Mutex::new(DiskState {
+            name,
             world,
             rand,
-            manners,
-            seen: Content::default(),
-            durable: Content::default(),
+            behavior,
+            visible: LogContent::default(),
+            durable: LogContent::default(),
             unsynced: VecDeque::new(),
             flushing: false,
-            life: 0,
+            generation: 0,
             failed: false,
             files: BTreeMap::new(),
         })))
     }
 
     /// Changes how it behaves.
-    pub(super) fn set(&self, f: impl FnOnce(&mut Manners)) {
-        f(&mut self.0.lock().manners);
+    pub(super) fn configure(&self, f: impl FnOnce(&mut DiskBehavior)) {
+        f(&mut self.0.lock().behavior);
     }
 
     /// A sync failed since the process began.
@@ -91,78 +91,78 @@ impl ModelDisk {
         for (op, _) in state.unsynced.drain(..kept) {
             state.durable.apply(&op);
         }
-        state.begin_life();
+        state.next_generation();
         lost
     }
 
     /// The process dies and the machine does not: what was written is written.
-    pub(super) fn process_ends(&self) {
+    pub(super) fn process_exited(&self) {
         let mut state = self.0.lock();
         let state = &mut *state;
         for (op, _) in state.unsynced.drain(..) {
             state.durable.apply(&op);
         }
-        state.begin_life();
+        state.next_generation();
     }
 
     /// A new, empty disk.
     pub(super) fn wipe(&self) {
         let mut state = self.0.lock();
-        state.durable = Content::default();
+        state.durable = LogContent::default();
         state.files.clear();
-        state.begin_life();
+        state.next_generation();
     }
 
     /// Writes, and calls back once it is durable.
-    fn write(&self, op: Change, synced: Synced) {
+    fn write(&self, op: LogChange, synced: SyncCallback) {
         let mut state = self.0.lock();
-        state.seen.apply(&op);
+        state.visible.apply(&op);
         let mut synced = Some(synced);
-        if state.manners.ack_early
-            && matches!(op, Change::Append(..))
+        if state.behavior.ack_early
+            && matches!(op, LogChange::Append(..))
             && let Some(synced) = synced.take()
         {
             synced(Ok(()));
         }
         state.unsynced.push_back((op, synced));
         if !std::mem::replace(&mut state.flushing, true) {
-            let (disk, life, world) = (self.clone(), state.life, state.world.clone());
-            spawn_outside(async move { disk.flush(life).await }, move |panic| {
-                world.upgrade().into_iter().for_each(|w| w.broken(&panic));
+            let (disk, generation, world) = (self.clone(), state.generation, state.world.clone());
+            spawn_outside(async move { disk.flush(generation).await }, move |panic| {
+                world.upgrade().into_iter().for_each(|w| w.report_panic(&panic));
             });
         }
     }
 
-    async fn write_durably(&self, op: Change) -> io::Result<()> {
+    async fn write_durably(&self, op: LogChange) -> io::Result<()> {
         let (done, outcome) = oneshot::channel();
         self.write(
             op,
             Box::new(move |result| {
-                let _nobody_waits_any_more = done.send(result);
+                let _receiver_dropped = done.send(result);
             }),
         );
         outcome.await.unwrap_or_else(|_| Err(io::Error::other("the disk is gone")))
     }
 
     /// Syncs what is there, again and again, until nothing is left: what comes meanwhile shares the next sync.
-    async fn flush(&self, life: u64) {
+    async fn flush(&self, generation: u64) {
         loop {
-            let (batch, pause) = {
+            let (batch, latency) = {
                 let mut state = self.0.lock();
-                if state.life != life {
+                if state.generation != generation {
                     return;
                 }
                 if state.unsynced.is_empty() || state.failed {
                     state.flushing = false;
                     return;
                 }
-                let (low, high) = (state.manners.sync_min.as_micros(), state.manners.sync_max.as_micros());
+                let (low, high) = (state.behavior.sync_min.as_micros(), state.behavior.sync_max.as_micros());
                 let micros = |n: u128| u64::try_from(n).unwrap_or(u64::MAX);
-                let pause = Duration::from_micros(state.rand.between(micros(low), micros(high)));
-                (state.unsynced.len(), pause)
+                let latency = Duration::from_micros(state.rand.between(micros(low), micros(high)));
+                (state.unsynced.len(), latency)
             };
-            sleep(pause).await;
-            let synced = self.synced(life, batch);
+            sleep(latency).await;
+            let synced = self.complete_sync(generation, batch);
             for (synced, result) in synced {
                 synced(result);
             }
@@ -170,21 +170,21 @@ impl ModelDisk {
     }
 
     /// Makes the oldest writes durable, and gives the callbacks to run.
-    fn synced(&self, life: u64, batch: usize) -> Vec<(Synced, io::Result<()>)> {
+    fn complete_sync(&self, generation: u64, batch: usize) -> Vec<(SyncCallback, io::Result<()>)> {
         let mut state = self.0.lock();
         let state = &mut *state;
-        if state.life != life {
+        if state.generation != generation {
             return Vec::new();
         }
-        let fails = std::mem::take(&mut state.manners.fail_next);
+        let fails = std::mem::take(&mut state.behavior.fail_next);
         if fails {
             state.failed = true;
             if let Some(world) = state.world.upgrade() {
-                world.event(&state.who, format_args!("its disk fails to sync {batch} writes"));
+                world.event(&state.name, format_args!("its disk fails to sync {batch} writes"));
             }
             // Nothing after a failed sync is ever durable; all who wait are told so.
-            let told = state.unsynced.iter_mut().filter_map(|(_, synced)| synced.take());
-            return told.map(|s| (s, Err(io::Error::other("the disk failed to sync")))).collect();
+            let waiters = state.unsynced.iter_mut().filter_map(|(_, synced)| synced.take());
+            return waiters.map(|s| (s, Err(io::Error::other("the disk failed to sync")))).collect();
         }
         let mut callbacks = Vec::new();
         for (op, synced) in state.unsynced.drain(..batch) {
@@ -197,8 +197,8 @@ impl ModelDisk {
     // Promise: S2
     fn check_append(&self, first: u64) -> Option<String> {
         let state = self.0.lock();
-        let last = state.seen.last()?;
-        (first != last + 1).then(|| format!("{} appends {first} after {last}", state.who))
+        let last = state.visible.last()?;
+        (first != last + 1).then(|| format!("{} appends {first} after {last}", state.name))
     }
 
     // Promise: S7
@@ -207,79 +207,79 @@ impl ModelDisk {
         let name = |p: &PathBuf| p.file_name().map(|n| n.to_string_lossy().into_owned());
         let index = |p: &PathBuf| name(p).and_then(|n| n.split('-').next().and_then(|n| n.parse::<u64>().ok()));
         let newest = state.files.keys().filter_map(index).max();
-        (newest < Some(up_to)).then(|| format!("{} purges up to {up_to} with a snapshot of {newest:?}", state.who))
+        (newest < Some(up_to)).then(|| format!("{} purges up to {up_to} with a snapshot of {newest:?}", state.name))
     }
 
-    fn violates(&self, invariant: &'static str, what: Option<String>) {
+    fn report_violation(&self, invariant: &'static str, message: Option<String>) {
         let world = self.0.lock().world.upgrade();
-        if let (Some(what), Some(world)) = (what, world) {
-            world.violates(invariant, what);
+        if let (Some(message), Some(world)) = (message, world) {
+            world.report_violation(invariant, message);
         }
     }
 }
 
-impl State {
-    fn begin_life(&mut self) {
+impl DiskState {
+    fn next_generation(&mut self) {
         self.unsynced.clear();
-        self.seen = self.durable.clone();
+        self.visible = self.durable.clone();
         self.flushing = false;
         self.failed = false;
-        self.manners.fail_next = false;
-        self.life += 1;
+        self.behavior.fail_next = false;
+        self.generation += 1;
     }
 }
 
 #[async_trait]
-impl LogStore for ModelDisk {
+impl LogStore for SimDisk {
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>> {
-        Ok(self.0.lock().seen.bounds())
+        Ok(self.0.lock().visible.bounds())
     }
 
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Bytes>> {
-        Ok(self.0.lock().seen.read(range, bytes_max))
+        Ok(self.0.lock().visible.read(range, bytes_max))
     }
 
-    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: Synced) -> io::Result<()> {
-        self.violates("S2", self.check_append(first));
-        self.write(Change::Append(first, entries), synced);
+    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
+        self.report_violation("S2", self.check_append(first));
+        self.write(LogChange::Append(first, entries), synced);
         Ok(())
     }
 
     async fn truncate(&self, from: u64) -> io::Result<()> {
-        self.write_durably(Change::Truncate(from)).await
+        self.write_durably(LogChange::Truncate(from)).await
     }
 
     async fn purge(&self, up_to: u64, purged: Bytes) -> io::Result<()> {
-        self.violates("S7", self.check_purge(up_to));
-        self.write_durably(Change::Purge(up_to, purged)).await
+        self.report_violation("S7", self.check_purge(up_to));
+        self.write_durably(LogChange::Purge(up_to, purged)).await
     }
 
-    async fn read_meta(&self, key: Meta) -> io::Result<Option<Bytes>> {
-        Ok(self.0.lock().seen.meta(key))
+    async fn read_meta(&self, key: MetaKey) -> io::Result<Option<Bytes>> {
+        Ok(self.0.lock().visible.meta(key))
     }
 
-    async fn write_meta(&self, key: Meta, value: Bytes) -> io::Result<()> {
-        self.write_durably(Change::Record(key, value)).await
+    async fn write_meta(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
+        self.write_durably(LogChange::Record(key, value)).await
     }
 
-    async fn write_meta_lazily(&self, key: Meta, value: Bytes) -> io::Result<()> {
+    async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
         let mut state = self.0.lock();
-        let op = Change::Record(key, value);
-        state.seen.apply(&op);
+        let op = LogChange::Record(key, value);
+        state.visible.apply(&op);
         state.unsynced.push_back((op, None));
         Ok(())
     }
 }
 
 #[async_trait]
-impl Disk for ModelDisk {
+impl Disk for SimDisk {
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
         Ok(self.0.lock().files.get(path).cloned())
     }
 
     async fn write_atomic(&self, path: &Path, bytes: Bytes, _mode: u32) -> io::Result<()> {
-        let pause = self.0.lock().manners.sync_max;
-        sleep(pause).await;
+        let latency = self.0.lock().behavior.sync_max;
+        sleep(latency).await;
         self.0.lock().files.insert(path.to_owned(), bytes);
         Ok(())
     }

@@ -1,11 +1,11 @@
 //! What a seed makes of the world (each draws which faults there are, and how strong), and the faults themselves.
 
-use super::disk::Manners;
-use super::manager::Life;
-use super::net::{Addr, WORKERS, Weather};
+use super::disk::DiskBehavior;
+use super::manager::ManagerProcess;
+use super::net::{Addr, FIRST_WORKER_ADDR, NetworkConditions};
 use super::partial::Topology;
 use super::runtime::{sleep, within};
-use super::worker::Loss;
+use super::worker::CrashScope;
 use super::world::{Phase, World};
 use crate::rng::{PerMille, SeededRand};
 use parking_lot::Mutex;
@@ -19,36 +19,36 @@ use std::time::Duration;
 /// For one step of a change of the group.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// It has two steps at most, and says by itself when they take too long.
-const STEP_LIMIT: Duration = Duration::from_secs(7);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(7);
 /// Steps of a change of the group, at most.
 const STEPS_MAX: usize = 40;
 
 /// What a seed makes of the world.
 #[derive(Debug, Clone)]
-pub(super) struct Shape {
+pub(super) struct Scenario {
     pub(super) managers: usize,
     pub(super) workers: usize,
     pub(super) users: usize,
-    pub(super) storm: Duration,
+    pub(super) fault_duration: Duration,
     pub(super) snapshot_every: u64,
     pub(super) keep_behind_snapshot: u64,
-    pub(super) weather: Weather,
+    pub(super) conditions: NetworkConditions,
     pub(super) sync: (Duration, Duration),
     /// The chance that a task fails when its node looks at it.
     pub(super) task_failures: PerMille,
     /// The kinds of fault that there are.
-    pub(super) kinds: Vec<Kind>,
+    pub(super) fault_kinds: Vec<FaultKind>,
     /// Milliseconds between two faults.
-    pub(super) gap: (u64, u64),
+    pub(super) fault_interval_ms: (u64, u64),
     /// Workers that never come back.
-    pub(super) stay_gone: usize,
+    pub(super) permanently_down: usize,
     /// Services are spread anew when a node comes to take tasks.
-    pub(super) spreads_on_join: bool,
+    pub(super) rebalance_on_join: bool,
 }
 
 /// The kinds of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     /// Two managers do not reach each other.
     CutPair,
     /// One manager does not reach another.
@@ -89,44 +89,44 @@ pub enum Kind {
 }
 
 /// All kinds.
-pub const KINDS: [Kind; 18] = [
-    Kind::CutPair,
-    Kind::CutOneWay,
-    Kind::IsolateLeader,
-    Kind::Split,
-    Kind::Kill,
-    Kind::PowerLoss,
-    Kind::PowerCut,
-    Kind::Pause,
-    Kind::Transfer,
-    Kind::Replace,
-    Kind::SetClock,
-    Kind::SlowDisk,
-    Kind::FailSync,
-    Kind::WorkerCrash,
-    Kind::WorkerCut,
-    Kind::Blackout,
-    Kind::CutCompaction,
-    Kind::PartialPartition,
+pub const FAULT_KINDS: [FaultKind; 18] = [
+    FaultKind::CutPair,
+    FaultKind::CutOneWay,
+    FaultKind::IsolateLeader,
+    FaultKind::Split,
+    FaultKind::Kill,
+    FaultKind::PowerLoss,
+    FaultKind::PowerCut,
+    FaultKind::Pause,
+    FaultKind::Transfer,
+    FaultKind::Replace,
+    FaultKind::SetClock,
+    FaultKind::SlowDisk,
+    FaultKind::FailSync,
+    FaultKind::WorkerCrash,
+    FaultKind::WorkerCut,
+    FaultKind::Blackout,
+    FaultKind::CutCompaction,
+    FaultKind::PartialPartition,
 ];
 
 /// The machines that a fault has in hand, so that no other one befalls them meanwhile.
 #[derive(Default)]
-pub(super) struct Hands(Mutex<BTreeSet<Addr>>);
+pub(super) struct FaultLocks(Mutex<BTreeSet<Addr>>);
 
-struct Held<'a>(&'a Hands, Addr);
+struct FaultLockGuard<'a>(&'a FaultLocks, Addr);
 
-// === impl Shape ===
+// === impl Scenario ===
 
-impl Shape {
-    pub(super) fn draw(seed: u64) -> Shape {
+impl Scenario {
+    pub(super) fn generate(seed: u64) -> Scenario {
         let rand = SeededRand::new(seed, "shape");
         let one_of = |options: &[u64]| *rand.pick(options).expect("there are some");
         let managers = *rand.pick(&[3, 3, 3, 3, 3, 3, 5, 5, 5, 7]).expect("the list is not empty");
         let workers = usize::try_from(rand.between(3, 8)).expect("a small number");
-        let rough = rand.chance(500);
-        let maybe = |chance: PerMille| if rough && rand.chance(600) { rand.between(0, chance) } else { 0 };
-        let weather = Weather {
+        let unreliable = rand.chance(500);
+        let maybe = |chance: PerMille| if unreliable && rand.chance(600) { rand.between(0, chance) } else { 0 };
+        let conditions = NetworkConditions {
             loss: maybe(150),
             duplicate: maybe(200),
             straggle: maybe(100),
@@ -134,48 +134,49 @@ impl Shape {
         };
         let slow_disk = rand.chance(250);
         let sync_max = if slow_disk { rand.millis(20, 120) } else { rand.millis(1, 5) };
-        let some = rand.between(200, 800);
-        Shape {
+        let kind_chance = rand.between(200, 800);
+        Scenario {
             managers,
             workers,
             users: usize::try_from(rand.between(2, 5)).expect("a small number"),
-            storm: rand.millis(6_000, 16_000),
+            fault_duration: rand.millis(6_000, 16_000),
             snapshot_every: one_of(&[10, 25, 60, 200, 10_000]),
             keep_behind_snapshot: one_of(&[0, 3, 20, 100]),
-            weather,
+            conditions,
             sync: (sync_max / 4, sync_max),
             task_failures: if rand.chance(500) { rand.between(1, 20) } else { 0 },
-            kinds: KINDS.into_iter().filter(|_| rand.chance(some)).collect(),
-            gap: *rand.pick(&[(100, 600), (300, 2000), (1000, 4000)]).expect("there are some"),
-            stay_gone: if rand.chance(300) { (workers - 1) / 2 } else { 0 },
-            spreads_on_join: rand.chance(300),
+            fault_kinds: FAULT_KINDS.into_iter().filter(|_| rand.chance(kind_chance)).collect(),
+            fault_interval_ms: *rand.pick(&[(100, 600), (300, 2000), (1000, 4000)]).expect("there are some"),
+            permanently_down: if rand.chance(300) { (workers - 1) / 2 } else { 0 },
+            rebalance_on_join: rand.chance(300),
         }
     }
 
-    pub(super) fn manners(&self, ack_early: bool) -> Manners {
-        Manners { sync_min: self.sync.0, sync_max: self.sync.1, fail_next: false, ack_early }
+    pub(super) fn disk_behavior(&self, ack_early: bool) -> DiskBehavior {
+        DiskBehavior { sync_min: self.sync.0, sync_max: self.sync.1, fail_next: false, ack_early }
     }
 }
 
 /// Nothing is lost.
-pub(super) const CALM: Weather = Weather { loss: 0, duplicate: 0, straggle: 0, delay_max: Duration::from_millis(2) };
+pub(super) const RELIABLE_NETWORK: NetworkConditions =
+    NetworkConditions { loss: 0, duplicate: 0, straggle: 0, delay_max: Duration::from_millis(2) };
 
-impl fmt::Display for Kind {
+impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
 }
 
-// === impl Hands ===
+// === impl FaultLocks ===
 
-impl Hands {
-    fn take(&self, addr: Addr) -> Option<Held<'_>> {
+impl FaultLocks {
+    fn try_lock(&self, addr: Addr) -> Option<FaultLockGuard<'_>> {
         let free = self.0.lock().insert(addr);
-        free.then(|| Held(self, addr))
+        free.then(|| FaultLockGuard(self, addr))
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for FaultLockGuard<'_> {
     fn drop(&mut self) {
         self.0.0.lock().remove(&self.1);
     }
@@ -184,181 +185,181 @@ impl Drop for Held<'_> {
 // === the storm ===
 
 /// Lets faults happen until the storm is over.
-pub(super) async fn rage(world: Arc<World>, seed: u64) {
+pub(super) async fn inject_faults(world: Arc<World>, seed: u64) {
     let rand = SeededRand::new(seed, "faults");
-    let hands = Arc::new(Hands::default());
+    let locks = Arc::new(FaultLocks::default());
     let mut count = 0_u64;
     while world.phase() == Phase::Storm {
-        sleep(rand.millis(world.shape.gap.0, world.shape.gap.1)).await;
-        let Some(kind) = rand.pick(&world.shape.kinds).copied() else { continue };
+        sleep(rand.millis(world.scenario.fault_interval_ms.0, world.scenario.fault_interval_ms.1)).await;
+        let Some(kind) = rand.pick(&world.scenario.fault_kinds).copied() else { continue };
         if world.phase() != Phase::Storm {
             break;
         }
         count += 1;
-        let fault = Fault {
+        let fault = FaultInjector {
             rand: SeededRand::new(seed, &format!("fault {count}")),
             world: world.clone(),
-            hands: hands.clone(),
+            locks: locks.clone(),
         };
-        world.desk.lock().raging += 1;
+        world.run_state.lock().active_faults += 1;
         let world = world.clone();
         world.clone().spawn(async move {
-            fault.befall(kind).await;
-            world.desk.lock().raging -= 1;
+            fault.inject(kind).await;
+            world.run_state.lock().active_faults -= 1;
         });
     }
 }
 
 /// Brings every manager back into the group, as a new member if it is none any more: what the node crate's leader does.
-pub(super) async fn regroup(world: Arc<World>, seed: u64) {
+pub(super) async fn restore_membership(world: Arc<World>, seed: u64) {
     let rand = SeededRand::new(seed, "regroup");
-    let fault = Fault { rand, world: world.clone(), hands: Arc::default() };
+    let fault = FaultInjector { rand, world: world.clone(), locks: Arc::default() };
     for slot in 0..world.managers.len() {
         let manager = world.manager(slot);
-        if fault.until(manager.raft_id(), |view, id| view.nodes.contains_key(&id)).await == Some(false) {
+        if fault.query_leader(manager.raft_id(), |view, id| view.nodes.contains_key(&id)).await == Some(false) {
             manager.crash(&world, true);
-            manager.renew(world.raft_id());
+            manager.replace(world.next_raft_id());
             manager.start(&world).await;
         }
-        let done = fault.until_done(manager.raft_id(), true).await;
+        let done = fault.change_membership(manager.raft_id(), true).await;
         if !done {
-            world.violates("L2", format!("{} cannot be brought into the group", manager.name));
+            world.report_violation("L2", format!("{} cannot be brought into the group", manager.name));
         }
     }
-    world.desk.lock().raging -= 1;
+    world.run_state.lock().active_faults -= 1;
 }
 
-struct Fault {
+struct FaultInjector {
     rand: SeededRand,
     world: Arc<World>,
-    hands: Arc<Hands>,
+    locks: Arc<FaultLocks>,
 }
 
-impl Fault {
-    async fn befall(&self, kind: Kind) {
+impl FaultInjector {
+    async fn inject(&self, kind: FaultKind) {
         match kind {
-            Kind::CutPair => self.cut(&self.pair(), true).await,
-            Kind::CutOneWay => self.cut(&self.pair(), false).await,
-            Kind::IsolateLeader => self.isolate_leader().await,
-            Kind::Split => self.split().await,
-            Kind::Kill => self.crash(false).await,
-            Kind::PowerLoss => self.crash(true).await,
-            Kind::PowerCut => self.power_cut().await,
-            Kind::Pause => self.pause().await,
-            Kind::Transfer => self.transfer().await,
-            Kind::Replace => self.replace().await,
-            Kind::SetClock => self.set_clock().await,
-            Kind::SlowDisk => self.slow_disk().await,
-            Kind::FailSync => self.fail_sync().await,
-            Kind::WorkerCrash => self.worker_crash().await,
-            Kind::WorkerCut => self.worker_cut().await,
-            Kind::Blackout => self.blackout().await,
-            Kind::CutCompaction => self.cut_compaction().await,
-            Kind::PartialPartition => self.partial_partition().await,
+            FaultKind::CutPair => self.cut(&self.random_link(), true).await,
+            FaultKind::CutOneWay => self.cut(&self.random_link(), false).await,
+            FaultKind::IsolateLeader => self.isolate_leader().await,
+            FaultKind::Split => self.split().await,
+            FaultKind::Kill => self.crash(false).await,
+            FaultKind::PowerLoss => self.crash(true).await,
+            FaultKind::PowerCut => self.power_cut().await,
+            FaultKind::Pause => self.pause().await,
+            FaultKind::Transfer => self.transfer().await,
+            FaultKind::Replace => self.replace().await,
+            FaultKind::SetClock => self.set_clock().await,
+            FaultKind::SlowDisk => self.slow_disk().await,
+            FaultKind::FailSync => self.fail_sync().await,
+            FaultKind::WorkerCrash => self.worker_crash().await,
+            FaultKind::WorkerCut => self.worker_cut().await,
+            FaultKind::Blackout => self.blackout().await,
+            FaultKind::CutCompaction => self.cut_compaction().await,
+            FaultKind::PartialPartition => self.partial_partition().await,
         }
     }
 
-    fn begins(&self, kind: Kind, what: fmt::Arguments<'_>) {
-        *self.world.desk.lock().faults.entry(kind).or_default() += 1;
-        self.world.event("world", format_args!("{kind}: {what}"));
+    fn record_start(&self, kind: FaultKind, detail: fmt::Arguments<'_>) {
+        *self.world.run_state.lock().faults.entry(kind).or_default() += 1;
+        self.world.event("world", format_args!("{kind}: {detail}"));
     }
 
-    fn some_manager(&self) -> Addr {
+    fn random_manager(&self) -> Addr {
         usize::try_from(self.rand.between(0, self.world.managers.len() as u64 - 1)).unwrap_or(0)
     }
 
-    fn some_worker(&self) -> usize {
+    fn random_worker(&self) -> usize {
         usize::try_from(self.rand.between(0, self.world.workers.len() as u64 - 1)).unwrap_or(0)
     }
 
     /// More often than not the leader: that is where it hurts.
-    fn victim(&self) -> Addr {
+    fn pick_target(&self) -> Addr {
         let leader = self.world.leader().filter(|_| self.rand.chance(500));
-        leader.unwrap_or_else(|| self.some_manager())
+        leader.unwrap_or_else(|| self.random_manager())
     }
 
-    fn pair(&self) -> Vec<(Addr, Addr)> {
-        let a = self.victim();
-        let b = (a + 1 + self.some_manager() % (self.world.managers.len() - 1)) % self.world.managers.len();
+    fn random_link(&self) -> Vec<(Addr, Addr)> {
+        let a = self.pick_target();
+        let b = (a + 1 + self.random_manager() % (self.world.managers.len() - 1)) % self.world.managers.len();
         vec![(a, b)]
     }
 
     // --- the network ---
 
-    async fn cut(&self, ways: &[(Addr, Addr)], both: bool) {
-        self.begins(if both { Kind::CutPair } else { Kind::CutOneWay }, format_args!("{ways:?}"));
-        self.cut_for(ways, both, self.rand.millis(200, 4000)).await;
+    async fn cut(&self, links: &[(Addr, Addr)], both: bool) {
+        self.record_start(if both { FaultKind::CutPair } else { FaultKind::CutOneWay }, format_args!("{links:?}"));
+        self.cut_for(links, both, self.rand.millis(200, 4000)).await;
     }
 
-    async fn cut_for(&self, ways: &[(Addr, Addr)], both: bool, how_long: Duration) {
+    async fn cut_for(&self, links: &[(Addr, Addr)], both: bool, duration: Duration) {
         let net = &self.world.net;
-        for (a, b) in ways {
+        for (a, b) in links {
             net.cut(*a, *b);
             if both {
                 net.cut(*b, *a);
             }
         }
-        sleep(how_long).await;
-        for (a, b) in ways {
-            net.mend(*a, *b);
+        sleep(duration).await;
+        for (a, b) in links {
+            net.heal(*a, *b);
             if both {
-                net.mend(*b, *a);
+                net.heal(*b, *a);
             }
         }
-        self.world.event("world", format_args!("mended: {ways:?}"));
+        self.world.event("world", format_args!("mended: {links:?}"));
     }
 
     async fn isolate_leader(&self) {
         let Some(leader) = self.world.leader() else { return };
-        let mut ways: Vec<(Addr, Addr)> =
+        let mut links: Vec<(Addr, Addr)> =
             (0..self.world.managers.len()).filter(|m| *m != leader).map(|m| (leader, m)).collect();
         if self.rand.chance(300) {
-            ways.extend((0..self.world.workers.len()).map(|w| (leader, WORKERS + w)));
+            links.extend((0..self.world.workers.len()).map(|w| (leader, FIRST_WORKER_ADDR + w)));
         }
-        self.begins(Kind::IsolateLeader, format_args!("m{leader}"));
-        self.cut_for(&ways, !self.rand.chance(200), self.rand.millis(300, 5000)).await;
+        self.record_start(FaultKind::IsolateLeader, format_args!("m{leader}"));
+        self.cut_for(&links, !self.rand.chance(200), self.rand.millis(300, 5000)).await;
     }
 
     async fn split(&self) {
         let side = self.rand.between(1, (1 << self.world.managers.len()) - 2);
         let on = |m: Addr| side & (1 << m) != 0;
         let all = 0..self.world.managers.len();
-        let ways: Vec<(Addr, Addr)> =
+        let links: Vec<(Addr, Addr)> =
             all.clone().filter(|a| on(*a)).flat_map(|a| all.clone().filter(|b| !on(*b)).map(move |b| (a, b))).collect();
-        self.begins(Kind::Split, format_args!("{side:b}"));
-        self.cut_for(&ways, true, self.rand.millis(300, 4000)).await;
+        self.record_start(FaultKind::Split, format_args!("{side:b}"));
+        self.cut_for(&links, true, self.rand.millis(300, 4000)).await;
     }
 
     async fn partial_partition(&self) {
         let Some(leader) = self.world.leader() else { return };
-        let topology = Topology::draw(&self.rand);
+        let topology = Topology::random(&self.rand);
         let cuts = topology.apply(self.world.managers.len(), leader, &self.rand).cuts;
-        self.begins(Kind::PartialPartition, format_args!("{topology:?} around m{leader}"));
+        self.record_start(FaultKind::PartialPartition, format_args!("{topology:?} around m{leader}"));
         self.cut_for(&cuts, false, self.rand.millis(1000, 9000)).await;
     }
 
     // --- managers ---
 
     async fn crash(&self, power: bool) {
-        let slot = self.victim();
-        let Some(_held) = self.hands.take(slot) else { return };
-        self.begins(if power { Kind::PowerLoss } else { Kind::Kill }, format_args!("m{slot}"));
+        let slot = self.pick_target();
+        let Some(_guard) = self.locks.try_lock(slot) else { return };
+        self.record_start(if power { FaultKind::PowerLoss } else { FaultKind::Kill }, format_args!("m{slot}"));
         self.world.manager(slot).crash(&self.world, power);
         sleep(self.rand.millis(50, 4000)).await;
         self.world.manager(slot).start(&self.world).await;
     }
 
     async fn cut_compaction(&self) {
-        let slot = self.victim();
-        let Some(_held) = self.hands.take(slot) else { return };
+        let slot = self.pick_target();
+        let Some(_guard) = self.locks.try_lock(slot) else { return };
         let manager = self.world.manager(slot);
-        let Some(life) = manager.life() else { return };
-        let index = life.raft.view().last_applied.unwrap_or_default();
-        self.begins(Kind::CutCompaction, format_args!("m{slot} at {index}"));
+        let Some(process) = manager.process() else { return };
+        let index = process.raft.view().last_applied.unwrap_or_default();
+        self.record_start(FaultKind::CutCompaction, format_args!("m{slot} at {index}"));
         // Sometimes in the middle of it; and when it is done, within the next sync.
         let limit = self.rand.millis(1, 400);
-        let done = within(limit, life.raft.compact_through(index, limit)).await.is_some_and(|done| done.is_ok());
-        drop(life);
+        let done = within(limit, process.raft.compact_through(index, limit)).await.is_some_and(|done| done.is_ok());
+        drop(process);
         sleep(self.rand.millis(0, 10)).await;
         self.world.event("world", format_args!("m{slot} has {} compacted its log", if done { "just" } else { "not" }));
         manager.crash(&self.world, true);
@@ -367,9 +368,9 @@ impl Fault {
     }
 
     async fn power_cut(&self) {
-        let slots: Vec<(Addr, Held<'_>)> =
-            (0..self.world.managers.len()).filter_map(|m| Some((m, self.hands.take(m)?))).collect();
-        self.begins(Kind::PowerCut, format_args!("{} managers", slots.len()));
+        let slots: Vec<(Addr, FaultLockGuard<'_>)> =
+            (0..self.world.managers.len()).filter_map(|m| Some((m, self.locks.try_lock(m)?))).collect();
+        self.record_start(FaultKind::PowerCut, format_args!("{} managers", slots.len()));
         for (slot, _) in &slots {
             self.world.manager(*slot).crash(&self.world, true);
         }
@@ -380,35 +381,35 @@ impl Fault {
     }
 
     async fn pause(&self) {
-        let slot = self.victim();
-        let Some(_held) = self.hands.take(slot) else { return };
-        let Some(life) = self.world.manager(slot).life() else { return };
-        self.begins(Kind::Pause, format_args!("m{slot}"));
-        life.group.pause();
+        let slot = self.pick_target();
+        let Some(_guard) = self.locks.try_lock(slot) else { return };
+        let Some(process) = self.world.manager(slot).process() else { return };
+        self.record_start(FaultKind::Pause, format_args!("m{slot}"));
+        process.group.pause();
         sleep(self.rand.millis(100, 5000)).await;
         self.world.event("world", format_args!("m{slot} goes on"));
-        life.group.resume();
+        process.group.resume();
     }
 
     async fn slow_disk(&self) {
-        let slot = self.victim();
-        let usual = self.world.shape.sync;
+        let slot = self.pick_target();
+        let normal = self.world.scenario.sync;
         let slow = self.rand.millis(50, 600);
-        self.begins(Kind::SlowDisk, format_args!("m{slot}: {slow:?}"));
-        self.world.manager(slot).disk.set(|m| (m.sync_min, m.sync_max) = (slow / 2, slow));
+        self.record_start(FaultKind::SlowDisk, format_args!("m{slot}: {slow:?}"));
+        self.world.manager(slot).disk.configure(|m| (m.sync_min, m.sync_max) = (slow / 2, slow));
         sleep(self.rand.millis(500, 4000)).await;
-        self.world.manager(slot).disk.set(|m| (m.sync_min, m.sync_max) = usual);
+        self.world.manager(slot).disk.configure(|m| (m.sync_min, m.sync_max) = normal);
     }
 
     async fn fail_sync(&self) {
-        let slot = self.victim();
-        let Some(_held) = self.hands.take(slot) else { return };
+        let slot = self.pick_target();
+        let Some(_guard) = self.locks.try_lock(slot) else { return };
         let manager = self.world.manager(slot);
-        if manager.life().is_none() {
+        if manager.process().is_none() {
             return;
         }
-        self.begins(Kind::FailSync, format_args!("m{slot}"));
-        manager.disk.set(|m| m.fail_next = true);
+        self.record_start(FaultKind::FailSync, format_args!("m{slot}"));
+        manager.disk.configure(|m| m.fail_next = true);
         sleep(self.rand.millis(200, 3000)).await;
         // Its supervisor starts the daemon again.
         manager.crash(&self.world, true);
@@ -417,10 +418,11 @@ impl Fault {
     }
 
     async fn set_clock(&self) {
-        let slot = self.victim();
-        let far = *self.rand.pick(&[500_u64, 5_000, 60_000, 3_600_000, 100_000_000]).expect("there are some");
-        let error = i64::try_from(self.rand.between(0, 2 * far)).unwrap_or(0) - i64::try_from(far).unwrap_or(0);
-        self.begins(Kind::SetClock, format_args!("m{slot}: {error} ms"));
+        let slot = self.pick_target();
+        let max_error = *self.rand.pick(&[500_u64, 5_000, 60_000, 3_600_000, 100_000_000]).expect("there are some");
+        let error =
+            i64::try_from(self.rand.between(0, 2 * max_error)).unwrap_or(0) - i64::try_from(max_error).unwrap_or(0);
+        self.record_start(FaultKind::SetClock, format_args!("m{slot}: {error} ms"));
         self.world.manager(slot).clock_error_ms.store(error, Ordering::Relaxed);
         sleep(self.rand.millis(500, 6000)).await;
         self.world.manager(slot).clock_error_ms.store(0, Ordering::Relaxed);
@@ -428,37 +430,37 @@ impl Fault {
 
     async fn transfer(&self) {
         let Some(leader) = self.world.leader() else { return };
-        let Some(life) = self.world.manager(leader).life() else { return };
-        self.begins(Kind::Transfer, format_args!("from m{leader}"));
-        let outcome = life.run(|life| async move { life.raft.transfer_leadership(STEP_TIMEOUT).await }).await;
+        let Some(process) = self.world.manager(leader).process() else { return };
+        self.record_start(FaultKind::Transfer, format_args!("from m{leader}"));
+        let outcome = process.run(|process| async move { process.raft.transfer_leadership(STEP_TIMEOUT).await }).await;
         let outcome = outcome.map(|o| o.map_err(|e| e.to_string()));
         self.world.event("world", format_args!("transfer from m{leader}: {outcome:?}"));
     }
 
     /// A manager is removed from the group, and a new one takes its place.
     async fn replace(&self) {
-        let slot = self.some_manager();
-        let Some(_held) = self.hands.take(slot) else { return };
+        let slot = self.random_manager();
+        let Some(_guard) = self.locks.try_lock(slot) else { return };
         let manager = self.world.manager(slot);
         let old = manager.raft_id();
-        self.begins(Kind::Replace, format_args!("m{slot}, which is {old:x}"));
-        if !self.until_done(old, false).await {
+        self.record_start(FaultKind::Replace, format_args!("m{slot}, which is {old:x}"));
+        if !self.change_membership(old, false).await {
             return self.world.event("world", format_args!("m{slot} is not replaced"));
         }
         manager.crash(&self.world, true);
-        manager.renew(self.world.raft_id());
+        manager.replace(self.world.next_raft_id());
         manager.start(&self.world).await;
-        let done = self.until_done(manager.raft_id(), true).await;
+        let done = self.change_membership(manager.raft_id(), true).await;
         self.world.event("world", format_args!("m{slot} is replaced: {done}"));
     }
 
     /// What a confirmed leader says of a member.
-    async fn until(&self, id: u64, what: impl Fn(&RaftView, u64) -> bool) -> Option<bool> {
+    async fn query_leader(&self, id: u64, detail: impl Fn(&RaftView, u64) -> bool) -> Option<bool> {
         for _ in 0..STEPS_MAX {
-            if let Some(life) = self.world.leader().and_then(|m| self.world.manager(m).life()) {
-                let confirm = life.run(|life| async move { life.raft.read_index(STEP_TIMEOUT).await });
+            if let Some(process) = self.world.leader().and_then(|m| self.world.manager(m).process()) {
+                let confirm = process.run(|process| async move { process.raft.read_index(STEP_TIMEOUT).await });
                 if matches!(within(STEP_TIMEOUT, confirm).await, Some(Some(Ok(_)))) {
-                    return Some(what(&life.raft.view(), id));
+                    return Some(detail(&process.raft.view(), id));
                 }
             }
             sleep(self.rand.millis(100, 400)).await;
@@ -467,28 +469,29 @@ impl Fault {
     }
 
     /// Asks leaders until a member is in the group (as a voter) or out of it.
-    async fn until_done(&self, id: u64, wanted: bool) -> bool {
+    async fn change_membership(&self, id: u64, add: bool) -> bool {
         for step in 0..STEPS_MAX {
-            let leader = self.world.leader().and_then(|m| self.world.manager(m).life());
-            if let Some(life) = leader {
-                let view = life.raft.view();
-                let confirm = life.run(|life| async move { life.raft.read_index(STEP_TIMEOUT).await });
+            let leader = self.world.leader().and_then(|m| self.world.manager(m).process());
+            if let Some(process) = leader {
+                let view = process.raft.view();
+                let confirm = process.run(|process| async move { process.raft.read_index(STEP_TIMEOUT).await });
                 let confirmed = within(STEP_TIMEOUT, confirm).await.flatten();
-                let done = if wanted { view.voters.contains(&id) } else { !view.nodes.contains_key(&id) };
+                let done = if add { view.voters.contains(&id) } else { !view.nodes.contains_key(&id) };
                 if done && matches!(confirmed, Some(Ok(_))) {
                     return true;
                 }
                 // To remove is dangerous for as long as others are away; then the manager stays.
-                if !wanted && step > STEPS_MAX / 4 {
+                if !add && step > STEPS_MAX / 4 {
                     return false;
                 }
                 let member = self.world.slot_of(id).map(|slot| self.world.manager(slot).member());
-                let step = life.run(|life| async move { step_towards(&life, id, member.filter(|_| wanted)).await });
-                let outcome = within(STEP_LIMIT, step).await.flatten();
+                let step =
+                    process.run(|process| async move { membership_step(&process, id, member.filter(|_| add)).await });
+                let outcome = within(CHANGE_TIMEOUT, step).await.flatten();
                 if !matches!(outcome, Some(Ok(_))) {
                     let outcome = outcome.map(|o| o.map_err(|e| e.to_string()));
-                    let what = if wanted { "into" } else { "out of" };
-                    self.world.event("world", format_args!("{id:x} {what} the group: {outcome:?}"));
+                    let detail = if add { "into" } else { "out of" };
+                    self.world.event("world", format_args!("{id:x} {detail} the group: {outcome:?}"));
                 }
             }
             sleep(self.rand.millis(100, 400)).await;
@@ -499,43 +502,45 @@ impl Fault {
     // --- workers ---
 
     async fn worker_crash(&self) {
-        let worker = self.some_worker();
-        let Some(_held) = self.hands.take(WORKERS + worker) else { return };
-        let loss = *self.rand.pick(&[Loss::Agent, Loss::Containers, Loss::Disk]).expect("there are some");
+        let worker = self.random_worker();
+        let Some(_guard) = self.locks.try_lock(FIRST_WORKER_ADDR + worker) else { return };
+        let loss =
+            *self.rand.pick(&[CrashScope::Agent, CrashScope::Containers, CrashScope::Disk]).expect("there are some");
         let worker = &self.world.workers[worker];
-        self.begins(Kind::WorkerCrash, format_args!("{}", worker.name));
+        self.record_start(FaultKind::WorkerCrash, format_args!("{}", worker.name));
         if worker.crash(&self.world, loss) {
             sleep(self.rand.millis(100, 9000)).await;
-            worker.come_back(&self.world);
+            worker.restart(&self.world);
         }
     }
 
     async fn worker_cut(&self) {
-        let worker = self.some_worker();
-        let ways: Vec<(Addr, Addr)> = (0..self.world.managers.len()).map(|m| (m, WORKERS + worker)).collect();
-        self.begins(Kind::WorkerCut, format_args!("w{worker}"));
-        self.cut_for(&ways, !self.rand.chance(200), self.rand.millis(500, 8000)).await;
+        let worker = self.random_worker();
+        let links: Vec<(Addr, Addr)> =
+            (0..self.world.managers.len()).map(|m| (m, FIRST_WORKER_ADDR + worker)).collect();
+        self.record_start(FaultKind::WorkerCut, format_args!("w{worker}"));
+        self.cut_for(&links, !self.rand.chance(200), self.rand.millis(500, 8000)).await;
     }
 
     async fn blackout(&self) {
         let most = self.world.workers.len() / 2 + 1;
         let count = self.rand.between(most as u64, self.world.workers.len() as u64);
         let count = usize::try_from(count).unwrap_or(most);
-        let ways: Vec<(Addr, Addr)> =
-            (0..self.world.managers.len()).flat_map(|m| (0..count).map(move |w| (m, WORKERS + w))).collect();
-        self.begins(Kind::Blackout, format_args!("{count} workers"));
-        self.cut_for(&ways, true, self.rand.millis(4000, 12_000)).await;
+        let links: Vec<(Addr, Addr)> =
+            (0..self.world.managers.len()).flat_map(|m| (0..count).map(move |w| (m, FIRST_WORKER_ADDR + w))).collect();
+        self.record_start(FaultKind::Blackout, format_args!("{count} workers"));
+        self.cut_for(&links, true, self.rand.millis(4000, 12_000)).await;
     }
 }
 
 /// Towards a member in the group, or out of it when none is given.
-async fn step_towards(life: &Life, id: u64, member: Option<Member>) -> Result<u64, MembershipError> {
+async fn membership_step(process: &ManagerProcess, id: u64, member: Option<Member>) -> Result<u64, MembershipError> {
     match member {
         Some(member) => {
-            life.raft.add_learner(id, member, STEP_TIMEOUT).await?;
-            life.raft.promote_to_voter(id, STEP_TIMEOUT).await
+            process.raft.add_learner(id, member, STEP_TIMEOUT).await?;
+            process.raft.promote_to_voter(id, STEP_TIMEOUT).await
         }
-        None if life.raft_id == id => life.raft.transfer_leadership(STEP_TIMEOUT).await,
-        None => life.raft.remove_member(id, STEP_TIMEOUT).await,
+        None if process.raft_id == id => process.raft.transfer_leadership(STEP_TIMEOUT).await,
+        None => process.raft.remove_member(id, STEP_TIMEOUT).await,
     }
 }

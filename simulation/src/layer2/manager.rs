@@ -2,17 +2,17 @@
 //! with tonic and tokio's clock is done here with the simulated ones.
 
 use super::client::{SimLeaderStore, SimStore};
-use super::disk::{Manners, ModelDisk};
-use super::net::{Addr, Wire, call};
-use super::runtime::{Group, Rt, sleep};
+use super::disk::{DiskBehavior, SimDisk};
+use super::net::{Addr, SimTransport, call};
+use super::runtime::{GroupRuntime, TaskGroup, sleep};
 use super::world::World;
 use crate::rng::SeededRand;
 use bytes::Bytes;
-use dispatcher::{Canary, SessionsSeen, World as Judged, judge};
+use dispatcher::{DispatcherBugs, LivenessInputs as Judged, SessionRecords, evaluate_liveness};
 use model::{BugSwitch, NodeId, TaskId, TaskState, TaskStatus, Timestamp};
-use node::{StoreCanary, StoreMachine, decode_conflict};
+use node::{StoreBugs, StoreMachine, decode_conflict};
 use parking_lot::Mutex;
-use raft::{ApplyError, Member, Parts, Raft, RaftConfig, Role, SnapshotFn, StateMachine};
+use raft::{ApplyError, Member, Raft, RaftConfig, RaftParts, Role, SnapshotFn, StateMachine};
 use rpc::proto::cluster::SessionReport;
 use seams::Clock;
 use std::collections::BTreeMap;
@@ -27,50 +27,50 @@ pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
 /// For the first confirmation of a new leader by a majority, as in the node crate.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a step that failed, as in the node crate.
-const STEP_RETRY: Duration = Duration::from_millis(250);
+const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Between two looks at the nodes.
-const JUDGE_EVERY: Duration = Duration::from_millis(200);
+const FAILURE_DETECTION_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a commit of statuses is tried again, as in the dispatcher crate.
 const CONFLICTS_MAX: usize = 20;
 /// For telling the leader of a session.
-const TELL_TIMEOUT: Duration = Duration::from_millis(700);
+const SESSION_REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A manager's machine; it outlives its processes.
 pub(super) struct Manager {
     slot: Addr,
     pub(super) name: String,
-    pub(super) disk: ModelDisk,
+    pub(super) disk: SimDisk,
     raft_id: Mutex<u64>,
-    life: Mutex<Option<Arc<Life>>>,
+    process: Mutex<Option<Arc<ManagerProcess>>>,
     /// How wrong its wall clock is.
     pub(super) clock_error_ms: Arc<AtomicI64>,
 }
 
 /// One process of a manager.
-pub(super) struct Life {
+pub(super) struct ManagerProcess {
     pub(super) slot: Addr,
     pub(super) name: String,
     pub(super) raft_id: u64,
-    pub(super) raft: Raft<Rt>,
+    pub(super) raft: Raft<GroupRuntime>,
     pub(super) store: Arc<Store>,
     pub(super) client: Arc<SimStore>,
-    pub(super) group: Arc<Group>,
+    pub(super) group: Arc<TaskGroup>,
     clock: Arc<SkewedClock>,
     /// The term of the newest leader that it knows: what was elected is not forgotten, as a term on the way may be.
     leader_term: AtomicU64,
     /// Set while it leads.
-    reign: Mutex<Option<Arc<Reign>>>,
+    leader_state: Mutex<Option<Arc<LeaderState>>>,
 }
 
 /// What a leader has in memory.
-struct Reign {
+struct LeaderState {
     since: tokio::time::Instant,
-    sessions: Mutex<SessionsSeen>,
+    sessions: Mutex<SessionRecords>,
     store: Arc<SimLeaderStore>,
 }
 
 /// Takes the reign away when it ends, however it ends.
-struct Abdicates<'a>(&'a Life);
+struct StepDownGuard<'a>(&'a ManagerProcess);
 
 /// A machine's wall clock.
 struct SkewedClock {
@@ -79,17 +79,17 @@ struct SkewedClock {
 }
 
 /// The production state machine, watched.
-struct Watched {
+struct ObservedStateMachine {
     inner: StoreMachine,
     store: Arc<Store>,
     changes: Mutex<Changes>,
     world: std::sync::Weak<World>,
-    who: String,
+    name: String,
 }
 
 /// A report that was not (provably) taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct NotTaken;
+pub(super) struct ReportRejected;
 
 // === impl Manager ===
 
@@ -99,22 +99,22 @@ impl Manager {
         slot: Addr,
         raft_id: u64,
         rand: SeededRand,
-        manners: Manners,
+        behavior: DiskBehavior,
     ) -> Manager {
         let name = format!("m{slot}");
         Manager {
             slot,
-            disk: ModelDisk::new(name.clone(), world.clone(), rand, manners),
+            disk: SimDisk::new(name.clone(), world.clone(), rand, behavior),
             name,
             raft_id: Mutex::new(raft_id),
-            life: Mutex::new(None),
+            process: Mutex::new(None),
             clock_error_ms: Arc::default(),
         }
     }
 
     /// Its process, while it runs.
-    pub(super) fn life(&self) -> Option<Arc<Life>> {
-        self.life.lock().clone()
+    pub(super) fn process(&self) -> Option<Arc<ManagerProcess>> {
+        self.process.lock().clone()
     }
 
     /// Its Raft id.
@@ -129,68 +129,72 @@ impl Manager {
 
     /// Starts its process. It is up when this returns.
     pub(super) async fn start(&self, world: &Arc<World>) {
-        let group = Group::new();
+        let group = TaskGroup::new();
         let (done, started) = oneshot::channel();
         let parts = (self.slot, self.name.clone(), self.raft_id(), self.disk.clone(), self.clock_error_ms.clone());
-        let (begin, own) = (world.clone(), group.clone());
+        let (task_world, task_group) = (world.clone(), group.clone());
         group.spawn(async move {
-            let _nobody_waits = done.send(Life::begin(&begin, own, parts).await);
+            let _receiver_dropped = done.send(ManagerProcess::start(&task_world, task_group, parts).await);
         });
         match started.await {
-            Ok(Ok(life)) => {
-                world.event(&self.name, format_args!("is up as {:x}", life.raft_id));
-                *self.life.lock() = Some(life);
+            Ok(Ok(process)) => {
+                world.event(&self.name, format_args!("is up as {:x}", process.raft_id));
+                *self.process.lock() = Some(process);
             }
-            Ok(Err(error)) => world.broken(&format!("{} does not start: {error}", self.name)),
-            Err(_) => world.broken(&format!("{} does not start", self.name)),
+            Ok(Err(error)) => world.report_panic(&format!("{} does not start: {error}", self.name)),
+            Err(_) => world.report_panic(&format!("{} does not start", self.name)),
         }
     }
 
     /// Its process dies. With `power` the machine does, too, and forgets what it had not synced.
     pub(super) fn crash(&self, world: &World, power: bool) {
-        let Some(life) = self.life.lock().take() else { return };
-        life.group.kill();
-        let lost = if power { self.disk.crash() } else { (self.disk.process_ends(), 0).1 };
+        let Some(process) = self.process.lock().take() else { return };
+        process.group.kill();
+        let lost = if power { self.disk.crash() } else { (self.disk.process_exited(), 0).1 };
         world.event(&self.name, format_args!("crashes, and loses {lost} writes"));
-        world.judge.lock().forget_life(&self.name);
+        world.checker.lock().forget_process(&self.name);
     }
 
     /// The run is over.
-    pub(super) fn end(&self) {
-        if let Some(life) = self.life.lock().take() {
-            life.group.kill();
+    pub(super) fn stop(&self) {
+        if let Some(process) = self.process.lock().take() {
+            process.group.kill();
         }
     }
 
     /// A new machine takes its place.
-    pub(super) fn renew(&self, raft_id: u64) {
+    pub(super) fn replace(&self, raft_id: u64) {
         self.disk.wipe();
         *self.raft_id.lock() = raft_id;
     }
 }
 
-// === impl Life ===
+// === impl ManagerProcess ===
 
-type LifeParts = (Addr, String, u64, ModelDisk, Arc<AtomicI64>);
+type ProcessParts = (Addr, String, u64, SimDisk, Arc<AtomicI64>);
 
-impl Life {
-    async fn begin(world: &Arc<World>, group: Arc<Group>, parts: LifeParts) -> Result<Arc<Life>, String> {
+impl ManagerProcess {
+    async fn start(
+        world: &Arc<World>,
+        group: Arc<TaskGroup>,
+        parts: ProcessParts,
+    ) -> Result<Arc<ManagerProcess>, String> {
         let (slot, name, raft_id, disk, error_ms) = parts;
         let store = Arc::new(Store::new());
         let weak = Arc::downgrade(world);
         let drop_checks = BugSwitch::new(world.bug == Some(crate::layer3::Bug::DropChecks));
-        let machine = Watched {
-            inner: StoreMachine::new(store.clone(), StoreCanary { drop_checks }),
+        let machine = ObservedStateMachine {
+            inner: StoreMachine::new(store.clone(), StoreBugs { drop_checks }),
             changes: Mutex::new(store.changes()),
             store: store.clone(),
             world: weak.clone(),
-            who: name.clone(),
+            name: name.clone(),
         };
-        let parts = Parts {
+        let parts = RaftParts {
             raft_id,
             config: RaftConfig {
-                snapshot_every: world.shape.snapshot_every,
-                keep_behind_snapshot: world.shape.keep_behind_snapshot,
+                snapshot_every: world.scenario.snapshot_every,
+                keep_behind_snapshot: world.scenario.keep_behind_snapshot,
                 ..RaftConfig::default()
             },
             log: Arc::new(disk.clone()),
@@ -198,19 +202,30 @@ impl Life {
             disk: Arc::new(disk),
             snapshot_dir: "/snapshots".into(),
         };
-        let wire = Arc::new(Wire { from: slot, world: weak.clone() });
-        let raft = Raft::<Rt>::start_with_transport(parts, wire).await.map_err(|e| e.to_string())?;
+        let wire = Arc::new(SimTransport { from: slot, world: weak.clone() });
+        let raft = Raft::<GroupRuntime>::start_with_transport(parts, wire).await.map_err(|e| e.to_string())?;
         let client = Arc::new(SimStore::new(weak.clone(), slot, raft.clone(), store.clone()));
         let clock = Arc::new(SkewedClock { world: weak, error_ms });
-        let (leader_term, reign) = (AtomicU64::new(0), Mutex::new(None));
-        let life = Arc::new(Life { slot, name, raft_id, raft, store, client, group, clock, leader_term, reign });
-        life.group.spawn(life.clone().watch(world.clone()));
-        life.group.spawn(life.clone().lead_when_leader(world.clone()));
-        Ok(life)
+        let (leader_term, leader_state) = (AtomicU64::new(0), Mutex::new(None));
+        let process = Arc::new(ManagerProcess {
+            slot,
+            name,
+            raft_id,
+            raft,
+            store,
+            client,
+            group,
+            clock,
+            leader_term,
+            leader_state,
+        });
+        process.group.spawn(process.clone().report_views(world.clone()));
+        process.group.spawn(process.clone().lead_when_leader(world.clone()));
+        Ok(process)
     }
 
     /// Does something in this process; `None` when the process dies before it is done.
-    pub(super) async fn run<R, Fut>(self: &Arc<Self>, work: impl FnOnce(Arc<Life>) -> Fut) -> Option<R>
+    pub(super) async fn run<R, Fut>(self: &Arc<Self>, work: impl FnOnce(Arc<ManagerProcess>) -> Fut) -> Option<R>
     where
         R: Send + 'static,
         Fut: Future<Output = R> + Send + 'static,
@@ -218,21 +233,21 @@ impl Life {
         let (done, outcome) = oneshot::channel();
         let work = work(self.clone());
         self.group.spawn(async move {
-            let _nobody_waits_any_more = done.send(work.await);
+            let _receiver_dropped = done.send(work.await);
         });
         outcome.await.ok()
     }
 
     /// Shows every view to the judge.
-    async fn watch(self: Arc<Self>, world: Arc<World>) {
-        let shown = |view: &raft::RaftView| {
-            world.sees(&self.name, view);
+    async fn report_views(self: Arc<Self>, world: Arc<World>) {
+        let observe = |view: &raft::RaftView| {
+            world.observe_view(&self.name, view);
             if view.leader.is_some() {
                 self.leader_term.fetch_max(view.term, Ordering::Relaxed);
             }
             false
         };
-        let _ended = self.raft.wait_view("the end", FOREVER, shown).await;
+        let _ended = self.raft.wait_view("the end", FOREVER, observe).await;
     }
 
     /// As the node crate's: leads whenever it is the leader.
@@ -252,16 +267,16 @@ impl Life {
 
     async fn lead(&self, world: &Arc<World>, term: u64) {
         while self.catch_up().await.is_err() {
-            sleep(STEP_RETRY).await;
+            sleep(CATCH_UP_RETRY_DELAY).await;
         }
         world.event(&self.name, format_args!("is confirmed"));
-        world.begins(term, self.store.snapshot().index());
+        world.observe_leader_start(term, self.store.snapshot().index());
         let store = Arc::new(SimLeaderStore::new(self.client.clone(), term));
-        let canary = world.bug.map(|bug| bug.canaries().control).unwrap_or_default();
-        let settings = control::driver::Settings { sleep: |pause| Box::pin(sleep(pause)), canary };
+        let bugs = world.bug.map(|bug| bug.switches().control).unwrap_or_default();
+        let settings = control::driver::DriverSettings { sleep: |pause| Box::pin(sleep(pause)), bugs };
         tokio::join!(
             control::driver::run_with(store.clone(), self.clock.clone(), settings, std::future::pending()),
-            self.reign(world, store.clone()),
+            self.detect_failures(world, store.clone()),
         );
     }
 
@@ -271,37 +286,37 @@ impl Life {
     }
 
     /// As the dispatcher's: keeps judging the nodes.
-    async fn reign(&self, world: &Arc<World>, store: Arc<SimLeaderStore>) {
-        let reign = Arc::new(Reign { since: world.instant(), sessions: Mutex::default(), store });
-        *self.reign.lock() = Some(reign.clone());
-        let _abdicates = Abdicates(self);
-        let canary = Canary {
+    async fn detect_failures(&self, world: &Arc<World>, store: Arc<SimLeaderStore>) {
+        let leader_state = Arc::new(LeaderState { since: world.instant(), sessions: Mutex::default(), store });
+        *self.leader_state.lock() = Some(leader_state.clone());
+        let _step_down = StepDownGuard(self);
+        let bugs = DispatcherBugs {
             count_down_as_ready: BugSwitch::new(world.bug == Some(crate::layer3::Bug::CountDownAsReady)),
-            forget_brake: BugSwitch::new(world.bug == Some(crate::layer3::Bug::ForgetBrake)),
-            ..Canary::default()
+            disable_mass_failure_guard: BugSwitch::new(world.bug == Some(crate::layer3::Bug::ForgetBrake)),
+            ..DispatcherBugs::default()
         };
         loop {
             let snapshot = self.store.snapshot();
             let suspects = world.suspects(self.slot);
-            let judgement = {
-                let mut sessions = reign.sessions.lock();
+            let decision = {
+                let mut sessions = leader_state.sessions.lock();
                 sessions.retain_members(&snapshot);
-                let judged = Judged {
+                let input = Judged {
                     sessions: &sessions,
                     suspects: &suspects,
-                    leader_since: reign.since,
+                    leader_since: leader_state.since,
                     now: world.instant(),
                     wall: self.wall(),
-                    canary,
+                    injected_bugs: bugs,
                 };
-                judge(&snapshot, judged)
+                evaluate_liveness(&snapshot, input)
             };
-            if !judgement.transaction.is_empty() {
-                let (tx, now) = (&judgement.transaction, world.instant());
-                world.judge.lock().verdict(&self.name, &snapshot, tx, reign.since, now);
-                let _looked_at_again = reign.store.propose(judgement.transaction).await;
+            if !decision.transaction.is_empty() {
+                let (tx, now) = (&decision.transaction, world.instant());
+                world.checker.lock().check_mass_failure_guard(&self.name, &snapshot, tx, leader_state.since, now);
+                let _retried_next_round = leader_state.store.propose(decision.transaction).await;
             }
-            sleep(JUDGE_EVERY).await;
+            sleep(FAILURE_DETECTION_INTERVAL).await;
         }
     }
 
@@ -313,19 +328,19 @@ impl Life {
     // --- what workers ask for ---
 
     /// Takes a heartbeat, and tells the leader.
-    pub(super) async fn heartbeat(self: Arc<Self>, world: Arc<World>, node: NodeId) -> Result<(), NotTaken> {
-        let Some(leader) = self.leader(&world) else { return Err(NotTaken) };
-        let heard = world.clone();
-        let tell = move |life: Arc<Life>| async move { life.record(&heard, &node) };
-        call(&world, self.slot, leader, TELL_TIMEOUT, tell).await.unwrap_or(Err(NotTaken))
+    pub(super) async fn heartbeat(self: Arc<Self>, world: Arc<World>, node: NodeId) -> Result<(), ReportRejected> {
+        let Some(leader) = self.leader(&world) else { return Err(ReportRejected) };
+        let leader_world = world.clone();
+        let forward = move |process: Arc<ManagerProcess>| async move { process.record_heartbeat(&leader_world, &node) };
+        call(&world, self.slot, leader, SESSION_REPORT_TIMEOUT, forward).await.unwrap_or(Err(ReportRejected))
     }
 
-    fn record(&self, world: &World, node: &NodeId) -> Result<(), NotTaken> {
-        let reign = self.reign.lock().clone().ok_or(NotTaken)?;
+    fn record_heartbeat(&self, world: &World, node: &NodeId) -> Result<(), ReportRejected> {
+        let leader_state = self.leader_state.lock().clone().ok_or(ReportRejected)?;
         let report = SessionReport { node_id: node.to_string(), addr: "10.0.0.1".into(), ..Default::default() };
         let now = world.instant();
-        reign.sessions.lock().record(node, &report, None, now);
-        world.judge.lock().heard(node, now);
+        leader_state.sessions.lock().record(node, &report, None, now);
+        world.checker.lock().record_heartbeat(node, now);
         Ok(())
     }
 
@@ -343,25 +358,31 @@ impl Life {
         world: Arc<World>,
         node: NodeId,
         statuses: BTreeMap<TaskId, TaskStatus>,
-    ) -> Result<(), NotTaken> {
-        let Some(leader) = self.leader(&world) else { return Err(NotTaken) };
-        let write = move |life: Arc<Life>| async move { life.write(&node, &statuses).await };
-        call(&world, self.slot, leader, Duration::from_secs(3), write).await.unwrap_or(Err(NotTaken))
+    ) -> Result<(), ReportRejected> {
+        let Some(leader) = self.leader(&world) else { return Err(ReportRejected) };
+        let write = move |process: Arc<ManagerProcess>| async move { process.write_statuses(&node, &statuses).await };
+        call(&world, self.slot, leader, Duration::from_secs(3), write).await.unwrap_or(Err(ReportRejected))
     }
 
     /// As the dispatcher's: puts statuses onto the tasks as they are now; what would move one backwards is dropped.
-    async fn write(&self, node: &NodeId, statuses: &BTreeMap<TaskId, TaskStatus>) -> Result<(), NotTaken> {
+    async fn write_statuses(
+        &self,
+        node: &NodeId,
+        statuses: &BTreeMap<TaskId, TaskStatus>,
+    ) -> Result<(), ReportRejected> {
         for _ in 0..CONFLICTS_MAX {
-            let Some(store) = self.reign.lock().as_ref().map(|r| r.store.clone()) else { return Err(NotTaken) };
+            let Some(store) = self.leader_state.lock().as_ref().map(|r| r.store.clone()) else {
+                return Err(ReportRejected);
+            };
             let mut snapshot = self.store.snapshot();
             if statuses.keys().any(|id| snapshot.task(id).is_none_or(|t| t.node_id.as_ref() != Some(node))) {
-                snapshot = self.client.current().await.map_err(|_| NotTaken)?;
+                snapshot = self.client.current().await.map_err(|_| ReportRejected)?;
             }
             let mut transaction = Transaction::new(self.wall());
             for (id, status) in statuses {
                 let Some(task) = snapshot.task(id).filter(|t| t.node_id.as_ref() == Some(node)) else { continue };
-                let moves = TaskState::agent_may_move(task.status.state, status.state);
-                if moves && task.status != *status {
+                let allowed = TaskState::agent_may_move(task.status.state, status.state);
+                if allowed && task.status != *status {
                     transaction.update(model::Task { status: status.clone(), ..model::Task::clone(task) });
                 }
             }
@@ -371,10 +392,10 @@ impl Life {
             match store.propose(transaction).await {
                 Ok(_) => return Ok(()),
                 Err(ProposeError::Conflict(_)) => {}
-                Err(_) => return Err(NotTaken),
+                Err(_) => return Err(ReportRejected),
             }
         }
-        Err(NotTaken)
+        Err(ReportRejected)
     }
 
     fn leader(&self, world: &World) -> Option<usize> {
@@ -382,9 +403,9 @@ impl Life {
     }
 }
 
-impl Drop for Abdicates<'_> {
+impl Drop for StepDownGuard<'_> {
     fn drop(&mut self) {
-        *self.0.reign.lock() = None;
+        *self.0.leader_state.lock() = None;
     }
 }
 
@@ -392,14 +413,14 @@ impl Clock for SkewedClock {
     fn unix_now(&self) -> Duration {
         let error = self.error_ms.load(Ordering::Relaxed);
         let now = self.world.upgrade().map(|w| w.wall()).unwrap_or_default();
-        let by = Duration::from_millis(error.unsigned_abs());
-        if error < 0 { now.saturating_sub(by) } else { now + by }
+        let offset = Duration::from_millis(error.unsigned_abs());
+        if error < 0 { now.saturating_sub(offset) } else { now + offset }
     }
 }
 
-// === impl Watched ===
+// === impl ObservedStateMachine ===
 
-impl StateMachine for Watched {
+impl StateMachine for ObservedStateMachine {
     fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
         let before = self.store.snapshot();
         let response = self.inner.apply(index, command)?;
@@ -411,14 +432,14 @@ impl StateMachine for Watched {
                     commits.push(commit);
                 }
             }
-            world.applies(&self.who, index, command, &before, &outcome, &commits, &self.store.snapshot());
+            world.observe_apply(&self.name, index, command, &before, &outcome, &commits, &self.store.snapshot());
         }
         Ok(response)
     }
 
     fn advance(&self, index: u64) {
         self.inner.advance(index);
-        self.world.upgrade().into_iter().for_each(|w| w.advances(&self.who, index));
+        self.world.upgrade().into_iter().for_each(|w| w.observe_advance(&self.name, index));
     }
 
     fn snapshot(&self) -> SnapshotFn {
@@ -427,7 +448,7 @@ impl StateMachine for Watched {
 
     fn restore(&self, bytes: &[u8]) -> Result<(), String> {
         self.inner.restore(bytes)?;
-        self.world.upgrade().into_iter().for_each(|w| w.restores(&self.who, self.store.snapshot().index()));
+        self.world.upgrade().into_iter().for_each(|w| w.observe_restore(&self.name, self.store.snapshot().index()));
         Ok(())
     }
 

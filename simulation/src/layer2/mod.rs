@@ -5,10 +5,12 @@
 //! tie them together in the node crate. Everything of a run happens on one thread, in an order that follows from the seed,
 //! and runs leave nothing behind: thousands of them fit one process.
 
+mod checker;
 mod client;
+#[cfg(test)]
+mod cpu_starvation;
 mod disk;
 mod faults;
-mod judge;
 mod manager;
 mod net;
 mod partial;
@@ -17,12 +19,10 @@ mod runtime;
 mod sweep;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod turns;
 mod user;
 mod worker;
 mod world;
 
-pub use faults::{KINDS, Kind};
+pub use faults::{FAULT_KINDS, FaultKind};
 pub use run::{Failure, Summary, run};
-pub use sweep::{many, one};
+pub use sweep::{run_seed, run_seeds};

@@ -1,6 +1,6 @@
 //! The network between managers, and between workers and managers.
 
-use super::manager::Life;
+use super::manager::ManagerProcess;
 use super::runtime::{sleep, within};
 use super::world::World;
 use crate::rng::{PerMille, SeededRand};
@@ -13,17 +13,17 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// A machine: managers from 0, workers from [`WORKERS`].
+/// A machine: managers from 0, workers from [`FIRST_WORKER_ADDR`].
 pub(super) type Addr = usize;
 /// The first worker's address.
-pub(super) const WORKERS: Addr = 100;
+pub(super) const FIRST_WORKER_ADDR: Addr = 100;
 
 /// When a message is lost, keep-alive finds its connection broken after so long.
-const BROKEN_AFTER: Duration = Duration::from_secs(4);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What the network does to every message.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Weather {
+pub(super) struct NetworkConditions {
     /// Lost.
     pub(super) loss: PerMille,
     /// Delivered twice (between managers).
@@ -35,9 +35,9 @@ pub(super) struct Weather {
 }
 
 /// The network.
-pub(super) struct Net {
+pub(super) struct SimNet {
     rand: SeededRand,
-    weather: Mutex<Weather>,
+    conditions: Mutex<NetworkConditions>,
     /// How many cuts there are from one machine to another.
     cuts: Mutex<BTreeMap<(Addr, Addr), u32>>,
 }
@@ -52,23 +52,23 @@ pub(super) enum CallError {
 }
 
 /// The network as one manager's Raft sees it.
-pub(super) struct Wire {
+pub(super) struct SimTransport {
     /// From where.
     pub(super) from: Addr,
     /// The world.
     pub(super) world: Weak<World>,
 }
 
-// === impl Net ===
+// === impl SimNet ===
 
-impl Net {
-    pub(super) fn new(rand: SeededRand, weather: Weather) -> Net {
-        Net { rand, weather: Mutex::new(weather), cuts: Mutex::default() }
+impl SimNet {
+    pub(super) fn new(rand: SeededRand, conditions: NetworkConditions) -> SimNet {
+        SimNet { rand, conditions: Mutex::new(conditions), cuts: Mutex::default() }
     }
 
     /// Changes the weather.
-    pub(super) fn set_weather(&self, weather: Weather) {
-        *self.weather.lock() = weather;
+    pub(super) fn set_conditions(&self, conditions: NetworkConditions) {
+        *self.conditions.lock() = conditions;
     }
 
     /// Cuts the way from one machine to another, once more.
@@ -77,7 +77,7 @@ impl Net {
     }
 
     /// Takes one cut away.
-    pub(super) fn mend(&self, from: Addr, to: Addr) {
+    pub(super) fn heal(&self, from: Addr, to: Addr) {
         let mut cuts = self.cuts.lock();
         if let Some(n) = cuts.get_mut(&(from, to)) {
             *n -= 1;
@@ -88,30 +88,30 @@ impl Net {
     }
 
     /// True when nothing is cut between two machines.
-    pub(super) fn is_open(&self, a: Addr, b: Addr) -> bool {
+    pub(super) fn is_connected(&self, a: Addr, b: Addr) -> bool {
         let cuts = self.cuts.lock();
         !cuts.contains_key(&(a, b)) && !cuts.contains_key(&(b, a))
     }
 
     /// How long a message takes; `None` when it does not arrive.
-    fn fate(&self, from: Addr, to: Addr) -> Option<Duration> {
+    fn delivery_delay(&self, from: Addr, to: Addr) -> Option<Duration> {
         if from == to {
             return Some(Duration::from_micros(20));
         }
-        let weather = *self.weather.lock();
-        if self.cuts.lock().contains_key(&(from, to)) || self.rand.chance(weather.loss) {
+        let conditions = *self.conditions.lock();
+        if self.cuts.lock().contains_key(&(from, to)) || self.rand.chance(conditions.loss) {
             return None;
         }
-        let max = u64::try_from(weather.delay_max.as_micros()).unwrap_or(u64::MAX);
-        let usual = Duration::from_micros(self.rand.between(max / 10, max));
-        let straggles = self.rand.chance(weather.straggle);
-        Some(if straggles { usual + self.rand.millis(20, 400) } else { usual })
+        let max = u64::try_from(conditions.delay_max.as_micros()).unwrap_or(u64::MAX);
+        let base = Duration::from_micros(self.rand.between(max / 10, max));
+        let straggles = self.rand.chance(conditions.straggle);
+        Some(if straggles { base + self.rand.millis(20, 400) } else { base })
     }
 
     /// Another copy of a message, if there is one.
-    fn twice(&self, from: Addr, to: Addr) -> Option<Duration> {
-        let duplicate = self.weather.lock().duplicate;
-        self.rand.chance(duplicate).then(|| self.fate(from, to)).flatten()
+    fn duplicate_delay(&self, from: Addr, to: Addr) -> Option<Duration> {
+        let duplicate = self.conditions.lock().duplicate;
+        self.rand.chance(duplicate).then(|| self.delivery_delay(from, to)).flatten()
     }
 }
 
@@ -121,7 +121,7 @@ pub(super) async fn call<R, Fut>(
     from: Addr,
     to: usize,
     limit: Duration,
-    work: impl FnOnce(Arc<Life>) -> Fut + Send,
+    work: impl FnOnce(Arc<ManagerProcess>) -> Fut + Send,
 ) -> Result<R, CallError>
 where
     R: Send + 'static,
@@ -134,63 +134,63 @@ async fn exchange<R, Fut>(
     world: &Arc<World>,
     from: Addr,
     to: usize,
-    work: impl FnOnce(Arc<Life>) -> Fut + Send,
+    work: impl FnOnce(Arc<ManagerProcess>) -> Fut + Send,
 ) -> Result<R, CallError>
 where
     R: Send + 'static,
     Fut: Future<Output = R> + Send + 'static,
 {
-    let answer = match world.net.fate(from, to) {
+    let response = match world.net.delivery_delay(from, to) {
         Some(delay) => {
             sleep(delay).await;
-            match world.manager(to).life() {
-                Some(life) => life.run(work).await.ok_or(CallError::Lost),
+            match world.manager(to).process() {
+                Some(process) => process.run(work).await.ok_or(CallError::Lost),
                 None => Err(CallError::NotSent),
             }
         }
         None => {
-            sleep(BROKEN_AFTER).await;
+            sleep(KEEPALIVE_TIMEOUT).await;
             return Err(CallError::Lost);
         }
     };
-    match world.net.fate(to, from) {
+    match world.net.delivery_delay(to, from) {
         Some(delay) => {
             sleep(delay).await;
-            answer
+            response
         }
         None => {
-            sleep(BROKEN_AFTER).await;
+            sleep(KEEPALIVE_TIMEOUT).await;
             Err(CallError::Lost)
         }
     }
 }
 
-// === impl Wire ===
+// === impl SimTransport ===
 
 #[async_trait]
-impl PeerTransport for Wire {
+impl PeerTransport for SimTransport {
     async fn call(&self, target: u64, _member: &Member, call: PeerCall) -> Result<Bytes, PeerError> {
-        let unreachable = |why: &str| Err(PeerError::Unreachable(why.into()));
+        let unreachable = |reason: &str| Err(PeerError::Unreachable(reason.into()));
         let Some(world) = self.world.upgrade() else { return unreachable("the world is over") };
         let Some(to) = world.slot_of(target) else { return unreachable("nobody has this id") };
-        if let Some(delay) = world.net.twice(self.from, to) {
-            let (again, world) = (call.clone(), world.clone());
+        if let Some(delay) = world.net.duplicate_delay(self.from, to) {
+            let (duplicate, world) = (call.clone(), world.clone());
             world.clone().spawn(async move {
                 sleep(delay).await;
-                if let Some(life) = world.manager(to).life().filter(|l| l.raft_id == target) {
-                    let raft = life.raft.clone();
-                    life.group.spawn(async move { drop(raft.handle(again).await) });
+                if let Some(process) = world.manager(to).process().filter(|l| l.raft_id == target) {
+                    let raft = process.raft.clone();
+                    process.group.spawn(async move { drop(raft.handle(duplicate).await) });
                 }
             });
         }
-        let work = move |life: Arc<Life>| async move {
-            if life.raft_id != target {
+        let work = move |process: Arc<ManagerProcess>| async move {
+            if process.raft_id != target {
                 return Err(PeerError::Failed("another member lives here".into()));
             }
-            life.raft.handle(call).await
+            process.raft.handle(call).await
         };
         match exchange(&world, self.from, to, work).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(CallError::NotSent) => unreachable("connection refused"),
             Err(CallError::Lost) => Err(PeerError::Failed("connection reset".into())),
         }

@@ -1,7 +1,7 @@
 //! Partial partitions: some managers reach each other and others do not, while a majority stays fully connected.
 
 use super::net::Addr;
-use super::run::{Failure, late, verdict, write};
+use super::run::{Failure, check_violations, liveness_failure, write_cluster_label};
 use super::runtime::{sleep, within};
 use super::world::World;
 use crate::rng::SeededRand;
@@ -14,9 +14,9 @@ use store::StoreClient as _;
 /// L13: how long a connected majority may take to acknowledge a write.
 const RECOVERY_MAX: Duration = Duration::from_secs(20);
 /// Timeout of one attempt to write.
-const ATTEMPT_MAX: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The shape of a partial partition. Each contains a majority whose members all reach each other, and the old leader is not part of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(super) struct Partition {
 // === impl Topology ===
 
 impl Topology {
-    pub(super) fn draw(rand: &SeededRand) -> Topology {
+    pub(super) fn random(rand: &SeededRand) -> Topology {
         *rand.pick(&TOPOLOGIES).expect("the list is not empty")
     }
 
@@ -92,13 +92,15 @@ pub(super) async fn majority_recovers(
     topology: Topology,
     rand: &SeededRand,
 ) -> Result<(), Failure> {
-    let Some(leader) = world.leader() else { return Err(late(world, "L1", "there is no leader")) };
+    let Some(leader) = world.leader() else { return Err(liveness_failure(world, "L1", "there is no leader")) };
     let Partition { cuts, majority } = topology.apply(world.managers.len(), leader, rand);
     world.event("world", format_args!("{topology:?}: m{leader} leads, the majority is {majority:?}"));
     cuts.iter().for_each(|(from, to)| world.net.cut(*from, *to));
-    if let Some(life) = world.manager(leader).life().filter(|_| rand.chance(500)) {
-        let unconfirmed = life.run(move |life| async move { write(&Ok(life.client.local()), &life, leader).await });
-        let _outcome_is_unknown = within(RETRY, unconfirmed).await;
+    if let Some(process) = world.manager(leader).process().filter(|_| rand.chance(500)) {
+        let unconfirmed = process.run(move |process| async move {
+            write_cluster_label(&Ok(process.client.local()), &process, leader).await
+        });
+        let _outcome_is_unknown = within(RETRY_DELAY, unconfirmed).await;
     }
     let recovered = pin!(async {
         for manager in majority.iter().cycle() {
@@ -113,38 +115,47 @@ pub(super) async fn majority_recovers(
         }
     });
     let outcome = within(RECOVERY_MAX, select(recovered, old_client)).await;
-    cuts.iter().for_each(|(from, to)| world.net.mend(*from, *to));
+    cuts.iter().for_each(|(from, to)| world.net.heal(*from, *to));
     if !matches!(outcome, Some(Either::Left(_))) {
-        let what = format!("{topology:?}: managers {majority:?} reach each other and acknowledge no write");
-        return Err(late(world, "L13", &what));
+        let message = format!("{topology:?}: managers {majority:?} reach each other and acknowledge no write");
+        return Err(liveness_failure(world, "L13", &message));
     }
-    verdict(world)
+    check_violations(world)
 }
 
 async fn try_write(world: &World, manager: Addr) -> bool {
-    sleep(RETRY).await;
-    let Some(life) = world.manager(manager).life() else { return false };
-    let written = life.run(move |life| async move { write(&life.client.current().await, &life, manager).await });
-    matches!(within(ATTEMPT_MAX, written).await, Some(Some(Ok(()))))
+    sleep(RETRY_DELAY).await;
+    let Some(process) = world.manager(manager).process() else { return false };
+    let written = process.run(move |process| async move {
+        write_cluster_label(&process.client.current().await, &process, manager).await
+    });
+    matches!(within(ATTEMPT_TIMEOUT, written).await, Some(Some(Ok(()))))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::faults::{CALM, Shape};
-    use super::super::run::found;
+    use super::super::faults::{RELIABLE_NETWORK, Scenario};
+    use super::super::run::bootstrap;
     use super::*;
     use openraft_rt::AsyncRuntime as _;
     use openraft_rt_sim::SimRuntime;
 
     /// Runs a scenario on a new, healthy cluster.
-    fn on_cluster<T: Send>(seed: u64, managers: usize, scenario: impl AsyncFnOnce(&Arc<World>) -> T) -> T {
+    fn with_cluster<T: Send>(seed: u64, managers: usize, test: impl AsyncFnOnce(&Arc<World>) -> T) -> T {
         crate::trace::begin(false);
-        let shape = Shape { managers, workers: 1, kinds: Vec::new(), weather: CALM, stay_gone: 0, ..Shape::draw(seed) };
+        let scenario = Scenario {
+            managers,
+            workers: 1,
+            fault_kinds: Vec::new(),
+            conditions: RELIABLE_NETWORK,
+            permanently_down: 0,
+            ..Scenario::generate(seed)
+        };
         SimRuntime::with_seed(seed).block_on(async {
-            let world = World::new(seed, shape, None);
-            within(Duration::from_secs(60), found(&world)).await.expect("the cluster starts");
-            let outcome = scenario(&world).await;
-            world.end();
+            let world = World::new(seed, scenario, None);
+            within(Duration::from_secs(60), bootstrap(&world)).await.expect("the cluster starts");
+            let outcome = test(&world).await;
+            world.shut_down();
             outcome
         })
     }
@@ -156,7 +167,8 @@ mod tests {
         for (managers, topology) in [5, 7].into_iter().flat_map(|n| TOPOLOGIES.map(|topology| (n, topology))) {
             for seed in 0..3 {
                 let rand = SeededRand::new(seed, "partial partition");
-                let outcome = on_cluster(seed, managers, async |world| majority_recovers(world, topology, &rand).await);
+                let outcome =
+                    with_cluster(seed, managers, async |world| majority_recovers(world, topology, &rand).await);
                 failures.extend(outcome.err().map(|failure| format!("{managers} managers, seed {seed}: {failure}")));
             }
         }
@@ -167,13 +179,13 @@ mod tests {
     #[test]
     fn leader_survives_a_short_stall_of_all_followers() {
         for seed in 0..3 {
-            on_cluster(seed, 5, async |world| {
-                let term = || world.manager(0).life().and_then(|life| life.raft.leading_term());
+            with_cluster(seed, 5, async |world| {
+                let term = || world.manager(0).process().and_then(|process| process.raft.leading_term());
                 let before = term().expect("the founder leads");
-                let followers: Vec<_> = world.managers[1..].iter().filter_map(|m| m.life()).collect();
-                followers.iter().for_each(|life| life.group.pause());
+                let followers: Vec<_> = world.managers[1..].iter().filter_map(|m| m.process()).collect();
+                followers.iter().for_each(|process| process.group.pause());
                 sleep(Duration::from_millis(1500)).await;
-                followers.iter().for_each(|life| life.group.resume());
+                followers.iter().for_each(|process| process.group.resume());
                 sleep(Duration::from_secs(10)).await;
                 assert_eq!(term(), Some(before), "seed {seed}");
             });
@@ -184,11 +196,12 @@ mod tests {
     #[test]
     fn paused_leader_recovers_when_one_follower_returns() {
         for outage in 4..12 {
-            on_cluster(outage, 3, async |world| {
+            with_cluster(outage, 3, async |world| {
                 world.managers[1..].iter().for_each(|manager| manager.crash(world, false));
-                let life = world.manager(0).life().expect("the founder runs");
-                let unconfirmed = life.run(|life| async move { write(&Ok(life.client.local()), &life, 0).await });
-                let _outcome_is_unknown = within(RETRY, unconfirmed).await;
+                let process = world.manager(0).process().expect("the founder runs");
+                let unconfirmed = process
+                    .run(|process| async move { write_cluster_label(&Ok(process.client.local()), &process, 0).await });
+                let _outcome_is_unknown = within(RETRY_DELAY, unconfirmed).await;
                 sleep(Duration::from_secs(outage)).await;
                 world.manager(1).start(world).await;
                 let recovered = within(Duration::from_secs(3), async { while !try_write(world, 0).await {} }).await;

@@ -1,18 +1,18 @@
 //! One run from its seed to its verdict.
 
-use super::faults::{CALM, Kind, Shape, rage, regroup};
+use super::faults::{FaultKind, RELIABLE_NETWORK, Scenario, inject_faults, restore_membership};
 use super::manager::Manager;
 use super::partial::{Topology, majority_recovers};
 use super::runtime::{panic_text, sleep, within};
-use super::user::{LABEL, LABEL_VALUES, NAMES, User};
-use super::worker::{HEARTBEAT, Loss};
+use super::user::{LABEL, LABEL_VALUES, SERVICE_NAMES, User};
+use super::worker::{CrashScope, HEARTBEAT};
 use super::world::{Phase, World};
-use crate::layer3::{Bug, Options};
-use crate::marks::Marks;
+use crate::coverage::Coverage;
+use crate::layer3::{Bug, RunOptions};
 use crate::rng::SeededRand;
 use crate::trace::{self, Fingerprint};
-use control::lacks;
-use invariants::{Violation, check_drained, check_suited, settled};
+use control::unmet_dependency;
+use invariants::{Violation, check_converged, check_drained, check_node_suitability};
 use model::{Cluster, ClusterSpec, Node, NodeSpec, NodeStatus, RebalancePolicy, TaskId, Timestamp, testing};
 use openraft_rt::AsyncRuntime as _;
 use openraft_rt_sim::SimRuntime;
@@ -24,17 +24,17 @@ use std::time::Duration;
 use store::{Change, Snapshot, Store, StoreClient as _, Transaction};
 
 /// How long founding the cluster may take.
-const FOUNDING_MAX: Duration = Duration::from_secs(20);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long what was under way when the storm ended may take to end.
-const FINISH_MAX: Duration = Duration::from_secs(60);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// L1: how long a healed cluster may take to have a leader.
-const ELECTION_MAX: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// L2, L4, L5, L7: how long it may take until all is as it is wanted.
-const SETTLE_MAX: Duration = Duration::from_secs(90);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// L3: for a fresh write.
-const WRITE_MAX: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A run that went well.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,130 +50,134 @@ pub struct Summary {
     /// Leader changes.
     pub leader_changes: u64,
     /// Faults of each kind.
-    pub faults: BTreeMap<Kind, u64>,
+    pub faults: BTreeMap<FaultKind, u64>,
     /// What the control loops did (M3).
-    pub marks: Marks,
+    pub coverage: Coverage,
 }
 
 /// A run that did not.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("at {:.3} s: {}", at.as_secs_f64(), what.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+#[error("at {:.3} s: {}", at.as_secs_f64(), violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
 pub struct Failure {
     /// When.
     pub at: Duration,
     /// What was found.
-    pub what: Vec<Violation>,
+    pub violations: Vec<Violation>,
 }
 
 /// Runs a seed, and leaves its trace in [`trace`].
 ///
 /// # Errors
 /// What was wrong.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
     trace::begin(options.print);
-    let shape = Shape::draw(seed);
-    let ran = std::panic::catch_unwind(AssertUnwindSafe(|| {
+    let scenario = Scenario::generate(seed);
+    let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
         SimRuntime::with_seed(seed).block_on(async {
-            let world = World::new(seed, shape, options.bug);
-            let outcome = story(&world, seed).await;
-            world.end();
+            let world = World::new(seed, scenario, options.bug);
+            let outcome = run_phases(&world, seed).await;
+            world.shut_down();
             outcome
         })
     }));
-    ran.unwrap_or_else(|payload| {
-        let what = Violation { invariant: "panic", what: panic_text(&*payload) };
-        Err(Failure { at: trace::now(), what: vec![what] })
+    result.unwrap_or_else(|payload| {
+        let what = Violation { invariant: "panic", message: panic_text(&*payload) };
+        Err(Failure { at: trace::now(), violations: vec![what] })
     })
 }
 
-async fn story(world: &Arc<World>, seed: u64) -> Result<Summary, Failure> {
-    let shape = &world.shape;
-    world.event("world", format_args!("{} managers, {} workers, {:?}", shape.managers, shape.workers, shape.kinds));
-    if within(FOUNDING_MAX, found(world)).await.is_none() {
-        world.broken("the cluster was not founded in time");
+async fn run_phases(world: &Arc<World>, seed: u64) -> Result<Summary, Failure> {
+    let scenario = &world.scenario;
+    world.event(
+        "world",
+        format_args!("{} managers, {} workers, {:?}", scenario.managers, scenario.workers, scenario.fault_kinds),
+    );
+    if within(BOOTSTRAP_TIMEOUT, bootstrap(world)).await.is_none() {
+        world.report_panic("the cluster was not founded in time");
     }
-    verdict(world)?;
-    storm(world, seed).await?;
-    calm(world, seed).await?;
-    last_words(world, seed).await?;
-    if shape.managers >= 5 {
+    check_violations(world)?;
+    run_fault_phase(world, seed).await?;
+    run_recovery_phase(world, seed).await?;
+    check_final_writes(world, seed).await?;
+    if scenario.managers >= 5 {
         let rand = SeededRand::new(seed, "partial partition");
-        majority_recovers(world, Topology::draw(&rand), &rand).await?;
+        majority_recovers(world, Topology::random(&rand), &rand).await?;
     }
-    let desk = world.desk.lock();
-    if let Err(e) = desk.history.check() {
-        let what = vec![Violation { invariant: "S9", what: e.to_string() }];
-        return Err(Failure { at: world.elapsed(), what });
+    let run_state = world.run_state.lock();
+    if let Err(e) = run_state.history.check() {
+        let what = vec![Violation { invariant: "S9", message: e.to_string() }];
+        return Err(Failure { at: world.elapsed(), violations: what });
     }
-    let judge = world.judge.lock();
+    let checker = world.checker.lock();
     Ok(Summary {
         fingerprint: trace::fingerprint(),
         elapsed: world.elapsed(),
-        operations: desk.history.len(),
-        commits: judge.commits,
-        leader_changes: judge.leader_changes,
-        faults: desk.faults.clone(),
-        marks: judge.marks.clone(),
+        operations: run_state.history.len(),
+        commits: checker.commits,
+        leader_changes: checker.leader_changes,
+        faults: run_state.faults.clone(),
+        coverage: checker.coverage.clone(),
     })
 }
 
 /// What the judge has found so far, and what panicked.
-pub(super) fn verdict(world: &World) -> Result<(), Failure> {
-    let panics = world.managers.iter().filter_map(Manager::life).filter_map(|l| l.group.panic());
-    let mut what: Vec<Violation> = panics.map(|what| Violation { invariant: "panic", what }).collect();
-    what.extend_from_slice(world.judge.lock().violations());
-    if what.is_empty() { Ok(()) } else { Err(Failure { at: world.elapsed(), what }) }
+pub(super) fn check_violations(world: &World) -> Result<(), Failure> {
+    let panics = world.managers.iter().filter_map(Manager::process).filter_map(|l| l.group.panic());
+    let mut what: Vec<Violation> = panics.map(|what| Violation { invariant: "panic", message: what }).collect();
+    what.extend_from_slice(world.checker.lock().violations());
+    if what.is_empty() { Ok(()) } else { Err(Failure { at: world.elapsed(), violations: what }) }
 }
 
-pub(super) fn late(world: &World, invariant: &'static str, what: &str) -> Failure {
-    let what = Violation { invariant, what: what.to_owned() };
+pub(super) fn liveness_failure(world: &World, invariant: &'static str, what: &str) -> Failure {
+    let what = Violation { invariant, message: what.to_owned() };
     world.event("judge", format_args!("{what}"));
-    Failure { at: world.elapsed(), what: vec![what] }
+    Failure { at: world.elapsed(), violations: vec![what] }
 }
 
 // --- founding ---
 
-pub(super) async fn found(world: &Arc<World>) {
-    world.net.set_weather(CALM);
+pub(super) async fn bootstrap(world: &Arc<World>) {
+    world.net.set_conditions(RELIABLE_NETWORK);
     for manager in &world.managers {
         manager.start(world).await;
     }
-    let Some(first) = world.manager(0).life() else { return };
-    let found = async {
+    let Some(first) = world.manager(0).process() else { return };
+    let initialize = async {
         first.raft.initialize(world.manager(0).member()).await.map_err(|e| e.to_string())?;
-        let leads = first.raft.wait_view("leadership", FOUNDING_MAX, |v| v.role == Role::Leader).await;
+        let leads = first.raft.wait_view("leadership", BOOTSTRAP_TIMEOUT, |v| v.role == Role::Leader).await;
         leads.map_err(|e| e.to_string())?;
         for manager in &world.managers[1..] {
             let (id, member) = (manager.raft_id(), manager.member());
-            first.raft.add_learner(id, member, FOUNDING_MAX).await.map_err(|e| e.to_string())?;
-            first.raft.promote_to_voter(id, FOUNDING_MAX).await.map_err(|e| e.to_string())?;
+            first.raft.add_learner(id, member, BOOTSTRAP_TIMEOUT).await.map_err(|e| e.to_string())?;
+            first.raft.promote_to_voter(id, BOOTSTRAP_TIMEOUT).await.map_err(|e| e.to_string())?;
         }
-        first.client.propose(inventory(world)).await.map_err(|e| e.to_string())
+        first.client.propose(initial_objects(world)).await.map_err(|e| e.to_string())
     };
-    if let Err(error) = found.await {
-        return world.broken(&format!("the cluster cannot be founded: {error}"));
+    if let Err(error) = initialize.await {
+        return world.report_panic(&format!("the cluster cannot be founded: {error}"));
     }
     for worker in &world.workers {
         worker.start(world);
     }
     loop {
-        let state = world.judge.lock().state();
-        if wrong_nodes(world, &state).is_empty() {
+        let state = world.checker.lock().state();
+        if nodes_in_wrong_state(world, &state).is_empty() {
             return;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The cluster object and a node for each worker.
-fn inventory(world: &World) -> Transaction {
+fn initial_objects(world: &World) -> Transaction {
     let mut tx = Transaction::new(world.wall_time());
     let mut spec = ClusterSpec { heartbeat_period: HEARTBEAT, ..ClusterSpec::default() };
-    if world.shape.spreads_on_join {
+    if world.scenario.rebalance_on_join {
         spec.policy.rebalance = RebalancePolicy::OnJoin;
     }
     let cluster = Cluster { spec, ..testing::cluster() };
-    let (cluster, ingress) = control::change::network::first(&cluster, testing::id(1)).expect("its pool is large");
+    let (cluster, ingress) =
+        control::change::network::initial_ingress(&cluster, testing::id(1)).expect("its pool is large");
     tx.create(cluster);
     tx.create(ingress);
     for (n, worker) in world.workers.iter().enumerate() {
@@ -192,73 +196,75 @@ fn inventory(world: &World) -> Transaction {
 
 // --- the storm ---
 
-async fn storm(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
-    world.net.set_weather(world.shape.weather);
-    world.enter(Phase::Storm);
-    for n in 0..world.shape.users {
+async fn run_fault_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
+    world.net.set_conditions(world.scenario.conditions);
+    world.set_phase(Phase::Storm);
+    for n in 0..world.scenario.users {
         let rand = SeededRand::new(seed, &format!("user {n}"));
-        world.spawn(Arc::new(User { name: format!("u{n}"), rand }).work(world.clone()));
+        world.spawn(Arc::new(User { name: format!("u{n}"), rand }).run(world.clone()));
     }
-    world.spawn(rage(world.clone(), seed));
-    let begun = world.elapsed();
-    while world.elapsed() - begun < world.shape.storm {
-        sleep(LOOK_EVERY).await;
-        verdict(world)?;
+    world.spawn(inject_faults(world.clone(), seed));
+    let started = world.elapsed();
+    while world.elapsed() - started < world.scenario.fault_duration {
+        sleep(POLL_INTERVAL).await;
+        check_violations(world)?;
     }
-    world.enter(Phase::Calm);
-    world.net.set_weather(CALM);
-    let begun = world.elapsed();
+    world.set_phase(Phase::Calm);
+    world.net.set_conditions(RELIABLE_NETWORK);
+    let started = world.elapsed();
     loop {
-        let (raging, idle) = {
-            let desk = world.desk.lock();
-            (desk.raging, desk.idle)
+        let (active_faults, finished_users) = {
+            let run_state = world.run_state.lock();
+            (run_state.active_faults, run_state.finished_users)
         };
-        if raging == 0 && idle == world.shape.users {
+        if active_faults == 0 && finished_users == world.scenario.users {
             return Ok(());
         }
-        if world.elapsed() - begun > FINISH_MAX {
-            return Err(late(
+        if world.elapsed() - started > FINISH_TIMEOUT {
+            return Err(liveness_failure(
                 world,
                 "L3",
-                &format!("{raging} faults and {} users have not ended", world.shape.users - idle),
+                &format!("{active_faults} faults and {} users have not ended", world.scenario.users - finished_users),
             ));
         }
-        sleep(LOOK_EVERY).await;
-        verdict(world)?;
+        sleep(POLL_INTERVAL).await;
+        check_violations(world)?;
     }
 }
 
 // --- the calm after it ---
 
-async fn calm(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
+async fn run_recovery_phase(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
     world.end_task_failures();
-    let manners = world.shape.manners(world.bug == Some(Bug::AckBeforeSync));
+    let behavior = world.scenario.disk_behavior(world.bug == Some(Bug::AckBeforeSync));
     for manager in &world.managers {
-        manager.disk.set(|m| (m.sync_min, m.sync_max) = (manners.sync_min, manners.sync_max));
-        if manager.life().is_none() {
+        manager.disk.configure(|m| (m.sync_min, m.sync_max) = (behavior.sync_min, behavior.sync_max));
+        if manager.process().is_none() {
             manager.start(world).await;
         }
     }
     for (n, worker) in world.workers.iter().enumerate() {
-        if n < world.shape.stay_gone {
-            let _was_gone_already = worker.crash(world, Loss::Containers);
+        if n < world.scenario.permanently_down {
+            let _was_running = worker.crash(world, CrashScope::Containers);
         } else {
-            worker.come_back(world);
+            worker.restart(world);
         }
     }
-    world.desk.lock().raging += 1;
-    world.spawn(regroup(world.clone(), seed));
-    let begun = world.elapsed();
+    world.run_state.lock().active_faults += 1;
+    world.spawn(restore_membership(world.clone(), seed));
+    let started = world.elapsed();
     loop {
-        sleep(LOOK_EVERY).await;
-        verdict(world)?;
-        let waited = world.elapsed() - begun;
-        if world.leader().is_none() && waited > ELECTION_MAX {
-            return Err(late(world, "L1", "there is no leader"));
+        sleep(POLL_INTERVAL).await;
+        check_violations(world)?;
+        let waited = world.elapsed() - started;
+        if world.leader().is_none() && waited > ELECTION_TIMEOUT {
+            return Err(liveness_failure(world, "L1", "there is no leader"));
         }
-        match unsettled(world) {
+        match first_unmet_condition(world) {
             None => return Ok(()),
-            Some((invariant, what)) if waited > SETTLE_MAX => return Err(late(world, invariant, &what)),
+            Some((invariant, what)) if waited > CONVERGENCE_TIMEOUT => {
+                return Err(liveness_failure(world, invariant, &what));
+            }
             Some(_) => {}
         }
     }
@@ -266,32 +272,32 @@ async fn calm(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
 
 /// The first thing that is not as it should be in the end.
 // Promise: L1, L2, L4, L7
-fn unsettled(world: &World) -> Option<(&'static str, String)> {
+fn first_unmet_condition(world: &World) -> Option<(&'static str, String)> {
     let Some(leader) = world.leader() else { return Some(("L1", "there is no leader".into())) };
-    if world.desk.lock().raging > 0 {
+    if world.run_state.lock().active_faults > 0 {
         return Some(("L2", "the group is not whole".into()));
     }
-    let state = world.manager(leader).life()?.store.snapshot();
-    let wrong = wrong_nodes(world, &state);
+    let state = world.manager(leader).process()?.store.snapshot();
+    let wrong = nodes_in_wrong_state(world, &state);
     if !wrong.is_empty() {
         return Some(("L7", format!("these nodes' state is not what it should be: {wrong:?}")));
     }
-    if let Err(all) = settled(&state)
+    if let Err(all) = check_converged(&state)
         && let Some(first) = all.iter().find(|u| !u.explained)
     {
         return Some(("L4", first.to_string()));
     }
-    if let Some(idle) = state.services().find(|s| s.progress.waits.is_some() && lacks(&state, s).is_none()) {
+    if let Some(idle) = state.services().find(|s| s.progress.waits.is_some() && unmet_dependency(&state, s).is_none()) {
         return Some(("L4", format!("service {} waits, and those before it have come far enough", idle.spec.name)));
     }
-    if let Some(misplaced) = misplaced(&state) {
-        return Some((misplaced.invariant, misplaced.what));
+    if let Some(misplaced) = find_misplaced_task(&state) {
+        return Some((misplaced.invariant, misplaced.message));
     }
-    if let Some(what) = orphans(world, &state) {
+    if let Some(what) = find_orphan(world, &state) {
         return Some(("S29", what));
     }
     // S4, L2.
-    let states = world.managers.iter().map(|m| m.life().map(|l| l.store.snapshot()));
+    let states = world.managers.iter().map(|m| m.process().map(|l| l.store.snapshot()));
     for (manager, other) in world.managers.iter().zip(states) {
         let same = other.is_some_and(|o| o.index() == state.index() && Store::encode(&o) == Store::encode(&state));
         if !same {
@@ -301,54 +307,58 @@ fn unsettled(world: &World) -> Option<(&'static str, String)> {
     None
 }
 
-fn wrong_nodes(world: &World, state: &Snapshot) -> Vec<String> {
+fn nodes_in_wrong_state(world: &World, state: &Snapshot) -> Vec<String> {
     if state.nodes().len() < world.workers.len() {
         return vec!["all".into()];
     }
-    let gone: BTreeSet<_> = world.workers.iter().filter(|w| w.gone_since().is_some()).map(|w| w.id.clone()).collect();
-    let judge = world.judge.lock();
-    judge.wrong_nodes(state, |id| gone.contains(id)).into_iter().map(|id| world.name_of(id)).collect()
+    let gone: BTreeSet<_> = world.workers.iter().filter(|w| w.down_since().is_some()).map(|w| w.id.clone()).collect();
+    let checker = world.checker.lock();
+    checker.nodes_in_wrong_state(state, |id| gone.contains(id)).into_iter().map(|id| world.name_of(id)).collect()
 }
 
 /// S18: a task that is where it must not be, since whenever.
-fn misplaced(state: &Snapshot) -> Option<Violation> {
+fn find_misplaced_task(state: &Snapshot) -> Option<Violation> {
     let end_of_time = Timestamp(u64::MAX);
     let mut found = check_drained(state, end_of_time, Duration::ZERO, &BTreeMap::new());
-    found.extend(check_suited(state, end_of_time, Duration::ZERO));
+    found.extend(check_node_suitability(state, end_of_time, Duration::ZERO));
     found.into_iter().next()
 }
 
 /// Containers that run on a node and should not.
-fn orphans(world: &World, state: &Snapshot) -> Option<String> {
-    let wanted = |id: &TaskId| state.task(id).is_some_and(|t| t.is_wanted());
-    let here = world.workers.iter().filter(|w| w.gone_since().is_none());
-    here.flat_map(|w| w.running().into_iter().map(move |t| (w, t)))
+fn find_orphan(world: &World, state: &Snapshot) -> Option<String> {
+    let wanted = |id: &TaskId| state.task(id).is_some_and(|t| t.should_run());
+    let alive = world.workers.iter().filter(|w| w.down_since().is_none());
+    alive
+        .flat_map(|w| w.running_tasks().into_iter().map(move |t| (w, t)))
         .find(|(_, t)| !wanted(t))
         .map(|(w, t)| format!("{} runs task {t}, which is not wanted", w.name))
 }
 
 /// L3, and the end of the history: a write through every manager is acknowledged, and everything is read once more.
 // Promise: L3
-async fn last_words(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
+async fn check_final_writes(world: &Arc<World>, seed: u64) -> Result<(), Failure> {
     for (n, manager) in world.managers.iter().enumerate() {
-        let Some(life) = manager.life() else { continue };
-        let written = life.run(|life| async move { write(&life.client.current().await, &life, n).await });
-        match within(WRITE_MAX, written).await {
+        let Some(process) = manager.process() else { continue };
+        let written = process
+            .run(|process| async move { write_cluster_label(&process.client.current().await, &process, n).await });
+        match within(WRITE_TIMEOUT, written).await {
             Some(Some(Ok(()))) => {}
-            outcome => return Err(late(world, "L3", &format!("a write through {}: {outcome:?}", manager.name))),
+            outcome => {
+                return Err(liveness_failure(world, "L3", &format!("a write through {}: {outcome:?}", manager.name)));
+            }
         }
-        verdict(world)?;
+        check_violations(world)?;
     }
     let user = User { name: "last".into(), rand: SeededRand::new(seed, "last") };
-    for name in NAMES {
-        let _noted = user.read(world, name).await;
+    for name in SERVICE_NAMES {
+        let _recorded = user.read(world, name).await;
     }
-    verdict(world)
+    check_violations(world)
 }
 
-pub(super) async fn write(
+pub(super) async fn write_cluster_label(
     current: &Result<Snapshot, store::ReadError>,
-    life: &super::manager::Life,
+    process: &super::manager::ManagerProcess,
     n: usize,
 ) -> Result<(), String> {
     let current = current.as_ref().map_err(ToString::to_string)?;
@@ -356,5 +366,5 @@ pub(super) async fn write(
     cluster.spec.labels.insert("fresh".into(), n.to_string());
     let mut tx = Transaction::new(Timestamp::default());
     tx.changes.push(Change::Put(cluster.into()));
-    life.client.propose(tx).await.map(drop).map_err(|e| e.to_string())
+    process.client.propose(tx).await.map(drop).map_err(|e| e.to_string())
 }

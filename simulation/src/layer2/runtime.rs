@@ -15,14 +15,14 @@ use std::time::Duration;
 
 /// The runtime that managers run on: [`SimRuntime`], where a task belongs to the group of the task that spawned it.
 #[derive(Debug)]
-pub(super) struct Rt(SimRuntime);
+pub(super) struct GroupRuntime(SimRuntime);
 
 /// The tasks of one process.
 #[derive(Default)]
-pub(super) struct Group(Mutex<State>);
+pub(super) struct TaskGroup(Mutex<GroupState>);
 
 #[derive(Default)]
-struct State {
+struct GroupState {
     dead: bool,
     paused: bool,
     tasks: Vec<Weak<dyn Kill>>,
@@ -38,23 +38,23 @@ trait Kill: Send + Sync {
 }
 
 /// A task's future, where the group can reach it; empty once it is killed.
-struct Slot<F>(Mutex<Option<Pin<Box<F>>>>);
+struct FutureSlot<F>(Mutex<Option<Pin<Box<F>>>>);
 
-struct Owned<F> {
-    slot: Arc<Slot<F>>,
-    group: Arc<Group>,
+struct GroupFuture<F> {
+    slot: Arc<FutureSlot<F>>,
+    group: Arc<TaskGroup>,
 }
 
 thread_local! {
     /// The group of the task that is being polled.
-    static CURRENT: RefCell<Option<Arc<Group>>> = const { RefCell::new(None) };
+    static CURRENT_GROUP: RefCell<Option<Arc<TaskGroup>>> = const { RefCell::new(None) };
 }
 
-// === impl Group ===
+// === impl TaskGroup ===
 
-impl Group {
+impl TaskGroup {
     /// A process that begins.
-    pub(super) fn new() -> Arc<Group> {
+    pub(super) fn new() -> Arc<TaskGroup> {
         Arc::default()
     }
 
@@ -94,11 +94,11 @@ impl Group {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        drop(SimRuntime::spawn(self.own(future)));
+        drop(SimRuntime::spawn(self.adopt(future)));
     }
 
-    fn own<F: Future + Send + 'static>(self: &Arc<Self>, future: F) -> Owned<F> {
-        let slot = Arc::new(Slot(Mutex::new(Some(Box::pin(future)))));
+    fn adopt<F: Future + Send + 'static>(self: &Arc<Self>, future: F) -> GroupFuture<F> {
+        let slot = Arc::new(FutureSlot(Mutex::new(Some(Box::pin(future)))));
         let mut state = self.0.lock();
         if state.dead {
             slot.kill();
@@ -107,14 +107,14 @@ impl Group {
             state.tasks.retain(|task| task.strong_count() > 0);
             state.prune_at = 2 * state.tasks.len();
         }
-        let task: Weak<Slot<F>> = Arc::downgrade(&slot);
+        let task: Weak<FutureSlot<F>> = Arc::downgrade(&slot);
         state.tasks.push(task);
         drop(state);
-        Owned { slot, group: self.clone() }
+        GroupFuture { slot, group: self.clone() }
     }
 }
 
-impl<F: Send> Kill for Slot<F> {
+impl<F: Send> Kill for FutureSlot<F> {
     fn kill(&self) {
         let future = self.0.lock().take();
         // Outside the lock: what is dropped may wake or spawn.
@@ -122,9 +122,9 @@ impl<F: Send> Kill for Slot<F> {
     }
 }
 
-// === impl Owned ===
+// === impl GroupFuture ===
 
-impl<F: Future> Future for Owned<F> {
+impl<F: Future> Future for GroupFuture<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
@@ -137,9 +137,9 @@ impl<F: Future> Future for Owned<F> {
             }
         }
         let Some(mut future) = this.slot.0.lock().take() else { return Poll::Pending };
-        let before = CURRENT.replace(Some(this.group.clone()));
+        let before = CURRENT_GROUP.replace(Some(this.group.clone()));
         let polled = std::panic::catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx)));
-        CURRENT.set(before);
+        CURRENT_GROUP.set(before);
         match polled {
             Ok(Poll::Ready(output)) => Poll::Ready(output),
             Ok(Poll::Pending) => {
@@ -156,9 +156,9 @@ impl<F: Future> Future for Owned<F> {
     }
 }
 
-// === impl Rt ===
+// === impl GroupRuntime ===
 
-impl AsyncRuntime for Rt {
+impl AsyncRuntime for GroupRuntime {
     type JoinError = <SimRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <SimRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <SimRuntime as AsyncRuntime>::Sleep;
@@ -176,8 +176,8 @@ impl AsyncRuntime for Rt {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        match CURRENT.with_borrow(Clone::clone) {
-            Some(group) => SimRuntime::spawn(group.own(future)),
+        match CURRENT_GROUP.with_borrow(Clone::clone) {
+            Some(group) => SimRuntime::spawn(group.adopt(future)),
             None => SimRuntime::spawn(future),
         }
     }
@@ -207,7 +207,7 @@ impl AsyncRuntime for Rt {
     }
 
     fn new(threads: usize) -> Self {
-        Rt(SimRuntime::new(threads))
+        GroupRuntime(SimRuntime::new(threads))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
@@ -231,8 +231,8 @@ where
 }
 
 /// Waits.
-pub(super) async fn sleep(pause: Duration) {
-    SimRuntime::sleep(pause).await;
+pub(super) async fn sleep(duration: Duration) {
+    SimRuntime::sleep(duration).await;
 }
 
 /// The future's output, unless `limit` passes first.

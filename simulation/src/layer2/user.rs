@@ -1,17 +1,17 @@
 //! Users: they ask any manager, as the API would for them, and write down what they were told.
 
-use super::manager::Life;
+use super::manager::ManagerProcess;
 use super::runtime::{sleep, within};
 use super::world::{Phase, World};
-use crate::history::{Ask, Mark, Operation, Told};
+use crate::history::{Invocation, Operation, Outcome, WriteId};
 use crate::rng::SeededRand;
-use control::change::service::{self, Update};
-use control::change::{Refusal, network};
+use control::change::service::{self, ServiceUpdate};
+use control::change::{Rejection, network};
 use model::{
-    Availability, Concurrency, ContainerSpec, CronSpec, EndpointSpec, FailureAction, Mode, Mount, Network, NetworkId,
-    NetworkRequest, NetworkSpec, NetworkTarget, Node, OnNodeLoss, Placement, Preference, ResourceRequirements,
-    Resources, RestartPolicy, Service, ServiceName, ServiceSpec, SubnetSpec, TaskSpec, Timestamp, Until, UpdateConfig,
-    UpdateOrder, UpdateState, UpdateStatus, testing,
+    Availability, Concurrency, ContainerSpec, CronSpec, DependencyCondition, EndpointSpec, FailureAction, Mode, Mount,
+    Network, NetworkId, NetworkRequest, NetworkSpec, NetworkTarget, Node, OnNodeLoss, Placement, Preference,
+    ResourceRequirements, Resources, RestartPolicy, Service, ServiceName, ServiceSpec, SubnetSpec, TaskSpec, Timestamp,
+    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, testing,
 };
 use seams::RandExt as _;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use store::{Change, Conflict, Object, ObjectId, ProposeError, Snapshot, StoreClient as _, Transaction};
 
 /// Users look for the same few names, so that they meet.
-pub(super) const NAMES: [&str; 5] = ["web", "api", "db", "job", "cron"];
+pub(super) const SERVICE_NAMES: [&str; 5] = ["web", "api", "db", "job", "cron"];
 /// Its failed updates are rolled back, and with them the mark that the last user left: what users are told of it is not judged.
 const ROLLED_BACK: &str = "db";
 /// The label of nodes that some services ask for, and the values that it has.
@@ -29,18 +29,18 @@ pub(super) const LABEL_VALUES: [&str; 2] = ["ssd", "hdd"];
 /// Replicas of a service at most.
 const REPLICAS_MAX: u64 = 4;
 /// How long a user waits.
-const PATIENCE: Duration = Duration::from_secs(6);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The networks that users make and remove.
 const NETWORKS: [&str; 2] = ["front", "back"];
 /// One of them is so small that it is full now and then, and its addresses are soon given again.
-const SMALL: (&str, &str) = ("front", "10.99.0.0/28");
+const SMALL_NETWORK: (&str, &str) = ("front", "10.99.0.0/28");
 /// Some services come after others, now and then: which after which.
-const AFTER: [(&str, &str, Until); 4] = [
-    ("web", "db", Until::Running),
-    ("web", "job", Until::Complete),
-    ("api", "web", Until::Running),
-    ("job", "db", Until::Running),
+const DEPENDENCIES: [(&str, &str, DependencyCondition); 4] = [
+    ("web", "db", DependencyCondition::Running),
+    ("web", "job", DependencyCondition::Complete),
+    ("api", "web", DependencyCondition::Running),
+    ("job", "db", DependencyCondition::Running),
 ];
 /// The ports that services publish; the swarm chooses one for 0.
 const PORTS: [u16; 3] = [0, 8080, 8081];
@@ -54,7 +54,7 @@ pub(super) struct User {
 }
 
 /// How a service is to be reached.
-struct Reach {
+struct Connectivity {
     networks: Vec<&'static str>,
     port: Option<u16>,
 }
@@ -63,9 +63,10 @@ struct Reach {
 
 impl User {
     /// Works until the storm is over; then reads everything once more.
-    pub(super) async fn work(self: Arc<Self>, world: Arc<World>) {
+    pub(super) async fn run(self: Arc<Self>, world: Arc<World>) {
         while world.phase() == Phase::Storm {
-            let names: Vec<&str> = NAMES.into_iter().filter(|n| world.desk.lock().history.has_room(n)).collect();
+            let names: Vec<&str> =
+                SERVICE_NAMES.into_iter().filter(|n| world.run_state.lock().history.has_capacity(n)).collect();
             if self.rand.chance(60) {
                 self.change_node(&world).await;
             } else if self.rand.chance(30) {
@@ -73,19 +74,19 @@ impl User {
             } else if self.rand.chance(60) {
                 self.change_network(&world).await;
             } else if let Some(name) = self.rand.pick(&names) {
-                self.act(&world, name).await;
+                self.random_operation(&world, name).await;
             }
-            sleep(self.pause()).await;
+            sleep(self.think_time()).await;
         }
-        world.desk.lock().idle += 1;
+        world.run_state.lock().finished_users += 1;
     }
 
     /// Most of the time a short thought; now and then a long one.
-    fn pause(&self) -> Duration {
+    fn think_time(&self) -> Duration {
         if self.rand.chance(200) { self.rand.millis(300, 1500) } else { self.rand.millis(10, 200) }
     }
 
-    async fn act(&self, world: &Arc<World>, name: &'static str) {
+    async fn random_operation(&self, world: &Arc<World>, name: &'static str) {
         match self.rand.below(10) {
             0..=2 => self.create(world, name).await,
             3..=6 => self.update(world, name).await,
@@ -95,21 +96,26 @@ impl User {
     }
 
     /// Does something in a manager's process; `None` when it does not run, `Some(None)` when nobody answers.
-    async fn at<R, Fut>(&self, world: &Arc<World>, work: impl FnOnce(Arc<Life>) -> Fut + Send) -> Option<Option<R>>
+    async fn on_random_manager<R, Fut>(
+        &self,
+        world: &Arc<World>,
+        work: impl FnOnce(Arc<ManagerProcess>) -> Fut + Send,
+    ) -> Option<Option<R>>
     where
         R: Send + 'static,
         Fut: Future<Output = R> + Send + 'static,
     {
-        let life = self.rand.pick(&world.managers)?.life()?;
-        Some(within(PATIENCE, life.run(work)).await.flatten())
+        let process = self.rand.pick(&world.managers)?.process()?;
+        Some(within(REQUEST_TIMEOUT, process.run(work)).await.flatten())
     }
 
-    fn note(&self, world: &World, name: &str, ask: Ask, told: Option<Told>, called: Duration) {
-        world.event(&self.name, format_args!("{name}: {ask:?} -> {told:?}"));
-        if let Some(told) = told {
-            let operation = Operation { client: self.name.clone(), ask, told, called, answered: world.elapsed() };
+    fn record(&self, world: &World, name: &str, invocation: Invocation, outcome: Option<Outcome>, called: Duration) {
+        world.event(&self.name, format_args!("{name}: {invocation:?} -> {outcome:?}"));
+        if let Some(outcome) = outcome {
+            let operation =
+                Operation { client: self.name.clone(), invocation, outcome, called, returned: world.elapsed() };
             if name != ROLLED_BACK {
-                world.desk.lock().history.add(name, operation);
+                world.run_state.lock().history.add(name, operation);
             }
         }
     }
@@ -118,39 +124,39 @@ impl User {
     pub(super) async fn read(&self, world: &Arc<World>, name: &'static str) -> Option<Service> {
         let called = world.elapsed();
         let read = self
-            .at(world, |life| async move {
-                let snapshot = life.client.current().await.ok()?;
+            .on_random_manager(world, |process| async move {
+                let snapshot = process.client.current().await.ok()?;
                 Some(snapshot.service_named(&name.parse().ok()?).map(|s| Service::clone(s)))
             })
             .await;
         let found = read.flatten().flatten()?;
-        let told = found.as_ref().map_or(Told::Absent, |s| Told::Saw(mark_of(s)));
-        self.note(world, name, Ask::Read, Some(told), called);
+        let outcome = found.as_ref().map_or(Outcome::Absent, |s| Outcome::Saw(write_id_of(s)));
+        self.record(world, name, Invocation::Read, Some(outcome), called);
         found
     }
 
     async fn create(&self, world: &Arc<World>, name: &'static str) {
-        let (mark, called) = (world.mark(), world.elapsed());
-        let (mut spec, reach) = (self.spec(name, mark), self.reach());
+        let (write_id, called) = (world.next_write_id(), world.elapsed());
+        let (mut spec, connectivity) = (self.spec(name, write_id), self.connectivity());
         let id: model::ServiceId = self.rand.id25().parse().expect("id25 makes ids");
         let created = self
-            .at(world, |life| async move {
-                let state = life.client.current().await.ok()?;
-                reach.ask(&state, &mut spec);
-                match service::create(&state, id, spec, life.wall()) {
-                    Ok(tx) => told(life.client.propose(tx).await),
-                    Err(refusal) => refused(&refusal),
+            .on_random_manager(world, |process| async move {
+                let state = process.client.current().await.ok()?;
+                connectivity.apply_to(&state, &mut spec);
+                match service::create(&state, id, spec, process.wall()) {
+                    Ok(tx) => proposal_outcome(process.client.propose(tx).await),
+                    Err(rejection) => rejection_outcome(&rejection),
                 }
             })
             .await;
-        self.note(world, name, Ask::Create(mark), created.and_then(answered), called);
+        self.record(world, name, Invocation::Create(write_id), created.and_then(outcome_or_unknown), called);
     }
 
     async fn update(&self, world: &Arc<World>, name: &'static str) {
         let Some(old) = self.read(world, name).await else { return };
         // Meanwhile somebody else may change it.
         sleep(self.rand.millis(0, 80)).await;
-        let (new, called) = (world.mark(), world.elapsed());
+        let (new, called) = (world.next_write_id(), world.elapsed());
         let mut spec = old.spec.clone();
         spec.labels.insert("mark".into(), new.to_string());
         if self.rand.chance(600) {
@@ -161,51 +167,55 @@ impl User {
             spec.labels.insert(OnNodeLoss::LABEL.into(), (*value).into());
         }
         // A user who wants back what was before says nothing else.
-        let can_go_back = !spec.mode.is_job() && old.progress.waits.is_none();
-        let back = old.previous_spec.clone().filter(|_| can_go_back && self.rand.chance(150));
-        let is_back = back.is_some();
-        if let Some(previous) = back {
+        let can_roll_back = !spec.mode.is_job() && old.progress.waits.is_none();
+        let rollback_to = old.previous_spec.clone().filter(|_| can_roll_back && self.rand.chance(150));
+        let is_rollback = rollback_to.is_some();
+        if let Some(previous) = rollback_to {
             spec = ServiceSpec { labels: spec.labels, ..previous };
         } else if self.rand.chance(400) {
             let task = Arc::make_mut(&mut spec.task);
             task.container_mut().unwrap().image = format!("app:{}", self.rand.below(5));
         }
-        let (seen, reach) = (mark_of(&old), (!is_back && self.rand.chance(200)).then(|| self.reach()));
+        let (seen, connectivity) =
+            (write_id_of(&old), (!is_rollback && self.rand.chance(200)).then(|| self.connectivity()));
         let updated = self
-            .at(world, |life| async move {
-                reach.into_iter().for_each(|reach| reach.ask(&life.client.local(), &mut spec));
-                let (now, wanted) = (life.wall(), Update { version: old.meta.version, spec, rollback: false });
-                let mut tx = match service::update(&life.client.local(), &old, wanted, now) {
+            .on_random_manager(world, |process| async move {
+                connectivity
+                    .into_iter()
+                    .for_each(|connectivity| connectivity.apply_to(&process.client.local(), &mut spec));
+                let (now, update) =
+                    (process.wall(), ServiceUpdate { version: old.meta.version, spec, rollback: false });
+                let mut tx = match service::update(&process.client.local(), &old, update, now) {
                     Ok(tx) => tx,
-                    Err(refusal) => return refused(&refusal),
+                    Err(rejection) => return rejection_outcome(&rejection),
                 };
-                for change in tx.changes.iter_mut().filter(|_| is_back) {
+                for change in tx.changes.iter_mut().filter(|_| is_rollback) {
                     let Change::Put(Object::Service(service)) = change else { continue };
                     let service = Arc::make_mut(service);
                     service.update_status = Some(rolled_back(service.spec_version, now));
                 }
-                told(life.client.propose(tx).await)
+                proposal_outcome(process.client.propose(tx).await)
             })
             .await;
         // The one that it read is gone; there may be another of that name by now.
-        let told = match updated.and_then(answered) {
-            Some(Told::Absent) => Some(Told::Refused),
-            told => told,
+        let outcome = match updated.and_then(outcome_or_unknown) {
+            Some(Outcome::Absent) => Some(Outcome::Refused),
+            outcome => outcome,
         };
-        self.note(world, name, Ask::Update { seen, new }, told, called);
+        self.record(world, name, Invocation::Update { seen, new }, outcome, called);
     }
 
     /// Asks for all replicated services to be spread anew.
     async fn rebalance(&self, world: &Arc<World>) {
-        let asked = self
-            .at(world, |life| async move {
-                let snapshot = life.client.current().await.ok()?;
-                let replicated = snapshot.services().filter(|s| service::check_spread(s).is_ok());
-                let tx = service::rebalance(replicated, life.wall());
-                if tx.is_empty() { Some(0) } else { life.client.propose(tx).await.ok() }
+        let result = self
+            .on_random_manager(world, |process| async move {
+                let snapshot = process.client.current().await.ok()?;
+                let replicated = snapshot.services().filter(|s| service::check_rebalance(s).is_ok());
+                let tx = service::rebalance(replicated, process.wall());
+                if tx.is_empty() { Some(0) } else { process.client.propose(tx).await.ok() }
             })
             .await;
-        world.event(&self.name, format_args!("spreads all services anew -> {:?}", asked.flatten().flatten()));
+        world.event(&self.name, format_args!("spreads all services anew -> {:?}", result.flatten().flatten()));
     }
 
     /// Makes a network, or removes it, as the API does.
@@ -213,24 +223,24 @@ impl User {
         let name = *self.rand.pick(&NETWORKS).expect("there are some");
         let id: NetworkId = self.rand.id25().parse().expect("id25 makes ids");
         let changed = self
-            .at(world, |life| async move {
-                let snapshot = life.client.current().await.ok()?;
-                let there = snapshot.networks().find(|n| n.spec.name.as_str() == name);
-                let (what, changed) = match there {
-                    Some(there) => ("removed", network::remove(&snapshot, there, life.wall())),
-                    None => ("made", network::create(&snapshot, id, network_spec(name), life.wall())),
+            .on_random_manager(world, |process| async move {
+                let snapshot = process.client.current().await.ok()?;
+                let existing = snapshot.networks().find(|n| n.spec.name.as_str() == name);
+                let (action, changed) = match existing {
+                    Some(existing) => ("removed", network::remove(&snapshot, existing, process.wall())),
+                    None => ("made", network::create(&snapshot, id, network_spec(name), process.wall())),
                 };
                 Some(match changed {
-                    Ok(tx) => life.client.propose(tx).await.map_or_else(|e| e.to_string(), |_| what.into()),
-                    Err(refusal) => format!("not {what}: {refusal:?}"),
+                    Ok(tx) => process.client.propose(tx).await.map_or_else(|e| e.to_string(), |_| action.into()),
+                    Err(rejection) => format!("not {action}: {rejection:?}"),
                 })
             })
             .await;
         world.event(&self.name, format_args!("network {name}: {}", changed.flatten().flatten().unwrap_or_default()));
     }
 
-    fn reach(&self) -> Reach {
-        Reach {
+    fn connectivity(&self) -> Connectivity {
+        Connectivity {
             networks: NETWORKS.into_iter().filter(|_| self.rand.chance(400)).collect(),
             port: self.rand.pick(&PORTS).copied().filter(|_| self.rand.chance(300)),
         }
@@ -239,15 +249,15 @@ impl User {
     async fn remove(&self, world: &Arc<World>, name: &'static str) {
         let called = world.elapsed();
         let removed = self
-            .at(world, |life| async move {
+            .on_random_manager(world, |process| async move {
                 // As the API: what is not there now is not there.
-                let snapshot = life.client.current().await.ok()?;
+                let snapshot = process.client.current().await.ok()?;
                 let found = name.parse().ok().and_then(|n| snapshot.service_named(&n));
-                let Some(found) = found else { return Some(Told::Absent) };
-                told(life.client.propose(service::remove(&found.id, life.wall())).await)
+                let Some(found) = found else { return Some(Outcome::Absent) };
+                proposal_outcome(process.client.propose(service::remove(&found.id, process.wall())).await)
             })
             .await;
-        self.note(world, name, Ask::Remove, removed.and_then(answered), called);
+        self.record(world, name, Invocation::Remove, removed.and_then(outcome_or_unknown), called);
     }
 
     async fn change_node(&self, world: &Arc<World>) {
@@ -260,20 +270,20 @@ impl User {
             .rand
             .pick(&[Availability::Active, Availability::Active, Availability::Pause, Availability::Drain])
             .expect("there are some");
-        self.set_node(world, worker, availability).await;
+        self.set_availability(world, worker, availability).await;
     }
 
     /// Changes a node's availability; true when it is known to be so.
-    pub(super) async fn set_node(&self, world: &Arc<World>, id: model::NodeId, to: Availability) -> bool {
+    pub(super) async fn set_availability(&self, world: &Arc<World>, id: model::NodeId, to: Availability) -> bool {
         let changed = self
-            .at(world, |life| async move {
-                let snapshot = life.client.current().await.ok()?;
+            .on_random_manager(world, |process| async move {
+                let snapshot = process.client.current().await.ok()?;
                 let mut node = Node::clone(snapshot.node(&id)?);
                 if node.spec.availability != to {
                     node.spec.availability = to;
-                    let mut tx = Transaction::new(life.wall());
+                    let mut tx = Transaction::new(process.wall());
                     tx.update(node);
-                    life.client.propose(tx).await.ok()?;
+                    process.client.propose(tx).await.ok()?;
                 }
                 Some(id)
             })
@@ -286,13 +296,13 @@ impl User {
     /// Gives a node another value of the label that services ask for.
     async fn set_label(&self, world: &Arc<World>, id: model::NodeId, value: &'static str) {
         let changed = self
-            .at(world, |life| async move {
-                let snapshot = life.client.current().await.ok()?;
+            .on_random_manager(world, |process| async move {
+                let snapshot = process.client.current().await.ok()?;
                 let mut node = Node::clone(snapshot.node(&id)?);
                 if node.spec.labels.insert(LABEL.into(), value.into()).as_deref() != Some(value) {
-                    let mut tx = Transaction::new(life.wall());
+                    let mut tx = Transaction::new(process.wall());
                     tx.update(node);
-                    life.client.propose(tx).await.ok()?;
+                    process.client.propose(tx).await.ok()?;
                 }
                 Some(id)
             })
@@ -324,10 +334,10 @@ impl User {
 
     fn placement(&self) -> Option<Placement> {
         let constraint = |value: &&str| format!("node.labels.{LABEL}=={value}").parse().expect("it is a constraint");
-        let asks = self.rand.pick(&LABEL_VALUES).filter(|_| self.rand.chance(300));
+        let required = self.rand.pick(&LABEL_VALUES).filter(|_| self.rand.chance(300));
         let spread = Preference::Spread(format!("node.labels.{LABEL}"));
         let placement = Placement {
-            constraints: asks.map(constraint).into_iter().collect(),
+            constraints: required.map(constraint).into_iter().collect(),
             preferences: if self.rand.chance(300) { vec![spread] } else { Vec::new() },
             max_replicas: if self.rand.chance(200) { self.rand.between(1, 3) } else { 0 },
             ..Placement::default()
@@ -335,7 +345,7 @@ impl User {
         (placement != Placement::default()).then_some(placement)
     }
 
-    fn spec(&self, name: &str, mark: Mark) -> ServiceSpec {
+    fn spec(&self, name: &str, write_id: WriteId) -> ServiceSpec {
         let restart = RestartPolicy {
             delay: Some(self.rand.millis(0, 1500)),
             max_attempts: self.rand.chance(200).then(|| self.rand.between(1, 3)),
@@ -378,41 +388,42 @@ impl User {
             history: 2,
         });
         ServiceSpec {
-            labels: BTreeMap::from([("mark".into(), mark.to_string())]),
+            labels: BTreeMap::from([("mark".into(), write_id.to_string())]),
             task: Arc::new(task),
             update: (!mode.is_job()).then_some(update),
             mode,
             cron,
-            after: self.after(name),
+            after: self.dependencies(name),
             ..testing::service(name).spec
         }
     }
 
     /// The services that come first.
-    fn after(&self, name: &str) -> BTreeMap<ServiceName, Until> {
-        let before = AFTER.iter().filter(|(later, ..)| *later == name && self.rand.chance(200));
+    fn dependencies(&self, name: &str) -> BTreeMap<ServiceName, DependencyCondition> {
+        let before = DEPENDENCIES.iter().filter(|(later, ..)| *later == name && self.rand.chance(200));
         before.map(|(_, first, until)| (first.parse().expect("it is a name"), *until)).collect()
     }
 }
 
 fn network_spec(name: &str) -> NetworkSpec {
-    let subnet = (name == SMALL.0).then(|| SubnetSpec { subnet: SMALL.1.parse().ok(), ..SubnetSpec::default() });
+    let subnet =
+        (name == SMALL_NETWORK.0).then(|| SubnetSpec { subnet: SMALL_NETWORK.1.parse().ok(), ..SubnetSpec::default() });
     let spec = NetworkSpec::named(name.parse().expect("it is a name"));
     NetworkSpec { subnets: subnet.into_iter().collect(), ..spec }
 }
 
-// === impl Reach ===
+// === impl Connectivity ===
 
-impl Reach {
+impl Connectivity {
     /// Asks for the networks that there are, and for the port.
-    fn ask(&self, state: &Snapshot, spec: &mut ServiceSpec) {
-        let there = state.networks().filter(|n| self.networks.contains(&n.spec.name.as_str()));
+    fn apply_to(&self, state: &Snapshot, spec: &mut ServiceSpec) {
+        let existing = state.networks().filter(|n| self.networks.contains(&n.spec.name.as_str()));
         let request = |network: &Arc<Network>| NetworkRequest {
             network: NetworkTarget::Swarm(network.id.clone()),
             aliases: Vec::new(),
             options: BTreeMap::new(),
         };
-        Arc::make_mut(&mut spec.task).networks = there.map(request).collect();
+        Arc::make_mut(&mut spec.task).networks = existing.map(request).collect();
         spec.endpoint = self.port.map(|p| EndpointSpec { ports: vec![testing::port(p)], ..EndpointSpec::default() });
     }
 }
@@ -428,29 +439,29 @@ fn rolled_back(spec_version: u64, now: Timestamp) -> UpdateStatus {
     }
 }
 
-fn mark_of(service: &Service) -> Mark {
+fn write_id_of(service: &Service) -> WriteId {
     service.spec.labels.get("mark").and_then(|m| m.parse().ok()).unwrap_or_default()
 }
 
 /// What a user was told, if anybody answered.
-fn answered(answer: Option<Option<Told>>) -> Option<Told> {
-    answer.unwrap_or(Some(Told::Unknown))
+fn outcome_or_unknown(response: Option<Option<Outcome>>) -> Option<Outcome> {
+    response.unwrap_or(Some(Outcome::Unknown))
 }
 
 /// What a refusal says of the service itself.
-fn refused(refusal: &Refusal) -> Option<Told> {
-    matches!(refusal, Refusal::NameTaken { .. }).then_some(Told::Refused)
+fn rejection_outcome(rejection: &Rejection) -> Option<Outcome> {
+    matches!(rejection, Rejection::NameTaken { .. }).then_some(Outcome::Refused)
 }
 
 /// What an answer means; `None` when it was certainly not done.
-fn told(answer: Result<u64, ProposeError>) -> Option<Told> {
-    match answer {
-        Err(ProposeError::Unknown { .. }) => Some(Told::Unknown),
-        Ok(_) => Some(Told::Done),
+fn proposal_outcome(response: Result<u64, ProposeError>) -> Option<Outcome> {
+    match response {
+        Err(ProposeError::Unknown { .. }) => Some(Outcome::Unknown),
+        Ok(_) => Some(Outcome::Done),
         // Its network was removed meanwhile.
         Err(ProposeError::Conflict(Conflict::Missing(ObjectId::Network(_)))) => None,
-        Err(ProposeError::Conflict(Conflict::Missing(_))) => Some(Told::Absent),
-        Err(ProposeError::Conflict(_)) => Some(Told::Refused),
+        Err(ProposeError::Conflict(Conflict::Missing(_))) => Some(Outcome::Absent),
+        Err(ProposeError::Conflict(_)) => Some(Outcome::Refused),
         Err(
             ProposeError::NoLeader { .. }
             | ProposeError::NotManager

@@ -1,7 +1,7 @@
 //! A worker: a model of a node's agent. It heartbeats to some manager, follows that manager's assignments and never goes
 //! backwards, moves its tasks along their states, and reports what they do.
 
-use super::manager::NotTaken;
+use super::manager::ReportRejected;
 use super::net::{Addr, CallError, call};
 use super::runtime::sleep;
 use super::world::World;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// For a heartbeat or a look at the assignments.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// For a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The cluster's heartbeat period.
@@ -27,12 +27,12 @@ pub(super) struct Worker {
     pub(super) name: String,
     pub(super) addr: Addr,
     rand: SeededRand,
-    state: Mutex<State>,
+    state: Mutex<WorkerState>,
 }
 
 /// What is lost when a worker crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Loss {
+pub(super) enum CrashScope {
     /// Only the agent's process.
     Agent,
     /// Its containers, too.
@@ -41,31 +41,31 @@ pub(super) enum Loss {
     Disk,
 }
 
-struct State {
+struct WorkerState {
     alive: bool,
-    gone_since: Option<Duration>,
+    down_since: Option<Duration>,
     manager: usize,
     position: Option<Position>,
     assigned: BTreeMap<TaskId, Arc<Task>>,
-    local: BTreeMap<TaskId, Local>,
+    local: BTreeMap<TaskId, LocalTask>,
 }
 
 /// A task as the node knows it.
 #[derive(Debug, Clone)]
-struct Local {
+struct LocalTask {
     status: TaskStatus,
     /// When it takes its next step.
-    next: Duration,
-    told: Option<TaskState>,
+    next_step_at: Duration,
+    reported: Option<TaskState>,
 }
 
 // === impl Worker ===
 
 impl Worker {
     pub(super) fn new(id: NodeId, number: usize, addr: Addr, rand: SeededRand) -> Worker {
-        let state = State {
+        let state = WorkerState {
             alive: true,
-            gone_since: None,
+            down_since: None,
             manager: 0,
             position: None,
             assigned: BTreeMap::new(),
@@ -76,81 +76,81 @@ impl Worker {
 
     /// Starts its loops.
     pub(super) fn start(self: &Arc<Self>, world: &Arc<World>) {
-        world.spawn(self.clone().beat(world.clone()));
-        world.spawn(self.clone().follow(world.clone()));
-        world.spawn(self.clone().run(world.clone()));
-        world.spawn(self.clone().tell(world.clone()));
+        world.spawn(self.clone().send_heartbeats(world.clone()));
+        world.spawn(self.clone().poll_assignments(world.clone()));
+        world.spawn(self.clone().advance_tasks(world.clone()));
+        world.spawn(self.clone().report_statuses(world.clone()));
     }
 
     /// Since when it does not run.
-    pub(super) fn gone_since(&self) -> Option<Duration> {
-        self.state.lock().gone_since
+    pub(super) fn down_since(&self) -> Option<Duration> {
+        self.state.lock().down_since
     }
 
     /// It stops. False when it does not run.
-    pub(super) fn crash(&self, world: &World, loss: Loss) -> bool {
+    pub(super) fn crash(&self, world: &World, scope: CrashScope) -> bool {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.alive, false) {
             return false;
         }
-        state.gone_since = Some(world.elapsed());
-        world.event(&self.name, format_args!("crashes, and loses {loss:?}"));
-        if loss != Loss::Agent {
+        state.down_since = Some(world.elapsed());
+        world.event(&self.name, format_args!("crashes, and loses {scope:?}"));
+        if scope != CrashScope::Agent {
             let at = world.wall_time();
             for local in state.local.values_mut().filter(|l| !l.status.state.is_terminal()) {
                 local.end(TaskState::Failed, "the container is gone", at);
             }
         }
-        if loss == Loss::Disk {
+        if scope == CrashScope::Disk {
             state.local.clear();
             state.assigned.clear();
             if state.position.take().is_some() {
-                world.judge.lock().forget_position(&self.id);
+                world.checker.lock().forget_position(&self.id);
             }
         }
         true
     }
 
     /// It is back.
-    pub(super) fn come_back(&self, world: &World) {
+    pub(super) fn restart(&self, world: &World) {
         let mut state = self.state.lock();
         if !std::mem::replace(&mut state.alive, true) {
-            state.gone_since = None;
+            state.down_since = None;
             world.event(&self.name, format_args!("is back"));
         }
     }
 
     /// The tasks whose containers run on it.
-    pub(super) fn running(&self) -> Vec<TaskId> {
+    pub(super) fn running_tasks(&self) -> Vec<TaskId> {
         let state = self.state.lock();
-        let runs = |l: &Local| (TaskState::Starting..=TaskState::Running).contains(&l.status.state);
+        let runs = |l: &LocalTask| (TaskState::Starting..=TaskState::Running).contains(&l.status.state);
         state.local.iter().filter(|(_, l)| runs(l)).map(|(id, _)| id.clone()).collect()
     }
 
-    fn alive(&self) -> Option<usize> {
+    fn current_manager(&self) -> Option<usize> {
         let state = self.state.lock();
         state.alive.then_some(state.manager)
     }
 
-    fn elsewhere(&self, world: &World) {
+    fn switch_manager(&self, world: &World) {
         let manager = usize::try_from(self.rand.between(0, world.managers.len() as u64 - 1)).unwrap_or(0);
         self.state.lock().manager = manager;
     }
 
     /// Sends heartbeats.
-    async fn beat(self: Arc<Self>, world: Arc<World>) {
+    async fn send_heartbeats(self: Arc<Self>, world: Arc<World>) {
         sleep(self.rand.millis(0, 1000)).await;
         loop {
-            let Some(manager) = self.alive() else {
+            let Some(manager) = self.current_manager() else {
                 sleep(Duration::from_millis(200)).await;
                 continue;
             };
-            let (asked, id) = (world.clone(), self.id.clone());
-            let beat = |life: Arc<super::manager::Life>| life.heartbeat(asked, id);
-            match call(&world, self.addr, manager, ASK_TIMEOUT, beat).await {
+            let (call_world, id) = (world.clone(), self.id.clone());
+            let beat = |process: Arc<super::manager::ManagerProcess>| process.heartbeat(call_world, id);
+            match call(&world, self.addr, manager, REQUEST_TIMEOUT, beat).await {
                 Ok(Ok(())) => sleep(HEARTBEAT).await,
-                Ok(Err(NotTaken)) | Err(CallError::Lost | CallError::NotSent) => {
-                    self.elsewhere(&world);
+                Ok(Err(ReportRejected)) | Err(CallError::Lost | CallError::NotSent) => {
+                    self.switch_manager(&world);
                     sleep(Duration::from_millis(200)).await;
                 }
             }
@@ -158,29 +158,29 @@ impl Worker {
     }
 
     /// Follows the assignments.
-    async fn follow(self: Arc<Self>, world: Arc<World>) {
+    async fn poll_assignments(self: Arc<Self>, world: Arc<World>) {
         loop {
             sleep(self.rand.millis(80, 300)).await;
-            let Some(manager) = self.alive() else { continue };
+            let Some(manager) = self.current_manager() else { continue };
             let id = self.id.clone();
-            let look = |life: Arc<super::manager::Life>| async move { life.assignments(&id) };
-            match call(&world, self.addr, manager, ASK_TIMEOUT, look).await {
-                Ok((position, tasks)) => self.take(&world, position, tasks),
-                Err(_) => self.elsewhere(&world),
+            let fetch = |process: Arc<super::manager::ManagerProcess>| async move { process.assignments(&id) };
+            match call(&world, self.addr, manager, REQUEST_TIMEOUT, fetch).await {
+                Ok((position, tasks)) => self.accept_assignments(&world, position, tasks),
+                Err(_) => self.switch_manager(&world),
             }
             if self.rand.chance(20) {
-                self.elsewhere(&world);
+                self.switch_manager(&world);
             }
         }
     }
 
-    fn take(&self, world: &World, position: Position, tasks: Vec<Arc<Task>>) {
+    fn accept_assignments(&self, world: &World, position: Position, tasks: Vec<Arc<Task>>) {
         let mut state = self.state.lock();
-        let stale = state.position.is_some_and(|have| !position.may_replace(have));
+        let stale = state.position.is_some_and(|current| !position.may_replace(current));
         if !state.alive || (stale && world.bug != Some(Bug::StaleAssignments)) {
             return;
         }
-        world.judge.lock().position(&self.id, position);
+        world.checker.lock().observe_position(&self.id, position);
         state.position = Some(position);
         state.assigned = tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
         let state = &mut *state;
@@ -189,10 +189,10 @@ impl Worker {
     }
 
     /// Moves the tasks along.
-    async fn run(self: Arc<Self>, world: Arc<World>) {
+    async fn advance_tasks(self: Arc<Self>, world: Arc<World>) {
         loop {
             sleep(self.rand.millis(40, 120)).await;
-            if self.alive().is_none() {
+            if self.current_manager().is_none() {
                 continue;
             }
             let (now, at) = (world.elapsed(), world.wall_time());
@@ -200,48 +200,48 @@ impl Worker {
             let mut state = self.state.lock();
             let state = &mut *state;
             for (id, task) in &state.assigned {
-                let local = state.local.entry(id.clone()).or_insert_with(|| Local::found(task, now, at));
+                let local = state.local.entry(id.clone()).or_insert_with(|| LocalTask::from_task(task, now, at));
                 local.step(task, now, at, &self.rand, failures);
             }
         }
     }
 
     /// Reports, again and again until it is taken.
-    async fn tell(self: Arc<Self>, world: Arc<World>) {
+    async fn report_statuses(self: Arc<Self>, world: Arc<World>) {
         loop {
             sleep(self.rand.millis(40, 160)).await;
-            let Some(manager) = self.alive() else { continue };
-            let news = self.news();
-            if news.is_empty() {
+            let Some(manager) = self.current_manager() else { continue };
+            let unreported = self.unreported_statuses();
+            if unreported.is_empty() {
                 continue;
             }
-            let (asked, id, sent) = (world.clone(), self.id.clone(), news.clone());
-            let report = |life: Arc<super::manager::Life>| life.report(asked, id, sent);
+            let (call_world, id, sent) = (world.clone(), self.id.clone(), unreported.clone());
+            let report = |process: Arc<super::manager::ManagerProcess>| process.report(call_world, id, sent);
             if let Ok(Ok(())) = call(&world, self.addr, manager, REPORT_TIMEOUT, report).await {
                 let mut state = self.state.lock();
-                for (id, status) in news {
+                for (id, status) in unreported {
                     if let Some(local) = state.local.get_mut(&id) {
-                        local.told = Some(status.state);
+                        local.reported = Some(status.state);
                     }
                 }
             }
         }
     }
 
-    fn news(&self) -> BTreeMap<TaskId, TaskStatus> {
+    fn unreported_statuses(&self) -> BTreeMap<TaskId, TaskStatus> {
         let state = self.state.lock();
-        let news = state.local.iter().filter(|(_, l)| l.told != Some(l.status.state));
-        news.map(|(id, l)| (id.clone(), l.status.clone())).collect()
+        let unreported = state.local.iter().filter(|(_, l)| l.reported != Some(l.status.state));
+        unreported.map(|(id, l)| (id.clone(), l.status.clone())).collect()
     }
 }
 
-// === impl Local ===
+// === impl LocalTask ===
 
-impl Local {
+impl LocalTask {
     /// A task that is new here.
-    fn found(task: &Task, now: Duration, at: Timestamp) -> Local {
-        let told = Some(task.status.state);
-        let mut local = Local { status: task.status.clone(), next: now, told };
+    fn from_task(task: &Task, now: Duration, at: Timestamp) -> LocalTask {
+        let reported = Some(task.status.state);
+        let mut local = LocalTask { status: task.status.clone(), next_step_at: now, reported };
         let ran = task.status.state >= TaskState::Starting && !task.status.state.is_terminal();
         if ran {
             local.end(TaskState::Failed, "the container is gone", at);
@@ -260,7 +260,7 @@ impl Local {
             Accepted, Assigned, Complete, Failed, Preparing, Ready, Rejected, Running, Shutdown, Starting,
         };
         let state = self.status.state;
-        if state.is_terminal() || now < self.next {
+        if state.is_terminal() || now < self.next_step_at {
             return;
         }
         if task.desired >= Shutdown {
@@ -268,7 +268,7 @@ impl Local {
                 self.end(Shutdown, "", at);
             } else {
                 self.status.err = "stopping".into();
-                self.next = now + rand.millis(0, 600);
+                self.next_step_at = now + rand.millis(0, 600);
             }
             return;
         }
@@ -292,7 +292,7 @@ impl Local {
             self.status.running_at = Some(at);
         }
         let is_job = task.job_iteration.is_some();
-        self.next = now
+        self.next_step_at = now
             + match next {
                 Preparing => rand.millis(0, 800),
                 Running if is_job => rand.millis(100, 3000),

@@ -1,12 +1,12 @@
 //! The world of a run: machines, network, what users and the judge know.
 
-use super::faults::{Kind, Shape};
-use super::judge::Judge;
+use super::checker::Checker;
+use super::faults::{FaultKind, Scenario};
 use super::manager::Manager;
-use super::net::{Net, WORKERS};
+use super::net::{FIRST_WORKER_ADDR, SimNet};
 use super::runtime::{now, spawn_outside};
 use super::worker::Worker;
-use crate::history::{History, Mark};
+use crate::history::{History, WriteId};
 use crate::layer3::Bug;
 use crate::rng::{PerMille, SeededRand};
 use crate::trace;
@@ -27,36 +27,36 @@ use store::{Commit, Conflict, Snapshot};
 /// Where wall clocks begin, since the Unix epoch.
 const WALL_EPOCH: Duration = Duration::from_secs(1_700_000_000);
 /// How long a silent worker is before gossip suspects it.
-const SUSPICION: Duration = Duration::from_secs(2);
+const SUSPECT_AFTER: Duration = Duration::from_secs(2);
 
 /// Everything.
 pub(super) struct World {
-    pub(super) shape: Shape,
+    pub(super) scenario: Scenario,
     pub(super) bug: Option<Bug>,
-    begun: SimInstant,
+    started: SimInstant,
     /// Tokio's instants, which the dispatcher measures with, count from here.
     base: tokio::time::Instant,
-    pub(super) net: Net,
+    pub(super) net: SimNet,
     pub(super) managers: Vec<Manager>,
     pub(super) workers: Vec<Arc<Worker>>,
-    pub(super) judge: Mutex<Judge>,
-    pub(super) desk: Mutex<Desk>,
+    pub(super) checker: Mutex<Checker>,
+    pub(super) run_state: Mutex<RunState>,
     failures: AtomicU64,
 }
 
 /// What all parts of a run share.
 #[derive(Default)]
-pub(super) struct Desk {
+pub(super) struct RunState {
     pub(super) history: History,
     pub(super) phase: Phase,
     /// Users that have ended.
-    pub(super) idle: usize,
+    pub(super) finished_users: usize,
     /// Faults that have not ended.
-    pub(super) raging: usize,
+    pub(super) active_faults: usize,
     /// Faults of each kind.
-    pub(super) faults: BTreeMap<Kind, u64>,
-    marks: Mark,
-    raft_ids: u64,
+    pub(super) faults: BTreeMap<FaultKind, u64>,
+    last_write_id: WriteId,
+    last_raft_id: u64,
 }
 
 /// How far a run is.
@@ -64,7 +64,7 @@ pub(super) struct Desk {
 pub(super) enum Phase {
     /// The cluster is being made.
     #[default]
-    Founding,
+    Bootstrap,
     /// Users work, things break.
     Storm,
     /// Nothing breaks any more.
@@ -74,29 +74,29 @@ pub(super) enum Phase {
 // === impl World ===
 
 impl World {
-    pub(super) fn new(seed: u64, shape: Shape, bug: Option<Bug>) -> Arc<World> {
+    pub(super) fn new(seed: u64, scenario: Scenario, bug: Option<Bug>) -> Arc<World> {
         let rand = |part: &str| SeededRand::new(seed, part);
-        let begun = now();
+        let started = now();
         Arc::new_cyclic(|weak: &Weak<World>| {
-            let manners = shape.manners(bug == Some(Bug::AckBeforeSync));
-            let manager = |slot| Manager::new(weak, slot, slot as u64 + 1, rand(&format!("disk {slot}")), manners);
+            let behavior = scenario.disk_behavior(bug == Some(Bug::AckBeforeSync));
+            let manager = |slot| Manager::new(weak, slot, slot as u64 + 1, rand(&format!("disk {slot}")), behavior);
             let ids = rand("ids");
             let worker = |n: usize| {
                 let id = ids.id25().parse().expect("id25 makes ids");
-                Arc::new(Worker::new(id, n, WORKERS + n, rand(&format!("worker {n}"))))
+                Arc::new(Worker::new(id, n, FIRST_WORKER_ADDR + n, rand(&format!("worker {n}"))))
             };
             World {
                 bug,
-                begun,
+                started,
                 // A day later, so that subtracting from it never depends on how long this machine has been up.
                 base: tokio::time::Instant::now() + Duration::from_secs(86_400),
-                net: Net::new(rand("net"), shape.weather),
-                managers: (0..shape.managers).map(manager).collect(),
-                workers: (0..shape.workers).map(worker).collect(),
-                judge: Mutex::default(),
-                desk: Mutex::new(Desk { raft_ids: shape.managers as u64, ..Desk::default() }),
-                failures: AtomicU64::new(shape.task_failures),
-                shape,
+                net: SimNet::new(rand("net"), scenario.conditions),
+                managers: (0..scenario.managers).map(manager).collect(),
+                workers: (0..scenario.workers).map(worker).collect(),
+                checker: Mutex::default(),
+                run_state: Mutex::new(RunState { last_raft_id: scenario.managers as u64, ..RunState::default() }),
+                failures: AtomicU64::new(scenario.task_failures),
+                scenario,
             }
         })
     }
@@ -105,7 +105,7 @@ impl World {
 
     /// The simulated time since the beginning.
     pub(super) fn elapsed(&self) -> Duration {
-        self.begun.elapsed()
+        self.started.elapsed()
     }
 
     /// The simulated time as the dispatcher measures it.
@@ -136,8 +136,8 @@ impl World {
 
     /// The leader of the newest term, if it runs.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |m: &Manager| m.life().and_then(|l| l.raft.leading_term());
-        let leaders = self.managers.iter().enumerate().filter_map(|(slot, m)| Some((leads(m)?, slot)));
+        let leading_term = |m: &Manager| m.process().and_then(|l| l.raft.leading_term());
+        let leaders = self.managers.iter().enumerate().filter_map(|(slot, m)| Some((leading_term(m)?, slot)));
         leaders.max().map(|(_, slot)| slot)
     }
 
@@ -148,35 +148,35 @@ impl World {
     /// The workers that a manager's gossip suspects: they do not run, or no machine that it reaches reaches them.
     pub(super) fn suspects(&self, slot: usize) -> BTreeSet<NodeId> {
         let now = self.elapsed();
-        let reaches = |a: usize, w: &Worker| self.net.is_open(a, w.addr);
-        let hears = |w: &Worker| {
-            let relay = |m: usize| m == slot || (self.manager(m).life().is_some() && self.net.is_open(slot, m));
+        let reaches = |a: usize, w: &Worker| self.net.is_connected(a, w.addr);
+        let reachable = |w: &Worker| {
+            let relay = |m: usize| m == slot || (self.manager(m).process().is_some() && self.net.is_connected(slot, m));
             (0..self.managers.len()).any(|m| relay(m) && reaches(m, w))
         };
-        let gone = |w: &Worker| w.gone_since().is_some_and(|at| now.saturating_sub(at) >= SUSPICION);
-        self.workers.iter().filter(|w| gone(w) || !hears(w)).map(|w| w.id.clone()).collect()
+        let is_down = |w: &Worker| w.down_since().is_some_and(|at| now.saturating_sub(at) >= SUSPECT_AFTER);
+        self.workers.iter().filter(|w| is_down(w) || !reachable(w)).map(|w| w.id.clone()).collect()
     }
 
     /// A mark that was never used.
-    pub(super) fn mark(&self) -> Mark {
-        let mut desk = self.desk.lock();
-        desk.marks += 1;
-        desk.marks
+    pub(super) fn next_write_id(&self) -> WriteId {
+        let mut run_state = self.run_state.lock();
+        run_state.last_write_id += 1;
+        run_state.last_write_id
     }
 
     /// A Raft id that was never used.
-    pub(super) fn raft_id(&self) -> u64 {
-        let mut desk = self.desk.lock();
-        desk.raft_ids += 1;
-        desk.raft_ids
+    pub(super) fn next_raft_id(&self) -> u64 {
+        let mut run_state = self.run_state.lock();
+        run_state.last_raft_id += 1;
+        run_state.last_raft_id
     }
 
     pub(super) fn phase(&self) -> Phase {
-        self.desk.lock().phase
+        self.run_state.lock().phase
     }
 
-    pub(super) fn enter(&self, phase: Phase) {
-        self.desk.lock().phase = phase;
+    pub(super) fn set_phase(&self, phase: Phase) {
+        self.run_state.lock().phase = phase;
         self.event("world", format_args!("{phase:?}"));
     }
 
@@ -192,48 +192,48 @@ impl World {
     /// Spawns a task that belongs to no process.
     pub(super) fn spawn(self: &Arc<Self>, future: impl Future<Output = ()> + Send + 'static) {
         let world = self.clone();
-        spawn_outside(future, move |panic| world.broken(&panic));
+        spawn_outside(future, move |panic| world.report_panic(&panic));
     }
 
     /// Ends all processes, so that nothing refers to the world any more.
-    pub(super) fn end(&self) {
+    pub(super) fn shut_down(&self) {
         for manager in &self.managers {
-            manager.end();
+            manager.stop();
         }
     }
 
     // --- what is seen ---
 
-    pub(super) fn event(&self, who: &str, what: fmt::Arguments<'_>) {
+    pub(super) fn event(&self, actor: &str, message: fmt::Arguments<'_>) {
         trace::set_now(self.elapsed());
-        trace::event(who, what);
+        trace::event(actor, message);
     }
 
-    pub(super) fn violates(&self, invariant: &'static str, what: String) {
+    pub(super) fn report_violation(&self, invariant: &'static str, message: String) {
         trace::set_now(self.elapsed());
-        self.judge.lock().add(vec![Violation { invariant, what }]);
+        self.checker.lock().add(vec![Violation { invariant, message }]);
     }
 
     /// The simulation itself went wrong, or what it tests panicked.
-    pub(super) fn broken(&self, what: &str) {
-        self.violates("panic", what.to_owned());
+    pub(super) fn report_panic(&self, message: &str) {
+        self.report_violation("panic", message.to_owned());
     }
 
-    pub(super) fn sees(&self, who: &str, view: &raft::RaftView) {
+    pub(super) fn observe_view(&self, actor: &str, view: &raft::RaftView) {
         trace::set_now(self.elapsed());
         if let Some(reason) = &view.stopped {
-            let slot = self.managers.iter().find(|m| m.name == who);
+            let slot = self.managers.iter().find(|m| m.name == actor);
             if !slot.is_some_and(|m| m.disk.has_failed()) {
-                self.broken(&format!("the Raft of {who} stopped: {reason}"));
+                self.report_panic(&format!("the Raft of {actor} stopped: {reason}"));
             }
         }
-        self.judge.lock().view(who, view);
+        self.checker.lock().observe_view(actor, view);
     }
 
     #[allow(clippy::too_many_arguments)] // one moment, seen from all sides
-    pub(super) fn applies(
+    pub(super) fn observe_apply(
         &self,
-        who: &str,
+        actor: &str,
         index: u64,
         command: &[u8],
         before: &Snapshot,
@@ -242,38 +242,38 @@ impl World {
         after: &Snapshot,
     ) {
         trace::set_now(self.elapsed());
-        let mut judge = self.judge.lock();
-        judge.applies(who, index, Some(command));
-        judge.compares(who, before, command, outcome, after);
+        let mut checker = self.checker.lock();
+        checker.observe_apply(actor, index, Some(command));
+        checker.check_apply_result(actor, before, command, outcome, after);
         for commit in commits {
-            judge.commits(who, commit, |id| self.name_of(id));
+            checker.observe_commit(actor, commit, |id| self.name_of(id));
         }
     }
 
-    pub(super) fn advances(&self, who: &str, index: u64) {
+    pub(super) fn observe_advance(&self, actor: &str, index: u64) {
         trace::set_now(self.elapsed());
-        self.judge.lock().applies(who, index, None);
+        self.checker.lock().observe_apply(actor, index, None);
     }
 
-    pub(super) fn restores(&self, who: &str, index: u64) {
-        self.event(who, format_args!("takes the snapshot of {index}"));
-        self.judge.lock().restores(who, index);
+    pub(super) fn observe_restore(&self, actor: &str, index: u64) {
+        self.event(actor, format_args!("takes the snapshot of {index}"));
+        self.checker.lock().observe_restore(actor, index);
     }
 
     /// A leader proposes what it decided itself.
-    pub(super) fn decides(&self, term: u64, command: &[u8]) {
+    pub(super) fn observe_decision(&self, term: u64, command: &[u8]) {
         trace::set_now(self.elapsed());
-        self.judge.lock().decides(term, command);
+        self.checker.lock().observe_decision(term, command);
     }
 
     /// A leader begins to decide, with all that is applied up to an index in mind.
-    pub(super) fn begins(&self, term: u64, index: u64) {
+    pub(super) fn observe_leader_start(&self, term: u64, index: u64) {
         trace::set_now(self.elapsed());
-        self.judge.lock().begins(term, index);
+        self.checker.lock().observe_leader_start(term, index);
     }
 
-    pub(super) fn acknowledged(&self, index: u64, command: &[u8]) {
+    pub(super) fn check_acknowledged(&self, index: u64, command: &[u8]) {
         trace::set_now(self.elapsed());
-        self.judge.lock().acknowledged(index, command);
+        self.checker.lock().check_acknowledged(index, command);
     }
 }

@@ -36,7 +36,7 @@ impl SimClock {
     }
 
     /// Sets it right.
-    pub fn set_right(&self) {
+    pub fn reset(&self) {
         self.offset_ms.store(0, Ordering::Relaxed);
     }
 }
@@ -44,9 +44,9 @@ impl SimClock {
 impl Clock for SimClock {
     fn unix_now(&self) -> Duration {
         let offset = self.offset_ms.load(Ordering::Relaxed);
-        let by = Duration::from_millis(offset.unsigned_abs());
+        let magnitude = Duration::from_millis(offset.unsigned_abs());
         let now = EPOCH + ELAPSED.get();
-        if offset < 0 { now.saturating_sub(by) } else { now + by }
+        if offset < 0 { now.saturating_sub(magnitude) } else { now + magnitude }
     }
 }
 
@@ -55,14 +55,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_jumps_alone_and_is_set_right() {
+    fn clocks_jump_independently_and_reset() {
         let (a, b) = (SimClock::default(), SimClock::default());
         set_elapsed(Duration::from_secs(5));
         a.jump(-60_000);
         assert_eq!(b.unix_now() - a.unix_now(), Duration::from_secs(60));
         a.jump(3_660_000);
         assert_eq!(a.unix_now() - b.unix_now(), Duration::from_secs(3600));
-        a.set_right();
+        a.reset();
         assert_eq!(a.unix_now(), EPOCH + Duration::from_secs(5));
     }
 }

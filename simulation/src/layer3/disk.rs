@@ -1,11 +1,11 @@
 //! A model disk: what was not synced is lost at a crash, but for a random prefix of it.
 
-use crate::content::{Change, Content};
+use crate::log_content::{LogChange, LogContent};
 use crate::rng::SeededRand;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft::{LogStore, Meta, Synced};
+use raft::{LogStore, MetaKey, SyncCallback};
 use seams::{Disk, Tasks};
 use std::collections::BTreeMap;
 use std::io;
@@ -17,22 +17,22 @@ use tokio::sync::watch;
 
 /// One machine's disk. It outlives the node's crashes.
 #[derive(Clone)]
-pub struct ModelDisk {
-    shared: Arc<Shared>,
+pub struct SimDisk {
+    shared: Arc<SharedDisk>,
 }
 
-struct Shared {
+struct SharedDisk {
     rand: SeededRand,
-    state: Mutex<State>,
+    state: Mutex<DiskState>,
     /// Everything up to this call of a log is on stable storage.
     synced: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct State {
+struct DiskState {
     files: BTreeMap<PathBuf, Bytes>,
     logs: BTreeMap<PathBuf, LogState>,
-    slow_by: u32,
+    slowdown: u32,
     /// A deliberate bug: a log says that something is durable when it is not.
     acknowledges_before_sync: bool,
     calls: u64,
@@ -40,43 +40,43 @@ struct State {
 
 #[derive(Default)]
 struct LogState {
-    durable: Content,
-    current: Content,
+    durable: LogContent,
+    current: LogContent,
     /// Calls that are in `current` and not in `durable`, in order.
-    unsynced: Vec<(u64, Change)>,
+    unsynced: Vec<(u64, LogChange)>,
     /// A sync that is under way ends in the runtime that began it; after a crash none is.
     syncing: bool,
-    waiting: Vec<(u64, Synced)>,
+    waiting: Vec<(u64, SyncCallback)>,
 }
 
-/// A Raft log on a [`ModelDisk`].
-pub struct ModelLog {
+/// A Raft log on a [`SimDisk`].
+pub struct SimLog {
     dir: PathBuf,
-    disk: ModelDisk,
+    disk: SimDisk,
     tasks: Tasks,
 }
 
 /// What a crash cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Lost {
+pub struct CrashOutcome {
     /// Log calls that were on stable storage just so, though nobody had been told.
     pub kept: usize,
     /// Log calls that were lost.
     pub lost: usize,
 }
 
-// === impl ModelDisk ===
+// === impl SimDisk ===
 
-impl ModelDisk {
+impl SimDisk {
     /// An empty disk.
-    pub fn new(rand: SeededRand) -> ModelDisk {
-        let state = Mutex::new(State { slow_by: 1, ..State::default() });
-        ModelDisk { shared: Arc::new(Shared { rand, state, synced: watch::Sender::new(0) }) }
+    pub fn new(rand: SeededRand) -> SimDisk {
+        let state = Mutex::new(DiskState { slowdown: 1, ..DiskState::default() });
+        SimDisk { shared: Arc::new(SharedDisk { rand, state, synced: watch::Sender::new(0) }) }
     }
 
     /// From now on every sync takes so many times longer.
-    pub fn set_slow(&self, times: u32) {
-        self.shared.state.lock().slow_by = times.max(1);
+    pub fn set_slowdown(&self, factor: u32) {
+        self.shared.state.lock().slowdown = factor.max(1);
     }
 
     /// Turns the deliberate bug on.
@@ -85,15 +85,15 @@ impl ModelDisk {
     }
 
     /// The file of this name somewhere below a directory, for whoever checks the disk from outside.
-    pub fn file(&self, below: &Path, name: &str) -> Option<Bytes> {
+    pub fn find_file(&self, below: &Path, name: &str) -> Option<Bytes> {
         let state = self.shared.state.lock();
-        let is_it = |p: &&PathBuf| p.starts_with(below) && p.file_name().is_some_and(|n| n == name);
-        state.files.keys().find(is_it).map(|p| state.files[p].clone())
+        let matches_name = |p: &&PathBuf| p.starts_with(below) && p.file_name().is_some_and(|n| n == name);
+        state.files.keys().find(matches_name).map(|p| state.files[p].clone())
     }
 
     /// The power goes: of what was not synced a random prefix is there afterwards.
-    pub fn crash(&self) -> Lost {
-        let mut lost = Lost::default();
+    pub fn crash(&self) -> CrashOutcome {
+        let mut lost = CrashOutcome::default();
         let mut state = self.shared.state.lock();
         for log in state.logs.values_mut() {
             let kept = self.shared.rand.between(0, log.unsynced.len() as u64) as usize;
@@ -110,7 +110,7 @@ impl ModelDisk {
     }
 
     /// The process is killed: what it wrote is in the machine's page cache, and reaches the disk.
-    pub fn end_of_process(&self) {
+    pub fn process_exited(&self) {
         let mut state = self.shared.state.lock();
         for log in state.logs.values_mut() {
             for (_, change) in log.unsynced.drain(..) {
@@ -122,22 +122,22 @@ impl ModelDisk {
     }
 
     /// Opens a log, empty if there is none. What it does ends with `tasks`.
-    pub fn open_log(&self, dir: &Path, tasks: &Tasks) -> Arc<ModelLog> {
+    pub fn open_log(&self, dir: &Path, tasks: &Tasks) -> Arc<SimLog> {
         self.shared.state.lock().logs.entry(dir.to_owned()).or_default();
-        Arc::new(ModelLog { dir: dir.to_owned(), disk: self.clone(), tasks: tasks.clone() })
+        Arc::new(SimLog { dir: dir.to_owned(), disk: self.clone(), tasks: tasks.clone() })
     }
 
     /// How long one sync takes: 0.1 to 3 ms, now and then a stall.
     fn latency(&self) -> Duration {
         let rand = &self.shared.rand;
-        let usual = Duration::from_micros(rand.between(100, 3000));
+        let base = Duration::from_micros(rand.between(100, 3000));
         let stall = if rand.chance(5) { rand.millis(20, 200) } else { Duration::ZERO };
-        (usual + stall) * self.shared.state.lock().slow_by
+        (base + stall) * self.shared.state.lock().slowdown
     }
 }
 
 #[async_trait]
-impl Disk for ModelDisk {
+impl Disk for SimDisk {
     async fn read(&self, path: &Path) -> io::Result<Option<Bytes>> {
         Ok(self.shared.state.lock().files.get(path).cloned())
     }
@@ -175,16 +175,16 @@ impl Disk for ModelDisk {
     }
 }
 
-// === impl ModelLog ===
+// === impl SimLog ===
 
-impl ModelLog {
-    fn with<T>(&self, f: impl FnOnce(&mut LogState) -> T) -> T {
+impl SimLog {
+    fn with_state<T>(&self, f: impl FnOnce(&mut LogState) -> T) -> T {
         let mut state = self.disk.shared.state.lock();
         f(state.logs.entry(self.dir.clone()).or_default())
     }
 
     /// Makes a change visible; it is durable when `synced` is called.
-    fn change(&self, change: Change, synced: Option<Synced>) -> u64 {
+    fn queue_write(&self, change: LogChange, synced: Option<SyncCallback>) -> u64 {
         let mut state = self.disk.shared.state.lock();
         state.calls += 1;
         let (call, early) = (state.calls, state.acknowledges_before_sync);
@@ -210,9 +210,9 @@ impl ModelLog {
         call
     }
 
-    async fn durable(&self, change: Change) -> io::Result<()> {
+    async fn write_durably(&self, change: LogChange) -> io::Result<()> {
         let mut synced = self.disk.shared.synced.subscribe();
-        let call = self.change(change, None);
+        let call = self.queue_write(change, None);
         if self.disk.shared.state.lock().acknowledges_before_sync {
             return Ok(());
         }
@@ -251,38 +251,38 @@ impl ModelLog {
 }
 
 #[async_trait]
-impl LogStore for ModelLog {
+impl LogStore for SimLog {
     async fn bounds(&self) -> io::Result<Option<(u64, u64)>> {
-        Ok(self.with(|log| log.current.bounds()))
+        Ok(self.with_state(|log| log.current.bounds()))
     }
 
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Bytes>> {
-        Ok(self.with(|log| log.current.read(range, bytes_max)))
+        Ok(self.with_state(|log| log.current.read(range, bytes_max)))
     }
 
-    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: Synced) -> io::Result<()> {
-        self.change(Change::Append(first, entries), Some(synced));
+    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
+        self.queue_write(LogChange::Append(first, entries), Some(synced));
         Ok(())
     }
 
     async fn truncate(&self, from: u64) -> io::Result<()> {
-        self.durable(Change::Truncate(from)).await
+        self.write_durably(LogChange::Truncate(from)).await
     }
 
     async fn purge(&self, up_to: u64, purged: Bytes) -> io::Result<()> {
-        self.durable(Change::Purge(up_to, purged)).await
+        self.write_durably(LogChange::Purge(up_to, purged)).await
     }
 
-    async fn read_meta(&self, key: Meta) -> io::Result<Option<Bytes>> {
-        Ok(self.with(|log| log.current.meta(key)))
+    async fn read_meta(&self, key: MetaKey) -> io::Result<Option<Bytes>> {
+        Ok(self.with_state(|log| log.current.meta(key)))
     }
 
-    async fn write_meta(&self, key: Meta, value: Bytes) -> io::Result<()> {
-        self.durable(Change::Record(key, value)).await
+    async fn write_meta(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
+        self.write_durably(LogChange::Record(key, value)).await
     }
 
-    async fn write_meta_lazily(&self, key: Meta, value: Bytes) -> io::Result<()> {
-        self.change(Change::Record(key, value), None);
+    async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
+        self.queue_write(LogChange::Record(key, value), None);
         Ok(())
     }
 }
@@ -292,13 +292,13 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    fn disk(seed: u64) -> ModelDisk {
-        ModelDisk::new(SeededRand::new(seed, "disk"))
+    fn disk(seed: u64) -> SimDisk {
+        SimDisk::new(SeededRand::new(seed, "disk"))
     }
 
-    async fn append(log: &ModelLog, index: u64, acknowledged: &Arc<AtomicUsize>) {
+    async fn append(log: &SimLog, index: u64, acknowledged: &Arc<AtomicUsize>) {
         let acknowledged = acknowledged.clone();
-        let synced: Synced = Box::new(move |result| {
+        let synced: SyncCallback = Box::new(move |result| {
             result.expect("the model's syncs succeed");
             acknowledged.fetch_add(1, Ordering::Relaxed);
         });
@@ -306,13 +306,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_acknowledged_survives_and_the_rest_is_a_prefix() {
+    async fn crash_keeps_acknowledged_writes_and_a_prefix() {
         let mut some_lost = false;
         for seed in 0..50 {
             let (disk, tasks) = (disk(seed), Tasks::new());
             let log = disk.open_log(Path::new("raft"), &tasks);
             let acknowledged = Arc::new(AtomicUsize::new(0));
-            log.write_meta(Meta::Vote, Bytes::from("vote")).await.unwrap();
+            log.write_meta(MetaKey::Vote, Bytes::from("vote")).await.unwrap();
             for index in 1..=20 {
                 append(&log, index, &acknowledged).await;
                 tokio::time::sleep(Duration::from_micros(700)).await;
@@ -324,14 +324,14 @@ mod tests {
             let last = log.bounds().await.unwrap().map_or(0, |(_, last)| last);
             assert!((safe..=20).contains(&last), "{safe} acknowledged, {last} there");
             assert_eq!(log.read(1..21, usize::MAX).await.unwrap().len() as u64, last);
-            assert_eq!(log.read_meta(Meta::Vote).await.unwrap(), Some(Bytes::from("vote")));
+            assert_eq!(log.read_meta(MetaKey::Vote).await.unwrap(), Some(Bytes::from("vote")));
             some_lost |= last < 20;
         }
         assert!(some_lost, "the model never lost anything: it tests nothing");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_canary_acknowledges_what_is_lost() {
+    async fn ack_before_sync_bug_loses_acknowledged_writes() {
         let lost = |seed| async move {
             let (disk, tasks) = (disk(seed), Tasks::new());
             disk.acknowledge_before_sync();
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn files_are_whole_and_listed_by_directory() {
+    async fn files_are_listed_and_removed_by_directory() {
         let disk = disk(1);
         let path = |p: &str| PathBuf::from(p);
         for file in ["a/x", "a/y", "a/sub/z", "b/x"] {

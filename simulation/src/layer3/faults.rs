@@ -1,11 +1,11 @@
 //! What befalls the world during the storm, drawn from the seed: which kinds of fault there are at all in this run (so that
 //! each run explores a character of its own), when, whom, and for how long.
 
-use super::machine::{Machine, Order};
+use super::host::{DaemonSignal, SimHost};
 use super::net::UdpFaults;
 use crate::event;
 use crate::rng::SeededRand;
-use engine::embedded::Call;
+use engine::embedded::EngineCall;
 use engine::{ContainerPhase, EngineError};
 use seams::RandExt as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use turmoil::Sim;
 
 /// Kinds of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     /// `kill -9`, and a start after a while. Containers go on; the page cache stays.
     Kill,
     /// The power fails: containers die, what was not synced is lost.
@@ -55,53 +55,53 @@ pub enum Kind {
 }
 
 /// All kinds.
-pub const KINDS: [Kind; 18] = [
-    Kind::Kill,
-    Kind::Power,
-    Kind::PowerAll,
-    Kind::Stop,
-    Kind::Partition,
-    Kind::OneWay,
-    Kind::BigCut,
-    Kind::StaleManager,
-    Kind::Hold,
-    Kind::Stall,
-    Kind::Latency,
-    Kind::Datagrams,
-    Kind::SlowLink,
-    Kind::SlowDisk,
-    Kind::ClockJump,
-    Kind::EngineCalls,
-    Kind::EngineDown,
-    Kind::Containers,
+pub const FAULT_KINDS: [FaultKind; 18] = [
+    FaultKind::Kill,
+    FaultKind::Power,
+    FaultKind::PowerAll,
+    FaultKind::Stop,
+    FaultKind::Partition,
+    FaultKind::OneWay,
+    FaultKind::BigCut,
+    FaultKind::StaleManager,
+    FaultKind::Hold,
+    FaultKind::Stall,
+    FaultKind::Latency,
+    FaultKind::Datagrams,
+    FaultKind::SlowLink,
+    FaultKind::SlowDisk,
+    FaultKind::ClockJump,
+    FaultKind::EngineCalls,
+    FaultKind::EngineDown,
+    FaultKind::Containers,
 ];
 
 /// Latency of a message when nothing is wrong, at most.
-pub(super) const USUAL_LATENCY: Duration = Duration::from_millis(4);
+pub(super) const NORMAL_LATENCY: Duration = Duration::from_millis(4);
 
 /// Directed pairs of machines that do not hear: (speaker, listener).
 type Cut = BTreeSet<(usize, usize)>;
 
 /// The weather: what is wrong now, and what comes next.
-pub struct Weather {
-    machines: Vec<Arc<Machine>>,
+pub struct FaultInjector {
+    hosts: Vec<Arc<SimHost>>,
     /// The first so many are managers.
     managers: usize,
     rand: SeededRand,
-    kinds: Vec<Kind>,
-    next: Duration,
-    ends: Vec<(Duration, End)>,
+    kinds: Vec<FaultKind>,
+    next_fault_at: Duration,
+    repairs: Vec<(Duration, Repair)>,
     cuts: BTreeMap<u64, Cut>,
     cut_count: u64,
     down: BTreeSet<usize>,
     held: bool,
     /// The side that a big cut cuts off, and the cut's number.
     big_cut: Option<(BTreeSet<usize>, u64)>,
-    fired: BTreeMap<Kind, u64>,
+    counts: BTreeMap<FaultKind, u64>,
 }
 
 /// How something ends.
-enum End {
+enum Repair {
     Up(usize),
     Cut(u64),
     Release(usize),
@@ -112,49 +112,49 @@ enum End {
     Engine(usize),
 }
 
-// === impl Weather ===
+// === impl FaultInjector ===
 
-impl Weather {
+impl FaultInjector {
     /// The weather of a seed. `kinds`: those that a deliberate bug needs to show; empty to draw.
-    pub fn new(seed: u64, machines: Vec<Arc<Machine>>, managers: usize, kinds: &[Kind]) -> Weather {
+    pub fn new(seed: u64, hosts: Vec<Arc<SimHost>>, managers: usize, kinds: &[FaultKind]) -> FaultInjector {
         let rand = SeededRand::new(seed, "weather");
-        let mut drawn: Vec<Kind> = kinds.to_vec();
-        while drawn.is_empty() {
+        let mut enabled: Vec<FaultKind> = kinds.to_vec();
+        while enabled.is_empty() {
             let share = rand.between(150, 700);
-            drawn = KINDS.into_iter().filter(|_| rand.chance(share)).collect();
+            enabled = FAULT_KINDS.into_iter().filter(|_| rand.chance(share)).collect();
         }
-        Weather {
-            machines,
+        FaultInjector {
+            hosts,
             managers,
             rand,
-            kinds: drawn,
-            next: Duration::ZERO,
-            ends: Vec::new(),
+            kinds: enabled,
+            next_fault_at: Duration::ZERO,
+            repairs: Vec::new(),
             cuts: BTreeMap::new(),
             cut_count: 0,
             down: BTreeSet::new(),
             held: false,
             big_cut: None,
-            fired: BTreeMap::new(),
+            counts: BTreeMap::new(),
         }
     }
 
     /// A kind of fault that this run must not have.
-    pub fn never(&mut self, kind: Kind) {
+    pub fn disable(&mut self, kind: FaultKind) {
         self.kinds.retain(|k| *k != kind);
         if self.kinds.is_empty() {
-            self.kinds.push(Kind::Kill);
+            self.kinds.push(FaultKind::Kill);
         }
     }
 
     /// The kinds of fault in this run.
-    pub fn kinds(&self) -> &[Kind] {
+    pub fn kinds(&self) -> &[FaultKind] {
         &self.kinds
     }
 
     /// How often each kind came.
-    pub fn fired(&self) -> &BTreeMap<Kind, u64> {
-        &self.fired
+    pub fn counts(&self) -> &BTreeMap<FaultKind, u64> {
+        &self.counts
     }
 
     /// Machines whose node is not running because the weather stopped it.
@@ -168,154 +168,157 @@ impl Weather {
     }
 
     /// Does what is due.
-    pub fn blow(&mut self, sim: &mut Sim<'_>, now: Duration) {
-        self.end_what_is_due(sim, now);
-        if now < self.next {
+    pub fn tick(&mut self, sim: &mut Sim<'_>, now: Duration) {
+        self.repair_due(sim, now);
+        if now < self.next_fault_at {
             return;
         }
-        self.next = now + self.rand.millis(300, 4000);
+        self.next_fault_at = now + self.rand.millis(300, 4000);
         let Some(kind) = self.rand.pick(&self.kinds).copied() else { return };
-        if self.strike(sim, now, kind) {
-            *self.fired.entry(kind).or_default() += 1;
+        if self.inject(sim, now, kind) {
+            *self.counts.entry(kind).or_default() += 1;
         }
     }
 
     /// Everything is repaired, but for the nodes that stay down for good.
-    pub fn calm(&mut self, sim: &mut Sim<'_>, stay_down: &BTreeSet<usize>) {
+    pub fn repair_all(&mut self, sim: &mut Sim<'_>, stay_down: &BTreeSet<usize>) {
         event!("world", "calm; down for good: {:?}", self.names(stay_down));
-        for (_, end) in std::mem::take(&mut self.ends) {
-            self.end(sim, end, stay_down);
+        for (_, repair_action) in std::mem::take(&mut self.repairs) {
+            self.repair(sim, repair_action, stay_down);
         }
-        for i in 0..self.machines.len() {
-            let machine = &self.machines[i];
-            machine.engine.faults().clear();
-            machine.clock.set_right();
-            machine.disk.set_slow(1);
-            *machine.udp.lock() = UdpFaults::default();
-            machine.uplink.set(None);
+        for i in 0..self.hosts.len() {
+            let host = &self.hosts[i];
+            host.engine.faults().clear();
+            host.clock.reset();
+            host.disk.set_slowdown(1);
+            *host.udp.lock() = UdpFaults::default();
+            host.uplink.set(None);
             if stay_down.contains(&i) && self.down.insert(i) {
                 self.crash(sim, i, true);
             }
         }
     }
 
-    fn names(&self, of: &BTreeSet<usize>) -> Vec<&str> {
-        of.iter().map(|i| self.machines[*i].name.as_str()).collect()
+    fn names(&self, indexes: &BTreeSet<usize>) -> Vec<&str> {
+        indexes.iter().map(|i| self.hosts[*i].name.as_str()).collect()
     }
 
-    fn later(&mut self, now: Duration, low_ms: u64, high_ms: u64, end: End) {
-        self.ends.push((now + self.rand.millis(low_ms, high_ms), end));
+    fn schedule_repair(&mut self, now: Duration, low_ms: u64, high_ms: u64, repair_action: Repair) {
+        self.repairs.push((now + self.rand.millis(low_ms, high_ms), repair_action));
     }
 
-    fn any(&self) -> usize {
-        usize::try_from(self.rand.below(self.machines.len() as u64)).unwrap_or(0)
+    fn random_host(&self) -> usize {
+        usize::try_from(self.rand.below(self.hosts.len() as u64)).unwrap_or(0)
     }
 
     // --- what begins ---
 
-    fn strike(&mut self, sim: &mut Sim<'_>, now: Duration, kind: Kind) -> bool {
-        let i = self.any();
+    fn inject(&mut self, sim: &mut Sim<'_>, now: Duration, kind: FaultKind) -> bool {
+        let i = self.random_host();
         match kind {
-            Kind::Kill | Kind::Power | Kind::Stop => self.take_down(sim, now, &[i], kind),
-            Kind::PowerAll => {
+            FaultKind::Kill | FaultKind::Power | FaultKind::Stop => self.take_down(sim, now, &[i], kind),
+            FaultKind::PowerAll => {
                 let managers: Vec<usize> = (0..self.managers).collect();
-                self.take_down(sim, now, &managers, Kind::Power)
+                self.take_down(sim, now, &managers, FaultKind::Power)
             }
-            Kind::Partition | Kind::OneWay | Kind::BigCut | Kind::StaleManager => self.cut(sim, now, kind),
-            Kind::Hold => self.hold(sim, now, i),
-            Kind::Stall => {
+            FaultKind::Partition | FaultKind::OneWay | FaultKind::BigCut | FaultKind::StaleManager => {
+                self.cut(sim, now, kind)
+            }
+            FaultKind::Hold => self.hold(sim, now, i),
+            FaultKind::Stall => {
                 let by = self.rand.millis(200, 8000);
-                event!(self.machines[i].name, "stalls for {by:?}");
-                self.machines[i].order(Order::Stall(by))
+                event!(self.hosts[i].name, "stalls for {by:?}");
+                self.hosts[i].send_signal(DaemonSignal::Stall(by))
             }
-            Kind::Latency => {
+            FaultKind::Latency => {
                 let latency = self.rand.millis(20, 400);
                 event!("world", "messages take up to {latency:?}");
                 sim.set_max_message_latency(latency);
-                self.later(now, 500, 8000, End::Latency);
+                self.schedule_repair(now, 500, 8000, Repair::Latency);
                 true
             }
-            Kind::Datagrams => {
-                let up_to = |most| self.rand.below(most);
-                let faults = UdpFaults { loss: up_to(500), duplicate: up_to(300), late: up_to(300) };
-                event!(self.machines[i].name, "its datagrams: {faults:?}");
-                *self.machines[i].udp.lock() = faults;
-                self.later(now, 1000, 10_000, End::Datagrams(i));
+            FaultKind::Datagrams => {
+                let random_below = |max| self.rand.below(max);
+                let faults =
+                    UdpFaults { loss: random_below(500), duplicate: random_below(300), late: random_below(300) };
+                event!(self.hosts[i].name, "its datagrams: {faults:?}");
+                *self.hosts[i].udp.lock() = faults;
+                self.schedule_repair(now, 1000, 10_000, Repair::Datagrams(i));
                 true
             }
-            Kind::SlowLink => {
-                let who = if self.rand.chance(300) { 0..self.managers } else { i..i + 1 };
-                for i in who {
+            FaultKind::SlowLink => {
+                let targets = if self.rand.chance(300) { 0..self.managers } else { i..i + 1 };
+                for i in targets {
                     let bytes_per_second = self.rand.between(20_000, 400_000) as u32;
-                    event!(self.machines[i].name, "sends {bytes_per_second} bytes a second");
-                    self.machines[i].uplink.set(Some(bytes_per_second));
-                    self.later(now, 2000, 15_000, End::Uplink(i));
+                    event!(self.hosts[i].name, "sends {bytes_per_second} bytes a second");
+                    self.hosts[i].uplink.set(Some(bytes_per_second));
+                    self.schedule_repair(now, 2000, 15_000, Repair::Uplink(i));
                 }
                 true
             }
-            Kind::SlowDisk => {
+            FaultKind::SlowDisk => {
                 // One machine's, or those of all managers: what is not synced on a majority can be lost.
-                let who = if self.rand.chance(500) { 0..self.managers } else { i..i + 1 };
-                for i in who {
+                let targets = if self.rand.chance(500) { 0..self.managers } else { i..i + 1 };
+                for i in targets {
                     let times = self.rand.between(5, 100) as u32;
-                    event!(self.machines[i].name, "its disk is {times} times slower");
-                    self.machines[i].disk.set_slow(times);
-                    self.later(now, 1000, 10_000, End::Disk(i));
+                    event!(self.hosts[i].name, "its disk is {times} times slower");
+                    self.hosts[i].disk.set_slowdown(times);
+                    self.schedule_repair(now, 1000, 10_000, Repair::Disk(i));
                 }
                 true
             }
-            Kind::ClockJump => {
+            FaultKind::ClockJump => {
                 let by = i64::try_from(self.rand.between(0, 7_200_000)).unwrap_or(0) - 3_600_000;
-                event!(self.machines[i].name, "its clock jumps by {by} ms");
-                self.machines[i].clock.jump(by);
+                event!(self.hosts[i].name, "its clock jumps by {by} ms");
+                self.hosts[i].clock.jump(by);
                 true
             }
-            Kind::EngineCalls => self.engine_calls(i),
-            Kind::EngineDown => self.engine_down(now, i),
-            Kind::Containers => self.containers(i),
+            FaultKind::EngineCalls => self.break_engine_calls(i),
+            FaultKind::EngineDown => self.stop_engine(now, i),
+            FaultKind::Containers => self.break_container(i),
         }
     }
 
-    fn take_down(&mut self, sim: &mut Sim<'_>, now: Duration, who: &[usize], kind: Kind) -> bool {
-        let who: Vec<usize> = who.iter().copied().filter(|i| !self.down.contains(i)).collect();
-        for i in &who {
+    fn take_down(&mut self, sim: &mut Sim<'_>, now: Duration, targets: &[usize], kind: FaultKind) -> bool {
+        let targets: Vec<usize> = targets.iter().copied().filter(|i| !self.down.contains(i)).collect();
+        for i in &targets {
             self.down.insert(*i);
-            if kind == Kind::Stop {
-                event!(self.machines[*i].name, "is told to stop");
-                self.machines[*i].order(Order::Stop);
+            if kind == FaultKind::Stop {
+                event!(self.hosts[*i].name, "is told to stop");
+                self.hosts[*i].send_signal(DaemonSignal::Stop);
                 // Long enough for the stop to be over.
-                self.later(now, 16_000, 20_000, End::Up(*i));
+                self.schedule_repair(now, 16_000, 20_000, Repair::Up(*i));
             } else {
-                self.crash(sim, *i, kind == Kind::Power);
-                self.later(now, 50, 12_000, End::Up(*i));
+                self.crash(sim, *i, kind == FaultKind::Power);
+                self.schedule_repair(now, 50, 12_000, Repair::Up(*i));
             }
         }
-        !who.is_empty()
+        !targets.is_empty()
     }
 
     fn crash(&self, sim: &mut Sim<'_>, i: usize, power: bool) {
-        let machine = &self.machines[i];
-        machine.forget_life();
-        sim.crash(machine.name.as_str());
+        let host = &self.hosts[i];
+        host.forget_daemon();
+        sim.crash(host.name.as_str());
         if power {
-            machine.engine.faults().stop_engine(true);
-            machine.cables.lose_power();
-            let lost = machine.disk.crash();
-            event!(machine.name, "loses its power: {} log calls kept, {} lost", lost.kept, lost.lost);
+            host.engine.faults().stop_engine(true);
+            host.network.lose_power();
+            let lost = host.disk.crash();
+            event!(host.name, "loses its power: {} log calls kept, {} lost", lost.kept, lost.lost);
         } else {
-            machine.disk.end_of_process();
-            event!(machine.name, "is killed");
+            host.disk.process_exited();
+            event!(host.name, "is killed");
         }
     }
 
-    fn cut(&mut self, sim: &mut Sim<'_>, now: Duration, kind: Kind) -> bool {
+    fn cut(&mut self, sim: &mut Sim<'_>, now: Duration, kind: FaultKind) -> bool {
         // A big cut is alone, so that it is clear what it must and must not do.
         if self.held || self.big_cut.is_some() {
             return false;
         }
-        let all = self.machines.len();
-        let (side, against): (BTreeSet<usize>, BTreeSet<usize>) = match kind {
-            Kind::BigCut => {
+        let all = self.hosts.len();
+        let (side, other_side): (BTreeSet<usize>, BTreeSet<usize>) = match kind {
+            FaultKind::BigCut => {
                 // A majority of the managers keeps together; everybody else is cut off from it.
                 let keep = self.managers / 2 + 1;
                 let first = self.rand.below(self.managers as u64) as usize;
@@ -326,7 +329,7 @@ impl Weather {
                 }
                 (side, kept)
             }
-            Kind::StaleManager => {
+            FaultKind::StaleManager => {
                 if self.managers < 3 {
                     return false;
                 }
@@ -339,14 +342,14 @@ impl Weather {
                 (side, rest)
             }
         };
-        if side.is_empty() || against.is_empty() {
+        if side.is_empty() || other_side.is_empty() {
             return false;
         }
-        let one_way = kind == Kind::OneWay;
-        event!("world", "{kind:?}: {:?} from {:?}", self.names(&side), self.names(&against));
+        let one_way = kind == FaultKind::OneWay;
+        event!("world", "{kind:?}: {:?} from {:?}", self.names(&side), self.names(&other_side));
         let mut cut = Cut::new();
         for a in &side {
-            for b in &against {
+            for b in &other_side {
                 cut.insert((*a, *b));
                 if !one_way {
                     cut.insert((*b, *a));
@@ -355,12 +358,12 @@ impl Weather {
         }
         self.cut_count += 1;
         self.cuts.insert(self.cut_count, cut);
-        if kind == Kind::BigCut {
+        if kind == FaultKind::BigCut {
             self.big_cut = Some((side, self.cut_count));
         }
         self.apply_cuts(sim);
-        let (low, high) = if kind == Kind::BigCut { (7000, 10_000) } else { (200, 12_000) };
-        self.later(now, low, high, End::Cut(self.cut_count));
+        let (low, high) = if kind == FaultKind::BigCut { (7000, 10_000) } else { (200, 12_000) };
+        self.schedule_repair(now, low, high, Repair::Cut(self.cut_count));
         true
     }
 
@@ -368,27 +371,27 @@ impl Weather {
         if self.held || !self.cuts.is_empty() {
             return false;
         }
-        event!(self.machines[i].name, "is paused");
+        event!(self.hosts[i].name, "is paused");
         self.held = true;
-        for other in self.machines.iter().filter(|m| m.name != self.machines[i].name) {
-            sim.hold(self.machines[i].name.as_str(), other.name.as_str());
+        for other in self.hosts.iter().filter(|m| m.name != self.hosts[i].name) {
+            sim.hold(self.hosts[i].name.as_str(), other.name.as_str());
         }
-        self.later(now, 200, 8000, End::Release(i));
+        self.schedule_repair(now, 200, 8000, Repair::Release(i));
         true
     }
 
-    fn engine_calls(&mut self, i: usize) -> bool {
-        let machine = &self.machines[i];
-        let faults = machine.engine.faults();
-        let call = *self.rand.pick(&Call::ALL).expect("there are calls");
+    fn break_engine_calls(&mut self, i: usize) -> bool {
+        let host = &self.hosts[i];
+        let faults = host.engine.faults();
+        let call = *self.rand.pick(&EngineCall::ALL).expect("there are calls");
         let times = self.rand.between(1, 4) as u32;
-        let what = match self.rand.below(5) {
+        let effect = match self.rand.below(5) {
             0 => {
                 faults.hang_next(call, times);
                 "hangs"
             }
             1 => {
-                faults.lose_answer_next(call, times);
+                faults.lose_response_next(call, times);
                 "loses its answer"
             }
             2 => {
@@ -400,94 +403,97 @@ impl Weather {
                 "fails"
             }
         };
-        event!(machine.name, "its engine: {call:?} {what}, {times} times");
+        event!(host.name, "its engine: {call:?} {effect}, {times} times");
         true
     }
 
-    fn engine_down(&mut self, now: Duration, i: usize) -> bool {
-        let machine = &self.machines[i];
+    fn stop_engine(&mut self, now: Duration, i: usize) -> bool {
+        let host = &self.hosts[i];
         if self.rand.chance(300) {
             let count = self.rand.between(1, 5);
-            event!(machine.name, "its engine loses {count} events");
-            machine.engine.faults().lose_events(count);
+            event!(host.name, "its engine loses {count} events");
+            host.engine.faults().lose_events(count);
             return true;
         }
         let kill = self.rand.chance(400);
-        event!(machine.name, "its engine stops{}", if kill { " with its containers" } else { "" });
-        machine.engine.faults().stop_engine(kill);
-        self.later(now, 200, 8000, End::Engine(i));
+        event!(host.name, "its engine stops{}", if kill { " with its containers" } else { "" });
+        host.engine.faults().stop_engine(kill);
+        self.schedule_repair(now, 200, 8000, Repair::Engine(i));
         true
     }
 
-    fn containers(&mut self, i: usize) -> bool {
-        let machine = &self.machines[i];
-        let all = machine.engine.containers();
-        let ours: Vec<_> =
-            all.iter().filter(|c| c.name != super::machine::FOREIGN && c.phase == ContainerPhase::Running).collect();
+    fn break_container(&mut self, i: usize) -> bool {
+        let host = &self.hosts[i];
+        let all = host.engine.containers();
+        let ours: Vec<_> = all
+            .iter()
+            .filter(|c| c.name != super::host::FOREIGN_CONTAINER && c.phase == ContainerPhase::Running)
+            .collect();
         let Some(container) = self.rand.pick(&ours) else { return false };
         if self.rand.chance(300) {
-            event!(machine.name, "container {} vanishes", container.name);
-            machine.engine.faults().vanish(&container.id);
+            event!(host.name, "container {} vanishes", container.name);
+            host.engine.faults().remove_container(&container.id);
         } else if self.rand.chance(200) {
-            let how_long = self.rand.millis(1000, 20_000);
-            event!(machine.name, "container {} hangs for {how_long:?}", container.name);
-            machine.engine.faults().hang_container(&container.id, how_long);
+            let duration = self.rand.millis(1000, 20_000);
+            event!(host.name, "container {} hangs for {duration:?}", container.name);
+            host.engine.faults().hang_container(&container.id, duration);
         } else {
-            event!(machine.name, "container {} dies", container.name);
-            machine.engine.faults().kill(&container.id, 137);
+            event!(host.name, "container {} dies", container.name);
+            host.engine.faults().kill(&container.id, 137);
         }
         true
     }
 
     // --- what ends ---
 
-    fn end_what_is_due(&mut self, sim: &mut Sim<'_>, now: Duration) {
-        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.ends).into_iter().partition(|(at, _)| *at <= now);
-        self.ends = later;
-        for (_, end) in due {
-            self.end(sim, end, &BTreeSet::new());
+    fn repair_due(&mut self, sim: &mut Sim<'_>, now: Duration) {
+        let (due, later): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
+        self.repairs = later;
+        for (_, repair_action) in due {
+            self.repair(sim, repair_action, &BTreeSet::new());
         }
     }
 
-    fn end(&mut self, sim: &mut Sim<'_>, end: End, stay_down: &BTreeSet<usize>) {
-        match end {
-            End::Up(i) if stay_down.contains(&i) => self.machines[i].engine.faults().stop_engine(true),
-            End::Up(i) => {
-                self.machines[i].engine.faults().start_engine();
-                self.machines[i].forget_life();
+    fn repair(&mut self, sim: &mut Sim<'_>, repair_action: Repair, stay_down: &BTreeSet<usize>) {
+        match repair_action {
+            Repair::Up(i) if stay_down.contains(&i) => self.hosts[i].engine.faults().stop_engine(true),
+            Repair::Up(i) => {
+                self.hosts[i].engine.faults().start_engine();
+                self.hosts[i].forget_daemon();
                 // One that was told to stop may have left a sync under way.
-                self.machines[i].disk.end_of_process();
+                self.hosts[i].disk.process_exited();
                 self.down.remove(&i);
-                event!(self.machines[i].name, "starts");
-                sim.bounce(self.machines[i].name.as_str());
+                event!(self.hosts[i].name, "starts");
+                sim.bounce(self.hosts[i].name.as_str());
             }
-            End::Cut(n) => {
+            Repair::Cut(n) => {
                 event!("world", "cut {n} is healed");
                 self.cuts.remove(&n);
                 self.big_cut.take_if(|(_, big)| *big == n);
                 self.apply_cuts(sim);
             }
-            End::Release(i) => {
-                event!(self.machines[i].name, "goes on");
+            Repair::Release(i) => {
+                event!(self.hosts[i].name, "goes on");
                 self.held = false;
-                for other in self.machines.iter().filter(|m| m.name != self.machines[i].name) {
-                    sim.release(self.machines[i].name.as_str(), other.name.as_str());
+                for other in self.hosts.iter().filter(|m| m.name != self.hosts[i].name) {
+                    sim.release(self.hosts[i].name.as_str(), other.name.as_str());
                 }
             }
-            End::Latency => sim.set_max_message_latency(USUAL_LATENCY),
-            End::Datagrams(i) => *self.machines[i].udp.lock() = UdpFaults::default(),
-            End::Uplink(i) => self.machines[i].uplink.set(None),
-            End::Disk(i) => self.machines[i].disk.set_slow(1),
-            End::Engine(i) => {
-                event!(self.machines[i].name, "its engine starts");
-                self.machines[i].engine.faults().start_engine();
+            Repair::Latency => sim.set_max_message_latency(NORMAL_LATENCY),
+            Repair::Datagrams(i) => *self.hosts[i].udp.lock() = UdpFaults::default(),
+            Repair::Uplink(i) => self.hosts[i].uplink.set(None),
+            Repair::Disk(i) => self.hosts[i].disk.set_slowdown(1),
+            Repair::Engine(i) => {
+                event!(self.hosts[i].name, "its engine starts");
+                self.hosts[i].engine.faults().start_engine();
             }
         }
     }
 
     fn apply_cuts(&self, sim: &mut Sim<'_>) {
-        for (a, from) in self.machines.iter().enumerate() {
-            for (b, to) in self.machines.iter().enumerate().filter(|(b, _)| *b != a) {
+        for (a, from) in self.hosts.iter().enumerate() {
+            for (b, to) in self.hosts.iter().enumerate().filter(|(b, _)| *b != a) {
                 if self.cuts.values().any(|cut| cut.contains(&(a, b))) {
                     sim.partition_oneway(from.name.as_str(), to.name.as_str());
                 } else {

@@ -3,7 +3,7 @@
 use crate::rng::{PerMille, SeededRand};
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use seams::{BoxStream, Datagrams, Listener, Net, Tasks};
+use seams::{BoxStream, DatagramSocket, Listener, Net, Tasks};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -27,20 +27,20 @@ pub struct UdpFaults {
 /// How much a machine can send over TCP, whatever the connections. Where it is less than what there is to say, a backlog grows, and
 /// everybody's bytes wait for each other.
 #[derive(Debug, Default)]
-pub struct Uplink(Mutex<Narrow>);
+pub struct Uplink(Mutex<UplinkState>);
 
 #[derive(Debug, Default)]
-struct Narrow {
+struct UplinkState {
     /// `None` when it is as wide as anybody needs.
     bytes_per_second: Option<u32>,
     free_at: Option<Instant>,
 }
 
 /// Bytes that pass a narrow uplink in one piece.
-const PACKET: usize = 1400;
+const PACKET_BYTES: usize = 1400;
 
 /// A connection whose bytes leave by the machine's uplink.
-struct Sent {
+struct ThrottledStream {
     tcp: turmoil::net::TcpStream,
     uplink: Arc<Uplink>,
     wait: Option<Pin<Box<Sleep>>>,
@@ -70,37 +70,37 @@ struct SimUdp {
 impl Uplink {
     /// Makes it so narrow, or as wide as anybody needs.
     pub fn set(&self, bytes_per_second: Option<u32>) {
-        *self.0.lock() = Narrow { bytes_per_second, free_at: None };
+        *self.0.lock() = UplinkState { bytes_per_second, free_at: None };
     }
 
-    fn carry(self: &Arc<Self>, tcp: turmoil::net::TcpStream) -> BoxStream {
-        Box::new(Sent { tcp, uplink: self.clone(), wait: None })
+    fn wrap(self: &Arc<Self>, tcp: turmoil::net::TcpStream) -> BoxStream {
+        Box::new(ThrottledStream { tcp, uplink: self.clone(), wait: None })
     }
 }
 
-impl AsyncRead for Sent {
+impl AsyncRead for ThrottledStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.tcp).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Sent {
+impl AsyncWrite for ThrottledStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let Sent { tcp, uplink, wait } = self.get_mut();
+        let ThrottledStream { tcp, uplink, wait } = self.get_mut();
         loop {
             if let Some(wait) = wait {
                 ready!(wait.as_mut().poll(cx));
             }
             *wait = None;
-            let mut narrow = uplink.0.lock();
-            let Some(bytes_per_second) = narrow.bytes_per_second else { return Pin::new(tcp).poll_write(cx, buf) };
+            let mut state = uplink.0.lock();
+            let Some(bytes_per_second) = state.bytes_per_second else { return Pin::new(tcp).poll_write(cx, buf) };
             let now = Instant::now();
-            if let Some(free_at) = narrow.free_at.filter(|at| *at > now) {
+            if let Some(free_at) = state.free_at.filter(|at| *at > now) {
                 *wait = Some(Box::pin(sleep_until(free_at)));
                 continue;
             }
-            let sent = ready!(Pin::new(tcp).poll_write(cx, &buf[..buf.len().min(PACKET)]))?;
-            narrow.free_at = Some(now + Duration::from_secs(sent as u64) / bytes_per_second);
+            let sent = ready!(Pin::new(tcp).poll_write(cx, &buf[..buf.len().min(PACKET_BYTES)]))?;
+            state.free_at = Some(now + Duration::from_secs(sent as u64) / bytes_per_second);
             return Poll::Ready(Ok(sent));
         }
     }
@@ -129,7 +129,7 @@ impl SimNet {
     }
 
     /// turmoil binds all addresses of a host, of which it has one.
-    fn bindable(&self, on: SocketAddr) -> io::Result<SocketAddr> {
+    fn bind_addr(&self, on: SocketAddr) -> io::Result<SocketAddr> {
         let ours = on.ip().is_unspecified() || on.ip().is_loopback() || on.ip() == self.ip;
         if !ours {
             return Err(io::Error::new(
@@ -144,17 +144,17 @@ impl SimNet {
 #[async_trait]
 impl Net for SimNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<BoxStream> {
-        Ok(self.uplink.carry(turmoil::net::TcpStream::connect(to).await?))
+        Ok(self.uplink.wrap(turmoil::net::TcpStream::connect(to).await?))
     }
 
     async fn listen(&self, on: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        let listener = turmoil::net::TcpListener::bind(self.bindable(on)?).await?;
+        let listener = turmoil::net::TcpListener::bind(self.bind_addr(on)?).await?;
         let port = listener.local_addr()?.port();
         Ok(Box::new(SimListener(listener, SocketAddr::new(on.ip(), port), self.uplink.clone())))
     }
 
-    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
-        let socket = turmoil::net::UdpSocket::bind(self.bindable(on)?).await?;
+    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
+        let socket = turmoil::net::UdpSocket::bind(self.bind_addr(on)?).await?;
         let port = socket.local_addr()?.port();
         Ok(Box::new(SimUdp { socket: Arc::new(socket), local: SocketAddr::new(on.ip(), port), net: self.clone() }))
     }
@@ -164,7 +164,7 @@ impl Net for SimNet {
 impl Listener for SimListener {
     async fn accept(&self) -> io::Result<(BoxStream, SocketAddr)> {
         let (stream, peer) = self.0.accept().await?;
-        Ok((self.2.carry(stream), peer))
+        Ok((self.2.wrap(stream), peer))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -173,7 +173,7 @@ impl Listener for SimListener {
 }
 
 #[async_trait]
-impl Datagrams for SimUdp {
+impl DatagramSocket for SimUdp {
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         let (faults, rand) = (*self.net.udp.lock(), &self.net.rand);
         if rand.chance(faults.loss) {
@@ -182,9 +182,9 @@ impl Datagrams for SimUdp {
         let copies = if rand.chance(faults.duplicate) { 2 } else { 1 };
         for _ in 0..copies {
             if rand.chance(faults.late) {
-                let (socket, bytes, detour) = (self.socket.clone(), bytes.to_vec(), rand.millis(10, 500));
+                let (socket, bytes, delay) = (self.socket.clone(), bytes.to_vec(), rand.millis(10, 500));
                 self.net.tasks.spawn("datagram on a detour", async move {
-                    tokio::time::sleep(detour).await;
+                    tokio::time::sleep(delay).await;
                     let _lost = socket.send_to(&bytes, to).await;
                 });
             } else {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn tcp_carries_bytes_and_a_foreign_address_is_refused() {
+    fn tcp_echoes_and_rejects_foreign_bind_address() {
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
         sim.host("server", || async {
             let net = net("server", UdpFaults::default());
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn all_connections_of_a_machine_share_its_uplink() {
+    fn connections_share_the_host_uplink() {
         let mut sim = turmoil::Builder::new().rng_seed(1).simulation_duration(Duration::from_secs(60)).build();
         sim.host("server", || async {
             let own = SocketAddr::new(turmoil::lookup("server"), 2377);
@@ -263,10 +263,10 @@ mod tests {
             let to = SocketAddr::new(turmoil::lookup("server"), 2377);
             let (mut first, mut second) = (net.connect(to).await?, net.connect(to).await?);
             net.uplink.set(Some(100_000));
-            let (begun, bytes) = (Instant::now(), vec![7; 100_000]);
+            let (started, bytes) = (Instant::now(), vec![7; 100_000]);
             tokio::try_join!(first.write_all(&bytes), second.write_all(&bytes))?;
             first.read_exact(&mut [0]).await?;
-            let took = begun.elapsed();
+            let took = started.elapsed();
             assert!((1900..3000).contains(&took.as_millis()), "{took:?}");
             Ok(())
         });
@@ -274,7 +274,7 @@ mod tests {
     }
 
     /// How many datagrams of 200 arrive, and whether in order.
-    fn datagrams(faults: UdpFaults) -> (usize, bool) {
+    fn send_datagrams(faults: UdpFaults) -> (usize, bool) {
         let arrived: Arc<Mutex<Vec<u8>>> = Arc::default();
         let seen = arrived.clone();
         let mut sim =
@@ -307,13 +307,13 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_are_lost_doubled_and_overtaken_as_told() {
-        assert_eq!(datagrams(UdpFaults::default()), (200, true));
-        let (count, _) = datagrams(UdpFaults { loss: 500, ..Default::default() });
+    fn udp_faults_drop_duplicate_and_reorder() {
+        assert_eq!(send_datagrams(UdpFaults::default()), (200, true));
+        let (count, _) = send_datagrams(UdpFaults { loss: 500, ..Default::default() });
         assert!((60..140).contains(&count), "{count}");
-        let (count, sorted) = datagrams(UdpFaults { duplicate: 1000, ..Default::default() });
+        let (count, sorted) = send_datagrams(UdpFaults { duplicate: 1000, ..Default::default() });
         assert_eq!((count, sorted), (400, true));
-        let (count, sorted) = datagrams(UdpFaults { late: 300, ..Default::default() });
+        let (count, sorted) = send_datagrams(UdpFaults { late: 300, ..Default::default() });
         assert_eq!((count, sorted), (200, false));
     }
 }

@@ -1,21 +1,21 @@
 //! One run from its seed to its verdict.
 
+use super::checker::{ActiveFaults, Checker};
 use super::clock::{EPOCH, set_elapsed};
-use super::faults::{Kind, USUAL_LATENCY, Weather};
-use super::fitter::Fitter;
-use super::http::{Answer, ask};
+use super::faults::{FaultInjector, FaultKind, NORMAL_LATENCY};
+use super::host::SimHost;
+use super::http::{ApiResponse, send_request};
 use super::intruder::Intruder;
-use super::keeper::Keeper;
-use super::machine::Machine;
-use super::operator::{Operator, Plan};
-use super::user::{Desk, Phase, User, found};
-use super::watch::{Outlook, Watch};
+use super::network_user::NetworkUser;
+use super::operator::{Operator, OperatorPlan};
+use super::secret_user::SecretUser;
+use super::user::{Phase, RunState, User, bootstrap};
 use crate::event;
 use crate::rng::SeededRand;
 use crate::trace::{self, Fingerprint};
 use invariants::Violation;
 use model::BugSwitch;
-use node::Canaries;
+use node::InjectedBugs;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -25,16 +25,16 @@ use std::time::{Duration, SystemTime};
 use turmoil::Sim;
 
 /// How long the cluster may take to be made.
-const FOUNDING_MAX: Duration = Duration::from_secs(120);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long users may take to finish once nothing breaks any more, and everything to be as it is wanted. The longest single
 /// wait is a hanging engine call (15 s), then come restart delays and the patience of connections that a cut left half dead.
-const SETTLE_MAX: Duration = Duration::from_secs(90);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long it must stay as it is wanted.
-const SETTLED_FOR: Duration = Duration::from_secs(2);
+const STABLE_PERIOD: Duration = Duration::from_secs(2);
 /// How long the last round of writes and reads may take.
-const LAST_MAX: Duration = Duration::from_secs(60);
+const FINAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two costly looks.
-const CLOSE_LOOK_EVERY: Duration = Duration::from_millis(500);
+const FULL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// For a watchdog in another thread.
 static STEPS: AtomicU64 = AtomicU64::new(0);
@@ -84,7 +84,7 @@ pub enum Bug {
 
 /// How to run.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Options {
+pub struct RunOptions {
     /// Print the trace.
     pub print: bool,
     /// Turn a bug on.
@@ -103,25 +103,25 @@ pub struct Summary {
     /// Leader changes.
     pub leader_changes: u64,
     /// Faults of each kind.
-    pub faults: Vec<(Kind, u64)>,
+    pub faults: Vec<(FaultKind, u64)>,
 }
 
 /// A run that did not.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// Something happened that must not.
-    #[error("at {:.3} s: {}", at.as_secs_f64(), what.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    #[error("at {:.3} s: {}", at.as_secs_f64(), violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Safety {
         /// What.
-        what: Vec<Violation>,
+        violations: Vec<Violation>,
         /// When.
         at: Duration,
     },
     /// Something did not happen in time.
-    #[error("at {:.3} s, {} s after the last fault: {}", at.as_secs_f64(), after.as_secs(), what.join("; "))]
+    #[error("at {:.3} s, {} s after the last fault: {}", at.as_secs_f64(), after.as_secs(), problems.join("; "))]
     Liveness {
         /// What is not as it should be.
-        what: Vec<String>,
+        problems: Vec<String>,
         /// When.
         at: Duration,
         /// How long it had.
@@ -132,17 +132,17 @@ pub enum Failure {
     History(#[from] crate::history::NotLinearizable),
     /// The simulation itself.
     #[error("the simulation failed: {0}")]
-    Broken(String),
+    Simulator(String),
 }
 
 /// What a seed makes of the cluster.
-struct Shape {
+struct Scenario {
     managers: usize,
     workers: usize,
     users: usize,
-    storm: Duration,
+    fault_duration: Duration,
     stay_down: BTreeSet<usize>,
-    plan: Plan,
+    plan: OperatorPlan,
 }
 
 // === impl Bug ===
@@ -196,10 +196,10 @@ impl Bug {
     }
 
     /// The weather in which the bug shows. The usual one has it too, but not in every run.
-    fn weather(self) -> &'static [Kind] {
+    fn exposing_faults(self) -> &'static [FaultKind] {
         match self {
-            Bug::AckBeforeSync => &[Kind::SlowDisk, Kind::SlowDisk, Kind::PowerAll],
-            Bug::ForgetBrake => &[Kind::BigCut],
+            Bug::AckBeforeSync => &[FaultKind::SlowDisk, FaultKind::SlowDisk, FaultKind::PowerAll],
+            Bug::ForgetBrake => &[FaultKind::BigCut],
             Bug::DropChecks
             | Bug::StaleAssignments
             | Bug::AdoptNothing
@@ -216,35 +216,35 @@ impl Bug {
     }
 
     /// What it turns on in a node.
-    pub(crate) fn canaries(self) -> Canaries {
-        let mut canaries = Canaries::default();
+    pub(crate) fn switches(self) -> InjectedBugs {
+        let mut bugs = InjectedBugs::default();
         match self {
             // In the model disk, and in layer 2's own way to the log.
             Bug::AckBeforeSync | Bug::PlansTravel => {}
-            Bug::DropChecks => canaries.store.drop_checks = BugSwitch::ON,
+            Bug::DropChecks => bugs.store.drop_checks = BugSwitch::ON,
             Bug::StaleAssignments => {
-                canaries.agent.accept_stale_assignments = BugSwitch::ON;
-                canaries.dispatcher.serve_from_behind = BugSwitch::ON;
+                bugs.agent.accept_stale_assignments = BugSwitch::ON;
+                bugs.dispatcher.serve_from_behind = BugSwitch::ON;
             }
-            Bug::AdoptNothing => canaries.agent.adopt_nothing = BugSwitch::ON,
-            Bug::CountDownAsReady => canaries.dispatcher.count_down_as_ready = BugSwitch::ON,
-            Bug::ForgetBrake => canaries.dispatcher.forget_brake = BugSwitch::ON,
-            Bug::AcceptRemoved => canaries.accept_removed = BugSwitch::ON,
-            Bug::GrantEverything => canaries.dispatcher.grant_everything = BugSwitch::ON,
-            Bug::IgnoreParallelism => canaries.control.ignore_parallelism = BugSwitch::ON,
-            Bug::KeepDrained => canaries.control.keep_drained = BugSwitch::ON,
-            Bug::ReuseAddresses => canaries.control.reuse_addresses = BugSwitch::ON,
-            Bug::AbandonVolumes => canaries.control.abandon_volumes = BugSwitch::ON,
-            Bug::OfferEarly => canaries.dispatcher.offer_early = BugSwitch::ON,
+            Bug::AdoptNothing => bugs.agent.adopt_nothing = BugSwitch::ON,
+            Bug::CountDownAsReady => bugs.dispatcher.count_down_as_ready = BugSwitch::ON,
+            Bug::ForgetBrake => bugs.dispatcher.disable_mass_failure_guard = BugSwitch::ON,
+            Bug::AcceptRemoved => bugs.accept_removed = BugSwitch::ON,
+            Bug::GrantEverything => bugs.dispatcher.grant_everything = BugSwitch::ON,
+            Bug::IgnoreParallelism => bugs.control.ignore_parallelism = BugSwitch::ON,
+            Bug::KeepDrained => bugs.control.keep_drained = BugSwitch::ON,
+            Bug::ReuseAddresses => bugs.control.reuse_addresses = BugSwitch::ON,
+            Bug::AbandonVolumes => bugs.control.abandon_volumes = BugSwitch::ON,
+            Bug::OfferEarly => bugs.dispatcher.offer_early = BugSwitch::ON,
         }
-        canaries
+        bugs
     }
 }
 
-// === impl Shape ===
+// === impl Scenario ===
 
-impl Shape {
-    fn of(seed: u64, bug: Option<Bug>) -> Shape {
+impl Scenario {
+    fn generate(seed: u64, bug: Option<Bug>) -> Scenario {
         let rand = SeededRand::new(seed, "shape");
         let managers = if rand.chance(150) { 1 } else { 3 };
         let workers = rand.between(if managers == 1 { 2 } else { 1 }, 2) as usize;
@@ -254,48 +254,48 @@ impl Shape {
             let first = if managers == 3 { 0 } else { 1 };
             stay_down.insert(rand.between(first, (managers + workers - 1) as u64) as usize);
         }
-        let (users, storm) = (rand.between(2, 3) as usize, rand.millis(15_000, 35_000));
+        let (users, duration) = (rand.between(2, 3) as usize, rand.millis(15_000, 35_000));
         // Two of three managers must be left, and one of them may stay down.
         let spare = managers == 3 && stay_down.iter().all(|i| *i >= managers);
         let demoted = (spare && rand.chance(300)).then(|| rand.between(0, 2) as usize);
-        let outcast = rand.chance(500) || bug == Some(Bug::AcceptRemoved);
-        let plan = Plan {
+        let remove_node = rand.chance(500) || bug == Some(Bug::AcceptRemoved);
+        let plan = OperatorPlan {
             demoted,
-            outcast: outcast.then_some(managers + workers),
+            removed: remove_node.then_some(managers + workers),
             rotates_root: rand.chance(350),
             rotates_gossip: rand.chance(350),
         };
-        Shape { managers, workers, users, storm, stay_down, plan }
+        Scenario { managers, workers, users, fault_duration: duration, stay_down, plan }
     }
 
     /// How many machines there are, the outcast included.
-    fn machines(&self) -> usize {
-        self.managers + self.workers + usize::from(self.plan.outcast.is_some())
+    fn host_count(&self) -> usize {
+        self.managers + self.workers + usize::from(self.plan.removed.is_some())
     }
 }
 
 // === the run ===
 
 /// Everything of a run but the network.
-struct Run {
-    machines: Vec<Arc<Machine>>,
-    shape: Shape,
-    desk: Arc<Mutex<Desk>>,
-    weather: Weather,
-    watch: Watch,
+struct SimRun {
+    hosts: Vec<Arc<SimHost>>,
+    scenario: Scenario,
+    run_state: Arc<Mutex<RunState>>,
+    injector: FaultInjector,
+    checker: Checker,
     /// When the present phase began.
-    since: Duration,
+    phase_started: Duration,
     settled_since: Option<Duration>,
-    looked: Duration,
+    last_full_check: Duration,
     /// What the intruder found open.
-    intruded: Arc<Mutex<Vec<Violation>>>,
+    intruder_violations: Arc<Mutex<Vec<Violation>>>,
 }
 
 /// Runs a seed. Call it once in a process.
 ///
 /// # Errors
 /// [`Failure`] says what is wrong; the trace has the way there.
-pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
+pub fn run(seed: u64, options: RunOptions) -> Result<Summary, Failure> {
     interpose::arm(seed);
     trace::begin(options.print);
     set_elapsed(Duration::ZERO);
@@ -304,106 +304,106 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
         .epoch(SystemTime::UNIX_EPOCH + EPOCH)
         .simulation_duration(Duration::from_secs(3600))
         .min_message_latency(Duration::from_micros(200))
-        .max_message_latency(USUAL_LATENCY)
+        .max_message_latency(NORMAL_LATENCY)
         .tcp_capacity(65_536)
         .udp_capacity(4096)
         .enable_random_order()
         .build();
-    let mut run = Run::new(seed, options, &mut sim);
+    let mut run = SimRun::new(seed, options, &mut sim);
     let outcome = run.drive(&mut sim);
     let summary = Summary {
         fingerprint: trace::fingerprint(),
         elapsed: sim.elapsed(),
-        operations: run.desk.lock().history.len(),
-        leader_changes: run.watch.leader_changes(),
-        faults: run.weather.fired().iter().map(|(k, n)| (*k, *n)).collect(),
+        operations: run.run_state.lock().history.len(),
+        leader_changes: run.checker.leader_changes(),
+        faults: run.injector.counts().iter().map(|(k, n)| (*k, *n)).collect(),
     };
     outcome.map(|()| summary)
 }
 
-impl Run {
-    fn new(seed: u64, options: Options, sim: &mut Sim<'_>) -> Run {
-        let shape = Shape::of(seed, options.bug);
-        let canaries = options.bug.map(Bug::canaries).unwrap_or_default();
-        let desk: Arc<Mutex<Desk>> = Arc::default();
-        let mut machines = Vec::new();
-        for n in 1..=shape.machines() {
+impl SimRun {
+    fn new(seed: u64, options: RunOptions, sim: &mut Sim<'_>) -> SimRun {
+        let scenario = Scenario::generate(seed, options.bug);
+        let bugs = options.bug.map(Bug::switches).unwrap_or_default();
+        let run_state: Arc<Mutex<RunState>> = Arc::default();
+        let mut hosts = Vec::new();
+        for n in 1..=scenario.host_count() {
             let name = format!("n{n}");
             let ip = sim.lookup(name.as_str());
-            let machine = Machine::new(seed, &name, ip, canaries);
+            let host = SimHost::new(seed, &name, ip, bugs);
             if options.bug == Some(Bug::AckBeforeSync) {
-                machine.disk.acknowledge_before_sync();
+                host.disk.acknowledge_before_sync();
             }
-            let lives = machine.clone();
-            sim.host(name.as_str(), move || lives.clone().live());
-            machines.push(machine);
+            let daemon_host = host.clone();
+            sim.host(name.as_str(), move || daemon_host.clone().run_daemon());
+            hosts.push(host);
         }
-        let ips: Vec<IpAddr> = machines.iter().map(|m| m.ip).collect();
-        for n in 1..=shape.users {
+        let ips: Vec<IpAddr> = hosts.iter().map(|m| m.ip).collect();
+        for n in 1..=scenario.users {
             let name = format!("u{n}");
             let user = User {
                 rand: SeededRand::new(seed, &name),
                 name: name.clone(),
-                managers: ips[..shape.managers].to_vec(),
-                desk: desk.clone(),
+                managers: ips[..scenario.managers].to_vec(),
+                run_state: run_state.clone(),
             };
-            sim.client(name.as_str(), user.work());
+            sim.client(name.as_str(), user.run());
         }
-        sim.client("setup", set_up(ips.clone(), shape.managers, desk.clone()));
+        sim.client("setup", set_up(ips.clone(), scenario.managers, run_state.clone()));
         let operator = Operator {
             rand: SeededRand::new(seed, "operator"),
-            plan: shape.plan,
-            machines: machines.clone(),
-            managers: ips[..shape.managers].to_vec(),
-            desk: desk.clone(),
+            plan: scenario.plan,
+            hosts: hosts.clone(),
+            managers: ips[..scenario.managers].to_vec(),
+            run_state: run_state.clone(),
         };
-        sim.client("operator", operator.work());
-        let keeper = Keeper {
+        sim.client("operator", operator.run());
+        let secret_user = SecretUser {
             rand: SeededRand::new(seed, "keeper"),
-            managers: ips[..shape.managers].to_vec(),
-            desk: desk.clone(),
+            managers: ips[..scenario.managers].to_vec(),
+            run_state: run_state.clone(),
         };
-        sim.client("keeper", keeper.work());
-        let fitter = Fitter {
+        sim.client("keeper", secret_user.run());
+        let network_user = NetworkUser {
             rand: SeededRand::new(seed, "fitter"),
-            managers: ips[..shape.managers].to_vec(),
-            desk: desk.clone(),
+            managers: ips[..scenario.managers].to_vec(),
+            run_state: run_state.clone(),
         };
-        sim.client("fitter", fitter.work());
-        let intruded: Arc<Mutex<Vec<Violation>>> = Arc::default();
+        sim.client("fitter", network_user.run());
+        let intruder_violations: Arc<Mutex<Vec<Violation>>> = Arc::default();
         let intruder = Intruder {
             rand: SeededRand::new(seed, "intruder"),
             ip: sim.lookup("intruder"),
-            machines: machines.clone(),
-            desk: desk.clone(),
-            found: intruded.clone(),
+            hosts: hosts.clone(),
+            run_state: run_state.clone(),
+            violations: intruder_violations.clone(),
         };
-        sim.client("intruder", intruder.work());
-        let kinds = options.bug.map_or(&[][..], Bug::weather);
-        let mut weather = Weather::new(seed, machines.clone(), shape.managers, kinds);
-        if shape.plan.outcast.is_some() || shape.plan.demoted.is_some() {
+        sim.client("intruder", intruder.run());
+        let kinds = options.bug.map_or(&[][..], Bug::exposing_faults);
+        let mut injector = FaultInjector::new(seed, hosts.clone(), scenario.managers, kinds);
+        if scenario.plan.removed.is_some() || scenario.plan.demoted.is_some() {
             // Who counts the machines that a cut cuts off must know that each of them is a node, and that managers are managers.
-            weather.never(Kind::BigCut);
+            injector.disable(FaultKind::BigCut);
         }
         event!(
             "world",
             "seed {seed}: {} managers, {} workers, {} users, faults {:?}",
-            shape.managers,
-            shape.workers,
-            shape.users,
-            weather.kinds()
+            scenario.managers,
+            scenario.workers,
+            scenario.users,
+            injector.kinds()
         );
-        let watch = Watch::new(machines.clone());
-        Run {
-            machines,
-            shape,
-            desk,
-            weather,
-            watch,
-            since: Duration::ZERO,
+        let checker = Checker::new(hosts.clone());
+        SimRun {
+            hosts,
+            scenario,
+            run_state,
+            injector,
+            checker,
+            phase_started: Duration::ZERO,
             settled_since: None,
-            looked: Duration::ZERO,
-            intruded,
+            last_full_check: Duration::ZERO,
+            intruder_violations,
         }
     }
 
@@ -411,91 +411,96 @@ impl Run {
         loop {
             let now = sim.elapsed();
             set_elapsed(now);
-            let phase = self.desk.lock().phase;
+            let phase = self.run_state.lock().phase;
             match phase {
-                Phase::Founding => {
-                    self.bound(now, FOUNDING_MAX, || vec!["L3: the cluster could not be made".into()])?
+                Phase::Bootstrap => {
+                    self.check_deadline(now, BOOTSTRAP_TIMEOUT, || vec!["L3: the cluster could not be made".into()])?
                 }
-                Phase::Storm => self.storm(sim, now),
-                Phase::Calm => self.calm(now)?,
-                Phase::Last => {
-                    self.bound(now, LAST_MAX, || vec!["L3: the last writes and reads take too long".into()])?
-                }
-                Phase::Over => {}
+                Phase::Faults => self.step_fault_phase(sim, now),
+                Phase::Recovery => self.step_recovery_phase(now)?,
+                Phase::FinalChecks => self.check_deadline(now, FINAL_TIMEOUT, || {
+                    vec!["L3: the last writes and reads take too long".into()]
+                })?,
+                Phase::Done => {}
             }
             count_step();
-            let over = sim.step().map_err(|e| Failure::Broken(e.to_string()))?;
-            self.look(now)?;
-            if self.desk.lock().phase != phase {
-                self.since = now;
+            let finished = sim.step().map_err(|e| Failure::Simulator(e.to_string()))?;
+            self.check_safety(now)?;
+            if self.run_state.lock().phase != phase {
+                self.phase_started = now;
             }
-            if over {
+            if finished {
                 break;
             }
         }
         event!("world", "over");
-        self.desk.lock().history.check()?;
+        self.run_state.lock().history.check()?;
         Ok(())
     }
 
-    fn storm(&mut self, sim: &mut Sim<'_>, now: Duration) {
-        if now < self.since + self.shape.storm {
-            self.weather.blow(sim, now);
+    fn step_fault_phase(&mut self, sim: &mut Sim<'_>, now: Duration) {
+        if now < self.phase_started + self.scenario.fault_duration {
+            self.injector.tick(sim, now);
             return;
         }
-        self.weather.calm(sim, &self.shape.stay_down);
-        self.desk.lock().phase = Phase::Calm;
+        self.injector.repair_all(sim, &self.scenario.stay_down);
+        self.run_state.lock().phase = Phase::Recovery;
     }
 
-    fn calm(&mut self, now: Duration) -> Result<(), Failure> {
+    fn step_recovery_phase(&mut self, now: Duration) -> Result<(), Failure> {
         if !now.as_millis().is_multiple_of(100) {
             return Ok(());
         }
-        let removed = self.desk.lock().removed.clone();
-        let mut unsettled = self.watch.unsettled(&self.shape.stay_down, &removed);
-        if !self.desk.lock().operator_is_done {
+        let removed = self.run_state.lock().removed.clone();
+        let mut unsettled = self.checker.unmet_conditions(&self.scenario.stay_down, &removed);
+        if !self.run_state.lock().operator_is_done {
             unsettled.push("L3: the operator still waits for answers".into());
         }
-        if self.desk.lock().idle < self.shape.users {
+        if self.run_state.lock().finished_users < self.scenario.users {
             unsettled.push("L3: users still wait for answers".into());
         }
         if !unsettled.is_empty() {
             self.settled_since = None;
-            return self.bound(now, SETTLE_MAX, || unsettled);
+            return self.check_deadline(now, CONVERGENCE_TIMEOUT, || unsettled);
         }
         let since = *self.settled_since.get_or_insert(now);
-        if now >= since + SETTLED_FOR {
+        if now >= since + STABLE_PERIOD {
             event!("world", "all is as it is wanted");
-            self.desk.lock().phase = Phase::Last;
+            self.run_state.lock().phase = Phase::FinalChecks;
         }
         Ok(())
     }
 
-    fn bound(&self, now: Duration, bound: Duration, what: impl FnOnce() -> Vec<String>) -> Result<(), Failure> {
-        let after = now.saturating_sub(self.since);
-        if after <= bound { Ok(()) } else { Err(Failure::Liveness { what: what(), at: now, after }) }
+    fn check_deadline(
+        &self,
+        now: Duration,
+        bound: Duration,
+        describe: impl FnOnce() -> Vec<String>,
+    ) -> Result<(), Failure> {
+        let after = now.saturating_sub(self.phase_started);
+        if after <= bound { Ok(()) } else { Err(Failure::Liveness { problems: describe(), at: now, after }) }
     }
 
-    fn look(&mut self, now: Duration) -> Result<(), Failure> {
-        let outlook = Outlook { down: self.weather.down(), big_cut: self.weather.big_cut() };
-        let mut what = self.watch.look(&outlook);
-        what.append(&mut self.intruded.lock());
-        if now >= self.looked + CLOSE_LOOK_EVERY {
-            self.looked = now;
-            what.extend(self.watch.look_closely());
-            debug_assert_eq!(self.machines.len(), self.shape.machines());
+    fn check_safety(&mut self, now: Duration) -> Result<(), Failure> {
+        let faults = ActiveFaults { down: self.injector.down(), big_cut: self.injector.big_cut() };
+        let mut found = self.checker.check_step(&faults);
+        found.append(&mut self.intruder_violations.lock());
+        if now >= self.last_full_check + FULL_CHECK_INTERVAL {
+            self.last_full_check = now;
+            found.extend(self.checker.check_full());
+            debug_assert_eq!(self.hosts.len(), self.scenario.host_count());
         }
-        if what.is_empty() { Ok(()) } else { Err(Failure::Safety { what, at: now }) }
+        if found.is_empty() { Ok(()) } else { Err(Failure::Safety { violations: found, at: now }) }
     }
 }
 
 /// Makes the cluster; at the end, writes and reads once more.
 // Promise: L3
-async fn set_up(ips: Vec<IpAddr>, managers: usize, desk: Arc<Mutex<Desk>>) -> turmoil::Result {
-    found(ips[0], &ips[1..managers], &ips[managers..]).await?;
+async fn set_up(ips: Vec<IpAddr>, managers: usize, run_state: Arc<Mutex<RunState>>) -> turmoil::Result {
+    bootstrap(ips[0], &ips[1..managers], &ips[managers..]).await?;
     event!("setup", "the cluster is made");
-    desk.lock().phase = Phase::Storm;
-    while desk.lock().phase < Phase::Last {
+    run_state.lock().phase = Phase::Faults;
+    while run_state.lock().phase < Phase::FinalChecks {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let spec = serde_json::json!({
@@ -505,10 +510,10 @@ async fn set_up(ips: Vec<IpAddr>, managers: usize, desk: Arc<Mutex<Desk>>) -> tu
     });
     // Some manager may be down for good; another one answers.
     for ip in ips[..managers].iter().cycle().take(3 * managers) {
-        let answer = ask(*ip, ::http::Method::POST, "/v1.44/services/create", Some(&spec)).await;
-        event!("setup", "a fresh write at {ip}: {}", answer.message());
-        if matches!(&answer, Answer::Came(status, _) if status.is_success()) {
-            desk.lock().phase = Phase::Over;
+        let response = send_request(*ip, ::http::Method::POST, "/v1.44/services/create", Some(&spec)).await;
+        event!("setup", "a fresh write at {ip}: {}", response.message());
+        if matches!(&response, ApiResponse::Received(status, _) if status.is_success()) {
+            run_state.lock().phase = Phase::Done;
             return Ok(());
         }
     }

@@ -1,9 +1,9 @@
 //! What users do: they make the cluster, and then create, change, scale and remove services through the API of any manager,
 //! and write down what they were told.
 
-use super::http::{Answer, ask};
+use super::http::{ApiResponse, send_request};
 use crate::event;
-use crate::history::{Ask, History, Mark, Operation, Told};
+use crate::history::{History, Invocation, Operation, Outcome, WriteId};
 use crate::rng::SeededRand;
 use crate::trace;
 use http::{Method, StatusCode};
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Users look for the same few names, so that they meet. Each has a sign that no id has: a short name without one is now and then
 /// the beginning of another service's id, by which the API finds a service, too, as Docker does.
-const NAMES: [&str; 4] = ["the-web", "the-api", "the-db", "the-job"];
+const SERVICE_NAMES: [&str; 4] = ["the-web", "the-api", "the-db", "the-job"];
 /// Images with the embedded engine's manners: some are slow to pull, some do not stop when asked.
 const IMAGES: [&str; 5] = ["web:1", "web:2", "web:3", "slow:800", "stubborn"];
 /// Its failed updates are rolled back, and with them the mark that the last user left: what users are told of it is not judged.
@@ -31,13 +31,13 @@ const REPLICAS_MAX: u64 = 4;
 
 /// What all users share with the world.
 #[derive(Default)]
-pub(super) struct Desk {
+pub(super) struct RunState {
     /// What was done and told.
     pub history: History,
     /// How far the run is.
     pub phase: Phase,
     /// Users that have nothing under way.
-    pub idle: usize,
+    pub finished_users: usize,
     /// The operator has nothing under way either.
     pub operator_is_done: bool,
     /// Machines whose nodes were removed.
@@ -46,7 +46,7 @@ pub(super) struct Desk {
     pub secrets: Vec<KnownSecret>,
     /// Networks that there are, as far as their fitter knows, by name.
     pub networks: Vec<&'static str>,
-    marks: Mark,
+    last_write_id: WriteId,
 }
 
 /// A secret that users may give to their services.
@@ -63,15 +63,15 @@ pub(super) struct KnownSecret {
 pub(super) enum Phase {
     /// The cluster is being made.
     #[default]
-    Founding,
+    Bootstrap,
     /// Users work, things break.
-    Storm,
+    Faults,
     /// Nothing breaks any more; users finish what they do and wait.
-    Calm,
+    Recovery,
     /// They write and read once more.
-    Last,
+    FinalChecks,
     /// All is done.
-    Over,
+    Done,
 }
 
 /// One user.
@@ -83,12 +83,12 @@ pub(super) struct User {
     /// Its luck.
     pub rand: SeededRand,
     /// The desk.
-    pub desk: Arc<Mutex<Desk>>,
+    pub run_state: Arc<Mutex<RunState>>,
 }
 
 /// What a user saw when it read a service.
-struct Seen {
-    mark: Mark,
+struct ServiceSnapshot {
+    write_id: WriteId,
     version: u64,
     spec: Value,
 }
@@ -97,30 +97,33 @@ struct Seen {
 
 impl User {
     /// Works until the run is over.
-    pub(super) async fn work(self) -> turmoil::Result {
-        while self.desk.lock().phase == Phase::Founding {
+    pub(super) async fn run(self) -> turmoil::Result {
+        while self.run_state.lock().phase == Phase::Bootstrap {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        while self.desk.lock().phase == Phase::Storm {
-            let names: Vec<&str> = NAMES.into_iter().filter(|n| self.desk.lock().history.has_room(n)).collect();
+        while self.run_state.lock().phase == Phase::Faults {
+            let names: Vec<&str> =
+                SERVICE_NAMES.into_iter().filter(|n| self.run_state.lock().history.has_capacity(n)).collect();
             if let Some(name) = self.rand.pick(&names) {
-                self.act(name).await;
+                self.random_operation(name).await;
             }
-            tokio::time::sleep(self.pause()).await;
+            tokio::time::sleep(self.think_time()).await;
         }
-        self.desk.lock().idle += 1;
-        while self.desk.lock().phase < Phase::Last {
+        self.run_state.lock().finished_users += 1;
+        while self.run_state.lock().phase < Phase::FinalChecks {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        for name in NAMES {
+        for name in SERVICE_NAMES {
             // Some manager may be down for good; another one answers.
-            while !matches!(self.look(name).await, Answer::Came(StatusCode::OK | StatusCode::NOT_FOUND, _)) {}
+            while !matches!(self.inspect(name).await, ApiResponse::Received(StatusCode::OK | StatusCode::NOT_FOUND, _))
+            {
+            }
         }
         Ok(())
     }
 
     /// Most of the time a short thought; now and then everybody does something in the same moment.
-    fn pause(&self) -> Duration {
+    fn think_time(&self) -> Duration {
         let now = trace::now().as_millis() as u64;
         match self.rand.below(3) {
             0 => Duration::from_millis(1000 - now % 1000),
@@ -129,7 +132,7 @@ impl User {
         }
     }
 
-    async fn act(&self, name: &str) {
+    async fn random_operation(&self, name: &str) {
         match self.rand.below(10) {
             0..=2 => self.create(name).await,
             3..=6 => {
@@ -142,14 +145,14 @@ impl User {
         }
     }
 
-    fn manager(&self) -> IpAddr {
+    fn random_manager(&self) -> IpAddr {
         *self.rand.pick(&self.managers).expect("a cluster has a manager")
     }
 
-    fn mark(&self) -> Mark {
-        let mut desk = self.desk.lock();
-        desk.marks += 1;
-        desk.marks
+    fn next_write_id(&self) -> WriteId {
+        let mut run_state = self.run_state.lock();
+        run_state.last_write_id += 1;
+        run_state.last_write_id
     }
 
     /// A service keeps its mode; each name has its own.
@@ -172,7 +175,7 @@ impl User {
 
     /// The networks that a service is to be on.
     fn networks(&self) -> Value {
-        let known = self.desk.lock().networks.clone();
+        let known = self.run_state.lock().networks.clone();
         known.into_iter().filter(|_| self.rand.chance(400)).map(|name| json!({ "Target": name })).collect()
     }
 
@@ -185,12 +188,12 @@ impl User {
     }
 
     async fn create(&self, name: &str) {
-        let mark = self.mark();
+        let write_id = self.next_write_id();
         let image = self.image(name);
         let mode = self.mode(name);
         let mut spec = json!({
             "Name": name,
-            "Labels": { "mark": mark.to_string() },
+            "Labels": { "mark": write_id.to_string() },
             "TaskTemplate": {
                 "ContainerSpec": { "Image": image, "StopGracePeriod": 2_000_000_000_u64 },
                 "RestartPolicy": { "Condition": "any", "Delay": 500_000_000_u64 },
@@ -211,7 +214,7 @@ impl User {
         if name == "the-db" {
             spec["TaskTemplate"]["Placement"] = json!({ "MaxReplicas": 2 });
         }
-        let secrets = self.desk.lock().secrets.clone();
+        let secrets = self.run_state.lock().secrets.clone();
         if let Some(secret) = self.rand.pick(&secrets) {
             spec["TaskTemplate"]["ContainerSpec"]["Secrets"] = json!([{
                 "SecretID": secret.id,
@@ -221,11 +224,18 @@ impl User {
         }
         spec["TaskTemplate"]["Networks"] = self.networks();
         spec["EndpointSpec"] = self.ports();
-        self.tell(name, Ask::Create(mark), Method::POST, "/v1.44/services/create".into(), Some(&spec)).await;
+        self.request_and_record(
+            name,
+            Invocation::Create(write_id),
+            Method::POST,
+            "/v1.44/services/create".into(),
+            Some(&spec),
+        )
+        .await;
     }
 
-    async fn update(&self, name: &str, mut seen: Seen) {
-        let new = self.mark();
+    async fn update(&self, name: &str, mut seen: ServiceSnapshot) {
+        let new = self.next_write_id();
         seen.spec["Labels"]["mark"] = json!(new.to_string());
         if self.rand.chance(600) {
             seen.spec["Mode"] = self.mode(name);
@@ -240,21 +250,29 @@ impl User {
             seen.spec["EndpointSpec"] = self.ports();
         }
         let path = format!("/v1.44/services/{name}/update?version={}", seen.version);
-        self.tell(name, Ask::Update { seen: seen.mark, new }, Method::POST, path, Some(&seen.spec)).await;
+        self.request_and_record(
+            name,
+            Invocation::Update { seen: seen.write_id, new },
+            Method::POST,
+            path,
+            Some(&seen.spec),
+        )
+        .await;
     }
 
     async fn remove(&self, name: &str) {
-        self.tell(name, Ask::Remove, Method::DELETE, format!("/v1.44/services/{name}"), None).await;
+        self.request_and_record(name, Invocation::Remove, Method::DELETE, format!("/v1.44/services/{name}"), None)
+            .await;
     }
 
-    async fn look(&self, name: &str) -> Answer {
-        self.tell(name, Ask::Read, Method::GET, format!("/v1.44/services/{name}"), None).await
+    async fn inspect(&self, name: &str) -> ApiResponse {
+        self.request_and_record(name, Invocation::Read, Method::GET, format!("/v1.44/services/{name}"), None).await
     }
 
-    async fn read(&self, name: &str) -> Option<Seen> {
-        match self.look(name).await {
-            Answer::Came(StatusCode::OK, body) => Some(Seen {
-                mark: mark_of(&body)?,
+    async fn read(&self, name: &str) -> Option<ServiceSnapshot> {
+        match self.inspect(name).await {
+            ApiResponse::Received(StatusCode::OK, body) => Some(ServiceSnapshot {
+                write_id: write_id_of(&body)?,
                 version: body["Version"]["Index"].as_u64()?,
                 spec: body["Spec"].clone(),
             }),
@@ -263,51 +281,61 @@ impl User {
     }
 
     /// Does it, and writes down what came of it.
-    async fn tell(&self, name: &str, what: Ask, method: Method, path: String, body: Option<&Value>) -> Answer {
-        let (to, called) = (self.manager(), trace::now());
-        let answer = ask(to, method, &path, body).await;
-        let told = told(what, &answer);
-        let status = if let Answer::Came(status, _) = &answer { status.as_u16() } else { 0 };
-        event!(self.name, "{name} at {to}: {what:?} -> {} ({status} {})", word(told), answer.message());
-        if let Some(told) = told {
-            let operation = Operation { client: self.name.clone(), ask: what, told, called, answered: trace::now() };
+    async fn request_and_record(
+        &self,
+        name: &str,
+        invocation: Invocation,
+        method: Method,
+        path: String,
+        body: Option<&Value>,
+    ) -> ApiResponse {
+        let (to, called) = (self.random_manager(), trace::now());
+        let response = send_request(to, method, &path, body).await;
+        let outcome = classify(invocation, &response);
+        let status = if let ApiResponse::Received(status, _) = &response { status.as_u16() } else { 0 };
+        event!(self.name, "{name} at {to}: {invocation:?} -> {} ({status} {})", describe(outcome), response.message());
+        if let Some(outcome) = outcome {
+            let operation =
+                Operation { client: self.name.clone(), invocation, outcome, called, returned: trace::now() };
             if name != ROLLED_BACK {
-                self.desk.lock().history.add(name, operation);
+                self.run_state.lock().history.add(name, operation);
             }
         }
-        answer
+        response
     }
 }
 
-fn word(told: Option<Told>) -> String {
-    told.map_or("not done".into(), |t| format!("{t:?}"))
+fn describe(outcome: Option<Outcome>) -> String {
+    outcome.map_or("not done".into(), |t| format!("{t:?}"))
 }
 
-fn mark_of(service: &Value) -> Option<Mark> {
+fn write_id_of(service: &Value) -> Option<WriteId> {
     service["Spec"]["Labels"]["mark"].as_str()?.parse().ok()
 }
 
 /// What an answer means; `None` when it was certainly not done. That is trusted: should it be done all the same, its mark
 /// comes from nowhere, and no order explains it.
-fn told(what: Ask, answer: &Answer) -> Option<Told> {
-    let (status, body) = match answer {
-        Answer::Came(status, body) => (*status, body),
-        Answer::NotSent => return None,
-        Answer::Lost => return Some(Told::Unknown),
+fn classify(invocation: Invocation, response: &ApiResponse) -> Option<Outcome> {
+    let (status, body) = match response {
+        ApiResponse::Received(status, body) => (*status, body),
+        ApiResponse::NotSent => return None,
+        ApiResponse::Lost => return Some(Outcome::Unknown),
     };
-    let message = answer.message();
+    let message = response.message();
     match status {
-        s if s.is_success() && what == Ask::Read => Some(mark_of(body).map_or(Told::Unknown, Told::Saw)),
-        s if s.is_success() => Some(Told::Done),
+        s if s.is_success() && invocation == Invocation::Read => {
+            Some(write_id_of(body).map_or(Outcome::Unknown, Outcome::Saw))
+        }
+        s if s.is_success() => Some(Outcome::Done),
         // Of a secret or a network that was removed meanwhile.
         s if s.is_client_error() && (message.contains("secret") || message.contains("network")) => None,
-        StatusCode::CONFLICT => Some(Told::Refused),
-        StatusCode::NOT_FOUND => Some(Told::Absent),
-        _ if message.contains("out of sequence") => Some(Told::Refused),
-        _ if message.contains("name conflicts with an existing object") => Some(Told::Refused),
+        StatusCode::CONFLICT => Some(Outcome::Refused),
+        StatusCode::NOT_FOUND => Some(Outcome::Absent),
+        _ if message.contains("out of sequence") => Some(Outcome::Refused),
+        _ if message.contains("name conflicts with an existing object") => Some(Outcome::Refused),
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_REQUEST => None,
         _ if message.contains("does not have a leader") => None,
-        _ => Some(Told::Unknown),
+        _ => Some(Outcome::Unknown),
     }
 }
 
@@ -317,15 +345,15 @@ fn told(what: Ask, answer: &Answer) -> Option<Told> {
 ///
 /// # Errors
 /// What went wrong, when it cannot be made though nothing is broken.
-pub(super) async fn found(first: IpAddr, managers: &[IpAddr], workers: &[IpAddr]) -> Result<(), String> {
-    found_with(None, first, managers, workers).await
+pub(super) async fn bootstrap(first: IpAddr, managers: &[IpAddr], workers: &[IpAddr]) -> Result<(), String> {
+    bootstrap_with_spec(None, first, managers, workers).await
 }
 
 /// As [`found`], with a spec of the cluster.
 ///
 /// # Errors
 /// As [`found`].
-pub(super) async fn found_with(
+pub(super) async fn bootstrap_with_spec(
     spec: Option<Value>,
     first: IpAddr,
     managers: &[IpAddr],
@@ -336,8 +364,8 @@ pub(super) async fn found_with(
     if let Some(spec) = spec {
         init["Spec"] = spec;
     }
-    wait_for(first, Method::POST, "/v1.44/swarm/init", Some(&init)).await?;
-    let swarm = wait_for(first, Method::GET, "/v1.44/swarm", None).await?;
+    request_with_retry(first, Method::POST, "/v1.44/swarm/init", Some(&init)).await?;
+    let swarm = request_with_retry(first, Method::GET, "/v1.44/swarm", None).await?;
     for (ip, token) in managers.iter().map(|ip| (ip, "Manager")).chain(workers.iter().map(|ip| (ip, "Worker"))) {
         let join = json!({
             "ListenAddr": "0.0.0.0:2377",
@@ -345,12 +373,12 @@ pub(super) async fn found_with(
             "RemoteAddrs": [addr(first)],
             "JoinToken": swarm["JoinTokens"][token],
         });
-        wait_for(*ip, Method::POST, "/v1.44/swarm/join", Some(&join)).await?;
+        request_with_retry(*ip, Method::POST, "/v1.44/swarm/join", Some(&join)).await?;
         event!("setup", "{ip} joined as {token}");
     }
     for _ in 0..600 {
-        let nodes = ask(first, Method::GET, "/v1.44/nodes", None).await;
-        if let Answer::Came(StatusCode::OK, Value::Array(nodes)) = nodes
+        let nodes = send_request(first, Method::GET, "/v1.44/nodes", None).await;
+        if let ApiResponse::Received(StatusCode::OK, Value::Array(nodes)) = nodes
             && nodes.len() == 1 + managers.len() + workers.len()
             && nodes.iter().all(|n| n["Status"]["State"] == "ready")
         {
@@ -362,12 +390,14 @@ pub(super) async fn found_with(
 }
 
 /// Asks until a node answers; an error when the answer is one.
-async fn wait_for(to: IpAddr, method: Method, path: &str, body: Option<&Value>) -> Result<Value, String> {
+async fn request_with_retry(to: IpAddr, method: Method, path: &str, body: Option<&Value>) -> Result<Value, String> {
     for _ in 0..300 {
-        match ask(to, method.clone(), path, body).await {
-            Answer::Came(status, body) if status.is_success() => return Ok(body),
-            Answer::Came(status, body) => return Err(format!("{method} {path} at {to}: {status} {}", body["message"])),
-            Answer::NotSent | Answer::Lost => tokio::time::sleep(Duration::from_millis(100)).await,
+        match send_request(to, method.clone(), path, body).await {
+            ApiResponse::Received(status, body) if status.is_success() => return Ok(body),
+            ApiResponse::Received(status, body) => {
+                return Err(format!("{method} {path} at {to}: {status} {}", body["message"]));
+            }
+            ApiResponse::NotSent | ApiResponse::Lost => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
     Err(format!("{method} {path} at {to}: no answer within 30 s"))

@@ -9,10 +9,10 @@
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
-use swarmlite_tests::checks::{Running, running_tasks};
+use swarmlite_tests::checks::{RunningTasks, wait_running_tasks};
+use swarmlite_tests::external_client::RequestStats;
 use swarmlite_tests::node::binary;
-use swarmlite_tests::visitor::Visits;
-use swarmlite_tests::{Api, Cluster, Options, Outcome, history, image, wait};
+use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, history, image, wait};
 use tokio::time::Instant;
 
 /// Replicas of the web service.
@@ -20,18 +20,18 @@ const REPLICAS: usize = 6;
 /// Where it is published.
 const PORT: u16 = 8080;
 /// For the replicas to run.
-const RUN_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long writes and visits are watched after a death.
-const WATCH: Duration = Duration::from_secs(5);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let keep = std::env::args().any(|arg| arg == "--keep");
-    let demonstration = async {
-        let cluster = bring_up().await?;
+    let demo = async {
+        let cluster = start_cluster().await?;
         cluster
-            .tell(async |cluster| {
-                tell(cluster).await?;
+            .run_scenario(async |cluster| {
+                run_demo(cluster).await?;
                 if keep {
                     println!(
                         "\nThe swarm stays until you press Ctrl-C. Talk to it with\n  {} -H {} …",
@@ -48,7 +48,7 @@ async fn main() -> ExitCode {
     let outcome = tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c(), if !keep => Err("interrupted".to_string()),
-        outcome = demonstration => outcome,
+        outcome = demo => outcome,
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -60,78 +60,78 @@ async fn main() -> ExitCode {
 }
 
 /// Five machines with a Docker Engine each where that is possible, or five processes that pretend to run containers.
-async fn bring_up() -> Outcome<Cluster> {
+async fn start_cluster() -> Outcome<Cluster> {
     headline("three managers and two workers");
-    let options = Options { managers: 3, workers: 2, ..Options::default() };
-    let why = match std::env::var(swarmlite_tests::engine::ENV_DOCKER_HOST) {
-        Ok(_) => match Cluster::start(Options { machines: true, ..options.clone() }).await {
+    let options = ClusterOptions { managers: 3, workers: 2, ..ClusterOptions::default() };
+    let reason = match std::env::var(swarmlite_tests::engine::ENV_DOCKER_HOST) {
+        Ok(_) => match Cluster::start(ClusterOptions { private_engines: true, ..options.clone() }).await {
             Ok(cluster) => return Ok(cluster),
             Err(error) => error,
         },
         Err(_) => "there is no Docker Engine".into(),
     };
-    println!("{why}\ngoing on with the EMBEDDED engine: it keeps containers in memory, and nothing answers in them");
-    let network = swarmlite_tests::network::Kind::Loopback;
-    Cluster::start(Options { embedded: true, network, ..options }).await
+    println!("{reason}\ngoing on with the EMBEDDED engine: it keeps containers in memory, and nothing answers in them");
+    let network = swarmlite_tests::network::NetworkKind::Loopback;
+    Cluster::start(ClusterOptions { embedded: true, network, ..options }).await
 }
 
-async fn tell(cluster: &mut Cluster) -> Outcome<()> {
+async fn run_demo(cluster: &mut Cluster) -> Outcome<()> {
     swarmlite(cluster, &["node", "ls"])?;
     headline(&format!("a web service with {REPLICAS} replicas, published on port {PORT}"));
-    let (replicas, ports, began) = (REPLICAS.to_string(), format!("{PORT}:80"), Instant::now());
+    let (replicas, ports, started) = (REPLICAS.to_string(), format!("{PORT}:80"), Instant::now());
     let create =
         ["service", "create", "--detach", "--name", "web", "--replicas", &replicas, "--publish", &ports, image::WEB_1];
     swarmlite(cluster, &create)?;
-    let before = running(&cluster.nodes[0].api(), |_| true).await?;
-    println!("{REPLICAS} tasks run after {:.2} s\n", began.elapsed().as_secs_f64());
+    let before = wait_running(&cluster.nodes[0].api(), |_| true).await?;
+    println!("{REPLICAS} tasks run after {:.2} s\n", started.elapsed().as_secs_f64());
     swarmlite(cluster, &["service", "ps", "web"])?;
     println!();
     for node in 0..cluster.nodes.len() {
-        show_answer(cluster, node).await?;
+        show_response(cluster, node).await?;
     }
-    let leader = lose_the_leader(cluster, &before).await?;
-    lose_a_worker(cluster, leader).await?;
+    let leader = kill_leader(cluster, &before).await?;
+    fail_worker(cluster, leader).await?;
     headline("both come back");
     cluster.restart(leader).await?;
-    if cluster.machines.is_empty() {
+    if cluster.private_engines.is_empty() {
         cluster.restart(WORKER).await?;
     } else {
         cluster.power_up(WORKER).await?;
     }
-    cluster.all_ready().await?;
+    cluster.wait_all_ready().await?;
     swarmlite(cluster, &["node", "ls"])
 }
 
 /// The one whose power is cut.
 const WORKER: usize = 4;
 
-async fn lose_the_leader(cluster: &mut Cluster, before: &Running) -> Outcome<usize> {
+async fn kill_leader(cluster: &mut Cluster, before: &RunningTasks) -> Outcome<usize> {
     let leader = cluster.leader().await?;
     headline(&format!(
         "kill -9 {}, which leads, while four clients write and somebody outside asks",
         cluster.nodes[leader].name()
     ));
-    let writers = history::write(cluster.apis(), 4);
-    let visitor = visitor(cluster, &[])?;
+    let writers = history::start_writers(cluster.apis(), 4);
+    let client = start_client(cluster, &[])?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let killed = Instant::now();
     cluster.nodes[leader].kill()?;
-    tokio::time::sleep(WATCH).await;
+    tokio::time::sleep(OBSERVATION_PERIOD).await;
     let history = writers.stop().await?;
     let pause = history.longest_pause(killed).as_secs_f64();
     println!("writes paused for {pause:.2} s at the longest; {} writes were acknowledged", history.acknowledged());
     let survivor = cluster.nodes[(leader + 1) % 3].api();
     history.check(&survivor).await?;
     println!("every acknowledged write is there");
-    if let Some(visitor) = visitor {
-        let visits = visitor.back().await?;
-        visits.all_answered("while the leader died")?;
+    if let Some(client) = client {
+        let stats = client.stop().await?;
+        stats.check_no_failures("while the leader died")?;
         println!(
             "{} requests from outside, to each node in turn, the dead leader's too: every one was answered",
-            visits.answered()
+            stats.succeeded()
         );
     }
-    let after = running(&survivor, |_| true).await?;
+    let after = wait_running(&survivor, |_| true).await?;
     if *before != after {
         return Err(format!("tasks were restarted:\nbefore {before:#?}\nafter {after:#?}"));
     }
@@ -139,48 +139,51 @@ async fn lose_the_leader(cluster: &mut Cluster, before: &Running) -> Outcome<usi
     Ok(leader)
 }
 
-async fn lose_a_worker(cluster: &mut Cluster, leader: usize) -> Outcome<()> {
+async fn fail_worker(cluster: &mut Cluster, leader: usize) -> Outcome<()> {
     let id = cluster.nodes[WORKER].id.clone();
     headline(&format!("cut the power of {}, with its containers", cluster.nodes[WORKER].name()));
-    let visitor = visitor(cluster, &[WORKER])?;
+    let client = start_client(cluster, &[WORKER])?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let cut = Instant::now();
-    if cluster.machines.is_empty() {
+    if cluster.private_engines.is_empty() {
         cluster.nodes[WORKER].kill()?;
     } else {
         cluster.cut_power(WORKER);
     }
-    running(&cluster.nodes[(leader + 1) % 3].api(), |node| node != id).await?;
+    wait_running(&cluster.nodes[(leader + 1) % 3].api(), |node| node != id).await?;
     println!("its tasks run elsewhere after {:.2} s", cut.elapsed().as_secs_f64());
-    if let Some(visitor) = visitor {
-        let Visits { failed, .. } = &visitor.back().await?;
+    if let Some(client) = client {
+        let RequestStats { failed, .. } = &client.stop().await?;
         println!("{failed} requests to the other nodes had no answer: they were on their way to it when it went");
     }
     Ok(())
 }
 
 /// Somebody who asks all nodes but these; nobody where nothing answers.
-fn visitor(cluster: &Cluster, but: &[usize]) -> Outcome<Option<swarmlite_tests::visitor::Visitor>> {
-    if cluster.machines.is_empty() {
+fn start_client(
+    cluster: &Cluster,
+    excluded: &[usize],
+) -> Outcome<Option<swarmlite_tests::external_client::ExternalClient>> {
+    if cluster.private_engines.is_empty() {
         return Ok(None);
     }
-    let nodes = (0..cluster.nodes.len()).filter(|node| !but.contains(node));
-    cluster.visitor(nodes.map(|node| cluster.nodes[node].at(PORT)).collect()).map(Some)
+    let nodes = (0..cluster.nodes.len()).filter(|node| !excluded.contains(node));
+    cluster.start_client(nodes.map(|node| cluster.nodes[node].socket_addr(PORT)).collect()).map(Some)
 }
 
-async fn show_answer(cluster: &Cluster, node: usize) -> Outcome<()> {
-    if cluster.machines.is_empty() {
+async fn show_response(cluster: &Cluster, node: usize) -> Outcome<()> {
+    if cluster.private_engines.is_empty() {
         return Ok(());
     }
-    let (address, name) = (cluster.nodes[node].at(PORT), cluster.nodes[node].name());
-    let answer = wait::until(&format!("{name} answers"), RUN_LIMIT, || cluster.fetch(address, "/")).await?;
-    println!("GET http://{address}/ ({name})  →  {answer}");
+    let (address, name) = (cluster.nodes[node].socket_addr(PORT), cluster.nodes[node].name());
+    let response = wait::until(&format!("{name} answers"), START_TIMEOUT, || cluster.fetch(address, "/")).await?;
+    println!("GET http://{address}/ ({name})  →  {response}");
     Ok(())
 }
 
 /// Waits until all replicas run, on such nodes.
-async fn running(api: &Api, on: impl Fn(&str) -> bool) -> Outcome<Running> {
-    running_tasks(api, "web", REPLICAS, RUN_LIMIT, on).await
+async fn wait_running(api: &ApiClient, node_filter: impl Fn(&str) -> bool) -> Outcome<RunningTasks> {
+    wait_running_tasks(api, "web", REPLICAS, START_TIMEOUT, node_filter).await
 }
 
 /// `swarmlite …` on the first node that runs, with its output shown.

@@ -7,18 +7,18 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use swarmlite_tests::programs::Running;
+use swarmlite_tests::programs::BackgroundProcess;
 use swarmlite_tests::{Outcome, wait};
 
 /// For something to be seen.
-pub(crate) const SOON: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The chromium-driver says where it listens.
-const LISTENS: &str = "successfully on port ";
+const PORT_MARKER: &str = "successfully on port ";
 
 /// A window.
 pub(crate) struct Browser {
     client: Client,
-    _driver: Running,
+    _driver: BackgroundProcess,
 }
 
 // === impl Browser ===
@@ -26,11 +26,11 @@ pub(crate) struct Browser {
 impl Browser {
     /// Opens one. Its profile is in `dir`.
     pub(crate) async fn open(dir: &Path) -> Outcome<Browser> {
-        let driver = Running::start("chromedriver", dir, Command::new("chromedriver").arg("--port=0"))?;
-        let port = wait::until("chromedriver listens", SOON, || async {
-            let said = driver.said();
-            let port = said.split_once(LISTENS).and_then(|(_, rest)| rest.split_once('.'));
-            port.map(|(port, _)| port.to_owned()).ok_or(said)
+        let driver = BackgroundProcess::start("chromedriver", dir, Command::new("chromedriver").arg("--port=0"))?;
+        let port = wait::until("chromedriver listens", TIMEOUT, || async {
+            let output = driver.log_tail();
+            let port = output.split_once(PORT_MARKER).and_then(|(_, rest)| rest.split_once('.'));
+            port.map(|(port, _)| port.to_owned()).ok_or(output)
         });
         let port = port.await?;
         let profile = format!("--user-data-dir={}", dir.join("profile").display());
@@ -50,28 +50,28 @@ impl Browser {
         if rustix::process::geteuid().is_root() {
             args.push("--no-sandbox");
         }
-        let wanted = json!({"goog:chromeOptions": {"args": args}});
-        let Value::Object(wanted) = wanted else { unreachable!("it is an object") };
+        let capabilities = json!({"goog:chromeOptions": {"args": args}});
+        let Value::Object(capabilities) = capabilities else { unreachable!("it is an object") };
         let mut builder = ClientBuilder::new(HttpConnector::new());
-        let client = builder.capabilities(wanted).connect(&format!("http://127.0.0.1:{port}")).await;
-        let client = client.map_err(|error| format!("no browser: {error}\n{}", driver.said()))?;
+        let client = builder.capabilities(capabilities).connect(&format!("http://127.0.0.1:{port}")).await;
+        let client = client.map_err(|error| format!("no browser: {error}\n{}", driver.log_tail()))?;
         Ok(Browser { client, _driver: driver })
     }
 
-    pub(crate) async fn go(&self, address: &str) -> Outcome<()> {
+    pub(crate) async fn navigate(&self, address: &str) -> Outcome<()> {
         self.client.goto(address).await.map_err(|error| format!("{address}: {error}"))
     }
 
     /// What a script returns.
-    pub(crate) async fn run(&self, script: &str) -> Outcome<Value> {
+    pub(crate) async fn run_script(&self, script: &str) -> Outcome<Value> {
         self.client.execute(script, Vec::new()).await.map_err(|error| format!("{script}: {error}"))
     }
 
     /// Clicks on the button, the link or the summary with this text, once there is one.
     pub(crate) async fn click(&self, text: &str) -> Outcome<()> {
         let path = format!("//*[self::button or self::a][normalize-space()='{text}']");
-        let what = format!("a click on {text:?}");
-        let clicked = wait::until(&what, SOON, || async {
+        let condition = format!("a click on {text:?}");
+        let clicked = wait::until(&condition, TIMEOUT, || async {
             let found = self.client.find(Locator::XPath(&path)).await.map_err(|error| error.to_string())?;
             // One that is disabled does nothing.
             match found.is_enabled().await {
@@ -86,8 +86,8 @@ impl Browser {
     /// was closed: until then that one's fields are still there, and those of the next are not.
     async fn field(&self, name: &str) -> Outcome<Element> {
         let selector = format!("dialog[open] [name='{name}']");
-        let what = format!("a dialog asks for {name:?}");
-        let found = wait::until(&what, SOON, || async {
+        let condition = format!("a dialog asks for {name:?}");
+        let found = wait::until(&condition, TIMEOUT, || async {
             self.client.find(Locator::Css(&selector)).await.map_err(|error| error.to_string())
         });
         found.await
@@ -101,22 +101,24 @@ impl Browser {
     }
 
     /// What stands in a dialog's field.
-    pub(crate) async fn typed(&self, name: &str) -> Outcome<String> {
+    pub(crate) async fn field_value(&self, name: &str) -> Outcome<String> {
         let value = self.field(name).await?.prop("value").await.map_err(|error| error.to_string())?;
         value.ok_or_else(|| format!("{name} is no field"))
     }
 
     /// Waits until the page's text has all of these.
-    pub(crate) async fn shows(&self, texts: &[&str]) -> Outcome<()> {
-        let what = format!("the page shows {texts:?}");
-        let seen = wait::until(&what, SOON, || async {
+    pub(crate) async fn wait_for_text(&self, texts: &[&str]) -> Outcome<()> {
+        let condition = format!("the page shows {texts:?}");
+        let visible = wait::until(&condition, TIMEOUT, || async {
             let text = self
-                .run("return (document.querySelector('dialog[open]') ?? document.querySelector('main')).innerText")
+                .run_script(
+                    "return (document.querySelector('dialog[open]') ?? document.querySelector('main')).innerText",
+                )
                 .await?;
             let text = text.as_str().unwrap_or_default();
-            texts.iter().all(|wanted| text.contains(wanted)).then_some(()).ok_or_else(|| text.to_owned())
+            texts.iter().all(|expected| text.contains(expected)).then_some(()).ok_or_else(|| text.to_owned())
         });
-        seen.await
+        visible.await
     }
 
     pub(crate) async fn close(self) -> Outcome<()> {

@@ -1,9 +1,9 @@
 //! A thousand nodes with ten thousand tasks, as a manager tells of them.
 
 use crate::browser::Browser;
-use crate::manager::{id, line, serve};
+use crate::manager::{id, serve, watch_update};
 use async_trait::async_trait;
-use dashboard::{Swarm, Visit};
+use dashboard::{DashboardBackend, DashboardSession};
 use seams::BoxStream;
 use serde_json::{Value, json};
 use std::io;
@@ -16,28 +16,28 @@ const NODES: usize = 1000;
 const TASKS_EACH: usize = 10;
 
 /// A manager who tells a picture, and then what changes.
-struct Fleet(watch::Receiver<Value>);
+struct MockFleet(watch::Receiver<Value>);
 
 #[async_trait]
-impl Swarm for Fleet {
-    fn enter(&self, _: &str) -> Option<Visit> {
-        Some(Visit { word: "word".into(), name: "ann".into(), is_viewer: true })
+impl DashboardBackend for MockFleet {
+    fn sign_in(&self, _: &str) -> Option<DashboardSession> {
+        Some(DashboardSession { token: "word".into(), name: "ann".into(), is_viewer: true })
     }
 
     async fn connect(&self, _: &str) -> io::Result<Option<BoxStream>> {
-        let (here, mut there) = tokio::io::duplex(1 << 20);
-        let mut told = self.0.clone();
+        let (client_end, mut server_end) = tokio::io::duplex(1 << 20);
+        let mut updates = self.0.clone();
         tokio::spawn(async move {
-            there.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n").await?;
+            server_end.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n").await?;
             loop {
-                let line = format!("{}\n", *told.borrow_and_update());
-                there.write_all(line.as_bytes()).await?;
-                if told.changed().await.is_err() {
+                let line = format!("{}\n", *updates.borrow_and_update());
+                server_end.write_all(line.as_bytes()).await?;
+                if updates.changed().await.is_err() {
                     return Ok::<_, io::Error>(());
                 }
             }
         });
-        Ok(Some(Box::new(here)))
+        Ok(Some(Box::new(client_end)))
     }
 }
 
@@ -50,7 +50,7 @@ fn task(number: usize, state: &str) -> Value {
 
 // Promise: dashboard-fleet
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_nodes_are_shown_and_one_that_changes() -> Outcome<()> {
+async fn renders_1000_nodes_and_updates_incrementally() -> Outcome<()> {
     let node = |number: usize| {
         json!({
             "ID": id('n', number), "Name": format!("node{number}"), "Role": "worker", "State": "ready", "Availability": "active",
@@ -58,31 +58,31 @@ async fn a_thousand_nodes_are_shown_and_one_that_changes() -> Outcome<()> {
         })
     };
     let service = |number: usize| json!({"ID": id('s', number), "Name": format!("service{number}"), "Mode": "replicated", "Replicas": NODES * TASKS_EACH / 50, "Image": "x"});
-    let all = line(json!({
+    let all = watch_update(json!({
         "All": true,
         "Nodes": (0..NODES).map(node).collect::<Vec<_>>(),
         "Services": (0..50).map(service).collect::<Vec<_>>(),
         "Tasks": (0..NODES * TASKS_EACH).map(|number| task(number, "running")).collect::<Vec<_>>(),
     }));
-    let (tell, told) = watch::channel(all);
-    let address = serve(Arc::new(Fleet(told))).await?;
+    let (sender, updates) = watch::channel(all);
+    let address = serve(Arc::new(MockFleet(updates))).await?;
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let browser = Browser::open(dir.path()).await?;
-    browser.go(&address).await?;
-    browser.shows(&["10000 of 10000 tasks run", "node0", "node999"]).await?;
+    browser.navigate(&address).await?;
+    browser.wait_for_text(&["10000 of 10000 tasks run", "node0", "node999"]).await?;
     let count = browser
-        .run("return [...document.querySelectorAll('.card')].map(card => card.querySelectorAll('.task').length)")
+        .run_script("return [...document.querySelectorAll('.card')].map(card => card.querySelectorAll('.task').length)")
         .await?;
     if count != json!(vec![TASKS_EACH; NODES]) {
         return Err(format!("not every node has its tasks: {count}"));
     }
     // What does not change stays where it is: whoever reads it, or has the focus there, notices nothing.
-    browser.run("document.querySelector('.card').dataset.seen = 'yes'").await?;
-    browser.run("[...document.querySelectorAll('.card a')].at(-1).focus()").await?;
-    tell.send_replace(line(json!({"Gone": [id('n', 1)], "Tasks": [task(5, "failed")]})));
-    browser.shows(&["9999 of 10000 tasks run", "service5: 199 of 200 run"]).await?;
+    browser.run_script("document.querySelector('.card').dataset.seen = 'yes'").await?;
+    browser.run_script("[...document.querySelectorAll('.card a')].at(-1).focus()").await?;
+    sender.send_replace(watch_update(json!({"Gone": [id('n', 1)], "Tasks": [task(5, "failed")]})));
+    browser.wait_for_text(&["9999 of 10000 tasks run", "service5: 199 of 200 run"]).await?;
     let found = browser
-        .run(
+        .run_script(
             "document.querySelector('.notice a').dataset.seen = 'yes';
             const seen = document.querySelector('.card').dataset.seen;
             return [document.querySelectorAll('.task.bad').length, seen, document.activeElement.textContent]",
@@ -93,9 +93,9 @@ async fn a_thousand_nodes_are_shown_and_one_that_changes() -> Outcome<()> {
     }
     let mut old = node(7);
     (old["CertificateIsOld"], old["CertificateEnds"]) = (json!(1), json!(2));
-    tell.send_replace(line(json!({"Nodes": [old], "Tasks": [task(55, "failed")]})));
-    browser.shows(&["node7: its certificate has ended", "service5: 198 of 200 run"]).await?;
-    if browser.run("return document.querySelector('.notice a').dataset.seen").await? != json!("yes") {
+    sender.send_replace(watch_update(json!({"Nodes": [old], "Tasks": [task(55, "failed")]})));
+    browser.wait_for_text(&["node7: its certificate has ended", "service5: 198 of 200 run"]).await?;
+    if browser.run_script("return document.querySelector('.notice a').dataset.seen").await? != json!("yes") {
         return Err("a link was replaced when the words beside it changed".into());
     }
     browser.close().await

@@ -1,8 +1,8 @@
 //! The dashboard of a manager that says what a test has it say, and remembers what it was asked.
 
-use crate::browser::{Browser, SOON};
+use crate::browser::{Browser, TIMEOUT};
 use async_trait::async_trait;
-use dashboard::{Swarm, Visit};
+use dashboard::{DashboardBackend, DashboardSession};
 use seams::{BoxStream, Tasks};
 use serde_json::{Value, json};
 use std::io;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpListener;
 
 /// Serves a swarm's dashboard to browsers on this machine; returns its address.
-pub(crate) async fn serve(swarm: Arc<dyn Swarm>) -> Outcome<String> {
+pub(crate) async fn serve(swarm: Arc<dyn DashboardBackend>) -> Outcome<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.map_err(|error| error.to_string())?;
     let address = listener.local_addr().map_err(|error| error.to_string())?;
     let tasks = Tasks::new();
@@ -32,93 +32,104 @@ pub(crate) fn id(kind: char, number: usize) -> String {
 }
 
 /// What whoever follows the swarm is told, with the leader's id and the rest that is always there.
-pub(crate) fn line(more: Value) -> Value {
+pub(crate) fn watch_update(fields: Value) -> Value {
     let mut line = json!({"Now": 4_102_444_800_000_u64, "Leader": id('n', 0), "ManagersMayFail": 2});
-    if let (Value::Object(line), Value::Object(more)) = (&mut line, more) {
-        line.extend(more);
+    if let (Value::Object(line), Value::Object(fields)) = (&mut line, fields) {
+        line.extend(fields);
     }
     line
 }
 
 /// The manager. Clones are one.
 #[derive(Clone)]
-pub(crate) struct Manager(Arc<Shared>);
+pub(crate) struct MockManager(Arc<MockState>);
 
-struct Shared {
+struct MockState {
     /// What it tells of the swarm.
-    picture: Value,
+    state: Value,
     /// What it says to a request, which is `METHOD PATH BODY`. It knows nothing of the others.
-    answers: fn(&str) -> Option<Answer>,
-    asked: Mutex<Vec<String>>,
+    handler: fn(&str) -> Option<MockResponse>,
+    requests: Mutex<Vec<String>>,
     /// Whether the login has ended.
-    is_over: AtomicBool,
+    is_revoked: AtomicBool,
 }
 
 /// What it says.
-pub(crate) struct Answer {
+pub(crate) struct MockResponse {
     status: u16,
-    kind: &'static str,
+    content_type: &'static str,
     text: String,
     /// More may come, and never does.
-    goes_on: bool,
+    stays_open: bool,
 }
 
-// === impl Answer ===
+// === impl MockResponse ===
 
-impl Answer {
-    pub(crate) fn json(status: u16, said: &Value) -> Answer {
-        Answer { status, kind: "application/json", text: said.to_string(), goes_on: false }
+impl MockResponse {
+    pub(crate) fn json(status: u16, body: &Value) -> MockResponse {
+        MockResponse { status, content_type: "application/json", text: body.to_string(), stays_open: false }
     }
 
     /// Lines of some kind, and no more.
-    pub(crate) fn lines(kind: &'static str, lines: &[String]) -> Answer {
-        Answer { status: 200, kind, text: lines.iter().map(|line| format!("{line}\n")).collect(), goes_on: false }
+    pub(crate) fn lines(content_type: &'static str, lines: &[String]) -> MockResponse {
+        MockResponse {
+            status: 200,
+            content_type,
+            text: lines.iter().map(|line| format!("{line}\n")).collect(),
+            stays_open: false,
+        }
     }
 
     /// The same from somebody who may say more.
-    pub(crate) fn going_on(self) -> Answer {
-        Answer { goes_on: true, ..self }
+    pub(crate) fn keep_open(self) -> MockResponse {
+        MockResponse { stays_open: true, ..self }
     }
 }
 
-// === impl Manager ===
+// === impl MockManager ===
 
-impl Manager {
-    pub(crate) fn new(picture: Value, answers: fn(&str) -> Option<Answer>) -> Manager {
-        Manager(Arc::new(Shared { picture: line(picture), answers, asked: Mutex::default(), is_over: false.into() }))
+impl MockManager {
+    pub(crate) fn new(state: Value, handler: fn(&str) -> Option<MockResponse>) -> MockManager {
+        MockManager(Arc::new(MockState {
+            state: watch_update(state),
+            handler,
+            requests: Mutex::default(),
+            is_revoked: false.into(),
+        }))
     }
 
     /// Ends the login of whoever is in.
     pub(crate) fn revoke(&self) {
-        self.0.is_over.store(true, Ordering::Relaxed);
+        self.0.is_revoked.store(true, Ordering::Relaxed);
     }
 
     /// Opens a page of its dashboard in a browser of its own, whose profile is in `dir`.
     pub(crate) async fn open(&self, dir: &Path, page: &str) -> Outcome<Browser> {
         let address = serve(Arc::new(self.clone())).await?;
         let browser = Browser::open(dir).await?;
-        browser.go(&format!("{address}/#/{page}")).await?;
+        browser.navigate(&format!("{address}/#/{page}")).await?;
         Ok(browser)
     }
 
     /// Waits until it is asked something that begins so, and forgets that and what was before.
-    pub(crate) async fn hears(&self, beginning: &str) -> Outcome<String> {
-        let what = format!("the manager hears {beginning:?}");
-        let heard = wait::until_now(&what, SOON, || {
-            let mut asked = self.0.asked.lock().expect("nobody panics with it");
-            match asked.iter().position(|asked| asked.starts_with(beginning)) {
-                Some(at) => Ok(asked.drain(..=at).next_back().unwrap_or_default()),
-                None => Err(format!("{asked:?}")),
+    pub(crate) async fn wait_for_request(&self, prefix: &str) -> Outcome<String> {
+        let summary = format!("the manager hears {prefix:?}");
+        let received = wait::until_sync(&summary, TIMEOUT, || {
+            let mut requests = self.0.requests.lock().expect("nobody panics with it");
+            match requests.iter().position(|requests| requests.starts_with(prefix)) {
+                Some(at) => Ok(requests.drain(..=at).next_back().unwrap_or_default()),
+                None => Err(format!("{requests:?}")),
             }
         });
-        heard.await
+        received.await
     }
 
-    fn answer(&self, asked: &str) -> Answer {
-        if asked.starts_with("GET /swarmlite/watch") {
-            return Answer::lines("application/json", &[self.0.picture.to_string()]).going_on();
+    fn respond(&self, request: &str) -> MockResponse {
+        if request.starts_with("GET /swarmlite/watch") {
+            return MockResponse::lines("application/json", &[self.0.state.to_string()]).keep_open();
         }
-        (self.0.answers)(asked).unwrap_or_else(|| Answer::json(404, &json!({"message": "there is no such thing"})))
+        (self.0.handler)(request)
+            .unwrap_or_else(|| MockResponse::json(404, &json!({"message": "there is no such thing"})))
     }
 
     /// Serves one request.
@@ -133,13 +144,13 @@ impl Manager {
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         stream.read_exact(&mut body).await?;
-        let what = head.split(" HTTP/").next().unwrap_or_default();
-        let asked = format!("{what} {}", String::from_utf8_lossy(&body)).trim_end().to_owned();
-        let Answer { status, kind, text, goes_on } = self.answer(&asked);
-        self.0.asked.lock().expect("nobody panics with it").push(asked);
-        let answer = format!("HTTP/1.1 {status} \r\ncontent-type: {kind}\r\nconnection: close\r\n\r\n{text}");
-        stream.write_all(answer.as_bytes()).await?;
-        if goes_on {
+        let summary = head.split(" HTTP/").next().unwrap_or_default();
+        let request = format!("{summary} {}", String::from_utf8_lossy(&body)).trim_end().to_owned();
+        let MockResponse { status, content_type: kind, text, stays_open } = self.respond(&request);
+        self.0.requests.lock().expect("nobody panics with it").push(request);
+        let response = format!("HTTP/1.1 {status} \r\ncontent-type: {kind}\r\nconnection: close\r\n\r\n{text}");
+        stream.write_all(response.as_bytes()).await?;
+        if stays_open {
             // Until nobody listens any more.
             stream.read_u8().await?;
         }
@@ -148,18 +159,18 @@ impl Manager {
 }
 
 #[async_trait]
-impl Swarm for Manager {
-    fn enter(&self, _: &str) -> Option<Visit> {
-        Some(Visit { word: "word".into(), name: "ann".into(), is_viewer: false })
+impl DashboardBackend for MockManager {
+    fn sign_in(&self, _: &str) -> Option<DashboardSession> {
+        Some(DashboardSession { token: "word".into(), name: "ann".into(), is_viewer: false })
     }
 
     async fn connect(&self, _: &str) -> io::Result<Option<BoxStream>> {
-        if self.0.is_over.load(Ordering::Relaxed) {
+        if self.0.is_revoked.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        let (here, there) = tokio::io::duplex(1 << 20);
+        let (client_end, server_end) = tokio::io::duplex(1 << 20);
         let manager = self.clone();
-        tokio::spawn(async move { manager.serve(there).await });
-        Ok(Some(Box::new(here)))
+        tokio::spawn(async move { manager.serve(server_end).await });
+        Ok(Some(Box::new(client_end)))
     }
 }

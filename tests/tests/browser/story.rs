@@ -1,75 +1,75 @@
 //! Somebody runs a service from the dashboard, and loses a node.
 
-use crate::browser::{Browser, SOON};
+use crate::browser::{Browser, TIMEOUT};
 use serde_json::json;
 use std::process::Command;
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::programs::Running;
-use swarmlite_tests::{Cluster, Options, Outcome, node, wait};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::programs::BackgroundProcess;
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome, node, wait};
 
 /// In every field that takes it: what a page would run that takes users' text for its own.
 const MARKUP: &str = "\"><img src=x onerror=document.title='hit'><script>document.title='hit'</script>";
 
 // Promise: dashboard-use, dashboard-text
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_is_made_updated_and_rolled_back_and_a_node_is_lost() -> Outcome<()> {
-    let cluster = Cluster::start(Options { embedded: true, ..Options::default() }).await?;
-    cluster.tell(async |cluster| story(cluster).await).await
+async fn dashboard_manages_a_service_and_shows_failures() -> Outcome<()> {
+    let cluster = Cluster::start(ClusterOptions { embedded: true, ..ClusterOptions::default() }).await?;
+    cluster.run_scenario(async |cluster| scenario(cluster).await).await
 }
 
-async fn story(cluster: &mut Cluster) -> Outcome<()> {
+async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let host = cluster.nodes[0].host();
     let mut command = Command::new(node::binary());
     command.args(["--host", &host, "dashboard", "--port", "0"]);
-    let dashboard = Running::start("dashboard", dir.path(), &mut command)?;
-    let link = wait::until("the dashboard has a link", SOON, || async {
-        let said = dashboard.said();
-        let link = said.split_whitespace().find(|word| word.starts_with("http://127.0.0.1:"));
-        link.map(str::to_owned).ok_or(said)
+    let dashboard = BackgroundProcess::start("dashboard", dir.path(), &mut command)?;
+    let link = wait::until("the dashboard has a link", TIMEOUT, || async {
+        let output = dashboard.log_tail();
+        let link = output.split_whitespace().find(|word| word.starts_with("http://127.0.0.1:"));
+        link.map(str::to_owned).ok_or(output)
     });
     let link = link.await?;
     let browser = Browser::open(dir.path()).await?;
 
-    say("a link works once");
-    browser.go(&link).await?;
-    browser.shows(&["3 managers: you can lose 1 more."]).await?;
+    log_step("a link works once");
+    browser.navigate(&link).await?;
+    browser.wait_for_text(&["3 managers: you can lose 1 more."]).await?;
     let other = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let again = Browser::open(other.path()).await?;
-    again.go(&link).await?;
-    again.shows(&["Who is there?", "the link was used"]).await?;
-    let said = dashboard.said();
-    let next = said.split_whitespace().rfind(|word| word.starts_with("http://127.0.0.1:"));
-    again.go(next.ok_or("there is no other link")?).await?;
-    again.shows(&["3 managers: you can lose 1 more."]).await?;
-    again.close().await?;
+    let second = Browser::open(other.path()).await?;
+    second.navigate(&link).await?;
+    second.wait_for_text(&["Who is there?", "the link was used"]).await?;
+    let output = dashboard.log_tail();
+    let next = output.split_whitespace().rfind(|word| word.starts_with("http://127.0.0.1:"));
+    second.navigate(next.ok_or("there is no other link")?).await?;
+    second.wait_for_text(&["3 managers: you can lose 1 more."]).await?;
+    second.close().await?;
 
-    say("a service is made, scaled, updated and rolled back, each after its plan");
+    log_step("a service is made, scaled, updated and rolled back, each after its plan");
     browser.click("Services").await?;
     browser.click("New service").await?;
     for (field, text) in [("name", "web"), ("image", "my/web:1"), ("replicas", "3")] {
         browser.fill(field, text).await?;
     }
     browser.click("Show what would happen").await?;
-    browser.shows(&["Make web", "3 tasks"]).await?;
+    browser.wait_for_text(&["Make web", "3 tasks"]).await?;
     browser.click("Make web").await?;
     browser.click("web").await?;
-    browser.shows(&["3 of 3 run", "my/web:1"]).await?;
+    browser.wait_for_text(&["3 of 3 run", "my/web:1"]).await?;
     browser.click("Update").await?;
     browser.fill("image", "my/web:2").await?;
     browser.click("Show what would happen").await?;
-    browser.shows(&["my/web:1 -> my/web:2", "2 of 3 run"]).await?;
+    browser.wait_for_text(&["my/web:1 -> my/web:2", "2 of 3 run"]).await?;
     browser.click("Update web to my/web:2").await?;
-    browser.shows(&["What happens now"]).await?;
-    browser.shows(&["up to date", "my/web:2"]).await?;
+    browser.wait_for_text(&["What happens now"]).await?;
+    browser.wait_for_text(&["up to date", "my/web:2"]).await?;
     browser.click("Roll back").await?;
     browser.click("Roll web back").await?;
-    browser.shows(&["rolled back", "my/web:1"]).await?;
+    browser.wait_for_text(&["rolled back", "my/web:1"]).await?;
 
-    say("a node is lost, and a service finds no place");
+    log_step("a node is lost, and a service finds no place");
     cluster.nodes[4].kill()?;
     browser.click("Swarm").await?;
-    browser.shows(&["1 node is down", "3 of 3 tasks run"]).await?;
+    browser.wait_for_text(&["1 node is down", "3 of 3 tasks run"]).await?;
     let huge = json!({
         "Name": "huge", "Labels": {"com.docker.stack.namespace": "shop"}, "Mode": {"Replicated": {"Replicas": 1}},
         "TaskTemplate": {
@@ -79,9 +79,9 @@ async fn story(cluster: &mut Cluster) -> Outcome<()> {
     let api = cluster.nodes[0].api();
     api.post("/services/create", &huge).await.map_err(|error| error.to_string())?;
     browser.click("huge").await?;
-    browser.shows(&["Why it is not as it should be", "no suitable node", "short of"]).await?;
+    browser.wait_for_text(&["Why it is not as it should be", "no suitable node", "short of"]).await?;
 
-    say("what users have typed stays text");
+    log_step("what users have typed stays text");
     let hostile = json!({
         "Name": "hostile", "Mode": {"Replicated": {"Replicas": 1}},
         "Labels": {"com.docker.stack.namespace": MARKUP, "x": MARKUP},
@@ -108,11 +108,12 @@ async fn story(cluster: &mut Cluster) -> Outcome<()> {
         ("Events", "hostile"),
         ("Swarm", "hostile.1"),
     ];
-    for (page, seen) in pages {
+    for (page, expected) in pages {
         browser.click(page).await?;
-        browser.shows(&[seen]).await?;
-        let found =
-            browser.run("return [document.title, document.querySelectorAll('main img, main script').length]").await?;
+        browser.wait_for_text(&[expected]).await?;
+        let found = browser
+            .run_script("return [document.title, document.querySelectorAll('main img, main script').length]")
+            .await?;
         if found[0].as_str().is_some_and(|title| title.contains("hit")) || found[1] != json!(0) {
             return Err(format!("{page} has taken text for markup: {found}"));
         }

@@ -1,13 +1,13 @@
 //! A leader is killed in the middle of rolling updates that fail and are rolled back: whatever the moment, they end as those
 //! that nobody disturbs.
 
-use super::{SOON, others};
+use super::{SHORT_TIMEOUT, other_managers};
 use serde_json::{Value, json};
 use std::time::Duration;
-use swarmlite_tests::cluster::{say, update_service};
-use swarmlite_tests::http::encoded;
-use swarmlite_tests::network::Kind;
-use swarmlite_tests::{Api, Cluster, Options, Outcome, wait};
+use swarmlite_tests::cluster::{log_step, update_service};
+use swarmlite_tests::http::percent_encode;
+use swarmlite_tests::network::NetworkKind;
+use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, wait};
 use tokio::time::Instant;
 
 /// How many times the leader is killed; the environment may ask for more.
@@ -20,81 +20,88 @@ const ENV_SEED: &str = "SWARMLITE_TEST_SEED";
 const SERVICES: usize = 5;
 const REPLICAS: usize = 6;
 /// An image of the embedded engine that runs, and one whose containers end with code 3 after a second.
-const GOOD: &str = "good:1";
-const BAD: &str = "exit:3";
+const GOOD_IMAGE: &str = "good:1";
+const BAD_IMAGE: &str = "exit:3";
 /// An update that began this long ago is acknowledged.
-const BEGUN: Duration = Duration::from_millis(100);
+const MIN_OFFSET: Duration = Duration::from_millis(100);
 /// For an update and its rollback, with a change of the leader between.
-const UPDATE_LIMIT: Duration = Duration::from_secs(60);
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn story() -> Outcome<()> {
+pub(super) async fn scenario() -> Outcome<()> {
     // Containers of the embedded engine die with their daemon: they are on the workers, and managers are killed.
-    let options = Options { managers: 3, workers: 3, network: Kind::Loopback, embedded: true, ..Options::default() };
-    Cluster::start(options).await?.tell(async |cluster| kills(cluster).await).await
+    let options = ClusterOptions {
+        managers: 3,
+        workers: 3,
+        network: NetworkKind::Loopback,
+        embedded: true,
+        ..ClusterOptions::default()
+    };
+    Cluster::start(options).await?.run_scenario(async |cluster| run_kills(cluster).await).await
 }
 
-async fn kills(cluster: &mut Cluster) -> Outcome<()> {
-    let number = |name: &str, usual: u64| {
-        std::env::var(name).map_or(Ok(usual), |text| text.parse().map_err(|_| format!("{name} is no number: {text}")))
+async fn run_kills(cluster: &mut Cluster) -> Outcome<()> {
+    let number = |name: &str, default: u64| {
+        std::env::var(name).map_or(Ok(default), |text| text.parse().map_err(|_| format!("{name} is no number: {text}")))
     };
-    let (kills, mut dice) = (number(ENV_KILLS, KILLS.into())?, number(ENV_SEED, SEED)?);
-    let (expected, took) = undisturbed(cluster).await?;
-    say(&format!(
+    let (kills, mut rng) = (number(ENV_KILLS, KILLS.into())?, number(ENV_SEED, SEED)?);
+    let (expected, duration) = run_baseline(cluster).await?;
+    log_step(&format!(
         "undisturbed, update and rollback take {:.1} s and end with {}",
-        took.as_secs_f64(),
+        duration.as_secs_f64(),
         expected["UpdateStatus"]
     ));
     for kill in 1..=kills {
-        let mut moments: Vec<Duration> = (0..SERVICES).map(|_| BEGUN.max(took.mul_f64(random(&mut dice)))).collect();
-        moments.sort_unstable_by(|one, other| other.cmp(one));
-        let shown: Vec<String> = moments.iter().map(|moment| format!("{:.3}", moment.as_secs_f64())).collect();
-        say(&format!("kill {kill} of {kills}, {} s after the beginnings of the updates", shown.join(", ")));
-        let disturbed = disturbed(cluster, &moments).await.map_err(|error| format!("kill {kill}: {error}"))?;
-        for (service, end) in disturbed.iter().enumerate() {
-            if *end != expected {
-                return Err(format!("kill {kill}: service {service}, {} s: it ends with {end:#}", shown[service]));
+        let mut offsets: Vec<Duration> =
+            (0..SERVICES).map(|_| MIN_OFFSET.max(duration.mul_f64(random(&mut rng)))).collect();
+        offsets.sort_unstable_by(|one, other| other.cmp(one));
+        let shown: Vec<String> = offsets.iter().map(|offset| format!("{:.3}", offset.as_secs_f64())).collect();
+        log_step(&format!("kill {kill} of {kills}, {} s after the beginnings of the updates", shown.join(", ")));
+        let results = run_with_leader_kill(cluster, &offsets).await.map_err(|error| format!("kill {kill}: {error}"))?;
+        for (service, state) in results.iter().enumerate() {
+            if *state != expected {
+                return Err(format!("kill {kill}: service {service}, {} s: it ends with {state:#}", shown[service]));
             }
         }
     }
-    say(&format!("{} updates ended as the undisturbed ones", kills as usize * SERVICES));
+    log_step(&format!("{} updates ended as the undisturbed ones", kills as usize * SERVICES));
     Ok(())
 }
 
 /// Lets updates run in peace; returns in what they end, and the time that it takes.
-async fn undisturbed(cluster: &Cluster) -> Outcome<(Value, Duration)> {
+async fn run_baseline(cluster: &Cluster) -> Outcome<(Value, Duration)> {
     let api = cluster.nodes[0].api();
-    create(&api).await?;
-    let began = Instant::now();
+    create_services(&api).await?;
+    let started = Instant::now();
     for service in 0..SERVICES {
-        begin(&api, service).await?;
+        start_update(&api, service).await?;
     }
-    let mut ends = ends(&api).await?;
-    let took = began.elapsed();
-    remove(&api).await?;
-    let expected = ends.pop().unwrap_or_default();
-    match ends.iter().find(|end| **end != expected) {
+    let mut states = wait_final_states(&api).await?;
+    let duration = started.elapsed();
+    remove_services(&api).await?;
+    let expected = states.pop().unwrap_or_default();
+    match states.iter().find(|state| **state != expected) {
         Some(other) => Err(format!("undisturbed updates end in two ways: {expected:#} and {other:#}")),
-        None => Ok((expected, took)),
+        None => Ok((expected, duration)),
     }
 }
 
 /// Begins updates so long before the leader is killed, the longest first; returns in what they end.
-async fn disturbed(cluster: &mut Cluster, moments: &[Duration]) -> Outcome<Vec<Value>> {
+async fn run_with_leader_kill(cluster: &mut Cluster, offsets: &[Duration]) -> Outcome<Vec<Value>> {
     let leader = cluster.leader().await?;
-    let api = cluster.nodes[others(leader)[0]].api();
-    create(&api).await?;
-    let killed_at = Instant::now() + moments.first().copied().unwrap_or_default();
-    for (service, moment) in moments.iter().enumerate() {
-        tokio::time::sleep_until(killed_at - *moment).await;
-        begin(&api, service).await?;
+    let api = cluster.nodes[other_managers(leader)[0]].api();
+    create_services(&api).await?;
+    let killed_at = Instant::now() + offsets.first().copied().unwrap_or_default();
+    for (service, offset) in offsets.iter().enumerate() {
+        tokio::time::sleep_until(killed_at - *offset).await;
+        start_update(&api, service).await?;
     }
     tokio::time::sleep_until(killed_at).await;
     cluster.nodes[leader].kill()?;
-    let ends = ends(&api).await?;
+    let states = wait_final_states(&api).await?;
     cluster.restart(leader).await?;
-    cluster.all_ready().await?;
-    remove(&api).await?;
-    Ok(ends)
+    cluster.wait_all_ready().await?;
+    remove_services(&api).await?;
+    Ok(states)
 }
 
 fn name(service: usize) -> String {
@@ -102,13 +109,13 @@ fn name(service: usize) -> String {
 }
 
 /// The services, as they are before the update, running.
-async fn create(api: &Api) -> Outcome<()> {
+async fn create_services(api: &ApiClient) -> Outcome<()> {
     let second = 1_000_000_000u64;
     for service in 0..SERVICES {
         let spec = json!({
             "Name": name(service),
             "TaskTemplate": {
-                "ContainerSpec": { "Image": GOOD },
+                "ContainerSpec": { "Image": GOOD_IMAGE },
                 "RestartPolicy": { "Condition": "none" },
                 "Placement": { "Constraints": ["node.role==worker"] },
             },
@@ -123,8 +130,8 @@ async fn create(api: &Api) -> Outcome<()> {
         api.post("/services/create", &spec).await?;
     }
     for service in 0..SERVICES {
-        wait::until("its replicas run", SOON, || async {
-            let running = running(&tasks(api, service).await?, GOOD);
+        wait::until("its replicas run", SHORT_TIMEOUT, || async {
+            let running = running(&tasks(api, service).await?, GOOD_IMAGE);
             if running == REPLICAS { Ok(()) } else { Err(format!("{running} do")) }
         })
         .await?;
@@ -133,28 +140,28 @@ async fn create(api: &Api) -> Outcome<()> {
 }
 
 /// Updates a service to an image that fails.
-async fn begin(api: &Api, service: usize) -> Outcome<()> {
-    let bad = |spec: &mut Value| spec["TaskTemplate"]["ContainerSpec"]["Image"] = Value::from(BAD);
+async fn start_update(api: &ApiClient, service: usize) -> Outcome<()> {
+    let bad = |spec: &mut Value| spec["TaskTemplate"]["ContainerSpec"]["Image"] = Value::from(BAD_IMAGE);
     update_service(api, &name(service), bad).await.map_err(|error| format!("{}: {error}", name(service)))
 }
 
 /// Waits until all services are rolled back; returns what they are then.
-async fn ends(api: &Api) -> Outcome<Vec<Value>> {
-    let mut ends = Vec::new();
-    let api = api.clone().within(Duration::from_secs(5));
+async fn wait_final_states(api: &ApiClient) -> Outcome<Vec<Value>> {
+    let mut states = Vec::new();
+    let api = api.clone().with_timeout(Duration::from_secs(5));
     for service in 0..SERVICES {
-        let what = format!("{} is rolled back", name(service));
-        ends.push(wait::until(&what, UPDATE_LIMIT, || end(&api, service)).await?);
+        let condition = format!("{} is rolled back", name(service));
+        states.push(wait::until(&condition, UPDATE_TIMEOUT, || final_state(&api, service)).await?);
     }
-    Ok(ends)
+    Ok(states)
 }
 
-async fn end(api: &Api, service: usize) -> Outcome<Value> {
-    let mut seen = api.get(&format!("/services/{}", name(service))).await?;
+async fn final_state(api: &ApiClient, service: usize) -> Outcome<Value> {
+    let mut inspected = api.get(&format!("/services/{}", name(service))).await?;
     let tasks = tasks(api, service).await?;
-    let status = &seen["UpdateStatus"];
-    if status["State"] != "rollback_completed" || running(&tasks, GOOD) != REPLICAS {
-        return Err(format!("{status}, {} replicas run", running(&tasks, GOOD)));
+    let status = &inspected["UpdateStatus"];
+    if status["State"] != "rollback_completed" || running(&tasks, GOOD_IMAGE) != REPLICAS {
+        return Err(format!("{status}, {} replicas run", running(&tasks, GOOD_IMAGE)));
     }
     // Not compared: how many tasks failed before the rollback began. That more than the ratio did is why it began.
     let failed = tasks.iter().filter(|task| task["Status"]["State"] == "failed").count();
@@ -170,27 +177,29 @@ async fn end(api: &Api, service: usize) -> Outcome<Value> {
         .collect();
     slots.sort();
     let (state, message) = (status["State"].clone(), status["Message"].clone());
-    let mut spec = seen["Spec"].take();
+    let mut spec = inspected["Spec"].take();
     spec["Name"] = Value::from("web");
-    Ok(json!({ "UpdateStatus": [state, message], "Spec": spec, "PreviousSpec": seen["PreviousSpec"], "Slots": slots }))
+    Ok(
+        json!({ "UpdateStatus": [state, message], "Spec": spec, "PreviousSpec": inspected["PreviousSpec"], "Slots": slots }),
+    )
 }
 
-async fn tasks(api: &Api, service: usize) -> Outcome<Vec<Value>> {
-    let filters = encoded(&json!({ "service": [name(service)] }).to_string());
+async fn tasks(api: &ApiClient, service: usize) -> Outcome<Vec<Value>> {
+    let filters = percent_encode(&json!({ "service": [name(service)] }).to_string());
     let tasks = api.get(&format!("/tasks?filters={filters}")).await?;
     Ok(tasks.as_array().cloned().unwrap_or_default())
 }
 
 fn running(tasks: &[Value], image: &str) -> usize {
-    let wanted = |task: &&Value| task["DesiredState"] == "running" && task["Spec"]["ContainerSpec"]["Image"] == image;
-    tasks.iter().filter(wanted).filter(|task| task["Status"]["State"] == "running").count()
+    let desired = |task: &&Value| task["DesiredState"] == "running" && task["Spec"]["ContainerSpec"]["Image"] == image;
+    tasks.iter().filter(desired).filter(|task| task["Status"]["State"] == "running").count()
 }
 
-async fn remove(api: &Api) -> Outcome<()> {
+async fn remove_services(api: &ApiClient) -> Outcome<()> {
     for service in 0..SERVICES {
         api.delete(&format!("/services/{}", name(service))).await?;
     }
-    wait::until("no task is left", SOON, || async {
+    wait::until("no task is left", SHORT_TIMEOUT, || async {
         let left = api.get("/tasks").await?.as_array().map_or(0, Vec::len);
         if left == 0 { Ok(()) } else { Err(format!("{left} are")) }
     })

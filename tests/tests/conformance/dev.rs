@@ -8,31 +8,31 @@ use swarmlite_tests::node::binary;
 use swarmlite_tests::{Cli, Outcome, http, image, wait};
 
 /// For tasks to run and answer.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The cluster; it is taken down with this.
-struct Dev {
+struct DevCluster {
     dir: tempfile::TempDir,
     engine: String,
 }
 
-impl Dev {
+impl DevCluster {
     async fn run(&self, args: &[&str]) -> Outcome<String> {
         let dir = self.dir.path().to_string_lossy().into_owned();
-        said(&Cli::swarmlite(), &self.engine, &[&["dev", "--dir", &dir], args].concat()).await
+        run_ok(&Cli::swarmlite(), &self.engine, &[&["dev", "--dir", &dir], args].concat()).await
     }
 
     async fn swarmlite(&self, args: &[&str]) -> Outcome<String> {
         let socket = self.dir.path().join("manager1/swarmlite.sock");
-        said(&Cli::swarmlite(), &format!("unix://{}", socket.display()), args).await
+        run_ok(&Cli::swarmlite(), &format!("unix://{}", socket.display()), args).await
     }
 
     async fn docker(&self, args: &[&str]) -> Outcome<String> {
-        said(&Cli::docker(), &self.engine, args).await
+        run_ok(&Cli::docker(), &self.engine, args).await
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         let mut down = Command::new(binary());
         // There is none any more, unless the test failed.
@@ -40,16 +40,16 @@ impl Drop for Dev {
     }
 }
 
-async fn said(cli: &Cli, host: &str, args: &[&str]) -> Outcome<String> {
+async fn run_ok(cli: &Cli, host: &str, args: &[&str]) -> Outcome<String> {
     let done = cli.run_at(host, args, "").await?;
     if done.code == 0 { Ok(done.stdout) } else { Err(done.report("it should succeed")) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_on_one_machine_has_networks_and_published_ports() -> Outcome<()> {
+async fn dev_cluster_has_networks_and_published_ports() -> Outcome<()> {
     let engine = Engine::find().await?;
     image::ensure(&engine.api).await?;
-    let dev = Dev { dir: tempfile::tempdir().map_err(|error| error.to_string())?, engine: engine.host.clone() };
+    let dev = DevCluster { dir: tempfile::tempdir().map_err(|error| error.to_string())?, engine: engine.host.clone() };
     dev.run(&["up", "--managers", "1", "--workers", "1", "--docker-host", &engine.host]).await?;
     dev.swarmlite(&["network", "create", "-d", "overlay", "front"]).await?;
     let web = ["--name", "web", "--replicas", "2", "--network", "front", "--publish", "8097:80", image::WEB_1];
@@ -63,12 +63,12 @@ async fn a_cluster_on_one_machine_has_networks_and_published_ports() -> Outcome<
     assert_eq!(addresses.len(), 2, "{addresses:?}");
     for address in addresses {
         let published = format!("{address}:8097");
-        wait::until("the published port answers", SOON, || http::fetch(&published)).await?;
+        wait::until("the published port answers", TIMEOUT, || http::fetch(&published)).await?;
     }
     let client = dev.docker(&["ps", "--quiet", "--filter", "label=com.docker.swarm.service.name=client"]).await?;
-    let asked = || async { dev.docker(&["exec", client.trim(), "/web", "ask", "web", "80", "4"]).await };
-    let answers = wait::until("a name is found", SOON, asked).await?;
-    assert_eq!(answers.lines().count(), 4, "{answers}");
+    let send_requests = || async { dev.docker(&["exec", client.trim(), "/web", "ask", "web", "80", "4"]).await };
+    let responses = wait::until("a name is found", TIMEOUT, send_requests).await?;
+    assert_eq!(responses.lines().count(), 4, "{responses}");
 
     dev.run(&["down"]).await?;
     let left = dev.docker(&["network", "ls"]).await?;

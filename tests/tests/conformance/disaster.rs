@@ -1,13 +1,13 @@
 //! Managers that are gone for good: one that is left makes the swarm anew; and when none is, a backup does, on another data
 //! directory.
 
-use super::{BRIEF, contains};
+use super::{SHORT_MONITOR, check_contains};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
-use swarmlite_tests::checks::{replicas_run, running_containers};
-use swarmlite_tests::cluster::{Options, say};
-use swarmlite_tests::network::Kind;
+use swarmlite_tests::checks::{running_containers, wait_replicas};
+use swarmlite_tests::cluster::{ClusterOptions, log_step};
+use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
 /// A secret's data, which only the backup has when all managers are gone.
@@ -15,43 +15,52 @@ const SECRET: &str = "what only the backup knows";
 /// Replicas of the service that must come back.
 const REPLICAS: usize = 2;
 /// For what follows by itself, on a machine that other tests use as well.
-const SOON: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 // Promise: restore-whole
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_cluster_is_restored_from_a_backup() -> Outcome<()> {
-    let options = Options { managers: 3, workers: 2, network: Kind::Loopback, ..Options::default() };
-    Cluster::start(options).await?.tell(async |cluster| story(&Cli::swarmlite(), cluster).await).await
+async fn wiped_cluster_is_restored_from_backup() -> Outcome<()> {
+    let options =
+        ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };
+    Cluster::start(options)
+        .await?
+        .run_scenario(async |cluster| restore_scenario(&Cli::swarmlite(), cluster).await)
+        .await
 }
 
 // Promise: force-new
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_manager_of_three_makes_the_swarm_anew() -> Outcome<()> {
-    let options = Options { managers: 3, workers: 2, network: Kind::Loopback, ..Options::default() };
-    Cluster::start(options).await?.tell(async |cluster| survive(&Cli::docker(), cluster).await).await
+async fn force_new_cluster_recovers_from_lost_quorum() -> Outcome<()> {
+    let options =
+        ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };
+    Cluster::start(options)
+        .await?
+        .run_scenario(async |cluster| force_new_cluster_scenario(&Cli::docker(), cluster).await)
+        .await
 }
 
-async fn survive(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
-    let (survivor, remote) = (2, cluster.nodes[2].remote());
-    on_workers_only(cli, cluster, survivor).await?;
-    let create = ["service", "create", "--no-resolve-image", BRIEF, "--name", "app", "--replicas", "2", image::WEB_1];
-    contains(&cli.ok(&cluster.nodes[survivor], &create).await?, "converged")?;
+async fn force_new_cluster_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+    let (survivor, remote) = (2, cluster.nodes[2].control_addr());
+    drain_managers(cli, cluster, survivor).await?;
+    let create =
+        ["service", "create", "--no-resolve-image", SHORT_MONITOR, "--name", "app", "--replicas", "2", image::WEB_1];
+    check_contains(&cli.ok(&cluster.nodes[survivor], &create).await?, "converged")?;
     let before = running_containers(cluster).await?;
-    say("two of three managers lose power and their disks");
+    log_step("two of three managers lose power and their disks");
     for index in 0..survivor {
         cluster.nodes[index].kill()?;
         std::fs::remove_dir_all(cluster.nodes[index].data_dir()).map_err(|error| error.to_string())?;
     }
     let three = &cluster.nodes[survivor];
     let force = ["swarm", "init", "--force-new-cluster", "--advertise-addr", &remote, "--listen-addr", &remote];
-    contains(&cli.ok(three, &force).await?, &format!("current node ({}) is now a manager.", three.id))?;
-    workers_are_back(cluster, survivor).await?;
-    replicas_run(cluster, survivor, "app", REPLICAS, SOON).await?;
+    check_contains(&cli.ok(three, &force).await?, &format!("current node ({}) is now a manager.", three.id))?;
+    wait_workers_ready(cluster, survivor).await?;
+    wait_replicas(cluster, survivor, "app", REPLICAS, TIMEOUT).await?;
     let now = running_containers(cluster).await?;
     if now != before {
         return Err(format!("the workers' containers should have gone on: before {before:?}, now {now:?}"));
     }
-    contains(&cli.ok(three, &["service", "scale", "app=3"]).await?, "converged")?;
+    check_contains(&cli.ok(three, &["service", "scale", "app=3"]).await?, "converged")?;
     let leader = cli.ok(three, &["node", "ls", "--format", "{{.ID}} {{.ManagerStatus}}"]).await?;
     let leads = |line: &str| line.ends_with(" Leader");
     let managers: Vec<&str> = leader.lines().filter(|line| leads(line) || line.ends_with("able")).collect();
@@ -59,17 +68,17 @@ async fn survive(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 }
 
 /// Keeps tasks off the managers: what runs on the workers goes on without them.
-async fn on_workers_only(cli: &Cli, cluster: &Cluster, through: usize) -> Outcome<()> {
+async fn drain_managers(cli: &Cli, cluster: &Cluster, via: usize) -> Outcome<()> {
     for manager in cluster.managers() {
         let drain = ["node", "update", "--availability", "drain", &manager.id];
-        cli.ok(&cluster.nodes[through], &drain).await?;
+        cli.ok(&cluster.nodes[via], &drain).await?;
     }
     Ok(())
 }
 
-async fn workers_are_back(cluster: &Cluster, through: usize) -> Outcome<()> {
-    wait::until("the workers are back, by themselves", SOON, || async {
-        let nodes = cluster.nodes[through].nodes().await?;
+async fn wait_workers_ready(cluster: &Cluster, via: usize) -> Outcome<()> {
+    wait::until("the workers are back, by themselves", TIMEOUT, || async {
+        let nodes = cluster.nodes[via].nodes().await?;
         for worker in &cluster.nodes[3..5] {
             let state = nodes.iter().find(|n| n["ID"] == worker.id.as_str()).map(|n| n["Status"]["State"].clone());
             if state.as_ref().is_none_or(|state| state != "ready") {
@@ -81,33 +90,33 @@ async fn workers_are_back(cluster: &Cluster, through: usize) -> Outcome<()> {
     .await
 }
 
-async fn story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+async fn restore_scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let scratch = tempfile::tempdir().map_err(|error| error.to_string())?;
     let (file, key) = back_up(cli, cluster, scratch.path()).await?;
     let before = running_containers(cluster).await?;
-    let (id, remote) = (cluster.nodes[0].id.clone(), cluster.nodes[0].remote());
-    say("all managers lose power and their disks, the workers go on");
+    let (id, remote) = (cluster.nodes[0].id.clone(), cluster.nodes[0].control_addr());
+    log_step("all managers lose power and their disks, the workers go on");
     for index in 0..3 {
         cluster.nodes[index].kill()?;
         std::fs::remove_dir_all(cluster.nodes[index].data_dir()).map_err(|error| error.to_string())?;
     }
-    let mut heir = cluster.place(0, "heir")?;
-    refuse(cli, &heir, &file, &key, scratch.path()).await?;
-    say("restore, on another data directory");
-    let data_dir = heir.data_dir();
-    let printed = restore(cli, &heir, &file, &key, &data_dir).await?;
+    let mut restored_node = cluster.new_node(0, "heir")?;
+    check_restore_errors(cli, &restored_node, &file, &key, scratch.path()).await?;
+    log_step("restore, on another data directory");
+    let data_dir = restored_node.data_dir();
+    let printed = restore(cli, &restored_node, &file, &key, &data_dir).await?;
     if printed.code != 0 {
         return Err(printed.report("it should restore"));
     }
-    contains(&printed.stdout, &format!("is its only manager, at {remote}."))?;
-    cluster.start_at(&mut heir)?;
-    heir.answers().await?;
-    heir.member().await?;
-    if heir.id == id {
+    check_contains(&printed.stdout, &format!("is its only manager, at {remote}."))?;
+    cluster.spawn_node(&mut restored_node)?;
+    restored_node.wait_responsive().await?;
+    restored_node.wait_active().await?;
+    if restored_node.id == id {
         return Err("the heir has the id of a manager that may come back".into());
     }
-    cluster.nodes.push(heir);
-    back(cli, cluster, &before).await
+    cluster.nodes.push(restored_node);
+    check_restored(cli, cluster, &before).await
 }
 
 /// Makes a service with a secret, and a backup of it all; returns the backup and a file with its key.
@@ -119,11 +128,21 @@ async fn back_up(cli: &Cli, cluster: &Cluster, scratch: &Path) -> Outcome<(Strin
             return Err(done.report("it should be made"));
         }
     }
-    on_workers_only(cli, cluster, 1).await?;
-    let create =
-        ["service", "create", "--no-resolve-image", BRIEF, "--name", "app", "--replicas", "2", "--secret", "vault"];
-    contains(&cli.ok(two, &[&create[..], &[image::WEB_1, "sleep"]].concat()).await?, "converged")?;
-    say("a backup while it runs");
+    drain_managers(cli, cluster, 1).await?;
+    let create = [
+        "service",
+        "create",
+        "--no-resolve-image",
+        SHORT_MONITOR,
+        "--name",
+        "app",
+        "--replicas",
+        "2",
+        "--secret",
+        "vault",
+    ];
+    check_contains(&cli.ok(two, &[&create[..], &[image::WEB_1, "sleep"]].concat()).await?, "converged")?;
+    log_step("a backup while it runs");
     let path = |name: &str| scratch.join(name).to_string_lossy().into_owned();
     let (file, key) = (path("swarm.bak"), path("key"));
     let printed = cli.ok(two, &["backup", "create", &file]).await?;
@@ -145,14 +164,14 @@ async fn restore(
     file: &str,
     key: &str,
     data_dir: &Path,
-) -> Outcome<swarmlite_tests::cli::Done> {
-    let (remote, data_dir) = (node.remote(), data_dir.to_string_lossy().into_owned());
+) -> Outcome<swarmlite_tests::cli::CommandOutput> {
+    let (remote, data_dir) = (node.control_addr(), data_dir.to_string_lossy().into_owned());
     let at = ["--listen-addr", &remote, "--advertise-addr", &remote, "--data-dir", &data_dir];
     cli.run(node, &[&["restore", "--key-file", key][..], &at, &[file]].concat()).await
 }
 
 /// A wrong key, a damaged file, a directory that is in use: nothing is half done.
-async fn refuse(cli: &Cli, heir: &Node, file: &str, key: &str, scratch: &Path) -> Outcome<()> {
+async fn check_restore_errors(cli: &Cli, restored_node: &Node, file: &str, key: &str, scratch: &Path) -> Outcome<()> {
     let failed = |error: std::io::Error| error.to_string();
     let wrong = scratch.join("wrong");
     std::fs::write(&wrong, "SWMBAK-1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA").map_err(failed)?;
@@ -164,16 +183,16 @@ async fn refuse(cli: &Cli, heir: &Node, file: &str, key: &str, scratch: &Path) -
     let taken = scratch.join("taken");
     std::fs::create_dir(&taken).and_then(|()| std::fs::write(taken.join("mine"), "x")).map_err(failed)?;
     let (wrong, damaged) = (wrong.to_string_lossy(), damaged.to_string_lossy());
-    let data_dir = heir.data_dir();
-    for (file, key, place) in [(file, &*wrong, &*data_dir), (&*damaged, key, &*data_dir), (file, key, &*taken)] {
-        let done = restore(cli, heir, file, key, place).await?;
+    let data_dir = restored_node.data_dir();
+    for (file, key, target) in [(file, &*wrong, &*data_dir), (&*damaged, key, &*data_dir), (file, key, &*taken)] {
+        let done = restore(cli, restored_node, file, key, target).await?;
         if done.code != 1 || done.stderr.is_empty() {
             return Err(done.report("it should be refused"));
         }
         // But for the lock, which is held while it works on a directory.
         let left =
-            std::fs::read_dir(place).into_iter().flatten().flatten().filter(|file| file.file_name() != "lock").count();
-        if left != usize::from(place == taken) {
+            std::fs::read_dir(target).into_iter().flatten().flatten().filter(|file| file.file_name() != "lock").count();
+        if left != usize::from(target == taken) {
             return Err(done.report(&format!("something was half done: {left} files are there")));
         }
     }
@@ -181,33 +200,37 @@ async fn refuse(cli: &Cli, heir: &Node, file: &str, key: &str, scratch: &Path) -
 }
 
 /// Everything is there again, with workers that came back by themselves.
-async fn back(cli: &Cli, cluster: &Cluster, before: &BTreeMap<String, String>) -> Outcome<()> {
-    let place = cluster.nodes.len() - 1;
-    let heir = &cluster.nodes[place];
-    workers_are_back(cluster, place).await?;
-    replicas_run(cluster, place, "app", REPLICAS, SOON).await?;
+async fn check_restored(cli: &Cli, cluster: &Cluster, before: &BTreeMap<String, String>) -> Outcome<()> {
+    let target = cluster.nodes.len() - 1;
+    let restored_node = &cluster.nodes[target];
+    wait_workers_ready(cluster, target).await?;
+    wait_replicas(cluster, target, "app", REPLICAS, TIMEOUT).await?;
     let now = running_containers(cluster).await?;
     if now != *before {
         return Err(format!("the workers' containers should have gone on: before {before:?}, now {now:?}"));
     }
     for noun in ["secret", "config"] {
         let name = if noun == "secret" { "vault" } else { "site" };
-        let listed = cli.ok(heir, &[noun, "ls", "--format", "{{.Name}}"]).await?;
+        let listed = cli.ok(restored_node, &[noun, "ls", "--format", "{{.Name}}"]).await?;
         if listed.trim() != name {
             return Err(format!("of the {noun}s there are:\n{listed}"));
         }
     }
-    let forced = cli.ok(heir, &["service", "update", "--no-resolve-image", "--force", "app"]).await?;
-    contains(&forced, "converged")?;
-    say("new tasks, made by the new manager, have the secret");
+    let forced = cli.ok(restored_node, &["service", "update", "--no-resolve-image", "--force", "app"]).await?;
+    check_contains(&forced, "converged")?;
+    log_step("new tasks, made by the new manager, have the secret");
     let filter = "label=com.docker.swarm.service.name=app";
-    let tasks =
-        cli.ok(heir, &["service", "ps", "-q", "--no-trunc", "--filter", "desired-state=running", "app"]).await?;
+    let tasks = cli
+        .ok(restored_node, &["service", "ps", "-q", "--no-trunc", "--filter", "desired-state=running", "app"])
+        .await?;
     let docker = Cli::docker();
-    let names = docker.ok(heir, &["ps", "--filter", filter, "--format", "{{.Names}}"]).await?;
+    let names = docker.ok(restored_node, &["ps", "--filter", filter, "--format", "{{.Names}}"]).await?;
     for task in tasks.lines() {
         let name = names.lines().find(|name| name.ends_with(task)).ok_or_else(|| format!("{task} has no container"))?;
-        contains(&docker.ok(heir, &["exec", name, "/web", "look", "/run/secrets/vault"]).await?, SECRET)?;
+        check_contains(
+            &docker.ok(restored_node, &["exec", name, "/web", "look", "/run/secrets/vault"]).await?,
+            SECRET,
+        )?;
     }
     Ok(())
 }

@@ -3,35 +3,36 @@
 use super::three_daemons;
 use serde_json::Value;
 use std::time::Duration;
-use swarmlite_tests::cluster::say;
+use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::engine::NODE_LABEL;
-use swarmlite_tests::http::{Api, ApiError};
-use swarmlite_tests::{Cli, Cluster, Node, Options, Outcome, image, wait};
+use swarmlite_tests::http::{ApiClient, ApiError};
+use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image, wait};
 
 /// For a daemon that was started again to look after its containers.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MOUNT: &str = "type=bind,source=/var/run/docker.sock,target=/var/run/docker.sock,readonly";
 
 // Promise: docker-socket
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn has_the_swarm_behind_it_on_every_node() -> Outcome<()> {
-    Cluster::start(Options { managers: 1, workers: 1, ..three_daemons() }).await?.tell(story).await
+async fn mounted_socket_serves_the_swarm_api() -> Outcome<()> {
+    Cluster::start(ClusterOptions { managers: 1, workers: 1, ..three_daemons() }).await?.run_scenario(scenario).await
 }
 
-async fn story(cluster: &mut Cluster) -> Outcome<()> {
+async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let docker = Cli::docker();
-    let create = ["service", "create", "--no-resolve-image", super::BRIEF, "--name", "agent", "--mode", "global"];
+    let create =
+        ["service", "create", "--no-resolve-image", super::SHORT_MONITOR, "--name", "agent", "--mode", "global"];
     docker.ok(&cluster.nodes[0], &[&create[..], &["--mount", MOUNT, image::WEB_1, "sleep"]].concat()).await?;
     let mut containers = Vec::new();
     for node in &cluster.nodes {
         containers.push(container_of(cluster, node).await?);
-        asked_inside(cluster, node, &containers[node.index]).await?;
+        check_mounted_socket(cluster, node, &containers[node.index]).await?;
     }
     let shown = "{{(index .Spec.TaskTemplate.ContainerSpec.Mounts 0).Source}}";
     let shown = docker.ok(&cluster.nodes[0], &["service", "inspect", "--format", shown, "agent"]).await?;
     assert_eq!(shown.trim(), "/var/run/docker.sock", "the user's words stay");
 
-    say("the daemons are started again, one of them after it was killed");
+    log_step("the daemons are started again, one of them after it was killed");
     for (index, container) in containers.iter().enumerate() {
         if index == 0 {
             cluster.nodes[index].terminate().await?
@@ -40,7 +41,8 @@ async fn story(cluster: &mut Cluster) -> Outcome<()> {
         }
         cluster.restart(index).await?;
         let node = &cluster.nodes[index];
-        wait::until("the container reaches the new daemon", SOON, || asked_inside(cluster, node, container)).await?;
+        wait::until("the container reaches the new daemon", TIMEOUT, || check_mounted_socket(cluster, node, container))
+            .await?;
         assert_eq!(container_of(cluster, node).await?, *container, "it is the same container");
     }
     docker.ok(&cluster.nodes[0], &["service", "rm", "agent"]).await.map(drop)
@@ -58,17 +60,17 @@ async fn container_of(cluster: &Cluster, node: &Node) -> Outcome<String> {
 }
 
 /// Asks the socket that the container has, as its process sees it.
-async fn asked_inside(cluster: &Cluster, node: &Node, container: &str) -> Outcome<()> {
+async fn check_mounted_socket(cluster: &Cluster, node: &Node, container: &str) -> Outcome<()> {
     let engine = cluster.engine.as_ref().ok_or("no engine")?;
-    let seen = engine.api.get(&format!("/containers/{container}/json")).await?;
-    let inside = Api::new(format!("/proc/{}/root/var/run/docker.sock", seen["State"]["Pid"]));
-    let info = inside.get("/info").await?;
+    let inspected = engine.api.get(&format!("/containers/{container}/json")).await?;
+    let mounted_api = ApiClient::new(format!("/proc/{}/root/var/run/docker.sock", inspected["State"]["Pid"]));
+    let info = mounted_api.get("/info").await?;
     if info["Swarm"]["NodeID"] != node.id.as_str() || info["Name"] != node.name() {
         return Err(format!("{} should answer, not {} {}", node.name(), info["Name"], info["Swarm"]));
     }
-    match inside.get("/services").await {
+    match mounted_api.get("/services").await {
         Ok(Value::Array(services)) if node.manager && services.len() == 1 => Ok(()),
-        Err(ApiError::Refused { status: 503, .. }) if !node.manager => Ok(()),
+        Err(ApiError::Rejected { status: 503, .. }) if !node.manager => Ok(()),
         other => Err(format!("{} answers about services: {other:?}", node.name())),
     }
 }

@@ -1,13 +1,13 @@
 //! Every field of a service's container, from the command line to `docker inspect` of the container on the node's engine.
 
-use super::{BRIEF, contains};
+use super::{SHORT_MONITOR, check_contains};
 use serde_json::{Value, json};
 use std::time::Duration;
 use swarmlite_tests::cluster::update_service;
 use swarmlite_tests::{Cli, Cluster, Engine, Outcome, image, wait};
 
 /// For a task to be replaced.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The flags of the service that `slot` is the first one of, and where `docker inspect` shows what they say.
 fn flags(slot: &str, port: u16) -> Vec<(Vec<String>, &'static str, Value)> {
@@ -58,8 +58,12 @@ fn flags(slot: &str, port: u16) -> Vec<(Vec<String>, &'static str, Value)> {
 }
 
 /// The service's one running container, as `docker inspect` shows it.
-async fn container(engine: &Engine, cluster: &Cluster, good: impl Fn(&Value) -> Result<(), String>) -> Outcome<Value> {
-    wait::until("the container is as asked for", SOON, || async {
+async fn wait_container(
+    engine: &Engine,
+    cluster: &Cluster,
+    check: impl Fn(&Value) -> Result<(), String>,
+) -> Outcome<Value> {
+    wait::until("the container is as asked for", TIMEOUT, || async {
         let tasks = cluster.nodes[0].api().get("/tasks").await?;
         let running = tasks
             .as_array()
@@ -69,7 +73,7 @@ async fn container(engine: &Engine, cluster: &Cluster, good: impl Fn(&Value) -> 
         let id = running.and_then(|task| task["Status"]["ContainerStatus"]["ContainerID"].as_str());
         let id = id.ok_or_else(|| tasks.to_string())?;
         let found = engine.api.get(&format!("/containers/{id}/json")).await?;
-        good(&found).map(|()| found)
+        check(&found).map(|()| found)
     })
     .await
 }
@@ -82,22 +86,22 @@ fn differences(found: &Value, shown: &[(&str, Value)]) -> Result<(), String> {
 }
 
 /// For `with_both!`.
-pub(super) async fn story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let (one, engine) = (&cluster.nodes[0], cluster.engine.clone().ok_or("no engine")?);
     // Both command lines' stories have the same engine, at the same time.
     let name = format!("fields-{}", cli.name());
     let slot = format!("{name}-1");
     let rows = flags(&slot, super::free_port()?);
     let node = format!("NODE={}", one.id);
-    let mut args = vec!["service", "create", "--no-resolve-image", BRIEF, "--name", &name, "--label", "zone=b"];
+    let mut args = vec!["service", "create", "--no-resolve-image", SHORT_MONITOR, "--name", &name, "--label", "zone=b"];
     args.extend(["--env", "ZONE={{index .Service.Labels \"zone\"}}", "--env", "NODE={{.Node.ID}}"]);
     args.extend(rows.iter().flat_map(|(flags, ..)| flags.iter().map(String::as_str)));
     args.push(image::WEB_1);
-    contains(&cli.ok(one, &args).await?, "converged")?;
+    check_contains(&cli.ok(one, &args).await?, "converged")?;
     let mut shown: Vec<(&str, Value)> = rows.iter().map(|(_, at, shown)| (*at, shown.clone())).collect();
     shown.retain(|(at, _)| !at.is_empty());
     shown.extend([("/Config/Env/0", json!("ZONE=b")), ("/Config/Env/1", json!(node))]);
-    container(&engine, cluster, |found| differences(found, &shown)).await?;
+    wait_container(&engine, cluster, |found| differences(found, &shown)).await?;
 
     // What the command lines have no flags for, or `docker` has not with an engine as old as Debian's.
     update_service(&one.api(), &name, |spec| {
@@ -119,23 +123,23 @@ pub(super) async fn story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
         ("/HostConfig/MemorySwap", json!(80 << 20)),
         ("/HostConfig/MemorySwappiness", json!(7)),
     ];
-    container(&engine, cluster, |found| differences(found, &shown)).await?;
+    wait_container(&engine, cluster, |found| differences(found, &shown)).await?;
 
     let wrong =
         ["service", "create", "--no-resolve-image", "--name", "w", "--hostname", "{{.Task.Sloth}}", image::WEB_1];
     cli.fails(one, &wrong, 1, "expanding hostname failed").await?;
-    contains(&cli.ok(one, &["service", "rm", &name]).await?, &name)?;
+    check_contains(&cli.ok(one, &["service", "rm", &name]).await?, &name)?;
     // A named volume outlives its containers, as it should; not this test.
-    wait::until("the volume is free", SOON, || async {
+    wait::until("the volume is free", TIMEOUT, || async {
         engine.api.delete(&format!("/volumes/{slot}")).await.map_err(|error| error.to_string())
     })
     .await?;
-    access_story(cli, cluster, &engine).await
+    check_policy_fields(cli, cluster, &engine).await
 }
 
 /// What Docker's services are not given, by label, once the swarm's policy is open for it; and the swarm's own log driver, on a
 /// global service.
-async fn access_story(cli: &Cli, cluster: &Cluster, engine: &Engine) -> Outcome<()> {
+async fn check_policy_fields(cli: &Cli, cluster: &Cluster, engine: &Engine) -> Outcome<()> {
     let one = &cluster.nodes[0];
     let create = [
         &["service", "create", "--no-resolve-image", "--name", "near", "--mode", "global"][..],
@@ -148,7 +152,7 @@ async fn access_story(cli: &Cli, cluster: &Cluster, engine: &Engine) -> Outcome<
     spec["Labels"] = json!({"swarmlite.policy.devices": "/dev/null", "swarmlite.policy.shm-size": "16m"});
     spec["TaskDefaults"] = json!({"LogDriver": {"Name": "json-file", "Options": {"max-size": "2m"}}});
     one.api().post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
-    contains(&cli.ok(one, &create).await?, "converged")?;
+    check_contains(&cli.ok(one, &create).await?, "converged")?;
     let shown = [
         ("/HostConfig/ShmSize", json!(8 << 20)),
         (
@@ -157,7 +161,7 @@ async fn access_story(cli: &Cli, cluster: &Cluster, engine: &Engine) -> Outcome<
         ),
         ("/HostConfig/LogConfig", json!({"Type": "json-file", "Config": {"max-size": "2m"}})),
     ];
-    let found = container(engine, cluster, |found| differences(found, &shown)).await?;
-    contains(found["Name"].as_str().unwrap_or_default(), &format!("/near.{}.", one.id))?;
-    contains(&cli.ok(one, &["service", "rm", "near"]).await?, "near")
+    let found = wait_container(engine, cluster, |found| differences(found, &shown)).await?;
+    check_contains(found["Name"].as_str().unwrap_or_default(), &format!("/near.{}.", one.id))?;
+    check_contains(&cli.ok(one, &["service", "rm", "near"]).await?, "near")
 }

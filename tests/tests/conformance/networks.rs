@@ -1,28 +1,28 @@
 //! Services that find and reach each other on machines of their own, and published ports, as somebody uses them who knows Docker Swarm.
 
-use super::contains;
+use super::check_contains;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::engines::PrivateEngine;
-use swarmlite_tests::{Cli, Cluster, Node, Options, Outcome, image, wait};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::private_engine::PrivateEngine;
+use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image, wait};
 
 /// For what nodes are told to be so.
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Where the service is published.
 const PORT: u16 = 8080;
 
 /// Five machines with an engine each.
-pub(super) fn machines() -> Options {
-    Options { managers: 3, workers: 2, machines: true, ..Options::default() }
+pub(super) fn cluster_options() -> ClusterOptions {
+    ClusterOptions { managers: 3, workers: 2, private_engines: true, ..ClusterOptions::default() }
 }
 
-pub(super) async fn story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
+pub(super) async fn scenario(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     let manager = &cluster.nodes[0];
-    say("a network, a web service on the workers, and a client on a manager");
+    log_step("a network, a web service on the workers, and a client on a manager");
     cli.ok(manager, &["network", "create", "-d", "overlay", "--attachable", "front"]).await?;
-    contains(
+    check_contains(
         &cli.ok(manager, &["network", "ls", "--format", "{{.Name}} {{.Driver}} {{.Scope}}"]).await?,
         "front overlay swarm",
     )?;
@@ -36,15 +36,15 @@ pub(super) async fn story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     .await?;
     create(cli, manager, "front", &["--name", "client", "--constraint", "node.hostname==manager1"], &["sleep"]).await?;
 
-    say("by name, over a virtual address: both tasks answer");
-    let machine = &cluster.machines[0];
-    both_answer(machine, "client", "web").await?;
-    if ask(machine, "client", "tasks.web").await?.is_empty() {
+    log_step("by name, over a virtual address: both tasks answer");
+    let host_engine = &cluster.private_engines[0];
+    wait_both_respond(host_engine, "client", "web").await?;
+    if distinct_responses(host_engine, "client", "tasks.web").await?.is_empty() {
         return Err("tasks.web should resolve".into());
     }
 
-    say("an encrypted network, and a container there that somebody has started on the engine of a node");
-    let (docker, engine) = (Cli::docker(), machine.address());
+    log_step("an encrypted network, and a container there that somebody has started on the engine of a node");
+    let (docker, engine) = (Cli::docker(), host_engine.address());
     cli.ok(manager, &["network", "create", "-d", "overlay", "--attachable", "--opt", "encrypted", "vault"]).await?;
     let on_workers = ["--name", "safe", "--replicas", "2", "--constraint", "node.role==worker"];
     create(cli, manager, "vault", &on_workers, &[]).await?;
@@ -53,30 +53,34 @@ pub(super) async fn story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
     if run.code != 0 {
         return Err(run.report("it should join"));
     }
-    both_answer(machine, "visitor", "safe").await?;
+    wait_both_respond(host_engine, "visitor", "safe").await?;
     docker.run_at(&engine, &["rm", "--force", "visitor"], "").await?;
     cli.ok(manager, &["service", "rm", "safe"]).await?;
-    wait::until("it goes", SOON, || async { cli.ok(manager, &["network", "rm", "vault"]).await.map(drop) }).await?;
+    wait::until("it goes", TIMEOUT, || async { cli.ok(manager, &["network", "rm", "vault"]).await.map(drop) }).await?;
 
-    on_two_kinds(cli, manager, machine).await?;
+    check_mixed_networks(cli, manager, host_engine).await?;
 
-    say("from outside, at every node, and the containers see who asks");
+    log_step("from outside, at every node, and the containers see who asks");
     for node in &cluster.nodes {
         let address: SocketAddr = format!("{}:{PORT}", node.address).parse().expect("an address");
-        wait::until(&format!("{} answers", node.name()), SOON, || cluster.fetch(address, "/")).await?;
-        let seen = cluster.fetch(address, "/client").await?;
-        if seen != cluster.outside() {
-            return Err(format!("through {} the container sees {seen}, not {}", node.name(), cluster.outside()));
+        wait::until(&format!("{} answers", node.name()), TIMEOUT, || cluster.fetch(address, "/")).await?;
+        let client_address = cluster.fetch(address, "/client").await?;
+        if client_address != cluster.external_address() {
+            return Err(format!(
+                "through {} the container sees {client_address}, not {}",
+                node.name(),
+                cluster.external_address()
+            ));
         }
     }
 
-    say("what is in use stays; what is not goes, and leaves nothing");
+    log_step("what is in use stays; what is not goes, and leaves nothing");
     cli.fails(manager, &["network", "rm", "front"], 1, "is in use by service").await?;
     cli.ok(manager, &["service", "rm", "web", "client"]).await?;
     cli.ok(manager, &["network", "rm", "front"]).await?;
-    for (node, machine) in cluster.nodes.iter().zip(&cluster.machines) {
-        wait::until(&format!("nothing is left on {}", node.name()), SOON, || async {
-            let networks = machine.api().get("/networks").await?;
+    for (node, host_engine) in cluster.nodes.iter().zip(&cluster.private_engines) {
+        wait::until(&format!("nothing is left on {}", node.name()), TIMEOUT, || async {
+            let networks = host_engine.api().get("/networks").await?;
             let names: Vec<_> = networks.as_array().into_iter().flatten().filter_map(|n| n["Name"].as_str()).collect();
             if names.contains(&"front") { Err(format!("{names:?}")) } else { Ok(()) }
         })
@@ -86,11 +90,11 @@ pub(super) async fn story(cli: &Cli, cluster: &mut Cluster) -> Outcome<()> {
 }
 
 /// A container on an internal network of the swarm and on one of its engine's own, as Compose makes it.
-async fn on_two_kinds(cli: &Cli, manager: &Node, machine: &PrivateEngine) -> Outcome<()> {
-    say("a container on an internal network, and on one of its engine's that leads out, finds names on both");
-    let (docker, engine) = (Cli::docker(), machine.address());
-    let run = async |words: &str| {
-        let done = docker.run_at(&engine, &words.split(' ').collect::<Vec<_>>(), "").await?;
+async fn check_mixed_networks(cli: &Cli, manager: &Node, host_engine: &PrivateEngine) -> Outcome<()> {
+    log_step("a container on an internal network, and on one of its engine's that leads out, finds names on both");
+    let (docker, engine) = (Cli::docker(), host_engine.address());
+    let run = async |args: &str| {
+        let done = docker.run_at(&engine, &args.split(' ').collect::<Vec<_>>(), "").await?;
         if done.code == 0 { Ok(()) } else { Err(done.report("it should work")) }
     };
     cli.ok(manager, &["network", "create", "-d", "overlay", "--attachable", "--internal", "inner"]).await?;
@@ -101,34 +105,35 @@ async fn on_two_kinds(cli: &Cli, manager: &Node, machine: &PrivateEngine) -> Out
     run("network connect own both").await?;
     run("start both").await?;
     for name in ["member", "neighbour"] {
-        wait::until(&format!("{name} answers"), SOON, || ask(machine, "both", name)).await?;
+        wait::until(&format!("{name} answers"), TIMEOUT, || distinct_responses(host_engine, "both", name)).await?;
     }
     run("rm --force both member neighbour").await?;
     run("network rm own").await?;
-    wait::until("it goes", SOON, || async { cli.ok(manager, &["network", "rm", "inner"]).await.map(drop) }).await
+    wait::until("it goes", TIMEOUT, || async { cli.ok(manager, &["network", "rm", "inner"]).await.map(drop) }).await
 }
 
 async fn create(cli: &Cli, manager: &Node, network: &str, flags: &[&str], command: &[&str]) -> Outcome<()> {
-    let words = [&["service", "create", "--network", network, super::BRIEF], flags, &[image::WEB_1], command].concat();
-    contains(&cli.ok(manager, &words).await?, "converged")
+    let args =
+        [&["service", "create", "--network", network, super::SHORT_MONITOR], flags, &[image::WEB_1], command].concat();
+    check_contains(&cli.ok(manager, &args).await?, "converged")
 }
 
-async fn both_answer(machine: &PrivateEngine, client: &str, name: &str) -> Outcome<()> {
-    wait::until("both tasks answer", SOON, || async {
-        let answers = ask(machine, client, name).await?;
-        if answers.len() == 2 { Ok(()) } else { Err(format!("{answers:?}")) }
+async fn wait_both_respond(host_engine: &PrivateEngine, client: &str, name: &str) -> Outcome<()> {
+    wait::until("both tasks answer", TIMEOUT, || async {
+        let responses = distinct_responses(host_engine, client, name).await?;
+        if responses.len() == 2 { Ok(()) } else { Err(format!("{responses:?}")) }
     })
     .await
 }
 
 /// Who answers to a name, when a container asks some times.
-async fn ask(machine: &PrivateEngine, client: &str, name: &str) -> Outcome<BTreeSet<String>> {
-    let (docker, engine) = (Cli::docker(), machine.address());
+async fn distinct_responses(host_engine: &PrivateEngine, client: &str, name: &str) -> Outcome<BTreeSet<String>> {
+    let (docker, engine) = (Cli::docker(), host_engine.address());
     let client = docker.run_at(&engine, &["ps", "--quiet", "--filter", &format!("name={client}")], "").await?;
-    let ask = ["exec", client.stdout.trim(), "/web", "ask", name, "80", "8"];
-    let answers = docker.run_at(&engine, &ask, "").await?;
-    if answers.code != 0 {
-        return Err(answers.report("somebody should answer"));
+    let command = ["exec", client.stdout.trim(), "/web", "ask", name, "80", "8"];
+    let responses = docker.run_at(&engine, &command, "").await?;
+    if responses.code != 0 {
+        return Err(responses.report("somebody should answer"));
     }
-    Ok(answers.stdout.lines().map(String::from).collect())
+    Ok(responses.stdout.lines().map(String::from).collect())
 }

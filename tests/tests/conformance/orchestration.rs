@@ -1,39 +1,40 @@
 //! Modes, placement, updates: what users do to services while nodes come, go and change, on three managers and two workers.
 
-use super::{BRIEF, contains};
+use super::{SHORT_MONITOR, check_contains};
 use std::time::Duration;
-use swarmlite_tests::cluster::{Options, say};
-use swarmlite_tests::network::Kind;
+use swarmlite_tests::cluster::{ClusterOptions, log_step};
+use swarmlite_tests::network::NetworkKind;
 use swarmlite_tests::{Cli, Cluster, Node, Outcome, image, wait};
 
 /// For tasks to be where they belong, on a machine that other tests use as well.
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Promise: cli-orchestration
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_docker() -> Outcome<()> {
-    tell(Cli::docker()).await
+    run_with(Cli::docker()).await
 }
 
 // Promise: cli-orchestration
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_swarmlite() -> Outcome<()> {
-    tell(Cli::swarmlite()).await
+    run_with(Cli::swarmlite()).await
 }
 
-async fn tell(cli: Cli) -> Outcome<()> {
-    let options = Options { managers: 3, workers: 2, network: Kind::Loopback, ..Options::default() };
-    Cluster::start(options).await?.tell(async |cluster| story(&cli, cluster).await).await
+async fn run_with(cli: Cli) -> Outcome<()> {
+    let options =
+        ClusterOptions { managers: 3, workers: 2, network: NetworkKind::Loopback, ..ClusterOptions::default() };
+    Cluster::start(options).await?.run_scenario(async |cluster| scenario(&cli, cluster).await).await
 }
 
-async fn story(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
+async fn scenario(cli: &Cli, cluster: &Cluster) -> Outcome<()> {
     // Through a manager that need not be the leader.
     let manager = &cluster.nodes[2];
-    global(cli, cluster, manager).await?;
-    constraints(cli, cluster, manager).await?;
-    jobs(cli, cluster, manager).await?;
-    rolling_update(cli, manager).await?;
-    rollback(cli, manager).await
+    check_global(cli, cluster, manager).await?;
+    check_constraints(cli, cluster, manager).await?;
+    check_jobs(cli, cluster, manager).await?;
+    check_rolling_update(cli, manager).await?;
+    check_rollback(cli, manager).await
 }
 
 /// Creates a service of the test image that is waited for, and checks that the display came to its end.
@@ -54,67 +55,68 @@ async fn running_on(cli: &Cli, manager: &Node, service: &str) -> Outcome<Vec<Str
     Ok(nodes)
 }
 
-async fn until_on(cli: &Cli, manager: &Node, service: &str, nodes: &[&str]) -> Outcome<()> {
-    wait::until(&format!("{service} runs on {}", nodes.join(", ")), SETTLE_LIMIT, || async {
+async fn wait_running_on(cli: &Cli, manager: &Node, service: &str, nodes: &[&str]) -> Outcome<()> {
+    wait::until(&format!("{service} runs on {}", nodes.join(", ")), CONVERGENCE_TIMEOUT, || async {
         let running = running_on(cli, manager, service).await?;
         if running == nodes { Ok(()) } else { Err(format!("it runs on {}", running.join(", "))) }
     })
     .await
 }
 
-async fn until_replicas(cli: &Cli, manager: &Node, service: &str, replicas: &str) -> Outcome<()> {
+async fn wait_replicas_column(cli: &Cli, manager: &Node, service: &str, replicas: &str) -> Outcome<()> {
     let args = ["service", "ls", "--filter", &format!("name={service}"), "--format", "{{.Replicas}}"];
     cli.until(manager, &args, &format!("{service} has {replicas}"), |text| text.trim() == replicas).await.map(drop)
 }
 
-async fn global(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
-    say("a global service follows drains and joins");
-    let printed = create(cli, manager, &[BRIEF, "--name", "everywhere", "--mode", "global"], &["sleep"]).await?;
-    contains(&printed, "overall progress: 5 out of 5 tasks")?;
-    contains(&printed, "converged")?;
+async fn check_global(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
+    log_step("a global service follows drains and joins");
+    let printed =
+        create(cli, manager, &[SHORT_MONITOR, "--name", "everywhere", "--mode", "global"], &["sleep"]).await?;
+    check_contains(&printed, "overall progress: 5 out of 5 tasks")?;
+    check_contains(&printed, "converged")?;
     let names = cli.ok(manager, &["service", "ps", "everywhere", "--no-trunc", "--format", "{{.Name}}"]).await?;
     for node in &cluster.nodes {
-        contains(&names, &format!("everywhere.{}", node.id))?;
+        check_contains(&names, &format!("everywhere.{}", node.id))?;
     }
-    until_replicas(cli, manager, "everywhere", "5/5").await?;
+    wait_replicas_column(cli, manager, "everywhere", "5/5").await?;
     cli.ok(manager, &["node", "update", "--availability", "drain", "worker4"]).await?;
-    until_on(cli, manager, "everywhere", &["manager1", "manager2", "manager3", "worker5"]).await?;
-    until_replicas(cli, manager, "everywhere", "4/4").await?;
+    wait_running_on(cli, manager, "everywhere", &["manager1", "manager2", "manager3", "worker5"]).await?;
+    wait_replicas_column(cli, manager, "everywhere", "4/4").await?;
     cli.ok(manager, &["node", "update", "--availability", "active", "worker4"]).await?;
-    until_replicas(cli, manager, "everywhere", "5/5").await?;
-    let mut stranger = cluster.stranger().await?;
+    wait_replicas_column(cli, manager, "everywhere", "5/5").await?;
+    let mut extra_node = cluster.start_standalone_node().await?;
     let (_, token) = cluster.tokens().await?;
-    stranger.join(&cluster.nodes[0].remote(), &token).await?;
-    until_on(
+    extra_node.join(&cluster.nodes[0].control_addr(), &token).await?;
+    wait_running_on(
         cli,
         manager,
         "everywhere",
-        &["manager1", "manager2", "manager3", "worker4", "worker5", stranger.name().as_str()],
+        &["manager1", "manager2", "manager3", "worker4", "worker5", extra_node.name().as_str()],
     )
     .await?;
-    let id = stranger.id.clone();
-    stranger.terminate().await?;
+    let id = extra_node.id.clone();
+    extra_node.terminate().await?;
     cli.until(manager, &["node", "inspect", &id, "--format", "{{.Status.State}}"], "the sixth is down", |text| {
         text.trim() == "down"
     })
     .await?;
     cli.ok(manager, &["node", "rm", &id]).await?;
-    until_replicas(cli, manager, "everywhere", "5/5").await?;
+    wait_replicas_column(cli, manager, "everywhere", "5/5").await?;
     cli.ok(manager, &["service", "rm", "everywhere"]).await?;
     // Nobody is left to remove the containers of a node that is gone.
     let engine = cluster.engine.as_ref().ok_or("no engine")?;
     engine.remove(&engine.containers_of(&[id]).await?).await
 }
 
-async fn constraints(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
-    say("tasks leave a node whose labels change, and go where the labels are");
+async fn check_constraints(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
+    log_step("tasks leave a node whose labels change, and go where the labels are");
     cli.ok(manager, &["node", "update", "--label-add", "disk=ssd", "worker4"]).await?;
-    let placed = [BRIEF, "--name", "picky", "--replicas", "2", "--constraint", "node.labels.disk==ssd"];
-    contains(&create(cli, manager, &placed, &["sleep"]).await?, "converged")?;
-    until_on(cli, manager, "picky", &["worker4", "worker4"]).await?;
+    let placed = [SHORT_MONITOR, "--name", "picky", "--replicas", "2", "--constraint", "node.labels.disk==ssd"];
+    check_contains(&create(cli, manager, &placed, &["sleep"]).await?, "converged")?;
+    wait_running_on(cli, manager, "picky", &["worker4", "worker4"]).await?;
     cli.ok(manager, &["node", "update", "--label-add", "disk=ssd", "worker5"]).await?;
     cli.ok(manager, &["node", "update", "--label-rm", "disk", "worker4"]).await?;
-    until_on(cli, manager, "picky", &["worker5", "worker5"]).await?;
+    wait_running_on(cli, manager, "picky", &["worker5", "worker5"]).await?;
     cli.ok(manager, &["node", "update", "--label-rm", "disk", "worker5"]).await?;
     cli.until(
         manager,
@@ -124,11 +126,11 @@ async fn constraints(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()
     )
     .await?;
     cli.ok(manager, &["service", "rm", "picky"]).await?;
-    let spread = [BRIEF, "--name", "even", "--replicas", "4", "--placement-pref", "spread=node.labels.zone"];
+    let spread = [SHORT_MONITOR, "--name", "even", "--replicas", "4", "--placement-pref", "spread=node.labels.zone"];
     let limited = ["--constraint", "node.role==worker", "--replicas-max-per-node", "2"];
     create(cli, manager, &[&spread[..], &limited].concat(), &["sleep"]).await?;
-    until_on(cli, manager, "even", &["worker4", "worker4", "worker5", "worker5"]).await?;
-    until_replicas(cli, manager, "even", "4/4 (max 2 per node)").await?;
+    wait_running_on(cli, manager, "even", &["worker4", "worker4", "worker5", "worker5"]).await?;
+    wait_replicas_column(cli, manager, "even", "4/4 (max 2 per node)").await?;
     let elsewhere = cluster.engine.as_ref().ok_or("no engine")?.containers_of(&cluster.ids()[..3]).await?;
     if elsewhere.iter().any(|container| container.state == "running" && container.name.starts_with("even.")) {
         return Err("a container of `even` runs on a manager".into());
@@ -136,14 +138,14 @@ async fn constraints(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()
     cli.ok(manager, &["service", "rm", "even"]).await.map(drop)
 }
 
-async fn jobs(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
-    say("jobs run to their end, again when they are updated, and on every node");
+async fn check_jobs(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
+    log_step("jobs run to their end, again when they are updated, and on every node");
     let job = ["--name", "batch", "--mode", "replicated-job", "--replicas", "4", "--max-concurrent", "2"];
-    contains(&create(cli, manager, &job, &["say", "done"]).await?, "job complete")?;
-    until_replicas(cli, manager, "batch", "0/2 (4/4 completed)").await?;
+    check_contains(&create(cli, manager, &job, &["say", "done"]).await?, "job complete")?;
+    wait_replicas_column(cli, manager, "batch", "0/2 (4/4 completed)").await?;
     let names = cli.ok(manager, &["service", "ps", "batch", "--no-trunc", "--format", "{{.Name}}"]).await?;
     for slot in 1..=3 {
-        contains(&names, &format!("batch.{slot}"))?;
+        check_contains(&names, &format!("batch.{slot}"))?;
     }
     if names.lines().count() != 4 {
         return Err(format!("these should be the four tasks of `batch`:\n{names}"));
@@ -152,7 +154,7 @@ async fn jobs(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
     let done = ["service", "ps", "batch", "--format", "{{.CurrentState}}"];
     cli.until(manager, &done, "it ran twice", |text| text.matches("Complete").count() == 8).await?;
     cli.ok(manager, &["service", "rm", "batch"]).await?;
-    contains(
+    check_contains(
         &create(cli, manager, &["--name", "sweep", "--mode", "global-job"], &["say", "done"]).await?,
         "job complete",
     )?;
@@ -160,18 +162,18 @@ async fn jobs(cli: &Cli, cluster: &Cluster, manager: &Node) -> Outcome<()> {
         .ok(manager, &["service", "ps", "sweep", "--no-trunc", "--format", "{{.Name}} {{.Node}} {{.CurrentState}}"])
         .await?;
     for node in &cluster.nodes {
-        contains(&listed, &format!("sweep.{} {} Complete", node.id, node.name()))?;
+        check_contains(&listed, &format!("sweep.{} {} Complete", node.id, node.name()))?;
     }
     cli.ok(manager, &["service", "rm", "sweep"]).await.map(drop)
 }
 
-async fn rolling_update(cli: &Cli, manager: &Node) -> Outcome<()> {
-    say("the display of a rolling update fills up");
+async fn check_rolling_update(cli: &Cli, manager: &Node) -> Outcome<()> {
+    log_step("the display of a rolling update fills up");
     let web = ["--name", "web", "--replicas", "4", "--update-parallelism", "2", "--update-monitor", "500ms"];
-    contains(&create(cli, manager, &web, &["sleep"]).await?, "overall progress: 4 out of 4 tasks")?;
+    check_contains(&create(cli, manager, &web, &["sleep"]).await?, "overall progress: 4 out of 4 tasks")?;
     let printed = cli.ok(manager, &["service", "update", "--no-resolve-image", "--image", image::WEB_2, "web"]).await?;
-    contains(&printed, "overall progress: 4 out of 4 tasks")?;
-    contains(&printed, "converged")?;
+    check_contains(&printed, "overall progress: 4 out of 4 tasks")?;
+    check_contains(&printed, "converged")?;
     let images = cli
         .ok(manager, &["service", "ps", "web", "--filter", "desired-state=running", "--format", "{{.Image}}"])
         .await?;
@@ -182,20 +184,20 @@ async fn rolling_update(cli: &Cli, manager: &Node) -> Outcome<()> {
     }
 }
 
-async fn rollback(cli: &Cli, manager: &Node) -> Outcome<()> {
-    say("an update that fails is rolled back, and one that succeeds by hand");
+async fn check_rollback(cli: &Cli, manager: &Node) -> Outcome<()> {
+    log_step("an update that fails is rolled back, and one that succeeds by hand");
     let status = ["service", "inspect", "web", "--format", "{{.UpdateStatus.State}}: {{.UpdateStatus.Message}}"];
     let broken = ["service", "update", "--detach", "--no-resolve-image", "--args", "fail 3", "--update-monitor", "5s"];
     cli.ok(manager, &[&broken[..], &["--update-failure-action", "rollback", "web"]].concat()).await?;
     cli.until(manager, &status, "it is rolled back", |text| text.starts_with("rollback_completed: rollback completed"))
         .await?;
-    until_replicas(cli, manager, "web", "4/4").await?;
+    wait_replicas_column(cli, manager, "web", "4/4").await?;
     let args = ["service", "inspect", "web", "--format", "{{.Spec.TaskTemplate.ContainerSpec.Args}}"];
-    contains(&cli.ok(manager, &args).await?, "[sleep]")?;
+    check_contains(&cli.ok(manager, &args).await?, "[sleep]")?;
     let monitor = ["--update-monitor", "500ms", "--rollback-monitor", "500ms"];
     let update = ["service", "update", "--no-resolve-image", "--image", image::WEB_1];
-    contains(&cli.ok(manager, &[&update[..], &monitor, &["web"]].concat()).await?, "converged")?;
-    contains(&cli.ok(manager, &["service", "rollback", "web"]).await?, "rollback")?;
+    check_contains(&cli.ok(manager, &[&update[..], &monitor, &["web"]].concat()).await?, "converged")?;
+    check_contains(&cli.ok(manager, &["service", "rollback", "web"]).await?, "rollback")?;
     cli.until(manager, &status, "it is back", |text| text.starts_with("rollback_completed: rollback completed"))
         .await?;
     let images = cli

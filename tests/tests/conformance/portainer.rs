@@ -3,53 +3,61 @@
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use swarmlite_tests::cluster::say;
+use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::engine::{Engine, TASK_LABEL};
-use swarmlite_tests::{Cli, Cluster, Options, Outcome, image, wait};
+use swarmlite_tests::{Cli, Cluster, ClusterOptions, Outcome, image, wait};
 
 /// An agent ends when it finds no others within three seconds; tasks start one after the other.
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const PORT: &str = "9001";
 
 // Promise: client-portainer
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_find_each_other_and_the_web_client_is_understood() -> Outcome<()> {
-    let options = Options { managers: 2, workers: 1, machines: true, ..Options::default() };
-    Cluster::start(options).await?.tell(story).await
+async fn api_supports_portainer_agents_and_web_client() -> Outcome<()> {
+    let options = ClusterOptions { managers: 2, workers: 1, private_engines: true, ..ClusterOptions::default() };
+    Cluster::start(options).await?.run_scenario(scenario).await
 }
 
-async fn story(cluster: &mut Cluster) -> Outcome<()> {
+async fn scenario(cluster: &mut Cluster) -> Outcome<()> {
     let (docker, manager) = (Cli::docker(), &cluster.nodes[0]);
     let id = docker.ok(manager, &["network", "create", "-d", "overlay", "--attachable", "private"]).await?;
     let id = id.trim();
-    let create =
-        ["service", "create", "--no-resolve-image", super::BRIEF, "--mode", "global", "--name", "portainer_agent"];
+    let create = [
+        "service",
+        "create",
+        "--no-resolve-image",
+        super::SHORT_MONITOR,
+        "--mode",
+        "global",
+        "--name",
+        "portainer_agent",
+    ];
     let socket = "type=bind,source=/var/run/docker.sock,target=/var/run/docker.sock";
-    let what = ["--network", "name=private,alias=agent", "--mount", socket, image::WEB_1, "serve", PORT];
-    docker.ok(manager, &[&create[..], &what].concat()).await?;
+    let flags = ["--network", "name=private,alias=agent", "--mount", socket, image::WEB_1, "serve", PORT];
+    docker.ok(manager, &[&create[..], &flags].concat()).await?;
 
     let mut ids = BTreeSet::new();
-    for (node, machine) in cluster.nodes.iter().zip(&cluster.machines) {
-        say(&format!("the agent on {}", node.name()));
-        let (api, engine) = (node.api(), Engine::at(&machine.address()).await?);
+    for (node, host_engine) in cluster.nodes.iter().zip(&cluster.private_engines) {
+        log_step(&format!("the agent on {}", node.name()));
+        let (api, engine) = (node.api(), Engine::at(&host_engine.address()).await?);
         assert_eq!(api.get("/info").await?["Name"], node.name().as_str());
         let agents = engine.containers(TASK_LABEL).await?;
         let [agent] = agents.as_slice() else { return Err(format!("one agent, not {agents:?}")) };
-        let own = api.get(&format!("/containers/{}/json", &agent.id[..12])).await?;
-        let place = &own["NetworkSettings"]["Networks"]["private"];
-        assert!(place["IPAddress"].as_str().is_some_and(|ip| ip.starts_with("10.")), "{place}");
-        assert_eq!(place["NetworkID"], id);
+        let inspected = api.get(&format!("/containers/{}/json", &agent.id[..12])).await?;
+        let attachment = &inspected["NetworkSettings"]["Networks"]["private"];
+        assert!(attachment["IPAddress"].as_str().is_some_and(|ip| ip.starts_with("10.")), "{attachment}");
+        assert_eq!(attachment["NetworkID"], id);
         let network = api.get(&format!("/networks/{id}")).await?;
-        let seen = (&network["Id"], &network["Scope"], &network["Driver"], &network["Ingress"]);
-        assert_eq!(seen, (&json!(id), &json!("swarm"), &json!("overlay"), &json!(false)));
+        let actual = (&network["Id"], &network["Scope"], &network["Driver"], &network["Ingress"]);
+        assert_eq!(actual, (&json!(id), &json!("swarm"), &json!("overlay"), &json!(false)));
         let listed = api.get("/networks").await?;
         let of_swarm = listed.as_array().into_iter().flatten().filter(|n| n["Scope"] == "swarm");
         ids.insert(of_swarm.map(|n| text(&n["Id"])).collect::<BTreeSet<_>>());
-        wait::until("it finds all agents, itself among them", SOON, || async {
-            let ask = ["exec", agent.id.as_str(), "/web", "ask", "tasks.agent", PORT, "12"];
-            let said = docker.run_at(&engine.host, &ask, "").await?;
-            let who: BTreeSet<&str> = said.stdout.lines().collect();
-            if who.len() == cluster.nodes.len() { Ok(()) } else { Err(said.report("all should answer")) }
+        wait::until("it finds all agents, itself among them", TIMEOUT, || async {
+            let request_args = ["exec", agent.id.as_str(), "/web", "ask", "tasks.agent", PORT, "12"];
+            let output = docker.run_at(&engine.host, &request_args, "").await?;
+            let responders: BTreeSet<&str> = output.stdout.lines().collect();
+            if responders.len() == cluster.nodes.len() { Ok(()) } else { Err(output.report("all should answer")) }
         })
         .await?;
         let command = json!({"Cmd": ["/web", "say", "hi"], "AttachStdout": true});
@@ -63,7 +71,7 @@ async fn story(cluster: &mut Cluster) -> Outcome<()> {
         assert_eq!(nodes.iter().filter(|n| n["ManagerStatus"]["Leader"] == true).count(), 1, "{nodes:?}");
     }
 
-    say("the web client names networks outside of the task, and sends none there when it changes something else");
+    log_step("the web client names networks outside of the task, and sends none there when it changes something else");
     let (api, network) = (manager.api(), json!([{ "Target": id }]));
     let container = json!({ "Image": image::WEB_1, "Args": ["sleep"], "Mounts": [] });
     let spec = json!({

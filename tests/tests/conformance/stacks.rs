@@ -1,13 +1,13 @@
 //! Stacks, by `docker stack` and by `swarmlite stack`.
 
-use super::contains;
+use super::check_contains;
 use std::path::{Path, PathBuf};
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::network::Kind;
-use swarmlite_tests::{Cli, Cluster, Node, Options, Outcome, image};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::network::NetworkKind;
+use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, image};
 
 /// What a plan says that has nothing to do.
-const NOTHING: &str = "Nothing would change.";
+const NO_CHANGES: &str = "Nothing would change.";
 
 /// Compose files as people write them, and one with every key that both command lines know.
 fn files() -> Outcome<Vec<PathBuf>> {
@@ -24,14 +24,20 @@ fn files() -> Outcome<Vec<PathBuf>> {
 
 // Promise: stack-docker
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_command_lines_mean_the_same() -> Outcome<()> {
-    let options = Options { managers: 1, workers: 0, network: Kind::Loopback, embedded: true, ..Options::default() };
+async fn both_clis_convert_compose_files_identically() -> Outcome<()> {
+    let options = ClusterOptions {
+        managers: 1,
+        workers: 0,
+        network: NetworkKind::Loopback,
+        embedded: true,
+        ..ClusterOptions::default()
+    };
     let cluster = Cluster::start(options).await?;
     cluster
-        .tell(async |cluster| {
+        .run_scenario(async |cluster| {
             let mut compared = 0;
             for file in files()? {
-                compared += usize::from(is_same(&cluster.nodes[0], &file).await?);
+                compared += usize::from(compare_file(&cluster.nodes[0], &file).await?);
             }
             if compared < 10 { Err(format!("only {compared} files could be compared")) } else { Ok(()) }
         })
@@ -39,12 +45,12 @@ async fn both_command_lines_mean_the_same() -> Outcome<()> {
 }
 
 /// Deploys a file by the one, and asks the other what it would change. `false` where `docker` refuses the file.
-async fn is_same(node: &Node, file: &Path) -> Outcome<bool> {
+async fn compare_file(node: &Node, file: &Path) -> Outcome<bool> {
     let path = file.display().to_string();
     let (docker, swarmlite) = (Cli::docker(), Cli::swarmlite());
     let deployed = docker.run(node, &["stack", "deploy", "--detach=true", "-c", &path, "same"]).await?;
     if deployed.code != 0 {
-        say(&format!("{path}: docker refuses it: {}", deployed.stderr.trim()));
+        log_step(&format!("{path}: docker refuses it: {}", deployed.stderr.trim()));
         return Ok(false);
     }
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
@@ -53,7 +59,7 @@ async fn is_same(node: &Node, file: &Path) -> Outcome<bool> {
         swarmlite.ok(node, &["stack", "deploy", "-c", &path, "same"]).await?;
     }
     let plan = swarmlite.run(node, &["stack", "deploy", "--plan", "-c", &path, "same"]).await?;
-    if plan.code != 0 || !plan.stdout.contains(NOTHING) {
+    if plan.code != 0 || !plan.stdout.contains(NO_CHANGES) {
         return Err(plan.report(&format!("{path} should mean the same to both")));
     }
     swarmlite.ok(node, &["stack", "rm", "--detach=false", "same"]).await?;
@@ -83,49 +89,49 @@ configs: {page: {file: page.txt}}
 
 // Promise: stack-deploy, stack-plan
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stack_from_its_plan_to_its_end() -> Outcome<()> {
-    let options = Options { managers: 1, workers: 1, machines: true, ..Options::default() };
-    Cluster::start(options).await?.tell(async |cluster| shop(&cluster.nodes[0]).await).await
+async fn stack_plan_deploy_rollback_and_remove() -> Outcome<()> {
+    let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
+    Cluster::start(options).await?.run_scenario(async |cluster| stack_scenario(&cluster.nodes[0]).await).await
 }
 
-async fn shop(node: &Node) -> Outcome<()> {
+async fn stack_scenario(node: &Node) -> Outcome<()> {
     let cli = Cli::swarmlite();
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let write = |name: &str, text: &str| {
         std::fs::write(directory.path().join(name), text).map_err(|error| format!("{name}: {error}"))
     };
-    let whole = SHOP.replace("IMAGE", image::WEB_1);
-    write("shop.yml", &whole)?;
+    let full = SHOP.replace("IMAGE", image::WEB_1);
+    write("shop.yml", &full)?;
     write("page.txt", "one")?;
     let file = directory.path().join("shop.yml").display().to_string();
     let deploy = ["stack", "deploy", "-c", file.as_str()];
 
-    say("a plan of what is not there yet");
+    log_step("a plan of what is not there yet");
     let plan = cli.run(node, &[&deploy[..], &["--plan", "shop"]].concat()).await?;
     if plan.code != 2 || !plan.stdout.contains("network shop_front: new") {
         return Err(plan.report("it should say what would be made"));
     }
-    say("services come after those that they wait for");
-    write("shop.yml", &whole.replace("say, ready", "sleep"))?;
+    log_step("services come after those that they wait for");
+    write("shop.yml", &full.replace("say, ready", "sleep"))?;
     cli.ok(node, &[&deploy[..], &["shop"]].concat()).await?;
-    let says_why = |said: &str| said.contains("waits until service shop_setup is done (0 of 1 task)");
-    cli.until(node, &["service", "ps", "--no-trunc", "shop_web"], "the service waits", says_why).await?;
-    write("shop.yml", &whole)?;
+    let explains_wait = |output: &str| output.contains("waits until service shop_setup is done (0 of 1 task)");
+    cli.until(node, &["service", "ps", "--no-trunc", "shop_web"], "the service waits", explains_wait).await?;
+    write("shop.yml", &full)?;
     cli.ok(node, &[&deploy[..], &["--wait", "shop"]].concat()).await?;
-    contains(&cli.ok(node, &["stack", "ls"]).await?, "shop      3")?;
-    contains(
+    check_contains(&cli.ok(node, &["stack", "ls"]).await?, "shop      3")?;
+    check_contains(
         &cli.ok(node, &["stack", "services", "--format", "{{.Name}} {{.Replicas}}", "shop"]).await?,
         "shop_web 2/2",
     )?;
     let tasks = cli.ok(node, &["stack", "ps", "--format", "{{.ID}}", "shop"]).await?;
 
-    say("the same file again changes nothing");
+    log_step("the same file again changes nothing");
     cli.ok(node, &[&deploy[..], &["shop"]].concat()).await?;
     if cli.ok(node, &["stack", "ps", "--format", "{{.ID}}", "shop"]).await? != tasks {
         return Err("tasks were replaced though nothing changed".to_owned());
     }
 
-    say("newer data of a config, and a service less");
+    log_step("newer data of a config, and a service less");
     write("page.txt", "two")?;
     let fewer = SHOP.replace("  old:\n    image: IMAGE\n    networks: [front]\n", "").replace("IMAGE", image::WEB_1);
     write("shop.yml", &fewer)?;
@@ -133,21 +139,21 @@ async fn shop(node: &Node) -> Outcome<()> {
     if plan.code != 2 || !plan.stdout.contains("config shop_page: data 1 -> 2") || !plan.stdout.contains("shop_old") {
         return Err(plan.report("it should say what would change"));
     }
-    contains(&cli.ok(node, &[&deploy[..], &["--prune", "shop"]].concat()).await?, "Removing service shop_old")?;
+    check_contains(&cli.ok(node, &[&deploy[..], &["--prune", "shop"]].concat()).await?, "Removing service shop_old")?;
 
-    say("back to what was there before");
-    contains(&cli.ok(node, &["stack", "rollback", "shop"]).await?, "Creating service shop_old")?;
-    contains(&cli.ok(node, &["stack", "ls"]).await?, "shop      3")?;
+    log_step("back to what was there before");
+    check_contains(&cli.ok(node, &["stack", "rollback", "shop"]).await?, "Creating service shop_old")?;
+    check_contains(&cli.ok(node, &["stack", "ls"]).await?, "shop      3")?;
 
-    say("what is wrong with a file is said with its line");
+    log_step("what is wrong with a file is said with its line");
     write("shop.yml", "services:\n  web:\n    imag: x\n")?;
-    let refused = cli.run(node, &[&deploy[..], &["shop"]].concat()).await?;
-    contains(&refused.stderr, "shop.yml:3: services.web.imag: nobody knows this key; is it `image`?")?;
+    let rejected = cli.run(node, &[&deploy[..], &["shop"]].concat()).await?;
+    check_contains(&rejected.stderr, "shop.yml:3: services.web.imag: nobody knows this key; is it `image`?")?;
 
     cli.ok(node, &["stack", "rm", "--detach=false", "shop"]).await?;
     let services = cli.run(node, &["stack", "services", "shop"]).await?;
     if services.code != 0 {
         return Err(services.report("it should succeed, as with Docker"));
     }
-    contains(&services.stderr, "Nothing found in stack: shop")
+    check_contains(&services.stderr, "Nothing found in stack: shop")
 }

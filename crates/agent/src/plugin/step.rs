@@ -1,13 +1,13 @@
 //! What to do next with a task that is a plugin: as [`crate::step`] for containers, and pure like it. The texts are those of
 //! Docker Swarm's (moby daemon/cluster/controllers/plugin).
 
-use crate::step::{PREPARE_ATTEMPTS_MAX, RETRY, Verdict, Wanted, cut};
+use crate::step::{ErrorOutcome, MAX_PREPARE_ATTEMPTS, RETRY, TaskGoal, truncate_status_text};
 use engine::EngineError;
 use model::{TaskState, TaskStatus, Timestamp};
 
 /// What is known of a task's plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum ObservedPlugin {
     /// Nothing: it has to be looked at.
     Unknown,
     /// It is not there.
@@ -15,9 +15,9 @@ pub(crate) enum Seen {
     /// There is one of its name that is not this service's.
     Foreign,
     /// Another task of the service has it: it is none of this task's business any more.
-    Handed,
+    Superseded,
     /// It is there.
-    Here {
+    Present {
         /// It runs.
         enabled: bool,
     },
@@ -25,10 +25,10 @@ pub(crate) enum Seen {
 
 /// Everything that decides.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct View<'a> {
-    pub(crate) wanted: Wanted,
+pub(crate) struct StepInput<'a> {
+    pub(crate) goal: TaskGoal,
     pub(crate) status: &'a TaskStatus,
-    pub(crate) seen: Seen,
+    pub(crate) observed: ObservedPlugin,
     /// It is installed as this task wants it.
     pub(crate) prepared: bool,
     /// It is not to be enabled.
@@ -38,8 +38,8 @@ pub(crate) struct View<'a> {
 /// What comes next.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant)] // a step is returned and consumed immediately, never stored
-pub(crate) enum Step {
-    Move(TaskStatus),
+pub(crate) enum NextStep {
+    SetStatus(TaskStatus),
     Do(Action),
 }
 
@@ -47,7 +47,7 @@ pub(crate) enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Look at the plugin.
-    Look,
+    Inspect,
     /// Install it, or put the one that is wanted in its place.
     Prepare,
     /// Enable it, or see that it is not enabled.
@@ -61,75 +61,94 @@ pub(crate) enum Action {
 }
 
 /// What comes next for a task.
-pub(crate) fn step(view: View<'_>, now: Timestamp) -> Step {
-    match view.seen {
-        Seen::Unknown => Step::Do(Action::Look),
-        _ if view.wanted.is_live() => live(view, now),
-        _ => ending(view, now),
+pub(crate) fn step(input: StepInput<'_>, now: Timestamp) -> NextStep {
+    match input.observed {
+        ObservedPlugin::Unknown => NextStep::Do(Action::Inspect),
+        _ if input.goal.is_live() => step_live(input, now),
+        _ => step_stopping(input, now),
     }
 }
 
-fn ending(view: View<'_>, now: Timestamp) -> Step {
-    match (view.seen, view.status.state.is_terminal()) {
-        (Seen::Here { enabled: true }, _) => Step::Do(Action::Stop),
-        (_, false) => Step::Move(moved(view, TaskState::Shutdown, "shutdown", now)),
+fn step_stopping(input: StepInput<'_>, now: Timestamp) -> NextStep {
+    match (input.observed, input.status.state.is_terminal()) {
+        (ObservedPlugin::Present { enabled: true }, _) => NextStep::Do(Action::Stop),
+        (_, false) => NextStep::SetStatus(new_status(input, TaskState::Shutdown, "shutdown", now)),
         // Whether the plugin goes is not the task's to say: others of its service may need it.
-        (_, true) if view.wanted == Wanted::Forgotten => Step::Do(Action::Finish),
-        (_, true) => Step::Do(Action::Wait),
+        (_, true) if input.goal == TaskGoal::Deleted => NextStep::Do(Action::Finish),
+        (_, true) => NextStep::Do(Action::Wait),
     }
 }
 
-fn live(view: View<'_>, now: Timestamp) -> Step {
+fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
     use TaskState::{Accepted, Assigned, Preparing, Ready, Running, Starting};
-    match (view.status.state, view.seen) {
-        (state, Seen::Here { enabled: true }) if state.is_terminal() => Step::Do(Action::Stop),
-        (state, _) if state.is_terminal() => Step::Do(Action::Wait),
-        (state, _) if state <= Assigned => Step::Move(moved(view, Accepted, "accepted", now)),
-        (Accepted, _) => Step::Move(moved(view, Preparing, "preparing", now)),
-        (_, Seen::Handed) => Step::Do(Action::Wait),
-        (Preparing, Seen::Here { .. }) if view.prepared => Step::Move(moved(view, Ready, "prepared", now)),
-        (Preparing, _) => Step::Do(Action::Prepare),
+    match (input.status.state, input.observed) {
+        (state, ObservedPlugin::Present { enabled: true }) if state.is_terminal() => NextStep::Do(Action::Stop),
+        (state, _) if state.is_terminal() => NextStep::Do(Action::Wait),
+        (state, _) if state <= Assigned => NextStep::SetStatus(new_status(input, Accepted, "accepted", now)),
+        (Accepted, _) => NextStep::SetStatus(new_status(input, Preparing, "preparing", now)),
+        (_, ObservedPlugin::Superseded) => NextStep::Do(Action::Wait),
+        (Preparing, ObservedPlugin::Present { .. }) if input.prepared => {
+            NextStep::SetStatus(new_status(input, Ready, "prepared", now))
+        }
+        (Preparing, _) => NextStep::Do(Action::Prepare),
         // Removed by somebody before it was enabled: nothing is lost by installing it again.
-        (Ready, Seen::Absent | Seen::Foreign) => Step::Do(Action::Prepare),
-        (Ready, _) if view.wanted == Wanted::Ready => Step::Do(Action::Wait),
-        (Ready, _) => Step::Move(moved(view, Starting, "starting", now)),
-        (state, Seen::Here { enabled }) => match (enabled != view.disabled, state) {
-            (true, Running) => Step::Do(Action::Wait),
-            (true, _) => Step::Move(moved(view, Running, "started", now)),
-            (false, Starting) => Step::Do(Action::Start),
-            (false, _) => Step::Move(failed(view, if enabled { "plugin enabled" } else { "plugin disabled" }, now)),
+        (Ready, ObservedPlugin::Absent | ObservedPlugin::Foreign) => NextStep::Do(Action::Prepare),
+        (Ready, _) if input.goal == TaskGoal::Ready => NextStep::Do(Action::Wait),
+        (Ready, _) => NextStep::SetStatus(new_status(input, Starting, "starting", now)),
+        (state, ObservedPlugin::Present { enabled }) => match (enabled != input.disabled, state) {
+            (true, Running) => NextStep::Do(Action::Wait),
+            (true, _) => NextStep::SetStatus(new_status(input, Running, "started", now)),
+            (false, Starting) => NextStep::Do(Action::Start),
+            (false, _) => NextStep::SetStatus(failure_status(
+                input,
+                if enabled { "plugin enabled" } else { "plugin disabled" },
+                now,
+            )),
         },
-        (_, _) => Step::Move(failed(view, "plugin removed", now)),
+        (_, _) => NextStep::SetStatus(failure_status(input, "plugin removed", now)),
     }
 }
 
-fn moved(view: View<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
-    let running_at = view.status.running_at.or((state == TaskState::Running).then_some(now));
+fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
+    let running_at = input.status.running_at.or((state == TaskState::Running).then_some(now));
     TaskStatus { state, at: now, message: message.to_owned(), running_at, ..TaskStatus::default() }
 }
 
-fn failed(view: View<'_>, err: &str, now: Timestamp) -> TaskStatus {
-    let state = if view.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
-    TaskStatus { err: cut(err.to_owned()), message: view.status.message.clone(), ..moved(view, state, "", now) }
+fn failure_status(input: StepInput<'_>, err: &str, now: Timestamp) -> TaskStatus {
+    let state = if input.status.state < TaskState::Starting { TaskState::Rejected } else { TaskState::Failed };
+    TaskStatus {
+        err: truncate_status_text(err.to_owned()),
+        message: input.status.message.clone(),
+        ..new_status(input, state, "", now)
+    }
 }
 
 /// What a failed [`Action`] means, when it was tried `attempts` times by now.
-pub(crate) fn on_error(view: View<'_>, action: Action, error: &EngineError, attempts: u32, now: Timestamp) -> Verdict {
-    let waits = matches!(action, Action::Prepare | Action::Start);
-    let retry = || Verdict::Retry { after: RETRY.after(attempts), note: waits.then(|| cut(error.to_string())) };
-    if error.is_engine_away() {
+pub(crate) fn on_error(
+    input: StepInput<'_>,
+    action: Action,
+    error: &EngineError,
+    attempts: u32,
+    now: Timestamp,
+) -> ErrorOutcome {
+    let blocks_task = matches!(action, Action::Prepare | Action::Start);
+    let retry = || ErrorOutcome::Retry {
+        after: RETRY.delay(attempts),
+        note: blocks_task.then(|| truncate_status_text(error.to_string())),
+    };
+    if error.is_unavailable() {
         return retry();
     }
     match action {
-        Action::Prepare if matches!(error, EngineError::Failed(_)) && attempts < PREPARE_ATTEMPTS_MAX => retry(),
-        Action::Prepare | Action::Start => Verdict::Move(failed(view, &error.to_string(), now)),
+        Action::Prepare if matches!(error, EngineError::Failed(_)) && attempts < MAX_PREPARE_ATTEMPTS => retry(),
+        Action::Prepare | Action::Start => ErrorOutcome::SetStatus(failure_status(input, &error.to_string(), now)),
         _ => retry(),
     }
 }
 
 /// The error of a plugin whose name is taken.
-pub(crate) fn taken(name: &str) -> EngineError {
-    EngineError::Refused(format!("plugin already exists: {name}"))
+pub(crate) fn name_taken(name: &str) -> EngineError {
+    EngineError::Rejected(format!("plugin already exists: {name}"))
 }
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
 //! Whether a container that ended well has finished, or was stopped with its engine: at a reboot, say.
 
 use super::Runner;
-use crate::step::Seen;
+use crate::step::ObservedContainer;
 use engine::{ContainerPhase, EngineError};
 use std::sync::atomic::Ordering;
 
 /// What is known of how long a container ran.
 #[derive(Debug, Default)]
-pub(crate) struct Life {
+pub(crate) struct ExitTracker {
     /// How often the engine had been lost when the container last ran, or was about to: with no loss since, the engine
     /// was there when it ended.
-    pub(super) ran_after: Option<u64>,
+    pub(super) losses_while_running: Option<u64>,
     /// It ended well, and was stopped with its engine, as far as can be told.
     pub(super) was_interrupted: bool,
 }
@@ -23,18 +23,21 @@ impl Runner {
     }
 
     /// Notes what was seen of the container; `losses` are those from before the look.
-    pub(super) async fn follow_life(&mut self, seen: &Seen, losses: u64) -> Result<(), EngineError> {
-        let Seen::Present(container) = seen else { return Ok(()) };
+    pub(super) async fn track_exit(&mut self, observed: &ObservedContainer, losses: u64) -> Result<(), EngineError> {
+        let ObservedContainer::Present(container) = observed else { return Ok(()) };
         if container.phase == ContainerPhase::Running {
-            self.life.ran_after = Some(losses);
+            self.exit_tracker.losses_while_running = Some(losses);
         }
-        let ended_well = container.phase == ContainerPhase::Exited && container.exit_code == Some(0);
-        if !ended_well || self.status.state.is_terminal() || self.life.ran_after == Some(self.engine_losses()) {
+        let exited_cleanly = container.phase == ContainerPhase::Exited && container.exit_code == Some(0);
+        if !exited_cleanly
+            || self.status.state.is_terminal()
+            || self.exit_tracker.losses_while_running == Some(self.engine_losses())
+        {
             return Ok(());
         }
-        self.life.was_interrupted = match self.context.engine.saw_end(&container.id).await {
-            Ok(saw) => !saw,
-            Err(error) if error.is_engine_away() => return Err(error),
+        self.exit_tracker.was_interrupted = match self.context.engine.exited_on_its_own(&container.id).await {
+            Ok(on_its_own) => !on_its_own,
+            Err(error) if error.is_unavailable() => return Err(error),
             // It cannot tell, and would not later.
             Err(_) => false,
         };

@@ -1,49 +1,49 @@
 //! Reports the ports on which a task with routes listens. Managers use them to choose the default port and to detect a broken route.
 
-use super::{Order, Runner};
-use crate::step::Seen;
+use super::{Runner, TaskDirective};
+use crate::step::ObservedContainer;
 use model::{Listeners, Task, TaskState, TaskStatus};
-use network::Wanted;
+use network::DesiredNetworks;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// The interval between two checks grows with the task's age, so that a container whose ports keep changing causes few Raft writes.
-const INTERVAL_MIN: Duration = Duration::from_millis(250);
-const INTERVAL_MAX: Duration = Duration::from_secs(30);
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest interval while the container listens on no port.
-const INTERVAL_MAX_WHILE_CLOSED: Duration = Duration::from_secs(2);
+const MAX_INTERVAL_WHILE_CLOSED: Duration = Duration::from_secs(2);
 
 // === impl Runner ===
 
 impl Runner {
     /// Adds the container's listeners to the status of a running task.
-    pub(super) async fn with_listeners(&self, order: &Order, status: TaskStatus) -> TaskStatus {
-        let listeners = if status.state == TaskState::Running { self.listeners(&order.task).await } else { None };
+    pub(super) async fn with_listeners(&self, directive: &TaskDirective, status: TaskStatus) -> TaskStatus {
+        let listeners = if status.state == TaskState::Running { self.listeners(&directive.task).await } else { None };
         TaskStatus { listeners, ..status }
     }
 
     /// Waits as [`Runner::wait`] does, and meanwhile reports each change of the container's listeners.
-    pub(super) async fn wait_and_report_listeners(&mut self, order: &Order) {
-        if self.status.state != TaskState::Running || order.task.attachments.is_empty() {
+    pub(super) async fn wait_and_report_listeners(&mut self, directive: &TaskDirective) {
+        if self.status.state != TaskState::Running || directive.task.attachments.is_empty() {
             return self.wait().await;
         }
-        let mut wanted = self.context.networks.node.wanted.subscribe();
+        let mut desired = self.context.networks.node.desired.subscribe();
         loop {
-            let listeners = self.listeners(&order.task).await;
+            let listeners = self.listeners(&directive.task).await;
             if listeners.is_some() && listeners != self.status.listeners {
-                self.moved(order, TaskStatus { listeners, ..self.status.clone() }).await;
+                self.set_status(directive, TaskStatus { listeners, ..self.status.clone() }).await;
             }
             let is_closed = self.status.listeners.as_ref().is_some_and(|listeners| listeners.ports.is_empty());
             let age = self.status.running_at.map_or(Duration::MAX, |at| self.now().since(at));
             let interval =
-                (age / 8).clamp(INTERVAL_MIN, if is_closed { INTERVAL_MAX_WHILE_CLOSED } else { INTERVAL_MAX });
+                (age / 8).clamp(MIN_INTERVAL, if is_closed { MAX_INTERVAL_WHILE_CLOSED } else { MAX_INTERVAL });
             let next_check = async {
-                if has_routes(&order.task, &wanted.borrow()) {
+                if has_routes(&directive.task, &desired.borrow()) {
                     sleep(interval).await;
                 }
                 // The runner's context owns the sender, so this cannot fail.
-                wanted.wait_for(|wanted| has_routes(&order.task, wanted)).await.is_ok()
+                desired.wait_for(|desired| has_routes(&directive.task, desired)).await.is_ok()
             };
             tokio::select! {
                 biased;
@@ -54,8 +54,8 @@ impl Runner {
     }
 
     async fn listeners(&self, task: &Task) -> Option<Box<Listeners>> {
-        let Seen::Present(container) = &self.seen else { return None };
-        if !has_routes(task, &self.context.networks.node.wanted.borrow()) {
+        let ObservedContainer::Present(container) = &self.observed else { return None };
+        if !has_routes(task, &self.context.networks.node.desired.borrow()) {
             return None;
         }
         let mut listeners = self.context.engine.listeners(container).await?;
@@ -64,8 +64,8 @@ impl Runner {
     }
 }
 
-fn has_routes(task: &Task, wanted: &Option<Arc<Wanted>>) -> bool {
+fn has_routes(task: &Task, desired: &Option<Arc<DesiredNetworks>>) -> bool {
     let service_on =
-        |network: &model::NetworkId| wanted.as_ref()?.services.get(&(network.clone(), task.service_id.clone()));
+        |network: &model::NetworkId| desired.as_ref()?.services.get(&(network.clone(), task.service_id.clone()));
     task.attachments.iter().filter_map(|at| service_on(&at.network)).any(|service| service.has_routes)
 }

@@ -1,13 +1,13 @@
 //! The API's socket in containers that want Docker's: they expect the swarm behind it.
 
-use super::{Order, Runner};
-use crate::step::Seen;
+use super::{Runner, TaskDirective};
+use crate::step::ObservedContainer;
 use engine::{ContainerPhase, EngineError};
 use model::{ContainerSpec, DockerSocket, MountKind, Task};
 use std::path::Path;
 
 /// Has the container of a task find the API's socket where it mounts Docker's, unless it is to have the engine's.
-pub(super) fn give(task: &Task, api: Option<&Path>, container: &mut ContainerSpec) {
+pub(super) fn substitute_api_socket(task: &Task, api: Option<&Path>, container: &mut ContainerSpec) {
     if task.docker_socket() == DockerSocket::Swarm
         && let Some(api) = api.and_then(Path::to_str)
     {
@@ -20,26 +20,26 @@ pub(super) fn give(task: &Task, api: Option<&Path>, container: &mut ContainerSpe
 impl Runner {
     /// A container that runs since before this daemon has the file that was the socket then, and nobody listens there any more, unless
     /// a service manager holds it.
-    pub(super) async fn keep_socket(&mut self, order: &Order) -> Result<(), EngineError> {
-        let runs = matches!(&self.seen, Seen::Present(c) if c.phase == ContainerPhase::Running);
-        if !self.has_old_socket || !runs {
+    pub(super) async fn refresh_socket(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
+        let is_running = matches!(&self.observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
+        if !self.has_stale_socket || !is_running {
             return Ok(());
         }
-        let mounts = order.task.spec.container().map(|c| c.mounts.as_slice()).unwrap_or_default();
+        let mounts = directive.task.spec.container().map(|c| c.mounts.as_slice()).unwrap_or_default();
         if let (Some(api), Some(id)) = (&self.context.config.api_socket, &self.container)
             && mounts.iter().any(|m| m.kind == MountKind::Bind)
         {
-            match self.context.engine.mount_again(id, api).await {
-                Err(error) if error.is_engine_away() => return Err(error),
+            match self.context.engine.remount(id, api).await {
+                Err(error) if error.is_unavailable() => return Err(error),
                 Err(error) => tracing::warn!(
-                    task = %order.task.id,
+                    task = %directive.task.id,
                     "its container keeps the API's socket of the last daemon, where nobody answers: {error}; restart the task, or have \
                      systemd hold the socket (swarmlite.socket)"
                 ),
                 Ok(()) => {}
             }
         }
-        self.has_old_socket = false;
+        self.has_stale_socket = false;
         Ok(())
     }
 }

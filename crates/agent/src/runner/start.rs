@@ -1,14 +1,14 @@
 //! Starting a task's container, and creating it again if `docker system prune` removed something that it needs.
 
-use super::{Order, Runner};
-use crate::step::Seen;
+use super::{Runner, TaskDirective};
+use crate::step::ObservedContainer;
 use engine::EngineError;
 use model::Task;
 use std::sync::Arc;
 
 /// How often a task's container is created again because the engine misses an object. One prune can strike twice: it removes
 /// containers, networks and images in turn.
-const RECREATIONS_MAX: u32 = 3;
+const MAX_RECREATIONS: u32 = 3;
 
 /// The state of a runner's attempts to start its container.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct StartAttempts {
 impl StartAttempts {
     /// Counts one more attempt after a "not found" error; false when none is left.
     pub(super) fn may_recreate(&mut self, task: &Task, error: &str) -> bool {
-        if self.recreations >= RECREATIONS_MAX {
+        if self.recreations >= MAX_RECREATIONS {
             return false;
         }
         self.recreations += 1;
@@ -36,38 +36,38 @@ impl StartAttempts {
 
 impl Runner {
     /// Starts the container, or waits for something that it needs; the caller tries again.
-    pub(super) async fn start(&mut self, order: &Order) -> Result<(), EngineError> {
+    pub(super) async fn start(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         let Some(id) = self.container.clone() else { return Ok(()) };
-        match self.start_container(order, &id).await {
+        match self.start_container(directive, &id).await {
             // A container that was never started does not keep its networks from being pruned.
-            Err(EngineError::NotFound(why)) if self.attempts.may_recreate(&order.task, &why) => {
-                (self.attempts.is_unstarted, self.seen) = (true, Seen::Unknown);
+            Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => {
+                (self.attempts.is_unstarted, self.observed) = (true, ObservedContainer::Unknown);
                 self.context.engine.remove(&id).await?;
-                self.seen = Seen::Absent;
+                self.observed = ObservedContainer::Absent;
                 Ok(())
             }
             started => started,
         }
     }
 
-    async fn start_container(&mut self, order: &Order, id: &str) -> Result<(), EngineError> {
+    async fn start_container(&mut self, directive: &TaskDirective, id: &str) -> Result<(), EngineError> {
         self.attempts.is_unstarted = true;
         // After a reboot they are gone, and the engine would refuse.
-        if self.place_files(order).await?.is_none() {
+        if self.write_files(directive).await?.is_none() {
             self.wait().await;
             return Ok(());
         }
-        if !self.volumes_are_free(order).await? || !self.connect(order, id).await? {
+        if !self.volumes_are_free(directive).await? || !self.connect(directive, id).await? {
             return Ok(());
         }
-        let (slot, context) = (self.slot().await, Arc::clone(&self.context));
+        let (permit, context) = (self.acquire_permit().await, Arc::clone(&self.context));
         // The task may have been stopped meanwhile, and its successor may already have the volumes.
-        if !self.orders.borrow().wanted.is_live() {
+        if !self.directives.borrow().goal.is_live() {
             return Ok(());
         }
         // Whatever the answer, the engine knows better what became of it.
-        (self.attempts.is_unstarted, self.seen) = (false, Seen::Unknown);
-        self.life.ran_after = Some(self.engine_losses());
-        self.patiently(order, "starting the container", slot, context.engine.start(id)).await.map(drop)
+        (self.attempts.is_unstarted, self.observed) = (false, ObservedContainer::Unknown);
+        self.exit_tracker.losses_while_running = Some(self.engine_losses());
+        self.await_slow_call(directive, "starting the container", permit, context.engine.start(id)).await.map(drop)
     }
 }

@@ -4,7 +4,7 @@
 //! because a restarted agent has no record of removed tasks. Only containers that are being stopped are waited for, so tasks cannot
 //! wait for each other.
 
-use super::{Order, Runner};
+use super::{Runner, TaskDirective};
 use crate::{names, step};
 use engine::{ContainerPhase, ContainerSummary, EngineError};
 use model::{Mount, MountKind, Task, TaskState, TaskStatus};
@@ -20,27 +20,27 @@ const WAITING: &str = "waiting for volume";
 
 impl Runner {
     /// True when the container may start. Otherwise reports the reason in the task's status and waits for a moment.
-    pub(super) async fn volumes_are_free(&mut self, order: &Order) -> Result<bool, EngineError> {
-        let Some(reason) = self.busy_volume(order).await? else {
+    pub(super) async fn volumes_are_free(&mut self, directive: &TaskDirective) -> Result<bool, EngineError> {
+        let Some(reason) = self.busy_volume(directive).await? else {
             if self.status.err.starts_with(WAITING) {
-                self.moved(order, TaskStatus { err: String::new(), ..self.status.clone() }).await;
+                self.set_status(directive, TaskStatus { err: String::new(), ..self.status.clone() }).await;
             }
             return Ok(true);
         };
-        let err = step::cut(reason);
+        let err = step::truncate_status_text(reason);
         if err != self.status.err {
-            self.moved(order, TaskStatus { err, ..self.status.clone() }).await;
+            self.set_status(directive, TaskStatus { err, ..self.status.clone() }).await;
         }
         let _elapsed = tokio::time::timeout(POLL_INTERVAL, self.wait()).await;
         Ok(false)
     }
 
     /// Describes the first volume that the task has to wait for.
-    async fn busy_volume(&self, order: &Order) -> Result<Option<String>, EngineError> {
-        let label = names::own_label(&self.context.config.node_id);
-        for volume in self.writable_volumes(order).await? {
+    async fn busy_volume(&self, directive: &TaskDirective) -> Result<Option<String>, EngineError> {
+        let label = names::node_label_filter(&self.context.config.node_id);
+        for volume in self.writable_volumes(directive).await? {
             let reason = match self.context.engine.volume_writers(&label, &volume).await {
-                Ok(writers) => match self.stopping_writer(&order.task, &writers) {
+                Ok(writers) => match self.stopping_writer(&directive.task, &writers) {
                     Some(old) => {
                         format!("container {} of an earlier task still uses it and has to stop first", old.name)
                     }
@@ -54,13 +54,13 @@ impl Runner {
     }
 
     /// The names of the volumes that the task mounts writable, with templates expanded.
-    async fn writable_volumes(&self, order: &Order) -> Result<BTreeSet<String>, EngineError> {
+    async fn writable_volumes(&self, directive: &TaskDirective) -> Result<BTreeSet<String>, EngineError> {
         let is_written = |m: &&Mount| m.kind == MountKind::Volume && !m.source.is_empty() && !m.read_only;
-        let Some(spec) = order.task.spec.container().filter(|c| c.mounts.iter().any(|m| is_written(&m))) else {
+        let Some(spec) = directive.task.spec.container().filter(|c| c.mounts.iter().any(|m| is_written(&m))) else {
             return Ok(BTreeSet::new());
         };
-        let node = self.node_facts(order).await?;
-        let spec = node.filled(&order.task, spec).map_err(|e| EngineError::Refused(e.to_string()))?;
+        let node = self.node_info(directive).await?;
+        let spec = node.expand(&directive.task, spec).map_err(|e| EngineError::Rejected(e.to_string()))?;
         Ok(spec.mounts.iter().filter(is_written).map(|m| m.source.clone()).collect())
     }
 
@@ -71,12 +71,12 @@ impl Runner {
         for writer in writers.iter().filter(|w| w.phase != ContainerPhase::Exited) {
             let id = names::task_of(&writer.name, &writer.labels, &self.context.config.node_id);
             let Some(id) = id.filter(|id| *id != task.id) else { continue };
-            let runs = writer.phase == ContainerPhase::Running;
+            let is_running = writer.phase == ContainerPhase::Running;
             match self.worker.task(&id) {
-                Some(owner) if owner.is_active() && runs && owner.service_id == task.service_id => return None,
+                Some(owner) if owner.is_active() && is_running && owner.service_id == task.service_id => return None,
                 Some(owner) if owner.is_active() => {}
                 // The engine may be in the middle of starting it.
-                owner if runs || owner.as_ref().is_some_and(|t| t.status.state == TaskState::Starting) => {
+                owner if is_running || owner.as_ref().is_some_and(|t| t.status.state == TaskState::Starting) => {
                     found = Some(writer)
                 }
                 _ => {}

@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::a_task;
+use crate::testing::test_task;
 use model::{Attachment, Limits, ResourceRequirements, TaskSpec};
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ fn container(phase: ContainerPhase) -> ContainerState {
     }
 }
 
-fn created() -> Seen {
-    Seen::Present(container(ContainerPhase::Created))
+fn created() -> ObservedContainer {
+    ObservedContainer::Present(container(ContainerPhase::Created))
 }
 
-fn running(health: Health) -> Seen {
-    Seen::Present(ContainerState { health, ..container(ContainerPhase::Running) })
+fn running(health: Health) -> ObservedContainer {
+    ObservedContainer::Present(ContainerState { health, ..container(ContainerPhase::Running) })
 }
 
-fn exited(code: i64) -> Seen {
-    Seen::Present(ContainerState { exit_code: Some(code), ..container(ContainerPhase::Exited) })
+fn exited(code: i64) -> ObservedContainer {
+    ObservedContainer::Present(ContainerState { exit_code: Some(code), ..container(ContainerPhase::Exited) })
 }
 
 fn status(state: TaskState) -> TaskStatus {
@@ -36,12 +36,17 @@ fn status(state: TaskState) -> TaskStatus {
     TaskStatus { state, message: format!("was {state}"), container, ..TaskStatus::default() }
 }
 
-fn view<'a>(task: &'a Task, wanted: Wanted, status: &'a TaskStatus, seen: &'a Seen) -> View<'a> {
-    View {
+fn step_input<'a>(
+    task: &'a Task,
+    goal: TaskGoal,
+    status: &'a TaskStatus,
+    observed: &'a ObservedContainer,
+) -> StepInput<'a> {
+    StepInput {
         task,
-        wanted,
+        goal,
         status,
-        seen,
+        observed,
         was_unhealthy: false,
         was_interrupted: false,
         is_unstarted: false,
@@ -49,41 +54,42 @@ fn view<'a>(task: &'a Task, wanted: Wanted, status: &'a TaskStatus, seen: &'a Se
     }
 }
 
-fn step_of(wanted: Wanted, state: TaskState, seen: &Seen) -> Step {
-    let (task, mut status) = (a_task(1), status(state));
+fn step_of(goal: TaskGoal, state: TaskState, observed: &ObservedContainer) -> NextStep {
+    let (task, mut status) = (test_task(1), status(state));
     if state == TaskState::Running
         && let Some(c) = &mut status.container
     {
         c.pid = 42;
     }
-    step(view(&task, wanted, &status, seen), NOW)
+    step(step_input(&task, goal, &status, observed), NOW)
 }
 
 /// `running "started"`, `failed "…" err`, `wait`: one line for a step.
-fn line(step: &Step) -> String {
+fn line(step: &NextStep) -> String {
     match step {
-        Step::Do(Action::Stop { grace, unhealthy }) => {
+        NextStep::Do(Action::Stop { grace, unhealthy }) => {
             format!("stop {}s{}", grace.as_secs(), if *unhealthy { " unhealthy" } else { "" })
         }
-        Step::Do(action) => format!("{action:?}").to_lowercase(),
-        Step::Move(s) if s.err.is_empty() => format!("{} `{}`", s.state, s.message),
-        Step::Move(s) => format!("{} `{}` err `{}`", s.state, s.message, s.err),
+        NextStep::Do(action) => format!("{action:?}").to_lowercase(),
+        NextStep::SetStatus(s) if s.err.is_empty() => format!("{} `{}`", s.state, s.message),
+        NextStep::SetStatus(s) => format!("{} `{}` err `{}`", s.state, s.message, s.err),
     }
 }
 
 // Promise: task-health
 #[test]
-fn the_life_of_a_task() {
+fn task_lifecycle_transitions() {
+    use TaskGoal::{Deleted, Ready as WReady, Removed, Running as WRunning, Stopped};
     use TaskState::*;
-    use Wanted::{Forgotten, Ready as WReady, Removed, Running as WRunning, Stopped};
-    let absent = || Seen::Absent;
-    let failed_start =
-        || Seen::Present(ContainerState { error: "exec failed".into(), ..container(ContainerPhase::Created) });
+    let absent = || ObservedContainer::Absent;
+    let failed_start = || {
+        ObservedContainer::Present(ContainerState { error: "exec failed".into(), ..container(ContainerPhase::Created) })
+    };
     let no_container = "No such container: web.1.0000000000000000000000001";
-    let table: Vec<(Wanted, TaskState, Seen, String)> = vec![
+    let table: Vec<(TaskGoal, TaskState, ObservedContainer, String)> = vec![
         // Nothing is decided without having looked.
-        (WRunning, Running, Seen::Unknown, "look".into()),
-        (Forgotten, Running, Seen::Unknown, "look".into()),
+        (WRunning, Running, ObservedContainer::Unknown, "look".into()),
+        (Deleted, Running, ObservedContainer::Unknown, "look".into()),
         // Up.
         (WReady, Assigned, absent(), "accepted `accepted`".into()),
         (WReady, Accepted, absent(), "preparing `preparing`".into()),
@@ -130,67 +136,71 @@ fn the_life_of_a_task() {
         (Removed, Shutdown, exited(0), "remove".into()),
         (Removed, Shutdown, absent(), "wait".into()),
         (Removed, Running, running(Health::None), "stop 10s".into()),
-        (Forgotten, Running, running(Health::None), "stop 10s".into()),
-        (Forgotten, Running, exited(137), "shutdown `shutdown`".into()),
-        (Forgotten, Shutdown, exited(137), "remove".into()),
-        (Forgotten, Failed, exited(1), "remove".into()),
-        (Forgotten, Shutdown, absent(), "finish".into()),
-        (Forgotten, Preparing, absent(), "shutdown `shutdown`".into()),
+        (Deleted, Running, running(Health::None), "stop 10s".into()),
+        (Deleted, Running, exited(137), "shutdown `shutdown`".into()),
+        (Deleted, Shutdown, exited(137), "remove".into()),
+        (Deleted, Failed, exited(1), "remove".into()),
+        (Deleted, Shutdown, absent(), "finish".into()),
+        (Deleted, Preparing, absent(), "shutdown `shutdown`".into()),
     ];
-    for (wanted, state, seen, expected) in table {
-        assert_eq!(line(&step_of(wanted, state, &seen)), expected, "{wanted:?} {state} {seen:?}");
+    for (goal, state, observed, expected) in table {
+        assert_eq!(line(&step_of(goal, state, &observed)), expected, "{goal:?} {state} {observed:?}");
     }
 }
 
 #[test]
-fn an_unhealthy_container_that_was_stopped_is_a_failure_whatever_its_code() {
-    let (task, status) = (a_task(1), status(TaskState::Running));
-    let says = |seen: &Seen, was_unhealthy| {
-        line(&step(View { was_unhealthy, ..view(&task, Wanted::Running, &status, seen) }, NOW))
+fn unhealthy_container_fails_with_any_exit_code() {
+    let (task, status) = (test_task(1), status(TaskState::Running));
+    let describe = |observed: &ObservedContainer, was_unhealthy| {
+        line(&step(StepInput { was_unhealthy, ..step_input(&task, TaskGoal::Running, &status, observed) }, NOW))
     };
     let text = "failed `was running` err `task: non-zero exit (137): dockerexec: unhealthy container`";
-    assert_eq!(says(&exited(137), true), text);
-    let still = Seen::Present(ContainerState {
+    assert_eq!(describe(&exited(137), true), text);
+    let still = ObservedContainer::Present(ContainerState {
         health: Health::Unhealthy,
         exit_code: Some(0),
         ..container(ContainerPhase::Exited)
     });
-    assert_eq!(says(&still, false), text.replace("137", "0"));
+    assert_eq!(describe(&still, false), text.replace("137", "0"));
 }
 
 // Promise: engine-restart
 #[test]
-fn what_was_stopped_with_its_engine_has_not_finished() {
-    let (task, status) = (a_task(1), status(TaskState::Running));
-    let says =
-        |seen: &Seen| line(&step(View { was_interrupted: true, ..view(&task, Wanted::Running, &status, seen) }, NOW));
-    assert_eq!(says(&exited(0)), "shutdown `stopped with the container engine`");
-    assert_eq!(says(&exited(143)), "failed `was running` err `task: non-zero exit (143)`");
+fn engine_shutdown_does_not_complete_a_task() {
+    let (task, status) = (test_task(1), status(TaskState::Running));
+    let describe = |observed: &ObservedContainer| {
+        line(&step(StepInput { was_interrupted: true, ..step_input(&task, TaskGoal::Running, &status, observed) }, NOW))
+    };
+    assert_eq!(describe(&exited(0)), "shutdown `stopped with the container engine`");
+    assert_eq!(describe(&exited(143)), "failed `was running` err `task: non-zero exit (143)`");
 }
 
 #[test]
-fn the_engines_error_is_part_of_the_text() {
-    let seen = Seen::Present(ContainerState {
+fn status_includes_the_engine_error() {
+    let observed = ObservedContainer::Present(ContainerState {
         exit_code: Some(128),
         error: "disk on fire".into(),
         ..container(ContainerPhase::Exited)
     });
     assert_eq!(
-        line(&step_of(Wanted::Running, TaskState::Running, &seen)),
+        line(&step_of(TaskGoal::Running, TaskState::Running, &observed)),
         "failed `was running` err `task: non-zero exit (128): disk on fire`"
     );
 }
 
 // Promise: task-memory
 #[test]
-fn want_of_memory_is_named_with_whose_memory_it_was() {
-    let seen =
-        Seen::Present(ContainerState { exit_code: Some(137), oom_killed: true, ..container(ContainerPhase::Exited) });
+fn oom_status_names_the_exhausted_limit() {
+    let observed = ObservedContainer::Present(ContainerState {
+        exit_code: Some(137),
+        oom_killed: true,
+        ..container(ContainerPhase::Exited)
+    });
     let line_of = |task: &Task, was_unhealthy| {
         let status = status(TaskState::Running);
-        line(&step(View { was_unhealthy, ..view(task, Wanted::Running, &status, &seen) }, NOW))
+        line(&step(StepInput { was_unhealthy, ..step_input(task, TaskGoal::Running, &status, &observed) }, NOW))
     };
-    let mut task = a_task(1);
+    let mut task = test_task(1);
     let unlimited = "OOMKilled (out of memory: the task has no limit, the node had no more)";
     assert_eq!(line_of(&task, false), format!("failed `was running` err `task: non-zero exit (137): {unlimited}`"));
     let limits = Some(Limits { memory_bytes: 16 << 20, ..Limits::default() });
@@ -205,152 +215,156 @@ fn want_of_memory_is_named_with_whose_memory_it_was() {
     // It is told a moment later: the same failure, with its cause, once.
     let mut status = TaskStatus { err: "task: non-zero exit (137)".into(), ..status(TaskState::Failed) };
     for expected in [format!("failed `was failed` err `task: non-zero exit (137): {limited}`"), "wait".to_owned()] {
-        let next = step(view(&task, Wanted::Running, &status, &seen), NOW);
+        let next = step(step_input(&task, TaskGoal::Running, &status, &observed), NOW);
         assert_eq!(line(&next), expected);
-        if let Step::Move(next) = next {
+        if let NextStep::SetStatus(next) = next {
             status = next;
         }
     }
     // A process of its was killed, and it got over that.
-    let over = Seen::Present(ContainerState { oom_killed: true, ..container(ContainerPhase::Exited) });
-    assert_eq!(line(&step_of(Wanted::Running, TaskState::Running, &over)), "complete `finished`");
+    let survived = ObservedContainer::Present(ContainerState { oom_killed: true, ..container(ContainerPhase::Exited) });
+    assert_eq!(line(&step_of(TaskGoal::Running, TaskState::Running, &survived)), "complete `finished`");
 }
 
 // Promise: rollout-stop
 #[test]
-fn a_container_that_others_still_seek_is_stopped_later() {
-    let (task, status) = (a_task(1), status(TaskState::Running));
-    let next = |wanted, seen: &Seen, millis| {
+fn draining_delays_the_stop() {
+    let (task, status) = (test_task(1), status(TaskState::Running));
+    let next = |goal, observed: &ObservedContainer, millis| {
         let pause = Duration::from_millis(millis);
-        line(&step(View { pause, ..view(&task, wanted, &status, seen) }, NOW))
+        line(&step(StepInput { pause, ..step_input(&task, goal, &status, observed) }, NOW))
     };
     let up = running(Health::Healthy);
-    for wanted in [Wanted::Stopped, Wanted::Removed, Wanted::Forgotten] {
-        assert_eq!([next(wanted, &up, 700), next(wanted, &up, 0)], ["pause(700ms)", "stop 10s"]);
-        assert_eq!(next(wanted, &exited(0), 700), "shutdown `shutdown`", "there is nothing to wait for");
+    for goal in [TaskGoal::Stopped, TaskGoal::Removed, TaskGoal::Deleted] {
+        assert_eq!([next(goal, &up, 700), next(goal, &up, 0)], ["pause(700ms)", "stop 10s"]);
+        assert_eq!(next(goal, &exited(0), 700), "shutdown `shutdown`", "there is nothing to wait for");
     }
 }
 
 #[test]
-fn a_status_carries_container_and_ports() {
+fn status_includes_container_and_ports() {
     let ports = vec![PortStatus { protocol: model::Protocol::Tcp, target_port: 80, published_port: 8080 }];
-    let seen = Seen::Present(ContainerState { ports: ports.clone(), ..container(ContainerPhase::Running) });
-    let Step::Move(status) = step_of(Wanted::Running, TaskState::Starting, &seen) else { panic!() };
+    let observed =
+        ObservedContainer::Present(ContainerState { ports: ports.clone(), ..container(ContainerPhase::Running) });
+    let NextStep::SetStatus(status) = step_of(TaskGoal::Running, TaskState::Starting, &observed) else { panic!() };
     assert_eq!(status.container, Some(ContainerStatus { id: "c".into(), pid: 42, ..Default::default() }));
     assert_eq!((status.ports, status.at), (ports, NOW));
     // A container restarted by hand has another process id: the status follows, the time of the start stays.
-    let Step::Move(status) = step_of(Wanted::Running, TaskState::Running, &seen) else { panic!() };
+    let NextStep::SetStatus(status) = step_of(TaskGoal::Running, TaskState::Running, &observed) else { panic!() };
     assert_eq!((status.state, status.at), (TaskState::Running, Timestamp::default()));
 }
 
 #[test]
-fn ports_that_the_network_publishes_are_told_though_the_engine_shows_none() {
+fn driver_published_ports_are_reported() {
     let port = |published| PortConfig { mode: model::PublishMode::Host, ..model::testing::port(published) };
     let on_ingress = Attachment { network: model::testing::id(1), addresses: Vec::new(), aliases: Vec::new() };
-    let mut task = Task { host_ports: vec![port(8443), port(0)], attachments: vec![on_ingress], ..a_task(1) };
-    let told = |task: &Task| {
-        let (status, seen) = (status(TaskState::Starting), running(Health::None));
-        let Step::Move(status) = step(view(task, Wanted::Running, &status, &seen), NOW) else { panic!() };
+    let mut task = Task { host_ports: vec![port(8443), port(0)], attachments: vec![on_ingress], ..test_task(1) };
+    let reported_ports = |task: &Task| {
+        let (status, observed) = (status(TaskState::Starting), running(Health::None));
+        let NextStep::SetStatus(status) = step(step_input(task, TaskGoal::Running, &status, &observed), NOW) else {
+            panic!()
+        };
         status.ports.iter().map(|port| port.published_port).collect::<Vec<_>>()
     };
-    assert_eq!(told(&task), [8443]);
+    assert_eq!(reported_ports(&task), [8443]);
     task.attachments.clear();
-    assert_eq!(told(&task), [0; 0], "on the host's own network there are none");
+    assert_eq!(reported_ports(&task), [0; 0], "on the host's own network there are none");
 }
 
 #[test]
-fn a_failure_is_retried_or_final() {
+fn errors_are_retried_or_terminal() {
     let long = "x".repeat(5000);
-    let away = EngineError::Unreachable { endpoint: "e".into(), reason: "r".into() };
+    let unavailable = EngineError::Unreachable { endpoint: "e".into(), reason: "r".into() };
     let hung = EngineError::Timeout { call: "c", after: Duration::from_secs(1) };
     let missing = EngineError::NotFound("No such image: web:9".into());
     let fail = EngineError::Failed("boom".into());
     let busy = EngineError::Busy("still at it".into());
-    let refused = EngineError::Refused("no".into());
+    let rejected = EngineError::Rejected("no".into());
     let stop = Action::Stop { grace: Duration::ZERO, unhealthy: false };
-    let says = |action, error: &EngineError, attempts| {
+    let describe = |action, error: &EngineError, attempts| {
         let state = if action == Action::Prepare { TaskState::Preparing } else { TaskState::Starting };
-        let (task, status, seen) = (a_task(1), status(state), Seen::Absent);
-        match on_error(view(&task, Wanted::Running, &status, &seen), action, error, attempts, NOW) {
-            Verdict::Move(status) => {
+        let (task, status, observed) = (test_task(1), status(state), ObservedContainer::Absent);
+        match on_error(step_input(&task, TaskGoal::Running, &status, &observed), action, error, attempts, NOW) {
+            ErrorOutcome::SetStatus(status) => {
                 assert!(status.err.len() <= limits::STATUS_TEXT_BYTES_MAX);
-                line(&Step::Move(status))
+                line(&NextStep::SetStatus(status))
             }
-            Verdict::Retry { after, note } => {
+            ErrorOutcome::Retry { after, note } => {
                 format!("again after {after:?}{}", if note.is_some() { ", noted" } else { "" })
             }
         }
     };
-    assert_eq!(says(Action::Prepare, &missing, 1), "rejected `was preparing` err `No such image: web:9`");
-    assert_eq!(says(Action::Prepare, &refused, 1), "rejected `was preparing` err `no`");
-    assert_eq!(says(Action::Prepare, &fail, 1), "again after 200ms, noted");
-    assert_eq!(says(Action::Prepare, &fail, PREPARE_ATTEMPTS_MAX), "rejected `was preparing` err `boom`");
-    assert_eq!(says(Action::Prepare, &away, 1000), "again after 5s, noted");
-    assert_eq!(says(Action::Prepare, &busy, BUSY_ATTEMPTS_MAX - 1), "again after 5s, noted");
-    assert_eq!(says(Action::Prepare, &busy, BUSY_ATTEMPTS_MAX), "rejected `was preparing` err `still at it`");
-    assert_eq!(says(Action::Start, &hung, 2), "again after 400ms, noted");
-    assert_eq!(says(Action::Start, &fail, 1), "failed `was starting` err `starting container failed: boom`");
-    assert_eq!(says(stop, &fail, 100), "again after 5s");
-    assert_eq!(says(Action::Look, &fail, 1), "again after 200ms");
-    assert!(says(Action::Start, &EngineError::Failed(long), 1).ends_with("x…`"));
+    assert_eq!(describe(Action::Prepare, &missing, 1), "rejected `was preparing` err `No such image: web:9`");
+    assert_eq!(describe(Action::Prepare, &rejected, 1), "rejected `was preparing` err `no`");
+    assert_eq!(describe(Action::Prepare, &fail, 1), "again after 200ms, noted");
+    assert_eq!(describe(Action::Prepare, &fail, MAX_PREPARE_ATTEMPTS), "rejected `was preparing` err `boom`");
+    assert_eq!(describe(Action::Prepare, &unavailable, 1000), "again after 5s, noted");
+    assert_eq!(describe(Action::Prepare, &busy, MAX_BUSY_ATTEMPTS - 1), "again after 5s, noted");
+    assert_eq!(describe(Action::Prepare, &busy, MAX_BUSY_ATTEMPTS), "rejected `was preparing` err `still at it`");
+    assert_eq!(describe(Action::Start, &hung, 2), "again after 400ms, noted");
+    assert_eq!(describe(Action::Start, &fail, 1), "failed `was starting` err `starting container failed: boom`");
+    assert_eq!(describe(stop, &fail, 100), "again after 5s");
+    assert_eq!(describe(Action::Inspect, &fail, 1), "again after 200ms");
+    assert!(describe(Action::Start, &EngineError::Failed(long), 1).ends_with("x…`"));
 }
 
 #[test]
-fn an_engine_that_was_away_or_busy_costs_no_attempt() {
-    let away = EngineError::Unreachable { endpoint: "e".into(), reason: "r".into() };
+fn unavailable_or_busy_engine_uses_no_attempt() {
+    let unavailable = EngineError::Unreachable { endpoint: "e".into(), reason: "r".into() };
     let (busy, fail) = (EngineError::Busy("still at it".into()), EngineError::Failed("boom".into()));
-    let mut failures = Failures::default();
-    let counted = [&away, &away, &busy, &away, &fail, &busy, &fail].map(|error| failures.add(error));
+    let mut failures = FailureCounts::default();
+    let counted =
+        [&unavailable, &unavailable, &busy, &unavailable, &fail, &busy, &fail].map(|error| failures.add(error));
     assert_eq!(counted, [1, 2, 1, 3, 1, 2, 2]);
 }
 
-fn any_seen() -> impl Strategy<Value = Seen> {
+fn any_observed() -> impl Strategy<Value = ObservedContainer> {
     let phase = prop_oneof![Just(ContainerPhase::Created), Just(ContainerPhase::Running), Just(ContainerPhase::Exited)];
     let health =
         prop_oneof![Just(Health::None), Just(Health::Starting), Just(Health::Healthy), Just(Health::Unhealthy)];
     let present =
         (phase, health, proptest::option::of(-2i64..200), any::<bool>()).prop_map(|(phase, health, exit_code, bad)| {
             let error = if bad { "error".into() } else { String::new() };
-            Seen::Present(ContainerState { health, exit_code, error, ..container(phase) })
+            ObservedContainer::Present(ContainerState { health, exit_code, error, ..container(phase) })
         });
-    prop_oneof![Just(Seen::Unknown), Just(Seen::Absent), present]
+    prop_oneof![Just(ObservedContainer::Unknown), Just(ObservedContainer::Absent), present]
 }
 
-fn any_wanted() -> impl Strategy<Value = Wanted> {
+fn any_goal() -> impl Strategy<Value = TaskGoal> {
     prop_oneof![
-        Just(Wanted::Ready),
-        Just(Wanted::Running),
-        Just(Wanted::Stopped),
-        Just(Wanted::Removed),
-        Just(Wanted::Forgotten)
+        Just(TaskGoal::Ready),
+        Just(TaskGoal::Running),
+        Just(TaskGoal::Stopped),
+        Just(TaskGoal::Removed),
+        Just(TaskGoal::Deleted)
     ]
 }
 
 proptest! {
     /// S13, S14, S16: every move is one that the agent may make, and none leads out of an end.
     #[test]
-    fn every_move_is_the_agents_to_make(
-        wanted in any_wanted(), state in 2usize..14, seen in any_seen(), was: (bool, bool), attempts in 1u32..50,
+    fn every_transition_is_allowed_for_the_agent(
+        goal in any_goal(), state in 2usize..14, observed in any_observed(), was: (bool, bool), attempts in 1u32..50,
     ) {
         let state = TaskState::ALL[state];
         prop_assume!(state != TaskState::Remove);
-        let (task, status) = (a_task(1), status(state));
+        let (task, status) = (test_task(1), status(state));
         let (was_unhealthy, was_interrupted) = was;
-        let view = View { was_unhealthy, was_interrupted, ..view(&task, wanted, &status, &seen) };
+        let input = StepInput { was_unhealthy, was_interrupted, ..step_input(&task, goal, &status, &observed) };
         let mut moves = Vec::new();
-        match step(view, NOW) {
-            Step::Move(next) => moves.push(next),
-            Step::Do(action) => {
+        match step(input, NOW) {
+            NextStep::SetStatus(next) => moves.push(next),
+            NextStep::Do(action) => {
                 let error = EngineError::Failed("x".into());
-                if let Verdict::Move(next) = on_error(view, action, &error, attempts, NOW) {
+                if let ErrorOutcome::SetStatus(next) = on_error(input, action, &error, attempts, NOW) {
                     moves.push(next);
                 }
                 // Nothing is started or prepared that should stop, or that has ended.
                 if matches!(action, Action::Start | Action::Prepare) {
-                    prop_assert!(wanted.is_live() && !state.is_terminal());
+                    prop_assert!(goal.is_live() && !state.is_terminal());
                 }
                 if action == Action::Remove {
-                    prop_assert!(!wanted.is_live());
+                    prop_assert!(!goal.is_live());
                 }
             }
         }
@@ -361,34 +375,34 @@ proptest! {
 
     /// With an engine that does what it is told, every task gets where it should be in a bounded number of steps.
     #[test]
-    fn every_task_gets_where_it_should(wanted in any_wanted(), state in 2usize..14, seen in any_seen()) {
+    fn every_task_converges(goal in any_goal(), state in 2usize..14, observed in any_observed()) {
         let mut status = status(TaskState::ALL[state]);
         prop_assume!(status.state != TaskState::Remove);
-        let task = a_task(1);
-        let (mut seen, mut was_unhealthy, mut pause) = (seen, false, Duration::from_secs(1));
+        let task = test_task(1);
+        let (mut observed, mut was_unhealthy, mut pause) = (observed, false, Duration::from_secs(1));
         for _ in 0..20 {
-            match step(View { was_unhealthy, pause, ..view(&task, wanted, &status, &seen) }, NOW) {
-                Step::Do(Action::Pause(time)) => pause -= time,
-                Step::Move(next) => status = next,
-                Step::Do(Action::Look | Action::Remove) => seen = Seen::Absent,
-                Step::Do(Action::Prepare) => seen = created(),
-                Step::Do(Action::Start) => seen = running(Health::Healthy),
-                Step::Do(Action::Stop { unhealthy, .. }) => (seen, was_unhealthy) = (exited(137), was_unhealthy | unhealthy),
-                Step::Do(Action::Finish) => {
-                    prop_assert_eq!(wanted, Wanted::Forgotten);
+            match step(StepInput { was_unhealthy, pause, ..step_input(&task, goal, &status, &observed) }, NOW) {
+                NextStep::Do(Action::Pause(time)) => pause -= time,
+                NextStep::SetStatus(next) => status = next,
+                NextStep::Do(Action::Inspect | Action::Remove) => observed = ObservedContainer::Absent,
+                NextStep::Do(Action::Prepare) => observed = created(),
+                NextStep::Do(Action::Start) => observed = running(Health::Healthy),
+                NextStep::Do(Action::Stop { unhealthy, .. }) => (observed, was_unhealthy) = (exited(137), was_unhealthy | unhealthy),
+                NextStep::Do(Action::Finish) => {
+                    prop_assert_eq!(goal, TaskGoal::Deleted);
                     return Ok(());
                 }
-                Step::Do(Action::Wait) => {
-                    let is_running = matches!(&seen, Seen::Present(c) if c.phase == ContainerPhase::Running);
-                    let says_so = status.state == TaskState::Starting || status.state == TaskState::Running;
+                NextStep::Do(Action::Wait) => {
+                    let is_running = matches!(&observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
+                    let reported_running = status.state == TaskState::Starting || status.state == TaskState::Running;
                     // A desired state never falls back to `Ready`, so a container that runs then is none of the agent's.
-                    prop_assert!(is_running == says_so || is_running && wanted == Wanted::Ready);
+                    prop_assert!(is_running == reported_running || is_running && goal == TaskGoal::Ready);
                     prop_assert!(status.state >= TaskState::Ready);
-                    prop_assert!(!is_running || wanted.is_live());
+                    prop_assert!(!is_running || goal.is_live());
                     return Ok(());
                 }
             }
         }
-        prop_assert!(false, "it goes round in circles: {:?} {:?}", status, seen);
+        prop_assert!(false, "it goes round in circles: {:?} {:?}", status, observed);
     }
 }

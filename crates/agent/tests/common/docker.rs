@@ -6,18 +6,19 @@ use std::process::Command;
 /// machine's own, else the one of `cargo xtask docker up`. It must be on this machine.
 pub(crate) fn host() -> String {
     let named = ["SWARMLITE_TEST_DOCKER_HOST", "DOCKER_HOST"].map(|name| std::env::var(name).unwrap_or_default());
-    let usual = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"].map(|path| format!("unix://{path}"));
+    let default_sockets =
+        ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"].map(|path| format!("unix://{path}"));
     let named: Vec<String> = named.into_iter().filter(|host| !host.is_empty()).take(1).collect();
-    let places = if named.is_empty() { usual.to_vec() } else { named };
-    let answers = |host: &&String| {
+    let candidates = if named.is_empty() { default_sockets.to_vec() } else { named };
+    let is_listening = |host: &&String| {
         host.strip_prefix("unix://").is_some_and(|path| std::os::unix::net::UnixStream::connect(path).is_ok())
     };
-    let found = places.iter().find(answers);
+    let found = candidates.iter().find(is_listening);
     found.cloned().unwrap_or_else(|| {
         panic!(
             "this test needs a real Docker Engine on this machine, and none answers at {}: `cargo xtask docker up`, or set \
              DOCKER_HOST to unix:///path",
-            places.join(" or ")
+            candidates.join(" or ")
         )
     })
 }

@@ -10,7 +10,9 @@ use rpc::proto::exec::exec_server::{Exec, ExecServer};
 use rpc::proto::exec::{self as exec_proto, agent_message};
 use rpc::proto::logs::logs_server::{Logs, LogsServer};
 use rpc::proto::logs::{self as log_proto, subscription_message};
-use swarmlite_agent::{Agent, AgentConfig, Link, LinkError, NODE_LABEL, NodeNetworks, Position, SessionInfo};
+use swarmlite_agent::{
+    Agent, AgentConfig, ManagerConnector, ManagerUnreachable, NODE_LABEL, NodeNetworks, Position, SessionInfo,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -23,7 +25,7 @@ use model::{
     NodeDescription, NodeId, NodeTls, Payload, PayloadId, Task, TaskId, TaskSpec, TaskState, TaskStatus, testing,
 };
 use parking_lot::Mutex;
-use seams::{Disk, Rand, Seams, Tasks};
+use seams::{Disk, Env, Rand, Tasks};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,53 +43,53 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// What a manager was told, and what it tells.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct ManagerState {
     pub(crate) position: Position,
     pub(crate) tasks: BTreeMap<TaskId, Task>,
     pub(crate) descriptions: Vec<NodeDescription>,
     pub(crate) heartbeats: usize,
     pub(crate) goodbyes: usize,
-    pub(crate) asked_with: Vec<Option<Position>>,
+    pub(crate) requested_positions: Vec<Option<Position>>,
     /// The data of secrets and configs that goes with the tasks.
     pub(crate) payloads: BTreeMap<PayloadId, Payload>,
     pub(crate) statuses: Vec<(TaskId, TaskStatus)>,
     pub(crate) reports: usize,
     /// So many reports are refused before one is acknowledged.
-    pub(crate) refuse_reports: usize,
+    pub(crate) reports_to_reject: usize,
     /// While this is there no session is opened, nor refused, and it notes when each was asked for.
     pub(crate) unanswered_sessions: Option<Vec<tokio::time::Instant>>,
     /// A report with a status of this task is refused for good.
-    pub(crate) never_take: Option<TaskId>,
+    pub(crate) rejected_task: Option<TaskId>,
     pub(crate) published: Vec<log_proto::PublishRequest>,
 }
 
 /// The way to and from an agent that answers a call.
-type Way = (mpsc::Receiver<exec_proto::ManagerMessage>, mpsc::Sender<agent_message::Body>);
+type CallChannels = (mpsc::Receiver<exec_proto::ManagerMessage>, mpsc::Sender<agent_message::Body>);
 
 #[derive(Clone)]
-pub(crate) struct Manager {
-    pub(crate) told: Arc<Mutex<Told>>,
+pub(crate) struct MockManager {
+    pub(crate) state: Arc<Mutex<ManagerState>>,
     name: &'static str,
     updates: broadcast::Sender<proto::AssignmentsMessage>,
     subscriptions: broadcast::Sender<log_proto::SubscriptionMessage>,
     calls: broadcast::Sender<exec_proto::Call>,
-    asked: Arc<Mutex<BTreeMap<String, Way>>>,
+    pending_calls: Arc<Mutex<BTreeMap<String, CallChannels>>>,
     connections: mpsc::Sender<io::Result<DuplexStream>>,
     alive: watch::Sender<bool>,
     sessions: Arc<AtomicUsize>,
     calls_made: Arc<AtomicUsize>,
 }
 
-impl Manager {
-    pub(crate) fn start(name: &'static str, tasks: &Tasks) -> Manager {
+impl MockManager {
+    pub(crate) fn start(name: &'static str, tasks: &Tasks) -> MockManager {
         let (connections, incoming) = mpsc::channel(16);
-        let manager = Manager {
-            told: Arc::default(),
+        let manager = MockManager {
+            state: Arc::default(),
             name,
             updates: broadcast::Sender::new(64),
             subscriptions: broadcast::Sender::new(64),
             calls: broadcast::Sender::new(256),
-            asked: Arc::default(),
+            pending_calls: Arc::default(),
             connections,
             alive: watch::Sender::new(true),
             sessions: Arc::default(),
@@ -110,10 +112,10 @@ impl Manager {
     /// Assigns exactly these, at the next index of this term.
     pub(crate) fn assign(&self, term: u64, tasks: Vec<Task>) {
         let message = {
-            let mut told = self.told.lock();
-            told.position = Position { term, index: told.position.index + 1 };
-            told.tasks = tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
-            complete(&told)
+            let mut state = self.state.lock();
+            state.position = Position { term, index: state.position.index + 1 };
+            state.tasks = tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
+            complete_message(&state)
         };
         // Without a stream there is nobody to tell; the next one begins with everything.
         let _ = self.updates.send(message);
@@ -128,33 +130,33 @@ impl Manager {
     }
 
     /// Gives the agent a call: where its input goes, and what it says.
-    pub(crate) async fn ask(&self, what: exec_proto::call::What) -> Asked {
+    pub(crate) async fn call(&self, operation: exec_proto::call::What) -> ExecCall {
         let (input, input_rx) = mpsc::channel(8);
-        let (say, said) = mpsc::channel(8);
+        let (output_tx, output) = mpsc::channel(8);
         let id = {
-            let mut asked = self.asked.lock();
+            let mut pending_calls = self.pending_calls.lock();
             let id = format!("call-{}", self.calls_made.fetch_add(1, Ordering::SeqCst));
-            asked.insert(id.clone(), (input_rx, say));
+            pending_calls.insert(id.clone(), (input_rx, output_tx));
             id
         };
         // Without a listener there is nobody to ask yet.
-        let call = exec_proto::Call { id, what: Some(what) };
+        let call = exec_proto::Call { id, what: Some(operation) };
         while self.calls.receiver_count() == 0 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         self.calls.send(call).unwrap();
-        Asked { input, said }
+        ExecCall { input, output }
     }
 
     /// The newest status of a task.
     pub(crate) fn status(&self, id: &TaskId) -> TaskStatus {
-        let told = self.told.lock();
-        told.statuses.iter().rev().find(|(t, _)| t == id).map(|(_, s)| s.clone()).unwrap_or_default()
+        let state = self.state.lock();
+        state.statuses.iter().rev().find(|(t, _)| t == id).map(|(_, s)| s.clone()).unwrap_or_default()
     }
 
     pub(crate) fn states(&self, id: &TaskId) -> Vec<TaskState> {
         let mut states: Vec<_> =
-            self.told.lock().statuses.iter().filter(|(t, _)| t == id).map(|(_, s)| s.state).collect();
+            self.state.lock().statuses.iter().filter(|(t, _)| t == id).map(|(_, s)| s.state).collect();
         states.dedup();
         states
     }
@@ -164,7 +166,7 @@ impl Manager {
     }
 
     /// A stream that breaks when the manager dies.
-    fn mortal<T: Send + 'static>(
+    fn until_killed<T: Send + 'static>(
         &self,
         stream: BoxStream<'static, Result<T, Status>>,
     ) -> BoxStream<'static, Result<T, Status>> {
@@ -174,26 +176,26 @@ impl Manager {
             Err(Status::unavailable("died"))
         };
         futures::stream::select(stream, futures::stream::once(death))
-            .scan(false, |over, item| {
-                let before = std::mem::replace(over, item.is_err());
+            .scan(false, |failed, item| {
+                let before = std::mem::replace(failed, item.is_err());
                 std::future::ready((!before).then_some(item))
             })
             .boxed()
     }
 }
 
-pub(crate) fn complete(told: &Told) -> proto::AssignmentsMessage {
+pub(crate) fn complete_message(state: &ManagerState) -> proto::AssignmentsMessage {
     proto::AssignmentsMessage {
-        position: Some(told.position.into()),
+        position: Some(state.position.into()),
         kind: proto::assignments_message::Kind::Complete.into(),
-        put: told.tasks.values().map(|t| rmp_serde::to_vec_named(t).unwrap().into()).collect(),
-        grant: told.payloads.values().map(|p| rmp_serde::to_vec_named(p).unwrap().into()).collect(),
+        put: state.tasks.values().map(|t| rmp_serde::to_vec_named(t).unwrap().into()).collect(),
+        grant: state.payloads.values().map(|p| rmp_serde::to_vec_named(p).unwrap().into()).collect(),
         ..proto::AssignmentsMessage::default()
     }
 }
 
 #[async_trait]
-impl Dispatcher for Manager {
+impl Dispatcher for MockManager {
     type SessionStream = BoxStream<'static, Result<proto::SessionMessage, Status>>;
     type AssignmentsStream = BoxStream<'static, Result<proto::AssignmentsMessage, Status>>;
 
@@ -202,18 +204,18 @@ impl Dispatcher for Manager {
         request: Request<Streaming<proto::SessionRequest>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         self.check()?;
-        let noted = self.told.lock().unanswered_sessions.as_mut().map(|all| all.push(tokio::time::Instant::now()));
+        let noted = self.state.lock().unanswered_sessions.as_mut().map(|all| all.push(tokio::time::Instant::now()));
         if noted.is_some() {
             return std::future::pending().await;
         }
         let number = self.sessions.fetch_add(1, Ordering::SeqCst);
-        let told = Arc::clone(&self.told);
+        let state = Arc::clone(&self.state);
         let requests = request.into_inner().filter_map(move |request| {
-            let mut told = told.lock();
+            let mut state = state.lock();
             match request.map(|r| r.body) {
-                Ok(Some(Body::Description(d))) => told.descriptions.push(rmp_serde::from_slice(&d).unwrap()),
-                Ok(Some(Body::Heartbeat(_))) => told.heartbeats += 1,
-                Ok(Some(Body::Goodbye(_))) => told.goodbyes += 1,
+                Ok(Some(Body::Description(d))) => state.descriptions.push(rmp_serde::from_slice(&d).unwrap()),
+                Ok(Some(Body::Heartbeat(_))) => state.heartbeats += 1,
+                Ok(Some(Body::Goodbye(_))) => state.goodbyes += 1,
                 Ok(None) | Err(_) => {}
             }
             std::future::ready(None)
@@ -236,7 +238,7 @@ impl Dispatcher for Manager {
             routing: None,
         };
         let stream = futures::stream::once(async { Ok(hello) }).chain(requests);
-        Ok(Response::new(self.mortal(stream.boxed())))
+        Ok(Response::new(self.until_killed(stream.boxed())))
     }
 
     async fn assignments(
@@ -245,22 +247,22 @@ impl Dispatcher for Manager {
     ) -> Result<Response<Self::AssignmentsStream>, Status> {
         self.check()?;
         let updates = BroadcastStream::new(self.updates.subscribe()).filter_map(|m| std::future::ready(m.ok().map(Ok)));
-        let mut told = self.told.lock();
+        let mut state = self.state.lock();
         let request = request.into_inner();
         let have = request.have.map(Into::into);
-        told.asked_with.push(have);
-        let now = complete(&told);
-        let first = if have == Some(told.position) {
+        state.requested_positions.push(have);
+        let now = complete_message(&state);
+        let first = if have == Some(state.position) {
             use proto::assignments_message::Kind::Incremental;
             let kind = Incremental.into();
             let has = |p: &&Payload| request.granted.contains(&rmp_serde::to_vec_named(&p.id).unwrap());
-            let lacks = told.payloads.values().filter(|p| !has(p));
+            let lacks = state.payloads.values().filter(|p| !has(p));
             let grant = lacks.map(|p| rmp_serde::to_vec_named(p).unwrap().into()).collect();
             proto::AssignmentsMessage { kind, follows: now.position, put: Vec::new(), grant, ..now }
         } else {
             now
         };
-        Ok(Response::new(self.mortal(futures::stream::once(async { Ok(first) }).chain(updates).boxed())))
+        Ok(Response::new(self.until_killed(futures::stream::once(async { Ok(first) }).chain(updates).boxed())))
     }
 
     async fn update_task_status(
@@ -268,18 +270,18 @@ impl Dispatcher for Manager {
         request: Request<proto::UpdateTaskStatusRequest>,
     ) -> Result<Response<proto::UpdateTaskStatusResponse>, Status> {
         self.check()?;
-        let mut told = self.told.lock();
-        told.reports += 1;
-        if told.refuse_reports > 0 {
-            told.refuse_reports -= 1;
+        let mut state = self.state.lock();
+        state.reports += 1;
+        if state.reports_to_reject > 0 {
+            state.reports_to_reject -= 1;
             return Err(Status::unavailable("no leader"));
         }
         let updates = request.into_inner().updates;
-        if updates.iter().any(|u| told.never_take.as_ref().is_some_and(|t| t.as_str() == u.task_id)) {
+        if updates.iter().any(|u| state.rejected_task.as_ref().is_some_and(|t| t.as_str() == u.task_id)) {
             return Err(Status::permission_denied("not the node's"));
         }
         for update in updates {
-            told.statuses.push((update.task_id.parse().unwrap(), rmp_serde::from_slice(&update.status).unwrap()));
+            state.statuses.push((update.task_id.parse().unwrap(), rmp_serde::from_slice(&update.status).unwrap()));
         }
         Ok(Response::new(proto::UpdateTaskStatusResponse {}))
     }
@@ -300,7 +302,7 @@ impl Dispatcher for Manager {
 }
 
 #[async_trait]
-impl Logs for Manager {
+impl Logs for MockManager {
     type ListenStream = BoxStream<'static, Result<log_proto::SubscriptionMessage, Status>>;
     type RelayStream = BoxStream<'static, Result<log_proto::LogBatch, Status>>;
 
@@ -308,7 +310,7 @@ impl Logs for Manager {
         self.check()?;
         let stream =
             BroadcastStream::new(self.subscriptions.subscribe()).filter_map(|m| std::future::ready(m.ok().map(Ok)));
-        Ok(Response::new(self.mortal(stream.boxed())))
+        Ok(Response::new(self.until_killed(stream.boxed())))
     }
 
     async fn publish(
@@ -317,7 +319,7 @@ impl Logs for Manager {
     ) -> Result<Response<log_proto::PublishResponse>, Status> {
         let mut stream = request.into_inner();
         while let Some(batch) = stream.message().await? {
-            self.told.lock().published.push(batch);
+            self.state.lock().published.push(batch);
         }
         Ok(Response::new(log_proto::PublishResponse {}))
     }
@@ -328,13 +330,13 @@ impl Logs for Manager {
 }
 
 /// A call that a manager has made.
-pub(crate) struct Asked {
+pub(crate) struct ExecCall {
     pub(crate) input: mpsc::Sender<exec_proto::ManagerMessage>,
-    pub(crate) said: mpsc::Receiver<agent_message::Body>,
+    pub(crate) output: mpsc::Receiver<agent_message::Body>,
 }
 
 #[async_trait]
-impl Exec for Manager {
+impl Exec for MockManager {
     type ListenStream = BoxStream<'static, Result<exec_proto::Call, Status>>;
     type AnswerStream = BoxStream<'static, Result<exec_proto::ManagerMessage, Status>>;
     type RelayStream = BoxStream<'static, Result<exec_proto::AgentMessage, Status>>;
@@ -342,7 +344,7 @@ impl Exec for Manager {
     async fn listen(&self, _: Request<exec_proto::ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
         self.check()?;
         let stream = BroadcastStream::new(self.calls.subscribe()).filter_map(|m| std::future::ready(m.ok().map(Ok)));
-        Ok(Response::new(self.mortal(stream.boxed())))
+        Ok(Response::new(self.until_killed(stream.boxed())))
     }
 
     async fn answer(
@@ -352,19 +354,20 @@ impl Exec for Manager {
         let mut messages = request.into_inner();
         let first = messages.message().await?.and_then(|m| m.body);
         let Some(agent_message::Body::CallId(id)) = first else { return Err(Status::invalid_argument("no call")) };
-        let (input, say) = self.asked.lock().remove(&id).ok_or_else(|| Status::not_found("no such call"))?;
-        let heard = messages.filter_map(move |message| {
-            let say = say.clone();
+        let (input, output_tx) =
+            self.pending_calls.lock().remove(&id).ok_or_else(|| Status::not_found("no such call"))?;
+        let received = messages.filter_map(move |message| {
+            let output_tx = output_tx.clone();
             async move {
                 if let Some(body) = message.ok().and_then(|m| m.body) {
-                    let _the_test_has_heard_enough = say.send(body).await;
+                    let _receiver_dropped = output_tx.send(body).await;
                 }
                 None
             }
         });
         // It is over when the caller has gone.
         let inputs = ReceiverStream::new(input).map(Some).chain(futures::stream::once(async { None }));
-        let stream = futures::stream::select(inputs, heard).take_while(|m| std::future::ready(m.is_some()));
+        let stream = futures::stream::select(inputs, received).take_while(|m| std::future::ready(m.is_some()));
         Ok(Response::new(stream.filter_map(|m| std::future::ready(m.map(Ok))).boxed()))
     }
 
@@ -379,33 +382,35 @@ impl Exec for Manager {
 // === the way to it ===
 
 /// Goes round the managers: after a failure, the next.
-pub(crate) struct RoundRobin {
-    managers: Vec<Manager>,
-    at: AtomicUsize,
-    pub(crate) learned: Mutex<Vec<SessionInfo>>,
+pub(crate) struct RoundRobinConnector {
+    managers: Vec<MockManager>,
+    next: AtomicUsize,
+    pub(crate) session_infos: Mutex<Vec<SessionInfo>>,
     pub(crate) failures: Mutex<Vec<String>>,
     /// Of this node's certificate.
     pub(crate) tls: watch::Sender<Option<NodeTls>>,
 }
 
 #[async_trait]
-impl Link for RoundRobin {
-    async fn channel(&self) -> Result<Channel, LinkError> {
-        let at = self.at.load(Ordering::SeqCst);
-        let manager =
-            self.managers.get(at % self.managers.len().max(1)).ok_or_else(|| LinkError("there is none".into()))?;
+impl ManagerConnector for RoundRobinConnector {
+    async fn channel(&self) -> Result<Channel, ManagerUnreachable> {
+        let next = self.next.load(Ordering::SeqCst);
+        let manager = self
+            .managers
+            .get(next % self.managers.len().max(1))
+            .ok_or_else(|| ManagerUnreachable("there is none".into()))?;
         if !*manager.alive.borrow() {
-            return Err(LinkError(format!("{} is dead", manager.name)));
+            return Err(ManagerUnreachable(format!("{} is dead", manager.name)));
         }
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
-        manager.connections.send(Ok(theirs)).await.map_err(|e| LinkError(e.to_string()))?;
+        manager.connections.send(Ok(theirs)).await.map_err(|e| ManagerUnreachable(e.to_string()))?;
         let ours = Mutex::new(Some(ours));
         let connector = tower::service_fn(move |_| {
             let ours = ours.lock().take();
             async move { ours.map(TokioIo::new).ok_or_else(|| io::Error::other("used up")) }
         });
         let endpoint = Endpoint::from_static("http://manager.test");
-        endpoint.connect_with_connector(connector).await.map_err(|e| LinkError(e.to_string()))
+        endpoint.connect_with_connector(connector).await.map_err(|e| ManagerUnreachable(e.to_string()))
     }
 
     fn tls(&self) -> Option<watch::Receiver<Option<NodeTls>>> {
@@ -413,12 +418,12 @@ impl Link for RoundRobin {
     }
 
     fn failed(&self, reason: &str) {
-        self.at.fetch_add(1, Ordering::SeqCst);
+        self.next.fetch_add(1, Ordering::SeqCst);
         self.failures.lock().push(reason.to_owned());
     }
 
-    fn learned(&self, info: &SessionInfo) {
-        self.learned.lock().push(info.clone());
+    fn on_session_info(&self, info: &SessionInfo) {
+        self.session_infos.lock().push(info.clone());
     }
 }
 
@@ -461,9 +466,9 @@ impl Disk for MemoryDisk {
 }
 
 /// xorshift64: the same numbers in every run.
-pub(crate) struct Seeded(Mutex<u64>);
+pub(crate) struct SeededRng(Mutex<u64>);
 
-impl Rand for Seeded {
+impl Rand for SeededRng {
     fn fill(&self, buf: &mut [u8]) {
         let mut state = self.0.lock();
         for byte in buf {
@@ -476,36 +481,36 @@ impl Rand for Seeded {
 }
 
 /// Managers, an engine and a disk, and perhaps an agent between them.
-pub(crate) struct World {
+pub(crate) struct Fixture {
     pub(crate) tasks: Tasks,
     pub(crate) engine: EmbeddedEngine,
     pub(crate) disk: Arc<MemoryDisk>,
-    pub(crate) managers: Vec<Manager>,
-    pub(crate) link: Arc<RoundRobin>,
+    pub(crate) managers: Vec<MockManager>,
+    pub(crate) connector: Arc<RoundRobinConnector>,
     pub(crate) config: AgentConfig,
     pub(crate) agent: Option<Agent>,
     pub(crate) networks: Arc<NodeNetworks>,
-    pub(crate) seams: Seams,
+    pub(crate) env: Env,
 }
 
-impl World {
+impl Fixture {
     /// With so many managers, and no agent yet.
-    pub(crate) fn new(managers: usize) -> World {
+    pub(crate) fn new(managers: usize) -> Fixture {
         let tasks = Tasks::new();
-        let rand: Arc<dyn Rand> = Arc::new(Seeded(Mutex::new(0x1234_5678_9abc_def1)));
+        let rand: Arc<dyn Rand> = Arc::new(SeededRng(Mutex::new(0x1234_5678_9abc_def1)));
         let clock = Arc::new(TokioClock::start());
         let disk = Arc::new(MemoryDisk::default());
         let managers: Vec<_> =
-            ["m0", "m1", "m2"].into_iter().take(managers).map(|n| Manager::start(n, &tasks)).collect();
-        let seams =
-            Seams { clock: clock.clone(), rand: Arc::clone(&rand), net: seams::real::seams().net, disk: disk.clone() };
-        World {
+            ["m0", "m1", "m2"].into_iter().take(managers).map(|n| MockManager::start(n, &tasks)).collect();
+        let env =
+            Env { clock: clock.clone(), rand: Arc::clone(&rand), net: seams::real::env().net, disk: disk.clone() };
+        Fixture {
             engine: EmbeddedEngine::new(EmbeddedOptions::default(), clock, rand),
             disk,
-            link: Arc::new(RoundRobin {
+            connector: Arc::new(RoundRobinConnector {
                 managers: managers.clone(),
-                at: AtomicUsize::new(0),
-                learned: Mutex::default(),
+                next: AtomicUsize::new(0),
+                session_infos: Mutex::default(),
                 failures: Mutex::default(),
                 tls: watch::Sender::default(),
             }),
@@ -513,15 +518,15 @@ impl World {
             config: AgentConfig::new(node_id(1), "/agent/state".into()),
             agent: None,
             networks: Arc::default(),
-            seams,
+            env,
             tasks,
         }
     }
 
-    pub(crate) async fn started(managers: usize) -> World {
-        let mut world = World::new(managers);
-        world.start().await;
-        world
+    pub(crate) async fn started(managers: usize) -> Fixture {
+        let mut fixture = Fixture::new(managers);
+        fixture.start().await;
+        fixture
     }
 
     pub(crate) async fn start(&mut self) {
@@ -535,7 +540,7 @@ impl World {
     /// An agent on another engine.
     pub(crate) async fn agent_on(&self, config: AgentConfig, engine: Arc<dyn engine::Engine>) -> Agent {
         let networks = Arc::clone(&self.networks);
-        Agent::start(config, self.seams.clone(), engine, self.link.clone(), networks, &self.tasks).await.unwrap()
+        Agent::start(config, self.env.clone(), engine, self.connector.clone(), networks, &self.tasks).await.unwrap()
     }
 
     /// Stops the agent gently.
@@ -543,20 +548,20 @@ impl World {
         assert!(self.agent.take().unwrap().stop(Duration::from_secs(5)).await, "the agent did not stop in time");
     }
 
-    pub(crate) fn manager(&self) -> &Manager {
+    pub(crate) fn manager(&self) -> &MockManager {
         &self.managers[0]
     }
 
     /// Waits until it is so, at most a minute of virtual time.
-    pub(crate) async fn until(&self, what: &str, is_so: impl Fn(&World) -> bool) {
-        let from = Instant::now();
-        while !is_so(self) {
+    pub(crate) async fn until(&self, description: &str, condition: impl Fn(&Fixture) -> bool) {
+        let started_at = Instant::now();
+        while !condition(self) {
             assert!(
-                from.elapsed() < Duration::from_secs(60),
-                "waited in vain until {what}\n{:#?}\n{:?}\n{:?}",
-                self.managers.iter().map(|m| m.told.lock().statuses.clone()).collect::<Vec<_>>(),
+                started_at.elapsed() < Duration::from_secs(60),
+                "waited in vain until {description}\n{:#?}\n{:?}\n{:?}",
+                self.managers.iter().map(|m| m.state.lock().statuses.clone()).collect::<Vec<_>>(),
                 self.engine.containers(),
-                self.link.failures.lock(),
+                self.connector.failures.lock(),
             );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -599,10 +604,10 @@ pub(crate) fn task(n: u8, image: &str) -> Task {
     }
 }
 
-pub(crate) fn wanted(task: Task, desired: TaskState) -> Task {
+pub(crate) fn with_desired(task: Task, desired: TaskState) -> Task {
     Task { desired, ..task }
 }
 
-pub(crate) fn label_of(n: u8) -> (String, String) {
+pub(crate) fn node_label(n: u8) -> (String, String) {
     (NODE_LABEL.to_owned(), node_id(n).to_string())
 }

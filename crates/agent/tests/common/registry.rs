@@ -32,7 +32,7 @@ struct Content {
     blobs: BTreeMap<String, Vec<u8>>,
     /// By tag and by digest.
     manifests: BTreeMap<String, Vec<u8>>,
-    told_the_password: AtomicBool,
+    saw_credentials: AtomicBool,
 }
 
 /// A registry on 127.0.0.1.
@@ -60,8 +60,8 @@ impl Registry {
     }
 
     /// True when somebody came with the user and password of the test.
-    pub(crate) fn was_told_the_password(&self) -> bool {
-        self.content.told_the_password.load(Ordering::SeqCst)
+    pub(crate) fn received_credentials(&self) -> bool {
+        self.content.saw_credentials.load(Ordering::SeqCst)
     }
 }
 
@@ -69,7 +69,7 @@ impl Content {
     fn make() -> Content {
         let (layer, unpacked) = root_file_system();
         let mut content =
-            Content { blobs: BTreeMap::new(), manifests: BTreeMap::new(), told_the_password: AtomicBool::new(false) };
+            Content { blobs: BTreeMap::new(), manifests: BTreeMap::new(), saw_credentials: AtomicBool::new(false) };
         let layer_digest = digest(&layer);
         for (tag, network) in [("1", "bridge"), ("2", "host")] {
             let config = config(network, &unpacked).to_string().into_bytes();
@@ -133,9 +133,9 @@ fn root_file_system() -> (Vec<u8>, String) {
 fn digest(bytes: &[u8]) -> String {
     use std::io::Write as _;
     let stdio = std::process::Stdio::piped;
-    let mut program = Command::new("sha256sum").stdin(stdio()).stdout(stdio()).spawn().unwrap();
-    program.stdin.take().unwrap().write_all(bytes).unwrap();
-    let output = program.wait_with_output().unwrap().stdout;
+    let mut child = Command::new("sha256sum").stdin(stdio()).stdout(stdio()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(bytes).unwrap();
+    let output = child.wait_with_output().unwrap().stdout;
     format!("sha256:{}", String::from_utf8_lossy(&output[..64]))
 }
 
@@ -147,7 +147,7 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
         // An engine tries TLS first, and does without where it is answered in plain text.
         if head[0] == 0x16 {
             let _hello = stream.read(&mut [0; 4096]).await;
-            let _nobody_minds = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await;
+            let _ignored = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await;
             return;
         }
         assert!(head.len() < 16 << 10, "a head without an end");
@@ -155,32 +155,34 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
             continue;
         }
         let text = String::from_utf8_lossy(&std::mem::take(&mut head)).into_owned();
-        let mut words = text.split(' ');
-        let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let mut parts = text.split(' ');
+        let (method, path) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         // u:hunter2
-        let known = text.to_ascii_lowercase().contains("authorization: basic dtpodw50zxiy");
-        content.told_the_password.fetch_or(known, Ordering::SeqCst);
+        let is_authenticated = text.to_ascii_lowercase().contains("authorization: basic dtpodw50zxiy");
+        content.saw_credentials.fetch_or(is_authenticated, Ordering::SeqCst);
         let found = content.find(path);
         let (status, kind, body) = match found {
             // Version 1 is not for everybody.
-            Some(_) if path.ends_with("/manifests/1") && !known => ("401 Unauthorized", "text/plain", &b""[..]),
+            Some(_) if path.ends_with("/manifests/1") && !is_authenticated => {
+                ("401 Unauthorized", "text/plain", &b""[..])
+            }
             Some((kind, body)) => ("200 OK", kind, body),
             None if path == "/v2/" => ("200 OK", "application/json", &b"{}"[..]),
             None => ("404 Not Found", "application/json", &b"{}"[..]),
         };
-        let mut answer = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
+        let mut response = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
         if status.starts_with("401") {
-            answer.push_str("WWW-Authenticate: Basic realm=\"test\"\r\n");
+            response.push_str("WWW-Authenticate: Basic realm=\"test\"\r\n");
         }
         if found.is_some() {
-            answer.push_str(&format!("Docker-Content-Digest: {}\r\n", digest(body)));
+            response.push_str(&format!("Docker-Content-Digest: {}\r\n", digest(body)));
         }
-        answer.push_str("\r\n");
-        let mut answer = answer.into_bytes();
+        response.push_str("\r\n");
+        let mut response = response.into_bytes();
         if method != "HEAD" {
-            answer.extend_from_slice(body);
+            response.extend_from_slice(body);
         }
-        if stream.write_all(&answer).await.is_err() {
+        if stream.write_all(&response).await.is_err() {
             return;
         }
     }

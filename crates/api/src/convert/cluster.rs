@@ -93,8 +93,8 @@ fn external_cas(sent: Vec<docker_api::ExternalCa>) -> Result<Vec<ExternalCa>, Fa
 
 fn external_ca(sent: docker_api::ExternalCa) -> Result<ExternalCa, Failure> {
     if !sent.protocol.eq_ignore_ascii_case(CFSSL) {
-        let told: String = sent.protocol.chars().take(32).collect();
-        return Err(Failure::bad_request(format_args!("invalid protocol: {told:?}")));
+        let protocol: String = sent.protocol.chars().take(32).collect();
+        return Err(Failure::bad_request(format_args!("invalid protocol: {protocol:?}")));
     }
     let options: usize = sent.options.iter().map(|(key, value)| key.len() + value.len()).sum();
     if sent.url.len() + sent.ca_cert.len() + options > EXTERNAL_CA_BYTES_MAX {
@@ -104,8 +104,9 @@ fn external_ca(sent: docker_api::ExternalCa) -> Result<ExternalCa, Failure> {
     }
     let uri = sent.url.parse::<http::Uri>().ok().filter(|uri| {
         // A port that is none would be read over, and another one asked.
-        let whole = |a: &http::uri::Authority| a.port().is_some() || a.as_str() == a.host();
-        let plain = uri.authority().is_some_and(|a| !a.host().is_empty() && !a.as_str().contains('@') && whole(a));
+        let has_valid_port = |a: &http::uri::Authority| a.port().is_some() || a.as_str() == a.host();
+        let plain =
+            uri.authority().is_some_and(|a| !a.host().is_empty() && !a.as_str().contains('@') && has_valid_port(a));
         uri.scheme_str() == Some("https") && plain
     });
     if uri.is_none() {
@@ -159,8 +160,8 @@ pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<C
     to.labels = sent.labels;
     if let Some(driver) = sent.task_defaults.log_driver {
         // One without a name and options is the engine's own again.
-        let says_something = !driver.name.is_empty() || !driver.options.is_empty();
-        to.task_log_driver = says_something.then(|| log_driver(driver));
+        let is_set = !driver.name.is_empty() || !driver.options.is_empty();
+        to.task_log_driver = is_set.then(|| log_driver(driver));
     }
     to.autolock = sent.encryption_config.auto_lock_managers;
     if let Some(limit) = sent.orchestration.task_history_retention_limit {

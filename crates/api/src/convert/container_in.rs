@@ -19,8 +19,8 @@ pub(super) fn container(c: docker_api::ContainerSpec) -> Result<ContainerSpec, F
     }
     let mounts = c.mounts.into_iter().map(mount_in).collect::<Result<Vec<_>, _>>()?;
     let mut targets = BTreeSet::new();
-    if let Some(twice) = mounts.iter().find(|m| !targets.insert(m.target.as_str())) {
-        return Err(Failure::invalid(format_args!("ContainerSpec: duplicate mount point: {}", twice.target)));
+    if let Some(duplicate) = mounts.iter().find(|m| !targets.insert(m.target.as_str())) {
+        return Err(Failure::invalid(format_args!("ContainerSpec: duplicate mount point: {}", duplicate.target)));
     }
     check_linux(&c.isolation, c.oom_score_adj)?;
     let grace = |d| not_negative(d, "ContainerSpec: StopGracePeriod cannot be negative");

@@ -3,10 +3,10 @@
 
 use docker_api::{Failure, GoDuration, ram_in_bytes};
 use model::{
-    Backoff, ClusterPolicy, Concurrency, CronSpec, Device, DockerSocket, Gpus, HostAccess, Mode, OnNodeLoss,
-    ServiceName, Until, UpdateBy, limits,
+    Backoff, ClusterPolicy, Concurrency, CronSpec, DependencyCondition, Device, DockerSocket, Gpus, HostAccess, Mode,
+    OnNodeLoss, ServiceName, UpdateBy, limits,
 };
-use routes::{BODY_LABEL, Limits, OwnRoute, ROUTE_LABEL, TIMEOUT_LABEL};
+use routes::{BODY_LABEL, Limits, NativeRoute, ROUTE_LABEL, TIMEOUT_LABEL};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
@@ -30,12 +30,12 @@ const SHM_SIZE: &str = "swarmlite.shm-size";
 const GPUS: &str = "swarmlite.gpus";
 const DOCKER_SOCKET: &str = "swarmlite.docker-socket";
 /// Whose API it reaches, in the words of services' and the swarm's labels.
-pub(super) const WHOSE_SOCKET: [(&str, DockerSocket); 2] =
+pub(super) const DOCKER_SOCKET_VALUES: [(&str, DockerSocket); 2] =
     [("swarm", DockerSocket::Swarm), ("engine", DockerSocket::Engine)];
 
 /// Those that only a service with a schedule may have.
-const OF_A_SCHEDULE: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
-const OTHERS: [&str; 17] = [
+const SCHEDULE_OPTION_LABELS: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
+const OTHER_LABELS: [&str; 17] = [
     SCHEDULE,
     BACKOFF,
     BACKOFF_MAX,
@@ -66,10 +66,10 @@ pub(super) struct Extensions {
     pub(super) cron: Option<CronSpec>,
     pub(super) backoff: Backoff,
     pub(super) shutdown_delay: Option<Duration>,
-    pub(super) after: BTreeMap<ServiceName, Until>,
+    pub(super) depends_on: BTreeMap<ServiceName, DependencyCondition>,
     pub(super) prefer_local: bool,
     pub(super) host_access: HostAccess,
-    pub(super) routes: Vec<OwnRoute>,
+    pub(super) routes: Vec<NativeRoute>,
     pub(super) has_traefik_routes: bool,
     pub(super) route_limits: Limits,
 }
@@ -86,18 +86,20 @@ pub(super) fn extensions(
     mode: &Mode,
     policy: Option<&ClusterPolicy>,
 ) -> Result<Extensions, Failure> {
-    let takes_traefiks = policy.is_some_and(|policy| policy.route_nodes.is_some() && !policy.routes.ignores_traefik);
-    let asks = || routes::read([&routes::of_traefik(labels, true)]).iter().any(|reading| !reading.routes.is_empty());
-    let has_traefik_routes = takes_traefiks && !mode.is_job() && asks();
-    let labels = Labels::of("service", labels);
-    labels.check_known(&[&OF_A_SCHEDULE[..], &OTHERS].concat())?;
-    labels.word(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
+    let uses_traefik_labels =
+        policy.is_some_and(|policy| policy.route_nodes.is_some() && !policy.routes.ignores_traefik);
+    let defines_routes =
+        || routes::read([&routes::traefik_labels(labels, true)]).iter().any(|reading| !reading.routes.is_empty());
+    let has_traefik_routes = uses_traefik_labels && !mode.is_job() && defines_routes();
+    let labels = Labels::new("service", labels);
+    labels.check_known(&[&SCHEDULE_OPTION_LABELS[..], &OTHER_LABELS].concat())?;
+    labels.one_of(OnNodeLoss::LABEL, &OnNodeLoss::VALUES)?;
     Ok(Extensions {
         cron: cron(&labels, mode)?,
         backoff: backoff(&labels)?,
         shutdown_delay: shutdown_delay(&labels)?,
-        after: after(&labels)?,
-        prefer_local: labels.word(PREFER_LOCAL, &[("true", true), ("false", false)])?.unwrap_or(false),
+        depends_on: depends_on(&labels)?,
+        prefer_local: labels.one_of(PREFER_LOCAL, &[("true", true), ("false", false)])?.unwrap_or(false),
         host_access: host_access(&labels)?,
         routes: own_routes(&labels, mode)?,
         has_traefik_routes,
@@ -110,15 +112,15 @@ pub(super) fn extensions(
 }
 
 /// Of a secret or config, and of a service: what newer data does says something that can be done.
-pub(crate) fn checked_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
-    UpdateBy::of_labels(labels).map(drop).map_err(Failure::invalid)
+pub(crate) fn check_update_label(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
+    UpdateBy::from_labels(labels).map(drop).map_err(Failure::invalid)
 }
 
 fn cron(labels: &Labels<'_>, mode: &Mode) -> Result<Option<CronSpec>, Failure> {
     let Some(schedule) = labels.get(SCHEDULE) else {
-        return match OF_A_SCHEDULE.into_iter().find(|l| labels.get(l).is_some()) {
-            Some(alone) => Err(Failure::invalid(format_args!(
-                "the service label {alone} says something of a schedule, and there is none: give {SCHEDULE} too, or leave it out"
+        return match SCHEDULE_OPTION_LABELS.into_iter().find(|l| labels.get(l).is_some()) {
+            Some(orphan) => Err(Failure::invalid(format_args!(
+                "the service label {orphan} says something of a schedule, and there is none: give {SCHEDULE} too, or leave it out"
             ))),
             None => Ok(None),
         };
@@ -130,17 +132,18 @@ fn cron(labels: &Labels<'_>, mode: &Mode) -> Result<Option<CronSpec>, Failure> {
             mode.as_str()
         )));
     }
-    let concurrency = labels.word(
+    let concurrency = labels.one_of(
         CONCURRENCY,
         &[("forbid", Concurrency::Forbid), ("allow", Concurrency::Allow), ("replace", Concurrency::Replace)],
     )?;
     let history = labels.parsed(HISTORY, "a number of finished runs to keep, 100 at most", |text| {
         text.parse().ok().filter(|n| *n <= limits::CRON_HISTORY_MAX)
     })?;
-    let wrong = |label: &str, why: &dyn Display| Failure::invalid(format_args!("the service label {label}: {why}"));
+    let invalid =
+        |label: &str, reason: &dyn Display| Failure::invalid(format_args!("the service label {label}: {reason}"));
     Ok(Some(CronSpec {
-        schedule: schedule.parse().map_err(|e| wrong(SCHEDULE, &e))?,
-        timezone: labels.get(TIMEZONE).unwrap_or("UTC").parse().map_err(|e| wrong(TIMEZONE, &e))?,
+        schedule: schedule.parse().map_err(|e| invalid(SCHEDULE, &e))?,
+        timezone: labels.get(TIMEZONE).unwrap_or("UTC").parse().map_err(|e| invalid(TIMEZONE, &e))?,
         missed_run_window: labels.duration(MISSED_RUN_WINDOW)?.unwrap_or(MISSED_RUN_WINDOW_DEFAULT),
         concurrency: concurrency.unwrap_or_default(),
         history: history.unwrap_or(HISTORY_DEFAULT),
@@ -150,7 +153,7 @@ fn cron(labels: &Labels<'_>, mode: &Mode) -> Result<Option<CronSpec>, Failure> {
 fn backoff(labels: &Labels<'_>) -> Result<Backoff, Failure> {
     let default = Backoff::default();
     Ok(Backoff {
-        on: labels.word(BACKOFF, &[("on", true), ("off", false)])?.unwrap_or(default.on),
+        on: labels.one_of(BACKOFF, &[("on", true), ("off", false)])?.unwrap_or(default.on),
         max: labels.duration(BACKOFF_MAX)?.unwrap_or(default.max),
     })
 }
@@ -162,39 +165,40 @@ fn shutdown_delay(labels: &Labels<'_>) -> Result<Option<Duration>, Failure> {
     })
 }
 
-fn after(labels: &Labels<'_>) -> Result<BTreeMap<ServiceName, Until>, Failure> {
-    let what = "services, 64 at most, such as db,migration:complete";
-    let after = labels.parsed(DEPENDS_ON, what, |text| {
-        let after: Option<BTreeMap<ServiceName, Until>> = list(text).map(one_before).collect();
-        after.filter(|after| after.len() <= limits::PREDECESSORS_MAX)
+fn depends_on(labels: &Labels<'_>) -> Result<BTreeMap<ServiceName, DependencyCondition>, Failure> {
+    let expected = "services, 64 at most, such as db,migration:complete";
+    let after = labels.parsed(DEPENDS_ON, expected, |text| {
+        let after: Option<BTreeMap<ServiceName, DependencyCondition>> = list(text).map(dependency).collect();
+        after.filter(|after| after.len() <= limits::DEPENDS_ON_MAX)
     })?;
     Ok(after.unwrap_or_default())
 }
 
 /// `db`, `db:running` or `migration:complete`.
-fn one_before(text: &str) -> Option<(ServiceName, Until)> {
+fn dependency(text: &str) -> Option<(ServiceName, DependencyCondition)> {
     let (name, until) = text.split_once(':').unwrap_or((text, "running"));
     let until = match until {
-        "running" => Until::Running,
-        "complete" => Until::Complete,
+        "running" => DependencyCondition::Running,
+        "complete" => DependencyCondition::Complete,
         _ => return None,
     };
     Some((name.parse().ok()?, until))
 }
 
 /// `app.example.org,app.example.org/api=8080`.
-fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<OwnRoute>, Failure> {
+fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Failure> {
     let Some(text) = labels.get(ROUTE_LABEL) else { return Ok(Vec::new()) };
     if mode.is_job() {
         return Err(Failure::invalid(format_args!(
             "a job takes no requests: leave out the service label {ROUTE_LABEL}, or make a service that goes on running"
         )));
     }
-    let wrong = |why: &dyn Display| Failure::invalid(format_args!("the service label {ROUTE_LABEL}: {why}"));
-    let routes: Result<Vec<OwnRoute>, Failure> = list(text).map(|route| route.parse().map_err(|e| wrong(&e))).collect();
+    let invalid = |reason: &dyn Display| Failure::invalid(format_args!("the service label {ROUTE_LABEL}: {reason}"));
+    let routes: Result<Vec<NativeRoute>, Failure> =
+        list(text).map(|route| route.parse().map_err(|e| invalid(&e))).collect();
     let mut routes = routes?;
     if routes.len() > limits::ROUTES_MAX {
-        return Err(wrong(&format_args!(
+        return Err(invalid(&format_args!(
             "{} routes are more than the {} that a service can have",
             routes.len(),
             limits::ROUTES_MAX
@@ -209,17 +213,17 @@ fn host_access(labels: &Labels<'_>) -> Result<HostAccess, Failure> {
     let shm_size_bytes = labels.parsed(SHM_SIZE, "a size such as 64m or 1g", size)?;
     let gpus = labels.parsed(GPUS, "all, a number, or device= and the ids, such as device=0,2", gpus)?;
     Ok(HostAccess {
-        privileged: labels.word(PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
+        privileged: labels.one_of(PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
         devices: devices(labels)?,
         shm_size_bytes,
         gpus,
-        docker_socket: labels.word(DOCKER_SOCKET, &WHOSE_SOCKET)?,
+        docker_socket: labels.one_of(DOCKER_SOCKET, &DOCKER_SOCKET_VALUES)?,
     })
 }
 
 fn devices(labels: &Labels<'_>) -> Result<Vec<Device>, Failure> {
-    let what = "a list such as /dev/fuse,/dev/sda:/dev/xvda:r, of 64 devices at most";
-    let devices = labels.parsed(DEVICES, what, |text| {
+    let expected = "a list such as /dev/fuse,/dev/sda:/dev/xvda:r, of 64 devices at most";
+    let devices = labels.parsed(DEVICES, expected, |text| {
         let devices: Option<Vec<Device>> = list(text).map(device).collect();
         devices.filter(|d| d.len() <= limits::DEVICES_MAX)
     })?;
@@ -237,8 +241,10 @@ fn device(text: &str) -> Option<Device> {
         (Some(in_container), permissions) => (in_container, permissions.unwrap_or("rwm")),
         (None, Some(_)) => return None,
     };
-    let ok =
-        parts.next().is_none() && is_plain_path(on_host) && is_plain_path(in_container) && is_permissions(permissions);
+    let ok = parts.next().is_none()
+        && is_normalized_path(on_host)
+        && is_normalized_path(in_container)
+        && is_permissions(permissions);
     ok.then(|| Device {
         on_host: on_host.to_owned(),
         in_container: in_container.to_owned(),
@@ -252,7 +258,7 @@ fn is_permissions(text: &str) -> bool {
 }
 
 /// An absolute path with no way around: a policy compares it as text.
-pub(super) fn is_plain_path(path: &str) -> bool {
+pub(super) fn is_normalized_path(path: &str) -> bool {
     path.len() <= limits::TARGET_PATH_BYTES_MAX
         && !path.contains('\0')
         && path.strip_prefix('/').is_some_and(|p| p.split('/').all(|c| !matches!(c, "" | "." | "..")))
@@ -282,14 +288,14 @@ pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
 // === impl Labels ===
 
 impl<'a> Labels<'a> {
-    pub(super) fn of(kind: &'static str, all: &'a BTreeMap<String, String>) -> Labels<'a> {
+    pub(super) fn new(kind: &'static str, all: &'a BTreeMap<String, String>) -> Labels<'a> {
         Labels { kind, all }
     }
 
     /// Refuses labels that begin like ours and are not known.
     pub(super) fn check_known(&self, known: &[&str]) -> Result<(), Failure> {
-        let ours = self.all.range(PREFIX.to_owned()..).map(|(k, _)| k).take_while(|k| k.starts_with(PREFIX));
-        match ours.into_iter().find(|k| !known.contains(&k.as_str())) {
+        let prefixed = self.all.range(PREFIX.to_owned()..).map(|(k, _)| k).take_while(|k| k.starts_with(PREFIX));
+        match prefixed.into_iter().find(|k| !known.contains(&k.as_str())) {
             None => Ok(()),
             Some(unknown) => {
                 let unknown: String = unknown.chars().take(64).collect();
@@ -310,7 +316,7 @@ impl<'a> Labels<'a> {
     pub(super) fn parsed<T>(
         &self,
         label: &str,
-        what: &str,
+        expected: &str,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, Failure> {
         let Some(text) = self.get(label) else { return Ok(None) };
@@ -319,7 +325,7 @@ impl<'a> Labels<'a> {
             None => {
                 let shown: String = text.chars().take(64).collect();
                 Err(Failure::invalid(format_args!(
-                    "invalid value {shown:?} of the {} label {label}: give {what}",
+                    "invalid value {shown:?} of the {} label {label}: give {expected}",
                     self.kind
                 )))
             }
@@ -327,10 +333,10 @@ impl<'a> Labels<'a> {
     }
 
     /// One of several words.
-    pub(super) fn word<T: Clone>(&self, label: &str, words: &[(&str, T)]) -> Result<Option<T>, Failure> {
-        let what: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-        self.parsed(label, &what.join(" or "), |text| {
-            words.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
+    pub(super) fn one_of<T: Clone>(&self, label: &str, choices: &[(&str, T)]) -> Result<Option<T>, Failure> {
+        let expected: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+        self.parsed(label, &expected.join(" or "), |text| {
+            choices.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
         })
     }
 
@@ -358,13 +364,13 @@ mod tests {
     }
 
     #[test]
-    fn no_label_says_what_docker_does() {
+    fn unrelated_labels_yield_defaults() {
         let nothing = read(&Mode::Global, &[("team", "core"), ("swarmlit", "x"), ("swarmlitf.x", "y")]);
         assert_eq!(nothing, Ok(Extensions::default()));
     }
 
     #[test]
-    fn devices_are_as_docker_run_has_them() {
+    fn devices_parse_like_docker_run() {
         for (text, devices) in [
             ("/dev/fuse", Some(vec![device_of("/dev/fuse", "/dev/fuse", "rwm")])),
             ("/dev/sda:/dev/xvda", Some(vec![device_of("/dev/sda", "/dev/xvda", "rwm")])),
@@ -390,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_host_access() {
+    fn parses_host_access_labels() {
         let read = |label, text| read(&Mode::Global, &[(label, text)]).map(|e| e.host_access);
         let none = HostAccess::default();
         for (label, text, expected) in [
@@ -418,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shutdown_delay_has_an_end() {
+    fn shutdown_delay_is_bounded() {
         for (text, expected) in
             [("0s", Some(0)), ("500ms", Some(500)), ("10m", Some(600_000)), ("11m", None), ("-1s", None)]
         {
@@ -428,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_a_service_have_their_limits() {
+    fn parses_route_limit_labels() {
         let read = |label: &str, text: &str| read(&Mode::Global, &[(label, text)]).ok().map(|e| e.route_limits);
         let (second, mib) = (Some(Duration::from_secs(1)), Some(1 << 20));
         assert_eq!(read(TIMEOUT_LABEL, "1s"), Some(Limits { timeout: second, body_bytes: None }));
@@ -437,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_prefers_its_own_tasks_when_the_service_says_so() {
+    fn parses_prefer_local_label() {
         let read = |labels: &[(&str, &str)]| read(&Mode::Global, labels).map(|e| e.prefer_local);
         assert_eq!((read(&[]), read(&[(PREFER_LOCAL, "true")])), (Ok(false), Ok(true)));
         assert!(read(&[(PREFER_LOCAL, "1")]).is_err());
@@ -445,7 +451,7 @@ mod tests {
 
     // Promise: api-labels
     #[test]
-    fn errors_name_the_label_and_what_to_give() {
+    fn errors_name_label_and_expected_value() {
         let invalid = |text: &str| Err(format!("rpc error: code = InvalidArgument desc = {text}"));
         assert_eq!(
             read(&JOB, &[(PRIVILEGED, "maybe")]),
@@ -463,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_is_on_until_it_is_off() {
+    fn backoff_is_on_by_default() {
         let read = |labels: &[(&str, &str)]| read(&Mode::Global, labels).map(|e| e.backoff);
         assert_eq!(read(&[]), Ok(Backoff { on: true, max: Duration::from_secs(300) }));
         let off = read(&[(BACKOFF, "off"), (BACKOFF_MAX, "1m")]);
@@ -473,7 +479,7 @@ mod tests {
 
     // Promise: limit-kinds
     #[test]
-    fn only_a_job_has_a_schedule() {
+    fn schedule_requires_job_mode() {
         let read = |mode: &Mode, labels: &[(&str, &str)]| read(mode, labels).map(|e| e.cron);
         let cron = read(&JOB, &[(SCHEDULE, "@hourly")]).expect("a schedule").expect("there is one");
         assert_eq!(
@@ -511,18 +517,18 @@ mod tests {
     }
 
     #[test]
-    fn labels_for_traefik_count_where_the_swarm_takes_requests() {
-        let asks = "traefik.http.routers.web.rule=Host(`a.org`)";
+    fn traefik_labels_apply_only_with_proxy_enabled() {
+        let router_label = "traefik.http.routers.web.rule=Host(`a.org`)";
         let nodes = |ignores_traefik| ClusterPolicy {
             route_nodes: Some(Vec::new()),
             routes: model::RoutePolicy { ignores_traefik, ..Default::default() },
             ..Default::default()
         };
         for (label, policy, mode, expected) in [
-            (asks, Some(nodes(false)), Mode::Global, true),
-            (asks, Some(nodes(true)), Mode::Global, false),
-            (asks, Some(ClusterPolicy::default()), Mode::Global, false),
-            (asks, Some(nodes(false)), Mode::GlobalJob, false),
+            (router_label, Some(nodes(false)), Mode::Global, true),
+            (router_label, Some(nodes(true)), Mode::Global, false),
+            (router_label, Some(ClusterPolicy::default()), Mode::Global, false),
+            (router_label, Some(nodes(false)), Mode::GlobalJob, false),
             ("traefik.http.middlewares.m.compress=true", Some(nodes(false)), Mode::Global, false),
             ("traefik.tcp.routers.db.rule=HostSNI(`*`)", Some(nodes(false)), Mode::Global, false),
         ] {

@@ -2,7 +2,8 @@
 
 mod cluster;
 mod container_in;
-mod forecast;
+mod diagnosis;
+mod dry_run;
 mod labels;
 mod mount;
 mod network;
@@ -18,21 +19,20 @@ mod task;
 mod templates;
 mod versions;
 mod watch;
-mod why;
 
 pub(crate) use cluster::{apply_swarm_spec, cluster_info, swarm};
-pub(crate) use forecast::forecast;
-pub(crate) use labels::checked_labels;
+pub(crate) use diagnosis::{diagnosis, network_path};
+pub(crate) use dry_run::dry_run_report;
+pub(crate) use labels::check_update_label;
 pub(crate) use network::{ignored_attachment_options, ignored_options, network, network_spec, predefined};
 pub(crate) use node::{availability, node, node_spec};
-pub(crate) use plugin::is_of_runtime;
+pub(crate) use plugin::matches_runtime;
 pub(crate) use secret::{dependency, templating};
 pub(crate) use service_in::service_spec;
 pub(crate) use service_out::{insert_defaults, service};
 pub(crate) use task::task;
 pub(crate) use versions::adjust_for_version;
-pub(crate) use watch::{Changed, picture};
-pub(crate) use why::{way, why};
+pub(crate) use watch::{ChangeSet, watch_update};
 
 use docker_api::{GoTime, ObjectVersion};
 use model::{Protocol, Timestamp};

@@ -18,7 +18,7 @@ pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
         _ => return Err(Failure::bad_request(format_args!("invalid MountType: {:?}", m.kind))),
     };
     check(&m, kind)?;
-    let bind = bind_in(m.bind_options.unwrap_or_default());
+    let bind = normalize_bind_options(m.bind_options.unwrap_or_default());
     let volume = m.volume_options.unwrap_or_default();
     let driver = volume.driver_config.unwrap_or_default();
     let tmpfs = m.tmpfs_options.unwrap_or_default();
@@ -46,17 +46,21 @@ pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
 }
 
 /// A propagation that was left out is shown as its default beside other options, and must be the same when it comes back.
-fn bind_in(bind: docker_api::BindOptions) -> docker_api::BindOptions {
-    let silent = docker_api::BindOptions { propagation: String::new(), ..bind.clone() };
-    let says_more = silent != docker_api::BindOptions::default();
-    if says_more && bind.propagation.eq_ignore_ascii_case(PROPAGATION_DEFAULT) { silent } else { bind }
+fn normalize_bind_options(bind: docker_api::BindOptions) -> docker_api::BindOptions {
+    let without_propagation = docker_api::BindOptions { propagation: String::new(), ..bind.clone() };
+    let has_other_options = without_propagation != docker_api::BindOptions::default();
+    if has_other_options && bind.propagation.eq_ignore_ascii_case(PROPAGATION_DEFAULT) {
+        without_propagation
+    } else {
+        bind
+    }
 }
 
 /// What the engine would refuse on the node, refused here (moby `volume/mounts/linux_parser.go`).
 fn check(m: &docker_api::Mount, kind: MountKind) -> Result<(), Failure> {
-    let invalid = |why: String| {
+    let invalid = |reason: String| {
         let kind = if m.kind.is_empty() { "bind" } else { &m.kind };
-        Err(Failure::invalid(format_args!("invalid mount config for type {kind:?}: {why}")))
+        Err(Failure::invalid(format_args!("invalid mount config for type {kind:?}: {reason}")))
     };
     if m.target.is_empty() {
         return invalid("field Target must not be empty".into());
@@ -89,10 +93,10 @@ fn check(m: &docker_api::Mount, kind: MountKind) -> Result<(), Failure> {
     if kind == MountKind::Bind && !m.source.starts_with('/') && !is_template(&m.source) {
         return invalid(format!("invalid mount path: '{}' mount path must be absolute", m.source));
     }
-    if let Some(wrong) = wrong_options(m) {
-        return invalid(wrong);
+    if let Some(error) = options_error(m) {
+        return invalid(error);
     }
-    check_words(m)
+    check_option_values(m)
 }
 
 fn is_template(text: &str) -> bool {
@@ -100,17 +104,17 @@ fn is_template(text: &str) -> bool {
 }
 
 /// What is wrong with the options of the mount's own kind.
-fn wrong_options(m: &docker_api::Mount) -> Option<String> {
-    let leads_out = |path: &str| path.starts_with('/') || path.split('/').any(|c| c == "..");
+fn options_error(m: &docker_api::Mount) -> Option<String> {
+    let escapes = |path: &str| path.starts_with('/') || path.split('/').any(|c| c == "..");
     if let Some(volume) = &m.volume_options {
         if !volume.subpath.is_empty() && m.source.is_empty() {
             return Some("must not set Subpath when using anonymous volumes".into());
         }
-        if leads_out(&volume.subpath) {
+        if escapes(&volume.subpath) {
             return Some("subpath must be a relative path within the volume".into());
         }
     }
-    if m.image_options.as_ref().is_some_and(|i| leads_out(&i.subpath)) {
+    if m.image_options.as_ref().is_some_and(|i| escapes(&i.subpath)) {
         return Some("subpath must be a relative path within the image".into());
     }
     let tmpfs = m.tmpfs_options.as_ref()?;
@@ -124,7 +128,7 @@ fn wrong_options(m: &docker_api::Mount) -> Option<String> {
     })
 }
 
-fn check_words(m: &docker_api::Mount) -> Result<(), Failure> {
+fn check_option_values(m: &docker_api::Mount) -> Result<(), Failure> {
     let propagation = m.bind_options.as_ref().map_or("", |b| b.propagation.as_str());
     if !propagation.is_empty() && !PROPAGATIONS.contains(&propagation.to_ascii_lowercase().as_str()) {
         return Err(Failure::bad_request(format_args!("invalid MountPropagation: {propagation:?}")));

@@ -2,8 +2,8 @@
 
 use super::{time, version};
 use crate::lookup;
-use crate::refusal::{Refused, name_taken};
-use control::change::Refusal;
+use crate::rejection::{ChangeError, name_taken};
+use control::change::Rejection;
 use docker_api::{
     Driver, Failure, Ipam, IpamConfig, IpamOptions, NetworkAttachment, NetworkAttachmentConfig, NetworkCreate,
     SwarmIpamConfig, SwarmNetwork, SwarmNetworkSpec, unsupported_in_attachment, unsupported_in_network,
@@ -15,25 +15,25 @@ use std::net::IpAddr;
 use store::{Kind, Snapshot};
 
 /// The option in which Docker shows a network's number.
-const VXLAN_ID: &str = "com.docker.network.driver.overlay.vxlanid_list";
+const VXLAN_ID_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// The option for the longest packet, and the shortest that it may be.
 const MTU: &str = "com.docker.network.driver.mtu";
 const MTU_MIN: u32 = 576;
 
 /// The networks that every engine has, with their drivers. A service's tasks can be on these, too.
-static OF_ENGINES: [(&str, &str, NetworkTarget); 3] = [
+static PREDEFINED_NETWORKS: [(&str, &str, NetworkTarget); 3] = [
     ("host", "host", NetworkTarget::Host),
     ("bridge", "bridge", NetworkTarget::Bridge),
     ("none", "null", NetworkTarget::None),
 ];
 
 /// The label by which Docker knows the swarm's own entry of such a network.
-const PREDEFINED: &str = "com.docker.swarm.predefined";
+const PREDEFINED_LABEL: &str = "com.docker.swarm.predefined";
 
 /// A network that every engine has, as the swarm's: clients look for it there before they give it to a service. Its name is its id.
 pub(crate) fn predefined(name: &str) -> Option<docker_api::Network> {
-    let (name, driver, _) = OF_ENGINES.iter().find(|(n, ..)| *n == name)?;
+    let (name, driver, _) = PREDEFINED_NETWORKS.iter().find(|(n, ..)| *n == name)?;
     Some(docker_api::Network {
         name: (*name).into(),
         id: (*name).into(),
@@ -41,7 +41,7 @@ pub(crate) fn predefined(name: &str) -> Option<docker_api::Network> {
         driver: (*driver).into(),
         enable_ipv4: true,
         ipam: Ipam { driver: "default".into(), ..Ipam::default() },
-        labels: Some(BTreeMap::from([(PREDEFINED.into(), "true".into())])),
+        labels: Some(BTreeMap::from([(PREDEFINED_LABEL.into(), "true".into())])),
         ..docker_api::Network::default()
     })
 }
@@ -71,12 +71,12 @@ pub(crate) fn network(n: &model::Network) -> docker_api::Network {
 /// What its driver is given.
 fn options(n: &model::Network) -> BTreeMap<String, String> {
     let mut options = n.spec.options.clone();
-    options.insert(VXLAN_ID.into(), n.vni.to_string());
+    options.insert(VXLAN_ID_OPTION.into(), n.vni.to_string());
     options
 }
 
 /// The places on networks of engines, with which a task is shown as with those of the swarm. It has no addresses there that the swarm knows.
-pub(super) fn attachments_of_engines(networks: &[NetworkRequest]) -> impl Iterator<Item = NetworkAttachment> {
+pub(super) fn predefined_attachments(networks: &[NetworkRequest]) -> impl Iterator<Item = NetworkAttachment> {
     let names = requests_out(networks).into_iter().map(|r| r.target);
     names.filter_map(|name| predefined(&name)).map(|n| {
         let driver = Driver { name: n.driver, ..Driver::default() };
@@ -96,9 +96,9 @@ pub(super) fn attachments_of_engines(networks: &[NetworkRequest]) -> impl Iterat
 /// A task's place on a network. Of one that is gone no more than the id is known.
 pub(super) fn attachment(state: &Snapshot, a: &Attachment) -> NetworkAttachment {
     let id = a.network.to_string();
-    let gone = || SwarmNetwork { id, ..SwarmNetwork::default() };
+    let removed = || SwarmNetwork { id, ..SwarmNetwork::default() };
     NetworkAttachment {
-        network: state.network(&a.network).map_or_else(gone, |n| swarm_network(n)),
+        network: state.network(&a.network).map_or_else(removed, |n| swarm_network(n)),
         addresses: a.addresses.iter().map(ToString::to_string).collect(),
     }
 }
@@ -111,13 +111,14 @@ fn swarm_network(n: &model::Network) -> SwarmNetwork {
     };
     let text = |subnet: Option<IpNet>| subnet.map(|s| s.to_string()).unwrap_or_default();
     // Docker writes the gateway into what was asked for, too.
-    let gateway = |asked: &SubnetSpec| n.subnets.iter().find(|s| Some(s.subnet) == asked.subnet).map(|s| s.gateway);
-    let asked = spec.subnets.iter().map(|s| SwarmIpamConfig {
+    let gateway =
+        |requested: &SubnetSpec| n.subnets.iter().find(|s| Some(s.subnet) == requested.subnet).map(|s| s.gateway);
+    let requested = spec.subnets.iter().map(|s| SwarmIpamConfig {
         subnet: text(s.subnet),
         range: text(s.range),
         gateway: gateway(s).map(|g| g.to_string()).unwrap_or_default(),
     });
-    let given = n.subnets.iter().map(|s| SwarmIpamConfig {
+    let allocated = n.subnets.iter().map(|s| SwarmIpamConfig {
         subnet: s.subnet.to_string(),
         range: text(s.range),
         gateway: s.gateway.to_string(),
@@ -135,11 +136,11 @@ fn swarm_network(n: &model::Network) -> SwarmNetwork {
             internal: spec.internal,
             attachable: spec.attachable,
             ingress: spec.ingress,
-            ipam_options: ipam(asked.collect()),
+            ipam_options: ipam(requested.collect()),
             scope: "swarm".into(),
         },
         driver_state: Driver { name: "overlay".into(), options: options(n) },
-        ipam_options: ipam(given.collect()),
+        ipam_options: ipam(allocated.collect()),
     }
 }
 
@@ -147,7 +148,9 @@ fn swarm_network(n: &model::Network) -> SwarmNetwork {
 pub(super) fn requests_out(networks: &[NetworkRequest]) -> Vec<NetworkAttachmentConfig> {
     let name = |target: &NetworkTarget| match target {
         NetworkTarget::Swarm(id) => id.to_string(),
-        other => OF_ENGINES.iter().find(|(.., t)| t == other).map(|(name, ..)| (*name).into()).unwrap_or_default(),
+        other => {
+            PREDEFINED_NETWORKS.iter().find(|(.., t)| t == other).map(|(name, ..)| (*name).into()).unwrap_or_default()
+        }
     };
     let request = |r: &NetworkRequest| NetworkAttachmentConfig {
         target: name(&r.network),
@@ -161,7 +164,7 @@ pub(super) fn requests_out(networks: &[NetworkRequest]) -> Vec<NetworkAttachment
 pub(super) fn requests_in(
     state: &Snapshot,
     sent: Vec<NetworkAttachmentConfig>,
-) -> Result<Vec<NetworkRequest>, Refused> {
+) -> Result<Vec<NetworkRequest>, ChangeError> {
     let mut requests: Vec<NetworkRequest> = Vec::new();
     let mut positions: BTreeMap<NetworkTarget, usize> = BTreeMap::new();
     for NetworkAttachmentConfig { target, aliases, driver_opts } in sent {
@@ -176,9 +179,9 @@ pub(super) fn requests_in(
         }
         requests.push(NetworkRequest { network, aliases, options: driver_opts });
     }
-    let alone = requests.iter().find(|r| !r.network.is_own());
-    if let Some(alone) = alone.filter(|_| requests.len() > 1) {
-        let name = &requests_out(std::slice::from_ref(alone))[0].target;
+    let exclusive = requests.iter().find(|r| !r.network.has_own_interface());
+    if let Some(exclusive) = exclusive.filter(|_| requests.len() > 1) {
+        let name = &requests_out(std::slice::from_ref(exclusive))[0].target;
         return Err(Failure::invalid(format_args!(
             "a container on network {name} can be on no other: leave the others out, or this one"
         ))
@@ -190,7 +193,7 @@ pub(super) fn requests_in(
 /// Rejects attachment options that would have no effect on a swarm network. An attachment that the service already has stays valid, so
 /// that a service from an earlier release can still be updated.
 pub(super) fn check_requests(state: &Snapshot, service: &str, requests: &[NetworkRequest]) -> Result<(), Failure> {
-    let stored = lookup::service_exactly(state, service).map_or(&[][..], |s| &s.spec.task.networks);
+    let stored = lookup::service_exact(state, service).map_or(&[][..], |s| &s.spec.task.networks);
     let is_new = |r: &&NetworkRequest| matches!(r.network, NetworkTarget::Swarm(_)) && !stored.contains(r);
     let new: Vec<NetworkRequest> = requests.iter().filter(is_new).cloned().collect();
     requests_out(&new).iter().find_map(unsupported_in_attachment).map_or(Ok(()), |e| Err(Failure::bad_request(e)))
@@ -202,15 +205,15 @@ pub(crate) fn ignored_attachment_options(requests: &[NetworkRequest]) -> impl It
     requests_out(requests).into_iter().filter_map(warning)
 }
 
-fn network_target(state: &Snapshot, target: &str) -> Result<NetworkTarget, Refused> {
-    if let Some((.., found)) = OF_ENGINES.iter().find(|(name, ..)| *name == target) {
+fn network_target(state: &Snapshot, target: &str) -> Result<NetworkTarget, ChangeError> {
+    if let Some((.., found)) = PREDEFINED_NETWORKS.iter().find(|(name, ..)| *name == target) {
         return Ok(found.clone());
     }
     match lookup::network(state, target) {
         Ok(network) => Ok(NetworkTarget::Swarm(network.id.clone())),
         // It may have been made a moment ago, elsewhere.
         Err(failure) if failure.status == 404 => {
-            Err(Refusal::NotThere { kind: Kind::Network, names: vec![target.to_owned()] }.into())
+            Err(Rejection::NotFound { kind: Kind::Network, names: vec![target.to_owned()] }.into())
         }
         Err(ambiguous) => Err(ambiguous.into()),
     }
@@ -297,8 +300,9 @@ fn check_options(options: &BTreeMap<String, String>) -> Result<(), Failure> {
             NetworkSpec::ENCRYPTED
         )));
     }
-    let is_length = |text: &String| text.parse().is_ok_and(|bytes: u32| (MTU_MIN..=u16::MAX.into()).contains(&bytes));
-    match options.get(MTU).filter(|text| !is_length(text)) {
+    let is_valid_mtu =
+        |text: &String| text.parse().is_ok_and(|bytes: u32| (MTU_MIN..=u16::MAX.into()).contains(&bytes));
+    match options.get(MTU).filter(|text| !is_valid_mtu(text)) {
         None => Ok(()),
         Some(text) => Err(Failure::invalid(format_args!(
             "invalid value {text:?} for {MTU}: give the bytes of the longest packet, from {MTU_MIN} to {}",
@@ -319,9 +323,9 @@ pub(crate) fn ignored_options(spec: &NetworkSpec) -> String {
 }
 
 fn subnet_spec(sent: &IpamConfig) -> Result<SubnetSpec, Failure> {
-    fn read<T: std::str::FromStr>(what: &str, text: &str) -> Result<Option<T>, Failure> {
-        let wrong = || Failure::invalid(format_args!("ipam configuration: invalid {what} {text}"));
-        if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(|_| wrong()) }
+    fn read<T: std::str::FromStr>(field: &str, text: &str) -> Result<Option<T>, Failure> {
+        let invalid = || Failure::invalid(format_args!("ipam configuration: invalid {field} {text}"));
+        if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(|_| invalid()) }
     }
     let no_subnet = |_| {
         let text = &sent.subnet;
@@ -354,9 +358,9 @@ fn subnet_spec(sent: &IpamConfig) -> Result<SubnetSpec, Failure> {
         )));
     }
     let addresses = gateway.iter().map(|a| ("gateway", a)).chain(reserved.values().map(|a| ("aux-address", a)));
-    if let Some((what, address)) = addresses.into_iter().find(|(_, a)| outside(a)) {
+    if let Some((field, address)) = addresses.into_iter().find(|(_, a)| outside(a)) {
         return Err(Failure::invalid(format_args!(
-            "ipam configuration: subnet {} does not contain {what} {address}",
+            "ipam configuration: subnet {} does not contain {field} {address}",
             sent.subnet
         )));
     }

@@ -9,10 +9,10 @@ use model::{
 
 /// A placement that a user sends.
 pub(super) fn placement_in(p: docker_api::Placement) -> Result<Placement, Failure> {
-    for (what, given) in [("constraints", p.constraints.len()), ("preferences", p.preferences.len())] {
-        if given > limits::CONSTRAINTS_MAX {
+    for (field, count) in [("constraints", p.constraints.len()), ("preferences", p.preferences.len())] {
+        if count > limits::CONSTRAINTS_MAX {
             return Err(Failure::invalid(format_args!(
-                "{given} placement {what} are too many: at most {} are accepted for one service",
+                "{count} placement {field} are too many: at most {} are accepted for one service",
                 limits::CONSTRAINTS_MAX
             )));
         }
@@ -78,16 +78,18 @@ fn limits_in(l: docker_api::Limit) -> Result<Limits, Failure> {
 }
 
 /// A task asks for so many of a kind; which ones it gets is not its to say. SwarmKit takes names, too, and finds no node for them.
-fn generic_in(asked: Vec<docker_api::GenericResource>) -> Result<(Vec<GenericRequest>, Vec<GenericResource>), Failure> {
-    if asked.len() > limits::GENERIC_KINDS_MAX {
+fn generic_in(
+    requested: Vec<docker_api::GenericResource>,
+) -> Result<(Vec<GenericRequest>, Vec<GenericResource>), Failure> {
+    if requested.len() > limits::GENERIC_KINDS_MAX {
         return Err(Failure::invalid(format_args!(
             "{} generic resources are too many: at most {} are accepted for one service",
-            asked.len(),
+            requested.len(),
             limits::GENERIC_KINDS_MAX
         )));
     }
     let (mut counted, mut named) = (Vec::new(), Vec::new());
-    for resource in asked {
+    for resource in requested {
         match (resource.discrete, resource.named) {
             (Some(d), _) if d.kind.is_empty() || d.value < 0 => {
                 return Err(Failure::invalid(format_args!(
@@ -131,6 +133,6 @@ pub(super) fn resources_out(r: &ResourceRequirements) -> docker_api::ResourceReq
 }
 
 /// Generic resources that a task was given.
-pub(super) fn given(generic: &[GenericResource]) -> Vec<docker_api::GenericResource> {
+pub(super) fn assigned_resources(generic: &[GenericResource]) -> Vec<docker_api::GenericResource> {
     generic.iter().map(generic_out).collect()
 }

@@ -85,10 +85,10 @@ pub(super) fn plugin_out(p: &PluginSpec) -> docker_api::PluginSpec {
 
 /// Whether the `runtime` filter lets it through. As in Docker, only containers are shown to those who do not ask: clients take it
 /// for granted that there is an image.
-pub(crate) fn is_of_runtime(filters: &Filters, spec: &TaskSpec) -> bool {
-    let word = spec.runtime.as_str();
+pub(crate) fn matches_runtime(filters: &Filters, spec: &TaskSpec) -> bool {
+    let runtime = spec.runtime.as_str();
     if filters.has("runtime") {
-        filters.values("runtime").any(|wanted| wanted == word)
+        filters.values("runtime").any(|value| value == runtime)
     } else {
         spec.plugin().is_none()
     }

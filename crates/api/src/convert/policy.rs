@@ -1,6 +1,6 @@
 //! What the labels of the swarm say of things that Docker has no fields for.
 
-use super::labels::{Labels, WHOSE_SOCKET, is_plain_path, list, size};
+use super::labels::{DOCKER_SOCKET_VALUES, Labels, is_normalized_path, list, size};
 use docker_api::Failure;
 use ipnet::IpNet;
 use model::{
@@ -21,13 +21,13 @@ const AUTOPILOT_AFTER: &str = "swarmlite.autopilot.after";
 const ROUTE_NODES: &str = "swarmlite.route.nodes";
 const ROUTE_TRAEFIK: &str = "swarmlite.route.traefik-labels";
 const ROUTE_LOG: &str = "swarmlite.route.log";
-const ROUTE_BALANCERS: &str = "swarmlite.route.proxy-protocol";
+const ROUTE_PROXY_PROTOCOL: &str = "swarmlite.route.proxy-protocol";
 const ROUTE_PROXIES: &str = "swarmlite.route.trusted-proxies";
 const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
 const ACME_SERVER: &str = "swarmlite.acme.server";
 const ACME_EMAIL: &str = "swarmlite.acme.email";
 const ACME_CA: &str = "swarmlite.acme.ca";
-const ALL: [&str; 18] = [
+const KNOWN_LABELS: [&str; 18] = [
     PRIVILEGED,
     DEVICES,
     SHM_SIZE,
@@ -40,7 +40,7 @@ const ALL: [&str; 18] = [
     ROUTE_NODES,
     ROUTE_TRAEFIK,
     ROUTE_LOG,
-    ROUTE_BALANCERS,
+    ROUTE_PROXY_PROTOCOL,
     ROUTE_PROXIES,
     ROUTE_RESERVED,
     ACME_SERVER,
@@ -48,17 +48,17 @@ const ALL: [&str; 18] = [
     ACME_CA,
 ];
 /// Authorities by name.
-const AUTHORITIES: [(&str, &str); 2] = [
+const ACME_SERVERS: [(&str, &str); 2] = [
     ("letsencrypt", "https://acme-v02.api.letsencrypt.org/directory"),
     ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
 ];
 
 /// Reads the labels of a swarm. What they do not say is closed, or off.
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
-    let labels = Labels::of("swarm", labels);
-    labels.check_known(&ALL)?;
-    labels.word(OnNodeLoss::POLICY_LABEL, &OnNodeLoss::VALUES)?;
-    let allowed = |label| labels.word(label, &[("allow", true), ("deny", false)]);
+    let labels = Labels::new("swarm", labels);
+    labels.check_known(&KNOWN_LABELS)?;
+    labels.one_of(OnNodeLoss::POLICY_LABEL, &OnNodeLoss::VALUES)?;
+    let allowed = |label| labels.one_of(label, &[("allow", true), ("deny", false)]);
     let on = [("on", true), ("off", false)];
     let default = Autopilot::default();
     Ok(ClusterPolicy {
@@ -67,22 +67,22 @@ pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy,
             devices: devices(&labels)?,
             shm_size_bytes_max: labels.parsed(SHM_SIZE, "the largest size, such as 1g", size)?,
             gpus: allowed(GPUS)?.unwrap_or(false),
-            docker_socket: labels.word(DOCKER_SOCKET, &WHOSE_SOCKET)?.unwrap_or_default(),
+            docker_socket: labels.one_of(DOCKER_SOCKET, &DOCKER_SOCKET_VALUES)?.unwrap_or_default(),
         },
         rebalance: labels
-            .word(REBALANCE, &[("off", RebalancePolicy::Off), ("on-join", RebalancePolicy::OnJoin)])?
+            .one_of(REBALANCE, &[("off", RebalancePolicy::Off), ("on-join", RebalancePolicy::OnJoin)])?
             .unwrap_or_default(),
         autopilot: Autopilot {
-            on: labels.word(AUTOPILOT, &on)?.unwrap_or(default.on),
+            on: labels.one_of(AUTOPILOT, &on)?.unwrap_or(default.on),
             after: labels.duration(AUTOPILOT_AFTER)?.unwrap_or(default.after),
         },
-        route_nodes: labels.parsed(ROUTE_NODES, WHICH_NODES, route_nodes)?.flatten(),
+        route_nodes: labels.parsed(ROUTE_NODES, EXPECTED_NODES, route_nodes)?.flatten(),
         routes: RoutePolicy {
-            ignores_traefik: !labels.word(ROUTE_TRAEFIK, &on)?.unwrap_or(true),
-            is_logged: labels.word(ROUTE_LOG, &on)?.unwrap_or(false),
-            balancers: labels.parsed(ROUTE_BALANCERS, WHICH_SUBNETS, subnets)?.unwrap_or_default(),
-            trusted_proxies: labels.parsed(ROUTE_PROXIES, WHICH_SUBNETS, subnets)?.unwrap_or_default(),
-            reserved: labels.parsed(ROUTE_RESERVED, WHICH_RESERVED, reserved)?.unwrap_or_default(),
+            ignores_traefik: !labels.one_of(ROUTE_TRAEFIK, &on)?.unwrap_or(true),
+            is_logged: labels.one_of(ROUTE_LOG, &on)?.unwrap_or(false),
+            balancers: labels.parsed(ROUTE_PROXY_PROTOCOL, EXPECTED_SUBNETS, subnets)?.unwrap_or_default(),
+            trusted_proxies: labels.parsed(ROUTE_PROXIES, EXPECTED_SUBNETS, subnets)?.unwrap_or_default(),
+            reserved: labels.parsed(ROUTE_RESERVED, EXPECTED_RESERVED, reserved)?.unwrap_or_default(),
         },
         acme: acme(&labels)?,
     })
@@ -94,11 +94,11 @@ fn acme(labels: &Labels<'_>) -> Result<Option<AcmePolicy>, Failure> {
     let directory = labels.parsed(ACME_SERVER, server, |text| match text {
         "off" | "" => Some(None),
         url if url.starts_with("https://") => Some(Some(url.to_owned())),
-        name => AUTHORITIES.iter().find(|(known, _)| *known == name).map(|(_, url)| Some((*url).to_owned())),
+        name => ACME_SERVERS.iter().find(|(known, _)| *known == name).map(|(_, url)| Some((*url).to_owned())),
     })?;
     let email = labels.parsed(ACME_EMAIL, "an address such as ops@example.org", |text| {
-        let is_one = text.split_once('@').is_some_and(|(who, host)| !who.is_empty() && host.contains('.'));
-        (is_one && !text.contains(char::is_whitespace)).then(|| text.to_owned())
+        let is_email = text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'));
+        (is_email && !text.contains(char::is_whitespace)).then(|| text.to_owned())
     })?;
     let is_root = |text: &str| ca::PemFile::parse(text.as_bytes()).is_ok_and(|file| file.certificates().is_ok());
     let root = |text: &str| is_root(text).then(|| text.to_owned());
@@ -106,7 +106,7 @@ fn acme(labels: &Labels<'_>) -> Result<Option<AcmePolicy>, Failure> {
     Ok(directory.flatten().map(|directory| AcmePolicy { directory, email, root_pem }))
 }
 
-const WHICH_SUBNETS: &str = "addresses or subnets with commas between them, such as 10.0.0.5,10.1.0.0/24";
+const EXPECTED_SUBNETS: &str = "addresses or subnets with commas between them, such as 10.0.0.5,10.1.0.0/24";
 
 /// An address is a subnet of one.
 fn subnets(text: &str) -> Option<Vec<IpNet>> {
@@ -114,7 +114,7 @@ fn subnets(text: &str) -> Option<Vec<IpNet>> {
     list(text).map(one).collect()
 }
 
-const WHICH_RESERVED: &str = "hosts and a label each, with commas between them, such as *.pay.example.org:team=pay";
+const EXPECTED_RESERVED: &str = "hosts and a label each, with commas between them, such as *.pay.example.org:team=pay";
 
 fn reserved(text: &str) -> Option<Vec<ReservedHost>> {
     let one = |text: &str| {
@@ -125,7 +125,8 @@ fn reserved(text: &str) -> Option<Vec<ReservedHost>> {
     list(text).map(one).collect()
 }
 
-const WHICH_NODES: &str = "managers, all, off, or constraints with commas between them, such as node.labels.edge==true";
+const EXPECTED_NODES: &str =
+    "managers, all, off, or constraints with commas between them, such as node.labels.edge==true";
 
 /// `None` for no node.
 fn route_nodes(text: &str) -> Option<Option<Vec<Constraint>>> {
@@ -138,13 +139,13 @@ fn route_nodes(text: &str) -> Option<Option<Vec<Constraint>>> {
 }
 
 fn devices(labels: &Labels<'_>) -> Result<AllowedDevices, Failure> {
-    let what = "* or a list of paths such as /dev/fuse,/dev/kvm, of 64 devices at most";
-    let allowed = labels.parsed(DEVICES, what, |text| {
+    let expected = "* or a list of paths such as /dev/fuse,/dev/kvm, of 64 devices at most";
+    let allowed = labels.parsed(DEVICES, expected, |text| {
         if text == "*" {
             return Some(AllowedDevices::All);
         }
         let paths: Vec<String> = list(text).map(str::to_owned).collect();
-        let ok = paths.len() <= limits::DEVICES_MAX && paths.iter().all(|p| is_plain_path(p));
+        let ok = paths.len() <= limits::DEVICES_MAX && paths.iter().all(|p| is_normalized_path(p));
         ok.then_some(AllowedDevices::These(paths))
     })?;
     Ok(allowed.unwrap_or_default())
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_closed_and_off_until_a_label_says_otherwise() {
+    fn policy_is_restrictive_unless_labels_enable_it() {
         assert_eq!(read(&[("team", "core")]), Ok(ClusterPolicy::default()));
         let open = read(&[
             (PRIVILEGED, "allow"),
@@ -175,7 +176,7 @@ mod tests {
             (ROUTE_NODES, "managers"),
             (ROUTE_TRAEFIK, "off"),
             (ROUTE_LOG, "on"),
-            (ROUTE_BALANCERS, "10.0.0.5, 10.1.0.0/24"),
+            (ROUTE_PROXY_PROTOCOL, "10.0.0.5, 10.1.0.0/24"),
             (ROUTE_PROXIES, "2001:db8::/32"),
             (ROUTE_RESERVED, "*.a.org:team=pay"),
             (ACME_SERVER, "letsencrypt"),
@@ -215,7 +216,7 @@ mod tests {
 
     // Promise: api-labels
     #[test]
-    fn a_policy_that_says_nothing_clear_is_refused() {
+    fn invalid_policy_labels_are_rejected() {
         for (label, value, part) in [
             (
                 PRIVILEGED,

@@ -3,30 +3,30 @@
 use super::{time, version};
 use docker_api::{Driver, Failure, SecretOrConfig, SecretOrConfigSpec};
 use model::{
-    ConfigReference, ConfigTarget, ContainerSpec, Data, Dependency, FileMode, FileTarget, Given, SecretReference,
-    Templating,
+    ConfigReference, ConfigTarget, ContainerSpec, Data, DataSelection, Dependency, FileMode, FileTarget,
+    SecretReference, Templating,
 };
 
 /// Docker's word for Go's text/template.
 const GOLANG: &str = "golang";
 
 /// A secret or config, with the data that the client may see.
-pub(crate) fn dependency(one: &Dependency, data: Option<&Data>) -> SecretOrConfig {
+pub(crate) fn dependency(object: &Dependency, data: Option<&Data>) -> SecretOrConfig {
     let driver = |t| match t {
         Templating::Golang => Driver { name: GOLANG.into(), ..Driver::default() },
     };
     let spec = SecretOrConfigSpec {
-        name: one.spec.name.to_string(),
-        labels: one.spec.labels.clone(),
-        templating: one.spec.templating.map(driver),
+        name: object.spec.name.to_string(),
+        labels: object.spec.labels.clone(),
+        templating: object.spec.templating.map(driver),
         data: docker_api::Data(data.map(|d| d.expose().to_vec()).unwrap_or_default()),
         ..SecretOrConfigSpec::default()
     };
     SecretOrConfig {
-        id: one.id.as_str().to_owned(),
-        version: version(one.meta.version),
-        created_at: time(one.meta.created_at),
-        updated_at: time(one.meta.updated_at),
+        id: object.id.as_str().to_owned(),
+        version: version(object.meta.version),
+        created_at: time(object.meta.created_at),
+        updated_at: time(object.meta.updated_at),
         spec,
         certificate_for: Vec::new(),
     }
@@ -69,8 +69,8 @@ fn secret_reference(r: docker_api::SecretReference) -> Result<SecretReference, F
         return Err(Failure::invalid("malformed secret reference, no target provided"));
     };
     let target = file_target("secret", &r.secret_name, file)?;
-    let (secret_id, secret_name) = known("secret", &r.secret_id, &r.secret_name)?;
-    Ok(SecretReference { secret_id, secret_name, target, given: Given::default() })
+    let (secret_id, secret_name) = parse_reference("secret", &r.secret_id, &r.secret_name)?;
+    Ok(SecretReference { secret_id, secret_name, target, given: DataSelection::default() })
 }
 
 fn config_reference(r: docker_api::ConfigReference) -> Result<ConfigReference, Failure> {
@@ -83,28 +83,32 @@ fn config_reference(r: docker_api::ConfigReference) -> Result<ConfigReference, F
         (None, Some(_)) => ConfigTarget::Runtime,
         (Some(file), None) => ConfigTarget::File(file_target("config", &r.config_name, file)?),
     };
-    let (config_id, config_name) = known("config", &r.config_id, &r.config_name)?;
-    Ok(ConfigReference { config_id, config_name, target, given: Given::default() })
+    let (config_id, config_name) = parse_reference("config", &r.config_id, &r.config_name)?;
+    Ok(ConfigReference { config_id, config_name, target, given: DataSelection::default() })
 }
 
 /// What can be no id or no name is nothing that there is.
-fn known<I: std::str::FromStr, N: std::str::FromStr>(kind: &str, id: &str, name: &str) -> Result<(I, N), Failure> {
+fn parse_reference<I: std::str::FromStr, N: std::str::FromStr>(
+    kind: &str,
+    id: &str,
+    name: &str,
+) -> Result<(I, N), Failure> {
     let both = id.parse().ok().zip(name.parse().ok());
     both.ok_or_else(|| Failure::references_not_found(kind, &[name.chars().take(128).collect()]))
 }
 
-fn file_target(kind: &str, of: &str, file: docker_api::FileTarget) -> Result<FileTarget, Failure> {
+fn file_target(kind: &str, name: &str, file: docker_api::FileTarget) -> Result<FileTarget, Failure> {
     if file.name.is_empty() {
         return Err(Failure::invalid(format_args!(
             "malformed file {kind} reference, invalid target file name provided"
         )));
     }
-    let number = |what: &str, text: &str| match text {
+    let number = |field: &str, text: &str| match text {
         // Docker's clients always say 0.
         "" => Ok(0),
         _ => text.parse().map_err(|_| {
-            let (of, text): (String, String) = (of.chars().take(128).collect(), text.chars().take(64).collect());
-            Failure::invalid(format_args!("invalid {what} {text:?} of {kind} '{of}': it must be a number"))
+            let (name, text): (String, String) = (name.chars().take(128).collect(), text.chars().take(64).collect());
+            Failure::invalid(format_args!("invalid {field} {text:?} of {kind} '{name}': it must be a number"))
         }),
     };
     Ok(FileTarget {

@@ -1,11 +1,11 @@
 //! What a user sends for a service, to the model: in the order and the words of SwarmKit's validation.
 
 use super::container_in::container;
-use super::labels::{checked_labels, extensions};
+use super::labels::{check_update_label, extensions};
 use super::network::{check_requests, requests_in};
 use super::placement::{placement_in, resources_in};
 use super::{plugin, templates};
-use crate::refusal::Refused;
+use crate::rejection::ChangeError;
 use docker_api::{Failure, GoDuration, unsupported_in_service_spec};
 use model::{
     EndpointMode, EndpointSpec, FailureAction, LogDriver, Mode, NetworkRequest, PortConfig, Protocol, PublishMode,
@@ -23,7 +23,7 @@ pub(crate) fn service_spec(
     state: &Snapshot,
     mut spec: docker_api::ServiceSpec,
     auth: Option<RegistryAuth>,
-) -> Result<ServiceSpec, Refused> {
+) -> Result<ServiceSpec, ChangeError> {
     let name: ServiceName = spec.name.parse().map_err(Failure::invalid)?;
     if let Some(unsupported) = unsupported_in_service_spec(&spec) {
         return Err(Failure::bad_request(unsupported).into());
@@ -32,7 +32,7 @@ pub(crate) fn service_spec(
     // Old clients name the networks elsewhere.
     let networks = std::mem::take(&mut spec.task_template.networks);
     let networks = if networks.is_empty() { spec.networks } else { networks };
-    checked_labels(&spec.labels)?;
+    check_update_label(&spec.labels)?;
     let mut task = task_spec(spec.task_template, auth)?;
     let mode = match &task.runtime {
         Runtime::Container(container) => {
@@ -66,22 +66,22 @@ pub(crate) fn service_spec(
         backoff: extensions.backoff,
         prefer_local: extensions.prefer_local,
         shutdown_delay: extensions.shutdown_delay,
-        after: extensions.after,
+        after: extensions.depends_on,
         routes: extensions.routes,
         has_traefik_routes: extensions.has_traefik_routes,
         route_limits: extensions.route_limits,
     };
-    let has_no_own = |r: &NetworkRequest| !r.network.is_own();
+    let is_host_or_none = |r: &NetworkRequest| !r.network.has_own_interface();
     // Traefik does not find it there either.
-    spec.has_traefik_routes &= !spec.task.networks.iter().any(has_no_own);
-    if spec.task.networks.iter().any(has_no_own) && spec.mesh_ports().next().is_some() {
+    spec.has_traefik_routes &= !spec.task.networks.iter().any(is_host_or_none);
+    if spec.task.networks.iter().any(is_host_or_none) && spec.mesh_ports().next().is_some() {
         return Err(Failure::invalid(
             "EndpointSpec: a port published with ingress mode needs a network of the container's own: publish it with host mode, or \
              leave the networks host and none out",
         )
         .into());
     }
-    if spec.task.networks.iter().any(has_no_own) && !spec.routes.is_empty() {
+    if spec.task.networks.iter().any(is_host_or_none) && !spec.routes.is_empty() {
         return Err(Failure::invalid(
             "a service with a route needs a network of its containers' own: leave the networks host and none out, or the label \
              swarmlite.route",
@@ -104,12 +104,12 @@ fn task_spec(task: docker_api::TaskSpec, auth: Option<RegistryAuth>) -> Result<T
 
 /// What a task is. The spec that goes with it must be there, and no other.
 fn runtime(
-    word: &str,
+    runtime_name: &str,
     container_spec: Option<docker_api::ContainerSpec>,
     plugin_spec: Option<docker_api::PluginSpec>,
     auth: Option<RegistryAuth>,
 ) -> Result<Runtime, Failure> {
-    match (word, container_spec, plugin_spec) {
+    match (runtime_name, container_spec, plugin_spec) {
         ("" | "container", Some(spec), None) => {
             let mut container = container(spec)?;
             container.registry_auth = auth;
@@ -144,8 +144,8 @@ fn restart_policy(p: docker_api::RestartPolicy) -> Result<RestartPolicy, Failure
 }
 
 /// A duration that must not be negative.
-pub(super) fn not_negative(d: GoDuration, otherwise: &str) -> Result<Duration, Failure> {
-    d.to_std().ok_or_else(|| Failure::invalid(otherwise))
+pub(super) fn not_negative(d: GoDuration, message: &str) -> Result<Duration, Failure> {
+    d.to_std().ok_or_else(|| Failure::invalid(message))
 }
 
 /// At most one, and so many replicas at most. SwarmKit means a negative number by one of 64 bits that is too large.
@@ -247,12 +247,12 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
         }
     }
     // A container that others reach on every node has its way out through there, where nobody but the user gives ports numbers.
-    let any = ports.iter().find(|p| p.mode == PublishMode::Host && p.published_port == 0);
-    if let Some(any) = any.filter(|_| ports.iter().any(|p| p.mode == PublishMode::Ingress)) {
+    let automatic = ports.iter().find(|p| p.mode == PublishMode::Host && p.published_port == 0);
+    if let Some(automatic) = automatic.filter(|_| ports.iter().any(|p| p.mode == PublishMode::Ingress)) {
         return Err(Failure::invalid(format_args!(
             "EndpointSpec: port {} is published on the task's node alone, and beside ports that are published on every node it needs a \
              published port of your choice",
-            any.target_port
+            automatic.target_port
         )));
     }
     Ok(EndpointSpec { mode, ports })
@@ -270,8 +270,9 @@ fn port(p: docker_api::PortConfig) -> Result<PortConfig, Failure> {
         "host" => PublishMode::Host,
         _ => return Err(Failure::bad_request(format_args!("invalid PublishMode: {:?}", p.publish_mode))),
     };
-    let number = |n: u32, what: &str| {
-        u16::try_from(n).map_err(|_| Failure::invalid(format_args!("EndpointSpec: {what} port {n} is not below 65536")))
+    let number = |n: u32, field: &str| {
+        u16::try_from(n)
+            .map_err(|_| Failure::invalid(format_args!("EndpointSpec: {field} port {n} is not below 65536")))
     };
     let target_port = number(p.target_port, "target")?;
     if target_port == 0 {

@@ -18,12 +18,10 @@ pub(crate) fn service(s: &model::Service) -> Service {
     let spec = service_spec_out(&s.spec);
     // Of a service that is on no network and publishes no port nothing is set up, and nothing is shown.
     let is_on_network = !s.spec.task.networks.is_empty();
-    let is_reached = |wanted: &EndpointSpec| !wanted.ports.is_empty() || is_on_network;
-    let endpoint_spec = spec.endpoint_spec.clone().filter(is_reached).unwrap_or_default();
-    let virtual_ip = |a: &model::VirtualAddress| EndpointVirtualIp {
-        network_id: a.network.to_string(),
-        addr: a.address.to_string(),
-    };
+    let has_endpoint = |requested: &EndpointSpec| !requested.ports.is_empty() || is_on_network;
+    let endpoint_spec = spec.endpoint_spec.clone().filter(has_endpoint).unwrap_or_default();
+    let virtual_ip =
+        |a: &model::VirtualIp| EndpointVirtualIp { network_id: a.network.to_string(), addr: a.address.to_string() };
     // On an engine's own network a service has no address. Docker lists the network all the same, and Prometheus then finds no service at all.
     let virtual_ips = s.endpoint.addresses.iter().map(virtual_ip).collect();
     Service {
@@ -53,12 +51,12 @@ pub(crate) fn service(s: &model::Service) -> Service {
 /// The ports that are published, each with its number.
 fn published(s: &model::Service) -> Vec<PortConfig> {
     let mut allocated = s.spec.match_mesh_ports(&s.endpoint.ports);
-    let as_it_is = |wanted| match wanted {
-        &model::PortConfig { mode: PublishMode::Host, .. } => Some(wanted),
+    let actual = |requested| match requested {
+        &model::PortConfig { mode: PublishMode::Host, .. } => Some(requested),
         _ => allocated.next()?.1,
     };
     let with_addresses = |p: &model::PortConfig| PortConfig { host_ips: p.host_ips.clone(), ..port(p) };
-    s.spec.endpoint.iter().flat_map(|e| &e.ports).filter_map(as_it_is).map(with_addresses).collect()
+    s.spec.endpoint.iter().flat_map(|e| &e.ports).filter_map(actual).map(with_addresses).collect()
 }
 
 /// A service's spec.

@@ -1,7 +1,7 @@
 //! Tasks, from the model to Docker's JSON.
 
-use super::network::{attachment, attachments_of_engines};
-use super::placement::given;
+use super::network::{attachment, predefined_attachments};
+use super::placement::assigned_resources;
 use super::service_out::task_spec;
 use super::{protocol, time, version};
 use docker_api::{ContainerStatus, PortConfig, PortStatus, Task, TaskSpec, TaskStatus};
@@ -10,7 +10,7 @@ use store::Snapshot;
 
 /// A task, with the networks that it is on.
 pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
-    let networks = t.attachments.iter().map(|a| attachment(state, a)).chain(attachments_of_engines(&t.spec.networks));
+    let networks = t.attachments.iter().map(|a| attachment(state, a)).chain(predefined_attachments(&t.spec.networks));
     Task {
         id: t.id.to_string(),
         version: version(t.meta.version),
@@ -23,7 +23,7 @@ pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
         slot: t.slot,
         // Docker gives a global task its node when it makes it.
         node_id: t.node_id.as_ref().or(t.for_node.as_ref()).map(ToString::to_string).unwrap_or_default(),
-        generic_resources: given(&t.generic),
+        generic_resources: assigned_resources(&t.generic),
         job_iteration: t.job_iteration.map(version),
         status: status(&t.status, &t.host_ports),
         desired_state: t.desired.as_str().to_owned(),

@@ -5,7 +5,7 @@ use model::{ContainerSpec, TemplateValue};
 use std::collections::BTreeMap;
 
 /// What stands for a value that is not known yet.
-const SOMETHING: &str = "x";
+const PLACEHOLDER: &str = "x";
 
 /// Refuses templates that no task could be given.
 pub(super) fn check(c: &ContainerSpec, labels: &BTreeMap<String, String>) -> Result<(), Failure> {
@@ -13,7 +13,7 @@ pub(super) fn check(c: &ContainerSpec, labels: &BTreeMap<String, String>) -> Res
         TemplateValue::RequiredServiceLabel(label) if !labels.contains_key(label) => {
             Err(format!("the service has no label {label:?}"))
         }
-        _ => Ok(SOMETHING.to_owned()),
+        _ => Ok(PLACEHOLDER.to_owned()),
     };
     c.expanded(value).map(drop).map_err(Failure::invalid)
 }

@@ -3,7 +3,7 @@
 use super::protocol;
 use crate::swarm::{RaftView, Reachability};
 use control::why::RouteHealth;
-use docker_api::{NodeInShort, Picture, ServiceInShort, TaskInShort};
+use docker_api::{NodeSummary, ServiceSummary, TaskSummary, WatchUpdate};
 use model::{Mode, NodeId, PortConfig, STACK_LABEL, ServiceId, TaskId, TaskState, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Kind, ObjectId, Snapshot};
@@ -13,7 +13,7 @@ const ERROR_CHARS_MAX: usize = 200;
 
 /// What has changed.
 #[derive(Debug, Default)]
-pub(crate) struct Changed {
+pub(crate) struct ChangeSet {
     /// Everything may have.
     pub(crate) all: bool,
     /// The route faults of any service may have changed.
@@ -26,41 +26,43 @@ pub(crate) struct Changed {
 }
 
 /// What has changed of the swarm, as it is now.
-pub(crate) fn picture(state: &Snapshot, changed: &Changed, raft: &RaftView, now: Timestamp) -> Picture {
+pub(crate) fn watch_update(state: &Snapshot, changed: &ChangeSet, raft: &RaftView, now: Timestamp) -> WatchUpdate {
     let lost = raft.managers.iter().filter(|(_, manager)| manager.reachability == Reachability::Unreachable);
-    let mut picture = Picture {
+    let mut update = WatchUpdate {
         all: changed.all,
         now: millis(now),
         leader: raft.leader.as_ref().map(ToString::to_string).unwrap_or_default(),
-        managers_may_fail: raft.group().tolerates().map(|n| n as u64),
+        managers_may_fail: raft.group().fault_tolerance().map(|n| n as u64),
         unreachable: lost.map(|(id, _)| id.to_string()).collect(),
         kinds: changed.kinds.iter().map(ToString::to_string).collect(),
-        ..Picture::default()
+        ..WatchUpdate::default()
     };
     let routes = RouteHealth::new(state, now);
     if changed.all {
-        picture.nodes = state.nodes().map(|n| node(state, n)).collect();
-        picture.services = state.services().map(|s| service(state, s, &routes)).collect();
-        picture.tasks = state.tasks().filter(|t| is_shown(t)).map(|t| task(state, t)).collect();
-        return picture;
+        update.nodes = state.nodes().map(|n| node(state, n)).collect();
+        update.services = state.services().map(|s| service(state, s, &routes)).collect();
+        update.tasks = state.tasks().filter(|t| is_shown(t)).map(|t| task(state, t)).collect();
+        return update;
     }
     if changed.routes {
         let routed = state.services().filter(|s| s.spec.has_routes() && !changed.services.contains(&s.id));
-        picture.services = routed.map(|s| service(state, s, &routes)).collect();
+        update.services = routed.map(|s| service(state, s, &routes)).collect();
     }
-    let gone = &mut picture.gone;
-    let mut or_gone = |id: &dyn ToString| gone.push(id.to_string());
+    let gone = &mut update.gone;
+    let mut mark_removed = |id: &dyn ToString| gone.push(id.to_string());
     for id in &changed.nodes {
-        state.node(id).map_or_else(|| or_gone(id), |found| picture.nodes.push(node(state, found)));
+        state.node(id).map_or_else(|| mark_removed(id), |found| update.nodes.push(node(state, found)));
     }
     for id in &changed.services {
-        state.service(id).map_or_else(|| or_gone(id), |found| picture.services.push(service(state, found, &routes)));
+        state
+            .service(id)
+            .map_or_else(|| mark_removed(id), |found| update.services.push(service(state, found, &routes)));
     }
     for id in &changed.tasks {
         let found = state.task(id).filter(|found| is_shown(found));
-        found.map_or_else(|| or_gone(id), |found| picture.tasks.push(task(state, found)));
+        found.map_or_else(|| mark_removed(id), |found| update.tasks.push(task(state, found)));
     }
-    picture
+    update
 }
 
 /// It runs, or is to: what has ended is history.
@@ -68,20 +70,20 @@ fn is_shown(task: &model::Task) -> bool {
     !task.status.state.is_terminal() || task.desired <= TaskState::Running
 }
 
-fn node(state: &Snapshot, n: &model::Node) -> NodeInShort {
+fn node(state: &Snapshot, n: &model::Node) -> NodeSummary {
     let description = n.description.as_ref();
-    let has = description.map(|d| d.resources).unwrap_or_default();
-    let free = state.usage_of(&n.id).map_or(has, |usage| usage.left_of(has));
+    let total = description.map(|d| d.resources).unwrap_or_default();
+    let free = state.usage_of(&n.id).map_or(total, |usage| usage.remaining(total));
     let valid = description.and_then(|d| d.tls.as_ref()?.valid).unwrap_or_default();
-    NodeInShort {
+    NodeSummary {
         id: n.id.to_string(),
         name: description.map(|d| d.hostname.clone()).unwrap_or_default(),
         role: n.spec.role.as_str().into(),
         state: n.status.state.as_str().into(),
         availability: n.spec.availability.as_str().into(),
         message: n.status.message.clone(),
-        nano_cpus: has.nano_cpus,
-        memory_bytes: has.memory_bytes,
+        nano_cpus: total.nano_cpus,
+        memory_bytes: total.memory_bytes,
         free_nano_cpus: free.nano_cpus,
         free_memory_bytes: free.memory_bytes,
         certificate_ends: millis(valid.1),
@@ -91,7 +93,7 @@ fn node(state: &Snapshot, n: &model::Node) -> NodeInShort {
 }
 
 /// What has become of a job's present run: tasks that are to complete, those that have, and those that have failed for good.
-fn run(state: &Snapshot, s: &model::Service) -> Option<(u64, u64, u64)> {
+fn job_progress(state: &Snapshot, s: &model::Service) -> Option<(u64, u64, u64)> {
     let total = match s.spec.mode {
         Mode::ReplicatedJob { total_completions, .. } => Some(total_completions),
         Mode::GlobalJob => None,
@@ -99,18 +101,18 @@ fn run(state: &Snapshot, s: &model::Service) -> Option<(u64, u64, u64)> {
     };
     let iteration = s.progress.job.map(|job| job.iteration);
     // Of each place the best: a task that goes on may follow one that has failed.
-    let mut places = BTreeMap::new();
+    let mut slots = BTreeMap::new();
     for task in state.tasks_of_service(&s.id).filter(|task| task.job_iteration == iteration) {
         let rank = match task.status.state {
             TaskState::Complete => 2,
             state if !state.is_terminal() => 1,
             _ => 0,
         };
-        let best = places.entry((task.slot, task.for_node.as_ref())).or_insert(rank);
+        let best = slots.entry((task.slot, task.for_node.as_ref())).or_insert(rank);
         *best = rank.max(*best);
     }
-    let count = |rank| places.values().filter(|best| **best == rank).count() as u64;
-    let total = if iteration.is_some() { total.unwrap_or(places.len() as u64) } else { 0 };
+    let count = |rank| slots.values().filter(|best| **best == rank).count() as u64;
+    let total = if iteration.is_some() { total.unwrap_or(slots.len() as u64) } else { 0 };
     Some((total, count(2), count(0)))
 }
 
@@ -118,17 +120,17 @@ fn image(spec: &model::TaskSpec) -> &str {
     spec.container().map_or("", |container| &container.image)
 }
 
-fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> ServiceInShort {
-    let run = run(state, s);
+fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> ServiceSummary {
+    let progress = job_progress(state, s);
     let port = |p: &PortConfig| format!("{}:{}/{}", p.published_port, p.target_port, protocol(p.protocol));
-    ServiceInShort {
+    ServiceSummary {
         id: s.id.to_string(),
         name: s.spec.name.to_string(),
         mode: s.spec.mode.as_str().into(),
         replicas: s.spec.replicas(),
-        completions: run.map(|(total, ..)| total),
-        completed: run.map_or(0, |(_, completed, _)| completed),
-        failed: run.map_or(0, |(.., failed)| failed),
+        completions: progress.map(|(total, ..)| total),
+        completed: progress.map_or(0, |(_, completed, _)| completed),
+        failed: progress.map_or(0, |(.., failed)| failed),
         image: image(&s.spec.task).to_owned(),
         update: s.current_update().map(|u| u.state.as_str().to_owned()).unwrap_or_default(),
         stack: s.spec.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
@@ -138,11 +140,11 @@ fn service(state: &Snapshot, s: &model::Service, routes: &RouteHealth<'_>) -> Se
     }
 }
 
-fn task(state: &Snapshot, t: &model::Task) -> TaskInShort {
+fn task(state: &Snapshot, t: &model::Task) -> TaskSummary {
     let node = t.node_id.as_ref().or(t.for_node.as_ref());
-    let is_services = |own: &&str| state.service(&t.service_id).is_none_or(|s| image(&s.spec.task) == *own);
-    let own_image = Some(image(&t.spec)).filter(|own| !is_services(own));
-    TaskInShort {
+    let is_service_image = |own: &&str| state.service(&t.service_id).is_none_or(|s| image(&s.spec.task) == *own);
+    let own_image = Some(image(&t.spec)).filter(|own| !is_service_image(own));
+    TaskSummary {
         id: t.id.to_string(),
         service: t.service_id.to_string(),
         slot: t.slot,
@@ -160,7 +162,7 @@ fn millis(at: Timestamp) -> u64 {
     at.0 / 1_000_000
 }
 
-impl Changed {
+impl ChangeSet {
     /// Notes an object.
     pub(crate) fn add(&mut self, id: ObjectId) {
         match id {

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use store::{Delta, Kind, Object};
 
 /// Whether users are told of changes of such objects.
-pub(super) fn is_told(kind: Kind) -> bool {
+pub(super) fn has_events(kind: Kind) -> bool {
     !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume)
 }
 
 /// What a change is to a user, with the time that it is to have; nothing when it is not the user's business.
 pub(super) fn message(delta: &Delta, at_unix_ns: u64, by: &str) -> Option<EventMessage> {
-    let object = delta.after.as_ref().or(delta.before.as_ref()).filter(|o| is_told(o.kind()))?;
+    let object = delta.after.as_ref().or(delta.before.as_ref()).filter(|o| has_events(o.kind()))?;
     let mut attributes: BTreeMap<String, String> = match object {
         Object::Service(_) => service_attributes(delta),
         Object::Node(_) => node_attributes(delta),
@@ -37,7 +37,12 @@ pub(super) fn message(delta: &Delta, at_unix_ns: u64, by: &str) -> Option<EventM
     })
 }
 
-fn difference(attributes: &mut BTreeMap<String, String>, name: &str, old: Option<String>, new: Option<String>) {
+fn add_change_attributes(
+    attributes: &mut BTreeMap<String, String>,
+    name: &str,
+    old: Option<String>,
+    new: Option<String>,
+) {
     if let (Some(old), Some(new)) = (old, new)
         && old != new
     {
@@ -63,7 +68,7 @@ fn service_attributes(delta: &Delta) -> BTreeMap<String, String> {
         ("replicas", both(&|s| s.spec.replicas().map_or(String::new(), |n| n.to_string()))),
         ("updatestate", both(&state)),
     ] {
-        difference(&mut all, name, old, new);
+        add_change_attributes(&mut all, name, old, new);
     }
     all
 }
@@ -84,7 +89,7 @@ fn node_attributes(delta: &Delta) -> BTreeMap<String, String> {
         ("role", both(&|n| n.spec.role.clone())),
         ("state", both(&|n| n.status.state.clone())),
     ] {
-        difference(&mut all, name, old, new);
+        add_change_attributes(&mut all, name, old, new);
     }
     all
 }

@@ -19,26 +19,26 @@ pub(super) struct ExecId {
 
 /// Text that is no such id: perhaps one of the local engine's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct NotOurs;
+pub(super) struct InvalidExecId;
 
 // === impl ExecId ===
 
 impl ExecId {
     /// `None` when the engine's id is not like one.
     pub(super) fn new(node: NodeId, exec: String) -> Option<ExecId> {
-        let plain = !exec.is_empty() && exec.len() <= ENGINE_ID_MAX && exec.bytes().all(|b| b.is_ascii_hexdigit());
-        plain.then_some(ExecId { node, exec })
+        let is_valid = !exec.is_empty() && exec.len() <= ENGINE_ID_MAX && exec.bytes().all(|b| b.is_ascii_hexdigit());
+        is_valid.then_some(ExecId { node, exec })
     }
 }
 
 impl FromStr for ExecId {
-    type Err = NotOurs;
-    fn from_str(text: &str) -> Result<ExecId, NotOurs> {
-        let (digits, exec) = text.split_at_checked(NODE_DIGITS).ok_or(NotOurs)?;
+    type Err = InvalidExecId;
+    fn from_str(text: &str) -> Result<ExecId, InvalidExecId> {
+        let (digits, exec) = text.split_at_checked(NODE_DIGITS).ok_or(InvalidExecId)?;
         let byte = |at| digits.get(at..at + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok()).map(char::from);
         let node: Option<String> = (0..NODE_DIGITS).step_by(2).map(byte).collect();
-        let node = node.and_then(|node| node.parse().ok()).ok_or(NotOurs)?;
-        ExecId::new(node, exec.to_owned()).ok_or(NotOurs)
+        let node = node.and_then(|node| node.parse().ok()).ok_or(InvalidExecId)?;
+        ExecId::new(node, exec.to_owned()).ok_or(InvalidExecId)
     }
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_says_where_it_is_and_an_engines_own_is_none_of_ours() {
+    fn exec_id_round_trips_and_rejects_engine_ids() {
         let (node, exec) = ("n".repeat(25), "0a".repeat(32));
         let text = format!("{}{exec}", "6e".repeat(25));
         assert_eq!(text.parse(), Ok(ExecId { node: node.parse().unwrap(), exec: exec.clone() }));
@@ -70,7 +70,7 @@ mod tests {
             format!("{}{}", "6e".repeat(25), "0a".repeat(100)),
             format!("{}0a/../..", "6e".repeat(25)),
         ] {
-            assert_eq!(other.parse::<ExecId>(), Err(NotOurs), "{other}");
+            assert_eq!(other.parse::<ExecId>(), Err(InvalidExecId), "{other}");
         }
     }
 }

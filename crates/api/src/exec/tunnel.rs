@@ -1,7 +1,7 @@
 //! The connection of a client that is connected to a command.
 
 use crate::Api;
-use crate::reply::{Reply, empty, full, kept_open};
+use crate::reply::{Reply, empty, full, with_permit};
 use crate::swarm::exec::{ExecError, ExecInput, ExecTunnel};
 use bytes::{Bytes, BytesMut};
 use docker_api::stdcopy;
@@ -17,9 +17,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// Bytes of input that are sent on in one piece at most.
-const PIECE_BYTES: usize = 32 << 10;
+const INPUT_CHUNK_BYTES: usize = 32 << 10;
 /// Pieces of output that wait for a slow reader before the node does.
-const PIECES_BACKLOG: usize = 8;
+const OUTPUT_BACKLOG: usize = 8;
 /// For the last bytes to reach the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,14 +29,14 @@ pub(super) fn hijacked(
     client: OnUpgrade,
     tunnel: ExecTunnel,
     tty: bool,
-    place: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> Reply {
     api.deps().tasks.spawn("exec tunnel", async move {
         match client.await {
-            Ok(client) => join(TokioIo::new(client), tunnel, tty).await,
+            Ok(client) => relay(TokioIo::new(client), tunnel, tty).await,
             Err(e) => tracing::debug!(error = %e, "an upgrade was not completed"),
         }
-        drop(place);
+        drop(permit);
     });
     let mut reply = Response::new(full(Bytes::new()));
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -46,51 +46,51 @@ pub(super) fn hijacked(
 }
 
 /// For a client that did not ask for a tunnel: the output. It cannot send anything.
-pub(super) fn output_only(api: &Api, tunnel: ExecTunnel, tty: bool, place: Option<OwnedSemaphorePermit>) -> Reply {
-    let (pieces, body) = mpsc::channel(PIECES_BACKLOG);
+pub(super) fn output_only(api: &Api, tunnel: ExecTunnel, tty: bool, permit: Option<OwnedSemaphorePermit>) -> Reply {
+    let (chunks, body) = mpsc::channel(OUTPUT_BACKLOG);
     let ExecTunnel { mut input, mut output } = tunnel;
     api.deps().tasks.spawn("exec output", async move {
-        let passed_on = async {
+        let forward = async {
             let _the_command_is_gone = input.send(ExecInput::End).await;
-            while let Some(piece) = output.next().await {
-                if pieces.send(piece.unwrap_or_else(|e| last_word(&e, tty))).await.is_err() {
+            while let Some(chunk) = output.next().await {
+                if chunks.send(chunk.unwrap_or_else(|e| error_frame(&e, tty))).await.is_err() {
                     return;
                 }
             }
         };
         tokio::select! {
             biased;
-            () = pieces.closed() => {}
-            () = passed_on => {}
+            () = chunks.closed() => {}
+            () = forward => {}
         }
     });
-    let frames = ReceiverStream::new(body).map(|piece| Ok(Frame::data(piece)));
-    kept_open(empty().map(|_| http_body_util::BodyExt::boxed(StreamBody::new(frames))), place)
+    let frames = ReceiverStream::new(body).map(|chunk| Ok(Frame::data(chunk)));
+    with_permit(empty().map(|_| http_body_util::BodyExt::boxed(StreamBody::new(frames))), permit)
 }
 
 /// Passes bytes both ways until the output ends. The end of the client's input is passed on alone.
-async fn join(client: impl AsyncRead + AsyncWrite + Send, tunnel: ExecTunnel, tty: bool) {
+async fn relay(client: impl AsyncRead + AsyncWrite + Send, tunnel: ExecTunnel, tty: bool) {
     let ExecTunnel { mut input, mut output } = tunnel;
     let (mut reader, mut writer) = tokio::io::split(client);
     let inputs = async {
         loop {
-            let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-            let next = match reader.read_buf(&mut piece).await {
+            let mut chunk = BytesMut::with_capacity(INPUT_CHUNK_BYTES);
+            let next = match reader.read_buf(&mut chunk).await {
                 Ok(0) => ExecInput::End,
-                Ok(_) => ExecInput::Bytes(piece.freeze()),
+                Ok(_) => ExecInput::Bytes(chunk.freeze()),
                 // The client is gone.
                 Err(_) => return,
             };
-            let over = next == ExecInput::End;
-            if input.send(next).await.is_err() || over {
+            let is_end = next == ExecInput::End;
+            if input.send(next).await.is_err() || is_end {
                 // What the command still has to say decides when it is over.
                 std::future::pending::<()>().await;
             }
         }
     };
     let outputs = async {
-        while let Some(piece) = output.next().await {
-            let bytes = piece.unwrap_or_else(|e| last_word(&e, tty));
+        while let Some(chunk) = output.next().await {
+            let bytes = chunk.unwrap_or_else(|e| error_frame(&e, tty));
             if writer.write_all(&bytes).await.is_err() || writer.flush().await.is_err() {
                 return;
             }
@@ -105,7 +105,7 @@ async fn join(client: impl AsyncRead + AsyncWrite + Send, tunnel: ExecTunnel, tt
 }
 
 /// Why the output ends early, for the user.
-fn last_word(e: &ExecError, tty: bool) -> Bytes {
+fn error_frame(e: &ExecError, tty: bool) -> Bytes {
     let text = format!("{e}\r\n");
     if tty { text.into() } else { stdcopy::encode(stdcopy::Stream::SystemErr, text.as_bytes()) }
 }

@@ -12,7 +12,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 
 /// How lines are written.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Format {
+pub(super) struct LogFormat {
     /// Raw instead of in frames: there is only one stream.
     pub(super) tty: bool,
     /// With the time in front.
@@ -21,9 +21,9 @@ pub(super) struct Format {
     pub(super) details: bool,
 }
 
-// === impl Format ===
+// === impl LogFormat ===
 
-impl Format {
+impl LogFormat {
     /// One line of a task.
     pub(super) fn line(self, task: &Task, line: &LogLine) -> Bytes {
         let mut text = BytesMut::new();
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_escaped_is_gos() {
+    fn escaping_matches_go() {
         for (text, escaped) in [
             ("a-b_c.d~e", "a-b_c.d~e"),
             ("a b", "a+b"),

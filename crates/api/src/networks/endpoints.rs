@@ -32,7 +32,7 @@ pub(super) async fn peek<T: DeserializeOwned + Default>(request: &mut Request) -
 
 async fn check(api: &Api, network: &str, endpoint: Option<&EndpointSettings>) -> Result<(), Failure> {
     let Some(unsupported) = endpoint.and_then(unsupported_in_endpoint) else { return Ok(()) };
-    match api.meant(network).await? {
+    match api.resolve_swarm_network(network).await? {
         Some(network) => Err(Failure::bad_request(format_args!("network {}: {unsupported}", network.spec.name))),
         None => Ok(()),
     }

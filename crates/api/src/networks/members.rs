@@ -1,7 +1,7 @@
 //! Who is on a network of the swarm, as Docker shows it in `inspect`: containers of this node, nodes, and services with their tasks.
 
-use crate::attachable::SWARM_NETWORK;
-use crate::swarm::networks::ToldNetwork;
+use crate::attachable::SWARM_NETWORK_LABEL;
+use crate::swarm::networks::NetworkView;
 use crate::{Api, convert};
 use docker_api::{EndpointResource, NetworkPeer, NetworkService, NetworkServiceTask};
 use model::{Network, NodeId, PortConfig, ServiceId, TaskState};
@@ -11,28 +11,28 @@ use std::time::Duration;
 use store::{ObjectId, Snapshot};
 
 /// Characters of a node's id in the list of peers.
-const PEER_NAME: usize = 12;
+const PEER_NAME_LEN: usize = 12;
 /// How long the engine may take to say which containers are there. Whoever asks wants to know the rest in any case.
-const ENGINE_PATIENCE: Duration = Duration::from_secs(3);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Who is on a network.
 #[derive(Debug, Default)]
-pub(super) struct Members {
-    services: BTreeMap<ServiceId, Service>,
+pub(super) struct NetworkMembers {
+    services: BTreeMap<ServiceId, MemberService>,
     /// Those that take connections.
-    tasks: BTreeMap<ServiceId, Vec<Endpoint>>,
+    tasks: BTreeMap<ServiceId, Vec<MemberTask>>,
     nodes: BTreeMap<NodeId, IpAddr>,
 }
 
 #[derive(Debug)]
-struct Service {
+struct MemberService {
     name: String,
     address: Option<IpAddr>,
     ports: Vec<PortConfig>,
 }
 
 #[derive(Debug)]
-struct Endpoint {
+struct MemberTask {
     id: String,
     /// Its container's.
     name: String,
@@ -42,12 +42,12 @@ struct Endpoint {
 
 type Containers = BTreeMap<String, EndpointResource>;
 
-// === impl Members ===
+// === impl NetworkMembers ===
 
-impl Members {
+impl NetworkMembers {
     /// As a manager knows it.
-    pub(super) fn of_state(state: &Snapshot, network: &Network) -> Members {
-        let mut members = Members::default();
+    pub(super) fn from_state(state: &Snapshot, network: &Network) -> NetworkMembers {
+        let mut members = NetworkMembers::default();
         for user in state.users_of(&ObjectId::from(&network.id)) {
             match user {
                 ObjectId::Service(id) => members.add_service(state, network, id),
@@ -65,7 +65,7 @@ impl Members {
         let Some(service) = state.service(id) else { return };
         let address = service.endpoint.addresses.iter().find(|a| a.network == network.id).map(|a| a.address.addr());
         let (name, ports) = (service.spec.name.to_string(), service.endpoint.ports.clone());
-        self.services.insert(id.clone(), Service { name, address, ports });
+        self.services.insert(id.clone(), MemberService { name, address, ports });
     }
 
     fn add_task(&mut self, state: &Snapshot, network: &Network, id: &model::TaskId) -> Option<()> {
@@ -73,41 +73,41 @@ impl Members {
         let node = state.node(task.node_id.as_ref()?)?;
         let data_path = node.data_path()?;
         self.nodes.insert(node.id.clone(), data_path);
-        if task.status.state == TaskState::Running && task.is_wanted() {
-            let place = task.attachments.iter().find(|a| a.network == network.id)?;
-            let address = place.addresses.first().map(|a| a.addr());
-            let endpoint = Endpoint { id: id.to_string(), name: task.name(), address, data_path };
+        if task.status.state == TaskState::Running && task.should_run() {
+            let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
+            let address = attachment.addresses.first().map(|a| a.addr());
+            let endpoint = MemberTask { id: id.to_string(), name: task.name(), address, data_path };
             self.tasks.entry(task.service_id.clone()).or_default().push(endpoint);
         }
         Some(())
     }
 
     /// As a node was told.
-    pub(super) fn of_told(told: &ToldNetwork) -> Members {
-        let mut members = Members::default();
-        for s in &told.services {
+    pub(super) fn from_view(view: &NetworkView) -> NetworkMembers {
+        let mut members = NetworkMembers::default();
+        for s in &view.services {
             let address = s.addresses.first().copied();
-            let service = Service { name: s.name.to_string(), address, ports: s.ports.clone() };
+            let service = MemberService { name: s.name.to_string(), address, ports: s.ports.clone() };
             members.services.insert(s.service.clone(), service);
         }
-        for e in &told.endpoints {
+        for e in &view.endpoints {
             members.nodes.insert(e.node.clone(), e.data_path);
             if e.is_ready {
                 let (id, address) = (e.task.to_string(), e.addresses.first().copied());
-                let endpoint = Endpoint { id, name: e.name.clone(), address, data_path: e.data_path };
+                let endpoint = MemberTask { id, name: e.name.clone(), address, data_path: e.data_path };
                 members.tasks.entry(e.service.clone()).or_default().push(endpoint);
             }
         }
-        members.nodes.extend(told.nodes.iter().map(|n| (n.node.clone(), n.data_path)));
+        members.nodes.extend(view.nodes.iter().map(|n| (n.node.clone(), n.data_path)));
         members
     }
 
     /// The nodes; `here` comes first.
-    pub(super) fn peers(&self, here: Option<&NodeId>) -> Vec<NetworkPeer> {
+    pub(super) fn peers(&self, local_node: Option<&NodeId>) -> Vec<NetworkPeer> {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
-        nodes.sort_by_key(|(id, _)| Some(*id) != here);
+        nodes.sort_by_key(|(id, _)| Some(*id) != local_node);
         let peer = |(id, address): (&NodeId, &IpAddr)| NetworkPeer {
-            name: id.as_str().chars().take(PEER_NAME).collect(),
+            name: id.as_str().chars().take(PEER_NAME_LEN).collect(),
             ip: address.to_string(),
         };
         nodes.into_iter().map(peer).collect()
@@ -115,16 +115,17 @@ impl Members {
 
     /// The services by name, with their tasks. What joins a container of this node to the network has the engine's id, as it has
     /// among the containers.
-    fn services(&self, network: &Network, here: &Containers) -> BTreeMap<String, NetworkService> {
-        let ids: BTreeMap<&str, &str> = here.values().map(|c| (c.name.as_str(), c.endpoint_id.as_str())).collect();
+    fn services(&self, network: &Network, local_containers: &Containers) -> BTreeMap<String, NetworkService> {
+        let ids: BTreeMap<&str, &str> =
+            local_containers.values().map(|c| (c.name.as_str(), c.endpoint_id.as_str())).collect();
         let text = |address: Option<IpAddr>| address.map(|a| a.to_string()).unwrap_or_default();
-        let task = |endpoint: &Endpoint| NetworkServiceTask {
+        let task = |endpoint: &MemberTask| NetworkServiceTask {
             name: endpoint.name.clone(),
             endpoint_id: ids.get(endpoint.name.as_str()).copied().unwrap_or(&endpoint.id).to_owned(),
             endpoint_ip: text(endpoint.address),
             info: BTreeMap::from([("Host IP".to_owned(), endpoint.data_path.to_string())]),
         };
-        let service = |(id, service): (&ServiceId, &Service)| {
+        let service = |(id, service): (&ServiceId, &MemberService)| {
             let ports = service.ports.iter().filter(|_| network.spec.ingress);
             let shown = NetworkService {
                 vip: text(service.address),
@@ -143,7 +144,12 @@ impl Members {
 
 impl Api {
     /// A network with all that is known of who is there; with the services when `verbose`.
-    pub(super) async fn described(&self, network: &Network, members: Members, verbose: bool) -> docker_api::Network {
+    pub(super) async fn describe_network(
+        &self,
+        network: &Network,
+        members: NetworkMembers,
+        verbose: bool,
+    ) -> docker_api::Network {
         let containers = self.containers_on(network).await;
         let services = if verbose { members.services(network, &containers) } else { BTreeMap::new() };
         let peers = members.peers(self.deps().swarm.local().node_id.as_ref());
@@ -153,21 +159,22 @@ impl Api {
 
     /// The containers of this node that are on the network, by id; none when the engine does not say.
     async fn containers_on(&self, network: &Network) -> Containers {
-        let mut containers = self.containers_on_part(network, network.spec.name.as_str()).await;
+        let mut containers = self.containers_on_backing_network(network, network.spec.name.as_str()).await;
         // Each subnet that was added to the ingress network has its own network in the engine.
         for number in (2..=network.subnets.len()).filter(|_| network.is_growable()) {
-            containers.extend(self.containers_on_part(network, &format!("{}.{number}", network.spec.name)).await);
+            containers
+                .extend(self.containers_on_backing_network(network, &format!("{}.{number}", network.spec.name)).await);
         }
         containers
     }
 
-    async fn containers_on_part(&self, network: &Network, name: &str) -> Containers {
+    async fn containers_on_backing_network(&self, network: &Network, name: &str) -> Containers {
         let path = format!("/networks/{name}");
-        let asked = tokio::time::timeout(ENGINE_PATIENCE, self.engine_json(&path)).await;
-        let Ok(Ok(mut part)) = asked else { return Containers::new() };
+        let result = tokio::time::timeout(ENGINE_TIMEOUT, self.engine_json(&path)).await;
+        let Ok(Ok(mut backing)) = result else { return Containers::new() };
         // One of the engine's own may have the same name.
-        let is_it = part.get("Labels").is_some_and(|labels| labels[SWARM_NETWORK] == network.id.as_str());
-        let containers = part.remove("Containers").filter(|_| is_it);
+        let is_backing = backing.get("Labels").is_some_and(|labels| labels[SWARM_NETWORK_LABEL] == network.id.as_str());
+        let containers = backing.remove("Containers").filter(|_| is_backing);
         containers.and_then(|c| serde_json::from_value(c).ok()).unwrap_or_default()
     }
 }

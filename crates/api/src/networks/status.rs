@@ -8,16 +8,16 @@ use std::net::IpAddr;
 use store::Snapshot;
 
 /// Counts the addresses of a network, in time proportional to the number in use.
-pub(super) fn of_network(state: &Snapshot, network: &Network) -> NetworkStatus {
+pub(super) fn network_status(state: &Snapshot, network: &Network) -> NetworkStatus {
     let subnet = |s: &Subnet| {
         let held = state.held_addresses(&network.id, s.subnet.network()..=s.subnet.broadcast());
-        (s.subnet.to_string(), of_subnet(s, held))
+        (s.subnet.to_string(), subnet_status(s, held))
     };
     NetworkStatus { ipam: IpamStatus { subnets: network.subnets.iter().map(subnet).collect() } }
 }
 
 /// As in Docker, the subnet's own address, the IPv4 broadcast address, the gateway and auxiliary addresses count as in use.
-fn of_subnet(subnet: &Subnet, held: impl Iterator<Item = IpAddr>) -> SubnetStatus {
+fn subnet_status(subnet: &Subnet, held: impl Iterator<Item = IpAddr>) -> SubnetStatus {
     let mut used: BTreeSet<IpAddr> = held.chain(subnet.reserved.iter().copied()).collect();
     used.extend([subnet.subnet.network(), subnet.gateway]);
     used.extend(Some(subnet.subnet.broadcast()).filter(IpAddr::is_ipv4));

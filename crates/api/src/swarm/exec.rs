@@ -40,7 +40,7 @@ pub enum ExecCall {
         start: ExecStart,
     },
     /// What became of it.
-    Look {
+    InspectExec {
         /// The engine's id of the command.
         exec: String,
     },
@@ -55,7 +55,7 @@ pub enum ExecCall {
 
 /// The answer to each [`ExecCall`].
 #[derive(Debug)]
-pub enum ExecAnswer {
+pub enum ExecResponse {
     /// JSON.
     Container(Bytes),
     /// The engine's id of the command.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// A network that this node needs, and who is on it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ToldNetwork {
+pub struct NetworkView {
     /// The network.
     pub network: Arc<Network>,
     /// The services.

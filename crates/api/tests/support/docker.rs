@@ -4,16 +4,16 @@ use super::{World, manager};
 use model::Role;
 
 /// A manager and a worker behind a socket.
-pub struct Cli {
+pub struct DockerCli {
     pub world: World,
     socket: String,
     _dir: tempfile::TempDir,
 }
 
-// === impl Cli ===
+// === impl DockerCli ===
 
-impl Cli {
-    pub async fn start() -> Cli {
+impl DockerCli {
+    pub async fn start() -> DockerCli {
         let docker = tokio::process::Command::new("docker").arg("--version").output().await;
         docker.expect("these tests need the docker CLI: install Debian's docker.io, or run `cargo xtask test`");
         let world = manager().await;
@@ -21,7 +21,7 @@ impl Cli {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("api.sock");
         world.listen(&path);
-        Cli { world, socket: format!("unix://{}", path.display()), _dir: dir }
+        DockerCli { world, socket: format!("unix://{}", path.display()), _dir: dir }
     }
 
     /// Runs a command of words without spaces: whether it succeeded, and all that it said.
@@ -38,7 +38,7 @@ impl Cli {
     }
 
     #[track_caller]
-    pub fn good((ok, text): (bool, String)) -> String {
+    pub fn expect_success((ok, text): (bool, String)) -> String {
         assert!(ok, "{text}");
         text
     }

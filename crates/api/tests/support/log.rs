@@ -7,12 +7,12 @@ use tracing::subscriber::DefaultGuard;
 
 /// All that this thread logs, from the finest level on.
 #[derive(Clone, Default)]
-pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct LogCapture(Arc<Mutex<Vec<u8>>>);
 
-impl Log {
+impl LogCapture {
     /// Records until the guard is dropped.
-    pub(crate) fn record() -> (Log, DefaultGuard) {
-        let log = Log::default();
+    pub(crate) fn record() -> (LogCapture, DefaultGuard) {
+        let log = LogCapture::default();
         let writer = log.clone();
         let subscriber = tracing_subscriber::fmt()
             .with_max_level(tracing::Level::TRACE)
@@ -26,7 +26,7 @@ impl Log {
     }
 }
 
-impl io::Write for Log {
+impl io::Write for LogCapture {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())

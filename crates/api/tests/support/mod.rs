@@ -18,7 +18,7 @@ use model::{
     Timestamp, testing,
 };
 use parking_lot::Mutex;
-use seams::{BoxStream as Stream, Clock, Listener, Rand, Seams, Tasks};
+use seams::{BoxStream as Stream, Clock, Env, Listener, Rand, Tasks};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,23 +27,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{LocalStore, Object, StoreClient, Transaction};
 use swarmlite_api::{
-    Api, ApiDeps, EngineDial, ExecAnswer, ExecCall, ExecError, ExecInput, ExecRequest, ExecTunnel, GossipView,
-    InitOptions, JoinOptions, LocalState, LocalView, LogError, LogLine, LogRequest, ManagerView, NewRoot, NotManager,
-    RaftView, Reachability, ServerVersion, Swarm, SwarmError, TlsInfo, ToldNetwork,
+    Api, ApiDeps, EngineDial, ExecCall, ExecError, ExecInput, ExecRequest, ExecResponse, ExecTunnel, GossipView,
+    InitOptions, JoinOptions, LocalState, LocalView, LogError, LogLine, LogRequest, ManagerView, NetworkView, NewRoot,
+    NotManager, RaftView, Reachability, ServerVersion, Swarm, SwarmError, TlsInfo,
 };
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixListener;
 
 /// A clock that stands still, and dice that always fall the same.
-pub struct Fixed(Mutex<u64>);
+pub struct FixedEnv(Mutex<u64>);
 
-impl Clock for Fixed {
+impl Clock for FixedEnv {
     fn unix_now(&self) -> Duration {
         Duration::from_secs(1_700_000_000)
     }
 }
 
-impl Rand for Fixed {
+impl Rand for FixedEnv {
     fn fill(&self, buf: &mut [u8]) {
         let mut state = self.0.lock();
         for b in buf {
@@ -95,15 +95,15 @@ pub struct FakeSwarm {
     pub engines: Mutex<BTreeMap<NodeId, EmbeddedEngine>>,
     pub exec_requests: Mutex<Vec<ExecRequest>>,
     /// What other nodes say of any container, where that is not their engines' word.
-    pub described: Mutex<Option<Bytes>>,
+    pub inspect_override: Mutex<Option<Bytes>>,
     /// What this node was told of networks.
-    pub networks: Mutex<Vec<ToldNetwork>>,
+    pub networks: Mutex<Vec<NetworkView>>,
     /// What nodes find out of the ways between them, and what they were asked.
     pub reports: Mutex<BTreeMap<NodeId, ProbeReport>>,
     pub probes: Mutex<Vec<(NodeId, ProbeRequest)>>,
 }
 
-fn refused(e: EngineError) -> ExecError {
+fn exec_error(e: EngineError) -> ExecError {
     let status = match &e {
         EngineError::NotFound(_) => 404,
         EngineError::Conflict(_) => 409,
@@ -114,15 +114,15 @@ fn refused(e: EngineError) -> ExecError {
 
 /// The streams of a command, as the way through a node's agent gives them.
 fn tunnel(io: ExecIo) -> ExecTunnel {
-    let input = futures::sink::unfold(io.input, |mut input, what: ExecInput| async move {
-        match what {
+    let input = futures::sink::unfold(io.input, |mut input, next: ExecInput| async move {
+        match next {
             ExecInput::Bytes(bytes) => input.write_all(&bytes).await,
             ExecInput::End => input.shutdown().await,
         }
         .map_err(|e| ExecError { status: 410, message: e.to_string() })?;
         Ok(input)
     });
-    let output = io.output.map(|piece| piece.map_err(|e| ExecError { status: 500, message: e.to_string() }));
+    let output = io.output.map(|chunk| chunk.map_err(|e| ExecError { status: 500, message: e.to_string() }));
     ExecTunnel { input: Box::pin(input), output: output.boxed() }
 }
 
@@ -154,7 +154,7 @@ impl Swarm for FakeSwarm {
         let (cert_pem, key_pem) = match &new_root {
             NewRoot::Generated => ("NEXT PEM".to_owned(), "SECRET-NEXT-KEY".to_owned()),
             NewRoot::Given { cert_pem, .. } => (cert_pem.clone(), "SECRET-NEXT-KEY".to_owned()),
-            NewRoot::Elsewhere { cert_pem } => (cert_pem.clone(), String::new()),
+            NewRoot::External { cert_pem } => (cert_pem.clone(), String::new()),
         };
         let new = RootCa { cert_pem, key_pem };
         let (cross_signed_pem, started_at) = ("CROSSED".into(), Timestamp(1));
@@ -175,18 +175,18 @@ impl Swarm for FakeSwarm {
         self.outcome.lock().clone()
     }
     async fn unlock(&self, key: seal::Key) -> Result<(), SwarmError> {
-        self.unlocks.lock().push(key.to_text(seal::KeyForm::Unlock));
+        self.unlocks.lock().push(key.to_text(seal::KeyFormat::Unlock));
         self.outcome.lock().clone()
     }
     async fn backup(&self, key: seal::Key) -> Result<Bytes, SwarmError> {
-        self.outcome.lock().clone().map(|()| Bytes::from(key.seal(&Fixed(Mutex::new(1)), b"backup", b"the state")))
+        self.outcome.lock().clone().map(|()| Bytes::from(key.seal(&FixedEnv(Mutex::new(1)), b"backup", b"the state")))
     }
     fn gossip(&self) -> Option<GossipView> {
         let counters = BTreeMap::from([("Forged", 3)]);
         let view = GossipView { keys: vec![2, 1], live: vec![node_id(1)], counters, ..GossipView::default() };
         (self.view.lock().state != LocalState::Inactive).then_some(view)
     }
-    fn networks(&self) -> Vec<ToldNetwork> {
+    fn networks(&self) -> Vec<NetworkView> {
         self.networks.lock().clone()
     }
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError> {
@@ -194,34 +194,34 @@ impl Swarm for FakeSwarm {
         let lines = self.logs.lock().get(&request.task).cloned().unwrap_or(Ok(Vec::new()))?;
         Ok(futures::stream::iter(lines.into_iter().map(Ok)).boxed())
     }
-    async fn probe(&self, node: NodeId, wanted: ProbeRequest) -> Result<ProbeReport, ExecError> {
-        self.probes.lock().push((node.clone(), wanted));
+    async fn probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReport, ExecError> {
+        self.probes.lock().push((node.clone(), request));
         let report = self.reports.lock().get(&node).cloned();
         report.ok_or_else(|| ExecError { status: 503, message: format!("node {node} is not available") })
     }
-    async fn exec(&self, request: ExecRequest) -> Result<ExecAnswer, ExecError> {
+    async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         self.exec_requests.lock().push(request.clone());
         let engine = self.engines.lock().get(&request.node).cloned();
-        let away = || ExecError { status: 503, message: format!("node {} is not available", request.node) };
-        let engine = engine.ok_or_else(away)?;
+        let unavailable = || ExecError { status: 503, message: format!("node {} is not available", request.node) };
+        let engine = engine.ok_or_else(unavailable)?;
         let none = || ExecError { status: 404, message: "none".into() };
         Ok(match request.call {
             ExecCall::Inspect { container } => {
-                let found = engine.describe_container(&container, 1 << 20).await.map_err(refused)?;
-                ExecAnswer::Container(self.described.lock().clone().or(found).ok_or_else(none)?)
+                let found = engine.describe_container(&container, 1 << 20).await.map_err(exec_error)?;
+                ExecResponse::Container(self.inspect_override.lock().clone().or(found).ok_or_else(none)?)
             }
             ExecCall::Create { container, exec } => {
-                ExecAnswer::Created(engine.exec_create(&container, &exec).await.map_err(refused)?)
+                ExecResponse::Created(engine.exec_create(&container, &exec).await.map_err(exec_error)?)
             }
             ExecCall::Start { exec, start } => {
-                ExecAnswer::Started(engine.exec_start(&exec, start).await.map_err(refused)?.map(tunnel))
+                ExecResponse::Started(engine.exec_start(&exec, start).await.map_err(exec_error)?.map(tunnel))
             }
-            ExecCall::Look { exec } => {
-                ExecAnswer::State(engine.exec_inspect(&exec).await.map_err(refused)?.ok_or_else(none)?)
+            ExecCall::InspectExec { exec } => {
+                ExecResponse::State(engine.exec_inspect(&exec).await.map_err(exec_error)?.ok_or_else(none)?)
             }
             ExecCall::Resize { exec, size } => {
-                engine.exec_resize(&exec, size).await.map_err(refused)?;
-                ExecAnswer::Resized
+                engine.exec_resize(&exec, size).await.map_err(exec_error)?;
+                ExecResponse::Resized
             }
         })
     }
@@ -237,7 +237,7 @@ pub struct World {
 
 /// A reply, read to its end.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -272,7 +272,7 @@ pub fn task(service: &Service, n: usize) -> Task {
     }
 }
 
-impl Answer {
+impl TestResponse {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("no JSON ({e}): {:?}", self.body))
     }
@@ -284,7 +284,7 @@ impl Answer {
         assert_eq!((self.status.as_u16(), self.message().as_str()), (status, message));
     }
     #[track_caller]
-    pub fn ok(self, status: u16) -> Answer {
+    pub fn ok(self, status: u16) -> TestResponse {
         assert_eq!(self.status.as_u16(), status, "{}", String::from_utf8_lossy(&self.body));
         self
     }
@@ -292,11 +292,11 @@ impl Answer {
 
 /// A manager, the only one, with an embedded engine.
 pub async fn manager() -> World {
-    manager_beside(None).await
+    manager_with_engine(None).await
 }
 
 /// A manager, the only one, that sends on what is the engine's.
-pub async fn manager_beside(engine_api: Option<Arc<dyn EngineDial>>) -> World {
+pub async fn manager_with_engine(engine_api: Option<Arc<dyn EngineDial>>) -> World {
     let world = World::new(engine_api);
     world.put(cluster()).await;
     world.add_node(1, Role::Manager).await;
@@ -342,18 +342,18 @@ impl World {
             log_requests: Mutex::default(),
             engines: Mutex::default(),
             exec_requests: Mutex::default(),
-            described: Mutex::default(),
+            inspect_override: Mutex::default(),
             networks: Mutex::default(),
             reports: Mutex::default(),
             probes: Mutex::default(),
         });
-        let fixed = Arc::new(Fixed(Mutex::new(0x1234_5678_9abc_def0)));
-        let real = seams::real::seams();
+        let fixed = Arc::new(FixedEnv(Mutex::new(0x1234_5678_9abc_def0)));
+        let real = seams::real::env();
         let engine = EmbeddedEngine::new(EmbeddedOptions::default(), fixed.clone(), fixed.clone());
         let tasks = Tasks::new();
         let api = Api::new(ApiDeps {
             swarm: swarm.clone(),
-            seams: Seams { clock: fixed.clone(), rand: fixed, ..real },
+            env: Env { clock: fixed.clone(), rand: fixed, ..real },
             engine: Arc::new(engine.clone()) as Arc<dyn Engine>,
             engine_api,
             version: ServerVersion { version: "0.1.0".into(), git_commit: "abc".into(), build_time: String::new() },
@@ -415,16 +415,16 @@ impl World {
         self.tasks.spawn("serve", async move { api.serve(listener, tasks).await });
     }
 
-    pub async fn send(&self, request: Request<Full<Bytes>>) -> Answer {
+    pub async fn send(&self, request: Request<Full<Bytes>>) -> TestResponse {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(self.connect())).await.expect("a connection");
         self.tasks.spawn("client", async move { drop(connection.await) });
         let (parts, body) = sender.send_request(request).await.expect("a reply").into_parts();
         let body = body.collect().await.expect("a whole body").to_bytes();
-        Answer { status: parts.status, headers: parts.headers, body }
+        TestResponse { status: parts.status, headers: parts.headers, body }
     }
 
-    pub async fn call(&self, method: &str, path: &str, body: Option<&Value>) -> Answer {
+    pub async fn call(&self, method: &str, path: &str, body: Option<&Value>) -> TestResponse {
         let method: Method = method.parse().expect("a method");
         let request = Request::builder().method(method).uri(path).header("host", "docker");
         let request = match body {
@@ -434,15 +434,15 @@ impl World {
         self.send(request.expect("a request")).await
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> TestResponse {
         self.call("GET", path, None).await
     }
 
-    pub async fn post(&self, path: &str, body: &Value) -> Answer {
+    pub async fn post(&self, path: &str, body: &Value) -> TestResponse {
         self.call("POST", path, Some(body)).await
     }
 
-    pub async fn delete(&self, path: &str) -> Answer {
+    pub async fn delete(&self, path: &str) -> TestResponse {
         self.call("DELETE", path, None).await
     }
 

@@ -5,7 +5,7 @@ use seams::Clock;
 use seams::real::OsRand;
 use std::sync::Arc;
 use std::time::Duration;
-use swarmlite_ca::{Authority, CertificateGrant, Csr, Identity, NodeKey, Peer, generate_root, manager_server_name};
+use swarmlite_ca::{CertificateGrant, Csr, Identity, LocalCa, NodeKey, Peer, generate_root, manager_server_name};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -13,9 +13,9 @@ pub(crate) const NOW: Duration = Duration::from_secs(1_800_000_000);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// A clock that stands still.
-pub(crate) struct At(pub(crate) Duration);
+pub(crate) struct FixedClock(pub(crate) Duration);
 
-impl Clock for At {
+impl Clock for FixedClock {
     fn unix_now(&self) -> Duration {
         self.0
     }
@@ -31,9 +31,9 @@ where
 pub(crate) fn issue(root: &RootCa, cluster: char, node: char, role: Role) -> Identity {
     let key = NodeKey::generate().unwrap();
     let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();
-    let authority = Authority::new(root, id::<ClusterId>(cluster)).unwrap();
+    let ca = LocalCa::new(root, id::<ClusterId>(cluster)).unwrap();
     let grant = CertificateGrant { node_id: id::<NodeId>(node), role, expiry: 2 * HOUR };
-    let chain = authority.issue(&csr, &grant, NOW, &OsRand).unwrap();
+    let chain = ca.issue(&csr, &grant, NOW, &OsRand).unwrap();
     Identity::new(chain, key.key_pem(), root.cert_pem.clone()).unwrap()
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn root() -> RootCa {
 }
 
 /// Shakes hands and sends a byte each way; the peer that the server saw, or the first error of either end.
-pub(crate) async fn shake(
+pub(crate) async fn handshake(
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
 ) -> Result<Option<Peer>, std::io::Error> {

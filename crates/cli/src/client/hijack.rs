@@ -1,6 +1,6 @@
 //! Connections that HTTP opens and then hands over: what is typed goes one way, what is printed the other.
 
-use super::{ANSWER_TIMEOUT, API_VERSION, Client, ClientError, error_message};
+use super::{API_VERSION, Client, ClientError, RESPONSE_TIMEOUT, error_message};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::upgrade::Upgraded;
@@ -13,9 +13,9 @@ pub(crate) type Hijacked = TokioIo<Upgraded>;
 impl Client {
     /// `POST` of JSON that turns the connection into a stream of bytes (Docker's `Upgrade: tcp`).
     pub(crate) async fn hijack(&self, path: &str, body: &impl Serialize) -> Result<Hijacked, ClientError> {
-        let what = format!("POST {path}");
-        let answer = |reason: String| ClientError::Answer { what: what.clone(), reason };
-        let body = serde_json::to_vec(body).map_err(|e| answer(e.to_string()))?;
+        let operation = format!("POST {path}");
+        let invalid = |reason: String| ClientError::InvalidResponse { operation: operation.clone(), reason };
+        let body = serde_json::to_vec(body).map_err(|e| invalid(e.to_string()))?;
         let request = http::Request::builder()
             .method("POST")
             .uri(format!("/v{API_VERSION}{path}"))
@@ -25,14 +25,14 @@ impl Client {
             .header(http::header::CONNECTION, "Upgrade")
             .header(http::header::UPGRADE, "tcp")
             .body(Full::new(Bytes::from(body)))
-            .map_err(|e| answer(e.to_string()))?;
-        self.within(ANSWER_TIMEOUT, &what, self.upgraded(request, &what)).await
+            .map_err(|e| invalid(e.to_string()))?;
+        self.with_timeout(RESPONSE_TIMEOUT, &operation, self.upgrade(request, &operation)).await
     }
 
-    async fn upgraded(&self, request: http::Request<Full<Bytes>>, what: &str) -> Result<Hijacked, ClientError> {
-        let broken = |e: hyper::Error| ClientError::Broken {
+    async fn upgrade(&self, request: http::Request<Full<Bytes>>, operation: &str) -> Result<Hijacked, ClientError> {
+        let broken = |e: hyper::Error| ClientError::Connection {
             host: self.host.clone(),
-            what: what.to_owned(),
+            operation: operation.to_owned(),
             reason: e.to_string(),
         };
         let io = TokioIo::new(self.connect().await?);
@@ -46,10 +46,10 @@ impl Client {
         if status == http::StatusCode::SWITCHING_PROTOCOLS {
             return hyper::upgrade::on(response).await.map(TokioIo::new).map_err(broken);
         }
-        let body = self.collect(response.into_body(), what).await?;
+        let body = self.collect(response.into_body(), operation).await?;
         if status.is_success() {
             let reason = format!("the connection was not handed over (HTTP {status})");
-            return Err(ClientError::Answer { what: what.to_owned(), reason });
+            return Err(ClientError::InvalidResponse { operation: operation.to_owned(), reason });
         }
         let message = error_message(&body).unwrap_or_else(|| status.to_string());
         Err(ClientError::Daemon { status: status.as_u16(), message })

@@ -14,9 +14,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long `rotate-gossip-key` watches. A node that says nothing holds each of the two waits up for ten minutes.
-const WATCH_MAX: Duration = Duration::from_secs(25 * 60);
+const ROTATION_WAIT_TIMEOUT: Duration = Duration::from_secs(25 * 60);
 /// Between two looks.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The verbs of `backup`.
 #[derive(Subcommand, Debug)]
@@ -96,13 +96,13 @@ pub(crate) struct RotateGossipKeyArgs {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Gossip {
+struct GossipStatus {
     keys: Vec<u32>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Rotation {
+struct GossipKeyRotation {
     replaces: u32,
 }
 
@@ -124,22 +124,22 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
         return Err(CliError::text(format!("{} is there already: give the name of a new file", path.display())));
     }
     let (key, is_new) = match &args.key_file {
-        Some(file) => (key_of(&ctx.read_text(file).await?)?, false),
-        None => (BackupKey::generate(&*seams::real::seams().rand), true),
+        Some(file) => (parse_key(&ctx.read_text(file).await?)?, false),
+        None => (BackupKey::generate(&*seams::real::env().rand), true),
     };
     let request = serde_json::json!({ "Key": key.to_text() });
-    let mut answer = ctx.client.post_stream("/swarmlite/backup", &request).await?;
+    let mut response = ctx.client.post_stream("/swarmlite/backup", &request).await?;
     let mut file = BytesMut::new();
-    while let Some(piece) = answer.next().await? {
-        if file.len() + piece.len() > BACKUP_BYTES_MAX {
+    while let Some(chunk) = response.next().await? {
+        if file.len() + chunk.len() > BACKUP_BYTES_MAX {
             return Err(CliError::text("the backup is larger than any can be: nothing was written"));
         }
-        file.extend_from_slice(&piece);
+        file.extend_from_slice(&chunk);
     }
     ctx.disk.write_atomic(&path, file.freeze(), 0o600).await.map_err(disk)?;
     // What is on the disk counts, not what was sent.
     let written = ctx.disk.read(&path).await.map_err(disk)?.unwrap_or_default();
-    let backup = Backup::open(&written, &key).map_err(|e| {
+    let backup = Backup::decrypt(&written, &key).map_err(|e| {
         CliError::text(format!("{} was written and cannot be used: {e}; remove it and try again", path.display()))
     })?;
     ctx.line(format_args!(
@@ -170,14 +170,14 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         data_path_port: DATA_PATH_PORT,
         ..NodeConfig::new(&data_dir)
     };
-    let restored = node::backup::restore_here(&file, &key, &config).await;
+    let restored = node::backup::restore_on_host(&file, &key, &config).await;
     let restored = restored.map_err(|e| {
         let text = e.to_string();
         let hint = if text.contains("IP address to advertise") { " - specify one with --advertise-addr" } else { "" };
         CliError::text(format!("{text}{hint}"))
     })?;
     // As the file has it: in what was restored the new manager is the only one.
-    let backup = Backup::open(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
+    let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
     ctx.line(describe(&backup))?;
     ctx.line(format_args!(
         "Restored into {}: node {} is its only manager, at {}.\n\nStart the daemon on that directory:\n\n    systemctl start swarmlite     # or swarmlite daemon --data-dir {}\n",
@@ -200,17 +200,17 @@ impl KeyArgs {
     /// The key; the environment counts where there is no flag.
     async fn read(&self, ctx: &Context) -> Result<BackupKey, CliError> {
         match (&self.key, &self.key_file) {
-            (Some(text), _) => key_of(text),
-            (None, Some(file)) => key_of(&ctx.read_text(file).await?),
+            (Some(text), _) => parse_key(text),
+            (None, Some(file)) => parse_key(&ctx.read_text(file).await?),
             (None, None) => match std::env::var(KEY_ENV).ok().filter(|text| !text.is_empty()) {
-                Some(text) => key_of(&text),
+                Some(text) => parse_key(&text),
                 None => Err(CliError::text(format!("the backup's key is needed: --key, --key-file or {KEY_ENV}"))),
             },
         }
     }
 }
 
-fn key_of(text: &str) -> Result<BackupKey, CliError> {
+fn parse_key(text: &str) -> Result<BackupKey, CliError> {
     BackupKey::parse(text).map_err(|e| CliError::text(e.to_string()))
 }
 
@@ -226,11 +226,11 @@ async fn read(ctx: &Context, path: &Path) -> Result<Bytes, CliError> {
 
 async fn open(ctx: &Context, path: &Path, key: &KeyArgs) -> Result<Backup, CliError> {
     let (key, file) = (key.read(ctx).await?, read(ctx, path).await?);
-    Backup::open(&file, &key).map_err(|e| CliError::text(format!("{}: {e}", path.display())))
+    Backup::decrypt(&file, &key).map_err(|e| CliError::text(format!("{}: {e}", path.display())))
 }
 
 fn describe(backup: &Backup) -> String {
-    let (head, state) = (&backup.head, &backup.state);
+    let (head, state) = (&backup.header, &backup.state);
     let at = i64::try_from(head.created_at).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
     let managers: Vec<&str> = state.managers().map(|(_, m)| m.addr.as_str()).collect();
     let contents: Vec<String> = backup.contents().map(|(n, kind)| count(n, kind)).collect();
@@ -248,14 +248,14 @@ fn describe(backup: &Backup) -> String {
 
 /// `swarm rotate-gossip-key`
 pub(crate) async fn rotate_gossip_key(ctx: &Context, args: &RotateGossipKeyArgs) -> Result<(), CliError> {
-    let answer = ctx.client.post("/swarmlite/gossip/rotate", &[], &serde_json::json!({})).await?;
-    let rotation: Rotation = decode("POST /swarmlite/gossip/rotate", &answer)?;
+    let response = ctx.client.post("/swarmlite/gossip/rotate", &[], &serde_json::json!({})).await?;
+    let rotation: GossipKeyRotation = decode("POST /swarmlite/gossip/rotate", &response)?;
     if args.detach {
         return ctx.line("A new gossip key is being made and handed out.");
     }
-    let (begun, mut said) = (Instant::now(), None);
+    let (started, mut last_step) = (Instant::now(), None);
     loop {
-        let gossip: Gossip = ctx.client.get("/swarmlite/gossip", &[]).await?;
+        let gossip: GossipStatus = ctx.client.get("/swarmlite/gossip", &[]).await?;
         let step = match gossip.keys[..] {
             [only] if only > rotation.replaces => {
                 return ctx.line(format!("Gossip key {only} has replaced key {}.", rotation.replaces));
@@ -264,14 +264,14 @@ pub(crate) async fn rotate_gossip_key(ctx: &Context, args: &RotateGossipKeyArgs)
             [_, _, ..] => "every node is to get the new key",
             _ => "a new key is to be made",
         };
-        if said.replace(step) != Some(step) {
+        if last_step.replace(step) != Some(step) {
             ctx.note(format_args!("waiting: {step}"));
         }
-        if begun.elapsed() > WATCH_MAX {
+        if started.elapsed() > ROTATION_WAIT_TIMEOUT {
             return Err(CliError::text(format!(
-                "still waiting after {WATCH_MAX:?}: {step}; it goes on without this command (see /swarmlite/gossip)"
+                "still waiting after {ROTATION_WAIT_TIMEOUT:?}: {step}; it goes on without this command (see /swarmlite/gossip)"
             )));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

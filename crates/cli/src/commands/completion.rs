@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_has_a_page() {
+    fn every_command_has_a_man_page() {
         let directory = tempfile::tempdir().unwrap();
         man(&ManArgs { directory: directory.path().to_owned() }).unwrap();
         for name in ["swarmlite.1", "swarmlite-service-create.1", "swarmlite-daemon.1"] {

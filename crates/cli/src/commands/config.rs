@@ -3,10 +3,10 @@
 use super::LsArgs;
 use super::inspect::InspectFlags;
 use super::plan::PlanFlag;
-use super::secret_or_config::{self as both, Create, Noun, Update};
+use super::secret_or_config::{self as both, CreateOptions, ObjectType, UpdateOptions};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::view::View;
+use crate::format::view::TableView;
 use crate::opts;
 use clap::{Args, Subcommand};
 
@@ -86,10 +86,10 @@ pub(crate) struct UpdateArgs {
     file: Option<String>,
 }
 
-const NOUN: Noun = Noun {
+const CONFIG: ObjectType = ObjectType {
     name: "config",
     path: "/configs",
-    view: View {
+    view: TableView {
         table: "{{.ID}}\t{{.Name}}\t{{.CreatedAt}}\t{{.UpdatedAt}}",
         quiet: "{{.ID}}",
         headers: &[
@@ -107,14 +107,15 @@ const NOUN: Noun = Noun {
 pub(crate) async fn run(ctx: &Context, command: ConfigCommand) -> Result<(), CliError> {
     match command {
         ConfigCommand::Create(CreateArgs { plan, label, template_driver, config, file }) => {
-            let create = Create { name: config, labels: label, plan, file: Some(file), template_driver, driver: None };
-            both::create(ctx, &NOUN, create).await
+            let create =
+                CreateOptions { name: config, labels: label, plan, file: Some(file), template_driver, driver: None };
+            both::create(ctx, &CONFIG, create).await
         }
-        ConfigCommand::Inspect(args) => both::inspect(ctx, &NOUN, &args.configs, &args.flags).await,
-        ConfigCommand::Ls(args) => both::ls(ctx, &NOUN, &args).await,
-        ConfigCommand::Rm(args) => both::rm(ctx, &NOUN, &args.configs, args.plan).await,
+        ConfigCommand::Inspect(args) => both::inspect(ctx, &CONFIG, &args.configs, &args.flags).await,
+        ConfigCommand::Ls(args) => both::ls(ctx, &CONFIG, &args).await,
+        ConfigCommand::Rm(args) => both::rm(ctx, &CONFIG, &args.configs, args.plan).await,
         ConfigCommand::Update(UpdateArgs { label_add, label_rm, plan, config, file }) => {
-            both::update(ctx, &NOUN, Update { name: config, label_add, label_rm, plan, file }).await
+            both::update(ctx, &CONFIG, UpdateOptions { name: config, label_add, label_rm, plan, file }).await
         }
     }
 }

@@ -6,12 +6,12 @@ use crate::client::{Client, decode, escape};
 use crate::context::{Context, each};
 use crate::error::CliError;
 use crate::format::duration;
-use crate::format::view::{Row, View, row};
+use crate::format::view::{Row, TableView, row};
 use async_trait::async_trait;
 use clap::{Args, Subcommand};
-use dashboard::{Swarm, Visit};
+use dashboard::{DashboardBackend, DashboardSession};
 use docker_api::{GoDuration, LoginCreateRequest, LoginCreateResponse, LoginSummary};
-use seams::{BoxStream, Listener, Net as _, RandExt as _, Tasks, accepted};
+use seams::{BoxStream, Listener, Net as _, RandExt as _, Tasks, accept_with_retry};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,23 +20,23 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Where the page is unless told otherwise: the same each time, so that an `ssh -L` finds it.
-const PORT_DEFAULT: u16 = 8377;
+const DEFAULT_PORT: u16 = 8377;
 /// Connections of browsers at once: each has six.
-const CONNECTIONS_MAX: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 
 /// `dashboard`.
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct DashboardArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<DashboardCommand>,
     /// Port of this machine (default 8377, or any that is free)
     #[arg(long, value_name = "port")]
     port: Option<u16>,
 }
 
 #[derive(Subcommand, Debug)]
-enum Verb {
+enum DashboardCommand {
     /// Manage who may use the dashboard that nodes serve with --dashboard-addr
     #[command(subcommand)]
     Login(LoginCommand),
@@ -77,7 +77,7 @@ struct RevokeArgs {
     logins: Vec<String>,
 }
 
-const VIEW: View = View {
+const VIEW: TableView = TableView {
     table: "{{.ID}}\t{{.Name}}\t{{.Right}}\t{{.Created}}\t{{.Expires}}",
     quiet: "{{.ID}}",
     headers: &[("ID", "ID"), ("Name", "NAME"), ("Right", "RIGHT"), ("Created", "CREATED"), ("Expires", "EXPIRES")],
@@ -86,26 +86,28 @@ const VIEW: View = View {
 /// Runs it.
 pub(crate) async fn run(ctx: &Context, args: DashboardArgs) -> Result<(), CliError> {
     match args.verb {
-        None => open(ctx, args.port).await,
-        Some(Verb::Login(LoginCommand::Create(create))) => self::create(ctx, create).await,
-        Some(Verb::Login(LoginCommand::Ls(list))) => self::list(ctx, &list).await,
-        Some(Verb::Login(LoginCommand::Revoke(revoke))) => each!(ctx, &revoke.logins, async |login: &String| {
-            ctx.client.delete(&format!("/swarmlite/logins/{}", escape(login)), &[]).await?;
-            ctx.line(login)
-        }),
+        None => serve(ctx, args.port).await,
+        Some(DashboardCommand::Login(LoginCommand::Create(create))) => self::create(ctx, create).await,
+        Some(DashboardCommand::Login(LoginCommand::Ls(list))) => self::list(ctx, &list).await,
+        Some(DashboardCommand::Login(LoginCommand::Revoke(revoke))) => {
+            each!(ctx, &revoke.logins, async |login: &String| {
+                ctx.client.delete(&format!("/swarmlite/logins/{}", escape(login)), &[]).await?;
+                ctx.line(login)
+            })
+        }
     }
 }
 
 async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {
     let request = LoginCreateRequest { name: args.name, viewer: args.viewer, ttl: args.ttl.unwrap_or_default() };
-    let answer = ctx.client.post("/swarmlite/logins", &[], &request).await?;
-    let made: LoginCreateResponse = decode("POST /swarmlite/logins", &answer)?;
+    let response = ctx.client.post("/swarmlite/logins", &[], &request).await?;
+    let created: LoginCreateResponse = decode("POST /swarmlite/logins", &response)?;
     if args.quiet {
-        return ctx.line(&made.login.0);
+        return ctx.line(&created.login.0);
     }
     ctx.line(format_args!(
         "The login of {}, which is not shown again. It opens the dashboard of all managers that have a --dashboard-addr:\n\n    {}\n",
-        request.name, made.login.0
+        request.name, created.login.0
     ))
 }
 
@@ -121,92 +123,93 @@ fn login_row(login: &LoginSummary, now: Duration) -> Row {
         "Name": login.name.as_str(),
         "Right": if login.viewer { "viewer" } else { "admin" },
         "Created": duration::ago(login.created_at, now),
-        "Expires": duration::end(login.expires_at, now),
+        "Expires": duration::expiry(login.expires_at, now),
     }
 }
 
 /// Serves the page on this machine, until the command is ended.
-async fn open(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
+async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
     // What the page would say a moment later, the command says at once.
     ctx.client.server_name().await?;
     let net = seams::real::TokioNet;
     let listen = async |port| net.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await;
-    let listener = match (listen(port.unwrap_or(PORT_DEFAULT)).await, port) {
+    let listener = match (listen(port.unwrap_or(DEFAULT_PORT)).await, port) {
         (Err(error), None) if error.kind() == io::ErrorKind::AddrInUse => listen(0).await,
         (listener, _) => listener,
     };
-    let no_port =
+    let listen_error =
         |error: io::Error| CliError::text(format!("cannot serve the dashboard: {error}; choose another --port"));
-    let listener: Box<dyn Listener> = listener.map_err(no_port)?;
-    let port = listener.local_addr().map_err(no_port)?.port();
-    let swarm = Arc::new(Here { client: ctx.client.clone(), port, words: Mutex::default() });
+    let listener: Box<dyn Listener> = listener.map_err(listen_error)?;
+    let port = listener.local_addr().map_err(listen_error)?.port();
+    let swarm = Arc::new(LocalDashboard { client: ctx.client.clone(), port, tokens: Mutex::default() });
     ctx.line(format_args!(
         "The dashboard is open until you press Ctrl-C. This link works once:\n\n    {}\n",
-        swarm.link()
+        swarm.new_link()
     ))?;
     ctx.line(format_args!(
         "From another machine: ssh -L {port}:127.0.0.1:{port} THIS-MACHINE, and then the same link there."
     ))?;
-    let (tasks, places) = (Tasks::new(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let (tasks, permits) = (Tasks::new(), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
     loop {
         // One too many waits in the kernel.
-        let place = Arc::clone(&places).acquire_owned().await.map_err(|error| no_port(io::Error::other(error)))?;
-        let (stream, _) = accepted("a browser's connection", || listener.accept()).await;
+        let permit =
+            Arc::clone(&permits).acquire_owned().await.map_err(|error| listen_error(io::Error::other(error)))?;
+        let (stream, _) = accept_with_retry("a browser's connection", || listener.accept()).await;
         let (swarm, connections) = (Arc::clone(&swarm), tasks.clone());
         tasks.spawn("browser", async move {
             dashboard::serve(stream, swarm, &connections).await;
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 /// The swarm, for whoever has a link that this command has printed.
-struct Here {
+struct LocalDashboard {
     client: Client,
     port: u16,
-    words: Mutex<Words>,
+    tokens: Mutex<AccessTokens>,
 }
 
 #[derive(Default)]
-struct Words {
+struct AccessTokens {
     /// Of the link that was printed last, until somebody has followed it.
     link: String,
     /// Of those who have.
-    visits: BTreeSet<String>,
+    sessions: BTreeSet<String>,
 }
 
-// === impl Here ===
+// === impl LocalDashboard ===
 
-impl Here {
+impl LocalDashboard {
     /// Another link, in place of the one before it.
-    fn link(&self) -> String {
-        let word = seams::real::OsRand.id25();
-        let link = format!("http://127.0.0.1:{}/#{word}", self.port);
-        self.words.lock().unwrap_or_else(PoisonError::into_inner).link = word;
+    fn new_link(&self) -> String {
+        let token = seams::real::OsRand.id25();
+        let link = format!("http://127.0.0.1:{}/#{token}", self.port);
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).link = token;
         link
     }
 }
 
 #[async_trait]
-impl Swarm for Here {
-    fn enter(&self, word: &str) -> Option<Visit> {
-        let visit = {
-            let mut words = self.words.lock().unwrap_or_else(PoisonError::into_inner);
-            if words.link.is_empty() || words.link != word {
+impl DashboardBackend for LocalDashboard {
+    fn sign_in(&self, token: &str) -> Option<DashboardSession> {
+        let session = {
+            let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+            if tokens.link.is_empty() || tokens.link != token {
                 return None;
             }
-            words.link.clear();
-            let visit = seams::real::OsRand.id25();
-            words.visits.insert(visit.clone());
-            visit
+            tokens.link.clear();
+            let session = seams::real::OsRand.id25();
+            tokens.sessions.insert(session.clone());
+            session
         };
         // For another browser, or the same one once more.
-        eprintln!("The link was followed. Another one: {}", self.link());
-        Some(Visit { word: visit, name: String::new(), is_viewer: false })
+        eprintln!("The link was followed. Another one: {}", self.new_link());
+        Some(DashboardSession { token: session, name: String::new(), is_viewer: false })
     }
 
-    async fn connect(&self, word: &str) -> io::Result<Option<BoxStream>> {
-        if !self.words.lock().unwrap_or_else(PoisonError::into_inner).visits.contains(word) {
+    async fn connect(&self, token: &str) -> io::Result<Option<BoxStream>> {
+        if !self.tokens.lock().unwrap_or_else(PoisonError::into_inner).sessions.contains(token) {
             return Ok(None);
         }
         self.client.connect().await.map(Some).map_err(io::Error::other)
@@ -220,15 +223,15 @@ mod tests {
 
     // Promise: dashboard-login
     #[test]
-    fn a_link_works_once_and_what_it_gives_goes_on() {
+    fn link_is_single_use_and_creates_session() {
         let client = Client::new(Host::Unix("/nowhere".into()), None, Arc::new(seams::real::TokioNet), Tasks::new());
-        let here = Here { client, port: 1, words: Mutex::default() };
-        assert_eq!(here.enter(""), None);
-        let link = here.link();
-        let word = link.split_once('#').unwrap().1;
-        assert_eq!(here.enter("x"), None);
-        let visit = here.enter(word).unwrap();
-        assert_eq!(here.enter(word), None);
-        assert!(here.words.lock().unwrap().visits.contains(&visit.word) && visit.word != word);
+        let local = LocalDashboard { client, port: 1, tokens: Mutex::default() };
+        assert_eq!(local.sign_in(""), None);
+        let link = local.new_link();
+        let token = link.split_once('#').unwrap().1;
+        assert_eq!(local.sign_in("x"), None);
+        let session = local.sign_in(token).unwrap();
+        assert_eq!(local.sign_in(token), None);
+        assert!(local.tokens.lock().unwrap().sessions.contains(&session.token) && session.token != token);
     }
 }

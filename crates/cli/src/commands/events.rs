@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::template::Parsed;
+use crate::format::template::GoTemplate;
 use crate::opts;
 use clap::Args;
 use docker_api::{EventMessage, GoTime};
@@ -25,15 +25,15 @@ pub(crate) struct EventsArgs {
 }
 
 /// The longest event: what is longer is no event.
-const EVENT_BYTES_MAX: usize = 1 << 20;
+const MAX_EVENT_BYTES: usize = 1 << 20;
 
 /// Prints events as they come, until the daemon ends the stream (`--until`) or the user has seen enough.
 pub(crate) async fn run(ctx: &Context, args: EventsArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
-    let template = if format.is_empty() || format == "json" { None } else { Some(Parsed::new(format)?) };
+    let template = if format.is_empty() || format == "json" { None } else { Some(GoTemplate::new(format)?) };
     let mut query = opts::filters_query(&args.filter);
     for (name, text) in [("since", &args.since), ("until", &args.until)] {
-        let time = opts::moment(name, text, ctx.now()).map_err(CliError::Text)?;
+        let time = opts::timestamp(name, text, ctx.now()).map_err(CliError::Text)?;
         if !time.is_empty() {
             query.push((name, time));
         }
@@ -49,21 +49,21 @@ pub(crate) async fn run(ctx: &Context, args: EventsArgs) -> Result<(), CliError>
             match event {
                 Ok(event) => {
                     used = events.byte_offset();
-                    ctx.line(shown(event, format == "json", template.as_ref())?)?;
+                    ctx.line(format_event(event, format == "json", template.as_ref())?)?;
                 }
                 Err(e) if e.is_eof() => break,
                 Err(e) => return Err(CliError::text(format!("the daemon sent an event that cannot be read: {e}"))),
             }
         }
         buffer.drain(..used);
-        if buffer.len() > EVENT_BYTES_MAX {
-            return Err(CliError::text(format!("the daemon sent an event of more than {EVENT_BYTES_MAX} bytes")));
+        if buffer.len() > MAX_EVENT_BYTES {
+            return Err(CliError::text(format!("the daemon sent an event of more than {MAX_EVENT_BYTES} bytes")));
         }
     }
     Ok(())
 }
 
-fn shown(event: serde_json::Value, json: bool, template: Option<&Parsed>) -> Result<String, CliError> {
+fn format_event(event: serde_json::Value, json: bool, template: Option<&GoTemplate>) -> Result<String, CliError> {
     if json {
         return Ok(crate::format::json::compact(&event));
     }
@@ -102,14 +102,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_event_is_a_line() {
+    fn event_is_formatted_as_one_line() {
         let event = json!({"Type": "service", "Action": "create", "Actor": {"ID": "abc", "Attributes": {"name": "web", "image": "nginx"}},
             "scope": "swarm", "time": 1_700_000_000, "timeNano": 1_700_000_000_000_000_001_i64});
         assert_eq!(
-            shown(event.clone(), false, None).unwrap(),
+            format_event(event.clone(), false, None).unwrap(),
             "2023-11-14T22:13:20.000000001Z service create abc (image=nginx, name=web)"
         );
-        let template = Parsed::new("{{.Scope}} {{.Actor.Attributes.name}}").unwrap();
-        assert_eq!(shown(event, false, Some(&template)).unwrap(), "swarm web");
+        let template = GoTemplate::new("{{.Scope}} {{.Actor.Attributes.name}}").unwrap();
+        assert_eq!(format_event(event, false, Some(&template)).unwrap(), "swarm web");
     }
 }

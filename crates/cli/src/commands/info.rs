@@ -1,11 +1,11 @@
 //! `swarmlite info`.
 
-use super::node::lose;
+use super::node::format_spare_managers;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::human;
 use crate::format::size;
-use crate::format::template::Parsed;
+use crate::format::template::GoTemplate;
 use clap::Args;
 use docker_api::SwarmInfo;
 use serde::Deserialize;
@@ -56,7 +56,7 @@ struct Info {
 /// Prints what the daemon says of itself, its engine and its swarm.
 pub(crate) async fn run(ctx: &Context, args: InfoArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
-    let template = if format.is_empty() || format == "json" { None } else { Some(Parsed::new(format)?) };
+    let template = if format.is_empty() || format == "json" { None } else { Some(GoTemplate::new(format)?) };
     let raw: Value = ctx.client.get("/info", &[]).await?;
     match template {
         Some(template) => return ctx.line(template.render(&raw)?),
@@ -146,7 +146,7 @@ fn write_swarm(out: &mut String, swarm: &SwarmInfo) -> fmt::Result {
     if let Some(cluster) = swarm.cluster.as_ref().filter(|_| swarm.control_available && swarm.error.is_empty()) {
         writeln!(out, "  ClusterID: {}\n  Managers: {}", cluster.id, swarm.managers)?;
         match swarm.managers_may_fail {
-            Some(spare) => writeln!(out, "   Can lose: {}", lose(spare))?,
+            Some(spare) => writeln!(out, "   Can lose: {}", format_spare_managers(spare))?,
             None => out.push_str("   Can lose: too few managers are reachable already\n"),
         }
         if !swarm.autopilot.is_empty() {
@@ -155,8 +155,8 @@ fn write_swarm(out: &mut String, swarm: &SwarmInfo) -> fmt::Result {
         }
         writeln!(out, "  Nodes: {}", swarm.nodes)?;
         if swarm.state_bytes_max > 0 {
-            let shown = |bytes: u64| size::binary(i64::try_from(bytes).unwrap_or(i64::MAX));
-            writeln!(out, "  State: {} of {}", shown(swarm.state_bytes), shown(swarm.state_bytes_max))?;
+            let human_size = |bytes: u64| size::binary(i64::try_from(bytes).unwrap_or(i64::MAX));
+            writeln!(out, "  State: {} of {}", human_size(swarm.state_bytes), human_size(swarm.state_bytes_max))?;
         }
         if !cluster.default_addr_pool.is_empty() {
             writeln!(
@@ -179,12 +179,12 @@ fn write_swarm(out: &mut String, swarm: &SwarmInfo) -> fmt::Result {
             "   Heartbeat Tick: {}\n   Election Tick: {}",
             spec.raft.heartbeat_tick, spec.raft.election_tick
         )?;
-        let told = |d: docker_api::GoDuration| human(d.to_std().unwrap_or_default());
-        writeln!(out, "  Dispatcher:\n   Heartbeat Period: {}", told(spec.dispatcher.heartbeat_period))?;
+        let human_duration = |d: docker_api::GoDuration| human(d.to_std().unwrap_or_default());
+        writeln!(out, "  Dispatcher:\n   Heartbeat Period: {}", human_duration(spec.dispatcher.heartbeat_period))?;
         writeln!(
             out,
             "  CA Configuration:\n   Expiry Duration: {}\n   Force Rotate: {}",
-            told(spec.ca_config.node_cert_expiry),
+            human_duration(spec.ca_config.node_cert_expiry),
             spec.ca_config.force_rotate
         )?;
         let cas = &spec.ca_config.external_cas;
@@ -212,7 +212,7 @@ mod tests {
 
     // Promise: cli-quorum
     #[test]
-    fn the_swarm_block_says_how_many_managers_may_fail() {
+    fn swarm_section_shows_fault_tolerance() {
         let swarm = |may_fail: Value| {
             let swarm: SwarmInfo = serde_json::from_value(json!({"NodeID": "n", "NodeAddr": "10.0.0.1", "LocalNodeState": "active", "ControlAvailable": true,
                 "Managers": 3, "Nodes": 5, "ManagersMayFail": may_fail, "Autopilot": ["off"], "StateBytes": 12 << 20, "StateBytesMax": 384 << 20, "RemoteManagers": [{"NodeID": "n", "Addr": "10.0.0.1:2377"}],

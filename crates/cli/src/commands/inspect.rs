@@ -4,7 +4,7 @@ use crate::client::{ClientError, decode};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::json::indent;
-use crate::format::template::{Parsed, TemplateError};
+use crate::format::template::{GoTemplate, TemplateError};
 use bytes::Bytes;
 use clap::Args;
 use serde_json::Value;
@@ -21,19 +21,19 @@ pub(crate) struct InspectFlags {
 }
 
 /// What the daemon leaves out where there is none. For Docker's templates it is nil then, and they can ask for it.
-const OPTIONAL: [(&str, &[&str]); 3] = [
+const OPTIONAL_FIELDS: [(&str, &[&str]); 3] = [
     ("service", &["PreviousSpec", "UpdateStatus", "ServiceStatus", "JobStatus"]),
     ("node", &["ManagerStatus"]),
     ("network", &["Peers", "Services"]),
 ];
 
 /// How `--pretty` shows an object.
-pub(crate) type Pretty<'a> = &'a dyn Fn(&[u8]) -> Result<String, CliError>;
+pub(crate) type PrettyPrinter<'a> = &'a dyn Fn(&[u8]) -> Result<String, CliError>;
 
 /// Inspects the objects at `paths` (name and API path). What is found is printed even when something else is not.
 pub(crate) async fn run(
     ctx: &Context,
-    noun: &str,
+    kind: &str,
     paths: &[(String, String)],
     flags: &InspectFlags,
     pretty: impl Fn(&[u8]) -> Result<String, CliError>,
@@ -41,26 +41,26 @@ pub(crate) async fn run(
     if flags.pretty && flags.format.is_some() {
         return Err(CliError::text("--format is incompatible with human friendly format"));
     }
-    show(ctx, noun, paths, flags.format.as_deref(), flags.pretty.then_some(&pretty as Pretty<'_>)).await
+    show(ctx, kind, paths, flags.format.as_deref(), flags.pretty.then_some(&pretty as PrettyPrinter<'_>)).await
 }
 
 /// The same for a noun that has flags of its own. With `pretty` there is no format.
 pub(crate) async fn show(
     ctx: &Context,
-    noun: &str,
+    kind: &str,
     paths: &[(String, String)],
     format: Option<&str>,
-    pretty: Option<Pretty<'_>>,
+    pretty: Option<PrettyPrinter<'_>>,
 ) -> Result<(), CliError> {
     let format = format.unwrap_or_default();
-    let template = if format.is_empty() || format == "json" { None } else { Some(Parsed::new(format)?) };
+    let template = if format.is_empty() || format == "json" { None } else { Some(GoTemplate::new(format)?) };
     let mut found: Vec<Bytes> = Vec::new();
     let mut failures = Vec::new();
     for (name, path) in paths {
         match ctx.client.get_raw(path, &[]).await {
             Ok(bytes) => found.push(bytes),
             // Docker's own words for a service alone; for a node it passes on the daemon's.
-            Err(ClientError::Daemon { status: 404, .. }) if noun == "service" => {
+            Err(ClientError::Daemon { status: 404, .. }) if kind == "service" => {
                 failures.push(format!("Error: no such service: {name}"));
             }
             Err(e) => failures.push(e.to_string()),
@@ -76,7 +76,7 @@ pub(crate) async fn show(
         (Some(pretty), _) => found.iter().try_for_each(|object| ctx.out(&pretty(object)?))?,
         (None, Some(template)) => {
             for object in &found {
-                ctx.line(filled_in(&template, noun, decode("inspect", object)?)?)?;
+                ctx.line(render_template(&template, kind, decode("inspect", object)?)?)?;
             }
             if found.is_empty() {
                 ctx.line("")?;
@@ -93,7 +93,7 @@ pub(crate) async fn show(
 }
 
 /// Templates know more fields than JSON has: a network's `Id` has the name `ID` in Docker's own code.
-fn filled_in(template: &Parsed, noun: &str, mut object: Value) -> Result<String, TemplateError> {
+fn render_template(template: &GoTemplate, kind: &str, mut object: Value) -> Result<String, TemplateError> {
     let rendered = match (template.render(&object), object.get("Id").cloned()) {
         (Err(_), Some(id)) => {
             object["ID"] = id;
@@ -103,7 +103,7 @@ fn filled_in(template: &Parsed, noun: &str, mut object: Value) -> Result<String,
     };
     rendered.or_else(|error| {
         if let Some(fields) = object.as_object_mut() {
-            for name in OPTIONAL.iter().filter(|(of, _)| *of == noun).flat_map(|(_, names)| *names) {
+            for name in OPTIONAL_FIELDS.iter().filter(|(of, _)| *of == kind).flat_map(|(_, names)| *names) {
                 fields.entry(*name).or_insert(Value::Null);
             }
         }

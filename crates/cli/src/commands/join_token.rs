@@ -6,7 +6,7 @@ use crate::client::{decode, escape};
 use crate::context::{Context, each};
 use crate::error::CliError;
 use crate::format::duration;
-use crate::format::view::{Row, View, row};
+use crate::format::view::{Row, TableView, row};
 use crate::opts;
 use clap::{Args, Subcommand};
 use docker_api::{GoDuration, Node, Swarm, TokenCreateRequest, TokenCreateResponse, TokenSummary};
@@ -17,7 +17,7 @@ use std::time::Duration;
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct JoinTokenArgs {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    verb: Option<JoinTokenCommand>,
     /// Only display token
     #[arg(short, long)]
     quiet: bool,
@@ -31,7 +31,7 @@ pub(crate) struct JoinTokenArgs {
 
 /// What there is beyond Docker's.
 #[derive(Subcommand, Debug)]
-enum Verb {
+enum JoinTokenCommand {
     /// Create a token with an end: by time, by uses, or by being revoked
     Create(CreateArgs),
     /// List the tokens that were created and still admit nodes
@@ -69,7 +69,7 @@ struct RevokeArgs {
     ids: Vec<String>,
 }
 
-const VIEW: View = View {
+const VIEW: TableView = TableView {
     table: "{{.ID}}\t{{.Role}}\t{{.Created}}\t{{.Expires}}\t{{.UsesLeft}}\t{{.Labels}}\t{{.Note}}",
     quiet: "{{.ID}}",
     headers: &[
@@ -102,13 +102,13 @@ fn uses(text: &str) -> Result<u64, String> {
 /// Runs it.
 pub(crate) async fn run(ctx: &Context, args: JoinTokenArgs) -> Result<(), CliError> {
     match args.verb {
-        Some(Verb::Create(create)) => self::create(ctx, create).await,
-        Some(Verb::Ls(list)) => self::list(ctx, &list).await,
-        Some(Verb::Revoke(revoke)) => each!(ctx, &revoke.ids, async |id: &String| {
+        Some(JoinTokenCommand::Create(create)) => self::create(ctx, create).await,
+        Some(JoinTokenCommand::Ls(list)) => self::list(ctx, &list).await,
+        Some(JoinTokenCommand::Revoke(revoke)) => each!(ctx, &revoke.ids, async |id: &String| {
             ctx.client.delete(&format!("/swarmlite/tokens/{}", escape(id)), &[]).await?;
             ctx.line(id)
         }),
-        None => standing(ctx, args.role.as_deref().unwrap_or_default(), args.rotate, args.quiet).await,
+        None => show_permanent(ctx, args.role.as_deref().unwrap_or_default(), args.rotate, args.quiet).await,
     }
 }
 
@@ -120,7 +120,7 @@ fn check_role(role: &str) -> Result<(), CliError> {
 }
 
 /// Docker's `join-token`.
-async fn standing(ctx: &Context, role: &str, rotate: bool, quiet: bool) -> Result<(), CliError> {
+async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) -> Result<(), CliError> {
     check_role(role)?;
     if rotate {
         let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
@@ -142,7 +142,7 @@ async fn standing(ctx: &Context, role: &str, rotate: bool, quiet: bool) -> Resul
         return ctx.line(token);
     }
     let info: Info = ctx.client.get("/info", &[]).await?;
-    swarm::join_command(ctx, &info.swarm.node_id, role).await
+    swarm::print_join_command(ctx, &info.swarm.node_id, role).await
 }
 
 async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {
@@ -153,24 +153,26 @@ async fn create(ctx: &Context, args: CreateArgs) -> Result<(), CliError> {
         uses: args.uses.unwrap_or_default(),
         labels: args.label.into_iter().collect(),
     };
-    let answer = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
-    let made: TokenCreateResponse = decode("POST /swarmlite/tokens", &answer)?;
+    let response = ctx.client.post("/swarmlite/tokens", &[], &request).await?;
+    let created: TokenCreateResponse = decode("POST /swarmlite/tokens", &response)?;
     if args.quiet {
-        return ctx.line(&made.token.0);
+        return ctx.line(&created.token.0);
     }
     let info: Info = ctx.client.get("/info", &[]).await?;
     let node: Node = ctx.client.get(&format!("/nodes/{}", info.swarm.node_id), &[]).await?;
     let addr = node.manager_status.map_or_else(|| "MANAGER:2377".to_owned(), |m| m.addr);
-    let end = match (args.uses, args.ttl.and_then(GoDuration::to_std)) {
+    let validity = match (args.uses, args.ttl.and_then(GoDuration::to_std)) {
         (None, None) => "until it is revoked".to_owned(),
-        (None, Some(ttl)) => format!("for {}", duration::lower(&duration::human(ttl))),
+        (None, Some(ttl)) => format!("for {}", duration::lowercase_first(&duration::human(ttl))),
         (Some(uses), None) => format!("for {}", nodes(uses)),
-        (Some(uses), Some(ttl)) => format!("for {} within {}", nodes(uses), duration::lower(&duration::human(ttl))),
+        (Some(uses), Some(ttl)) => {
+            format!("for {} within {}", nodes(uses), duration::lowercase_first(&duration::human(ttl)))
+        }
     };
     ctx.line(format!(
         "To add a {} to this swarm, run the following command:\n\n    swarmlite swarm join --token {} {addr}\n\n\
-         The token is good {end}. It is not shown again; its id is {}.",
-        args.role, made.token.0, made.id
+         The token is good {validity}. It is not shown again; its id is {}.",
+        args.role, created.token.0, created.id
     ))
 }
 
@@ -190,7 +192,7 @@ fn token_row(token: &TokenSummary, now: Duration) -> Row {
         "ID": token.id.as_str(),
         "Role": token.role.as_str(),
         "Created": duration::ago(token.created_at, now),
-        "Expires": duration::end(token.expires_at, now),
+        "Expires": duration::expiry(token.expires_at, now),
         "UsesLeft": token.uses_left.map_or("any".to_owned(), |n| n.to_string()),
         "Labels": labels.join(","),
         "Note": if token.old_root { "of the old root: revoke it" } else { "" },
@@ -214,14 +216,14 @@ mod tests {
             labels: [("zone".to_owned(), "a".to_owned())].into(),
             old_root: false,
         };
-        let standing = TokenSummary {
+        let permanent = TokenSummary {
             expires_at: None,
             uses_left: None,
             labels: Default::default(),
             old_root: true,
             ..token.clone()
         };
-        let rows = [&token, &standing].map(|t| token_row(t, Duration::from_secs(3 * 3600)));
+        let rows = [&token, &permanent].map(|t| token_row(t, Duration::from_secs(3 * 3600)));
         let want = "\
 ID                          ROLE      CREATED       EXPIRES            USES LEFT   LABELS    NOTE
 aaaaaaaaaaaaaaaaaaaaaaaaa   worker    2 hours ago   in about an hour   1           zone=a
@@ -233,17 +235,17 @@ aaaaaaaaaaaaaaaaaaaaaaaaa   worker    2 hours ago   never              any      
     }
 
     #[test]
-    fn a_viewer_is_told_that_it_sees_no_tokens() {
+    fn viewer_gets_error_for_hidden_tokens() {
         let mut shown = Swarm::default();
-        let refused = swarm::token(&shown, "worker").unwrap_err().to_string();
-        assert!(refused.contains("a viewer's certificate"), "{refused}");
+        let error = swarm::token(&shown, "worker").unwrap_err().to_string();
+        assert!(error.contains("a viewer's certificate"), "{error}");
         shown.join_tokens.manager = "SWMTKN-1-a-b".to_owned().into();
         assert_eq!(swarm::token(&shown, "manager").unwrap(), "SWMTKN-1-a-b");
         assert!(swarm::token(&shown, "worker").is_err());
     }
 
     #[test]
-    fn an_end_that_is_none_is_refused() {
+    fn zero_ttl_and_uses_are_rejected() {
         assert!(ttl("0s").is_err() && ttl("-1h").is_err() && ttl("1h").is_ok());
         assert!(uses("0").is_err() && uses("4294967296").is_err() && uses("1").is_ok());
     }

@@ -10,8 +10,8 @@ use crate::client::{decode, escape};
 use crate::context::{Context, each};
 use crate::error::CliError;
 use crate::format::duration::pretty as pretty_time;
-use crate::format::view::{Row, View, row};
-use crate::format::{capitalised, natural_cmp, size};
+use crate::format::view::{Row, TableView, row};
+use crate::format::{capitalized, natural_cmp, size};
 use crate::opts;
 use clap::{Args, Subcommand};
 use docker_api::{GenericResource, Node, NodeSpec};
@@ -23,14 +23,14 @@ use std::fmt::{self, Write as _};
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum NodeCommand {
     /// Demote one or more nodes from manager in the swarm
-    Demote(NamesArgs),
+    Demote(RoleChangeArgs),
     /// Display detailed information on one or more nodes
     Inspect(InspectArgs),
     /// List nodes in the swarm
     #[command(visible_alias = "list")]
     Ls(LsArgs),
     /// Promote one or more nodes to manager in the swarm
-    Promote(NamesArgs),
+    Promote(RoleChangeArgs),
     /// List tasks running on one or more nodes, defaults to current node
     Ps(PsArgs),
     /// Move tasks to the nodes that have fewer, one of each service at a time
@@ -44,7 +44,7 @@ pub(crate) enum NodeCommand {
 
 /// `node promote`, `node demote`.
 #[derive(Args, Debug)]
-pub(crate) struct NamesArgs {
+pub(crate) struct RoleChangeArgs {
     #[command(flatten)]
     plan: PlanFlag,
     /// Nodes
@@ -106,7 +106,7 @@ pub(crate) struct UpdateArgs {
     node: String,
 }
 
-const VIEW: View = View {
+const VIEW: TableView = TableView {
     table: "{{.ID}} {{if .Self}}*{{else}} {{ end }}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t{{.ManagerStatus}}\t{{.EngineVersion}}",
     quiet: "{{.ID}}",
     headers: &[
@@ -174,14 +174,14 @@ async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)?;
     // Beside the table, not in it: whoever reads the output by program reads standard output.
     if !args.quiet && args.format.is_none() && args.filter.is_empty() {
-        ctx.note(format!("\n{}", spare(&nodes)));
+        ctx.note(format!("\n{}", quorum_summary(&nodes)));
     }
     Ok(())
 }
 
 fn node_row(node: &Node, own_id: &str, root: Option<&docker_api::TlsInfo>) -> Row {
     let manager = node.manager_status.as_ref();
-    let manager = manager.map(|m| if m.leader { "Leader".to_owned() } else { capitalised(&m.reachability) });
+    let manager = manager.map(|m| if m.leader { "Leader".to_owned() } else { capitalized(&m.reachability) });
     let tls = match root {
         Some(root) if root.trust_root.is_empty() || node.description.tls_info.trust_root.is_empty() => "Unknown",
         Some(root) if *root == node.description.tls_info => "Ready",
@@ -192,8 +192,8 @@ fn node_row(node: &Node, own_id: &str, root: Option<&docker_api::TlsInfo>) -> Ro
         "ID": node.id.as_str(),
         "Self": node.id == own_id,
         "Hostname": node.description.hostname.as_str(),
-        "Status": capitalised(&node.status.state),
-        "Availability": capitalised(&node.spec.availability),
+        "Status": capitalized(&node.status.state),
+        "Availability": capitalized(&node.spec.availability),
         "ManagerStatus": manager.unwrap_or_default(),
         "EngineVersion": node.description.engine.engine_version.as_str(),
         "TLSStatus": tls,
@@ -201,13 +201,13 @@ fn node_row(node: &Node, own_id: &str, root: Option<&docker_api::TlsInfo>) -> Ro
 }
 
 /// How many more managers may fail.
-pub(crate) fn spare(nodes: &[Node]) -> String {
+pub(crate) fn quorum_summary(nodes: &[Node]) -> String {
     let managers: Vec<_> = nodes.iter().filter_map(|n| n.manager_status.as_ref()).collect();
-    let count_of = |word: &str| managers.iter().filter(|m| m.reachability == word).count();
-    spare_of(managers.len(), count_of("reachable"), count_of("unknown"))
+    let count_of = |reachability: &str| managers.iter().filter(|m| m.reachability == reachability).count();
+    format_quorum_summary(managers.len(), count_of("reachable"), count_of("unknown"))
 }
 
-fn spare_of(managers: usize, reachable: usize, unknown: usize) -> String {
+fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize) -> String {
     let quorum = managers / 2 + 1;
     let count = format!("{managers} manager{}, {reachable} reachable", if managers == 1 { "" } else { "s" });
     match reachable.checked_sub(quorum) {
@@ -218,12 +218,12 @@ fn spare_of(managers: usize, reachable: usize, unknown: usize) -> String {
         None => {
             format!("{count}: fewer than the {quorum} that the cluster needs to decide anything. Bring managers back.")
         }
-        Some(spare) => format!("{count}: the cluster can lose {}.", lose(spare as u64)),
+        Some(spare) => format!("{count}: the cluster can lose {}.", format_spare_managers(spare as u64)),
     }
 }
 
 /// `no more managers`, `1 more manager`, `2 more managers`.
-pub(crate) fn lose(spare: u64) -> String {
+pub(crate) fn format_spare_managers(spare: u64) -> String {
     match spare {
         0 => "no more managers".to_owned(),
         1 => "1 more manager".to_owned(),
@@ -233,22 +233,22 @@ pub(crate) fn lose(spare: u64) -> String {
 
 async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
     let names = if args.nodes.is_empty() { vec!["self".to_owned()] } else { args.nodes };
-    let (mut wanted, mut missing) = (args.flags.filter.clone(), Vec::new());
+    let (mut filters, mut missing) = (args.flags.filter.clone(), Vec::new());
     for name in &names {
         match ctx.client.get::<Node>(&format!("/nodes/{}", escape(&resolve(ctx, name).await?)), &[]).await {
-            Ok(node) => wanted.push(("node".to_owned(), node.id)),
+            Ok(node) => filters.push(("node".to_owned(), node.id)),
             Err(e) => missing.push(e.to_string()),
         }
     }
     if missing.len() < names.len() {
-        tasks::list(ctx, &args.flags, &opts::filters_query(&wanted)).await?;
+        tasks::list(ctx, &args.flags, &opts::filters_query(&filters)).await?;
     }
     if missing.is_empty() { Ok(()) } else { Err(CliError::text(missing.join("\n"))) }
 }
 
 /// Reads a node, changes its spec, writes it back, or shows what that would do. `change` says whether there is anything to
 /// write.
-async fn change(
+async fn modify_node(
     ctx: &Context,
     name: &str,
     plan: PlanFlag,
@@ -267,7 +267,7 @@ async fn change(
     Ok(true)
 }
 
-async fn change_role(ctx: &Context, args: &NamesArgs, role: &str) -> Result<(), CliError> {
+async fn change_role(ctx: &Context, args: &RoleChangeArgs, role: &str) -> Result<(), CliError> {
     let mut planned = Ok(());
     for name in &args.nodes {
         let set = |spec: &mut NodeSpec| {
@@ -275,7 +275,7 @@ async fn change_role(ctx: &Context, args: &NamesArgs, role: &str) -> Result<(), 
             spec.role = role.to_owned();
             Ok(!already)
         };
-        let changed = match change(ctx, name, args.plan, set).await {
+        let changed = match modify_node(ctx, name, args.plan, set).await {
             Err(changes @ CliError::Silent(_)) if args.plan.plan => {
                 planned = Err(changes);
                 continue;
@@ -295,7 +295,7 @@ async fn change_role(ctx: &Context, args: &NamesArgs, role: &str) -> Result<(), 
 }
 
 async fn update(ctx: &Context, args: &UpdateArgs) -> Result<(), CliError> {
-    change(ctx, &args.node, args.plan, |spec| {
+    modify_node(ctx, &args.node, args.plan, |spec| {
         if let Some(role) = &args.role {
             let role = role.to_ascii_lowercase();
             if role != "worker" && role != "manager" {
@@ -330,7 +330,7 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
     if !node.spec.name.is_empty() {
         writeln!(out, "Name:\t\t\t{}", node.spec.name)?;
     }
-    labels(out, "Labels", &node.spec.labels)?;
+    write_labels(out, "Labels", &node.spec.labels)?;
     let d = &node.description;
     writeln!(
         out,
@@ -338,11 +338,11 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
         d.hostname,
         pretty_time(node.created_at)
     )?;
-    writeln!(out, "Status:\n State:\t\t\t{}", capitalised(&node.status.state))?;
+    writeln!(out, "Status:\n State:\t\t\t{}", capitalized(&node.status.state))?;
     if !node.status.message.is_empty() {
-        writeln!(out, " Message:              \t{}", capitalised(&node.status.message))?;
+        writeln!(out, " Message:              \t{}", capitalized(&node.status.message))?;
     }
-    writeln!(out, " Availability:         \t{}", capitalised(&node.spec.availability))?;
+    writeln!(out, " Availability:         \t{}", capitalized(&node.spec.availability))?;
     if !node.status.addr.is_empty() {
         writeln!(out, " Address:\t\t{}", node.status.addr)?;
     }
@@ -352,14 +352,14 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
             out,
             "Manager Status:\n Address:\t\t{}\n Raft Status:\t\t{}\n Leader:\t\t{leader}",
             m.addr,
-            capitalised(&m.reachability)
+            capitalized(&m.reachability)
         )?;
     }
     writeln!(out, "Platform:\n Operating System:\t{}\n Architecture:\t\t{}", d.platform.os, d.platform.architecture)?;
     // Whole ones, as in Docker.
     let cpus = d.resources.nano_cpus / 1_000_000_000;
     writeln!(out, "Resources:\n CPUs:\t\t\t{cpus}\n Memory:\t\t{}", size::binary(d.resources.memory_bytes))?;
-    let generic = generic(&d.resources.generic_resources);
+    let generic = format_generic_resources(&d.resources.generic_resources);
     if !generic.is_empty() {
         // Docker does not show them.
         writeln!(out, " Generic:\t\t{generic}")?;
@@ -371,7 +371,7 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
         plugins.iter().try_for_each(|(kind, names)| writeln!(out, " {kind}:\t\t{}", names.join(", ")))?;
     }
     writeln!(out, "Engine Version:\t\t{}", d.engine.engine_version)?;
-    labels(out, "Engine Labels", &d.engine.labels)?;
+    write_labels(out, "Engine Labels", &d.engine.labels)?;
     let tls = &d.tls_info;
     if !tls.trust_root.is_empty() {
         writeln!(
@@ -384,7 +384,7 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
 }
 
 /// `ssd=3, gpu=a, gpu=b`.
-fn generic(resources: &[GenericResource]) -> String {
+fn format_generic_resources(resources: &[GenericResource]) -> String {
     let one = |r: &GenericResource| match (&r.discrete, &r.named) {
         (Some(d), _) => Some(format!("{}={}", d.kind, d.value)),
         (_, Some(n)) => Some(format!("{}={}", n.kind, n.value)),
@@ -393,7 +393,7 @@ fn generic(resources: &[GenericResource]) -> String {
     resources.iter().filter_map(one).collect::<Vec<_>>().join(", ")
 }
 
-fn labels(out: &mut String, title: &str, labels: &BTreeMap<String, String>) -> fmt::Result {
+fn write_labels(out: &mut String, title: &str, labels: &BTreeMap<String, String>) -> fmt::Result {
     if labels.is_empty() {
         return Ok(());
     }
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_listed_as_docker_lists_them() {
+    fn node_list_matches_docker() {
         let leader = node("a", "host10", json!({"Leader": true, "Reachability": "reachable"}));
         let other = node("b", "host2", json!({"Reachability": "unreachable"}));
         let worker = node("c", "host3", json!(null));
@@ -431,25 +431,25 @@ cxxxxxxxxxxxxxxxxxxxxxxxx     host3      Ready     Active                       
 ";
         assert_eq!(VIEW.render(&rows, None, false).unwrap(), want);
         assert_eq!(
-            spare(&[leader, other, worker]),
+            quorum_summary(&[leader, other, worker]),
             "2 managers, 1 reachable: fewer than the 2 that the cluster needs to decide anything. Bring managers back."
         );
     }
 
     /// Pairs of a node and what Docker 28.2.2 was recorded to show of it.
     #[test]
-    fn a_node_looks_as_docker_shows_it() {
+    fn pretty_output_matches_docker() {
         for part in include_str!("../../tests/golden/node.txt").split("=== ").skip(1) {
             let (json, want) = part.split_once('\n').unwrap();
             assert_eq!(pretty(json.as_bytes()).unwrap(), want, "{json}");
         }
         let resources = json!([{"DiscreteResourceSpec": {"Kind": "ssd", "Value": 3}}, {"NamedResourceSpec": {"Kind": "gpu", "Value": "a"}}]);
-        assert_eq!(generic(&serde_json::from_value::<Vec<_>>(resources).unwrap()), "ssd=3, gpu=a");
+        assert_eq!(format_generic_resources(&serde_json::from_value::<Vec<_>>(resources).unwrap()), "ssd=3, gpu=a");
     }
 
     // Promise: cli-quorum
     #[test]
-    fn it_says_how_many_managers_may_fail() {
+    fn summary_reports_fault_tolerance() {
         for (managers, reachable, unknown, want) in [
             (1, 1, 0, "1 manager, 1 reachable: the cluster can lose no more managers."),
             (3, 3, 0, "3 managers, 3 reachable: the cluster can lose 1 more manager."),
@@ -457,7 +457,7 @@ cxxxxxxxxxxxxxxxxxxxxxxxx     host3      Ready     Active                       
             (5, 3, 0, "5 managers, 3 reachable: the cluster can lose no more managers."),
             (3, 1, 2, "3 managers, 1 reachable, 2 not heard from yet: look again in a moment."),
         ] {
-            assert_eq!(spare_of(managers, reachable, unknown), want);
+            assert_eq!(format_quorum_summary(managers, reachable, unknown), want);
         }
     }
 }

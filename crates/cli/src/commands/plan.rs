@@ -6,13 +6,13 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::format::table;
 use clap::Args;
-use docker_api::{Forecast, ForecastNode, ForecastService, ForecastStep, ForecastUnplaced, GoDuration};
+use docker_api::{DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration};
 use serde::Serialize;
 
 /// The exit code of a plan with changes in it, as Terraform and others have it; 0 is a plan without.
 pub(crate) const EXIT_CHANGES: u8 = 2;
 /// How our daemon names itself.
-const SERVER: &str = "Swarmlite/";
+const SERVER_PREFIX: &str = "Swarmlite/";
 
 /// The flag of every command that changes something.
 #[derive(Args, Debug, Clone, Copy, Default)]
@@ -30,63 +30,63 @@ pub(crate) async fn post(
     body: &impl Serialize,
     headers: &[(&str, String)],
 ) -> Result<(), CliError> {
-    show(ctx, &ask(ctx, path, query, body, headers).await?)
+    show(ctx, &request(ctx, path, query, body, headers).await?)
 }
 
 /// Asks what a `POST` would do.
-pub(crate) async fn ask(
+pub(crate) async fn request(
     ctx: &Context,
     path: &str,
     query: Query<'_>,
     body: &impl Serialize,
     headers: &[(&str, String)],
-) -> Result<Forecast, CliError> {
-    can_plan(ctx).await?;
-    let answer = ctx.client.post_with(path, &with_plan(query), body, headers).await?;
-    Ok(decode(&format!("POST {path}?plan=1"), &answer)?)
+) -> Result<DryRunReport, CliError> {
+    ensure_plan_support(ctx).await?;
+    let response = ctx.client.post_with(path, &with_plan(query), body, headers).await?;
+    Ok(decode(&format!("POST {path}?plan=1"), &response)?)
 }
 
 /// Asks what a `DELETE` would do, and shows it.
 pub(crate) async fn delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<(), CliError> {
-    show(ctx, &ask_delete(ctx, path, query).await?)
+    show(ctx, &request_delete(ctx, path, query).await?)
 }
 
 /// Asks what a `DELETE` would do.
-pub(crate) async fn ask_delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<Forecast, CliError> {
-    can_plan(ctx).await?;
-    let answer = ctx.client.delete_raw(path, &with_plan(query)).await?;
-    Ok(decode(&format!("DELETE {path}?plan=1"), &answer)?)
+pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<DryRunReport, CliError> {
+    ensure_plan_support(ctx).await?;
+    let response = ctx.client.delete_raw(path, &with_plan(query)).await?;
+    Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
 }
 
 /// Adds the forecast of one more change. What runs where in the end is left out, as is what only some of them note: each knows of its
 /// own change alone.
-pub(crate) fn add(whole: &mut Forecast, more: Forecast) {
+pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
     // At first it has only objects in it.
-    if whole.ends.is_empty() {
-        whole.notes = more.notes;
+    if merged.ends.is_empty() {
+        merged.notes = other.notes;
     } else {
-        whole.notes.retain(|note| more.notes.contains(note));
+        merged.notes.retain(|note| other.notes.contains(note));
     }
-    whole.warnings.extend(more.warnings);
-    whole.changes |= more.changes;
-    whole.objects.extend(more.objects);
-    for step in more.steps {
+    merged.warnings.extend(other.warnings);
+    merged.changes |= other.changes;
+    merged.objects.extend(other.objects);
+    for step in other.steps {
         // Two changes may concern one service.
-        if !whole.steps.contains(&step) {
-            whole.steps.push(step);
+        if !merged.steps.contains(&step) {
+            merged.steps.push(step);
         }
     }
-    whole.steps.sort_by_key(|step| step.at_ms);
-    for service in more.services {
-        match whole.services.iter_mut().find(|known| known.service == service.service) {
+    merged.steps.sort_by_key(|step| step.at_ms);
+    for service in other.services {
+        match merged.services.iter_mut().find(|known| known.service == service.service) {
             Some(known) if known.dip_ms < service.dip_ms => *known = service,
             Some(_) => {}
-            None => whole.services.push(service),
+            None => merged.services.push(service),
         }
     }
-    whole.unplaced.extend(more.unplaced);
-    if ["", "settled"].contains(&whole.ends.as_str()) {
-        whole.ends = more.ends;
+    merged.unplaced.extend(other.unplaced);
+    if ["", "settled"].contains(&merged.ends.as_str()) {
+        merged.ends = other.ends;
     }
 }
 
@@ -95,9 +95,9 @@ fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {
 }
 
 /// A daemon that does not know `plan` would make the change.
-async fn can_plan(ctx: &Context) -> Result<(), CliError> {
+async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
     let server = ctx.client.server_name().await?;
-    if server.starts_with(SERVER) {
+    if server.starts_with(SERVER_PREFIX) {
         return Ok(());
     }
     Err(CliError::text(format!(
@@ -106,49 +106,56 @@ async fn can_plan(ctx: &Context) -> Result<(), CliError> {
 }
 
 /// Prints a forecast. One with changes ends in [`EXIT_CHANGES`].
-pub(crate) fn show(ctx: &Context, forecast: &Forecast) -> Result<(), CliError> {
-    ctx.out(&text(forecast))?;
-    if forecast.changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
+pub(crate) fn show(ctx: &Context, dry_run: &DryRunReport) -> Result<(), CliError> {
+    ctx.out(&format_plan(dry_run))?;
+    if dry_run.changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
 }
 
 /// The forecast, as people read it.
-pub(crate) fn text(forecast: &Forecast) -> String {
+pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
     let mut parts = Vec::new();
-    if !forecast.changes {
+    if !dry_run.changes {
         parts.push("Nothing would change.\n".to_owned());
     }
-    if !forecast.objects.is_empty() {
-        parts.push(forecast.objects.iter().map(|o| format!("{o}\n")).collect());
+    if !dry_run.objects.is_empty() {
+        parts.push(dry_run.objects.iter().map(|o| format!("{o}\n")).collect());
     }
-    parts.extend(steps(&forecast.steps));
-    parts.extend(services(&forecast.services));
-    parts.extend(unplaced(&forecast.unplaced));
-    parts.extend(landing(&forecast.landing));
-    if forecast.changes {
-        parts.push(ends(&forecast.ends));
+    parts.extend(steps_table(&dry_run.steps));
+    parts.extend(services_table(&dry_run.services));
+    parts.extend(unplaced_table(&dry_run.unplaced));
+    parts.extend(placement_table(&dry_run.landing));
+    if dry_run.changes {
+        parts.push(format_outcome(&dry_run.ends));
     }
-    if !forecast.notes.is_empty() {
-        parts.push(forecast.notes.iter().map(|n| format!("Note: {n}\n")).collect());
+    if !dry_run.notes.is_empty() {
+        parts.push(dry_run.notes.iter().map(|n| format!("Note: {n}\n")).collect());
     }
-    if !forecast.warnings.is_empty() {
-        parts.push(forecast.warnings.iter().map(|w| format!("Warning: {w}\n")).collect());
+    if !dry_run.warnings.is_empty() {
+        parts.push(dry_run.warnings.iter().map(|w| format!("Warning: {w}\n")).collect());
     }
     parts.join("\n")
 }
 
-fn aligned(rows: Vec<String>) -> Option<String> {
+fn align_table(rows: Vec<String>) -> Option<String> {
     // The first is the header.
     (rows.len() > 1).then(|| table::align(&rows.concat(), table::MIN_WIDTH, table::PADDING))
 }
 
-fn steps(steps: &[ForecastStep]) -> Option<String> {
+fn steps_table(steps: &[DryRunReportStep]) -> Option<String> {
     let rows = steps.iter().map(|s| {
-        format!("{}\t{}\t{}\t{}\t{}\n", at(s.at_ms), s.action, name(&s.service, s.slot), place(s), one_line(&s.why))
+        format!(
+            "{}\t{}\t{}\t{}\t{}\n",
+            format_offset(s.at_ms),
+            s.action,
+            task_name(&s.service, s.slot),
+            format_nodes(s),
+            one_line(&s.why)
+        )
     });
-    aligned(["AT\tACTION\tTASK\tNODE\tWHY\n".to_owned()].into_iter().chain(rows).collect())
+    align_table(["AT\tACTION\tTASK\tNODE\tWHY\n".to_owned()].into_iter().chain(rows).collect())
 }
 
-fn at(ms: u64) -> String {
+fn format_offset(ms: u64) -> String {
     if ms == 0 { "at once".to_owned() } else { format!("+{}", millis(ms)) }
 }
 
@@ -157,11 +164,11 @@ fn millis(ms: u64) -> GoDuration {
 }
 
 /// `web.1`, or `web` for a task of a global service, which its node tells apart.
-fn name(service: &str, slot: u64) -> String {
+fn task_name(service: &str, slot: u64) -> String {
     if slot == 0 { service.to_owned() } else { format!("{service}.{slot}") }
 }
 
-fn place(step: &ForecastStep) -> String {
+fn format_nodes(step: &DryRunReportStep) -> String {
     match (step.from_node.as_str(), step.to_node.as_str()) {
         ("", "") => "-".to_owned(),
         (from, "") => from.to_owned(),
@@ -175,35 +182,35 @@ fn one_line(text: &str) -> String {
     text.replace(['\n', '\t'], " ")
 }
 
-fn services(services: &[ForecastService]) -> Option<String> {
+fn services_table(services: &[DryRunService]) -> Option<String> {
     let rows = services.iter().map(|s| {
-        let wanted = match (s.wanted_before, s.wanted_after) {
+        let desired = match (s.wanted_before, s.wanted_after) {
             (before, after) if before == after => after.to_string(),
             (before, after) => format!("{before} -> {after}"),
         };
         // Fewer than wanted is a dip only below what is wanted all the time.
         let dip = if s.dip_ms == 0 { "none".to_owned() } else { format!("for {}", millis(s.dip_ms)) };
-        format!("{}\t{wanted}\t{}\t{dip}\n", s.service, s.least_running)
+        format!("{}\t{desired}\t{}\t{dip}\n", s.service, s.least_running)
     });
-    aligned(["SERVICE\tTASKS WANTED\tLEAST RUNNING\tTOO FEW\n".to_owned()].into_iter().chain(rows).collect())
+    align_table(["SERVICE\tTASKS WANTED\tLEAST RUNNING\tTOO FEW\n".to_owned()].into_iter().chain(rows).collect())
 }
 
-fn unplaced(unplaced: &[ForecastUnplaced]) -> Option<String> {
-    let rows = unplaced.iter().map(|u| format!("{}\t{}\n", name(&u.service, u.slot), one_line(&u.reason)));
-    aligned(["NO PLACE FOR\tWHY\n".to_owned()].into_iter().chain(rows).collect())
+fn unplaced_table(unplaced: &[DryRunPendingTask]) -> Option<String> {
+    let rows = unplaced.iter().map(|u| format!("{}\t{}\n", task_name(&u.service, u.slot), one_line(&u.reason)));
+    align_table(["NO PLACE FOR\tWHY\n".to_owned()].into_iter().chain(rows).collect())
 }
 
-fn landing(nodes: &[ForecastNode]) -> Option<String> {
+fn placement_table(nodes: &[DryRunNode]) -> Option<String> {
     let rows = nodes.iter().map(|n| {
         let tasks: Vec<String> = n.tasks.iter().map(|(service, count)| format!("{count} {service}")).collect();
         let host = if n.hostname.is_empty() { &n.node } else { &n.hostname };
         let tasks = if tasks.is_empty() { "-".to_owned() } else { tasks.join(", ") };
         format!("{host}\t{tasks}\n")
     });
-    aligned(["NODE\tTASKS IN THE END\n".to_owned()].into_iter().chain(rows).collect())
+    align_table(["NODE\tTASKS IN THE END\n".to_owned()].into_iter().chain(rows).collect())
 }
 
-fn ends(ends: &str) -> String {
+fn format_outcome(ends: &str) -> String {
     match ends {
         "" => "Nothing was changed: this is a plan.\n".to_owned(),
         "settled" => "In the end everything is settled. Nothing was changed: this is a plan.\n".to_owned(),
@@ -220,13 +227,13 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn shown(forecast: serde_json::Value) -> String {
-        text(&serde_json::from_value(forecast).unwrap())
+    fn render(dry_run: serde_json::Value) -> String {
+        format_plan(&serde_json::from_value(dry_run).unwrap())
     }
 
     #[test]
-    fn a_plan_is_read_from_top_to_bottom() {
-        let got = shown(json!({
+    fn plan_prints_all_sections_in_order() {
+        let got = render(json!({
             "Changes": true, "Objects": ["node host1: availability active -> drain"],
             "Steps": [
                 {"AtMs": 0, "Action": "move", "Service": "web", "Slot": 1, "Task": "t1", "FromNode": "host1", "ToNode": "host2", "Why": "the node is drained"},
@@ -268,28 +275,28 @@ Note: health checks are taken to pass
     }
 
     #[test]
-    fn forecasts_of_several_changes_are_one() {
-        let forecast = |service: &str, dip_ms: u64, note: &str| -> Forecast {
+    fn plans_of_several_changes_are_merged() {
+        let dry_run = |service: &str, dip_ms: u64, note: &str| -> DryRunReport {
             serde_json::from_value(json!({
                 "Changes": dip_ms > 0, "Steps": [{"AtMs": 9, "Action": "create", "Service": service, "Slot": 1}],
                 "Services": [{"Service": service, "DipMs": dip_ms}], "Ends": "settled", "Notes": ["all", note],
             }))
             .unwrap()
         };
-        let mut whole = Forecast { objects: vec!["network front: new".into()], ..Forecast::default() };
-        for more in [forecast("web", 0, "a"), forecast("web", 5, "b"), forecast("db", 0, "b")] {
-            add(&mut whole, more);
+        let mut merged = DryRunReport { objects: vec!["network front: new".into()], ..DryRunReport::default() };
+        for other in [dry_run("web", 0, "a"), dry_run("web", 5, "b"), dry_run("db", 0, "b")] {
+            merge(&mut merged, other);
         }
-        let services: Vec<(&str, u64)> = whole.services.iter().map(|s| (s.service.as_str(), s.dip_ms)).collect();
-        assert_eq!((services, whole.steps.len(), whole.changes), (vec![("web", 5), ("db", 0)], 2, true));
-        assert_eq!((whole.notes, whole.ends.as_str()), (vec!["all".to_owned()], "settled"));
+        let services: Vec<(&str, u64)> = merged.services.iter().map(|s| (s.service.as_str(), s.dip_ms)).collect();
+        assert_eq!((services, merged.steps.len(), merged.changes), (vec![("web", 5), ("db", 0)], 2, true));
+        assert_eq!((merged.notes, merged.ends.as_str()), (vec!["all".to_owned()], "settled"));
     }
 
     #[test]
-    fn a_plan_without_changes_says_so() {
-        assert_eq!(shown(json!({"Changes": false, "Ends": "settled"})), "Nothing would change.\n");
+    fn empty_plan_reports_no_changes() {
+        assert_eq!(render(json!({"Changes": false, "Ends": "settled"})), "Nothing would change.\n");
         assert!(
-            shown(json!({"Changes": true, "Ends": "failed to settle within 10m"}))
+            render(json!({"Changes": true, "Ends": "failed to settle within 10m"}))
                 .contains("failed to settle within 10m.")
         );
     }

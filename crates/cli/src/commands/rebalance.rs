@@ -25,8 +25,9 @@ pub(crate) async fn run(ctx: &Context, args: RebalanceArgs) -> Result<(), CliErr
     if args.plan.plan {
         return plan::post(ctx, PATH, &[], &request, &[]).await;
     }
-    let answer = ctx.client.post(PATH, &[], &request).await?;
-    let started: RebalanceRequest = if answer.is_empty() { request } else { decode(&format!("POST {PATH}"), &answer)? };
+    let response = ctx.client.post(PATH, &[], &request).await?;
+    let started: RebalanceRequest =
+        if response.is_empty() { request } else { decode(&format!("POST {PATH}"), &response)? };
     match started.services.as_slice() {
         [] => ctx.line("Rebalancing all services, one task of each at a time.")?,
         some => ctx.line(format!("Rebalancing {}, one task of each at a time.", some.join(", ")))?,

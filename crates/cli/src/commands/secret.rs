@@ -3,10 +3,10 @@
 use super::LsArgs;
 use super::inspect::InspectFlags;
 use super::plan::PlanFlag;
-use super::secret_or_config::{self as both, Create, Noun, Update};
+use super::secret_or_config::{self as both, CreateOptions, ObjectType, UpdateOptions};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::view::View;
+use crate::format::view::TableView;
 use crate::opts;
 use clap::{Args, Subcommand};
 
@@ -89,10 +89,10 @@ pub(crate) struct UpdateArgs {
     file: Option<String>,
 }
 
-const NOUN: Noun = Noun {
+const SECRET: ObjectType = ObjectType {
     name: "secret",
     path: "/secrets",
-    view: View {
+    view: TableView {
         table: "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.CreatedAt}}\t{{.UpdatedAt}}",
         quiet: "{{.ID}}",
         headers: &[
@@ -111,13 +111,18 @@ const NOUN: Noun = Noun {
 pub(crate) async fn run(ctx: &Context, command: SecretCommand) -> Result<(), CliError> {
     match command {
         SecretCommand::Create(CreateArgs { plan, driver, label, template_driver, secret, file }) => {
-            both::create(ctx, &NOUN, Create { name: secret, labels: label, plan, file, template_driver, driver }).await
+            both::create(
+                ctx,
+                &SECRET,
+                CreateOptions { name: secret, labels: label, plan, file, template_driver, driver },
+            )
+            .await
         }
-        SecretCommand::Inspect(args) => both::inspect(ctx, &NOUN, &args.secrets, &args.flags).await,
-        SecretCommand::Ls(args) => both::ls(ctx, &NOUN, &args).await,
-        SecretCommand::Rm(args) => both::rm(ctx, &NOUN, &args.secrets, args.plan).await,
+        SecretCommand::Inspect(args) => both::inspect(ctx, &SECRET, &args.secrets, &args.flags).await,
+        SecretCommand::Ls(args) => both::ls(ctx, &SECRET, &args).await,
+        SecretCommand::Rm(args) => both::rm(ctx, &SECRET, &args.secrets, args.plan).await,
         SecretCommand::Update(UpdateArgs { label_add, label_rm, plan, secret, file }) => {
-            both::update(ctx, &NOUN, Update { name: secret, label_add, label_rm, plan, file }).await
+            both::update(ctx, &SECRET, UpdateOptions { name: secret, label_add, label_rm, plan, file }).await
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::context::{Context, each};
 use crate::error::CliError;
 use crate::format::duration::{ago, pretty as pretty_time};
 use crate::format::natural_cmp;
-use crate::format::view::{Row, View, row};
+use crate::format::view::{Row, TableView, row};
 use crate::opts;
 use docker_api::{Data, Driver, IdResponse, SecretOrConfig, SecretOrConfigSpec};
 use serde_json::json;
@@ -18,22 +18,22 @@ use std::path::Path;
 use tokio::io::AsyncReadExt as _;
 
 /// More than the daemon takes of either: it is the one to say what is too much.
-const CONTENT_BYTES_MAX: u64 = 2 << 20;
+const MAX_CONTENT_BYTES: u64 = 2 << 20;
 
 /// Which of the two.
-pub(crate) struct Noun {
+pub(crate) struct ObjectType {
     /// `secret` or `config`.
     pub(crate) name: &'static str,
     /// Its endpoint.
     pub(crate) path: &'static str,
     /// How `ls` shows it.
-    pub(crate) view: View,
+    pub(crate) view: TableView,
     /// How `inspect --pretty` shows it.
     pub(crate) pretty: fn(&[u8]) -> Result<String, CliError>,
 }
 
 /// What `create` was told.
-pub(crate) struct Create {
+pub(crate) struct CreateOptions {
     pub(crate) name: String,
     pub(crate) labels: Vec<(String, String)>,
     pub(crate) plan: PlanFlag,
@@ -43,7 +43,7 @@ pub(crate) struct Create {
 }
 
 /// What `update` was told.
-pub(crate) struct Update {
+pub(crate) struct UpdateOptions {
     pub(crate) name: String,
     pub(crate) label_add: Vec<(String, String)>,
     pub(crate) label_rm: Vec<String>,
@@ -52,13 +52,13 @@ pub(crate) struct Update {
 }
 
 /// `create`
-pub(crate) async fn create(ctx: &Context, noun: &Noun, args: Create) -> Result<(), CliError> {
+pub(crate) async fn create(ctx: &Context, kind: &ObjectType, args: CreateOptions) -> Result<(), CliError> {
     let driver = |name: String| Driver { name, ..Driver::default() };
     let data = match (&args.driver, &args.file) {
         (Some(_), Some(_)) => return Err(CliError::text("When using secret driver secret data must be empty")),
         (Some(_), None) => Vec::new(),
-        (None, Some(file)) => content(ctx, file).await?,
-        (None, None) => return Err(CliError::text(format!("{} file is required", noun.name))),
+        (None, Some(file)) => read_content(ctx, file).await?,
+        (None, None) => return Err(CliError::text(format!("{} file is required", kind.name))),
     };
     let spec = SecretOrConfigSpec {
         name: args.name,
@@ -67,7 +67,7 @@ pub(crate) async fn create(ctx: &Context, noun: &Noun, args: Create) -> Result<(
         driver: args.driver.map(driver),
         templating: args.template_driver.map(driver),
     };
-    let path = format!("{}/create", noun.path);
+    let path = format!("{}/create", kind.path);
     if args.plan.plan {
         return plan::post(ctx, &path, &[], &spec, &[]).await;
     }
@@ -76,52 +76,52 @@ pub(crate) async fn create(ctx: &Context, noun: &Noun, args: Create) -> Result<(
 }
 
 /// What is in a file, or comes over standard input.
-async fn content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
-    let (place, bytes) = if file == "-" {
+async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
+    let (source, bytes) = if file == "-" {
         let mut bytes = Vec::new();
-        let read = tokio::io::stdin().take(CONTENT_BYTES_MAX + 1).read_to_end(&mut bytes).await;
+        let read = tokio::io::stdin().take(MAX_CONTENT_BYTES + 1).read_to_end(&mut bytes).await;
         read.map_err(|e| CliError::text(format!("error reading from STDIN: {e}")))?;
         ("STDIN", bytes)
     } else {
-        let failed = |why: String| CliError::text(format!("error reading from {file}: {why}"));
+        let failed = |reason: String| CliError::text(format!("error reading from {file}: {reason}"));
         let read = ctx.disk.read(Path::new(file)).await.map_err(|e| failed(e.to_string()))?;
         let bytes = read.ok_or_else(|| failed(format!("open {file}: no such file or directory")))?;
         (file, bytes.to_vec())
     };
     match bytes.len() as u64 {
-        0 => Err(CliError::text(format!("error reading from {place}: data is empty"))),
-        n if n > CONTENT_BYTES_MAX => {
-            let max = CONTENT_BYTES_MAX >> 20;
-            Err(CliError::text(format!("error reading from {place}: it is longer than {max} MiB")))
+        0 => Err(CliError::text(format!("error reading from {source}: data is empty"))),
+        n if n > MAX_CONTENT_BYTES => {
+            let max = MAX_CONTENT_BYTES >> 20;
+            Err(CliError::text(format!("error reading from {source}: it is longer than {max} MiB")))
         }
         _ => Ok(bytes),
     }
 }
 
 /// `update`: labels, and the content where a file is named.
-pub(crate) async fn update(ctx: &Context, noun: &Noun, args: Update) -> Result<(), CliError> {
+pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateOptions) -> Result<(), CliError> {
     let data = match &args.file {
-        Some(file) => content(ctx, file).await?,
+        Some(file) => read_content(ctx, file).await?,
         None if args.label_add.is_empty() && args.label_rm.is_empty() => {
             return Err(CliError::text(format!(
                 "nothing to change: name a file with the {}'s new content (or - for STDIN), or use --label-add or --label-rm",
-                noun.name
+                kind.name
             )));
         }
         None => Vec::new(),
     };
-    let now: SecretOrConfig = ctx.client.get(&format!("{}/{}", noun.path, escape(&args.name)), &[]).await?;
-    let mut spec = now.spec;
+    let current: SecretOrConfig = ctx.client.get(&format!("{}/{}", kind.path, escape(&args.name)), &[]).await?;
+    let mut spec = current.spec;
     // No data is no change of it.
     spec.data = Data(data);
-    for named in &args.label_rm {
-        if spec.labels.remove(opts::key(named)).is_none() {
-            ctx.note(format!("--label-rm {named}: {} {} has no such label; nothing was removed", noun.name, args.name));
+    for label in &args.label_rm {
+        if spec.labels.remove(opts::key(label)).is_none() {
+            ctx.note(format!("--label-rm {label}: {} {} has no such label; nothing was removed", kind.name, args.name));
         }
     }
     spec.labels.extend(args.label_add);
-    let version = [("version", now.version.index.to_string())];
-    let path = format!("{}/{}/update", noun.path, now.id);
+    let version = [("version", current.version.index.to_string())];
+    let path = format!("{}/{}/update", kind.path, current.id);
     if args.plan.plan {
         return plan::post(ctx, &path, &version, &spec, &[]).await;
     }
@@ -130,9 +130,9 @@ pub(crate) async fn update(ctx: &Context, noun: &Noun, args: Update) -> Result<(
 }
 
 /// `rm`
-pub(crate) async fn rm(ctx: &Context, noun: &Noun, names: &[String], plan: PlanFlag) -> Result<(), CliError> {
+pub(crate) async fn rm(ctx: &Context, kind: &ObjectType, names: &[String], plan: PlanFlag) -> Result<(), CliError> {
     each!(ctx, names, async |name: &String| {
-        let path = format!("{}/{}", noun.path, escape(name));
+        let path = format!("{}/{}", kind.path, escape(name));
         if plan.plan {
             return plan::delete(ctx, &path, &[]).await;
         }
@@ -144,20 +144,20 @@ pub(crate) async fn rm(ctx: &Context, noun: &Noun, names: &[String], plan: PlanF
 /// `inspect`
 pub(crate) async fn inspect(
     ctx: &Context,
-    noun: &Noun,
+    kind: &ObjectType,
     names: &[String],
     flags: &InspectFlags,
 ) -> Result<(), CliError> {
-    let paths: Vec<_> = names.iter().map(|n| (n.clone(), format!("{}/{}", noun.path, escape(n)))).collect();
-    inspect::run(ctx, noun.name, &paths, flags, noun.pretty).await
+    let paths: Vec<_> = names.iter().map(|n| (n.clone(), format!("{}/{}", kind.path, escape(n)))).collect();
+    inspect::run(ctx, kind.name, &paths, flags, kind.pretty).await
 }
 
 /// `ls`
-pub(crate) async fn ls(ctx: &Context, noun: &Noun, args: &LsArgs) -> Result<(), CliError> {
-    let mut found: Vec<SecretOrConfig> = ctx.client.get(noun.path, &opts::filters_query(&args.filter)).await?;
+pub(crate) async fn ls(ctx: &Context, kind: &ObjectType, args: &LsArgs) -> Result<(), CliError> {
+    let mut found: Vec<SecretOrConfig> = ctx.client.get(kind.path, &opts::filters_query(&args.filter)).await?;
     found.sort_by(|a, b| natural_cmp(&a.spec.name, &b.spec.name));
     let rows: Vec<Row> = found.iter().map(|s| to_row(s, ctx.now())).collect();
-    ctx.out(&noun.view.render(&rows, args.format.as_deref(), args.quiet)?)
+    ctx.out(&kind.view.render(&rows, args.format.as_deref(), args.quiet)?)
 }
 
 fn to_row(s: &SecretOrConfig, now: std::time::Duration) -> Row {
@@ -177,9 +177,9 @@ fn to_row(s: &SecretOrConfig, now: std::time::Duration) -> Row {
 pub(crate) fn pretty_secret(raw: &[u8]) -> Result<String, CliError> {
     let s: SecretOrConfig = decode("secret inspect", raw)?;
     let driver = s.spec.driver.as_ref().map(|d| d.name.as_str()).unwrap_or_default();
-    shown(|out| {
+    write_to_string(|out| {
         writeln!(out, "ID:              {}\nName:              {}", s.id, s.spec.name)?;
-        labels(out, &s)?;
+        write_labels(out, &s)?;
         writeln!(out, "Driver:            {driver}\nCreated at:        {}", pretty_time(s.created_at))?;
         writeln!(out, "Updated at:        {}", pretty_time(s.updated_at))
     })
@@ -188,22 +188,22 @@ pub(crate) fn pretty_secret(raw: &[u8]) -> Result<String, CliError> {
 /// `config inspect --pretty`
 pub(crate) fn pretty_config(raw: &[u8]) -> Result<String, CliError> {
     let s: SecretOrConfig = decode("config inspect", raw)?;
-    shown(|out| {
+    write_to_string(|out| {
         writeln!(out, "ID:\t\t\t{}\nName:\t\t\t{}", s.id, s.spec.name)?;
-        labels(out, &s)?;
+        write_labels(out, &s)?;
         writeln!(out, "Created at:            \t{}", pretty_time(s.created_at))?;
         writeln!(out, "Updated at:            \t{}", pretty_time(s.updated_at))?;
         writeln!(out, "Data:\n{}", String::from_utf8_lossy(&s.spec.data.0))
     })
 }
 
-fn shown(write: impl FnOnce(&mut String) -> fmt::Result) -> Result<String, CliError> {
+fn write_to_string(write: impl FnOnce(&mut String) -> fmt::Result) -> Result<String, CliError> {
     let mut out = String::new();
     write(&mut out).map_err(|e| CliError::text(format!("cannot show it: {e}")))?;
     Ok(out)
 }
 
-fn labels(out: &mut String, s: &SecretOrConfig) -> fmt::Result {
+fn write_labels(out: &mut String, s: &SecretOrConfig) -> fmt::Result {
     if s.spec.labels.is_empty() {
         return Ok(());
     }

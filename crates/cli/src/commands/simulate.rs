@@ -20,14 +20,14 @@ pub(crate) struct SimulateArgs {
     #[arg(long, value_name = "NODE")]
     drain: Vec<String>,
     /// How many replicas a service has (may be given several times)
-    #[arg(long, value_name = "SERVICE=N", value_parser = size)]
+    #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
     scale: Vec<(String, u64)>,
     /// Format output: 'json'
     #[arg(long, value_name = "string", value_parser = ["json"], hide_possible_values = true)]
     format: Option<String>,
 }
 
-fn size(text: &str) -> Result<(String, u64), String> {
+fn parse_scale(text: &str) -> Result<(String, u64), String> {
     let parts = text.rsplit_once('=').filter(|(service, _)| !service.is_empty());
     let (service, replicas) = parts.ok_or("it is a service and a number, such as web=5")?;
     Ok((service.to_owned(), opts::uint(replicas)?))
@@ -39,12 +39,12 @@ pub(crate) async fn run(ctx: &Context, args: SimulateArgs) -> Result<(), CliErro
         return Err(CliError::text("nothing to simulate: give at least one of --kill, --drain and --scale"));
     }
     let request = SimulateRequest { kill: args.kill, drain: args.drain, scale: args.scale.into_iter().collect() };
-    let answer = ctx.client.post(PATH, &[], &request).await?;
-    let what = format!("POST {PATH}");
+    let response = ctx.client.post(PATH, &[], &request).await?;
+    let operation = format!("POST {PATH}");
     if args.format.is_none() {
-        return plan::show(ctx, &decode(&what, &answer)?);
+        return plan::show(ctx, &decode(&operation, &response)?);
     }
-    let raw: serde_json::Value = decode(&what, &answer)?;
+    let raw: serde_json::Value = decode(&operation, &response)?;
     ctx.line(crate::format::json::compact(&raw))?;
     if raw["Changes"] == true { Err(CliError::Silent(plan::EXIT_CHANGES)) } else { Ok(()) }
 }

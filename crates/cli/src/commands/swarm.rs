@@ -217,13 +217,13 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
         default_addr_pool: Some(args.default_addr_pool),
         subnet_size: args.default_addr_pool_mask_length,
     };
-    let locks = request.auto_lock_managers;
-    let answer = ctx.client.post("/swarm/init", &[], &request).await.map_err(with_address_hint)?;
-    let id: String = decode("POST /swarm/init", &answer)?;
+    let autolock = request.auto_lock_managers;
+    let response = ctx.client.post("/swarm/init", &[], &request).await.map_err(with_address_hint)?;
+    let id: String = decode("POST /swarm/init", &response)?;
     ctx.line(format!("Swarm initialized: current node ({id}) is now a manager.\n"))?;
-    join_command(ctx, &id, "worker").await?;
+    print_join_command(ctx, &id, "worker").await?;
     ctx.line("To add a manager to this swarm, run 'swarmlite swarm join-token manager' and follow the instructions.")?;
-    if locks {
+    if autolock {
         ctx.line("")?;
         unlock::show(ctx).await?;
     }
@@ -233,9 +233,9 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
 /// The daemon says that it cannot tell its own address; which flag helps is the client's to know, as with Docker.
 fn with_address_hint(error: ClientError) -> CliError {
     let text = error.to_string();
-    let unclear = ["could not choose an IP address to advertise", "could not find the system's IP address"]
+    let matches = ["could not choose an IP address to advertise", "could not find the system's IP address"]
         .map(|w| text.contains(w));
-    match unclear.contains(&true) {
+    match matches.contains(&true) {
         true => CliError::text(format!("{text} - specify one with --advertise-addr")),
         false => error.into(),
     }
@@ -268,7 +268,7 @@ pub(crate) fn token<'a>(swarm: &'a Swarm, role: &str) -> Result<&'a str, CliErro
     }
 }
 
-pub(crate) async fn join_command(ctx: &Context, node_id: &str, role: &str) -> Result<(), CliError> {
+pub(crate) async fn print_join_command(ctx: &Context, node_id: &str, role: &str) -> Result<(), CliError> {
     let node: Node = ctx.client.get(&format!("/nodes/{node_id}"), &[]).await?;
     let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
     if let Some(manager) = &node.manager_status {

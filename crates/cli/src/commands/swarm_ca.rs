@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// How often the daemon is asked.
-const INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Nodes named in the line of those that are waited for.
-const NAMED_MAX: usize = 5;
+const MAX_LISTED_NODES: usize = 5;
 
 /// `swarm ca`.
 #[derive(Args, Debug)]
@@ -42,13 +42,13 @@ pub(crate) struct CaArgs {
 
 /// How far a change of the root has come.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Progress {
+struct RotationProgress {
     digest: String,
     certificates: usize,
     roots: usize,
     nodes: usize,
     /// Names of nodes that are not there yet, and how they are.
-    awaited: Vec<String>,
+    pending: Vec<String>,
     done: bool,
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn run(ctx: &Context, args: &CaArgs) -> Result<(), CliError> {
     if let (Some((cert, _)), false) = (&given, args.external_ca.is_empty()) {
         spec.ca_config.external_cas = opts::external_cas(ctx, &args.external_ca, cert).await?;
     }
-    ask(&mut spec, args.cert_expiry, given);
+    request_rotation(&mut spec, args.cert_expiry, given);
     let query = [
         ("version", swarm.version.index.to_string()),
         ("rotateWorkerToken", "false".to_owned()),
@@ -77,7 +77,7 @@ pub(crate) async fn run(ctx: &Context, args: &CaArgs) -> Result<(), CliError> {
 
 /// What is sent for a change of the root: the given one (without its key when that is an authority's elsewhere), or the wish for a
 /// new one.
-fn ask(spec: &mut SwarmSpec, expiry: Option<GoDuration>, given: Option<(String, String)>) {
+fn request_rotation(spec: &mut SwarmSpec, expiry: Option<GoDuration>, given: Option<(String, String)>) {
     let config = &mut spec.ca_config;
     config.node_cert_expiry = expiry.unwrap_or(config.node_cert_expiry);
     match given {
@@ -101,9 +101,9 @@ fn show_root(ctx: &Context, swarm: &Swarm) -> Result<(), CliError> {
 async fn wait(ctx: &Context, quiet: bool) -> Result<(), CliError> {
     let interrupted = tokio::signal::ctrl_c();
     tokio::pin!(interrupted);
-    let mut shown: Option<Progress> = None;
+    let mut shown: Option<RotationProgress> = None;
     loop {
-        let look = async {
+        let poll = async {
             let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
             let nodes: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
             Ok::<_, CliError>((swarm, nodes))
@@ -111,7 +111,7 @@ async fn wait(ctx: &Context, quiet: bool) -> Result<(), CliError> {
         let (swarm, nodes) = tokio::select! {
             biased;
             _ = &mut interrupted => return ctx.line("Operation continuing in background."),
-            seen = look => seen?,
+            observed = poll => observed?,
         };
         let now = progress(&swarm.tls_info, swarm.root_rotation_in_progress, &nodes);
         if !quiet && shown.as_ref() != Some(&now) {
@@ -124,31 +124,31 @@ async fn wait(ctx: &Context, quiet: bool) -> Result<(), CliError> {
         tokio::select! {
             biased;
             _ = &mut interrupted => return ctx.line("Operation continuing in background."),
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
 /// How far it is, as Docker counts it: first every node has to have a certificate of the wanted root, then the old root goes,
 /// then every node has to trust the new one alone.
-fn progress(wanted: &TlsInfo, rotating: bool, nodes: &[Node]) -> Progress {
+fn progress(desired: &TlsInfo, rotating: bool, nodes: &[Node]) -> RotationProgress {
     let has_certificate = |node: &Node| {
         let tls = &node.description.tls_info;
         (&tls.cert_issuer_public_key, &tls.cert_issuer_subject)
-            == (&wanted.cert_issuer_public_key, &wanted.cert_issuer_subject)
+            == (&desired.cert_issuer_public_key, &desired.cert_issuer_subject)
     };
-    let has_root = |node: &Node| node.description.tls_info.trust_root == wanted.trust_root;
+    let has_root = |node: &Node| node.description.tls_info.trust_root == desired.trust_root;
     let certificates = nodes.iter().filter(|n| has_certificate(n)).count();
     let moved = certificates == nodes.len() && !rotating;
     // Before, a node that trusts both roots is right, and counts for nothing yet.
     let roots = if moved { nodes.iter().filter(|n| has_root(n)).count() } else { 0 };
-    let awaited = nodes.iter().filter(|n| !has_certificate(n) || (moved && !has_root(n)));
-    Progress {
-        digest: format!("sha256:{}", hex(&Sha256::digest(wanted.trust_root.as_bytes()))),
+    let pending = nodes.iter().filter(|n| !has_certificate(n) || (moved && !has_root(n)));
+    RotationProgress {
+        digest: format!("sha256:{}", hex(&Sha256::digest(desired.trust_root.as_bytes()))),
         certificates,
         roots,
         nodes: nodes.len(),
-        awaited: awaited.map(name_of).collect(),
+        pending: pending.map(name_of).collect(),
         done: moved && roots == nodes.len(),
     }
 }
@@ -166,23 +166,23 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// The lines, over the old ones on a terminal.
-fn paint(now: &Progress, before: Option<&Progress>, in_place: bool) -> String {
+fn paint(now: &RotationProgress, before: Option<&RotationProgress>, in_place: bool) -> String {
     let mut text = String::new();
     if in_place && before.is_some() {
         // Up over the lines of before, and clear what is below.
         text.push_str("\x1b[4A\x1b[J");
     }
-    let mut awaited = now.awaited.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
-    if now.awaited.len() > NAMED_MAX {
-        awaited.push_str(", …");
+    let mut pending = now.pending.iter().take(MAX_LISTED_NODES).cloned().collect::<Vec<_>>().join(", ");
+    if now.pending.len() > MAX_LISTED_NODES {
+        pending.push_str(", …");
     }
     if in_place || before.is_none_or(|b| b.digest != now.digest) {
         text.push_str(&format!("desired root digest: {}\n", now.digest));
     }
     text.push_str(&format!("  rotated TLS certificates:  {}/{} nodes\n", now.certificates, now.nodes));
     text.push_str(&format!("  rotated CA certificates:   {}/{} nodes\n", now.roots, now.nodes));
-    if in_place || !awaited.is_empty() {
-        text.push_str(&format!("  waiting for: {}\n", if awaited.is_empty() { "nobody" } else { &awaited }));
+    if in_place || !pending.is_empty() {
+        text.push_str(&format!("  waiting for: {}\n", if pending.is_empty() { "nobody" } else { &pending }));
     }
     text
 }
@@ -250,33 +250,37 @@ mod tests {
 
     // Promise: root-cli
     #[test]
-    fn a_change_is_followed_as_docker_follows_it() {
+    fn rotation_progress_matches_docker() {
         let before = [node("a", "ready", "old", "k1"), node("b", "down", "old", "k1")];
         let half = [node("a", "ready", "old new", "k2"), node("b", "down", "old", "k1")];
         let moved = [node("a", "ready", "old new", "k2"), node("b", "ready", "old new", "k2")];
         let last = [node("a", "ready", "new", "k2"), node("b", "ready", "old new", "k2")];
         let all = [node("a", "ready", "new", "k2"), node("b", "ready", "new", "k2")];
-        for (what, wanted, rotating, nodes, certificates, roots, awaited, done) in [
+        for (case, desired, rotating, nodes, certificates, roots, pending, done) in [
             ("begun", tls("old", "k2"), true, &before, 0, 0, vec!["a", "b (down: bring it back or remove it)"], false),
             ("half", tls("old", "k2"), true, &half, 1, 0, vec!["b (down: bring it back or remove it)"], false),
             ("all certificates", tls("old", "k2"), true, &moved, 2, 0, vec![], false),
             ("the old root is gone", tls("new", "k2"), false, &last, 2, 1, vec!["b"], false),
             ("done", tls("new", "k2"), false, &all, 2, 2, vec![], true),
         ] {
-            let seen = progress(&wanted, rotating, nodes);
-            assert_eq!((seen.certificates, seen.roots, seen.nodes), (certificates, roots, 2), "{what}");
-            assert_eq!((seen.awaited, seen.done), (awaited.iter().map(ToString::to_string).collect(), done), "{what}");
+            let observed = progress(&desired, rotating, nodes);
+            assert_eq!((observed.certificates, observed.roots, observed.nodes), (certificates, roots, 2), "{case}");
+            assert_eq!(
+                (observed.pending, observed.done),
+                (pending.iter().map(ToString::to_string).collect(), done),
+                "{case}"
+            );
         }
     }
 
     #[test]
-    fn lines_are_written_over_on_a_terminal_and_one_after_the_other_elsewhere() {
+    fn progress_is_redrawn_only_on_a_terminal() {
         let nodes: Vec<Node> = (0..7).map(|n| node(&format!("n{n}"), "ready", "old", "k1")).collect();
         let first = progress(&tls("old", "k2"), true, &nodes);
         let text = paint(&first, None, false);
         assert_eq!(text.lines().count(), 4);
         assert!(text.ends_with("  waiting for: n0, n1, n2, n3, n4, …\n"), "{text}");
-        let second = Progress { certificates: 7, awaited: vec![], ..first.clone() };
+        let second = RotationProgress { certificates: 7, pending: vec![], ..first.clone() };
         assert_eq!(
             paint(&second, Some(&first), false),
             "  rotated TLS certificates:  7/7 nodes\n  rotated CA certificates:   0/7 nodes\n"
@@ -286,11 +290,11 @@ mod tests {
     }
 
     #[test]
-    fn a_new_root_is_asked_for_or_given() {
+    fn rotation_uses_generated_or_given_ca() {
         let mut spec = SwarmSpec::default();
-        ask(&mut spec, None, None);
+        request_rotation(&mut spec, None, None);
         assert_eq!(spec.ca_config.force_rotate, 1);
-        ask(&mut spec, Some(GoDuration(7)), Some(("cert".into(), "key".into())));
+        request_rotation(&mut spec, Some(GoDuration(7)), Some(("cert".into(), "key".into())));
         let config = &spec.ca_config;
         assert_eq!(
             (config.force_rotate, config.signing_ca_cert.as_str(), config.node_cert_expiry),
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_make_no_sense_are_refused_in_dockers_words() {
+    fn invalid_flag_combinations_give_docker_errors() {
         let none = || CaArgs {
             ca_cert: None,
             ca_key: None,
@@ -313,7 +317,7 @@ mod tests {
         let external = || vec![opts::external_ca("protocol=cfssl,url=https://ca").unwrap()];
         assert!(none().check().is_ok());
         assert!(CaArgs { ca_cert: Some("c".into()), external_ca: external(), ..none() }.check().is_ok());
-        for (args, words) in [
+        for (args, message) in [
             (
                 CaArgs { rotate: false, ca_cert: Some("c".into()), ..none() },
                 "`--ca-cert` flag requires the `--rotate` flag to update the CA",
@@ -332,8 +336,8 @@ mod tests {
                 "`--external-ca` flag requires the `--rotate` flag to update the CA",
             ),
         ] {
-            let refused = args.check().unwrap_err().to_string();
-            assert!(refused.starts_with(words), "{refused}");
+            let error = args.check().unwrap_err().to_string();
+            assert!(error.starts_with(message), "{error}");
         }
     }
 }

@@ -9,15 +9,15 @@ use docker_api::GoDuration;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-const POLICY: &str = "swarmlite.policy.";
+const POLICY_PREFIX: &str = "swarmlite.policy.";
 const REBALANCE: &str = "swarmlite.rebalance";
 const AUTOPILOT: &str = "swarmlite.autopilot";
 const AUTOPILOT_AFTER: &str = "swarmlite.autopilot.after";
 const ROUTE_NODES: &str = "swarmlite.route.nodes";
 const ROUTE_TRAEFIK: &str = "swarmlite.route.traefik-labels";
 const ROUTE_LOG: &str = "swarmlite.route.log";
-const ROUTE_BALANCERS: &str = "swarmlite.route.proxy-protocol";
-const ROUTE_PROXIES: &str = "swarmlite.route.trusted-proxies";
+const ROUTE_PROXY_PROTOCOL: &str = "swarmlite.route.proxy-protocol";
+const ROUTE_TRUSTED_PROXIES: &str = "swarmlite.route.trusted-proxies";
 const ROUTE_RESERVED: &str = "swarmlite.route.reserved";
 const ACME_SERVER: &str = "swarmlite.acme.server";
 const ACME_EMAIL: &str = "swarmlite.acme.email";
@@ -84,7 +84,7 @@ pub(crate) struct PolicyFlags {
 fn policy(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("it is a policy and its value, such as privileged=allow")?;
     let bad = |want: &str| Err(format!("invalid value {value:?} for the policy {name}: it must be {want}"));
-    let good = match name {
+    let valid = match name {
         _ if value.is_empty() => Ok(()),
         "privileged" | "gpus" if !matches!(value, "allow" | "deny") => bad("allow or deny"),
         "docker-socket" if !matches!(value, "swarm" | "engine") => bad("swarm or engine"),
@@ -98,7 +98,7 @@ fn policy(text: &str) -> Result<(String, String), String> {
             "unknown policy {name:?}: there are privileged, devices, shm-size, gpus, docker-socket and volume-on-node-loss"
         )),
     };
-    good.map(|()| (name.to_owned(), value.to_owned()))
+    valid.map(|()| (name.to_owned(), value.to_owned()))
 }
 
 // === impl PolicyFlags ===
@@ -140,7 +140,7 @@ impl PolicyFlags {
         }
         labels.extend(self.label_add.iter().cloned());
         for (name, value) in &self.policy {
-            let label = format!("{POLICY}{name}");
+            let label = format!("{POLICY_PREFIX}{name}");
             if value.is_empty() { drop(labels.remove(&label)) } else { drop(labels.insert(label, value.clone())) }
         }
         let after = self.autopilot_after.as_ref().map(|(text, _)| text);
@@ -151,8 +151,8 @@ impl PolicyFlags {
             (ROUTE_NODES, self.route_nodes.as_ref()),
             (ROUTE_TRAEFIK, self.route_traefik_labels.as_ref()),
             (ROUTE_LOG, self.route_log.as_ref()),
-            (ROUTE_BALANCERS, self.route_proxy_protocol.as_ref()),
-            (ROUTE_PROXIES, self.route_trusted_proxies.as_ref()),
+            (ROUTE_PROXY_PROTOCOL, self.route_proxy_protocol.as_ref()),
+            (ROUTE_TRUSTED_PROXIES, self.route_trusted_proxies.as_ref()),
             (ROUTE_RESERVED, self.route_reserved.as_ref()),
             (ACME_SERVER, self.acme_server.as_ref()),
             (ACME_EMAIL, self.acme_email.as_ref()),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_labels_of_the_swarm() {
+    fn policies_become_swarm_labels() {
         assert_eq!(labels(&[], json!({"a": "b"})), Ok(json!({"a": "b"})));
         let all = [
             "--policy",
@@ -233,7 +233,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn noise_is_no_policy_and_never_panics(text in "(privileged|devices|shm-size|gpus|docker-socket)?=?[a-z0-9=,*/é-]{0,20}") {
+        fn random_policy_input_never_panics(text in "(privileged|devices|shm-size|gpus|docker-socket)?=?[a-z0-9=,*/é-]{0,20}") {
             if let Ok((name, value)) = policy(&text) {
                 proptest::prop_assert_eq!(format!("{name}={value}"), text);
             }

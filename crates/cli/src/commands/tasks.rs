@@ -4,8 +4,8 @@ use crate::client::{Query, escape};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::ago;
-use crate::format::view::{Row, View, row};
-use crate::format::{capitalised, natural_cmp, short_id};
+use crate::format::view::{Row, TableView, row};
+use crate::format::{capitalized, natural_cmp, short_id};
 use crate::opts;
 use clap::Args;
 use docker_api::{Node, Service, Task};
@@ -32,7 +32,7 @@ pub(crate) struct PsFlags {
     pub(crate) quiet: bool,
 }
 
-const VIEW: View = View {
+const VIEW: TableView = TableView {
     table: "{{.ID}}\t{{.Name}}\t{{.Image}}\t{{.Node}}\t{{.DesiredState}}\t{{.CurrentState}}\t{{.Error}}\t{{.Ports}}",
     quiet: "{{.ID}}",
     headers: &[
@@ -48,11 +48,11 @@ const VIEW: View = View {
 };
 
 /// The longest error in a table.
-const ERROR_CHARS_MAX: usize = 30;
+const MAX_ERROR_CHARS: usize = 30;
 
 /// Names of the services and nodes that tasks mention.
 #[derive(Debug, Default)]
-struct Names {
+struct ObjectNames {
     services: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
 }
@@ -60,13 +60,13 @@ struct Names {
 /// Lists the tasks that match.
 pub(crate) async fn list(ctx: &Context, flags: &PsFlags, query: Query<'_>) -> Result<(), CliError> {
     let tasks: Vec<Task> = ctx.client.get("/tasks", query).await?;
-    let names = if flags.quiet || flags.no_resolve { Names::default() } else { resolve(ctx, &tasks).await };
-    ctx.out(&shown(tasks, &names, flags, ctx.now())?)
+    let names = if flags.quiet || flags.no_resolve { ObjectNames::default() } else { resolve(ctx, &tasks).await };
+    ctx.out(&render(tasks, &names, flags, ctx.now())?)
 }
 
 /// Looks the names up; an object that is gone keeps its id.
-async fn resolve(ctx: &Context, tasks: &[Task]) -> Names {
-    let mut names = Names::default();
+async fn resolve(ctx: &Context, tasks: &[Task]) -> ObjectNames {
+    let mut names = ObjectNames::default();
     for task in tasks {
         if !task.service_id.is_empty() && !names.services.contains_key(&task.service_id) {
             let service = ctx.client.get::<Service>(&format!("/services/{}", escape(&task.service_id)), &[]).await;
@@ -84,7 +84,7 @@ async fn resolve(ctx: &Context, tasks: &[Task]) -> Names {
     names
 }
 
-fn shown(tasks: Vec<Task>, names: &Names, flags: &PsFlags, now: Duration) -> Result<String, CliError> {
+fn render(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Result<String, CliError> {
     let mut named: Vec<(String, Task)> = tasks.into_iter().map(|t| (task_name(&t, names), t)).collect();
     // Of one slot, the newest first.
     named.sort_by(|(a, x), (b, y)| {
@@ -96,21 +96,21 @@ fn shown(tasks: Vec<Task>, names: &Names, flags: &PsFlags, now: Duration) -> Res
     let rows: Vec<Row> = named
         .iter()
         .map(|(name, task)| {
-            let again = previous.replace(name) == Some(name);
-            let shown_name = if again && is_table { format!(" \\_ {name}") } else { name.clone() };
+            let is_history = previous.replace(name) == Some(name);
+            let shown_name = if is_history && is_table { format!(" \\_ {name}") } else { name.clone() };
             task_row(task, shown_name, names, flags, now)
         })
         .collect();
     Ok(VIEW.render(&rows, format, flags.quiet)?)
 }
 
-fn task_row(task: &Task, name: String, names: &Names, flags: &PsFlags, now: Duration) -> Row {
+fn task_row(task: &Task, name: String, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Row {
     let full = flags.no_trunc || flags.quiet;
     let image = task.spec.container_spec.as_ref().map(|c| c.image.as_str()).unwrap_or_default();
     let error = match task.status.err.as_str() {
         "" => String::new(),
-        err if !full && err.chars().count() > ERROR_CHARS_MAX => {
-            format!("\"{}…\"", err.chars().take(ERROR_CHARS_MAX - 1).collect::<String>())
+        err if !full && err.chars().count() > MAX_ERROR_CHARS => {
+            format!("\"{}…\"", err.chars().take(MAX_ERROR_CHARS - 1).collect::<String>())
         }
         err => format!("\"{err}\""),
     };
@@ -127,14 +127,14 @@ fn task_row(task: &Task, name: String, names: &Names, flags: &PsFlags, now: Dura
         "Name": name,
         "Image": if full { image } else { without_digest(image) },
         "Node": names.nodes.get(&task.node_id).unwrap_or(&task.node_id).as_str(),
-        "DesiredState": capitalised(&task.desired_state),
-        "CurrentState": format!("{} {}", capitalised(&task.status.state), ago(task.status.timestamp, now).to_lowercase()),
+        "DesiredState": capitalized(&task.desired_state),
+        "CurrentState": format!("{} {}", capitalized(&task.status.state), ago(task.status.timestamp, now).to_lowercase()),
         "Error": error,
         "Ports": ports.join(","),
     }
 }
 
-fn task_name(task: &Task, names: &Names) -> String {
+fn task_name(task: &Task, names: &ObjectNames) -> String {
     let service = names.services.get(&task.service_id).unwrap_or(&task.service_id);
     match (task.slot, service.as_str()) {
         (_, "") => task.id.clone(),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     fn listed(flags: PsFlags) -> String {
-        let names = Names {
+        let names = ObjectNames {
             services: [("s".to_owned(), "web".to_owned())].into(),
             nodes: [("n1".to_owned(), "host1".to_owned())].into(),
         };
@@ -178,7 +178,7 @@ mod tests {
             task("a", 2, "n1", ("running", "running"), "", 2),
         ];
         // An hour past midnight of New Year's day 2026.
-        shown(tasks, &names, &flags, Duration::from_secs(1_767_229_200)).unwrap()
+        render(tasks, &names, &flags, Duration::from_secs(1_767_229_200)).unwrap()
     }
 
     fn flags() -> PsFlags {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_indented_under_the_task_that_runs() {
+    fn history_is_indented_under_current_task() {
         let want = "\
 ID             NAME        IMAGE     NODE      DESIRED STATE   CURRENT STATE           ERROR                              PORTS
 attttttttttt   web.2       nginx:1   host1     Running         Running 3 minutes ago                                      *:8080->80/tcp
@@ -197,7 +197,7 @@ dttttttttttt   web.10      nginx:1             Running         Pending 3 minutes
     }
 
     #[test]
-    fn nothing_is_cut_when_asked_so() {
+    fn no_trunc_shows_full_values() {
         let full = listed(PsFlags { no_trunc: true, ..flags() });
         assert!(full.contains("attttttttttttttttttttttttt ") || full.contains(&format!("{:t<25} ", "a")), "{full}");
         assert!(

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Longer than any key with its line end; the rest of a file that was given by mistake is not read.
-const KEY_BYTES_MAX: u64 = 256;
+const MAX_KEY_BYTES: u64 = 256;
 /// The shells' code for what Ctrl-C has ended.
 const EXIT_INTERRUPTED: u8 = 130;
 
@@ -31,7 +31,7 @@ pub(crate) struct UnlockKeyArgs {
 }
 
 /// While it lives, what is typed is not shown.
-struct Hidden<'a> {
+struct NoEchoGuard<'a> {
     terminal: &'a Stdin,
     before: Termios,
 }
@@ -84,8 +84,8 @@ pub(crate) async fn show(ctx: &Context) -> Result<(), CliError> {
 }
 
 async fn current(ctx: &Context) -> Result<String, CliError> {
-    let answer: UnlockKey = ctx.client.get("/swarm/unlockkey", &[]).await?;
-    Ok(answer.unlock_key.0)
+    let response: UnlockKey = ctx.client.get("/swarm/unlockkey", &[]).await?;
+    Ok(response.unlock_key.0)
 }
 
 fn instructions(ctx: &Context, key: &str) -> Result<(), CliError> {
@@ -98,7 +98,7 @@ fn instructions(ctx: &Context, key: &str) -> Result<(), CliError> {
 /// A line of standard input; `None` when the user gave up (Ctrl-C).
 async fn read_key(prompt: &str) -> std::io::Result<Option<String>> {
     let terminal = std::io::stdin();
-    let mut input = BufReader::new(tokio::io::stdin().take(KEY_BYTES_MAX));
+    let mut input = BufReader::new(tokio::io::stdin().take(MAX_KEY_BYTES));
     let mut line = String::new();
     if !terminal.is_terminal() {
         // Blank lines before it, and the mark that some editors put first, are no part of it.
@@ -112,31 +112,31 @@ async fn read_key(prompt: &str) -> std::io::Result<Option<String>> {
     screen.flush()?;
     // From before the echo goes: who is killed by the signal leaves a terminal behind that shows nothing.
     let mut interrupted = signal(SignalKind::interrupt())?;
-    let hidden = Hidden::begin(&terminal)?;
+    let no_echo = NoEchoGuard::begin(&terminal)?;
     let read = tokio::select! {
         biased;
         _ = interrupted.recv() => None,
         read = input.read_line(&mut line) => Some(read),
     };
-    drop(hidden);
+    drop(no_echo);
     // The line end that was not shown.
     writeln!(screen)?;
     read.transpose().map(|read| read.map(|_| line))
 }
 
-// === impl Hidden ===
+// === impl NoEchoGuard ===
 
-impl<'a> Hidden<'a> {
-    fn begin(terminal: &'a Stdin) -> std::io::Result<Hidden<'a>> {
+impl<'a> NoEchoGuard<'a> {
+    fn begin(terminal: &'a Stdin) -> std::io::Result<NoEchoGuard<'a>> {
         let before = tcgetattr(terminal)?;
         let mut without = before.clone();
         without.local_modes.remove(LocalModes::ECHO);
         tcsetattr(terminal, OptionalActions::Flush, &without)?;
-        Ok(Hidden { terminal, before })
+        Ok(NoEchoGuard { terminal, before })
     }
 }
 
-impl Drop for Hidden<'_> {
+impl Drop for NoEchoGuard<'_> {
     fn drop(&mut self) {
         // Nothing can be done about a terminal that is gone.
         let _gone = tcsetattr(self.terminal, OptionalActions::Flush, &self.before);

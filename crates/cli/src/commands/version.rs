@@ -3,7 +3,7 @@
 use crate::client::API_VERSION;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::template::Parsed;
+use crate::format::template::GoTemplate;
 use clap::Args;
 use docker_api::Version;
 use serde_json::json;
@@ -20,7 +20,7 @@ pub(crate) struct VersionArgs {
 pub(crate) async fn run(ctx: &Context, args: VersionArgs) -> Result<(), CliError> {
     let template = match args.format.as_deref() {
         None | Some("" | "json") => None,
-        Some(format) => Some(Parsed::new(format)?),
+        Some(format) => Some(GoTemplate::new(format)?),
     };
     let server = ctx.client.get::<Version>("/version", &[]).await;
     let os = std::env::consts::OS;

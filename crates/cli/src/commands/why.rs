@@ -3,10 +3,10 @@
 use crate::client::{Client, decode, escape};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::template::Parsed;
+use crate::format::template::GoTemplate;
 use crate::format::{short_id, table};
 use clap::{Args, Subcommand};
-use docker_api::{RejectedNode, Why, WhyTask};
+use docker_api::{Diagnosis, RejectedNode, TaskDiagnosis};
 use std::time::Duration;
 
 /// `service why`, `task why`.
@@ -29,67 +29,68 @@ pub(crate) enum TaskCommand {
 }
 
 /// Explains a service (`of` is `services`) or a task (`tasks`).
-pub(crate) async fn run(ctx: &Context, of: &str, args: WhyArgs) -> Result<(), CliError> {
+pub(crate) async fn run(ctx: &Context, collection: &str, args: WhyArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
-    let template = if matches!(format, "" | "json") { None } else { Some(Parsed::new(format)?) };
-    let path = path(of, &args.name);
+    let template = if matches!(format, "" | "json") { None } else { Some(GoTemplate::new(format)?) };
+    let path = path(collection, &args.name);
     let raw = ctx.client.get_raw(&path, &[]).await?;
-    let what = format!("GET {path}");
+    let operation = format!("GET {path}");
     match template {
-        Some(template) => ctx.line(template.render(&decode(&what, &raw)?)?),
-        None if format == "json" => ctx.line(crate::format::json::compact(&decode(&what, &raw)?)),
-        None => ctx.out(&text(&decode(&what, &raw)?)),
+        Some(template) => ctx.line(template.render(&decode(&operation, &raw)?)?),
+        None if format == "json" => ctx.line(crate::format::json::compact(&decode(&operation, &raw)?)),
+        None => ctx.out(&format_explanation(&decode(&operation, &raw)?)),
     }
 }
 
-fn path(of: &str, name: &str) -> String {
-    format!("/swarmlite/{of}/{}/why", escape(name))
+fn path(collection: &str, name: &str) -> String {
+    format!("/swarmlite/{collection}/{}/why", escape(name))
 }
 
 /// With more nodes than this, they are grouped by what they say.
-const ROWS_MAX: usize = 20;
+const MAX_ROWS: usize = 20;
 /// So many nodes of a group are named.
-const NAMED_MAX: usize = 3;
+const MAX_LISTED_NODES: usize = 3;
 /// How long the progress display waits for its line.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WHY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What is said of nodes that run tasks again when they are back.
-const COMING: &str = ": down";
+const NODE_DOWN_MARKER: &str = ": down";
 /// What the first line begins with of a global service, and of a global job, that no node may run.
-const NOWHERE: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];
+const NO_ELIGIBLE_NODES_PREFIXES: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];
 
 /// What the daemon says of a service; nothing when there is none to be had, whatever the reason.
-pub(crate) async fn ask(client: &Client, service_id: &str) -> Option<Why> {
-    client.get_within(&path("services", service_id), &[], PATIENCE).await.ok()
+pub(crate) async fn request(client: &Client, service_id: &str) -> Option<Diagnosis> {
+    client.get_with_timeout(&path("services", service_id), &[], WHY_TIMEOUT).await.ok()
 }
 
 /// The same, as the one line that says most.
-pub(crate) async fn line(client: &Client, service_id: &str) -> Option<String> {
-    first_line(&ask(client, service_id).await?)
+pub(crate) async fn request_summary(client: &Client, service_id: &str) -> Option<String> {
+    summary(&request(client, service_id).await?)
 }
 
 /// The one line that says most.
-pub(crate) fn first_line(why: &Why) -> Option<String> {
+pub(crate) fn summary(why: &Diagnosis) -> Option<String> {
     let task = || why.tasks.iter().map(|t| t.line.as_str()).find(|l| !l.is_empty());
     let update = || Some(why.update.as_str()).filter(|l| !l.is_empty());
     let line = why.lines.first().map(String::as_str).filter(|l| !l.is_empty()).or_else(task).or_else(update)?;
-    Some(nowhere(why).map_or_else(|| line.to_owned(), |left_out| format!("{line}; {left_out}")))
+    Some(exclusions(why).map_or_else(|| line.to_owned(), |excluded| format!("{line}; {excluded}")))
 }
 
 /// Which nodes a global service leaves out, and why, when that is all of them and stays so. While an update waits, nothing is said of what comes.
-pub(crate) fn left_out(why: &Why) -> Option<&str> {
-    nowhere(why).filter(|line| !line.contains(COMING))
+pub(crate) fn permanent_exclusions(why: &Diagnosis) -> Option<&str> {
+    exclusions(why).filter(|line| !line.contains(NODE_DOWN_MARKER))
 }
 
 /// The same, whether it stays so or not.
-fn nowhere(why: &Why) -> Option<&str> {
+fn exclusions(why: &Diagnosis) -> Option<&str> {
     let first = why.lines.first()?;
-    let is_nowhere = why.update.is_empty() && NOWHERE.iter().any(|nowhere| first.starts_with(nowhere));
-    why.lines.iter().map(String::as_str).find(|line| is_nowhere && line.starts_with("left out: "))
+    let has_no_nodes =
+        why.update.is_empty() && NO_ELIGIBLE_NODES_PREFIXES.iter().any(|prefix| first.starts_with(prefix));
+    why.lines.iter().map(String::as_str).find(|line| has_no_nodes && line.starts_with("left out: "))
 }
 
 /// The answer, as people read it.
-fn text(why: &Why) -> String {
+fn format_explanation(why: &Diagnosis) -> String {
     let mut out = format!("{} ({})\n", why.service.name, short_id(&why.service.id));
     if why.lines.is_empty() && why.update.is_empty() && why.tasks.is_empty() {
         out.push_str("Everything is as it should be.\n");
@@ -98,11 +99,11 @@ fn text(why: &Why) -> String {
     if !why.update.is_empty() && !why.lines.contains(&why.update) {
         out.push_str(&format!("Update: {}\n", why.update));
     }
-    why.tasks.iter().for_each(|task| out.push_str(&task_text(task)));
+    why.tasks.iter().for_each(|task| out.push_str(&format_task(task)));
     out
 }
 
-fn task_text(task: &WhyTask) -> String {
+fn format_task(task: &TaskDiagnosis) -> String {
     let node = if task.node_id.is_empty() { String::new() } else { format!(" on node {}", short_id(&task.node_id)) };
     let mut out =
         format!("\n{} ({}){node}: {}, should be {}\n", task.name, short_id(&task.id), task.state, task.desired_state);
@@ -125,7 +126,7 @@ fn rejections(rejected: &[RejectedNode]) -> Vec<(String, &str, &str)> {
         if r.hostname.is_empty() { short_id(&r.node_id).to_owned() } else { r.hostname.clone() }
     };
     let rows = rejected.iter().map(|r| (host(r), r.filter.as_str(), r.reason.as_str()));
-    if rejected.len() <= ROWS_MAX {
+    if rejected.len() <= MAX_ROWS {
         return rows.collect();
     }
     let mut groups: Vec<(Vec<String>, &str, &str)> = Vec::new();
@@ -135,9 +136,9 @@ fn rejections(rejected: &[RejectedNode]) -> Vec<(String, &str, &str)> {
             None => groups.push((vec![host], filter, reason)),
         }
     }
-    let named = |hosts: &[String]| match hosts.len().checked_sub(NAMED_MAX) {
+    let named = |hosts: &[String]| match hosts.len().checked_sub(MAX_LISTED_NODES) {
         None | Some(0) => hosts.join(", "),
-        Some(more) => format!("{} and {more} more", hosts[..NAMED_MAX].join(", ")),
+        Some(more) => format!("{} and {more} more", hosts[..MAX_LISTED_NODES].join(", ")),
     };
     groups.iter().map(|(hosts, filter, reason)| (named(hosts), *filter, *reason)).collect()
 }
@@ -148,8 +149,8 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn each_task_is_told_with_the_nodes_that_cannot_have_it() {
-        let why: Why = serde_json::from_value(json!({
+    fn tasks_are_listed_with_rejected_nodes() {
+        let why: Diagnosis = serde_json::from_value(json!({
             "Service": {"ID": "s".repeat(25), "Name": "web"}, "Lines": ["1 of 3 tasks has no node"], "Update": "waits for web.2 to run",
             "Tasks": [
                 {"ID": "t".repeat(25), "Name": "web.3", "Slot": 3, "NodeID": "", "DesiredState": "running", "State": "pending", "Line": "no suitable node",
@@ -175,17 +176,20 @@ web.3 (tttttttttttt): pending, should be running
 web.2 (u) on node nnnnnnnnnnnn: failed, should be running
   restarts in 4s
 ";
-        assert_eq!(text(&why), want);
-        let fine = Why { service: docker_api::WhyService { id: "s".into(), name: "web".into() }, ..Why::default() };
-        assert_eq!(text(&fine), "web (s)\nEverything is as it should be.\n");
+        assert_eq!(format_explanation(&why), want);
+        let fine = Diagnosis {
+            service: docker_api::DiagnosedService { id: "s".into(), name: "web".into() },
+            ..Diagnosis::default()
+        };
+        assert_eq!(format_explanation(&fine), "web (s)\nEverything is as it should be.\n");
     }
 
     #[test]
-    fn a_global_service_that_waits_is_not_one_that_no_node_may_run() {
-        let why = |first: &str, update: &str| Why {
+    fn waiting_global_service_is_not_excluded() {
+        let why = |first: &str, update: &str| Diagnosis {
             lines: vec![first.to_owned(), "left out: a: drained".to_owned()],
             update: update.to_owned(),
-            ..Why::default()
+            ..Diagnosis::default()
         };
         for (first, update, expected) in [
             ("it runs on 0 of 0 nodes", "", Some("left out: a: drained")),
@@ -193,16 +197,16 @@ web.2 (u) on node nnnnnnnnnnnn: failed, should be running
             ("it runs on 0 of 1 node", "", None),
             ("it runs on 0 of 0 nodes", "the update waits until service db runs (0 of 1 task)", None),
         ] {
-            assert_eq!(left_out(&why(first, update)), expected, "{first} {update}");
+            assert_eq!(permanent_exclusions(&why(first, update)), expected, "{first} {update}");
         }
         let lines = vec!["it runs on 0 of 0 nodes".to_owned(), "left out: a: down (heartbeat failure)".to_owned()];
-        let waits = Why { lines, ..Why::default() };
-        assert_eq!(left_out(&waits), None, "it may come back");
-        assert_eq!(first_line(&waits).unwrap(), "it runs on 0 of 0 nodes; left out: a: down (heartbeat failure)");
+        let waits = Diagnosis { lines, ..Diagnosis::default() };
+        assert_eq!(permanent_exclusions(&waits), None, "it may come back");
+        assert_eq!(summary(&waits).unwrap(), "it runs on 0 of 0 nodes; left out: a: down (heartbeat failure)");
     }
 
     #[test]
-    fn many_nodes_that_say_the_same_share_a_row() {
+    fn nodes_with_same_reason_share_a_row() {
         let node = |n: usize| RejectedNode {
             hostname: format!("node{n}"),
             filter: "resources".into(),

@@ -7,14 +7,14 @@ use serde_json::Value;
 
 /// What a request needs besides a node.
 #[derive(Clone)]
-pub(crate) struct Api {
+pub(crate) struct DevClient {
     net: std::sync::Arc<dyn seams::Net>,
     tasks: Tasks,
 }
 
-// === impl Api ===
+// === impl DevClient ===
 
-impl Api {
+impl DevClient {
     /// Connections are owned by `tasks`.
     pub(crate) fn new(net: std::sync::Arc<dyn seams::Net>, tasks: Tasks) -> Self {
         Self { net, tasks }
@@ -26,22 +26,22 @@ impl Api {
 
     /// Whether the node's API answers; if not, why.
     pub(super) async fn ping(&self, node: &DevNode) -> Result<(), String> {
-        self.client(node).get_raw("/_ping", &[]).await.map(drop).map_err(words)
+        self.client(node).get_raw("/_ping", &[]).await.map(drop).map_err(error_message)
     }
 
     /// Asks a node for something.
     pub(super) async fn get(&self, node: &DevNode, path: &str) -> Result<Value, String> {
-        self.client(node).get(path, &[]).await.map_err(words)
+        self.client(node).get(path, &[]).await.map_err(error_message)
     }
 
     /// Asks a node to do something.
     pub(super) async fn post(&self, node: &DevNode, path: &str, body: &Value) -> Result<(), String> {
-        self.client(node).post(path, &[], body).await.map(drop).map_err(words)
+        self.client(node).post(path, &[], body).await.map(drop).map_err(error_message)
     }
 }
 
 /// The daemon's own words, where it is the one who says no.
-fn words(error: ClientError) -> String {
+fn error_message(error: ClientError) -> String {
     match error {
         ClientError::Daemon { message, .. } => message,
         other => other.to_string(),

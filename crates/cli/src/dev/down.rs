@@ -1,7 +1,7 @@
 //! `swarmlite dev down`, and what becomes of a node's containers.
 
-use super::state::{Cluster, DevNode, Place};
-use super::{Api, DevError, EngineKind, show};
+use super::state::{Cluster, ClusterDir, DevNode};
+use super::{DevClient, DevError, EngineKind, show};
 use crate::format::count;
 use engine::{ContainerSummary, DockerEngine, DockerOptions, Engine as _, EngineError, NetworkState, Networks as _};
 use rustix::process::Signal;
@@ -10,15 +10,15 @@ use std::time::Duration;
 /// The label by which a container is its node's.
 const NODE_LABEL: &str = "com.docker.swarm.node.id";
 /// The same of a network.
-const NETWORK_MAKER_LABEL: &str = "com.swarmlite.node";
+const NETWORK_OWNER_LABEL: &str = "com.swarmlite.node";
 /// On a task's container, the name that both have.
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 /// How long a killed process may take to be gone.
-const KILL_LIMIT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What to do with containers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum CleanupAction {
     /// Kill what runs, and leave it lying there.
     Kill,
     /// Remove all, running or not.
@@ -26,18 +26,18 @@ pub(super) enum Fate {
 }
 
 /// Kills all nodes, and removes their containers and data.
-pub(super) async fn down(api: &Api, place: &Place) -> Result<(), DevError> {
-    let mut cluster = place.cluster()?;
-    show::learn_ids(api, &mut cluster).await;
+pub(super) async fn down(api: &DevClient, cluster_dir: &ClusterDir) -> Result<(), DevError> {
+    let mut cluster = cluster_dir.cluster()?;
+    show::refresh_ids(api, &mut cluster).await;
     kill_all(&cluster).await?;
     let mut removed = 0;
     if cluster.engine == EngineKind::Docker {
         for node in &cluster.nodes {
-            removed += containers(&cluster, node, Fate::Remove).await?;
+            removed += clean_up_containers(&cluster, node, CleanupAction::Remove).await?;
         }
-        networks(&cluster).await?;
+        remove_networks(&cluster).await?;
     }
-    place.clear(&cluster)?;
+    cluster_dir.clear(&cluster)?;
     eprintln!("removed {} and {}", count(cluster.nodes.len(), "node"), count(removed, "container"));
     Ok(())
 }
@@ -48,9 +48,9 @@ pub(super) async fn stop_everything(cluster: &Cluster) {
     let _ = kill_all(cluster).await;
     if cluster.engine == EngineKind::Docker {
         for node in &cluster.nodes {
-            let _ = containers(cluster, node, Fate::Remove).await;
+            let _ = clean_up_containers(cluster, node, CleanupAction::Remove).await;
         }
-        let _ = networks(cluster).await;
+        let _ = remove_networks(cluster).await;
     }
 }
 
@@ -62,13 +62,13 @@ async fn kill_all(cluster: &Cluster) -> Result<(), DevError> {
     }
     for node in &cluster.nodes {
         if let Some(process) = &node.process
-            && !process.ended(KILL_LIMIT).await
+            && !process.wait_for_exit(KILL_TIMEOUT).await
         {
             let (name, log) = (node.name.clone(), node.log());
-            return Err(DevError::Late {
+            return Err(DevError::Timeout {
                 name,
-                what: "die",
-                seconds: KILL_LIMIT.as_secs(),
+                action: "die",
+                seconds: KILL_TIMEOUT.as_secs(),
                 reason: String::new(),
                 log,
             });
@@ -78,7 +78,11 @@ async fn kill_all(cluster: &Cluster) -> Result<(), DevError> {
 }
 
 /// Kills or removes the containers of one node; returns how many there were.
-pub(super) async fn containers(cluster: &Cluster, node: &DevNode, fate: Fate) -> Result<usize, DevError> {
+pub(super) async fn clean_up_containers(
+    cluster: &Cluster,
+    node: &DevNode,
+    action: CleanupAction,
+) -> Result<usize, DevError> {
     if node.node_id.is_empty() {
         return Ok(0);
     }
@@ -88,11 +92,11 @@ pub(super) async fn containers(cluster: &Cluster, node: &DevNode, fate: Fate) ->
     };
     let engine = engine_at(&cluster.docker_host)?;
     let mut found = engine.list(NODE_LABEL).await.map_err(failed)?;
-    found.retain(|container| is_of(container, &node.node_id));
+    found.retain(|container| is_task_of(container, &node.node_id));
     for container in &found {
-        match fate {
-            Fate::Kill => engine.stop(&container.id, Duration::ZERO).await,
-            Fate::Remove => engine.remove(&container.id).await,
+        match action {
+            CleanupAction::Kill => engine.stop(&container.id, Duration::ZERO).await,
+            CleanupAction::Remove => engine.remove(&container.id).await,
         }
         .map_err(failed)?;
     }
@@ -103,25 +107,25 @@ pub(super) async fn containers(cluster: &Cluster, node: &DevNode, fate: Fate) ->
 
 /// True for the container of a task on the node. What users run of an image that `docker commit` made of one has its
 /// labels, and another name.
-fn is_of(container: &ContainerSummary, node: &str) -> bool {
-    let says = |label: &str, text: &str| container.labels.get(label).is_some_and(|found| found == text);
-    says(NODE_LABEL, node) && says(TASK_NAME_LABEL, &container.name)
+fn is_task_of(container: &ContainerSummary, node: &str) -> bool {
+    let has_label = |label: &str, text: &str| container.labels.get(label).is_some_and(|found| found == text);
+    has_label(NODE_LABEL, node) && has_label(TASK_NAME_LABEL, &container.name)
 }
 
 /// Takes the cluster's networks from the engine and from the machine. Containers that somebody has put there run on without them.
-async fn networks(cluster: &Cluster) -> Result<(), DevError> {
+async fn remove_networks(cluster: &Cluster) -> Result<(), DevError> {
     let failed = |reason: String| DevError::CleanUp { name: "the cluster's networks".into(), reason };
-    let say = |error: EngineError| failed(error.to_string());
+    let engine_failed = |error: EngineError| failed(error.to_string());
     let engine = engine_at(&cluster.docker_host)?;
     let is_own = |found: &NetworkState| {
-        let maker = found.labels.get(NETWORK_MAKER_LABEL);
-        maker.is_some_and(|maker| cluster.nodes.iter().any(|node| node.node_id == *maker))
+        let owner = found.labels.get(NETWORK_OWNER_LABEL);
+        owner.is_some_and(|owner| cluster.nodes.iter().any(|node| node.node_id == *owner))
     };
-    for network in engine.networks().await.map_err(say)?.iter().filter(|found| is_own(found)) {
-        for member in engine.network_members(&network.id).await.map_err(say)? {
-            engine.network_disconnect(&member.container, &network.id).await.map_err(say)?;
+    for network in engine.networks().await.map_err(engine_failed)?.iter().filter(|found| is_own(found)) {
+        for member in engine.network_members(&network.id).await.map_err(engine_failed)? {
+            engine.network_disconnect(&member.container, &network.id).await.map_err(engine_failed)?;
         }
-        engine.network_remove(&network.id).await.map_err(say)?;
+        engine.network_remove(&network.id).await.map_err(engine_failed)?;
     }
     if let Some(node) = cluster.nodes.first() {
         node::retire_proxy(&node.network_dir()).await;
@@ -142,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_users_run_of_a_tasks_committed_container_is_no_nodes() {
+    fn committed_image_container_is_not_a_task() {
         let labels = [(NODE_LABEL, "n1"), (TASK_NAME_LABEL, "web.1.x")];
         let labels = labels.map(|(label, text)| (label.to_owned(), text.to_owned()));
         let named = |name: &str| ContainerSummary {
@@ -151,7 +155,7 @@ mod tests {
             ..ContainerSummary::default()
         };
         for (name, node, expected) in [("web.1.x", "n1", true), ("web.1.x", "n2", false), ("debug", "n1", false)] {
-            assert_eq!(is_of(&named(name), node), expected, "{name} {node}");
+            assert_eq!(is_task_of(&named(name), node), expected, "{name} {node}");
         }
     }
 }

@@ -15,14 +15,14 @@ pub(crate) enum DevError {
     #[error(
         "{0} is no description of a cluster that this version understands ({1}); remove its directory and start over"
     )]
-    Damaged(PathBuf, serde_json::Error),
+    InvalidClusterFile(PathBuf, serde_json::Error),
     #[error(
         "a cluster is in {dir} already ({running} of {nodes} nodes running); see it with `swarmlite dev ls`, start its nodes with \
          `swarmlite dev start`, or remove it with `swarmlite dev down`"
     )]
     Exists { dir: PathBuf, running: usize, nodes: usize },
     #[error("there is no cluster in {0}; bring one up with `swarmlite dev up`")]
-    None(PathBuf),
+    NoCluster(PathBuf),
     #[error("no node `{name}` in this cluster; its nodes are {nodes}")]
     NoNode { name: String, nodes: String },
     #[error("the cluster has no leader at the moment, or none of its managers answers; name a node instead")]
@@ -47,11 +47,11 @@ pub(crate) enum DevError {
     #[error("cannot start {program}: {source}")]
     Spawn { program: PathBuf, source: io::Error },
     #[error("{name} ended at once ({how}); its log, {log}, ends with:\n{tail}", log = log.display())]
-    Ended { name: String, how: String, log: PathBuf, tail: String },
-    #[error("{name} did not {what} within {seconds} s{reason}; its log is {log}", log = log.display())]
-    Late { name: String, what: &'static str, seconds: u64, reason: String, log: PathBuf },
-    #[error("{name}: {what}: {reason}")]
-    Refused { name: String, what: &'static str, reason: String },
+    Exited { name: String, how: String, log: PathBuf, tail: String },
+    #[error("{name} did not {action} within {seconds} s{reason}; its log is {log}", log = log.display())]
+    Timeout { name: String, action: &'static str, seconds: u64, reason: String, log: PathBuf },
+    #[error("{name}: {action}: {reason}")]
+    RequestFailed { name: String, action: &'static str, reason: String },
     #[error("cannot clean up {name}: {reason}")]
     CleanUp { name: String, reason: String },
     #[error("cannot signal process {pid} of {name}: {source}")]

@@ -15,7 +15,7 @@ mod show;
 mod state;
 mod up;
 
-use api::Api;
+use api::DevClient;
 use error::DevError;
 
 use crate::error::CliError;
@@ -116,25 +116,25 @@ pub(crate) enum EngineKind {
 /// Runs `swarmlite dev …`; what it says goes to standard output, signs of progress to standard error.
 pub(crate) async fn command(args: DevArgs) -> Result<ExitCode, CliError> {
     let tasks = Tasks::new();
-    let api = Api::new(seams::real::seams().net, tasks.clone());
+    let api = DevClient::new(seams::real::env().net, tasks.clone());
     let outcome = run(&api, args).await;
     tasks.stop();
     outcome.map(|()| ExitCode::SUCCESS).map_err(|error| CliError::text(error.to_string()))
 }
 
-async fn run(api: &Api, args: DevArgs) -> Result<(), DevError> {
+async fn run(api: &DevClient, args: DevArgs) -> Result<(), DevError> {
     let dir = match args.dir {
         Some(dir) => dir,
         None => state::default_dir()?,
     };
-    let place = state::Place::open(&dir)?;
+    let cluster_dir = state::ClusterDir::open(&dir)?;
     match args.command {
-        DevCommand::Up(args) => up::up(api, &place, &args).await,
-        DevCommand::Ls(args) => show::ls(api, &place, args.quiet).await,
-        DevCommand::Kill(args) => nodes::kill(api, &place, &args.node, args.containers).await,
-        DevCommand::Stop(args) => nodes::stop(api, &place, &args.node).await,
-        DevCommand::Start(args) => nodes::start(api, &place, args.node.as_deref()).await,
-        DevCommand::Down => down::down(api, &place).await,
+        DevCommand::Up(args) => up::up(api, &cluster_dir, &args).await,
+        DevCommand::Ls(args) => show::ls(api, &cluster_dir, args.quiet).await,
+        DevCommand::Kill(args) => nodes::kill(api, &cluster_dir, &args.node, args.containers).await,
+        DevCommand::Stop(args) => nodes::stop(api, &cluster_dir, &args.node).await,
+        DevCommand::Start(args) => nodes::start(api, &cluster_dir, args.node.as_deref()).await,
+        DevCommand::Down => down::down(api, &cluster_dir).await,
     }
 }
 

@@ -1,26 +1,31 @@
 //! `swarmlite dev kill|stop|start`.
 
-use super::state::{Cluster, DevNode, Place};
-use super::{Api, DevError, EngineKind, down, process, show, up};
+use super::state::{Cluster, ClusterDir, DevNode};
+use super::{DevClient, DevError, EngineKind, down, process, show, up};
 use crate::format::count;
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a killed process may take to be gone.
-const KILL_LIMIT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a started node's surroundings have to notice it.
-const CALM_LIMIT: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a daemon has to stop in good order, handing over leadership.
-const STOP_LIMIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kills a node at once.
-pub(super) async fn kill(api: &Api, place: &Place, name: &str, containers: bool) -> Result<(), DevError> {
-    let node = end(api, place, name, Signal::KILL, "die", KILL_LIMIT).await?;
+pub(super) async fn kill(
+    api: &DevClient,
+    cluster_dir: &ClusterDir,
+    name: &str,
+    containers: bool,
+) -> Result<(), DevError> {
+    let node = terminate(api, cluster_dir, name, Signal::KILL, "die", KILL_TIMEOUT).await?;
     if containers {
-        let cluster = place.cluster()?;
+        let cluster = cluster_dir.cluster()?;
         if cluster.engine == EngineKind::Docker {
-            let killed = down::containers(&cluster, &node, down::Fate::Kill).await?;
+            let killed = down::clean_up_containers(&cluster, &node, down::CleanupAction::Kill).await?;
             eprintln!("killed {} of {}", count(killed, "container"), node.name);
         }
     }
@@ -29,55 +34,55 @@ pub(super) async fn kill(api: &Api, place: &Place, name: &str, containers: bool)
 }
 
 /// Stops a node in good order.
-pub(super) async fn stop(api: &Api, place: &Place, name: &str) -> Result<(), DevError> {
-    let node = end(api, place, name, Signal::TERM, "stop", STOP_LIMIT).await?;
+pub(super) async fn stop(api: &DevClient, cluster_dir: &ClusterDir, name: &str) -> Result<(), DevError> {
+    let node = terminate(api, cluster_dir, name, Signal::TERM, "stop", STOP_TIMEOUT).await?;
     println!("{}", node.name);
     Ok(())
 }
 
-async fn end(
-    api: &Api,
-    place: &Place,
+async fn terminate(
+    api: &DevClient,
+    cluster_dir: &ClusterDir,
     name: &str,
     signal: Signal,
-    what: &'static str,
-    limit: Duration,
+    action: &'static str,
+    timeout: Duration,
 ) -> Result<DevNode, DevError> {
-    let mut cluster = place.cluster()?;
-    show::learn_ids(api, &mut cluster).await;
+    let mut cluster = cluster_dir.cluster()?;
+    show::refresh_ids(api, &mut cluster).await;
     let index = find(api, &cluster, name).await?;
     let node = cluster.nodes[index].clone();
     let Some(process) = node.process.as_ref().filter(|process| process.is_alive()) else {
         return Err(DevError::NotRunning(node.name));
     };
-    let began = Instant::now();
+    let started = Instant::now();
     process.signal(&node.name, signal)?;
-    if !process.ended(limit).await {
-        return Err(DevError::Late {
+    if !process.wait_for_exit(timeout).await {
+        return Err(DevError::Timeout {
             log: node.log(),
             name: node.name,
-            what,
-            seconds: limit.as_secs(),
+            action,
+            seconds: timeout.as_secs(),
             reason: String::new(),
         });
     }
-    eprintln!("{} ended after {} ms", node.name, began.elapsed().as_millis());
+    eprintln!("{} ended after {} ms", node.name, started.elapsed().as_millis());
     cluster.nodes[index].process = None;
-    place.save(&cluster)?;
+    cluster_dir.save(&cluster)?;
     Ok(node)
 }
 
-async fn find(api: &Api, cluster: &Cluster, name: &str) -> Result<usize, DevError> {
+async fn find(api: &DevClient, cluster: &Cluster, name: &str) -> Result<usize, DevError> {
     if name == "leader" {
-        let leader = show::seen(api, cluster).await.leader().ok_or(DevError::NoLeader)?;
+        let leader = show::fetch_nodes(api, cluster).await.leader().ok_or(DevError::NoLeader)?;
         return cluster.nodes.iter().position(|node| node.node_id == leader).ok_or(DevError::NoLeader);
     }
     cluster.position(name)
 }
 
 /// Starts one node, or all that do not run.
-pub(super) async fn start(api: &Api, place: &Place, name: Option<&str>) -> Result<(), DevError> {
-    let mut cluster = place.cluster()?;
+pub(super) async fn start(api: &DevClient, cluster_dir: &ClusterDir, name: Option<&str>) -> Result<(), DevError> {
+    let mut cluster = cluster_dir.cluster()?;
     let chosen = match name {
         Some(name) => {
             let index = cluster.position(name)?;
@@ -92,17 +97,17 @@ pub(super) async fn start(api: &Api, place: &Place, name: Option<&str>) -> Resul
     for index in &chosen {
         let (child, process) = process::spawn(&cluster, &cluster.nodes[*index])?;
         cluster.nodes[*index].process = Some(process);
-        place.save(&cluster)?;
+        cluster_dir.save(&cluster)?;
         children.push(child);
     }
     for (index, child) in chosen.iter().zip(&mut children) {
-        up::answers(api, &cluster.nodes[*index], Some(child)).await?;
+        up::wait_for_api(api, &cluster.nodes[*index], Some(child)).await?;
     }
     for index in &chosen {
-        up::member(api, &cluster.nodes[*index]).await?;
+        up::wait_for_membership(api, &cluster.nodes[*index]).await?;
     }
     // What other nodes think of it takes a moment longer, and may have other reasons: no ground to fail.
-    let _ = tokio::time::timeout(CALM_LIMIT, up::all_ready(api, &cluster)).await;
+    let _ = tokio::time::timeout(READY_TIMEOUT, up::wait_until_all_ready(api, &cluster)).await;
     for index in chosen {
         println!("{}", cluster.nodes[index].name);
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often a process that should end is looked at.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A process, told from a later one with the same number by the time it started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,13 +77,13 @@ impl ProcessId {
     }
 
     /// Waits until it is gone; false when it is still there after `limit`.
-    pub(super) async fn ended(&self, limit: Duration) -> bool {
-        let deadline = Instant::now() + limit;
+    pub(super) async fn wait_for_exit(&self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
         while self.is_alive() {
             if Instant::now() >= deadline {
                 return false;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         true
     }
@@ -105,14 +105,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_process_is_known_until_it_ends() {
+    async fn process_is_alive_until_it_exits() {
         let mut child = Command::new("sleep").arg("600").spawn().expect("starts");
         let pid = i32::try_from(child.id()).expect("small");
         let process = ProcessId { pid, started: start_time(pid).expect("lives") };
         assert!(process.is_alive());
         assert!(!ProcessId { pid, started: 1 }.is_alive(), "another process with the same number is not ours");
         process.signal("it", Signal::KILL).expect("signals");
-        assert!(process.ended(Duration::from_secs(10)).await, "a zombie counts as ended");
+        assert!(process.wait_for_exit(Duration::from_secs(10)).await, "a zombie counts as ended");
         child.wait().expect("reaped");
         process.signal("it", Signal::KILL).expect("no error when it is gone");
     }

@@ -1,65 +1,65 @@
 //! `swarmlite dev ls`, and what a new cluster's user is told.
 
-use super::state::{Cluster, DevNode, Place};
-use super::{Api, DevError, EngineKind};
+use super::state::{Cluster, ClusterDir, DevNode};
+use super::{DevClient, DevError, EngineKind};
 use serde_json::Value;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 /// For a node's word on itself; one that hangs must not hold up the others.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+const INFO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the swarm says of its nodes; empty when no manager answers.
-pub(super) struct Seen(Vec<Value>);
+pub(super) struct NodeList(Vec<Value>);
 
 /// Asks the managers, one after the other, until one answers.
-pub(super) async fn seen(api: &Api, cluster: &Cluster) -> Seen {
+pub(super) async fn fetch_nodes(api: &DevClient, cluster: &Cluster) -> NodeList {
     for node in cluster.nodes.iter().filter(|node| node.is_running()) {
         if let Ok(Value::Array(nodes)) = api.get(node, "/nodes").await {
-            return Seen(nodes);
+            return NodeList(nodes);
         }
     }
-    Seen(Vec::new())
+    NodeList(Vec::new())
 }
 
 /// Learns the ids that the nodes have now: one may have left the swarm since, and joined again.
-pub(super) async fn learn_ids(api: &Api, cluster: &mut Cluster) {
-    let ask = async |node: &DevNode| {
-        let info = tokio::time::timeout(ANSWER_LIMIT, api.get(node, "/info")).await.ok()?.ok()?;
+pub(super) async fn refresh_ids(api: &DevClient, cluster: &mut Cluster) {
+    let fetch_id = async |node: &DevNode| {
+        let info = tokio::time::timeout(INFO_TIMEOUT, api.get(node, "/info")).await.ok()?.ok()?;
         info["Swarm"]["NodeID"].as_str().filter(|id| !id.is_empty()).map(str::to_owned)
     };
     let running = cluster.nodes.iter_mut().filter(|node| node.is_running());
-    let learn = running.map(async |node| {
-        if let Some(id) = ask(node).await {
+    let refreshes = running.map(async |node| {
+        if let Some(id) = fetch_id(node).await {
             node.node_id = id;
         }
     });
-    futures::future::join_all(learn).await;
+    futures::future::join_all(refreshes).await;
 }
 
 /// Lists the nodes.
-pub(super) async fn ls(api: &Api, place: &Place, quiet: bool) -> Result<(), DevError> {
-    let mut cluster = place.cluster()?;
+pub(super) async fn ls(api: &DevClient, cluster_dir: &ClusterDir, quiet: bool) -> Result<(), DevError> {
+    let mut cluster = cluster_dir.cluster()?;
     if quiet {
         cluster.nodes.iter().for_each(|node| println!("{}", node.name));
     } else {
-        learn_ids(api, &mut cluster).await;
-        table(api, &cluster).await;
+        refresh_ids(api, &mut cluster).await;
+        print_table(api, &cluster).await;
     }
     Ok(())
 }
 
 /// Prints the table of nodes.
-pub(super) async fn table(api: &Api, cluster: &Cluster) {
-    print!("{}", render(cluster, &seen(api, cluster).await));
+pub(super) async fn print_table(api: &DevClient, cluster: &Cluster) {
+    print!("{}", render(cluster, &fetch_nodes(api, cluster).await));
 }
 
-fn render(cluster: &Cluster, seen: &Seen) -> String {
+fn render(cluster: &Cluster, node_list: &NodeList) -> String {
     let header = ["NAME", "NODE ID", "ADDRESS", "PID", "STATUS", "MANAGER STATUS", "SOCKET"].map(String::from);
     let mut rows = vec![header.to_vec()];
     for node in &cluster.nodes {
         let process = node.process.as_ref().filter(|_| node.is_running());
-        let status = match (process, seen.of(&node.node_id)) {
+        let status = match (process, node_list.get(&node.node_id)) {
             (None, _) => "stopped".to_string(),
             (Some(_), Some(known)) => known["Status"]["State"].as_str().unwrap_or("?").to_string(),
             (Some(_), None) => "running".to_string(),
@@ -70,7 +70,7 @@ fn render(cluster: &Cluster, seen: &Seen) -> String {
             node.address.clone(),
             process.map(|process| process.pid.to_string()).unwrap_or_default(),
             status,
-            seen.manager_status(&node.node_id),
+            node_list.manager_status(&node.node_id),
             node.socket().display().to_string(),
         ]);
     }
@@ -94,11 +94,11 @@ fn aligned(rows: &[Vec<String>]) -> String {
 }
 
 /// Prints what to do with a new cluster.
-pub(super) fn what_to_try(place: &Place, cluster: &Cluster) {
+pub(super) fn print_next_steps(cluster_dir: &ClusterDir, cluster: &Cluster) {
     let program = cluster.program.display();
     let socket = cluster.nodes[0].socket();
     let socket = socket.display();
-    let dir = place.dir().display();
+    let dir = cluster_dir.dir().display();
     // Not DOCKER_HOST: the next `dev up` would take it for its engine.
     println!("\nTry:\n  export SWARMLITE_HOST=unix://{socket}");
     println!("  {program} node ls                   (or: docker -H $SWARMLITE_HOST node ls)");
@@ -111,16 +111,16 @@ pub(super) fn what_to_try(place: &Place, cluster: &Cluster) {
     }
 }
 
-// === impl Seen ===
+// === impl NodeList ===
 
-impl Seen {
-    fn of(&self, node_id: &str) -> Option<&Value> {
+impl NodeList {
+    fn get(&self, node_id: &str) -> Option<&Value> {
         self.0.iter().find(|node| node["ID"] == node_id && !node_id.is_empty())
     }
 
     /// As `docker node ls` shows it.
     fn manager_status(&self, node_id: &str) -> String {
-        let Some(status) = self.of(node_id).map(|node| &node["ManagerStatus"]).filter(|status| status.is_object())
+        let Some(status) = self.get(node_id).map(|node| &node["ManagerStatus"]).filter(|status| status.is_object())
         else {
             return String::new();
         };
@@ -149,7 +149,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_table_shows_what_runs_and_what_the_swarm_says() {
+    fn table_shows_process_and_swarm_state() {
         let mut node = DevNode::new(Path::new("/d"), "manager1".into(), true, "127.0.77.1".into()).expect("short");
         node.node_id = "abc".into();
         let cluster = Cluster {
@@ -158,15 +158,15 @@ mod tests {
             program: "/p".into(),
             nodes: vec![node],
         };
-        let seen = Seen(vec![
+        let node_list = NodeList(vec![
             json!({"ID": "abc", "Status": {"State": "ready"}, "ManagerStatus": {"Leader": true, "Reachability": "reachable"}}),
         ]);
         assert_eq!(
-            render(&cluster, &seen),
+            render(&cluster, &node_list),
             "NAME       NODE ID   ADDRESS      PID   STATUS    MANAGER STATUS   SOCKET\n\
              manager1   abc       127.0.77.1         stopped   Leader           /d/manager1/swarmlite.sock\n"
         );
-        assert_eq!(seen.leader().as_deref(), Some("abc"));
-        assert_eq!(seen.manager_status("other"), "");
+        assert_eq!(node_list.leader().as_deref(), Some("abc"));
+        assert_eq!(node_list.manager_status("other"), "");
     }
 }

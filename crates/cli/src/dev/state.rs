@@ -6,10 +6,10 @@ use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
 /// Longest path that a Unix socket's address can hold (108 bytes with the closing zero).
-const SOCKET_PATH_MAX: usize = 107;
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// The cluster's directory, locked: two commands at once would undo each other's work.
-pub(super) struct Place {
+pub(super) struct ClusterDir {
     dir: PathBuf,
     _lock: File,
 }
@@ -53,9 +53,9 @@ pub(super) fn default_dir() -> Result<PathBuf, DevError> {
     state_home.or_else(home).map(|base| base.join("swarmlite/dev")).ok_or(DevError::NoDirectory)
 }
 
-// === impl Place ===
+// === impl ClusterDir ===
 
-impl Place {
+impl ClusterDir {
     /// Takes the directory for this command.
     pub(super) fn open(dir: &Path) -> Result<Self, DevError> {
         let dir = std::path::absolute(dir).map_err(DevError::io(dir))?;
@@ -82,7 +82,9 @@ impl Place {
     pub(super) fn find(&self) -> Result<Option<Cluster>, DevError> {
         let path = self.file();
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| DevError::Damaged(path, error)),
+            Ok(bytes) => {
+                serde_json::from_slice(&bytes).map(Some).map_err(|error| DevError::InvalidClusterFile(path, error))
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(DevError::Io { path, source: error }),
         }
@@ -90,15 +92,16 @@ impl Place {
 
     /// The cluster that must be here.
     pub(super) fn cluster(&self) -> Result<Cluster, DevError> {
-        self.find()?.ok_or_else(|| DevError::None(self.dir.clone()))
+        self.find()?.ok_or_else(|| DevError::NoCluster(self.dir.clone()))
     }
 
     /// Writes it down, whole or not at all.
     pub(super) fn save(&self, cluster: &Cluster) -> Result<(), DevError> {
         let path = self.file();
-        let draft = self.dir.join("cluster.json.new");
-        let text = serde_json::to_vec_pretty(cluster).map_err(|error| DevError::Damaged(path.clone(), error))?;
-        fs::write(&draft, text).and_then(|()| fs::rename(&draft, &path)).map_err(DevError::io(&path))
+        let temp_path = self.dir.join("cluster.json.new");
+        let text =
+            serde_json::to_vec_pretty(cluster).map_err(|error| DevError::InvalidClusterFile(path.clone(), error))?;
+        fs::write(&temp_path, text).and_then(|()| fs::rename(&temp_path, &path)).map_err(DevError::io(&path))
     }
 
     /// Forgets the cluster and removes its files.
@@ -112,11 +115,11 @@ impl Place {
                 _ => {}
             }
         }
-        self.forget()
+        self.remove_cluster_file()
     }
 
     /// Forgets the cluster; its files stay.
-    pub(super) fn forget(&self) -> Result<(), DevError> {
+    pub(super) fn remove_cluster_file(&self) -> Result<(), DevError> {
         let path = self.file();
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(DevError::Io { path, source: error }),
@@ -149,7 +152,7 @@ impl DevNode {
     pub(super) fn new(dir: &Path, name: String, manager: bool, address: String) -> Result<Self, DevError> {
         let node = Self { dir: dir.join(&name), name, manager, address, node_id: String::new(), process: None };
         let length = node.socket().as_os_str().len();
-        if length > SOCKET_PATH_MAX { Err(DevError::LongPath(node.socket(), length)) } else { Ok(node) }
+        if length > MAX_SOCKET_PATH_BYTES { Err(DevError::LongPath(node.socket(), length)) } else { Ok(node) }
     }
 
     /// Its API's socket.
@@ -194,11 +197,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_found_again_and_cleared() {
+    fn cluster_is_saved_loaded_and_cleared() {
         let dir = scratch("saved");
-        let place = Place::open(&dir).expect("opens");
-        assert!(place.find().expect("reads").is_none());
-        assert!(matches!(place.cluster(), Err(DevError::None(_))));
+        let cluster_dir = ClusterDir::open(&dir).expect("opens");
+        assert!(cluster_dir.find().expect("reads").is_none());
+        assert!(matches!(cluster_dir.cluster(), Err(DevError::NoCluster(_))));
         let node = DevNode::new(&dir, "manager1".into(), true, "127.0.77.1".into()).expect("short path");
         fs::create_dir_all(node.data_dir()).expect("created");
         let cluster = Cluster {
@@ -207,33 +210,33 @@ mod tests {
             program: PathBuf::from("swarmlite"),
             nodes: vec![node],
         };
-        place.save(&cluster).expect("saves");
-        let found = place.cluster().expect("is there");
+        cluster_dir.save(&cluster).expect("saves");
+        let found = cluster_dir.cluster().expect("is there");
         assert_eq!(found.nodes[0].name, "manager1");
         assert_eq!(found.running(), 0);
         assert!(matches!(found.position("worker9"), Err(DevError::NoNode { .. })));
-        place.clear(&found).expect("clears");
-        assert!(place.find().expect("reads").is_none());
+        cluster_dir.clear(&found).expect("clears");
+        assert!(cluster_dir.find().expect("reads").is_none());
         assert!(!found.nodes[0].dir.exists());
         fs::remove_dir_all(&dir).expect("removed");
     }
 
     #[test]
-    fn two_commands_at_once_are_refused() {
+    fn concurrent_commands_are_rejected() {
         let dir = scratch("lock");
-        let first = Place::open(&dir).expect("opens");
-        assert!(matches!(Place::open(&dir), Err(DevError::Busy(_))));
+        let first = ClusterDir::open(&dir).expect("opens");
+        assert!(matches!(ClusterDir::open(&dir), Err(DevError::Busy(_))));
         drop(first);
-        assert!(Place::open(&dir).is_ok());
+        assert!(ClusterDir::open(&dir).is_ok());
         fs::remove_dir_all(&dir).expect("removed");
     }
 
     #[test]
-    fn a_damaged_file_and_a_long_path_say_so() {
+    fn corrupt_file_and_long_path_are_errors() {
         let dir = scratch("damaged");
-        let place = Place::open(&dir).expect("opens");
-        fs::write(place.file(), "{").expect("written");
-        assert!(matches!(place.find(), Err(DevError::Damaged(..))));
+        let cluster_dir = ClusterDir::open(&dir).expect("opens");
+        fs::write(cluster_dir.file(), "{").expect("written");
+        assert!(matches!(cluster_dir.find(), Err(DevError::InvalidClusterFile(..))));
         let deep = dir.join("x".repeat(100));
         assert!(matches!(DevNode::new(&deep, "manager1".into(), true, String::new()), Err(DevError::LongPath(..))));
         fs::remove_dir_all(&dir).expect("removed");

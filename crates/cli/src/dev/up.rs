@@ -1,7 +1,7 @@
 //! `swarmlite dev up`: start the daemons, make the first one a swarm, let the others join, wait until all are ready.
 
-use super::state::{Cluster, DevNode, Place};
-use super::{Api, DevError, EngineKind, UpArgs, down, process, show};
+use super::state::{Cluster, ClusterDir, DevNode};
+use super::{DevClient, DevError, EngineKind, UpArgs, down, process, show};
 use crate::format::count;
 use engine::Engine as _;
 use serde_json::{Value, json};
@@ -16,36 +16,36 @@ pub(super) const CONTROL_PORT: u16 = 2377;
 /// Third byte of the loopback networks that are tried, in order.
 const NETWORKS: std::ops::RangeInclusive<u8> = 77..=99;
 /// How long a daemon has until its API answers.
-pub(super) const START_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a node has to become an active member.
-pub(super) const JOIN_LIMIT: Duration = Duration::from_secs(60);
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a condition is looked at.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Brings a cluster up. What was started is gone again when it fails; the logs stay.
-pub(super) async fn up(api: &Api, place: &Place, args: &UpArgs) -> Result<(), DevError> {
-    if let Some(cluster) = place.find()? {
+pub(super) async fn up(api: &DevClient, cluster_dir: &ClusterDir, args: &UpArgs) -> Result<(), DevError> {
+    if let Some(cluster) = cluster_dir.find()? {
         let (running, nodes) = (cluster.running(), cluster.nodes.len());
-        return Err(DevError::Exists { dir: place.dir().to_path_buf(), running, nodes });
+        return Err(DevError::Exists { dir: cluster_dir.dir().to_path_buf(), running, nodes });
     }
     if args.engine == EngineKind::Docker {
         check_engine(&args.docker_host).await?;
     }
-    let mut cluster = plan(place.dir(), args)?;
+    let mut cluster = plan(cluster_dir.dir(), args)?;
     // Left over from a cluster that did not come up.
-    place.clear(&cluster)?;
-    let began = Instant::now();
-    match bring_up(api, place, &mut cluster).await {
+    cluster_dir.clear(&cluster)?;
+    let started = Instant::now();
+    match bring_up(api, cluster_dir, &mut cluster).await {
         Ok(()) => {
             let (nodes, be) = (cluster.nodes.len(), if cluster.nodes.len() == 1 { "is" } else { "are" });
-            eprintln!("{} {be} ready after {:.1} s", count(nodes, "node"), began.elapsed().as_secs_f64());
-            show::table(api, &cluster).await;
-            show::what_to_try(place, &cluster);
+            eprintln!("{} {be} ready after {:.1} s", count(nodes, "node"), started.elapsed().as_secs_f64());
+            show::print_table(api, &cluster).await;
+            show::print_next_steps(cluster_dir, &cluster);
             Ok(())
         }
         Err(error) => {
             down::stop_everything(&cluster).await;
-            place.forget()?;
+            cluster_dir.remove_cluster_file()?;
             Err(error)
         }
     }
@@ -80,40 +80,42 @@ fn is_free(network: u8, nodes: u8) -> bool {
     })
 }
 
-async fn bring_up(api: &Api, place: &Place, cluster: &mut Cluster) -> Result<(), DevError> {
+async fn bring_up(api: &DevClient, cluster_dir: &ClusterDir, cluster: &mut Cluster) -> Result<(), DevError> {
     eprintln!("starting {} daemons …", cluster.nodes.len());
     let mut children = Vec::new();
     for index in 0..cluster.nodes.len() {
         let (child, process) = process::spawn(cluster, &cluster.nodes[index])?;
         children.push(child);
         cluster.nodes[index].process = Some(process);
-        place.save(cluster)?;
+        cluster_dir.save(cluster)?;
     }
     for (node, child) in cluster.nodes.iter().zip(&mut children) {
-        answers(api, node, Some(child)).await?;
+        wait_for_api(api, node, Some(child)).await?;
     }
     let first = cluster.nodes[0].clone();
-    api.post(&first, "/swarm/init", &init_request(&first)).await.map_err(refused(&first, "cannot make it a swarm"))?;
-    cluster.nodes[0].node_id = member(api, &first).await?;
-    let swarm = api.get(&first, "/swarm").await.map_err(refused(&first, "cannot read the join tokens"))?;
+    api.post(&first, "/swarm/init", &init_request(&first))
+        .await
+        .map_err(request_failed(&first, "cannot make it a swarm"))?;
+    cluster.nodes[0].node_id = wait_for_membership(api, &first).await?;
+    let swarm = api.get(&first, "/swarm").await.map_err(request_failed(&first, "cannot read the join tokens"))?;
     for index in 1..cluster.nodes.len() {
         let node = &cluster.nodes[index];
         eprintln!("{} joins …", node.name);
         let token = &swarm["JoinTokens"][if node.manager { "Manager" } else { "Worker" }];
         api.post(node, "/swarm/join", &join_request(node, &first, token))
             .await
-            .map_err(refused(node, "cannot join"))?;
-        cluster.nodes[index].node_id = member(api, node).await?;
-        place.save(cluster)?;
+            .map_err(request_failed(node, "cannot join"))?;
+        cluster.nodes[index].node_id = wait_for_membership(api, node).await?;
+        cluster_dir.save(cluster)?;
     }
-    place.save(cluster)?;
-    all_ready(api, cluster).await
+    cluster_dir.save(cluster)?;
+    wait_until_all_ready(api, cluster).await
 }
 
 /// Waits until a node's API answers. Fails at once when its process has ended.
-pub(super) async fn answers(api: &Api, node: &DevNode, child: Option<&mut Child>) -> Result<(), DevError> {
+pub(super) async fn wait_for_api(api: &DevClient, node: &DevNode, child: Option<&mut Child>) -> Result<(), DevError> {
     let mut child = child;
-    let deadline = Instant::now() + START_LIMIT;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let reason = match api.ping(node).await {
             Ok(_) => return Ok(()),
@@ -124,20 +126,20 @@ pub(super) async fn answers(api: &Api, node: &DevNode, child: Option<&mut Child>
             None => (!node.is_running()).then(|| "it is gone".to_string()),
         };
         if let Some(how) = ended {
-            return Err(DevError::Ended {
+            return Err(DevError::Exited {
                 name: node.name.clone(),
                 how,
                 log: node.log(),
                 tail: process::log_tail(node, 10),
             });
         }
-        wait_or_give_up(node, deadline, "answer", START_LIMIT, reason).await?;
+        sleep_or_time_out(node, deadline, "answer", START_TIMEOUT, reason).await?;
     }
 }
 
 /// Waits until a node is an active member of the swarm, or locked; returns its id.
-pub(super) async fn member(api: &Api, node: &DevNode) -> Result<String, DevError> {
-    let deadline = Instant::now() + JOIN_LIMIT;
+pub(super) async fn wait_for_membership(api: &DevClient, node: &DevNode) -> Result<String, DevError> {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
         let reason = match api.get(node, "/info").await {
             Ok(info) => match (info["Swarm"]["LocalNodeState"].as_str(), info["Swarm"]["NodeID"].as_str()) {
@@ -153,14 +155,14 @@ pub(super) async fn member(api: &Api, node: &DevNode) -> Result<String, DevError
             },
             Err(reason) => reason,
         };
-        wait_or_give_up(node, deadline, "become a member", JOIN_LIMIT, reason).await?;
+        sleep_or_time_out(node, deadline, "become a member", JOIN_TIMEOUT, reason).await?;
     }
 }
 
 /// Waits until a manager sees every node that runs ready, and every manager reachable.
-pub(super) async fn all_ready(api: &Api, cluster: &Cluster) -> Result<(), DevError> {
+pub(super) async fn wait_until_all_ready(api: &DevClient, cluster: &Cluster) -> Result<(), DevError> {
     let Some(first) = cluster.nodes.iter().find(|node| node.manager && node.is_running()) else { return Ok(()) };
-    let deadline = Instant::now() + JOIN_LIMIT;
+    let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
         let reason = match api.get(first, "/nodes").await {
             Ok(nodes) => match not_ready(&nodes, cluster.nodes.iter().filter(|node| node.is_running())) {
@@ -169,39 +171,45 @@ pub(super) async fn all_ready(api: &Api, cluster: &Cluster) -> Result<(), DevErr
             },
             Err(reason) => reason,
         };
-        wait_or_give_up(first, deadline, "see all nodes ready", JOIN_LIMIT, reason).await?;
+        sleep_or_time_out(first, deadline, "see all nodes ready", JOIN_TIMEOUT, reason).await?;
     }
 }
 
 /// The first of these nodes that is not ready yet.
-fn not_ready<'a>(nodes: &Value, mut of: impl Iterator<Item = &'a DevNode>) -> Option<&'a str> {
+fn not_ready<'a>(nodes: &Value, mut candidates: impl Iterator<Item = &'a DevNode>) -> Option<&'a str> {
     let ready = |node: &&DevNode| {
-        nodes.as_array().into_iter().flatten().any(|seen| {
-            let reachable = !node.manager || seen["ManagerStatus"]["Reachability"] == "reachable";
-            seen["ID"] == node.node_id.as_str() && seen["Status"]["State"] == "ready" && reachable
+        nodes.as_array().into_iter().flatten().any(|listed| {
+            let reachable = !node.manager || listed["ManagerStatus"]["Reachability"] == "reachable";
+            listed["ID"] == node.node_id.as_str() && listed["Status"]["State"] == "ready" && reachable
         })
     };
-    of.find(|node| !ready(node)).map(|node| node.name.as_str())
+    candidates.find(|node| !ready(node)).map(|node| node.name.as_str())
 }
 
-async fn wait_or_give_up(
+async fn sleep_or_time_out(
     node: &DevNode,
     deadline: Instant,
-    what: &'static str,
-    limit: Duration,
+    action: &'static str,
+    timeout: Duration,
     reason: String,
 ) -> Result<(), DevError> {
     if Instant::now() >= deadline {
         let (name, log) = (node.name.clone(), node.log());
-        return Err(DevError::Late { name, what, seconds: limit.as_secs(), reason: format!(" ({reason})"), log });
+        return Err(DevError::Timeout {
+            name,
+            action,
+            seconds: timeout.as_secs(),
+            reason: format!(" ({reason})"),
+            log,
+        });
     }
-    tokio::time::sleep(POLL).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
     Ok(())
 }
 
-fn refused(node: &DevNode, what: &'static str) -> impl FnOnce(String) -> DevError {
+fn request_failed(node: &DevNode, action: &'static str) -> impl FnOnce(String) -> DevError {
     let name = node.name.clone();
-    move |reason| DevError::Refused { name, what, reason }
+    move |reason| DevError::RequestFailed { name, action, reason }
 }
 
 fn init_request(node: &DevNode) -> Value {
@@ -226,20 +234,20 @@ mod tests {
     }
 
     #[test]
-    fn readiness() {
+    fn not_ready_finds_first_unready_node() {
         let nodes = two_nodes();
         let manager = json!({"ID": "a", "Status": {"State": "ready"}, "ManagerStatus": {"Reachability": "reachable"}});
         let lost = json!({"ID": "a", "Status": {"State": "ready"}, "ManagerStatus": {"Reachability": "unreachable"}});
         let worker = json!({"ID": "b", "Status": {"State": "ready"}});
         let down = json!({"ID": "b", "Status": {"State": "down"}});
-        for (seen, expected) in [
+        for (listed, expected) in [
             (json!([manager, worker]), None),
             (json!([lost, worker]), Some("manager1")),
             (json!([manager, down]), Some("worker1")),
             (json!([manager]), Some("worker1")),
             (json!(null), Some("manager1")),
         ] {
-            assert_eq!(not_ready(&seen, nodes.iter()), expected, "{seen}");
+            assert_eq!(not_ready(&listed, nodes.iter()), expected, "{listed}");
         }
     }
 

@@ -29,17 +29,17 @@ pub(crate) fn ago(then: GoTime, now: Duration) -> String {
 }
 
 /// `About an hour`, within a sentence.
-pub(crate) fn lower(text: &str) -> String {
+pub(crate) fn lowercase_first(text: &str) -> String {
     let mut chars = text.chars();
     chars.next().map(|c| c.to_lowercase().chain(chars).collect()).unwrap_or_default()
 }
 
 /// When something ends, such as `in 2 hours`.
-pub(crate) fn end(end: Option<GoTime>, now: Duration) -> String {
+pub(crate) fn expiry(end: Option<GoTime>, now: Duration) -> String {
     let unix = |t: GoTime| Duration::from_nanos(u64::try_from(t.unix_ns()).unwrap_or(0));
     end.map_or("never".to_owned(), |end| match unix(end).checked_sub(now) {
         None => "now".to_owned(),
-        Some(left) => format!("in {}", lower(&human(left))),
+        Some(left) => format!("in {}", lowercase_first(&human(left))),
     })
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_are_told_as_docker_tells_them() {
+    fn human_durations_match_docker() {
         let minute = 60;
         let hour = 60 * minute;
         let day = 24 * hour;

@@ -13,12 +13,12 @@ pub(crate) fn short_id(id: &str) -> &str {
 }
 
 /// `1 node`, `3 nodes`.
-pub(crate) fn count(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+pub(crate) fn count(n: usize, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
 /// First letter in upper case, the rest as it is: Docker's way to show an enumeration's word.
-pub(crate) fn capitalised(word: &str) -> String {
+pub(crate) fn capitalized(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().map(|c| c.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
@@ -59,17 +59,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_as_people_count() {
+    fn names_sort_in_natural_order() {
         let mut names = vec!["web.10", "web.2", "api.1", "web.1", "web", "web.02"];
         names.sort_by(|a, b| natural_cmp(a, b));
         assert_eq!(names, ["api.1", "web", "web.1", "web.2", "web.02", "web.10"]);
     }
 
     #[test]
-    fn short_texts_stay_whole() {
+    fn short_id_and_capitalized_handle_short_input() {
         assert_eq!(short_id("0123456789abcdef"), "0123456789ab");
         assert_eq!(short_id("web"), "web");
-        assert_eq!(capitalised("ready"), "Ready");
-        assert_eq!(capitalised(""), "");
+        assert_eq!(capitalized("ready"), "Ready");
+        assert_eq!(capitalized(""), "");
     }
 }

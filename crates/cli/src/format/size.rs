@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_print_as_docker_prints_them() {
+    fn binary_sizes_match_docker() {
         for (bytes, want) in
             [(0, "0B"), (1023, "1023B"), (64 << 20, "64MiB"), (8_221_642_752, "7.657GiB"), (1536, "1.5KiB")]
         {

@@ -46,13 +46,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_ten_wide_or_as_wide_as_they_need() {
+    fn columns_have_minimum_width_and_grow() {
         let got = align("ID\tNAME\tMODE\nabc\ta-long-service-name\treplicated\n", MIN_WIDTH, PADDING);
         assert_eq!(got, "ID        NAME                  MODE\nabc       a-long-service-name   replicated\n");
     }
 
     #[test]
-    fn a_line_without_the_column_ends_it() {
+    fn line_without_a_cell_ends_the_column() {
         let got = align("a\tb\n\nlonger-than-ten\tb", MIN_WIDTH, PADDING);
         assert_eq!(got, "a         b\n\nlonger-than-ten   b");
     }

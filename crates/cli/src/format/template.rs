@@ -10,24 +10,24 @@ use serde_json::Value as Json;
 pub(crate) struct TemplateError(pub(crate) String);
 
 /// A parsed template.
-pub(crate) struct Parsed(Template);
+pub(crate) struct GoTemplate(Template);
 
 type FuncResult = Result<Value, FuncError>;
 
 /// The field in which a row of a list has its labels one by one, for `{{.Label "name"}}`. It is not shown itself.
 pub(crate) const LABELS: &str = "Label";
 
-// === impl Parsed ===
+// === impl GoTemplate ===
 
-impl Parsed {
+impl GoTemplate {
     /// Parses a template. `\t` and `\n` beside actions mean a tab and a line's end: in Docker only in lists.
-    pub(crate) fn new(text: &str) -> Result<Parsed, TemplateError> {
-        Parsed::with_functions(text, &FUNCTIONS)
+    pub(crate) fn new(text: &str) -> Result<GoTemplate, TemplateError> {
+        GoTemplate::with_functions(text, &FUNCTIONS)
     }
 
     /// The same template with functions that leave a header as it is: `{{json .ID}}` has the header `ID`.
-    pub(crate) fn for_headers(text: &str) -> Result<Parsed, TemplateError> {
-        Parsed::with_functions(
+    pub(crate) fn for_headers(text: &str) -> Result<GoTemplate, TemplateError> {
+        GoTemplate::with_functions(
             text,
             &FUNCTIONS.map(|(name, f)| match name {
                 "println" => (name, f),
@@ -37,11 +37,11 @@ impl Parsed {
         )
     }
 
-    fn with_functions(text: &str, functions: &[(&str, Func)]) -> Result<Parsed, TemplateError> {
+    fn with_functions(text: &str, functions: &[(&str, Func)]) -> Result<GoTemplate, TemplateError> {
         let mut template = Template::default();
         functions.iter().for_each(|(name, f)| template.add_func(name, *f));
-        template.parse(with_calls(text)).map_err(|e| TemplateError(e.to_string()))?;
-        Ok(Parsed(template))
+        template.parse(rewrite_calls(text)).map_err(|e| TemplateError(e.to_string()))?;
+        Ok(GoTemplate(template))
     }
 
     /// Fills the template in. A field that is not there is an error at the top level (where Docker has a struct), and
@@ -51,20 +51,20 @@ impl Parsed {
             Json::Object(fields) => Value::Object(fields.iter().map(|(k, v)| (k.clone(), to_value(v))).collect()),
             other => to_value(other),
         };
-        self.0.render(&Context::from(top)).map_err(|e| TemplateError(short(&e.to_string())))
+        self.0.render(&Context::from(top)).map_err(|e| TemplateError(without_data_dump(&e.to_string())))
     }
 }
 
 /// Objects have no methods here: `{{.Label "name"}}` becomes `{{label . "name"}}`. Nor have they bytes, of which
 /// Docker's `printf` makes text: there `.Spec.Data` becomes `(data .)`.
-fn with_calls(text: &str) -> String {
-    let actions = text.split("{{").enumerate().map(|(n, piece)| {
-        let end = if n == 0 { 0 } else { piece.find("}}").unwrap_or(piece.len()) };
-        let mut action = piece[..end].replace("$.Label ", "label $ ").replace(".Label ", "label . ");
+fn rewrite_calls(text: &str) -> String {
+    let actions = text.split("{{").enumerate().map(|(n, chunk)| {
+        let end = if n == 0 { 0 } else { chunk.find("}}").unwrap_or(chunk.len()) };
+        let mut action = chunk[..end].replace("$.Label ", "label $ ").replace(".Label ", "label . ");
         if action.contains("printf") {
             action = action.replace("$.Spec.Data", "(data $)").replace(".Spec.Data", "(data .)");
         }
-        action + &unescaped(&piece[end..])
+        action + &unescaped(&chunk[end..])
     });
     actions.collect::<Vec<_>>().join("{{")
 }
@@ -74,7 +74,7 @@ fn unescaped(text: &str) -> String {
 }
 
 /// The engine's error quotes the whole data; the part before it says what is wrong.
-fn short(error: &str) -> String {
+fn without_data_dump(error: &str) -> String {
     error.split(" in map[").next().unwrap_or(error).to_owned()
 }
 
@@ -128,7 +128,7 @@ const FUNCTIONS: [(&str, Func); 12] = [
 ];
 
 /// Longest padding that is asked for in earnest.
-const PAD_MAX: i64 = 1000;
+const MAX_PADDING: i64 = 1000;
 
 fn argument(args: &[Value], at: usize, function: &str) -> Result<Value, FuncError> {
     args.get(at).cloned().ok_or_else(|| FuncError::AtLeastXArgs(function.to_owned(), at + 1))
@@ -195,7 +195,7 @@ fn pad(args: &[Value]) -> FuncResult {
     if s.is_empty() {
         return Ok(Value::from(s));
     }
-    let spaces = |at| number(args, at, "pad").map(|n| " ".repeat(n.clamp(0, PAD_MAX) as usize));
+    let spaces = |at| number(args, at, "pad").map(|n| " ".repeat(n.clamp(0, MAX_PADDING) as usize));
     Ok(Value::from(format!("{}{s}{}", spaces(1)?, spaces(2)?)))
 }
 
@@ -252,12 +252,12 @@ mod tests {
 
     fn render(template: &str) -> Result<String, TemplateError> {
         let data = json!({"Name": "web-app", "N": 3, "Tags": ["a", "b"], "Labels": {"k": "<v>"}, "Empty": ""});
-        Parsed::new(template)?.render(&data)
+        GoTemplate::new(template)?.render(&data)
     }
 
     // Promise: cli-format
     #[test]
-    fn dockers_functions_do_what_docker_documents() {
+    fn functions_match_docker_documentation() {
         for (template, want) in [
             ("{{.Name}}: {{.N}}", "web-app: 3"),
             ("{{json .Labels}}", r#"{"k":"\u003cv\u003e"}"#),
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_template_is_an_error_and_never_a_panic() {
+    fn invalid_template_is_an_error() {
         for bad in [
             "{{.Foo",
             "{{nope .Name}}",
@@ -296,16 +296,20 @@ mod tests {
 
     // Promise: cli-format
     #[test]
-    fn printf_makes_text_of_data_and_json_base64() {
+    fn data_is_text_in_printf_and_base64_in_json() {
         let config = |data: &str| json!({"ID": "1", "Spec": {"Name": "site", "Data": data}});
         for (template, want) in [
             ("{{printf \"%s\" .Spec.Data}}", "hello"),
             ("{{$.Spec.Data | printf \"%s!\"}}", "hello!"),
             ("{{json .Spec.Data}}", "\"aGVsbG8=\""),
         ] {
-            assert_eq!(Parsed::new(template).unwrap().render(&config("aGVsbG8=")).as_deref(), Ok(want), "{template}");
+            assert_eq!(
+                GoTemplate::new(template).unwrap().render(&config("aGVsbG8=")).as_deref(),
+                Ok(want),
+                "{template}"
+            );
         }
-        let text = Parsed::new("{{printf \"%s\" .Spec.Data}}").unwrap();
+        let text = GoTemplate::new("{{printf \"%s\" .Spec.Data}}").unwrap();
         assert!(text.render(&config("/w==")).unwrap_err().0.contains("{{json .Spec.Data}} prints it in base64"));
         assert_eq!(text.render(&json!({"Spec": {"Name": "db"}})).as_deref(), Ok(""), "a secret");
         assert!(text.render(&json!({"Name": "a row"})).is_err());
@@ -313,14 +317,14 @@ mod tests {
 
     #[test]
     fn headers_pass_through_functions() {
-        let template = Parsed::for_headers("{{json .ID}} {{truncate .Name 3}} {{upper .Mode}}").unwrap();
+        let template = GoTemplate::for_headers("{{json .ID}} {{truncate .Name 3}} {{upper .Mode}}").unwrap();
         assert_eq!(template.render(&json!({"ID": "ID", "Name": "NAME", "Mode": "MODE"})).unwrap(), "ID NAME MODE");
     }
 
     proptest::proptest! {
         // Promise: cli-format
         #[test]
-        fn noise_never_panics(text in ".{0,40}", inner in "[a-zA-Z0-9 .$|\"(){}=-]{0,30}") {
+        fn random_input_never_panics(text in ".{0,40}", inner in "[a-zA-Z0-9 .$|\"(){}=-]{0,30}") {
             let _ = render(&text);
             let _ = render(&format!("{{{{{inner}}}}}"));
         }

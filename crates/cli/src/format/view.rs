@@ -1,14 +1,14 @@
 //! Lists of objects, shown as `--format`, `--quiet` and `--no-trunc` want them.
 
 use super::table;
-use super::template::{LABELS, Parsed, TemplateError};
+use super::template::{GoTemplate, LABELS, TemplateError};
 use serde_json::{Map, Value as Json};
 
 /// One object of a list: what `{{.Field}}` gives.
 pub(crate) type Row = Map<String, Json>;
 
 /// How a list of one kind looks.
-pub(crate) struct View {
+pub(crate) struct TableView {
     /// The template of the default table.
     pub(crate) table: &'static str,
     /// The template of `--quiet`.
@@ -17,9 +17,9 @@ pub(crate) struct View {
     pub(crate) headers: &'static [(&'static str, &'static str)],
 }
 
-// === impl View ===
+// === impl TableView ===
 
-impl View {
+impl TableView {
     /// Renders rows. `format` is the user's: nothing or `table` (the default table), `table TEMPLATE`, `json`, `TEMPLATE`.
     pub(crate) fn render(&self, rows: &[Row], format: Option<&str>, quiet: bool) -> Result<String, TemplateError> {
         let format = format.unwrap_or_default().trim();
@@ -38,7 +38,7 @@ impl View {
                 let custom = format.strip_prefix("table").unwrap_or_default().trim();
                 let template = if custom.is_empty() { self.table } else { custom };
                 let headers = self.headers.iter().map(|(k, v)| ((*k).to_owned(), Json::from(*v))).collect();
-                let header = Parsed::for_headers(template)?.render(&Json::Object(headers))?;
+                let header = GoTemplate::for_headers(template)?.render(&Json::Object(headers))?;
                 let text = format!("{header}\n{}", self.lines(rows, template)?);
                 Ok(table::align(&text, table::MIN_WIDTH, table::PADDING))
             }
@@ -47,7 +47,7 @@ impl View {
     }
 
     fn lines(&self, rows: &[Row], template: &str) -> Result<String, TemplateError> {
-        let template = Parsed::new(template)?;
+        let template = GoTemplate::new(template)?;
         rows.iter().map(|row| Ok(template.render(&Json::Object(row.clone()))? + "\n")).collect()
     }
 }
@@ -66,7 +66,7 @@ pub(crate) use row;
 mod tests {
     use super::*;
 
-    const VIEW: View = View {
+    const VIEW: TableView = TableView {
         table: "{{.ID}}\t{{.Name}}",
         quiet: "{{.ID}}",
         headers: &[("ID", "ID"), ("Name", "NAME"), ("Mode", "MODE")],
@@ -74,7 +74,7 @@ mod tests {
 
     // Promise: cli-format
     #[test]
-    fn a_label_is_found_by_its_name() {
+    fn label_function_looks_up_by_name() {
         let rows = [row! {"ID": "1", "Label": serde_json::json!({"a": "1,b=2", "x.y_z-0": "3"})}];
         for (format, want) in [
             ("{{.Label \"a\"}}|{{$.Label \"x.y_z-0\"}}|{{.Label \"none\"}}|.Label x", "1,b=2|3||.Label x\n"),

@@ -70,19 +70,19 @@ mod tests {
 
     // Promise: ca-signs
     #[test]
-    fn an_authority_is_named_in_dockers_words() {
+    fn external_ca_parses_like_docker() {
         let flag = external_ca("Protocol=CFSSL,url=https://ca/sign?a=b,cacert=/ca.pem,\"note=a,b\"").unwrap();
         assert_eq!((flag.ca.protocol.as_str(), flag.ca.url.as_str()), ("cfssl", "https://ca/sign?a=b"));
         assert_eq!(flag.ca.options, [("note".to_owned(), "a,b".to_owned())].into());
         assert_eq!(flag.ca_cert, Some("/ca.pem".into()));
-        for (text, words) in [
+        for (text, message) in [
             ("", "invalid field '' must be a key=value pair"),
             ("cfssl", "invalid field 'cfssl' must be a key=value pair"),
             ("protocol=acme,url=https://ca", "unrecognized external CA protocol acme"),
             ("url=https://ca", "the external-ca option needs a protocol= parameter"),
             ("protocol=cfssl", "the external-ca option needs a url= parameter"),
         ] {
-            assert_eq!(external_ca(text).unwrap_err(), words, "{text}");
+            assert_eq!(external_ca(text).unwrap_err(), message, "{text}");
         }
     }
 }

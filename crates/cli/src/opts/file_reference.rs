@@ -5,7 +5,7 @@ use super::uint;
 use docker_api::{ConfigReference, FileTarget, SecretReference};
 
 /// Mode of the file unless the flag says otherwise.
-const MODE_DEFAULT: u32 = 0o444;
+const DEFAULT_MODE: u32 = 0o444;
 
 /// Parses `NAME` or `source=NAME,target=FILE,uid=0,gid=0,mode=0444`. The id is not known yet.
 pub(crate) fn secret(text: &str) -> Result<SecretReference, String> {
@@ -20,14 +20,14 @@ pub(crate) fn config(text: &str) -> Result<ConfigReference, String> {
 }
 
 /// Whether `--secret-rm` or `--config-rm` means the reference of this name, id and file: by its name or id, or as `--secret-add` takes it.
-pub(crate) fn names_reference(text: &str, name_and_id: [&str; 2], file: Option<&FileTarget>) -> bool {
+pub(crate) fn matches_reference(text: &str, name_and_id: [&str; 2], file: Option<&FileTarget>) -> bool {
     let Ok((named, target)) = reference(text, "secret") else { return name_and_id.contains(&text) };
-    let says_target = text.to_ascii_lowercase().split(',').any(|field| field.trim().starts_with("target="));
-    name_and_id.contains(&named.as_str()) && (!says_target || file.is_some_and(|f| f.name == target.name))
+    let has_target = text.to_ascii_lowercase().split(',').any(|field| field.trim().starts_with("target="));
+    name_and_id.contains(&named.as_str()) && (!has_target || file.is_some_and(|f| f.name == target.name))
 }
 
 fn reference(text: &str, kind: &str) -> Result<(String, FileTarget), String> {
-    let mut file = FileTarget { name: String::new(), uid: "0".into(), gid: "0".into(), mode: MODE_DEFAULT };
+    let mut file = FileTarget { name: String::new(), uid: "0".into(), gid: "0".into(), mode: DEFAULT_MODE };
     let fields = fields(text)?;
     if let [name] = fields.as_slice()
         && !name.contains('=')
@@ -76,7 +76,7 @@ mod tests {
 
     // Promise: secret-content
     #[test]
-    fn references_become_the_json_that_docker_sends() {
+    fn references_match_docker_json() {
         for (text, name, file) in [
             ("db", "db", json!({"Name": "db", "UID": "0", "GID": "0", "Mode": 0o444})),
             ("source=db", "db", json!({"Name": "db", "UID": "0", "GID": "0", "Mode": 0o444})),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_references_are_refused_in_dockers_words() {
+    fn invalid_references_give_docker_errors() {
         for (text, want) in [
             ("", "source is required"),
             ("target=x", "source is required"),
@@ -118,9 +118,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_named_by_its_name_or_in_full() {
+    fn reference_matches_short_or_long_form() {
         let file = reference("source=db,target=/run/db", "secret").unwrap().1;
-        for (text, is_meant) in [
+        for (text, is_match) in [
             ("db", true),
             ("source=db", true),
             ("src=db,target=/run/db,mode=0400", true),
@@ -129,14 +129,14 @@ mod tests {
             ("", false),
         ] {
             for name_and_id in [["db", "an-id"], ["a-name", "db"]] {
-                assert_eq!(names_reference(text, name_and_id, Some(&file)), is_meant, "{text}");
+                assert_eq!(matches_reference(text, name_and_id, Some(&file)), is_match, "{text}");
             }
         }
     }
 
     proptest::proptest! {
         #[test]
-        fn noise_never_panics(text in "[a-z=,\"0-9xob+-]{0,30}") {
+        fn random_input_never_panics(text in "[a-z=,\"0-9xob+-]{0,30}") {
             let _ = (secret(&text), config(&text));
         }
     }

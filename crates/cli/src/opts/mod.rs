@@ -2,25 +2,25 @@
 
 mod external_ca;
 mod file_reference;
-mod moment;
 mod mount;
 mod network;
 mod port;
 mod resource;
+mod timestamp;
 mod words;
 
 pub(crate) use external_ca::{ExternalCaFlag, external_ca, external_cas};
-pub(crate) use file_reference::{config, names_reference, secret};
-pub(crate) use moment::moment;
+pub(crate) use file_reference::{config, matches_reference, secret};
 pub(crate) use mount::{mount, mount_target};
 pub(crate) use network::{dns_search, network};
-pub(crate) use port::{NamedPorts, Ports, host_prefixes, long_form, named_ports, port};
+pub(crate) use port::{PortSelector, Ports, host_prefixes, long_form, port, port_selector};
 pub(crate) use resource::{credential_spec, device, generic_resource, generic_resources, gpus, swap_bytes};
+pub(crate) use timestamp::timestamp;
 pub(crate) use words::words;
 
 use crate::format::size;
 use docker_api::{GoDuration, PlacementPreference, SpreadOver, Ulimit};
-use routes::OwnRoute;
+use routes::NativeRoute;
 use std::collections::BTreeMap;
 
 /// Any text.
@@ -42,12 +42,12 @@ pub(crate) fn one_of(
 }
 
 /// A text that can be read as something, as it was written; or nothing.
-pub(crate) fn or_none<T>(
-    read: impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static,
+pub(crate) fn or_empty<T>(
+    parse: impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static,
 ) -> impl Fn(&str) -> Result<String, String> + Clone + Send + Sync + 'static {
     move |text| {
         if !text.is_empty() {
-            read(text)?;
+            parse(text)?;
         }
         Ok(text.to_owned())
     }
@@ -58,7 +58,7 @@ pub(crate) fn route(text: &str) -> Result<String, String> {
     if text.contains(',') {
         return Err(format!("`{text}` has a comma: give each route a flag of its own, and write %2C in a path"));
     }
-    text.parse::<OwnRoute>().map(|route| route.to_string()).map_err(|error| error.to_string())
+    text.parse::<NativeRoute>().map(|route| route.to_string()).map_err(|error| error.to_string())
 }
 
 /// `vip` or `dnsrr`.
@@ -161,7 +161,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
 }
 
 /// The values of a flag that takes several, with commas between. As in Go, an empty text has none.
-pub(crate) fn listed(mut values: Vec<String>) -> Vec<String> {
+pub(crate) fn non_empty(mut values: Vec<String>) -> Vec<String> {
     values.retain(|value| !value.is_empty());
     values
 }
@@ -186,7 +186,7 @@ pub(crate) fn env(text: &str) -> Result<String, String> {
 /// The variables of an `--env-file`, as Docker reads it: quotes, and blanks behind a value, are part of the value.
 pub(crate) fn env_file(text: &str) -> Result<Vec<String>, String> {
     let lines = text.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line).trim_start());
-    let said = lines.enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let entries = lines.enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let read = |(n, line): (usize, &str)| {
         let name = line.split('=').next().unwrap_or_default();
         if name.contains([' ', '\t']) {
@@ -195,7 +195,7 @@ pub(crate) fn env_file(text: &str) -> Result<Vec<String>, String> {
         env(line).map_err(|e| format!("line {}: {e}", n + 1))
     };
     // One that has no value, here or there, is not set.
-    said.map(read).filter(|line| line.as_ref().map_or(true, |l| l.contains('='))).collect()
+    entries.map(read).filter(|line| line.as_ref().map_or(true, |l| l.contains('='))).collect()
 }
 
 /// `host:ip`, as the line of `/etc/hosts` that the API wants.
@@ -272,7 +272,7 @@ pub(crate) fn preference(text: &str) -> Result<PlacementPreference, String> {
 }
 
 /// A constraint without blanks around its parts, so that it can be compared.
-pub(crate) fn plain_constraint(text: &str) -> String {
+pub(crate) fn normalize_constraint(text: &str) -> String {
     let operator = ["==", "!="].iter().filter_map(|operator| text.find(operator)).min();
     operator.map_or_else(
         || text.trim().to_owned(),
@@ -314,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_read_as_docker_reads_them() {
+    fn numbers_parse_like_docker() {
         assert_eq!(cpus("0.5"), Ok(500_000_000));
         assert_eq!(cpus("2"), Ok(2_000_000_000));
         assert_eq!(cpus(".25"), Ok(250_000_000));
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_hosts_and_limits_read_as_docker_reads_them() {
+    fn labels_hosts_and_ulimits_parse_like_docker() {
         assert_eq!(label("a"), Ok(("a".to_owned(), String::new())));
         assert_eq!(label("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
         assert!(label("=x").is_err() && label("a b=c").is_err());
@@ -353,7 +353,7 @@ mod tests {
 
     // Promise: cli-env-file
     #[test]
-    fn an_env_file_gives_the_variables_that_it_gives_docker() {
+    fn env_file_parses_like_docker() {
         let text = "FIRST=1\r\nQUOTED=\"a b\"\r\n# no\r\n\r\n  INDENTED='i'\nEMPTY=\r\nTRAIL=t  \r\nUMLäUT=ü\nEQ=a=b\nHASH=v # w\nNOT_SET_ANYWHERE\nLAST=l\r";
         let want = [
             "FIRST=1",
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_travel_as_docker_sends_them() {
+    fn filters_are_encoded_like_docker() {
         let filters = [filter("name=web").unwrap(), filter("name=db").unwrap(), filter("Label=a=b").unwrap()];
         assert_eq!(filters_query(&filters)[0].1, r#"{"label":{"a=b":true},"name":{"db":true,"web":true}}"#);
         assert!(filters_query(&[]).is_empty());

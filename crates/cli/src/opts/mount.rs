@@ -128,8 +128,8 @@ fn absolute(source: String) -> Result<String, String> {
     if !source.starts_with('.') {
         return Ok(source);
     }
-    let here = std::env::current_dir().map_err(|e| format!("cannot tell the current directory: {e}"))?;
-    let mut path = here.clone();
+    let cwd = std::env::current_dir().map_err(|e| format!("cannot tell the current directory: {e}"))?;
+    let mut path = cwd.clone();
     for part in Path::new(&source).components() {
         match part {
             std::path::Component::ParentDir => drop(path.pop()),
@@ -150,20 +150,20 @@ fn check(mount: &Mount) -> Result<(), String> {
     if !["bind", "volume", "tmpfs", "npipe", "cluster", "image"].contains(&mount.kind.as_str()) {
         return Err(format!("invalid mount type {:?}: must be bind, volume, tmpfs or image", mount.kind));
     }
-    let strange = [
+    let option_groups = [
         ("volume", "volume-*", mount.volume_options.is_some()),
         ("bind", "bind-*", mount.bind_options.is_some()),
         ("tmpfs", "tmpfs-*", mount.tmpfs_options.is_some()),
         ("image", "image-*", mount.image_options.is_some()),
     ];
-    for (kind, options, given) in strange {
+    for (kind, options, given) in option_groups {
         if given && mount.kind != kind {
             return Err(format!("cannot mix '{options}' options with mount type '{}'", mount.kind));
         }
     }
     if let Some(options) = &mount.bind_options {
-        let recursive = |value: &str, wanted: &str| {
-            Err(format!("option 'bind-recursive={value}' requires '{wanted}' to be specified in conjunction"))
+        let recursive = |value: &str, required: &str| {
+            Err(format!("option 'bind-recursive={value}' requires '{required}' to be specified in conjunction"))
         };
         match (options.read_only_non_recursive, options.read_only_force_recursive) {
             (true, _) if !mount.read_only => return recursive("writable", "readonly"),
@@ -187,7 +187,7 @@ mod tests {
 
     // Promise: cli-json
     #[test]
-    fn mounts_become_the_json_that_docker_sends() {
+    fn mounts_match_docker_json() {
         for (text, want) in [
             (
                 "type=bind,src=/a,dst=/b,readonly",
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_mounts_are_refused_in_dockers_words() {
+    fn invalid_mounts_give_docker_errors() {
         for (text, want) in [
             ("dst=", "target is required"),
             ("type=bind,dst=/x", "source is required for a bind mount"),
@@ -264,11 +264,11 @@ mod tests {
         ] {
             assert_eq!(mount(text).unwrap_err(), want, "{text}");
         }
-        let here = std::env::current_dir().unwrap();
+        let cwd = std::env::current_dir().unwrap();
         let from_here = |src: &str| mount(&format!("type=bind,dst=/b,src={src}")).unwrap().source;
         assert_eq!(
             (from_here("."), from_here("./a/../b")),
-            (here.display().to_string(), here.join("b").display().to_string())
+            (cwd.display().to_string(), cwd.join("b").display().to_string())
         );
         assert!(mount("type=foo,dst=/x").is_err() && mount("\"dst=/x").is_err());
         let _: Value = serde_json::to_value(mount("dst=/x").unwrap()).unwrap();

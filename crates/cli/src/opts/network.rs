@@ -4,7 +4,7 @@ use super::mount::fields;
 use docker_api::NetworkAttachmentConfig;
 
 /// Longest name of a domain (RFC 1035).
-const DOMAIN_CHARS_MAX: usize = 255;
+const MAX_DOMAIN_LEN: usize = 255;
 
 /// Parses `NAME`, or `name=NAME,alias=A,alias=B,driver-opt=KEY=VALUE`. Names are not resolved yet.
 pub(crate) fn network(text: &str) -> Result<NetworkAttachmentConfig, String> {
@@ -52,7 +52,7 @@ pub(crate) fn dns_search(text: &str) -> Result<String, String> {
             && !label.ends_with('-')
             && label.chars().all(|c| c.is_alphanumeric() || c == '-')
     };
-    if domain.len() <= DOMAIN_CHARS_MAX && domain.split('.').all(good) {
+    if domain.len() <= MAX_DOMAIN_LEN && domain.split('.').all(good) {
         Ok(domain.to_owned())
     } else {
         Err(format!("{text} is not a valid domain"))
@@ -65,7 +65,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn networks_become_the_json_that_docker_sends() {
+    fn networks_match_docker_json() {
         for (text, want) in [
             ("n1", json!({"Target": "n1"})),
             ("n1,a", json!({"Target": "n1,a"})),
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_is_a_domain() {
+    fn dns_search_validates_domains() {
         assert_eq!(dns_search("."), Ok(".".to_owned()));
         assert_eq!(dns_search("x.example.com."), Ok("x.example.com".to_owned()));
         for bad in ["", "a b", "-a", "a_b", "a..b"] {
@@ -98,7 +98,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn noise_never_panics(text in "\\PC{0,30}", field in "[a-z=,.\"é-]{0,30}") {
+        fn random_input_never_panics(text in "\\PC{0,30}", field in "[a-z=,.\"é-]{0,30}") {
             let _ = (network(&text), network(&field), dns_search(&text), dns_search(&field));
         }
     }

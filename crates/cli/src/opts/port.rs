@@ -11,7 +11,7 @@ pub(crate) struct Ports(pub(crate) Vec<PortConfig>);
 
 /// What `--publish-rm` names: ports as `--publish-add` takes them, or a number alone, which may be either port's.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct NamedPorts {
+pub(crate) struct PortSelector {
     text: String,
     ports: Vec<PortConfig>,
     /// The short form has no word for the mode.
@@ -19,14 +19,14 @@ pub(crate) struct NamedPorts {
 }
 
 /// Parses what `--publish-rm` names.
-pub(crate) fn named_ports(text: &str) -> Result<NamedPorts, String> {
+pub(crate) fn port_selector(text: &str) -> Result<PortSelector, String> {
     let any_mode = !text.to_ascii_lowercase().split(',').any(|field| field.trim().starts_with("mode"));
-    Ok(NamedPorts { text: text.to_owned(), ports: port(text)?.0, any_mode })
+    Ok(PortSelector { text: text.to_owned(), ports: port(text)?.0, any_mode })
 }
 
-// === impl NamedPorts ===
+// === impl PortSelector ===
 
-impl NamedPorts {
+impl PortSelector {
     /// As it was written.
     pub(crate) fn text(&self) -> &str {
         &self.text
@@ -34,7 +34,7 @@ impl NamedPorts {
 
     /// Takes the ports out of a service's; true when there were any. A number alone is a target port, as in Docker; where no
     /// target port has it, it is a published one.
-    pub(crate) fn take(&self, published: &mut Vec<PortConfig>) -> bool {
+    pub(crate) fn remove_from(&self, published: &mut Vec<PortConfig>) -> bool {
         // Positions by target and by published port.
         let mut positions: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
         for (at, port) in published.iter().enumerate() {
@@ -43,22 +43,23 @@ impl NamedPorts {
             }
         }
         let (mut removed, mut is_changed) = (BTreeSet::new(), false);
-        for named in &self.ports {
-            let fits = |p: &PortConfig| {
-                p.protocol == named.protocol
-                    && (self.any_mode || p.publish_mode == named.publish_mode)
-                    && named.host_ips.iter().all(|address| p.host_ips.contains(address))
+        for selected in &self.ports {
+            let is_compatible = |p: &PortConfig| {
+                p.protocol == selected.protocol
+                    && (self.any_mode || p.publish_mode == selected.publish_mode)
+                    && selected.host_ips.iter().all(|address| p.host_ips.contains(address))
             };
             // Where the swarm chose the published port, the spec has none.
-            let either_open = |p: &PortConfig| named.published_port == 0 || p.published_port == 0;
+            let either_unset = |p: &PortConfig| selected.published_port == 0 || p.published_port == 0;
             let is_target = |p: &PortConfig| {
-                fits(p)
-                    && p.target_port == named.target_port
-                    && (either_open(p) || p.published_port == named.published_port)
+                is_compatible(p)
+                    && p.target_port == selected.target_port
+                    && (either_unset(p) || p.published_port == selected.published_port)
             };
-            let is_published =
-                |p: &PortConfig| fits(p) && named.published_port == 0 && p.published_port == named.target_port;
-            let candidates = positions.get(&named.target_port).into_iter().flatten().copied();
+            let is_published = |p: &PortConfig| {
+                is_compatible(p) && selected.published_port == 0 && p.published_port == selected.target_port
+            };
+            let candidates = positions.get(&selected.target_port).into_iter().flatten().copied();
             let mut matches: Vec<usize> = candidates.filter(|at| !removed.contains(at)).collect();
             let by_target = matches.iter().any(|at| is_target(&published[*at]));
             matches.retain(|at| if by_target { is_target(&published[*at]) } else { is_published(&published[*at]) });
@@ -67,7 +68,7 @@ impl NamedPorts {
                 // Naming an address removes only that one. The port goes with its last address.
                 published[at]
                     .host_ips
-                    .retain(|address| !named.host_ips.is_empty() && !named.host_ips.contains(address));
+                    .retain(|address| !selected.host_ips.is_empty() && !selected.host_ips.contains(address));
                 if published[at].host_ips.is_empty() {
                     removed.insert(at);
                 }
@@ -79,7 +80,7 @@ impl NamedPorts {
     }
 
     /// Whether a port has one of the numbers, whatever else is said of it.
-    pub(crate) fn is_near(&self, port: &PortConfig) -> bool {
+    pub(crate) fn shares_number(&self, port: &PortConfig) -> bool {
         // The named ports are one range on each side.
         let (Some(first), Some(last)) = (self.ports.first(), self.ports.last()) else { return false };
         let ranges = [first.target_port..=last.target_port, first.published_port..=last.published_port];
@@ -224,10 +225,10 @@ mod tests {
 
     // Promise: cli-removal
     #[test]
-    fn a_removal_takes_what_was_named_and_nothing_else() {
+    fn removal_affects_only_matching_ports() {
         let all = ["8080:80", "8081:80", "80:9000/udp", "published=8443,target=443,mode=host", "7000"];
         let all: Vec<PortConfig> = all.iter().flat_map(|text| port(text).unwrap().0).collect();
-        for (text, gone) in [
+        for (text, removed) in [
             ("80", &[0_usize, 1] as &[usize]),
             ("80/udp", &[2]),
             ("80:9000/udp", &[2]),
@@ -247,17 +248,17 @@ mod tests {
             ("9000", &[]),
             ("1", &[]),
         ] {
-            let (mut left, named) = (all.clone(), named_ports(text).unwrap());
-            assert_eq!(named.take(&mut left), !gone.is_empty(), "{text}");
+            let (mut left, selected) = (all.clone(), port_selector(text).unwrap());
+            assert_eq!(selected.remove_from(&mut left), !removed.is_empty(), "{text}");
             let want: Vec<_> =
-                all.iter().enumerate().filter(|(n, _)| !gone.contains(n)).map(|(_, p)| p.clone()).collect();
+                all.iter().enumerate().filter(|(n, _)| !removed.contains(n)).map(|(_, p)| p.clone()).collect();
             assert_eq!(left, want, "{text}");
-            assert_eq!(all.iter().any(|p| named.is_near(p)), text != "1", "{text}");
+            assert_eq!(all.iter().any(|p| selected.shares_number(p)), text != "1", "{text}");
         }
     }
 
     #[test]
-    fn bad_ports_are_refused_in_dockers_words() {
+    fn invalid_ports_give_docker_errors() {
         assert_eq!(shown("foo").unwrap_err(), "invalid containerPort: foo");
         assert_eq!(shown("80:x").unwrap_err(), "invalid containerPort: x");
         for bad in [

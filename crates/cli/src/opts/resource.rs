@@ -4,7 +4,7 @@ use super::{bytes, int, uint};
 use docker_api::{CredentialSpec, DiscreteGenericResource, GenericResource};
 
 /// The most devices of one service: a host has fewer.
-const GPUS_MAX: u64 = 1024;
+const MAX_GPUS: u64 = 1024;
 
 /// `KIND=N`, looked at one by one; [`generic_resources`] looks at all together, as Docker does.
 pub(crate) fn generic_resource(text: &str) -> Result<String, String> {
@@ -16,37 +16,39 @@ pub(crate) fn generic_resource(text: &str) -> Result<String, String> {
 
 /// The resources that several flags name: counted ones only, each once.
 pub(crate) fn generic_resources(texts: &[String]) -> Result<Vec<GenericResource>, String> {
-    let cannot =
+    let parse_error =
         |why: String| format!("invalid generic resource specification: could not parse GenericResource: {why}");
     let mut seen: Vec<(&str, Vec<&str>)> = Vec::new();
     for text in texts {
         let parts = text.split_once('=').filter(|(_, value)| !value.contains(['=', ',']));
         let (kind, value) =
-            parts.ok_or_else(|| cannot(format!("incorrect term {text}, missing '=' or malformed expression")))?;
+            parts.ok_or_else(|| parse_error(format!("incorrect term {text}, missing '=' or malformed expression")))?;
         match seen.iter_mut().find(|(k, _)| *k == kind) {
             Some((_, values)) => values.push(value),
             None => seen.push((kind, vec![value])),
         }
     }
-    seen.iter().map(|(kind, values)| counted(kind, values).map_err(|e| e.unwrap_or_else(cannot))).collect()
+    seen.iter().map(|(kind, values)| discrete_resource(kind, values).map_err(|e| e.into_message(parse_error))).collect()
 }
 
 /// One counted resource. An error is a whole text, or a reason why the flags cannot be read.
-fn counted(kind: &str, values: &[&str]) -> Result<GenericResource, Worded> {
+fn discrete_resource(kind: &str, values: &[&str]) -> Result<GenericResource, ResourceError> {
     let counts = || values.iter().filter_map(|v| int(v).ok());
     match (values, counts().next()) {
-        ([_], Some(value)) if value < 0 => Err(Worded::Reason(format!("cannot ask for negative resource {kind}"))),
+        ([_], Some(value)) if value < 0 => {
+            Err(ResourceError::Reason(format!("cannot ask for negative resource {kind}")))
+        }
         ([_], Some(value)) => {
             let discrete = DiscreteGenericResource { kind: kind.to_owned(), value };
             Ok(GenericResource { discrete: Some(discrete), ..GenericResource::default() })
         }
         (_, Some(_)) => {
             let all = values.join(" ");
-            Err(Worded::Reason(format!("mixed discrete and named resources in expression '{kind}=[{all}]'")))
+            Err(ResourceError::Reason(format!("mixed discrete and named resources in expression '{kind}=[{all}]'")))
         }
         (values, None) => {
             let first = values.first().copied().unwrap_or_default();
-            Err(Worded::Whole(format!(
+            Err(ResourceError::Message(format!(
                 "invalid generic-resource request `{kind}={first}`, Named Generic Resources is not supported for service \
                  create or update"
             )))
@@ -55,18 +57,18 @@ fn counted(kind: &str, values: &[&str]) -> Result<GenericResource, Worded> {
 }
 
 /// An error's text, or a part of one.
-enum Worded {
-    Whole(String),
+enum ResourceError {
+    Message(String),
     Reason(String),
 }
 
-// === impl Worded ===
+// === impl ResourceError ===
 
-impl Worded {
-    fn unwrap_or_else(self, around: impl FnOnce(String) -> String) -> String {
+impl ResourceError {
+    fn into_message(self, add_prefix: impl FnOnce(String) -> String) -> String {
         match self {
-            Worded::Whole(text) => text,
-            Worded::Reason(why) => around(why),
+            ResourceError::Message(text) => text,
+            ResourceError::Reason(why) => add_prefix(why),
         }
     }
 }
@@ -113,7 +115,7 @@ pub(crate) fn gpus(text: &str) -> Result<(), String> {
     let ids = |ids: &str| ids.split(',').all(|id| !id.trim().is_empty());
     let good = text == "all"
         || text.strip_prefix("device=").is_some_and(ids)
-        || uint(text).is_ok_and(|n| (1..=GPUS_MAX).contains(&n));
+        || uint(text).is_ok_and(|n| (1..=MAX_GPUS).contains(&n));
     if good { Ok(()) } else { Err(format!("{text:?} is no request for GPUs: it is all, a number, or device=ID,ID")) }
 }
 
@@ -128,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn generic_resources_become_the_json_that_docker_sends() {
+    fn generic_resources_match_docker_json() {
         assert_eq!(
             resources(&["gpu=2", "ssd=1"]),
             Ok(
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_credentials_devices_and_gpus_are_read() {
+    fn swap_credentials_devices_and_gpus_parse() {
         assert_eq!((swap_bytes("-1"), swap_bytes("1g")), (Ok(-1), Ok(1 << 30)));
         assert!(swap_bytes("-2").is_err());
         assert_eq!(credential_spec("config://c").unwrap().config, "c");
@@ -174,7 +176,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn noise_never_panics(text in "\\PC{0,30}", near in "(/dev/|gpu=|device=|config://|-)?[a-z0-9=,:/é-]{0,20}") {
+        fn random_input_never_panics(text in "\\PC{0,30}", near in "(/dev/|gpu=|device=|config://|-)?[a-z0-9=,:/é-]{0,20}") {
             for text in [&text, &near] {
                 let _ = (generic_resources(&[text.clone(), near.clone()]), device(text), gpus(text), swap_bytes(text), credential_spec(text));
             }

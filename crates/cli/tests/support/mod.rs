@@ -22,13 +22,13 @@ pub(crate) struct Reply(u16, &'static str, Bytes);
 /// A scripted daemon. Each route has answers, given one after the other; the last one stays.
 pub(crate) struct FakeDaemon {
     pub(crate) socket: PathBuf,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DaemonState>>,
     tasks: Tasks,
     _directory: tempfile::TempDir,
 }
 
 #[derive(Default)]
-struct State {
+struct DaemonState {
     replies: BTreeMap<String, VecDeque<Reply>>,
     requests: Vec<(String, String)>,
     registry_auth: Vec<String>,
@@ -36,7 +36,7 @@ struct State {
     server: Option<&'static str>,
     hijacks: BTreeMap<String, Hijack>,
     /// What came over connections that were handed over.
-    typed: Vec<u8>,
+    stdin: Vec<u8>,
 }
 
 /// What is said over a connection that is handed over.
@@ -49,7 +49,7 @@ struct Hijack {
 
 /// What a run of the command line gave.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct RunOutput {
     pub(crate) stdout: String,
     pub(crate) stderr: String,
     pub(crate) code: Option<i32>,
@@ -74,17 +74,17 @@ impl FakeDaemon {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("daemon.sock");
         let listener = tokio::net::UnixListener::bind(&socket).unwrap();
-        let (state, tasks) = (Arc::new(Mutex::new(State::default())), Tasks::new());
+        let (state, tasks) = (Arc::new(Mutex::new(DaemonState::default())), Tasks::new());
         let (served, connections) = (state.clone(), tasks.clone());
         tasks.spawn("fake daemon", async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let state = served.clone();
                 let streams = connections.clone();
-                let answer = service_fn(move |request| answer(state.clone(), streams.clone(), request));
+                let service = service_fn(move |request| respond(state.clone(), streams.clone(), request));
                 connections.spawn("connection", async move {
                     let server = hyper::server::conn::http1::Builder::new();
                     // A client that goes away early is not this side's concern.
-                    let _ = server.serve_connection(TokioIo::new(stream), answer).with_upgrades().await;
+                    let _ = server.serve_connection(TokioIo::new(stream), service).with_upgrades().await;
                 });
             }
         });
@@ -111,8 +111,8 @@ impl FakeDaemon {
     }
 
     /// What was typed so far.
-    pub(crate) fn typed(&self) -> String {
-        String::from_utf8_lossy(&self.state.lock().unwrap().typed).into_owned()
+    pub(crate) fn stdin(&self) -> String {
+        String::from_utf8_lossy(&self.state.lock().unwrap().stdin).into_owned()
     }
 
     /// Requests so far: `METHOD /v1.52/path?query`, and the body.
@@ -142,7 +142,7 @@ impl FakeDaemon {
     }
 
     /// Runs the command line against this daemon.
-    pub(crate) async fn run(&self, args: &[&str]) -> Run {
+    pub(crate) async fn run(&self, args: &[&str]) -> RunOutput {
         finish(self.command(args)).await
     }
 }
@@ -161,18 +161,18 @@ pub(crate) fn swarmlite(args: &[&str]) -> Command {
 }
 
 /// Starts a real daemon, and waits until it is ready.
-pub(crate) async fn started(mut command: Command) -> Child {
+pub(crate) async fn start_daemon(mut command: Command) -> Child {
     let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-    let mut said = String::new();
+    let mut log = String::new();
     let ready = async {
         while let Some(line) = lines.next_line().await.unwrap() {
-            said.push_str(&line);
+            log.push_str(&line);
             if line.contains("the daemon is ready") {
                 return;
             }
         }
-        panic!("it ended: {said}");
+        panic!("it ended: {log}");
     };
     tokio::time::timeout(Duration::from_secs(60), ready).await.expect("it is ready in time");
     // It goes on writing, and must not block.
@@ -182,12 +182,12 @@ pub(crate) async fn started(mut command: Command) -> Child {
 }
 
 /// Runs a command to its end.
-pub(crate) async fn finish(mut command: Command) -> Run {
+pub(crate) async fn finish(mut command: Command) -> RunOutput {
     run_of(&command.output().await.unwrap())
 }
 
-fn run_of(output: &std::process::Output) -> Run {
-    Run {
+fn run_of(output: &std::process::Output) -> RunOutput {
+    RunOutput {
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         code: output.status.code(),
@@ -195,19 +195,19 @@ fn run_of(output: &std::process::Output) -> Run {
 }
 
 /// Runs the command line against `daemon` with something on standard input.
-pub(crate) async fn with_input(daemon: &FakeDaemon, args: &[&str], input: &[u8]) -> Run {
-    fed(daemon.command(args), input).await
+pub(crate) async fn with_input(daemon: &FakeDaemon, args: &[&str], input: &[u8]) -> RunOutput {
+    finish_with_input(daemon.command(args), input).await
 }
 
 /// Runs a command to its end, with something on standard input.
-pub(crate) async fn fed(mut command: Command, input: &[u8]) -> Run {
+pub(crate) async fn finish_with_input(mut command: Command, input: &[u8]) -> RunOutput {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input).await.unwrap();
     run_of(&child.wait_with_output().await.unwrap())
 }
 
-async fn answer(
-    state: Arc<Mutex<State>>,
+async fn respond(
+    state: Arc<Mutex<DaemonState>>,
     tasks: Tasks,
     mut request: http::Request<Incoming>,
 ) -> Result<http::Response<Full<Bytes>>, Infallible> {
@@ -224,7 +224,7 @@ async fn answer(
         state.hijacks.get(&route).cloned()
     };
     if let Some(hijack) = hijack {
-        tasks.spawn("hijacked", talk(state, upgrade, hijack));
+        tasks.spawn("hijacked", serve_hijacked(state, upgrade, hijack));
         let response = http::Response::builder().status(101).header("Connection", "Upgrade").header("Upgrade", "tcp");
         return Ok(response.body(Full::default()).unwrap());
     }
@@ -242,13 +242,13 @@ async fn answer(
     Ok(response.body(Full::new(reply.2)).unwrap())
 }
 
-async fn talk(state: Arc<Mutex<State>>, upgrade: hyper::upgrade::OnUpgrade, hijack: Hijack) {
+async fn serve_hijacked(state: Arc<Mutex<DaemonState>>, upgrade: hyper::upgrade::OnUpgrade, hijack: Hijack) {
     let mut stream = TokioIo::new(upgrade.await.unwrap());
-    let mut typed = Vec::new();
+    let mut stdin = Vec::new();
     if hijack.after_input {
-        stream.read_to_end(&mut typed).await.unwrap();
+        stream.read_to_end(&mut stdin).await.unwrap();
     }
-    state.lock().unwrap().typed.extend(typed);
+    state.lock().unwrap().stdin.extend(stdin);
     stream.write_all(&hijack.output).await.unwrap();
     stream.shutdown().await.unwrap();
 }

@@ -4,8 +4,8 @@
 use crate::{address, endpoint};
 use ipnet::IpNet;
 use model::{
-    AddressWish, Attachment, AttachmentId, Meta, Network, NetworkAttachment, NetworkId, NetworkName, NodeId,
-    ReportedPlace, Timestamp,
+    AddressRequest, Attachment, AttachmentId, Meta, Network, NetworkAttachment, NetworkId, NetworkName, NodeId,
+    ReportedAttachment, Timestamp,
 };
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,11 +13,11 @@ use std::sync::Arc;
 use store::{Change, Check, ObjectId, Snapshot, Transaction};
 
 /// Changes of one transaction. What is left is found again.
-const CHANGES_MAX: usize = 100;
+const MAX_CHANGES: usize = 100;
 
 /// Why a container gets no address, in Docker's words: its engine says it to whoever started it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoAddress {
+pub enum AttachError {
     /// There is no such network any more.
     #[error("network {0} not found")]
     NoNetwork(NetworkId),
@@ -34,7 +34,7 @@ pub enum NoAddress {
     },
     /// All are held.
     #[error("{0}")]
-    NoneLeft(String),
+    Exhausted(String),
 }
 
 /// Gives a container on this node an address. `None` for the transaction when it has it already: a task's, say, whose container is
@@ -42,89 +42,89 @@ pub enum NoAddress {
 ///
 /// # Errors
 /// The network is not for such containers, or the address is somebody else's, or none is left.
-pub fn give(
+pub fn allocate(
     state: &Snapshot,
     node: &NodeId,
-    wish: &AddressWish,
+    request: &AddressRequest,
     id: AttachmentId,
     now: Timestamp,
-) -> Result<(Option<Transaction>, IpNet), NoAddress> {
-    let network = state.network(&wish.network).ok_or_else(|| NoAddress::NoNetwork(wish.network.clone()))?;
-    if let Some(address) = wish.address
-        && let Some(address) = within(network, address)
-        && state.holders(&network.id, address.addr()).any(|holder| is_on(state, holder, node))
+) -> Result<(Option<Transaction>, IpNet), AttachError> {
+    let network = state.network(&request.network).ok_or_else(|| AttachError::NoNetwork(request.network.clone()))?;
+    if let Some(address) = request.address
+        && let Some(address) = with_prefix(network, address)
+        && state.holders(&network.id, address.addr()).any(|holder| is_on_node(state, holder, node))
     {
         return Ok((None, address));
     }
     if !network.spec.attachable {
-        return Err(NoAddress::NotAttachable(network.spec.name.clone()));
+        return Err(AttachError::NotAttachable(network.spec.name.clone()));
     }
-    let taken = |address| NoAddress::Taken { network: network.spec.name.clone(), address };
-    let address = match wish.address {
+    let taken = |address| AttachError::Taken { network: network.spec.name.clone(), address };
+    let address = match request.address {
         Some(address) if state.is_held(&network.id, address) => return Err(taken(address)),
-        Some(address) => within(network, address).ok_or_else(|| taken(address))?,
+        Some(address) => with_prefix(network, address).ok_or_else(|| taken(address))?,
         None => {
-            let full = || NoAddress::NoneLeft(endpoint::full(network).to_string());
-            free(state, network, wish.is_ipv6, &id).ok_or_else(full)?
+            let full = || AttachError::Exhausted(endpoint::exhausted_error(network).to_string());
+            find_free_address(state, network, request.is_ipv6, &id).ok_or_else(full)?
         }
     };
     let mut tx = Transaction::new(now);
     tx.check(Check::Exists { id: (&network.id).into() });
     tx.check(Check::AddressFree { network: network.id.clone(), address: address.addr() });
-    let place = Attachment { network: network.id.clone(), addresses: vec![address], aliases: Vec::new() };
-    tx.create(NetworkAttachment { id, meta: Meta::default(), node: node.clone(), place, container: None });
+    let attachment = Attachment { network: network.id.clone(), addresses: vec![address], aliases: Vec::new() };
+    tx.create(NetworkAttachment { id, meta: Meta::default(), node: node.clone(), attachment, container: None });
     Ok((Some(tx), address))
 }
 
 /// Makes the places of a node's containers what the node says. Those that it does not name are given back. A place that cannot be, as
 /// the address is somebody else's by now, is left out.
-pub fn report(
+pub fn sync_reported(
     state: &Snapshot,
     node: &NodeId,
-    places: &[ReportedPlace],
+    attachments: &[ReportedAttachment],
     mut new_id: impl FnMut() -> AttachmentId,
     now: Timestamp,
 ) -> Transaction {
     let mut tx = Transaction::new(now);
-    let mut left: Vec<&Arc<NetworkAttachment>> = of_node(state, node).collect();
-    for said in places {
-        let of_place = |known: &&Arc<NetworkAttachment>| {
-            let has = |address: &IpNet| said.addresses.contains(&address.addr());
-            known.place.network == said.network && known.place.addresses.iter().any(has)
+    let mut unreported: Vec<&Arc<NetworkAttachment>> = attachments_of_node(state, node).collect();
+    for reported in attachments {
+        let matches_report = |known: &&Arc<NetworkAttachment>| {
+            let has = |address: &IpNet| reported.addresses.contains(&address.addr());
+            known.attachment.network == reported.network && known.attachment.addresses.iter().any(has)
         };
-        let known = left.iter().position(of_place).map(|at| left.swap_remove(at));
-        let Some(place) = place(state, node, said) else { continue };
-        let container = said.container.clone();
+        let known = unreported.iter().position(matches_report).map(|at| unreported.swap_remove(at));
+        let Some(attachment) = validate_reported(state, node, reported) else { continue };
+        let container = reported.container.clone();
         match known {
-            Some(known) if known.place == place && known.container == container => {}
-            _ if tx.changes.len() >= CHANGES_MAX => {}
+            Some(known) if known.attachment == attachment && known.container == container => {}
+            _ if tx.changes.len() >= MAX_CHANGES => {}
             Some(known) => {
-                free_checks(state, &place, &mut tx);
-                tx.update(NetworkAttachment { place, container, ..NetworkAttachment::clone(known) });
+                add_address_checks(state, &attachment, &mut tx);
+                tx.update(NetworkAttachment { attachment, container, ..NetworkAttachment::clone(known) });
             }
             None => {
-                free_checks(state, &place, &mut tx);
+                add_address_checks(state, &attachment, &mut tx);
                 let node = node.clone();
-                tx.create(NetworkAttachment { id: new_id(), meta: Meta::default(), node, place, container });
+                tx.create(NetworkAttachment { id: new_id(), meta: Meta::default(), node, attachment, container });
             }
         }
     }
-    let room = CHANGES_MAX.saturating_sub(tx.changes.len());
-    left.iter().take(room).for_each(|gone| _ = tx.remove(&gone.id, gone.meta.version));
+    let capacity = MAX_CHANGES.saturating_sub(tx.changes.len());
+    unreported.iter().take(capacity).for_each(|gone| _ = tx.remove(&gone.id, gone.meta.version));
     tx
 }
 
 /// Gives back what containers had on nodes, or on networks, that are gone.
-pub fn forget(state: &Snapshot, now: Timestamp) -> Option<Transaction> {
+pub fn prune(state: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let is_gone =
-        |a: &&Arc<NetworkAttachment>| state.node(&a.node).is_none() || state.network(&a.place.network).is_none();
+        |a: &&Arc<NetworkAttachment>| state.node(&a.node).is_none() || state.network(&a.attachment.network).is_none();
     let mut tx = Transaction::new(now);
-    let gone = state.attachments().filter(is_gone).take(CHANGES_MAX);
+    let gone = state.attachments().filter(is_gone).take(MAX_CHANGES);
     tx.changes.extend(gone.map(|a| Change::Remove((&a.id).into())));
     (!tx.is_empty()).then_some(tx)
 }
 
-fn of_node<'a>(state: &'a Snapshot, node: &NodeId) -> impl Iterator<Item = &'a Arc<NetworkAttachment>> {
+fn attachments_of_node<'a>(state: &'a Snapshot, node: &NodeId) -> impl Iterator<Item = &'a Arc<NetworkAttachment>> {
     let on_node: Vec<&AttachmentId> = state
         .users_of(&node.into())
         .filter_map(|id| if let ObjectId::NetworkAttachment(id) = id { Some(id) } else { None })
@@ -132,7 +132,7 @@ fn of_node<'a>(state: &'a Snapshot, node: &NodeId) -> impl Iterator<Item = &'a A
     on_node.into_iter().filter_map(|id| state.attachment(id))
 }
 
-fn is_on(state: &Snapshot, holder: &ObjectId, node: &NodeId) -> bool {
+fn is_on_node(state: &Snapshot, holder: &ObjectId, node: &NodeId) -> bool {
     match holder {
         ObjectId::Task(id) => state.task(id).is_some_and(|task| task.node_id.as_ref() == Some(node)),
         ObjectId::NetworkAttachment(id) => state.attachment(id).is_some_and(|a| a.node == *node),
@@ -141,38 +141,38 @@ fn is_on(state: &Snapshot, holder: &ObjectId, node: &NodeId) -> bool {
 }
 
 /// The place that a node speaks of; `None` when it cannot be.
-fn place(state: &Snapshot, node: &NodeId, said: &ReportedPlace) -> Option<Attachment> {
-    let network = state.network(&said.network).filter(|n| n.spec.attachable)?;
-    let own = |holder: &ObjectId| matches!(holder, ObjectId::NetworkAttachment(_)) && is_on(state, holder, node);
+fn validate_reported(state: &Snapshot, node: &NodeId, reported: &ReportedAttachment) -> Option<Attachment> {
+    let network = state.network(&reported.network).filter(|n| n.spec.attachable)?;
+    let own = |holder: &ObjectId| matches!(holder, ObjectId::NetworkAttachment(_)) && is_on_node(state, holder, node);
     let is_free = |address: IpAddr| state.holders(&network.id, address).all(own);
     // Twice the same would be one.
-    let addresses: BTreeSet<IpAddr> = said.addresses.iter().copied().collect();
-    let addresses = addresses.into_iter().filter(|a| is_free(*a)).map(|a| within(network, a));
+    let addresses: BTreeSet<IpAddr> = reported.addresses.iter().copied().collect();
+    let addresses = addresses.into_iter().filter(|a| is_free(*a)).map(|a| with_prefix(network, a));
     let addresses: Vec<IpNet> = addresses.collect::<Option<_>>()?;
-    let place = Attachment { network: network.id.clone(), addresses, aliases: said.aliases.clone() };
-    (!place.addresses.is_empty()).then_some(place)
+    let attachment = Attachment { network: network.id.clone(), addresses, aliases: reported.aliases.clone() };
+    (!attachment.addresses.is_empty()).then_some(attachment)
 }
 
 /// Nobody else gets the addresses meanwhile that this node's containers did not have.
-fn free_checks(state: &Snapshot, place: &Attachment, tx: &mut Transaction) {
-    for address in place.addresses.iter().map(IpNet::addr).filter(|a| !state.is_held(&place.network, *a)) {
-        tx.check(Check::AddressFree { network: place.network.clone(), address });
+fn add_address_checks(state: &Snapshot, attachment: &Attachment, tx: &mut Transaction) {
+    for address in attachment.addresses.iter().map(IpNet::addr).filter(|a| !state.is_held(&attachment.network, *a)) {
+        tx.check(Check::AddressFree { network: attachment.network.clone(), address });
     }
 }
 
 /// The address with its subnet's prefix length; `None` when it is in none.
-fn within(network: &Network, address: IpAddr) -> Option<IpNet> {
+fn with_prefix(network: &Network, address: IpAddr) -> Option<IpNet> {
     let subnet = network.subnets.iter().find(|s| s.subnet.contains(&address) && s.gateway != address)?;
     IpNet::new(address, subnet.subnet.prefix_len()).ok()
 }
 
 /// An address that is free. It does not follow those that tasks get, so that neither is in the way of the other, and one that was
 /// just freed is seldom hit.
-fn free(state: &Snapshot, network: &Network, is_ipv6: bool, id: &AttachmentId) -> Option<IpNet> {
-    let dice = id.as_str().bytes().fold(0_u64, |sum, b| sum.wrapping_mul(31).wrapping_add(b.into()));
+fn find_free_address(state: &Snapshot, network: &Network, is_ipv6: bool, id: &AttachmentId) -> Option<IpNet> {
+    let seed = id.as_str().bytes().fold(0_u64, |sum, b| sum.wrapping_mul(31).wrapping_add(b.into()));
     network.subnets.iter().filter(|s| s.subnet.addr().is_ipv6() == is_ipv6).find_map(|subnet| {
-        let after = address::anywhere(subnet, dice);
-        let address = address::next(subnet, after, |a| state.is_held(&network.id, *a))?;
+        let after = address::random_address(subnet, seed);
+        let address = address::next_free(subnet, after, |a| state.is_held(&network.id, *a))?;
         IpNet::new(address, subnet.subnet.prefix_len()).ok()
     })
 }
@@ -182,7 +182,7 @@ mod tests {
     use super::super::testing::{NOW, after, state};
     use super::*;
     use model::testing::{self, id};
-    use model::{NetworkSpec, Node, PlainContainer, Task};
+    use model::{NetworkSpec, Node, StandaloneContainer, Task};
 
     fn network(n: u64, name: &str, attachable: bool) -> Network {
         let network = testing::network(name);
@@ -198,13 +198,13 @@ mod tests {
         state(nodes.into_iter().chain(networks).chain([task.into()]))
     }
 
-    fn wish(network: u64, address: Option<&str>) -> AddressWish {
-        AddressWish { network: id(network), address: address.map(|a| a.parse().unwrap()), is_ipv6: false }
+    fn request(network: u64, address: Option<&str>) -> AddressRequest {
+        AddressRequest { network: id(network), address: address.map(|a| a.parse().unwrap()), is_ipv6: false }
     }
 
-    fn said(address: &str, name: &str) -> ReportedPlace {
-        let container = Some(PlainContainer { id: "c".into(), name: name.into() });
-        ReportedPlace {
+    fn reported(address: &str, name: &str) -> ReportedAttachment {
+        let container = Some(StandaloneContainer { id: "c".into(), name: name.into() });
+        ReportedAttachment {
             network: id(10),
             addresses: vec![address.parse().unwrap()],
             aliases: vec!["db".into()],
@@ -213,22 +213,22 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_one_containers() {
+    fn each_container_gets_a_unique_address() {
         let mut state = swarm();
         let mut given = BTreeSet::from(["10.0.1.2/24".parse::<IpNet>().unwrap()]);
         for n in 100..352 {
-            let (tx, address) = give(&state, &id(n % 2 + 1), &wish(10, None), id(n), NOW).unwrap();
+            let (tx, address) = allocate(&state, &id(n % 2 + 1), &request(10, None), id(n), NOW).unwrap();
             assert!(given.insert(address), "{address} is somebody's");
             state = after(&state, &tx.unwrap()).unwrap();
         }
-        let full = give(&state, &id(1), &wish(10, None), id(99), NOW).unwrap_err();
-        assert!(matches!(full, NoAddress::NoneLeft(why) if why.starts_with("no address left on network open")));
+        let full = allocate(&state, &id(1), &request(10, None), id(99), NOW).unwrap_err();
+        assert!(matches!(full, AttachError::Exhausted(why) if why.starts_with("no address left on network open")));
     }
 
     #[test]
-    fn a_task_and_another_container_never_get_the_same() {
+    fn task_and_container_allocations_conflict() {
         let before = swarm();
-        let (tx, address) = give(&before, &id(1), &wish(10, Some("10.0.1.3")), id(100), NOW).unwrap();
+        let (tx, address) = allocate(&before, &id(1), &request(10, Some("10.0.1.3")), id(100), NOW).unwrap();
         let mut other = Transaction::new(NOW);
         other.check(Check::AddressFree { network: id(10), address: address.addr() });
         let one = after(&before, &tx.unwrap()).unwrap();
@@ -236,38 +236,39 @@ mod tests {
     }
 
     #[test]
-    fn what_a_container_cannot_have_is_refused() {
+    fn invalid_address_requests_are_rejected() {
         let state = swarm();
-        let refused = |node, wish| give(&state, &id(node), &wish, id(100), NOW).unwrap_err();
-        assert_eq!(refused(1, wish(11, None)), NoAddress::NotAttachable("closed".parse().unwrap()));
-        let taken = |at: &str| NoAddress::Taken { network: "open".parse().unwrap(), address: at.parse().unwrap() };
-        assert_eq!(refused(2, wish(10, Some("10.0.1.2"))), taken("10.0.1.2"));
-        assert_eq!(refused(2, wish(10, Some("10.0.1.1"))), taken("10.0.1.1"), "the gateway's");
-        assert!(matches!(refused(1, wish(12, None)), NoAddress::NoNetwork(_)));
+        let rejected = |node, address_request| allocate(&state, &id(node), &address_request, id(100), NOW).unwrap_err();
+        assert_eq!(rejected(1, request(11, None)), AttachError::NotAttachable("closed".parse().unwrap()));
+        let taken = |at: &str| AttachError::Taken { network: "open".parse().unwrap(), address: at.parse().unwrap() };
+        assert_eq!(rejected(2, request(10, Some("10.0.1.2"))), taken("10.0.1.2"));
+        assert_eq!(rejected(2, request(10, Some("10.0.1.1"))), taken("10.0.1.1"), "the gateway's");
+        assert!(matches!(rejected(1, request(12, None)), AttachError::NoNetwork(_)));
         // A task's container that is started again has its own.
-        let own = give(&state, &id(1), &wish(11, Some("10.0.1.2")), id(100), NOW).unwrap();
+        let own = allocate(&state, &id(1), &request(11, Some("10.0.1.2")), id(100), NOW).unwrap();
         assert_eq!(own, (None, "10.0.1.2/24".parse().unwrap()));
     }
 
     #[test]
-    fn a_nodes_word_is_what_its_containers_have() {
+    fn node_report_replaces_its_attachments() {
         let before = swarm();
-        let report = |state: &Snapshot, node: u64, places: &[ReportedPlace]| {
+        let report = |state: &Snapshot, node: u64, attachments: &[ReportedAttachment]| {
             let mut next = 200 + state.index() * 10;
             let new_id = || {
                 next += 1;
                 id(next)
             };
-            super::report(state, &id(node), places, new_id, NOW)
+            super::sync_reported(state, &id(node), attachments, new_id, NOW)
         };
-        let (tx, _) = give(&before, &id(1), &wish(10, Some("10.0.1.9")), id(100), NOW).unwrap();
+        let (tx, _) = allocate(&before, &id(1), &request(10, Some("10.0.1.9")), id(100), NOW).unwrap();
         let given = after(&before, &tx.unwrap()).unwrap();
         // It learns whose it is, and of a container that nobody here knows.
-        let both = [said("10.0.1.9", "web"), said("10.0.1.8", "old"), said("10.0.1.2", "thief")];
+        let both = [reported("10.0.1.9", "web"), reported("10.0.1.8", "old"), reported("10.0.1.2", "thief")];
         let named = after(&given, &report(&given, 1, &both)).unwrap();
         let names = |state: &Snapshot| -> Vec<(String, String)> {
             let name = |a: &Arc<NetworkAttachment>| a.container.as_ref().map(|c| c.name.clone()).unwrap_or_default();
-            let mut all: Vec<_> = state.attachments().map(|a| (a.place.addresses[0].to_string(), name(a))).collect();
+            let mut all: Vec<_> =
+                state.attachments().map(|a| (a.attachment.addresses[0].to_string(), name(a))).collect();
             all.sort();
             all
         };
@@ -278,10 +279,10 @@ mod tests {
         let one = after(&named, &report(&named, 1, &both[..1])).unwrap();
         assert_eq!(names(&one), [pair("10.0.1.9/24", "web")]);
         assert!(!one.is_held(&id(10), "10.0.1.8".parse().unwrap()));
-        assert_eq!(forget(&one, NOW), None);
+        assert_eq!(prune(&one, NOW), None);
         let mut gone = Transaction::new(NOW);
         gone.changes.push(Change::Remove(ObjectId::Node(id(1))));
         let gone = after(&one, &gone).unwrap();
-        assert_eq!(after(&gone, &forget(&gone, NOW).unwrap()).unwrap().attachments().len(), 0);
+        assert_eq!(after(&gone, &prune(&gone, NOW).unwrap()).unwrap().attachments().len(), 0);
     }
 }

@@ -1,19 +1,19 @@
 //! The swarm's settings, its root certificate and its keys.
 
-use super::{Refusal, token};
-use model::{Cluster, ClusterSpec, GrantKey, Timestamp, UnlockKey};
+use super::{Rejection, token};
+use model::{AttestationKey, Cluster, ClusterSpec, Timestamp, UnlockKey};
 use seams::Rand;
 use store::Transaction;
 
 /// A root certificate or key that is longer than this is none.
-const PEM_BYTES_MAX: usize = 64 * 1024;
+const MAX_PEM_BYTES: usize = 64 * 1024;
 
 /// What a user wants of the swarm.
-pub struct Update {
+pub struct ClusterUpdate {
     /// The version that the user saw.
     pub version: u64,
     /// What it says.
-    pub settings: Settings,
+    pub settings: ClusterSettings,
     /// The worker's join token is to be another.
     pub worker_token: bool,
     /// So is the manager's.
@@ -23,7 +23,7 @@ pub struct Update {
 }
 
 /// What a user says of the swarm.
-pub struct Settings {
+pub struct ClusterSettings {
     /// All of its spec.
     pub spec: ClusterSpec,
     /// Another root certificate, PEM; empty for none.
@@ -36,22 +36,22 @@ pub struct Settings {
 
 /// The cluster as it is wanted, before the authorities have been heard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PreparedUpdate {
     /// As it will be, but for what they add.
     pub cluster: Cluster,
     /// What is asked of them.
-    pub ask: Ask,
+    pub ca_operation: CaOperation,
 }
 
 /// What is asked of the authorities that sign certificates before a change of the cluster is made.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ask {
+pub enum CaOperation {
     /// Nothing.
-    Nothing,
+    None,
     /// That one elsewhere is there for each root whose key is not in the swarm.
-    ToBeThere,
+    VerifyExternal,
     /// That the present root vouches for the next.
-    ToVouchFor(NewRoot),
+    CrossSign(NewRoot),
 }
 
 /// Where a cluster's next root comes from.
@@ -67,7 +67,7 @@ pub enum NewRoot {
         key_pem: String,
     },
     /// A user brings its certificate; the key is an authority's elsewhere.
-    Elsewhere {
+    External {
         /// The certificate, PEM.
         cert_pem: String,
     },
@@ -77,18 +77,23 @@ pub enum NewRoot {
 ///
 /// # Errors
 /// Users have changed them since, or the root that is given is none.
-pub fn update(cluster: &Cluster, wanted: Update, now: Timestamp, dice: &dyn Rand) -> Result<Wanted, Refusal> {
-    if !cluster.meta.is_known_at(wanted.version) {
-        return Err(Refusal::OutOfSequence);
+pub fn update(
+    cluster: &Cluster,
+    request: ClusterUpdate,
+    now: Timestamp,
+    rng: &dyn Rand,
+) -> Result<PreparedUpdate, Rejection> {
+    if !cluster.meta.is_current_at(request.version) {
+        return Err(Rejection::OutOfSequence);
     }
-    let mut new = settled(cluster, wanted.settings, wanted.unlock_key, now, dice)?;
+    let mut new = apply_settings(cluster, request.settings, request.unlock_key, now, rng)?;
     let tokens = &mut new.cluster.join_tokens;
-    for (rotates, token) in [(wanted.worker_token, &mut tokens.worker), (wanted.manager_token, &mut tokens.manager)] {
+    for (rotates, token) in [(request.worker_token, &mut tokens.worker), (request.manager_token, &mut tokens.manager)] {
         if rotates {
-            token::renew(token, dice);
+            token::rotate(token, rng);
         }
     }
-    new.cluster.security.forget_old_tokens(now);
+    new.cluster.security.prune_tokens(now);
     Ok(new)
 }
 
@@ -97,7 +102,12 @@ pub fn update(cluster: &Cluster, wanted: Update, now: Timestamp, dice: &dyn Rand
 ///
 /// # Errors
 /// The root that is given is none.
-pub fn refound(cluster: &Cluster, mut settings: Settings, now: Timestamp, dice: &dyn Rand) -> Result<Wanted, Refusal> {
+pub fn force_new_cluster(
+    cluster: &Cluster,
+    mut settings: ClusterSettings,
+    now: Timestamp,
+    rng: &dyn Rand,
+) -> Result<PreparedUpdate, Rejection> {
     let (spec, before) = (&mut settings.spec, &cluster.spec);
     if spec.labels.is_empty() {
         (spec.labels, spec.policy) = (before.labels.clone(), before.policy.clone());
@@ -106,7 +116,7 @@ pub fn refound(cluster: &Cluster, mut settings: Settings, now: Timestamp, dice: 
         spec.external_cas.clone_from(&before.external_cas);
     }
     spec.autolock |= before.autolock;
-    settled(cluster, settings, false, now, dice)
+    apply_settings(cluster, settings, false, now, rng)
 }
 
 /// Asks the leader for a new gossip key, and with it for new keys of encrypted networks, which it makes as soon as no other change of
@@ -115,54 +125,54 @@ pub fn rotate_gossip_key(cluster: &Cluster, now: Timestamp) -> Transaction {
     let mut tx = Transaction::new(now);
     if !cluster.security.gossip_rotation.asked {
         let mut cluster = cluster.clone();
-        cluster.security.forget_old_tokens(now);
-        cluster.ask_for_new_keys();
+        cluster.security.prune_tokens(now);
+        cluster.request_key_rotation();
         tx.update(cluster);
     }
     tx
 }
 
 /// The cluster with these settings and what follows from them.
-fn settled(
+fn apply_settings(
     before: &Cluster,
-    settings: Settings,
+    settings: ClusterSettings,
     rotates_unlock_key: bool,
     now: Timestamp,
-    dice: &dyn Rand,
-) -> Result<Wanted, Refusal> {
+    rng: &dyn Rand,
+) -> Result<PreparedUpdate, Rejection> {
     let mut cluster = before.clone();
     let expiry = settings.spec.node_cert_expiry;
     cluster.spec = ClusterSpec { node_cert_expiry: before.spec.node_cert_expiry, ..settings.spec };
     cluster.set_node_cert_expiry(expiry, now);
     // What managers mark certificates with from the first authority elsewhere on.
-    if !cluster.spec.external_cas.is_empty() && cluster.security.grants.is_none() {
-        cluster.security.grants = Some(GrantKey { key: key(dice), required: false });
+    if !cluster.spec.external_cas.is_empty() && cluster.security.attestation.is_none() {
+        cluster.security.attestation = Some(AttestationKey { key: random_key(rng), required: false });
     }
     let new_root = new_root(before, &settings.root_cert_pem, &settings.root_key_pem, settings.force_rotate)?;
-    let ask = match new_root {
-        Some(root) => Ask::ToVouchFor(root),
+    let ca_operation = match new_root {
+        Some(root) => CaOperation::CrossSign(root),
         // SwarmKit looks at every update; what is as it was may be unreachable just now.
-        None if cluster.spec.external_cas == before.spec.external_cas => Ask::Nothing,
-        None => Ask::ToBeThere,
+        None if cluster.spec.external_cas == before.spec.external_cas => CaOperation::None,
+        None => CaOperation::VerifyExternal,
     };
-    if matches!(ask, Ask::ToVouchFor(_)) && settings.force_rotate != 0 {
+    if matches!(ca_operation, CaOperation::CrossSign(_)) && settings.force_rotate != 0 {
         cluster.security.force_rotate = settings.force_rotate;
     }
-    lock(&mut cluster, rotates_unlock_key, dice);
-    Ok(Wanted { cluster, ask })
+    update_unlock_key(&mut cluster, rotates_unlock_key, rng);
+    Ok(PreparedUpdate { cluster, ca_operation })
 }
 
 /// The root that is asked for, by SwarmKit's rules (controlapi/ca_rotation.go).
-fn new_root(cluster: &Cluster, cert_pem: &str, key_pem: &str, force_rotate: u64) -> Result<Option<NewRoot>, Refusal> {
+fn new_root(cluster: &Cluster, cert_pem: &str, key_pem: &str, force_rotate: u64) -> Result<Option<NewRoot>, Rejection> {
     let (cert_pem, key_pem) = (cert_pem.trim(), key_pem.trim());
     if cert_pem.is_empty() && !key_pem.is_empty() {
-        return Err(Refusal::RootKeyAlone);
+        return Err(Rejection::RootKeyWithoutCert);
     }
-    if cert_pem.len().max(key_pem.len()) > PEM_BYTES_MAX {
-        return Err(Refusal::RootTooLong { max: PEM_BYTES_MAX });
+    if cert_pem.len().max(key_pem.len()) > MAX_PEM_BYTES {
+        return Err(Rejection::RootTooLong { max: MAX_PEM_BYTES });
     }
     match (cert_pem.is_empty(), key_pem.is_empty()) {
-        (false, true) => Ok(Some(NewRoot::Elsewhere { cert_pem: cert_pem.to_owned() })),
+        (false, true) => Ok(Some(NewRoot::External { cert_pem: cert_pem.to_owned() })),
         (false, false) => Ok(Some(NewRoot::Given { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned() })),
         // What is left out (or zero) stays as it was.
         (true, _) if force_rotate == 0 || force_rotate == cluster.security.force_rotate => Ok(None),
@@ -172,21 +182,21 @@ fn new_root(cluster: &Cluster, cert_pem: &str, key_pem: &str, force_rotate: u64)
 
 /// Makes the unlock key what the spec says: none without autolock, a new one when autolock was turned on or `rotates` asks for one
 /// (SwarmKit controlapi/cluster.go; asking for one without autolock does nothing there either).
-fn lock(cluster: &mut Cluster, rotates: bool, dice: &dyn Rand) {
+fn update_unlock_key(cluster: &mut Cluster, rotates: bool, rng: &dyn Rand) {
     let unlock_key = &mut cluster.security.unlock_key;
     match cluster.spec.autolock {
         false => *unlock_key = None,
         true if unlock_key.is_none() || rotates => {
             let generation = unlock_key.as_ref().map_or(1, |k| k.generation.saturating_add(1));
-            *unlock_key = Some(UnlockKey { generation, key: key(dice) });
+            *unlock_key = Some(UnlockKey { generation, key: random_key(rng) });
         }
         true => {}
     }
 }
 
-fn key(dice: &dyn Rand) -> [u8; 32] {
+fn random_key(rng: &dyn Rand) -> [u8; 32] {
     let mut key = [0; 32];
-    dice.fill(&mut key);
+    rng.fill(&mut key);
     key
 }
 
@@ -198,7 +208,7 @@ impl std::fmt::Debug for NewRoot {
         f.write_str(match self {
             NewRoot::Generated => "Generated",
             NewRoot::Given { .. } => "Given",
-            NewRoot::Elsewhere { .. } => "Elsewhere",
+            NewRoot::External { .. } => "Elsewhere",
         })
     }
 }
@@ -211,56 +221,60 @@ mod tests {
     use model::testing::cluster;
     use seams::real::OsRand;
 
-    fn settings(spec: ClusterSpec) -> Settings {
-        Settings { spec, root_cert_pem: String::new(), root_key_pem: String::new(), force_rotate: 0 }
+    fn settings(spec: ClusterSpec) -> ClusterSettings {
+        ClusterSettings { spec, root_cert_pem: String::new(), root_key_pem: String::new(), force_rotate: 0 }
     }
 
-    fn wanted(settings: Settings, unlock_key: bool) -> Update {
-        Update { version: 0, settings, worker_token: false, manager_token: false, unlock_key }
+    fn request(settings: ClusterSettings, unlock_key: bool) -> ClusterUpdate {
+        ClusterUpdate { version: 0, settings, worker_token: false, manager_token: false, unlock_key }
     }
 
     #[test]
-    fn the_authorities_are_asked_when_a_root_or_one_of_them_is_another() {
+    fn root_or_external_ca_change_needs_ca_operation() {
         let before = cluster();
         let ca = ExternalCa { url: "https://ca".into(), options: Default::default(), ca_cert_pem: String::new() };
-        let elsewhere = || ClusterSpec { external_cas: vec![ca.clone()], ..before.spec.clone() };
+        let external = || ClusterSpec { external_cas: vec![ca.clone()], ..before.spec.clone() };
         let root = |cert: &str, key: &str, force_rotate| {
             let (root_cert_pem, root_key_pem) = (cert.to_owned(), key.to_owned());
-            let settings = Settings { spec: elsewhere(), root_cert_pem, root_key_pem, force_rotate };
-            update(&before, wanted(settings, false), NOW, &OsRand).map(|w| (w.ask, w.cluster.security.force_rotate))
+            let settings = ClusterSettings { spec: external(), root_cert_pem, root_key_pem, force_rotate };
+            update(&before, request(settings, false), NOW, &OsRand)
+                .map(|w| (w.ca_operation, w.cluster.security.force_rotate))
         };
-        let ask = |spec| update(&before, wanted(settings(spec), false), NOW, &OsRand).unwrap().ask;
-        assert_eq!(ask(before.spec.clone()), Ask::Nothing);
-        assert_eq!(ask(elsewhere()), Ask::ToBeThere);
-        assert_eq!(root("", "", 3), Ok((Ask::ToVouchFor(NewRoot::Generated), 3)));
+        let ca_operation = |spec| update(&before, request(settings(spec), false), NOW, &OsRand).unwrap().ca_operation;
+        assert_eq!(ca_operation(before.spec.clone()), CaOperation::None);
+        assert_eq!(ca_operation(external()), CaOperation::VerifyExternal);
+        assert_eq!(root("", "", 3), Ok((CaOperation::CrossSign(NewRoot::Generated), 3)));
         let given = NewRoot::Given { cert_pem: "CERT".into(), key_pem: "KEY".into() };
-        assert_eq!(root("CERT\n", "KEY\n", 0), Ok((Ask::ToVouchFor(given), 0)));
-        assert_eq!(root("CERT", " ", 0), Ok((Ask::ToVouchFor(NewRoot::Elsewhere { cert_pem: "CERT".into() }), 0)));
-        assert_eq!(root(" ", "KEY", 1), Err(Refusal::RootKeyAlone));
-        assert_eq!(root(&"C".repeat(PEM_BYTES_MAX + 1), "", 1), Err(Refusal::RootTooLong { max: PEM_BYTES_MAX }));
+        assert_eq!(root("CERT\n", "KEY\n", 0), Ok((CaOperation::CrossSign(given), 0)));
+        assert_eq!(
+            root("CERT", " ", 0),
+            Ok((CaOperation::CrossSign(NewRoot::External { cert_pem: "CERT".into() }), 0))
+        );
+        assert_eq!(root(" ", "KEY", 1), Err(Rejection::RootKeyWithoutCert));
+        assert_eq!(root(&"C".repeat(MAX_PEM_BYTES + 1), "", 1), Err(Rejection::RootTooLong { max: MAX_PEM_BYTES }));
     }
 
     #[test]
-    fn every_unlock_key_is_of_a_later_generation_until_the_lock_is_off() {
+    fn unlock_key_generation_grows_while_locked() {
         let mut now = cluster();
         let mut generations = Vec::new();
         for (autolock, rotates) in
             [(false, true), (true, false), (true, false), (true, true), (false, false), (true, false)]
         {
             let spec = ClusterSpec { autolock, ..now.spec.clone() };
-            now = update(&now, wanted(settings(spec), rotates), NOW, &OsRand).unwrap().cluster;
+            now = update(&now, request(settings(spec), rotates), NOW, &OsRand).unwrap().cluster;
             generations.push(now.security.unlock_key.as_ref().map(|k| k.generation));
         }
         assert_eq!(generations, [None, Some(1), Some(1), Some(2), None, Some(1)]);
     }
 
     #[test]
-    fn what_a_new_founding_does_not_say_stays() {
+    fn force_new_cluster_keeps_omitted_settings() {
         let mut before = cluster();
         before.spec.labels = [("a".to_owned(), "b".to_owned())].into();
         before.spec.autolock = true;
-        let founded = refound(&before, settings(ClusterSpec::default()), NOW, &OsRand).unwrap().cluster;
-        assert_eq!(founded.spec, before.spec);
-        assert!(founded.security.unlock_key.is_some());
+        let recovered = force_new_cluster(&before, settings(ClusterSpec::default()), NOW, &OsRand).unwrap().cluster;
+        assert_eq!(recovered.spec, before.spec);
+        assert!(recovered.security.unlock_key.is_some());
     }
 }

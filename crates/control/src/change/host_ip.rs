@@ -1,6 +1,6 @@
 //! The upgrade gate for published ports that are bound to host addresses.
 
-use super::Refusal;
+use super::Rejection;
 use model::persisted::FORMAT_WITH_HOST_IPS;
 use model::{Node, NodeState, PortConfig, ServiceSpec};
 use std::collections::BTreeSet;
@@ -8,7 +8,11 @@ use store::Snapshot;
 
 /// Rejects newly bound ports while a node runs an older release. An older manager would lose them from its state, and an older worker
 /// would keep them closed. A worker that is down does not count: it loses nothing.
-pub(super) fn check_supported(state: &Snapshot, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Refusal> {
+pub(super) fn check_supported(
+    state: &Snapshot,
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+) -> Result<(), Rejection> {
     if bound_ports(spec).is_subset(&old.map(bound_ports).unwrap_or_default()) {
         return Ok(());
     }
@@ -17,7 +21,10 @@ pub(super) fn check_supported(state: &Snapshot, spec: &ServiceSpec, old: Option<
         Some(_) => node.manager.is_some() || node.status.state != NodeState::Down,
         None => node.manager.is_some(),
     };
-    state.nodes().find(|node| is_outdated(node)).map_or(Ok(()), |node| Err(Refusal::HostIpUnsupported(node.id.clone())))
+    state
+        .nodes()
+        .find(|node| is_outdated(node))
+        .map_or(Ok(()), |node| Err(Rejection::HostIpUnsupported(node.id.clone())))
 }
 
 fn bound_ports(spec: &ServiceSpec) -> BTreeSet<&PortConfig> {

@@ -1,6 +1,6 @@
 //! Logins for the dashboard: `SWMWEB-1-<secret>`. Only a digest is stored.
 
-use super::Refusal;
+use super::Rejection;
 use model::{Cluster, Login, Timestamp, limits};
 use seams::{Rand, RandExt as _};
 use sha2::{Digest as _, Sha256};
@@ -9,7 +9,7 @@ use store::Transaction;
 
 /// What a user wants of a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct New {
+pub struct NewLogin {
     /// Whose it is.
     pub name: String,
     /// They may only look.
@@ -25,31 +25,31 @@ pub struct New {
 pub fn create(
     cluster: &Cluster,
     id: &str,
-    wanted: &New,
+    request: &NewLogin,
     now: Timestamp,
-    dice: &dyn Rand,
-) -> Result<(Transaction, String), Refusal> {
+    rng: &dyn Rand,
+) -> Result<(Transaction, String), Rejection> {
     let mut cluster = cluster.clone();
     let logins = &mut cluster.security.logins;
-    logins.retain(|_, login| !login.is_over(now));
-    if logins.values().any(|login| login.name == wanted.name) {
-        return Err(Refusal::LoginThere(wanted.name.clone()));
+    logins.retain(|_, login| !login.is_expired(now));
+    if logins.values().any(|login| login.name == request.name) {
+        return Err(Rejection::LoginExists(request.name.clone()));
     }
     if logins.len() >= limits::LOGINS_MAX {
-        return Err(Refusal::TooManyLogins);
+        return Err(Rejection::TooManyLogins);
     }
-    let text = format!("SWMWEB-1-{}", dice.id25());
+    let token = format!("SWMWEB-1-{}", rng.id25());
     let login = Login {
-        name: wanted.name.clone(),
-        is_viewer: wanted.is_viewer,
-        digest: digest(&text),
+        name: request.name.clone(),
+        is_viewer: request.is_viewer,
+        digest: digest(&token),
         created_at: now,
-        expires_at: wanted.ttl.map(|ttl| now.plus(ttl)),
+        expires_at: request.ttl.map(|ttl| now.plus(ttl)),
     };
     logins.insert(id.to_owned(), login);
     let mut tx = Transaction::new(now);
     tx.update(cluster);
-    Ok((tx, text))
+    Ok((tx, token))
 }
 
 /// Takes a login back: from now on it lets nobody in.
@@ -62,14 +62,14 @@ pub fn revoke(cluster: &Cluster, id: &str, now: Timestamp) -> Transaction {
 }
 
 /// The login with this text, and its id, if it still lets somebody in.
-pub fn find<'a>(cluster: &'a Cluster, text: &str, now: Timestamp) -> Option<(&'a String, &'a Login)> {
+pub fn find<'a>(cluster: &'a Cluster, token: &str, now: Timestamp) -> Option<(&'a String, &'a Login)> {
     // Whoever compares digests learns nothing of the text by the time that it takes.
-    let digest = digest(text);
-    cluster.security.logins.iter().find(|(_, login)| login.digest == digest && !login.is_over(now))
+    let digest = digest(token);
+    cluster.security.logins.iter().find(|(_, login)| login.digest == digest && !login.is_expired(now))
 }
 
-fn digest(text: &str) -> [u8; 32] {
-    Sha256::digest(text.as_bytes()).into()
+fn digest(token: &str) -> [u8; 32] {
+    Sha256::digest(token.as_bytes()).into()
 }
 
 #[cfg(test)]
@@ -87,14 +87,15 @@ mod tests {
 
     // Promise: dashboard-login
     #[test]
-    fn a_login_lets_in_until_it_ends_or_is_taken_back() {
-        let dice = seams::real::OsRand;
-        let wanted = New { name: "ann".into(), is_viewer: true, ttl: Some(Duration::from_nanos(10)) };
-        let (tx, text) = create(&testing::cluster(), "id", &wanted, Timestamp(5), &dice).unwrap();
+    fn login_is_valid_until_expired_or_revoked() {
+        let rng = seams::real::OsRand;
+        let request = NewLogin { name: "ann".into(), is_viewer: true, ttl: Some(Duration::from_nanos(10)) };
+        let (tx, token) = create(&testing::cluster(), "id", &request, Timestamp(5), &rng).unwrap();
         let cluster = after(tx);
-        let name = |cluster: &Cluster, text: &str, at| find(cluster, text, Timestamp(at)).map(|(_, l)| l.name.clone());
-        assert_eq!(name(&cluster, &text, 14).as_deref(), Some("ann"));
-        assert_eq!((name(&cluster, &text, 15), name(&cluster, "SWMWEB-1-x", 14)), (None, None));
-        assert_eq!(name(&after(revoke(&cluster, "id", Timestamp(6))), &text, 7), None);
+        let name =
+            |cluster: &Cluster, token: &str, at| find(cluster, token, Timestamp(at)).map(|(_, l)| l.name.clone());
+        assert_eq!(name(&cluster, &token, 14).as_deref(), Some("ann"));
+        assert_eq!((name(&cluster, &token, 15), name(&cluster, "SWMWEB-1-x", 14)), (None, None));
+        assert_eq!(name(&after(revoke(&cluster, "id", Timestamp(6))), &token, 7), None);
     }
 }

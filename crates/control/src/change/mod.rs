@@ -17,8 +17,8 @@ pub mod token;
 
 mod host_ip;
 mod names;
-mod refusal;
+mod rejection;
 #[cfg(test)]
 mod testing;
 
-pub use refusal::Refusal;
+pub use rejection::Rejection;

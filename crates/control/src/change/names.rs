@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_a_service_name_and_a_taken_one_is_not_used() {
+    fn generated_names_are_valid_and_unused() {
         let rand = seams::real::OsRand;
         for _ in 0..200 {
             let name = generate(&rand, |_| false);

@@ -1,6 +1,6 @@
 //! Networks: made, and removed when nobody is on them.
 
-use super::Refusal;
+use super::Rejection;
 use crate::{address, endpoint};
 use ipnet::IpNet;
 use model::{Cluster, Meta, Network, NetworkId, NetworkName, NetworkSpec, Subnet, SubnetSpec, Timestamp, Vni};
@@ -12,11 +12,11 @@ use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 const IPV6_PREFIX: u8 = 64;
 
 /// What Docker calls the network that published ports are reached through.
-const INGRESS: &str = "ingress";
+const INGRESS_NAME: &str = "ingress";
 
 /// Why a network gets no subnet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoSubnet {
+pub enum SubnetError {
     /// Another network has some of its addresses.
     #[error(
         "invalid pool request: Pool overlaps with other one on this address space: {subnet} has addresses of network {of}; choose another --subnet"
@@ -31,7 +31,7 @@ pub enum NoSubnet {
     #[error(
         "invalid pool request: Pool overlaps with other one on this address space: {subnet} has addresses of {other}, which is asked for as well; leave out one of them"
     )]
-    Twice {
+    OverlapsRequested {
         /// What was asked for.
         subnet: IpNet,
         /// And before that.
@@ -41,7 +41,7 @@ pub enum NoSubnet {
     #[error(
         "could not find an available, non-overlapping address pool among the swarm's pools ({pools}): remove networks that nobody needs, or name a --subnet"
     )]
-    NoneLeft {
+    PoolsExhausted {
         /// The pools.
         pools: String,
     },
@@ -61,17 +61,17 @@ pub enum NoSubnet {
 ///
 /// # Errors
 /// Its name or its subnet is taken, or there is none left; or a manager of an older release could not read it.
-pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp) -> Result<Transaction, Refusal> {
-    let cluster = state.cluster().ok_or(Refusal::NoCluster)?;
+pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp) -> Result<Transaction, Rejection> {
+    let cluster = state.cluster().ok_or(Rejection::NoCluster)?;
     let name = spec.name.to_string();
     if state.named(Kind::Network, &name).is_some() {
-        return Err(Refusal::NameTaken { kind: Kind::Network, name });
+        return Err(Rejection::NameTaken { kind: Kind::Network, name });
     }
-    if let Some(there) = endpoint::ingress(state).filter(|_| spec.ingress) {
-        return Err(Refusal::IngressThere(there.id.clone()));
+    if let Some(existing) = endpoint::ingress(state).filter(|_| spec.ingress) {
+        return Err(Rejection::IngressExists(existing.id.clone()));
     }
     check_managers(state)?;
-    let (cluster, network) = made(state, cluster, id, spec)?;
+    let (cluster, network) = build_network(state, cluster, id, spec)?;
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Network, name });
     // Of two that are made at once, the second is judged again: it would get the same subnet and number.
@@ -84,40 +84,45 @@ pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp
 ///
 /// # Errors
 /// The cluster's pools are too small.
-pub fn first(cluster: &Cluster, id: NetworkId) -> Result<(Cluster, Network), Refusal> {
-    made(&Snapshot::default(), cluster, id, ingress_spec())
+pub fn initial_ingress(cluster: &Cluster, id: NetworkId) -> Result<(Cluster, Network), Rejection> {
+    build_network(&Snapshot::default(), cluster, id, ingress_spec())
 }
 
 /// True in a swarm that was founded by a release without networks, until it has got its ingress network. Where there was one, users
 /// have removed it, and make another when they want one.
-pub fn lacks_first_ingress(state: &Snapshot) -> bool {
+pub fn needs_initial_ingress(state: &Snapshot) -> bool {
     state.cluster().is_some_and(|c| !c.ingress_made) && endpoint::ingress(state).is_none()
 }
 
 /// Makes the ingress network in such a swarm, once all managers know networks.
-pub fn first_in_old_swarm(state: &Snapshot, id: NetworkId, now: Timestamp) -> Option<Transaction> {
-    if !lacks_first_ingress(state) {
+pub fn create_ingress_after_upgrade(state: &Snapshot, id: NetworkId, now: Timestamp) -> Option<Transaction> {
+    if !needs_initial_ingress(state) {
         return None;
     }
     // A user may have called another network so before there was one.
     let is_free = |name: &NetworkName| state.named(Kind::Network, name.as_str()).is_none();
-    let names = [INGRESS, "ingress-mesh"].into_iter().filter_map(|name| name.parse().ok());
+    let names = [INGRESS_NAME, "ingress-mesh"].into_iter().filter_map(|name| name.parse().ok());
     let name = names.into_iter().find(is_free)?;
     create(state, id, NetworkSpec { name, ..ingress_spec() }, now).ok()
 }
 
 fn ingress_spec() -> NetworkSpec {
-    NetworkSpec { ingress: true, ..NetworkSpec::named(INGRESS.parse().expect("it is a name")) }
+    NetworkSpec { ingress: true, ..NetworkSpec::named(INGRESS_NAME.parse().expect("it is a name")) }
 }
 
 /// A manager of an older release could not read what concerns networks.
-pub(super) fn check_managers(state: &Snapshot) -> Result<(), Refusal> {
-    let old = state.nodes().find(|n| n.manager.is_some() && !n.knows_networks());
-    old.map_or(Ok(()), |old| Err(Refusal::OldManager(old.id.clone())))
+pub(super) fn check_managers(state: &Snapshot) -> Result<(), Rejection> {
+    let old = state.nodes().find(|n| n.manager.is_some() && !n.supports_networks());
+    old.map_or(Ok(()), |old| Err(Rejection::OldManager(old.id.clone())))
 }
 
-fn made(state: &Snapshot, cluster: &Cluster, id: NetworkId, spec: NetworkSpec) -> Result<(Cluster, Network), Refusal> {
-    let subnets = subnets(state, cluster, &spec)?;
+fn build_network(
+    state: &Snapshot,
+    cluster: &Cluster,
+    id: NetworkId,
+    spec: NetworkSpec,
+) -> Result<(Cluster, Network), Rejection> {
+    let subnets = allocate_subnets(state, cluster, &spec)?;
     let vni = free_vni(state, cluster);
     let ingress_made = cluster.ingress_made || spec.ingress;
     let cluster = Cluster { newest_vni: Some(vni), ingress_made, ..cluster.clone() };
@@ -128,24 +133,25 @@ fn made(state: &Snapshot, cluster: &Cluster, id: NetworkId, spec: NetworkSpec) -
 ///
 /// # Errors
 /// Services or tasks are on it.
-pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Transaction, Refusal> {
+pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Transaction, Rejection> {
     if let Some(user) = state.services().find(|s| network.spec.ingress && s.needs_ingress()) {
-        return Err(Refusal::IngressInUse(user.id.clone()));
+        return Err(Rejection::IngressInUse(user.id.clone()));
     }
     let id = ObjectId::from(&network.id);
     // Tasks that are told to end hold nobody up, nor do those whose service is gone: they will be in a moment.
-    let holds = |user: &&ObjectId| match user {
+    let blocks_removal = |user: &&ObjectId| match user {
         ObjectId::Task(id) => state.task(id).is_some_and(|t| t.is_active() && state.service(&t.service_id).is_some()),
         _ => true,
     };
-    if let Some(by) = state.users_of(&id).filter(holds).find(|user| !crate::ingress::is_leftover(state, network, user))
+    if let Some(by) =
+        state.users_of(&id).filter(blocks_removal).find(|user| !crate::ingress::is_leftover(state, network, user))
     {
-        let plain = if let ObjectId::NetworkAttachment(id) = by { state.attachment(id) } else { None };
-        let container = plain.and_then(|plain| {
-            let node = state.node(&plain.node).and_then(|node| Some(node.description.as_ref()?.hostname.clone()));
-            Some((plain.container.as_ref()?.name.clone(), node.unwrap_or_else(|| plain.node.to_string())))
+        let attachment = if let ObjectId::NetworkAttachment(id) = by { state.attachment(id) } else { None };
+        let container = attachment.and_then(|attachment| {
+            let node = state.node(&attachment.node).and_then(|node| Some(node.description.as_ref()?.hostname.clone()));
+            Some((attachment.container.as_ref()?.name.clone(), node.unwrap_or_else(|| attachment.node.to_string())))
         });
-        return Err(Refusal::NetworkInUse { network: network.id.clone(), by: by.clone(), container });
+        return Err(Rejection::NetworkInUse { network: network.id.clone(), by: by.clone(), container });
     }
     let mut tx = Transaction::new(now);
     // The control loops may not have released these yet.
@@ -159,65 +165,65 @@ pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Tra
     Ok(tx)
 }
 
-fn subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> Result<Vec<Subnet>, NoSubnet> {
+fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> Result<Vec<Subnet>, SubnetError> {
     let of_others = || state.networks().flat_map(|n| n.subnets.iter().map(move |s| (n, s.subnet)));
-    let asked = spec.subnets.iter().filter_map(|s| s.subnet).filter(|s| !s.addr().is_unspecified());
-    let mut taken: Vec<IpNet> = of_others().map(|(_, subnet)| subnet).chain(asked).collect();
+    let requested = spec.subnets.iter().filter_map(|s| s.subnet).filter(|s| !s.addr().is_unspecified());
+    let mut taken: Vec<IpNet> = of_others().map(|(_, subnet)| subnet).chain(requested).collect();
     let pools: Vec<IpNet> = cluster.default_addr_pool.iter().filter_map(|p| p.parse().ok()).collect();
     let prefix = u8::try_from(cluster.subnet_size).unwrap_or(u8::MAX);
-    let mut wanted = spec.subnets.clone();
-    if wanted.iter().all(|s| s.subnet.is_some_and(|net| net.addr().is_ipv6())) {
-        wanted.insert(0, SubnetSpec::default());
+    let mut requests = spec.subnets.clone();
+    if requests.iter().all(|s| s.subnet.is_some_and(|net| net.addr().is_ipv6())) {
+        requests.insert(0, SubnetSpec::default());
     }
     // Containers would not reach what is behind them; with the ingress network they do, which has a way for each address. Where nodes have
     // routes to all that the pools have, as into a large company's network, any will do.
     let routes = state.nodes().filter(|_| !spec.ingress).filter_map(|node| node.description.as_ref());
-    let reached: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
+    let routed: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
     let free = |pools: &[IpNet], prefix: u8, taken: &[IpNet]| {
-        let avoided: Vec<IpNet> = taken.iter().chain(&reached).copied().collect();
-        address::subnet(pools, prefix, &avoided).or_else(|| address::subnet(pools, prefix, taken))
+        let avoided: Vec<IpNet> = taken.iter().chain(&routed).copied().collect();
+        address::first_free_subnet(pools, prefix, &avoided).or_else(|| address::first_free_subnet(pools, prefix, taken))
     };
     let mut subnets: Vec<Subnet> = Vec::new();
-    for asked in wanted {
-        let subnet = match asked.subnet {
+    for requested in requests {
+        let subnet = match requested.subnet {
             // `0.0.0.0/26` and `::/56` request any free subnet of that size.
             Some(size) if size.addr().is_unspecified() => {
                 let pools = if size.addr().is_ipv6() { &[unique_local_pool(cluster)][..] } else { &pools };
-                free(pools, size.prefix_len(), &taken).ok_or_else(|| NoSubnet::NoneOfSize {
+                free(pools, size.prefix_len(), &taken).ok_or_else(|| SubnetError::NoneOfSize {
                     prefix: size.prefix_len(),
                     pools: pools.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
                 })?
             }
             Some(subnet) => {
                 if let Some((of, _)) = of_others().find(|(_, other)| address::overlap(other, &subnet)) {
-                    return Err(NoSubnet::Taken { subnet, of: of.spec.name.clone() });
+                    return Err(SubnetError::Taken { subnet, of: of.spec.name.clone() });
                 }
                 if let Some(other) = subnets.iter().map(|s| s.subnet).find(|other| address::overlap(other, &subnet)) {
-                    return Err(NoSubnet::Twice { subnet, other });
+                    return Err(SubnetError::OverlapsRequested { subnet, other });
                 }
                 subnet
             }
             None => free(&pools, prefix, &taken)
-                .ok_or_else(|| NoSubnet::NoneLeft { pools: cluster.default_addr_pool.join(", ") })?,
+                .ok_or_else(|| SubnetError::PoolsExhausted { pools: cluster.default_addr_pool.join(", ") })?,
         };
         taken.push(subnet);
-        subnets.push(given(asked, subnet));
+        subnets.push(build_subnet(requested, subnet));
     }
     if spec.ipv6 && !subnets.iter().any(|s| s.subnet.addr().is_ipv6()) {
         let pool = unique_local_pool(cluster);
-        let subnet = address::subnet(&[pool], IPV6_PREFIX, &taken).unwrap_or(pool);
-        subnets.push(given(SubnetSpec::default(), subnet));
+        let subnet = address::first_free_subnet(&[pool], IPV6_PREFIX, &taken).unwrap_or(pool);
+        subnets.push(build_subnet(SubnetSpec::default(), subnet));
     }
     Ok(subnets)
 }
 
-fn given(asked: SubnetSpec, subnet: IpNet) -> Subnet {
-    let reserved = asked.reserved.into_values().collect();
-    let mut given = Subnet { subnet, range: asked.range, gateway: subnet.network(), reserved };
+fn build_subnet(requested: SubnetSpec, subnet: IpNet) -> Subnet {
+    let reserved = requested.reserved.into_values().collect();
+    let mut result = Subnet { subnet, range: requested.range, gateway: subnet.network(), reserved };
     // The first that anybody would get: what is outside of the range may be somebody else's.
-    let first = || address::next(&given, None, |_| false);
-    given.gateway = asked.gateway.or_else(first).unwrap_or(given.gateway);
-    given
+    let first_assignable = || address::next_free(&result, None, |_| false);
+    result.gateway = requested.gateway.or_else(first_assignable).unwrap_or(result.gateway);
+    result
 }
 
 /// The swarm's IPv6 pool: a /48 that is derived from the cluster's id (RFC 4193).
@@ -261,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_gets_the_next_subnet_and_number() {
+    fn network_gets_next_subnet_and_vni() {
         let one = with(&empty(), 10, spec("a", &[]));
         let two = with(&one, 11, spec("b", &[]));
         let own = with(&two, 12, spec("c", &["10.0.2.0/25"]));
@@ -274,14 +280,14 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_that_is_given_has_none_of_those_that_are_asked_for() {
+    fn allocated_subnet_avoids_requested_subnets() {
         let mut both = spec("a", &["10.0.0.0/24"]);
         both.subnets.insert(0, SubnetSpec::default());
         assert_eq!(subnets_of(&with(&empty(), 10, both), 10), ["10.0.1.0/24 10.0.1.1", "10.0.0.0/24 10.0.0.1"]);
     }
 
     #[test]
-    fn a_subnet_is_none_that_nodes_reach_already_while_there_are_others() {
+    fn subnet_avoids_node_routes_when_possible() {
         let with_routes = |routes: &[&str]| {
             let mut node = testing::node("h1");
             node.description.as_mut().unwrap().routes = routes.iter().map(|route| route.parse().unwrap()).collect();
@@ -294,13 +300,14 @@ mod tests {
     }
 
     #[test]
-    fn a_swarm_has_an_ingress_network_from_the_beginning_and_an_older_one_once_all_managers_know_networks() {
-        let (cluster, ingress) = first(&cluster(), id(1)).unwrap();
+    fn ingress_is_created_at_init_or_after_upgrade() {
+        let (cluster, ingress) = initial_ingress(&cluster(), id(1)).unwrap();
         assert_eq!((ingress.vni, ingress.subnets[0].subnet.to_string()), (Vni::FIRST, "10.0.0.0/24".into()));
-        let founded = state([cluster.into(), ingress.into()]);
-        assert_eq!(first_in_old_swarm(&founded, id(2), NOW), None);
-        let gone = after(&founded, &remove(&founded, founded.network(&id(1)).unwrap(), NOW).unwrap()).unwrap();
-        assert_eq!(first_in_old_swarm(&gone, id(2), NOW), None, "a user has removed it");
+        let initialized = state([cluster.into(), ingress.into()]);
+        assert_eq!(create_ingress_after_upgrade(&initialized, id(2), NOW), None);
+        let gone =
+            after(&initialized, &remove(&initialized, initialized.network(&id(1)).unwrap(), NOW).unwrap()).unwrap();
+        assert_eq!(create_ingress_after_upgrade(&gone, id(2), NOW), None, "a user has removed it");
         let manager = |reads_format| {
             let mut node = testing::node("h1");
             node.manager = Some(ManagerStatus { raft_id: 1, addr: "10.0.0.1:2377".into() });
@@ -308,20 +315,20 @@ mod tests {
             node
         };
         let old = state([testing::cluster().into(), manager(1).into()]);
-        assert_eq!(first_in_old_swarm(&old, id(2), NOW), None);
+        assert_eq!(create_ingress_after_upgrade(&old, id(2), NOW), None);
         let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
-        let upgraded = after(&upgraded, &first_in_old_swarm(&upgraded, id(2), NOW).unwrap()).unwrap();
+        let upgraded = after(&upgraded, &create_ingress_after_upgrade(&upgraded, id(2), NOW).unwrap()).unwrap();
         assert!(upgraded.network(&id(2)).unwrap().spec.ingress);
         // A user was faster, and took the name.
         let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
         let with_own = with(&upgraded, 3, spec("ingress", &[]));
-        let both = after(&with_own, &first_in_old_swarm(&with_own, id(2), NOW).unwrap()).unwrap();
+        let both = after(&with_own, &create_ingress_after_upgrade(&with_own, id(2), NOW).unwrap()).unwrap();
         assert_eq!(both.network(&id(2)).unwrap().spec.name.as_str(), "ingress-mesh");
-        assert_eq!(first_in_old_swarm(&both, id(4), NOW), None);
+        assert_eq!(create_ingress_after_upgrade(&both, id(4), NOW), None);
     }
 
     #[test]
-    fn tasks_that_are_told_to_end_keep_no_network() {
+    fn stopping_tasks_do_not_block_removal() {
         let on = |(desired, has_service): (TaskState, bool)| {
             let address =
                 Attachment { network: id(10), addresses: vec!["10.0.0.5/24".parse().unwrap()], aliases: Vec::new() };
@@ -338,31 +345,31 @@ mod tests {
     }
 
     #[test]
-    fn of_two_that_are_made_at_once_one_is_judged_again() {
+    fn concurrent_creations_conflict() {
         let before = empty();
         let [a, b] = [(10, "a"), (11, "b")].map(|(n, name)| create(&before, id(n), spec(name, &[]), NOW).unwrap());
         assert!(after(&after(&before, &a).unwrap(), &b).is_err());
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_networks_are_rejected() {
         let before = with(&empty(), 10, spec("a", &["10.1.0.0/16"]));
-        let refused = |spec| create(&before, id(11), spec, NOW).unwrap_err();
-        assert_eq!(refused(spec("a", &[])), Refusal::NameTaken { kind: Kind::Network, name: "a".into() });
+        let rejected = |spec| create(&before, id(11), spec, NOW).unwrap_err();
+        assert_eq!(rejected(spec("a", &[])), Rejection::NameTaken { kind: Kind::Network, name: "a".into() });
         let subnet = "10.1.2.0/24".parse().unwrap();
-        let taken = NoSubnet::Taken { subnet, of: "a".parse().unwrap() };
-        assert_eq!(refused(spec("b", &["10.1.2.0/24"])), Refusal::NoSubnet(taken));
+        let taken = SubnetError::Taken { subnet, of: "a".parse().unwrap() };
+        assert_eq!(rejected(spec("b", &["10.1.2.0/24"])), Rejection::NoSubnet(taken));
         let [subnet, other] = ["10.2.2.0/24", "10.2.0.0/16"].map(|subnet| subnet.parse().unwrap());
-        let twice = NoSubnet::Twice { subnet, other };
-        assert_eq!(refused(spec("b", &["10.2.0.0/16", "10.2.2.0/24"])), Refusal::NoSubnet(twice));
+        let twice = SubnetError::OverlapsRequested { subnet, other };
+        assert_eq!(rejected(spec("b", &["10.2.0.0/16", "10.2.2.0/24"])), Rejection::NoSubnet(twice));
         let before = state([Cluster { default_addr_pool: vec!["10.0.0.0/24".into()], ..cluster() }.into()]);
         let full = with(&before, 10, spec("a", &[]));
-        let none = NoSubnet::NoneLeft { pools: "10.0.0.0/24".into() };
-        assert_eq!(create(&full, id(11), spec("b", &[]), NOW).unwrap_err(), Refusal::NoSubnet(none));
+        let none = SubnetError::PoolsExhausted { pools: "10.0.0.0/24".into() };
+        assert_eq!(create(&full, id(11), spec("b", &[]), NOW).unwrap_err(), Rejection::NoSubnet(none));
     }
 
     #[test]
-    fn the_gateway_is_the_first_address_that_anybody_would_get() {
+    fn gateway_is_first_assignable_address() {
         let mut ranged = spec("a", &["10.1.0.0/24", "10.2.0.0/24", "fd91::/64"]);
         ranged.subnets[0].range = Some("10.1.0.128/25".parse().unwrap());
         ranged.subnets[1].reserved = [("printer".to_owned(), "10.2.0.1".parse().unwrap())].into();
@@ -371,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_comes_beside_ipv4_from_the_swarm_itself() {
+    fn ipv6_subnet_comes_from_unique_local_pool() {
         let six = |name| NetworkSpec { ipv6: true, ..spec(name, &[]) };
         let state = with(&with(&empty(), 10, six("a")), 11, six("b"));
         let nets: Vec<IpNet> = [10, 11].iter().map(|n| state.network(&id(*n)).unwrap().subnets[1].subnet).collect();

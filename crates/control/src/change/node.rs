@@ -1,7 +1,7 @@
 //! Nodes: their labels, whether they take tasks, who is a manager, and removal.
 
-use super::Refusal;
-use crate::Group;
+use super::Rejection;
+use crate::RaftGroup;
 use model::{Availability, Cluster, Node, NodeSpec, NodeState, Role, Timestamp, limits};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
 /// What a user wants of a node.
 #[derive(Debug, Clone)]
-pub struct Update {
+pub struct NodeUpdate {
     /// The version that the user saw.
     pub version: u64,
     /// All that the user says of it.
@@ -27,26 +27,26 @@ pub struct Update {
 pub fn update(
     state: &Snapshot,
     node: &Node,
-    wanted: Update,
-    group: Option<&Group>,
+    request: NodeUpdate,
+    group: Option<&RaftGroup>,
     now: Timestamp,
-) -> Result<Transaction, Refusal> {
-    let Update { version, spec } = wanted;
-    if !node.meta.is_known_at(version) {
-        return Err(Refusal::OutOfSequence);
+) -> Result<Transaction, Rejection> {
+    let NodeUpdate { version, spec } = request;
+    if !node.meta.is_current_at(version) {
+        return Err(Rejection::OutOfSequence);
     }
     let mut tx = Transaction::new(now);
     match (node.spec.role, spec.role) {
         (Role::Manager, Role::Worker) => check_demotion(state, node, group, &mut tx)?,
         (Role::Worker, Role::Manager) if !can_read_state(state, node) => {
-            return Err(Refusal::TooOldToManage(node.id.clone()));
+            return Err(Rejection::TooOldToManage(node.id.clone()));
         }
-        (Role::Worker, Role::Manager) => forget_former_manager(state, node, &mut tx),
+        (Role::Worker, Role::Manager) => invalidate_old_manager_certs(state, node, &mut tx),
         _ => {}
     }
-    let begins = spec.availability == Availability::Active && node.spec.availability != Availability::Active;
+    let becomes_active = spec.availability == Availability::Active && node.spec.availability != Availability::Active;
     let mut node = Node { spec, ..node.clone() };
-    if begins {
+    if becomes_active {
         node.status.takes_tasks_since = now;
     }
     tx.update(node);
@@ -55,18 +55,23 @@ pub fn update(
 
 /// Returns false if the node runs a release that could not decode the volume records in the state.
 pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
-    state.volumes().len() == 0 || node.description.is_none() || node.knows_volumes()
+    state.volumes().len() == 0 || node.description.is_none() || node.supports_volumes()
 }
 
 /// Refuses what would leave the swarm without a manager or a majority, and makes the transaction depend on what it saw: of two
 /// demotions at once the second is judged again.
-fn check_demotion(state: &Snapshot, node: &Node, group: Option<&Group>, tx: &mut Transaction) -> Result<(), Refusal> {
+fn check_demotion(
+    state: &Snapshot,
+    node: &Node,
+    group: Option<&RaftGroup>,
+    tx: &mut Transaction,
+) -> Result<(), Rejection> {
     let mut others = state.nodes().filter(|n| n.spec.role == Role::Manager && n.id != node.id).peekable();
     if others.peek().is_none() {
-        return Err(Refusal::LastManager);
+        return Err(Rejection::LastManager);
     }
     if group.is_some_and(|group| !group.can_lose(&node.id)) {
-        return Err(Refusal::QuorumLoss);
+        return Err(Rejection::QuorumLoss);
     }
     for other in others {
         tx.check(Check::Unchanged { id: (&other.id).into(), version: other.meta.version });
@@ -76,7 +81,7 @@ fn check_demotion(state: &Snapshot, node: &Node, group: Option<&Group>, tx: &mut
 
 /// A certificate that a node which becomes a manager may have from an earlier time as one opens no door; it gets a new one. A node that
 /// has not left the Raft group yet is the manager that it was.
-pub(crate) fn forget_former_manager(state: &Snapshot, node: &Node, tx: &mut Transaction) {
+pub(crate) fn invalidate_old_manager_certs(state: &Snapshot, node: &Node, tx: &mut Transaction) {
     let Some(cluster) = state.cluster().filter(|_| node.manager.is_none()) else { return };
     let mut cluster = Cluster::clone(cluster);
     cluster.security.certificates.promoted_after.insert(node.id.clone(), state.index());
@@ -91,33 +96,33 @@ pub fn remove(
     state: &Snapshot,
     node: &Node,
     force: bool,
-    group: Option<&Group>,
+    group: Option<&RaftGroup>,
     now: Timestamp,
-) -> Result<Transaction, Refusal> {
+) -> Result<Transaction, Rejection> {
     if node.spec.role == Role::Manager || group.is_some() {
-        return Err(Refusal::IsManager(node.id.clone()));
+        return Err(Rejection::IsManager(node.id.clone()));
     }
     if !force && node.status.state == NodeState::Ready {
-        return Err(Refusal::NotDown(node.id.clone()));
+        return Err(Rejection::NotDown(node.id.clone()));
     }
     let mut tx = Transaction::new(now);
     // Version and all: a node that came back or was promoted meanwhile is judged again.
     tx.remove(&node.id, node.meta.version);
     if let Some(cluster) = state.cluster() {
-        bar(cluster, node, &mut tx);
+        block_removed_node(cluster, node, &mut tx);
     }
     Ok(tx)
 }
 
 /// Its certificate opens no door any more, until it has expired.
-fn bar(cluster: &Arc<Cluster>, node: &Node, tx: &mut Transaction) {
+fn block_removed_node(cluster: &Arc<Cluster>, node: &Node, tx: &mut Transaction) {
     let now = tx.at;
     let mut cluster = Cluster::clone(cluster);
     cluster.removed_nodes.retain(|_, until| *until > now);
-    cluster.removed_nodes.insert(node.id.clone(), cluster.certificates_end_by(now).plus(CLOCK_SKEW));
+    cluster.removed_nodes.insert(node.id.clone(), cluster.certificates_expire_by(now).plus(CLOCK_SKEW));
     cluster.security.certificates.promoted_after.remove(&node.id);
     // It has the gossip key, which says nothing of who speaks, and those of the networks that it was on.
-    cluster.ask_for_new_keys();
+    cluster.request_key_rotation();
     while cluster.removed_nodes.len() > limits::REMOVED_NODES_MAX {
         let first = cluster.removed_nodes.iter().min_by_key(|(_, until)| **until).map(|(id, _)| id.clone());
         first.map(|id| cluster.removed_nodes.remove(&id));
@@ -148,41 +153,41 @@ mod tests {
         state(nodes.chain([cluster().into()]))
     }
 
-    fn group(voters: &[u64], reachable: &[u64]) -> Group {
+    fn group(voters: &[u64], reachable: &[u64]) -> RaftGroup {
         let ids = |of: &[u64]| of.iter().map(|n| id(*n)).collect();
-        Group { voters: ids(voters), reachable: ids(reachable) }
+        RaftGroup { voters: ids(voters), reachable: ids(reachable) }
     }
 
     fn changed(
         state: &Snapshot,
         n: u64,
-        group: Option<&Group>,
+        group: Option<&RaftGroup>,
         edit: impl FnOnce(&mut NodeSpec),
-    ) -> Result<Transaction, Refusal> {
+    ) -> Result<Transaction, Rejection> {
         let node = state.node(&id(n)).unwrap();
         let mut spec = node.spec.clone();
         edit(&mut spec);
-        update(state, node, Update { version: node.meta.version, spec }, group, NOW)
+        update(state, node, NodeUpdate { version: node.meta.version, spec }, group, NOW)
     }
 
     // Promise: manager-quorum
     #[test]
-    fn a_demotion_leaves_a_majority_and_of_two_at_once_one_is_late() {
+    fn demotion_keeps_quorum_and_conflicts_if_racing() {
         let swarm = swarm();
-        let demoted = |n, group: &Group| changed(&swarm, n, Some(group), |s| s.role = Role::Worker);
-        let cut = group(&[1, 2, 3], &[1, 3]);
-        assert_eq!(demoted(3, &cut), Err(Refusal::QuorumLoss));
-        assert!(demoted(2, &cut).is_ok(), "who is lost may go");
+        let demoted = |n, group: &RaftGroup| changed(&swarm, n, Some(group), |s| s.role = Role::Worker);
+        let partitioned = group(&[1, 2, 3], &[1, 3]);
+        assert_eq!(demoted(3, &partitioned), Err(Rejection::QuorumLoss));
+        assert!(demoted(2, &partitioned).is_ok(), "who is lost may go");
         let all = group(&[1, 2, 3], &[1, 2, 3]);
         let (two, three) = (demoted(2, &all).unwrap(), demoted(3, &all).unwrap());
         let swarm = after(&swarm, &two).unwrap();
         assert!(matches!(after(&swarm, &three), Err(Conflict::Changed { .. })));
         let alone = state([node(1, Role::Manager).into()]);
-        assert_eq!(changed(&alone, 1, None, |s| s.role = Role::Worker), Err(Refusal::LastManager));
+        assert_eq!(changed(&alone, 1, None, |s| s.role = Role::Worker), Err(Rejection::LastManager));
     }
 
     #[test]
-    fn who_becomes_a_manager_needs_a_new_certificate_unless_it_never_left_the_group() {
+    fn promotion_needs_new_cert_unless_still_in_raft() {
         let swarm = swarm();
         let promoted_after = |state: &Snapshot, n| {
             let promoted = after(state, &changed(state, n, None, |s| s.role = Role::Manager).unwrap()).unwrap();
@@ -194,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_takes_tasks_from_when_it_is_made_active() {
+    fn activation_records_schedulable_since() {
         let since = |state: &Snapshot| state.node(&id(4)).unwrap().status.takes_tasks_since;
         let swarm = swarm();
         let drained =
@@ -205,12 +210,17 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_is_not_removed_and_of_the_removed_so_many_are_remembered() {
+    fn removal_rejects_managers_and_bounds_blocklist() {
         let swarm = swarm();
-        let removed = |n, force, group: Option<&Group>| remove(&swarm, swarm.node(&id(n)).unwrap(), force, group, NOW);
-        assert_eq!(removed(3, true, None), Err(Refusal::IsManager(id(3))));
-        assert_eq!(removed(4, true, Some(&group(&[1, 4], &[1, 4]))), Err(Refusal::IsManager(id(4))), "it still votes");
-        assert_eq!(removed(4, false, None), Err(Refusal::NotDown(id(4))));
+        let removed =
+            |n, force, group: Option<&RaftGroup>| remove(&swarm, swarm.node(&id(n)).unwrap(), force, group, NOW);
+        assert_eq!(removed(3, true, None), Err(Rejection::IsManager(id(3))));
+        assert_eq!(
+            removed(4, true, Some(&group(&[1, 4], &[1, 4]))),
+            Err(Rejection::IsManager(id(4))),
+            "it still votes"
+        );
+        assert_eq!(removed(4, false, None), Err(Rejection::NotDown(id(4))));
         assert!(removed(4, true, None).is_ok());
 
         let mut full = Cluster::clone(swarm.cluster().unwrap());
@@ -220,9 +230,9 @@ mod tests {
         tx.update(full);
         let swarm = after(&swarm, &tx).unwrap();
         let tx = remove(&swarm, swarm.node(&id(4)).unwrap(), true, None, NOW).unwrap();
-        let barred = after(&swarm, &tx).unwrap().cluster().unwrap().removed_nodes.clone();
-        assert_eq!(barred.len(), limits::REMOVED_NODES_MAX);
-        let is_barred = |n| barred.contains_key(&id::<NodeId>(n));
-        assert!(is_barred(4) && !is_barred(100), "the one that ends first is forgotten");
+        let blocked = after(&swarm, &tx).unwrap().cluster().unwrap().removed_nodes.clone();
+        assert_eq!(blocked.len(), limits::REMOVED_NODES_MAX);
+        let is_blocked = |n| blocked.contains_key(&id::<NodeId>(n));
+        assert!(is_blocked(4) && !is_blocked(100), "the one that ends first is forgotten");
     }
 }

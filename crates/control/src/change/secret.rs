@@ -1,6 +1,6 @@
 //! Secrets and configs, which are changed by the same rules: made, given other labels or data, removed.
 
-use super::Refusal;
+use super::Rejection;
 use crate::certificate_use::{ParseCertificate, replacements};
 use model::{Data, Dependency, DependencySpec, Meta, Payload, STACK_LABEL, Timestamp, limits};
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 /// All secrets' and configs' data together, versions that are still in use included. Every manager holds them in memory, and a
 /// snapshot beyond 512 MiB would be taken by no manager and restored from no backup; this leaves room for all else. It is judged
 /// by what a manager knows, so that requests at the same moment may exceed it by a little.
-const DATA_BYTES_IN_ALL_MAX: usize = 128 << 20;
+const MAX_TOTAL_DATA_BYTES: usize = 128 << 20;
 
 /// What a user wants of one that is there.
 #[derive(Debug, Clone)]
-pub struct Update {
+pub struct SecretUpdate {
     /// The version that the user saw.
     pub version: u64,
     /// All its labels.
@@ -52,9 +52,9 @@ pub struct TooManyVersions {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the secrets and configs of the swarm hold {held} bytes, and can hold {} together: remove some that no service uses",
-    DATA_BYTES_IN_ALL_MAX
+    MAX_TOTAL_DATA_BYTES
 )]
-pub struct NoRoomForData {
+pub struct DataQuotaExceeded {
     /// Bytes that there are.
     pub held: usize,
 }
@@ -63,11 +63,11 @@ pub struct NoRoomForData {
 ///
 /// # Errors
 /// There is no room for its data, or its name is taken.
-pub fn create(state: &Snapshot, new: Dependency, data: Data, now: Timestamp) -> Result<Transaction, Refusal> {
-    check_room(state, &data)?;
-    let (kind, name) = called(&new);
+pub fn create(state: &Snapshot, new: Dependency, data: Data, now: Timestamp) -> Result<Transaction, Rejection> {
+    check_data_quota(state, &data)?;
+    let (kind, name) = kind_and_name(&new);
     if state.named(kind, &name).is_some() {
-        return Err(Refusal::NameTaken { kind, name });
+        return Err(Rejection::NameTaken { kind, name });
     }
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind, name });
@@ -80,27 +80,32 @@ pub fn create(state: &Snapshot, new: Dependency, data: Data, now: Timestamp) -> 
 ///
 /// # Errors
 /// Users have changed it since, or there is no room for another version.
-pub fn update(state: &Snapshot, old: &Dependency, wanted: Update, now: Timestamp) -> Result<Transaction, Refusal> {
-    let Update { version, labels, data } = wanted;
-    if !old.meta.is_known_at(version) {
-        return Err(Refusal::OutOfSequence);
+pub fn update(
+    state: &Snapshot,
+    old: &Dependency,
+    request: SecretUpdate,
+    now: Timestamp,
+) -> Result<Transaction, Rejection> {
+    let SecretUpdate { version, labels, data } = request;
+    if !old.meta.is_current_at(version) {
+        return Err(Rejection::OutOfSequence);
     }
     let mut tx = Transaction::new(now);
     let mut new = old.clone();
     new.spec.labels = labels;
-    let has = state.payload(&old.payload_id()).map(|p| &p.data);
-    if let Some(data) = data.filter(|data| has != Some(data)) {
+    let current = state.payload(&old.payload_id()).map(|p| &p.data);
+    if let Some(data) = data.filter(|data| current != Some(data)) {
         // Two stacks that call theirs the same must not overwrite each other's.
         let (before, after) = (old.spec.labels.get(STACK_LABEL), new.spec.labels.get(STACK_LABEL));
         if after.is_some() && before != after {
-            let (kind, name) = called(old);
-            return Err(Refusal::OfAnotherStack { kind, name, stack: before.cloned() });
+            let (kind, name) = kind_and_name(old);
+            return Err(Rejection::OwnedByAnotherStack { kind, name, stack: before.cloned() });
         }
         if state.payloads_of(&old.id).count() >= limits::DATA_VERSIONS_MAX {
-            let (kind, name) = called(old);
-            return Err(Refusal::TooManyVersions(TooManyVersions { kind, name }));
+            let (kind, name) = kind_and_name(old);
+            return Err(Rejection::TooManyVersions(TooManyVersions { kind, name }));
         }
-        check_room(state, &data)?;
+        check_data_quota(state, &data)?;
         new.data_version += 1;
         tx.create(Payload { id: new.payload_id(), meta: Meta::default(), data });
     }
@@ -113,12 +118,12 @@ pub fn update(state: &Snapshot, old: &Dependency, wanted: Update, now: Timestamp
 ///
 /// # Errors
 /// Services use it.
-pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Transaction, Refusal> {
+pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Transaction, Rejection> {
     let id = ObjectId::from(&old.id);
-    let services: Vec<String> = state.services_naming(&id).map(|s| s.spec.name.to_string()).collect();
+    let services: Vec<String> = state.services_referencing(&id).map(|s| s.spec.name.to_string()).collect();
     if !services.is_empty() {
-        let (kind, name) = called(old);
-        return Err(Refusal::InUse(InUse { kind, name, services, is_certificate: false }));
+        let (kind, name) = kind_and_name(old);
+        return Err(Rejection::InUse(InUse { kind, name, services, is_certificate: false }));
     }
     let mut tx = Transaction::new(now);
     tx.check(Check::Unreferenced { id: id.clone() });
@@ -137,11 +142,11 @@ pub fn keep_https(
     parse: ParseCertificate,
     now: Timestamp,
     mut tx: Transaction,
-) -> Result<Transaction, Refusal> {
+) -> Result<Transaction, Rejection> {
     let new = new.and_then(|data| parse(data.expose()));
     let others = replacements(state, old, new.as_ref(), parse, now).map_err(|services| {
-        let (kind, name) = called(old);
-        Refusal::InUse(InUse { kind, name, services, is_certificate: true })
+        let (kind, name) = kind_and_name(old);
+        Rejection::InUse(InUse { kind, name, services, is_certificate: true })
     })?;
     for other in others {
         // Two certificates for one host must not be removed concurrently.
@@ -150,14 +155,14 @@ pub fn keep_https(
     Ok(tx)
 }
 
-fn called(one: &Dependency) -> (Kind, String) {
-    (one.id.kind().into(), one.spec.name.to_string())
+fn kind_and_name(dependency: &Dependency) -> (Kind, String) {
+    (dependency.id.kind().into(), dependency.spec.name.to_string())
 }
 
-fn check_room(state: &Snapshot, data: &Data) -> Result<(), Refusal> {
+fn check_data_quota(state: &Snapshot, data: &Data) -> Result<(), Rejection> {
     let held: usize = state.payloads().map(|p| p.data.expose().len()).sum();
-    let fits = held.saturating_add(data.expose().len()) <= DATA_BYTES_IN_ALL_MAX;
-    if fits { Ok(()) } else { Err(Refusal::NoRoomForData(NoRoomForData { held })) }
+    let fits = held.saturating_add(data.expose().len()) <= MAX_TOTAL_DATA_BYTES;
+    if fits { Ok(()) } else { Err(Rejection::DataQuotaExceeded(DataQuotaExceeded { held })) }
 }
 
 // === impl InUse ===

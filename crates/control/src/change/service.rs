@@ -1,13 +1,13 @@
 //! Services: made, updated, taken back, removed, spread anew.
 
-use super::{Refusal, host_ip, names, network};
+use super::{Rejection, host_ip, names, network};
 use crate::routing;
-use crate::{after, endpoint, grants};
+use crate::{data_versions, depends_on, endpoint};
 use model::limits::GOSSIP_PORT;
 use model::{
-    CertificateOrder, Cluster, ContainerSpec, Grant, HostAccess, JobRun, Meta, PortConfig, Progress, Protocol,
-    PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceSpec, TaskSpec, Timestamp,
-    UpdateState, UpdateStatus,
+    CertificateOrder, Cluster, ContainerSpec, DependencyRef, HostAccess, JobRun, Meta, PortConfig, Protocol,
+    PublishMode, Rebalance, RegistryAuth, Service, ServiceId, ServiceName, ServiceProgress, ServiceSpec, TaskSpec,
+    Timestamp, UpdateState, UpdateStatus,
 };
 use seams::Rand;
 use std::collections::BTreeSet;
@@ -20,11 +20,11 @@ const MANUAL_ROLLBACK: &str = "manually requested rollback";
 /// Where nodes take SSH.
 const SSH: (Protocol, u16) = (Protocol::Tcp, 22);
 /// Where those take questions about names that have a name server of their own.
-const NAMES: (Protocol, u16) = (Protocol::Udp, 53);
+const DNS: (Protocol, u16) = (Protocol::Udp, 53);
 
 /// What a user wants of a service that is there.
 #[derive(Debug, Clone)]
-pub struct Update {
+pub struct ServiceUpdate {
     /// The version that the user saw.
     pub version: u64,
     /// All that the user says of it.
@@ -44,7 +44,7 @@ pub enum AuthFrom {
 
 /// A port that is to be published and that another service has, in SwarmKit's words.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("port '{port}' is already in use by service '{name}' ({service}) as {how}")]
+#[error("port '{port}' is already in use by service '{name}' ({service}) as {publish_mode}")]
 pub struct PortTaken {
     /// The port.
     pub port: u16,
@@ -53,28 +53,28 @@ pub struct PortTaken {
     /// Its id.
     pub service: ServiceId,
     /// How it has the port.
-    pub how: &'static str,
+    pub publish_mode: &'static str,
 }
 
 /// A name for a service that is given none.
-pub fn free_name(state: &Snapshot, dice: &dyn Rand) -> ServiceName {
+pub fn free_name(state: &Snapshot, rng: &dyn Rand) -> ServiceName {
     let taken = |name: &str| name.parse().is_ok_and(|name| state.service_named(&name).is_some());
-    names::generate(dice, taken).parse().expect("two joined words are a service's name")
+    names::generate(rng, taken).parse().expect("two joined words are a service's name")
 }
 
 /// Makes a service.
 ///
 /// # Errors
 /// It cannot have what it wants, or its name is taken.
-pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Result<Transaction, Refusal> {
+pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Result<Transaction, Rejection> {
     let name = spec.name.to_string();
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Service, name: name.clone() });
     check_ports(state, &id, &spec)?;
     host_ip::check_supported(state, &spec, None)?;
-    check_wants(state, &spec, &mut tx)?;
+    validate_spec(state, &spec, &mut tx)?;
     if state.service_named(&spec.name).is_some() {
-        return Err(Refusal::NameTaken { kind: Kind::Service, name });
+        return Err(Rejection::NameTaken { kind: Kind::Service, name });
     }
     let job = spec.mode.is_job().then_some(JobRun { iteration: 0, last_execution: now });
     let mut service = Service {
@@ -84,10 +84,10 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
         spec_version: 1,
         previous_spec: None,
         update_status: None,
-        progress: Progress { job, ..Progress::default() },
+        progress: ServiceProgress { job, ..ServiceProgress::default() },
         endpoint: Default::default(),
     };
-    after::begin(None, &mut service);
+    depends_on::defer_change(None, &mut service);
     tx.create(service);
     Ok(tx)
 }
@@ -96,10 +96,10 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
 ///
 /// # Errors
 /// Those of the spec before are to stay, and there was none.
-pub fn kept_auth(service: &Service, from: AuthFrom) -> Result<Option<RegistryAuth>, Refusal> {
+pub fn kept_auth(service: &Service, from: AuthFrom) -> Result<Option<RegistryAuth>, Rejection> {
     let spec = match from {
         AuthFrom::Spec => &service.spec,
-        AuthFrom::PreviousSpec => service.previous_spec.as_ref().ok_or(Refusal::NoPreviousAuth)?,
+        AuthFrom::PreviousSpec => service.previous_spec.as_ref().ok_or(Rejection::NoPreviousAuth)?,
     };
     Ok(spec.task.registry_auth().cloned())
 }
@@ -108,35 +108,40 @@ pub fn kept_auth(service: &Service, from: AuthFrom) -> Result<Option<RegistryAut
 ///
 /// # Errors
 /// It is not the user's to change so, or no more; or it cannot have what it wants.
-pub fn update(state: &Snapshot, service: &Service, wanted: Update, now: Timestamp) -> Result<Transaction, Refusal> {
-    let Update { version, spec, rollback } = wanted;
+pub fn update(
+    state: &Snapshot,
+    service: &Service,
+    request: ServiceUpdate,
+    now: Timestamp,
+) -> Result<Transaction, Rejection> {
+    let ServiceUpdate { version, spec, rollback } = request;
     if !spec.mode.is_same_kind(&service.spec.mode) {
-        return Err(Refusal::ModeChange);
+        return Err(Rejection::ModeChange);
     }
     if spec.name != service.spec.name {
-        return Err(Refusal::Rename);
+        return Err(Rejection::Rename);
     }
-    if !service.meta.is_known_at(version) {
-        return Err(Refusal::OutOfSequence);
+    if !service.meta.is_current_at(version) {
+        return Err(Rejection::OutOfSequence);
     }
     let mut spec = match (rollback, &service.previous_spec) {
         (false, _) => spec,
         (true, Some(previous)) => previous.clone(),
-        (true, None) => return Err(Refusal::NoPreviousSpec(service.id.clone())),
+        (true, None) => return Err(Rejection::NoPreviousSpec(service.id.clone())),
     };
-    service.earlier().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
+    service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
     let mut new = with_spec(service, spec);
     // Who takes up a paused update has changed nothing: what a rollback goes back to is still what was before it.
     let is_paused = service.current_update().is_some_and(|u| u.state == UpdateState::Paused);
-    if is_paused && is_same(&new.spec, &service.spec) {
+    if is_paused && is_same_ignoring_force(&new.spec, &service.spec) {
         new.previous_spec.clone_from(&service.previous_spec);
     }
     // Scaled while an update goes on, it is the same update.
-    let goes_on =
+    let is_in_progress =
         service.current_update().is_some_and(|u| matches!(u.state, UpdateState::Updating | UpdateState::Paused));
     if !rollback
-        && goes_on
+        && is_in_progress
         && has_same_tasks(&new.spec, &service.spec)
         && let Some(before) = &service.previous_spec
     {
@@ -144,7 +149,7 @@ pub fn update(state: &Snapshot, service: &Service, wanted: Update, now: Timestam
         new.previous_spec = Some(ServiceSpec { mode: mode.clone(), ..before.clone() });
     }
     // Newer data that comes with a change goes back with it: nothing ran with the one and not with the other.
-    if !rollback && is_given_data(service) {
+    if !rollback && is_rolling_out_data(service) {
         new.previous_spec.clone_from(&service.previous_spec);
     }
     // Every update of a job is another run of it. One with a schedule runs when that says so, and the control loops see to it.
@@ -153,21 +158,21 @@ pub fn update(state: &Snapshot, service: &Service, wanted: Update, now: Timestam
         new.progress.job = Some(JobRun { iteration, last_execution: now });
     }
     if rollback {
-        after::roll_back(&mut new);
+        depends_on::roll_back(&mut new);
         begin_rollback(&mut new, MANUAL_ROLLBACK.into(), now);
     } else {
-        after::begin(Some(service), &mut new);
+        depends_on::defer_change(Some(service), &mut new);
     }
-    give_up_ports(&mut new);
+    release_unused_ports(&mut new);
     let mut tx = Transaction::new(now);
     if new.spec.endpoint != service.spec.endpoint {
         check_ports(state, &new.id, &new.spec)?;
         host_ip::check_supported(state, &new.spec, Some(&service.spec))?;
     }
-    check_wants(state, &new.spec, &mut tx)?;
+    validate_spec(state, &new.spec, &mut tx)?;
     let is_forced = new.spec.task.force_update > service.spec.task.force_update;
     let cluster = state.cluster().filter(|_| is_forced);
-    if let Some(cluster) = cluster.and_then(|cluster| tried_anew(cluster, &new.spec)) {
+    if let Some(cluster) = cluster.and_then(|cluster| reset_failed_orders(cluster, &new.spec)) {
         tx.update(cluster);
     }
     tx.update(new);
@@ -175,15 +180,15 @@ pub fn update(state: &Snapshot, service: &Service, wanted: Update, now: Timestam
 }
 
 /// What nobody asks for any more is free at once: the next request may give it to another service.
-fn give_up_ports(service: &mut Service) {
-    let spec = service.present_spec();
+fn release_unused_ports(service: &mut Service) {
+    let spec = service.effective_spec();
     let allocated = spec.match_mesh_ports(&service.endpoint.ports).filter_map(|(_, allocated)| allocated);
-    let wanted: BTreeSet<_> = spec.mesh_ports().chain(allocated).filter_map(PortConfig::fixed).collect();
-    service.endpoint.ports.retain(|port| wanted.contains(&(port.protocol, port.published_port)));
+    let needed: BTreeSet<_> = spec.mesh_ports().chain(allocated).filter_map(PortConfig::fixed).collect();
+    service.endpoint.ports.retain(|port| needed.contains(&(port.protocol, port.published_port)));
 }
 
 /// What a user should know who gives a service a port that the nodes themselves may need.
-pub fn warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
+pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
     let has = |spec: &ServiceSpec, port: (Protocol, u16)| {
         let is_on_every_node =
             |p: &&PortConfig| p.host_ips.is_empty() || p.host_ips.iter().any(|ip| ip.is_unspecified());
@@ -192,42 +197,43 @@ pub fn warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<Strin
     let is_new = |port: (Protocol, u16)| has(spec, port) && !before.is_some_and(|before| has(before, port));
     let needed = [
         (SSH, "SSH to the node itself"),
-        (NAMES, "a node that asks a name server of its own, unless that is systemd-resolved"),
+        (DNS, "a node that asks a name server of its own, unless that is systemd-resolved"),
     ];
-    let told = needed.into_iter().filter(|(port, _)| is_new(*port)).map(|((_, number), what)| {
+    let warnings = needed.into_iter().filter(|(port, _)| is_new(*port)).map(|((_, number), traffic)| {
         let name = &spec.name;
         format!(
-            "from now on port {number} of every node leads to service {name}, also for {what}; another port, or \
+            "from now on port {number} of every node leads to service {name}, also for {traffic}; another port, or \
              mode=host, does not do that"
         )
     });
-    let told: Vec<String> = told.collect();
-    (!told.is_empty()).then(|| told.join("; "))
+    let warnings: Vec<String> = warnings.collect();
+    (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
 /// The cluster when somebody wants the failed orders for a service's hosts to be tried at once, as after a change of DNS. `None` when
 /// there are none.
-fn tried_anew(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
+fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
     let hosts: BTreeSet<String> =
         routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect();
-    let is_meant =
+    let should_reset =
         |host: &String, order: &CertificateOrder| order.failures > 0 && !order.is_limited && hosts.contains(host);
     let mut new = cluster.clone();
-    for (_, order) in new.acme.orders.iter_mut().filter(|(host, order)| is_meant(host, order)) {
+    for (_, order) in new.acme.orders.iter_mut().filter(|(host, order)| should_reset(host, order)) {
         *order = CertificateOrder { open: order.open.take(), ..CertificateOrder::default() };
     }
     (new.acme != cluster.acme).then_some(new)
 }
 
 /// Newer data of a secret or config is on its way to the tasks, and nothing else.
-fn is_given_data(service: &Service) -> bool {
-    let goes_on = service.current_update().is_none_or(|u| u.state == UpdateState::Updating);
-    let is_it = |before: &ServiceSpec| *before != service.spec && service.spec.is_same_but_data(before);
-    goes_on && service.previous_spec.as_ref().is_some_and(is_it)
+fn is_rolling_out_data(service: &Service) -> bool {
+    let is_in_progress = service.current_update().is_none_or(|u| u.state == UpdateState::Updating);
+    let differs_only_in_data =
+        |before: &ServiceSpec| *before != service.spec && service.spec.matches_ignoring_data_versions(before);
+    is_in_progress && service.previous_spec.as_ref().is_some_and(differs_only_in_data)
 }
 
 /// Nothing but `--force` is between them.
-fn is_same(spec: &ServiceSpec, old: &ServiceSpec) -> bool {
+fn is_same_ignoring_force(spec: &ServiceSpec, old: &ServiceSpec) -> bool {
     let mut forced = old.clone();
     Arc::make_mut(&mut forced.task).force_update = spec.task.force_update;
     *spec == forced
@@ -253,12 +259,12 @@ pub fn remove(id: &ServiceId, now: Timestamp) -> Transaction {
 ///
 /// # Errors
 /// They cannot.
-pub fn check_spread(service: &Service) -> Result<(), Refusal> {
+pub fn check_rebalance(service: &Service) -> Result<(), Rejection> {
     match service.spec.replicas() {
         Some(_) => Ok(()),
         None => {
             let (service, mode) = (service.spec.name.clone(), service.spec.mode.as_str());
-            Err(Refusal::NotReplicated { service, mode })
+            Err(Rejection::NotReplicated { service, mode })
         }
     }
 }
@@ -304,27 +310,27 @@ pub(crate) fn begin_rollback(service: &mut Service, message: String, now: Timest
 pub(crate) fn check_host_access<'a>(
     state: &'a Snapshot,
     spec: &ServiceSpec,
-) -> Result<Option<&'a Arc<Cluster>>, Refusal> {
-    let wanted = spec.task.container().map(|c| &c.host_access).filter(|h| **h != HostAccess::default());
-    let Some(wanted) = wanted else { return Ok(None) };
-    let cluster = state.cluster().ok_or(Refusal::NoCluster)?;
-    cluster.spec.policy.host.check(wanted).map_err(Refusal::HostAccess)?;
+) -> Result<Option<&'a Arc<Cluster>>, Rejection> {
+    let requested = spec.task.container().map(|c| &c.host_access).filter(|h| **h != HostAccess::default());
+    let Some(requested) = requested else { return Ok(None) };
+    let cluster = state.cluster().ok_or(Rejection::NoCluster)?;
+    cluster.spec.policy.host.check(requested).map_err(Rejection::HostAccess)?;
     Ok(Some(cluster))
 }
 
 // === What a spec wants ===
 
 /// Refuses a spec that wants what it cannot have, and makes the transaction depend on what lets it have the rest.
-fn check_wants(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> Result<(), Refusal> {
+fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> Result<(), Rejection> {
     check_networks(state, spec)?;
     let policy = state.cluster().map(|cluster| &cluster.spec.policy.routes);
-    if let Some(reserved) = policy.and_then(|policy| routing::reserved(spec, policy)) {
-        return Err(Refusal::HostReserved(reserved.clone()));
+    if let Some(reserved) = policy.and_then(|policy| routing::reserved_host(spec, policy)) {
+        return Err(Rejection::HostReserved(reserved.clone()));
     }
     if let Some(container) = spec.task.container() {
-        check_there(state, container)?;
+        check_dependencies_exist(state, container)?;
     }
-    grants::check_granted(tx, spec);
+    data_versions::check_references(tx, spec);
     if let Some(cluster) = check_host_access(state, spec)? {
         tx.check(Check::Unchanged { id: (&cluster.id).into(), version: cluster.meta.version });
     }
@@ -332,50 +338,50 @@ fn check_wants(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> Re
 }
 
 /// The networks that it is to be on are there, and all managers know what that means.
-fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Refusal> {
+fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
     if !spec.task.networks.is_empty() {
         network::check_managers(state)?;
     }
     for id in spec.task.swarm_networks() {
         match state.network(id) {
-            None => return Err(Refusal::NotThere { kind: Kind::Network, names: vec![id.to_string()] }),
-            Some(network) if network.spec.ingress => return Err(Refusal::IngressNamed(network.spec.name.clone())),
+            None => return Err(Rejection::NotFound { kind: Kind::Network, names: vec![id.to_string()] }),
+            Some(network) if network.spec.ingress => return Err(Rejection::ExplicitIngress(network.spec.name.clone())),
             Some(_) => {}
         }
     }
-    if spec.is_open_to_nodes() && endpoint::ingress(state).is_none() { Err(Refusal::NoIngress) } else { Ok(()) }
+    if spec.is_exposed_via_ingress() && endpoint::ingress(state).is_none() { Err(Rejection::NoIngress) } else { Ok(()) }
 }
 
 /// No other service has a port that this one is to publish. Several can have one on the nodes of their tasks: the scheduler keeps
 /// these apart. Of two that come at once, the control loops give the port to one.
-fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(), Refusal> {
+fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
     let named = spec.endpoint.iter().flat_map(|e| &e.ports).filter(|p| p.published_port != 0);
-    let wanted: Vec<&PortConfig> = named.collect();
-    let modes: BTreeSet<_> = wanted.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect();
+    let requested: Vec<&PortConfig> = named.collect();
+    let modes: BTreeSet<_> = requested.iter().map(|p| (p.protocol, p.published_port, p.mode)).collect();
     let clashes = |other: &&PortConfig| {
-        let is_wanted = |mode| modes.contains(&(other.protocol, other.published_port, mode));
-        is_wanted(PublishMode::Ingress) || other.mode == PublishMode::Ingress && is_wanted(PublishMode::Host)
+        let is_requested = |mode| modes.contains(&(other.protocol, other.published_port, mode));
+        is_requested(PublishMode::Ingress) || other.mode == PublishMode::Ingress && is_requested(PublishMode::Host)
     };
-    if let Some(port) = wanted.iter().find(|port| port.mode == PublishMode::Ingress && is_of_swarm(state, port)) {
-        return Err(Refusal::PortOfSwarm(port.published_port));
+    if let Some(port) = requested.iter().find(|port| port.mode == PublishMode::Ingress && is_swarm_port(state, port)) {
+        return Err(Rejection::PortReserved(port.published_port));
     }
-    for other in state.services().filter(|s| !wanted.is_empty() && s.id != *id) {
-        let specs = [&other.spec, other.present_spec()].into_iter().flat_map(|spec| &spec.endpoint);
+    for other in state.services().filter(|s| !requested.is_empty() && s.id != *id) {
+        let specs = [&other.spec, other.effective_spec()].into_iter().flat_map(|spec| &spec.endpoint);
         let mut has = specs.flat_map(|e| &e.ports).chain(&other.endpoint.ports);
         if let Some(port) = has.find(clashes) {
             let (name, service) = (other.spec.name.clone(), other.id.clone());
-            let how = match port.mode {
+            let publish_mode = match port.mode {
                 PublishMode::Ingress => "an ingress port",
                 PublishMode::Host => "a host-published port",
             };
-            return Err(Refusal::PortTaken(PortTaken { port: port.published_port, name, service, how }));
+            return Err(Rejection::PortTaken(PortTaken { port: port.published_port, name, service, publish_mode }));
         }
     }
     Ok(())
 }
 
 /// Nodes speak to each other on this port: on every node it would lead to containers.
-fn is_of_swarm(state: &Snapshot, port: &PortConfig) -> bool {
+fn is_swarm_port(state: &Snapshot, port: &PortConfig) -> bool {
     let number = port.published_port;
     match port.protocol {
         Protocol::Tcp => {
@@ -391,13 +397,13 @@ fn is_of_swarm(state: &Snapshot, port: &PortConfig) -> bool {
 }
 
 /// What a container is to be given is there, under the names that it says.
-fn check_there(state: &Snapshot, container: &ContainerSpec) -> Result<(), Refusal> {
-    let is_missing = |g: &Grant<'_>| state.dependency(&g.of).is_none_or(|d| d.spec.name != *g.name);
-    let missing: Vec<Grant<'_>> = container.grants().filter(is_missing).collect();
+fn check_dependencies_exist(state: &Snapshot, container: &ContainerSpec) -> Result<(), Rejection> {
+    let is_missing = |g: &DependencyRef<'_>| state.dependency(&g.id).is_none_or(|d| d.spec.name != *g.name);
+    let missing: Vec<DependencyRef<'_>> = container.dependency_refs().filter(is_missing).collect();
     // Docker's clients are told of one kind at a time.
-    let Some(kind) = missing.first().map(|g| g.of.kind()) else { return Ok(()) };
-    let names = missing.iter().filter(|g| g.of.kind() == kind).map(|g| g.name.to_string()).collect();
-    Err(Refusal::NotThere { kind: kind.into(), names })
+    let Some(kind) = missing.first().map(|g| g.id.kind()) else { return Ok(()) };
+    let names = missing.iter().filter(|g| g.id.kind() == kind).map(|g| g.name.to_string()).collect();
+    Err(Rejection::NotFound { kind: kind.into(), names })
 }
 
 #[cfg(test)]
@@ -406,8 +412,8 @@ mod tests {
     use super::*;
     use model::testing::{self, cluster, id};
     use model::{
-        EndpointMode, EndpointSpec, FileMode, FileTarget, Given, HostAccessDenied, Mode, Network, NetworkSpec, Secret,
-        SecretReference, TaskSpec, Until,
+        DataSelection, DependencyCondition, EndpointMode, EndpointSpec, FileMode, FileTarget, HostAccessDenied, Mode,
+        Network, NetworkSpec, Secret, SecretReference, TaskSpec,
     };
     use store::Conflict;
 
@@ -423,11 +429,11 @@ mod tests {
     }
 
     /// What wants a secret under a name, and to be privileged.
-    fn demanding(secret_name: &str) -> ContainerSpec {
+    fn privileged_with_secret(secret_name: &str) -> ContainerSpec {
         let target = FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT };
         let (secret_id, secret_name) = (id(7), secret_name.parse().unwrap());
         ContainerSpec {
-            secrets: vec![SecretReference { secret_id, secret_name, target, given: Given::default() }],
+            secrets: vec![SecretReference { secret_id, secret_name, target, given: DataSelection::default() }],
             host_access: HostAccess { privileged: true, ..HostAccess::default() },
             ..ContainerSpec::default()
         }
@@ -440,23 +446,26 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_only_what_is_there_and_what_it_may_have() {
-        let not_there = |name: &str| Err(Refusal::NotThere { kind: Kind::Secret, names: vec![name.to_owned()] });
+    fn create_validates_references_and_policy() {
+        let not_found = |name: &str| Err(Rejection::NotFound { kind: Kind::Secret, names: vec![name.to_owned()] });
         let closed = state([cluster().into(), secret().into()]);
         let open = state([open_cluster().into(), secret().into()]);
-        let made = |state: &Snapshot, container| create(state, id(9), spec("web", container), NOW).map(drop);
-        assert_eq!(made(&state([open_cluster().into()]), demanding("key")), not_there("key"));
-        assert_eq!(made(&open, demanding("other")), not_there("other"), "a name goes with its secret");
-        assert_eq!(made(&closed, demanding("key")), Err(Refusal::HostAccess(HostAccessDenied::Privileged)));
-        assert_eq!(made(&state([secret().into()]), demanding("key")), Err(Refusal::NoCluster));
-        assert_eq!(made(&open, demanding("key")), Ok(()));
-        assert_eq!(made(&Snapshot::default(), ContainerSpec::default()), Ok(()));
+        let created = |state: &Snapshot, container| create(state, id(9), spec("web", container), NOW).map(drop);
+        assert_eq!(created(&state([open_cluster().into()]), privileged_with_secret("key")), not_found("key"));
+        assert_eq!(created(&open, privileged_with_secret("other")), not_found("other"), "a name goes with its secret");
+        assert_eq!(
+            created(&closed, privileged_with_secret("key")),
+            Err(Rejection::HostAccess(HostAccessDenied::Privileged))
+        );
+        assert_eq!(created(&state([secret().into()]), privileged_with_secret("key")), Err(Rejection::NoCluster));
+        assert_eq!(created(&open, privileged_with_secret("key")), Ok(()));
+        assert_eq!(created(&Snapshot::default(), ContainerSpec::default()), Ok(()));
     }
 
     #[test]
-    fn what_lets_a_service_have_what_it_wants_must_still_hold_at_the_log() {
+    fn create_rechecks_preconditions_at_commit() {
         let open = state([open_cluster().into(), secret().into()]);
-        let tx = create(&open, id(9), spec("web", demanding("key")), NOW).unwrap();
+        let tx = create(&open, id(9), spec("web", privileged_with_secret("key")), NOW).unwrap();
         assert!(after(&open, &tx).is_ok());
         let mut closing = Transaction::new(NOW);
         closing.update(Cluster { spec: Default::default(), ..Cluster::clone(open.cluster().unwrap()) });
@@ -468,8 +477,8 @@ mod tests {
         let taken = state([open_cluster().into(), secret().into()]);
         let taken = after(&taken, &create(&taken, id(8), spec("web", ContainerSpec::default()), NOW).unwrap()).unwrap();
         assert!(matches!(after(&taken, &tx), Err(Conflict::NameTaken { .. })));
-        let refused = create(&taken, id(9), spec("web", demanding("key")), NOW);
-        assert_eq!(refused, Err(Refusal::NameTaken { kind: Kind::Service, name: "web".into() }));
+        let rejected = create(&taken, id(9), spec("web", privileged_with_secret("key")), NOW);
+        assert_eq!(rejected, Err(Rejection::NameTaken { kind: Kind::Service, name: "web".into() }));
     }
 
     fn publishing(name: &str, published: &[u16]) -> ServiceSpec {
@@ -479,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_a_service_gives_up_is_free_at_once() {
+    fn released_port_is_free_immediately() {
         let ingress = Network {
             spec: NetworkSpec { ingress: true, ..testing::network("ingress").spec },
             ..testing::network("ingress")
@@ -487,23 +496,23 @@ mod tests {
         let mut web = Service { spec: publishing("web", &[80, 81]), ..testing::service("web") };
         web.endpoint.ports = web.spec.mesh_ports().cloned().collect();
         let before = state([ingress.into(), web.into()]);
-        let made = |state: &Snapshot| create(state, id(9), publishing("proxy", &[80]), NOW).map(drop);
-        assert!(matches!(made(&before), Err(Refusal::PortTaken(_))));
+        let created = |state: &Snapshot| create(state, id(9), publishing("proxy", &[80]), NOW).map(drop);
+        assert!(matches!(created(&before), Err(Rejection::PortTaken(_))));
         let web = before.service_named(&"web".parse().unwrap()).unwrap();
-        let wanted = Update { version: web.meta.version, spec: publishing("web", &[81]), rollback: false };
-        let now = after(&before, &update(&before, web, wanted, NOW).unwrap()).unwrap();
-        assert_eq!(made(&now), Ok(()));
+        let request = ServiceUpdate { version: web.meta.version, spec: publishing("web", &[81]), rollback: false };
+        let now = after(&before, &update(&before, web, request, NOW).unwrap()).unwrap();
+        assert_eq!(created(&now), Ok(()));
         assert_eq!(now.service(&web.id).unwrap().endpoint.ports, [testing::port(81)], "the other one stays open");
     }
 
     #[test]
-    fn only_what_starts_something_waits_for_others() {
+    fn closing_ports_does_not_wait_for_dependencies() {
         let mut before = Service { spec: publishing("web", &[80, 81]), ..testing::service("web") };
-        before.spec.after = [("db".parse().unwrap(), Until::Running)].into();
+        before.spec.after = [("db".parse().unwrap(), DependencyCondition::Running)].into();
         let waits = |edit: fn(&mut ServiceSpec)| {
             let mut new = before.clone();
             edit(&mut new.spec);
-            after::begin(Some(&before), &mut new);
+            depends_on::defer_change(Some(&before), &mut new);
             new.progress.waits.is_some()
         };
         assert!(!waits(|spec| spec.endpoint = None));
@@ -514,47 +523,49 @@ mod tests {
         // Who waits already gives up what others may want.
         let mut waiting = before.clone();
         Arc::make_mut(&mut waiting.spec.task).force_update = 1;
-        after::begin(Some(&before), &mut waiting);
+        depends_on::defer_change(Some(&before), &mut waiting);
         let mut now = waiting.clone();
         now.spec.endpoint = publishing("web", &[81]).endpoint;
-        after::begin(Some(&waiting), &mut now);
-        assert_eq!(now.present_spec().mesh_ports().collect::<Vec<_>>(), [&testing::port(81)]);
-        assert_eq!(now.present_spec().task, before.spec.task);
+        depends_on::defer_change(Some(&waiting), &mut now);
+        assert_eq!(now.effective_spec().mesh_ports().collect::<Vec<_>>(), [&testing::port(81)]);
+        assert_eq!(now.effective_spec().task, before.spec.task);
     }
 
     #[test]
-    fn who_takes_a_port_that_nodes_need_is_told_once() {
+    fn publishing_ssh_or_dns_port_warns_once() {
         let (with, without) = (publishing("git", &[22, 80]), publishing("git", &[2222]));
         let on_host = PortConfig { mode: PublishMode::Host, ..testing::port(22) };
         let endpoint = Some(EndpointSpec { mode: EndpointMode::Vip, ports: vec![on_host] });
         let on_host = ServiceSpec { endpoint, ..without.clone() };
-        assert!(warning(&with, None).unwrap().starts_with("from now on port 22 of every node leads to service git"));
-        assert!(warning(&with, Some(&on_host)).is_some());
+        assert!(
+            port_warning(&with, None).unwrap().starts_with("from now on port 22 of every node leads to service git")
+        );
+        assert!(port_warning(&with, Some(&on_host)).is_some());
         for (spec, before) in [(&with, Some(&with)), (&without, Some(&with)), (&on_host, None)] {
-            assert_eq!(warning(spec, before), None);
+            assert_eq!(port_warning(spec, before), None);
         }
         let mut dns = publishing("dns", &[22, 53]);
-        assert!(!warning(&dns, None).unwrap().contains("port 53"), "names are asked for over UDP");
+        assert!(!port_warning(&dns, None).unwrap().contains("port 53"), "names are asked for over UDP");
         dns.endpoint.as_mut().unwrap().ports[1].protocol = Protocol::Udp;
-        let told = warning(&dns, None).unwrap();
-        assert!(told.contains("port 22 of every node") && told.contains("port 53 of every node"), "{told}");
-        assert!(warning(&dns, Some(&with)).unwrap().starts_with("from now on port 53"));
+        let warnings = port_warning(&dns, None).unwrap();
+        assert!(warnings.contains("port 22 of every node") && warnings.contains("port 53 of every node"), "{warnings}");
+        assert!(port_warning(&dns, Some(&with)).unwrap().starts_with("from now on port 53"));
     }
 
     #[test]
-    fn who_scales_while_an_update_goes_on_can_still_go_back() {
+    fn scaling_during_update_keeps_rollback_target() {
         let with = |image: &str, auth: &str| {
             let registry_auth = Some(RegistryAuth(auth.into()));
             spec("web", ContainerSpec { image: image.into(), registry_auth, ..ContainerSpec::default() })
         };
         let step = |state: &Snapshot, spec, rollback| {
             let service = state.service(&id(9)).unwrap();
-            let wanted = Update { version: service.meta.version, spec, rollback };
-            after(state, &update(state, service, wanted, NOW).unwrap()).unwrap()
+            let request = ServiceUpdate { version: service.meta.version, spec, rollback };
+            after(state, &update(state, service, request, NOW).unwrap()).unwrap()
         };
         let nothing = Snapshot::default();
-        let made = after(&nothing, &create(&nothing, id(9), with("r.org/web:1", "old"), NOW).unwrap()).unwrap();
-        let under_way = |updated: Snapshot| {
+        let created = after(&nothing, &create(&nothing, id(9), with("r.org/web:1", "old"), NOW).unwrap()).unwrap();
+        let in_progress = |updated: Snapshot| {
             let mut service = Service::clone(updated.service(&id(9)).unwrap());
             begin_rollback(&mut service, String::new(), NOW);
             service.update_status.iter_mut().for_each(|status| status.state = UpdateState::Updating);
@@ -562,20 +573,20 @@ mod tests {
             tx.update(service);
             after(&updated, &tx).unwrap()
         };
-        let updating = under_way(step(&made, with("r.org/web:2", "new"), false));
+        let updating = in_progress(step(&created, with("r.org/web:2", "new"), false));
         let more = ServiceSpec { mode: Mode::Replicated { replicas: 5 }, ..with("r.org/web:2", "new") };
         let back = step(&step(&updating, more, false), with("r.org/web:2", "new"), true);
         let spec = &back.service(&id(9)).unwrap().spec;
-        assert_eq!((spec.task.origin(), spec.replicas()), ("r.org/web:1", Some(5)));
+        assert_eq!((spec.task.image_reference(), spec.replicas()), ("r.org/web:1", Some(5)));
         assert_eq!(spec.task.registry_auth().unwrap().0, "old", "the new one may be why the update failed");
         // An update that scales down itself, and is sent once more.
         let none = || ServiceSpec { mode: Mode::Replicated { replicas: 0 }, ..with("r.org/web:2", "new") };
-        let back = step(&step(&under_way(step(&made, none(), false)), none(), false), none(), true);
-        assert_eq!(back.service(&id(9)).unwrap().spec, made.service(&id(9)).unwrap().spec);
+        let back = step(&step(&in_progress(step(&created, none(), false)), none(), false), none(), true);
+        assert_eq!(back.service(&id(9)).unwrap().spec, created.service(&id(9)).unwrap().spec);
     }
 
     #[test]
-    fn an_update_is_refused_for_what_never_works_before_what_is_late() {
+    fn invalid_update_is_reported_before_stale_version() {
         let before = Snapshot::default();
         let before =
             after(&before, &create(&before, id(9), spec("web", ContainerSpec::default()), NOW).unwrap()).unwrap();
@@ -583,14 +594,14 @@ mod tests {
         let update = |version, rollback, edit: fn(&mut ServiceSpec)| {
             let mut spec = service.spec.clone();
             edit(&mut spec);
-            update(&before, service, Update { version, spec, rollback }, NOW).map(drop)
+            update(&before, service, ServiceUpdate { version, spec, rollback }, NOW).map(drop)
         };
         let late = service.meta.version + 1;
         let both = |s: &mut ServiceSpec| (s.mode, s.name) = (Mode::Global, "other".parse().unwrap());
-        assert_eq!(update(late, true, both), Err(Refusal::ModeChange));
-        assert_eq!(update(late, true, |s| s.name = "other".parse().unwrap()), Err(Refusal::Rename));
-        assert_eq!(update(late, true, |_| {}), Err(Refusal::OutOfSequence));
-        assert_eq!(update(late - 1, true, |_| {}), Err(Refusal::NoPreviousSpec(id(9))));
+        assert_eq!(update(late, true, both), Err(Rejection::ModeChange));
+        assert_eq!(update(late, true, |s| s.name = "other".parse().unwrap()), Err(Rejection::Rename));
+        assert_eq!(update(late, true, |_| {}), Err(Rejection::OutOfSequence));
+        assert_eq!(update(late - 1, true, |_| {}), Err(Rejection::NoPreviousSpec(id(9))));
         assert_eq!(update(late - 1, false, |_| {}), Ok(()));
     }
 }

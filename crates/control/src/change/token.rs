@@ -1,8 +1,8 @@
 //! Join tokens: `SWMTKN-1-<digest of the root>-<secret>`. Two stand as long as the swarm; others have an end, and of those only a
 //! digest is stored.
 
-use super::Refusal;
-use model::{Cluster, ExtraToken, Role, Timestamp, limits};
+use super::Rejection;
+use model::{Cluster, CustomJoinToken, Role, Timestamp, limits};
 use seams::{Rand, RandExt as _};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use store::Transaction;
 
 /// What a user wants of a token with an end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct New {
+pub struct NewToken {
     /// The role that it admits to.
     pub role: Role,
     /// For how long; `None` for ever.
@@ -29,24 +29,26 @@ pub struct New {
 pub fn create(
     cluster: &Cluster,
     id: &str,
-    wanted: &New,
+    request: &NewToken,
     now: Timestamp,
-    dice: &dyn Rand,
-) -> Result<(Transaction, String), Refusal> {
+    rng: &dyn Rand,
+) -> Result<(Transaction, String), Rejection> {
     let mut cluster = cluster.clone();
-    cluster.security.forget_old_tokens(now);
-    if cluster.security.tokens.values().filter(|token| !token.is_over(now)).count() >= limits::JOIN_TOKENS_MAX {
-        return Err(Refusal::TooManyTokens);
+    cluster.security.prune_tokens(now);
+    if cluster.security.tokens.values().filter(|token| !token.is_expired_or_used_up(now)).count()
+        >= limits::JOIN_TOKENS_MAX
+    {
+        return Err(Rejection::TooManyTokens);
     }
     let root_digest = root_digest(&cluster).to_owned();
-    let text = format!("SWMTKN-1-{root_digest}-{}", dice.id25());
-    let token = ExtraToken {
-        role: wanted.role,
+    let text = format!("SWMTKN-1-{root_digest}-{}", rng.id25());
+    let token = CustomJoinToken {
+        role: request.role,
         digest: Sha256::digest(text.as_bytes()).into(),
         created_at: now,
-        expires_at: wanted.ttl.map(|ttl| now.plus(ttl)),
-        uses_left: wanted.uses,
-        labels: wanted.labels.clone(),
+        expires_at: request.ttl.map(|ttl| now.plus(ttl)),
+        uses_left: request.uses,
+        labels: request.labels.clone(),
         root_digest,
     };
     cluster.security.tokens.insert(id.to_owned(), token);
@@ -58,7 +60,7 @@ pub fn create(
 /// Takes a token back: from now on it admits nobody. Nodes that it has admitted stay.
 pub fn revoke(cluster: &Cluster, id: &str, now: Timestamp) -> Transaction {
     let mut cluster = cluster.clone();
-    cluster.security.forget_old_tokens(now);
+    cluster.security.prune_tokens(now);
     cluster.security.tokens.remove(id);
     let mut tx = Transaction::new(now);
     tx.update(cluster);
@@ -71,7 +73,7 @@ pub fn root_digest(cluster: &Cluster) -> &str {
 }
 
 /// Puts another secret into a standing token.
-pub(super) fn renew(token: &mut String, dice: &dyn Rand) {
+pub(super) fn rotate(token: &mut String, rng: &dyn Rand) {
     let head = token.rsplit_once('-').map_or("", |(head, _)| head);
-    *token = format!("{head}-{}", dice.id25());
+    *token = format!("{head}-{}", rng.id25());
 }

@@ -1,6 +1,6 @@
 //! Why a task found no node, in SwarmKit's words (manager/scheduler/filter.go, `Explain`).
 
-use crate::words::several;
+use crate::plural::pluralize;
 
 /// The filters, in the order in which they are asked; each node counts for the first that turns it away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,12 +49,12 @@ impl Filter {
     }
 
     /// True when the node would take the task, and lacks room for it: somebody can make some.
-    pub(crate) fn is_for_room(self) -> bool {
+    pub(crate) fn is_capacity(self) -> bool {
         matches!(self, Filter::Resources | Filter::HostPorts | Filter::MaxReplicas)
     }
 
-    fn words(self, nodes: usize) -> String {
-        let n = several(nodes, "node", "nodes");
+    fn message(self, nodes: usize) -> String {
+        let n = pluralize(nodes, "node", "nodes");
         match self {
             Filter::Ready => format!("{n} not available for new tasks"),
             Filter::Resources => format!("insufficient resources on {n}"),
@@ -80,7 +80,7 @@ pub(super) fn reasons(obstacles: impl Iterator<Item = Filter>) -> String {
         counts[obstacle as usize].0 += 1;
     }
     counts.sort_by_key(|(n, f)| (std::cmp::Reverse(*n), *f));
-    let reasons: Vec<String> = counts.into_iter().filter(|(n, _)| *n > 0).map(|(n, f)| f.words(n)).collect();
+    let reasons: Vec<String> = counts.into_iter().filter(|(n, _)| *n > 0).map(|(n, f)| f.message(n)).collect();
     reasons.join("; ")
 }
 
@@ -90,9 +90,9 @@ mod tests {
 
     // Promise: L9
     #[test]
-    fn the_words_are_swarmkits() {
+    fn messages_match_swarmkit() {
         use Filter::{Constraints, HostPorts, MaxReplicas, Platform, Plugins, Ready, Resources};
-        for (obstacles, words) in [
+        for (obstacles, expected) in [
             (vec![], "no suitable node"),
             (vec![Ready], "no suitable node (1 node not available for new tasks)"),
             (vec![Resources, Resources], "no suitable node (insufficient resources on 2 nodes)"),
@@ -113,7 +113,7 @@ mod tests {
                 "no suitable node (missing plugin on 2 nodes; scheduling constraints not satisfied on 2 nodes)",
             ),
         ] {
-            assert_eq!(explain(obstacles.into_iter()), words);
+            assert_eq!(explain(obstacles.into_iter()), expected);
         }
         assert_eq!(reasons([Constraints].into_iter()), "scheduling constraints not satisfied on 1 node");
         assert!(Filter::ALL.into_iter().enumerate().all(|(i, f)| f as usize == i), "they are counted by their number");

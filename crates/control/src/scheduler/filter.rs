@@ -1,7 +1,7 @@
 //! The filters: whether a node can take a task (SwarmKit manager/scheduler/filter.go, in the order of its pipeline).
 
-use super::request::{Request, Spread};
-use super::{Filter, Held};
+use super::request::{TaskDistribution, TaskRequirements};
+use super::{Filter, HeldResources};
 use model::{GenericRequest, GenericResource, Node, NodeUsage, Resources};
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(super) struct NodeView {
 impl NodeView {
     /// What is not reserved; a node that has not described itself has nothing.
     pub(super) fn free(&self) -> Resources {
-        self.usage.left_of(self.node.description.as_ref().map(|d| d.resources).unwrap_or_default())
+        self.usage.remaining(self.node.description.as_ref().map(|d| d.resources).unwrap_or_default())
     }
 }
 
@@ -28,16 +28,16 @@ impl NodeView {
 /// there; it was taken out of the view.
 pub(super) fn first_obstacle(
     node: &NodeView,
-    request: &Request<'_>,
-    spread: &Spread,
-    held: Option<&Held>,
+    request: &TaskRequirements<'_>,
+    spread: &TaskDistribution,
+    held: Option<&HeldResources>,
 ) -> Option<Filter> {
     let placement = request.placement;
     if !node.available {
         Some(Filter::Ready)
-    } else if !has_room(node, request, held) {
+    } else if !has_resources(node, request, held) {
         Some(Filter::Resources)
-    } else if missing_plugins(&node.node, request).next().is_some() || no_networks(&node.node, request).is_some() {
+    } else if missing_plugins(&node.node, request).next().is_some() || network_obstacle(&node.node, request).is_some() {
         Some(Filter::Plugins)
     } else if placement.is_some_and(|p| !p.is_met_by(&node.node)) {
         Some(Filter::Constraints)
@@ -53,18 +53,21 @@ pub(super) fn first_obstacle(
 }
 
 /// A task that reserves nothing fits a node that has nothing left.
-fn has_room(node: &NodeView, request: &Request<'_>, held: Option<&Held>) -> bool {
+fn has_resources(node: &NodeView, request: &TaskRequirements<'_>, held: Option<&HeldResources>) -> bool {
     let (free, needs) = (node.free(), needs(request, held));
     (needs.nano_cpus <= 0 || needs.nano_cpus <= free.nano_cpus)
         && (needs.memory_bytes <= 0 || needs.memory_bytes <= free.memory_bytes)
         && request.named.is_empty()
-        && request.generic.iter().all(|asked| asked.amount <= 0 || free_generic(node, &asked.kind) >= asked.amount)
+        && request
+            .generic
+            .iter()
+            .all(|requested| requested.amount <= 0 || free_generic(node, &requested.kind) >= requested.amount)
 }
 
 /// What the task needs on this node: nothing that it does not ask for, and no less than is held until it starts.
-pub(super) fn needs(request: &Request<'_>, held: Option<&Held>) -> Resources {
+pub(super) fn needs(request: &TaskRequirements<'_>, held: Option<&HeldResources>) -> Resources {
     let held = held.map(|h| h.holding.resources).unwrap_or_default();
-    let needed = |asks: i64, held: i64| if asks > 0 { asks.max(held) } else { 0 };
+    let needed = |reserved: i64, held: i64| if reserved > 0 { reserved.max(held) } else { 0 };
     Resources {
         nano_cpus: needed(request.reserved.nano_cpus, held.nano_cpus),
         memory_bytes: needed(request.reserved.memory_bytes, held.memory_bytes),
@@ -92,34 +95,34 @@ fn is_free_name(node: &NodeView, resource: &GenericResource) -> bool {
 
 /// The generic resources that a task is given on a node that fits it: the first free names, in the order in which the node
 /// has them.
-pub(super) fn claim(node: &NodeView, asked: &[GenericRequest]) -> Vec<GenericResource> {
+pub(super) fn claim(node: &NodeView, requested: &[GenericRequest]) -> Vec<GenericResource> {
     let has = node.node.description.as_ref().map_or(&[][..], |d| &d.generic);
-    let mut given = Vec::new();
-    for GenericRequest { kind, amount } in asked.iter().filter(|a| a.amount > 0) {
+    let mut claimed = Vec::new();
+    for GenericRequest { kind, amount } in requested.iter().filter(|a| a.amount > 0) {
         let mut of_kind = has.iter().filter(|g| g.kind() == kind).peekable();
         match of_kind.peek() {
             None => {}
             Some(GenericResource::Discrete { .. }) => {
-                given.push(GenericResource::Discrete { kind: kind.clone(), amount: *amount });
+                claimed.push(GenericResource::Discrete { kind: kind.clone(), amount: *amount });
             }
             Some(GenericResource::Named { .. }) => {
                 let count = usize::try_from(*amount).unwrap_or(usize::MAX);
-                given.extend(of_kind.filter(|g| is_free_name(node, g)).take(count).cloned());
+                claimed.extend(of_kind.filter(|g| is_free_name(node, g)).take(count).cloned());
             }
         }
     }
-    given
+    claimed
 }
 
 /// Why the task cannot be on its networks there.
-pub(super) fn no_networks<'a>(node: &'a Node, request: &Request<'_>) -> Option<&'a str> {
+pub(super) fn network_obstacle<'a>(node: &'a Node, request: &TaskRequirements<'_>) -> Option<&'a str> {
     node.description.as_ref().filter(|_| request.has_networks)?.no_networks.as_deref()
 }
 
 /// Plugins that the task needs and the node does not have, as (type, name).
 pub(super) fn missing_plugins<'a>(
     node: &'a Node,
-    request: &'a Request<'_>,
+    request: &'a TaskRequirements<'_>,
 ) -> impl Iterator<Item = (&'static str, &'a str)> {
     // A node that has not described itself is not asked.
     let plugins = node.description.as_ref().map(|d| &d.engine.plugins);
@@ -128,8 +131,8 @@ pub(super) fn missing_plugins<'a>(
             .is_none_or(|p| p.iter().any(|(k, n)| k == kind && (n == name || n.strip_suffix(":latest") == Some(name))))
     };
     // An engine that names no log driver at all is one that does not say.
-    let says_logs = plugins.is_some_and(|p| p.iter().any(|(kind, _)| kind == "Log"));
+    let reports_log_drivers = plugins.is_some_and(|p| p.iter().any(|(kind, _)| kind == "Log"));
     let volumes = request.volume_drivers.iter().map(|d| ("Volume", *d));
-    let logs = request.log_driver.into_iter().filter(move |_| says_logs).map(|d| ("Log", d));
+    let logs = request.log_driver.into_iter().filter(move |_| reports_log_drivers).map(|d| ("Log", d));
     volumes.chain(logs).filter(move |(kind, name)| !has(kind, name))
 }

@@ -1,14 +1,14 @@
 //! Why each node was turned away, with the numbers.
 
-use super::filter::{NodeView, free_generic, missing_plugins, needs, no_networks};
-use super::request::{Held, Request, Spread};
+use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obstacle};
+use super::request::{HeldResources, TaskDistribution, TaskRequirements};
 use super::{ClusterView, Filter};
-use crate::words::several;
+use crate::plural::pluralize;
 use model::{Availability, Constraint, Node, NodeId, NodeState, Platform, Protocol};
 
 /// A node that cannot take a task, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejection {
+pub struct NodeRejection {
     /// The node.
     pub node: NodeId,
     /// Its host name; empty when it has not said it.
@@ -26,20 +26,20 @@ impl ClusterView {
     /// predecessors still hold, and leave to it.
     pub fn rejections(
         &mut self,
-        request: &Request<'_>,
-        spread: &Spread,
+        request: &TaskRequirements<'_>,
+        spread: &TaskDistribution,
         only: Option<&NodeId>,
-        old: &[Held],
-    ) -> Vec<Rejection> {
+        old: &[HeldResources],
+    ) -> Vec<NodeRejection> {
         old.iter().for_each(|h| self.release(h));
-        let asked = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
-        let rejected = asked.filter_map(|i| {
+        let candidates = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
+        let rejected = candidates.filter_map(|i| {
             let view = &self.nodes()[i];
             let filter = self.obstacle_for_successor(i, request, spread, old)?;
             let held = old.iter().find(|h| h.node == view.node.id);
             let hostname = view.node.description.as_ref().map(|d| d.hostname.clone()).unwrap_or_default();
             let reason = reason(filter, view, request, spread, held);
-            Some(Rejection { node: view.node.id.clone(), hostname, filter, reason })
+            Some(NodeRejection { node: view.node.id.clone(), hostname, filter, reason })
         });
         let rejected = rejected.collect();
         old.iter().for_each(|h| self.hold(h));
@@ -49,29 +49,35 @@ impl ClusterView {
     /// True when a node, or the node `only`, could take the task if `old` were released.
     pub(crate) fn would_fit(
         &mut self,
-        request: &Request<'_>,
-        spread: &Spread,
+        request: &TaskRequirements<'_>,
+        spread: &TaskDistribution,
         only: Option<&NodeId>,
-        old: &[Held],
+        old: &[HeldResources],
     ) -> bool {
         old.iter().for_each(|h| self.release(h));
-        let mut asked = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
-        let fits = asked.any(|i| self.obstacle_for_successor(i, request, spread, old).is_none());
+        let mut candidates = (0..self.nodes().len()).filter(|i| only.is_none_or(|id| self.nodes()[*i].node.id == *id));
+        let fits = candidates.any(|i| self.obstacle_for_successor(i, request, spread, old).is_none());
         old.iter().for_each(|h| self.hold(h));
         fits
     }
 }
 
-fn reason(filter: Filter, view: &NodeView, request: &Request<'_>, spread: &Spread, held: Option<&Held>) -> String {
+fn reason(
+    filter: Filter,
+    view: &NodeView,
+    request: &TaskRequirements<'_>,
+    spread: &TaskDistribution,
+    held: Option<&HeldResources>,
+) -> String {
     let node = &view.node;
     match filter {
         Filter::Ready => unavailable(node),
-        Filter::Resources => short_of(view, request, held),
+        Filter::Resources => describe_shortage(view, request, held),
         Filter::Plugins => {
             let missing = missing_plugins(node, request)
                 .map(|(kind, name)| format!("{} driver {name} missing", kind.to_lowercase()));
-            let networks =
-                no_networks(node, request).map(|why| format!("it cannot have networks of the swarm, because {why}"));
+            let networks = network_obstacle(node, request)
+                .map(|cause| format!("it cannot have networks of the swarm, because {cause}"));
             missing.chain(networks).collect::<Vec<_>>().join(", ")
         }
         Filter::Constraints => {
@@ -81,18 +87,19 @@ fn reason(filter: Filter, view: &NodeView, request: &Request<'_>, spread: &Sprea
         }
         Filter::Platform => {
             let platforms = request.placement.map_or(&[][..], |p| &p.platforms);
-            let wanted: Vec<String> = platforms.iter().map(platform).collect();
+            let supported: Vec<String> = platforms.iter().map(platform).collect();
             let has = node.description.as_ref().map_or_else(|| "unknown".into(), |d| platform(&d.platform));
-            format!("platform {has}, the image exists for {}", wanted.join(", "))
+            format!("platform {has}, the image exists for {}", supported.join(", "))
         }
         Filter::HostPorts => {
             let taken = request.ports.iter().filter(|p| view.usage.has_port(p));
-            let taken: Vec<String> = taken.map(|(protocol, port)| format!("{port}/{}", word(*protocol))).collect();
+            let taken: Vec<String> =
+                taken.map(|(protocol, port)| format!("{port}/{}", protocol_name(*protocol))).collect();
             format!("port {} in use", taken.join(", "))
         }
         Filter::MaxReplicas => {
             let max = request.max_replicas().unwrap_or(0);
-            format!("runs {} of at most {}", spread.tasks_on(&node.id), several(max, "replica", "replicas"))
+            format!("runs {} of at most {}", spread.tasks_on(&node.id), pluralize(max, "replica", "replicas"))
         }
     }
 }
@@ -109,21 +116,21 @@ pub(crate) fn unavailable(node: &Node) -> String {
     }
 }
 
-fn short_of(view: &NodeView, request: &Request<'_>, held: Option<&Held>) -> String {
+fn describe_shortage(view: &NodeView, request: &TaskRequirements<'_>, held: Option<&HeldResources>) -> String {
     let (free, needs) = (view.free(), needs(request, held));
     let mut short = Vec::new();
     if needs.nano_cpus > free.nano_cpus && needs.nano_cpus > 0 {
-        let lacks = needs.nano_cpus.saturating_sub(free.nano_cpus.max(0));
-        short.push(format!("{} short of {}", cpus(lacks), cpus(needs.nano_cpus)));
+        let missing = needs.nano_cpus.saturating_sub(free.nano_cpus.max(0));
+        short.push(format!("{} short of {}", format_cpus(missing), format_cpus(needs.nano_cpus)));
     }
     if needs.memory_bytes > free.memory_bytes && needs.memory_bytes > 0 {
-        let lacks = needs.memory_bytes.saturating_sub(free.memory_bytes.max(0));
-        short.push(format!("{} short of {}", bytes(lacks), bytes(needs.memory_bytes)));
+        let missing = needs.memory_bytes.saturating_sub(free.memory_bytes.max(0));
+        short.push(format!("{} short of {}", format_bytes(missing), format_bytes(needs.memory_bytes)));
     }
-    for asked in request.generic {
-        let free = free_generic(view, &asked.kind).max(0);
-        if asked.amount > free {
-            short.push(format!("{} short of {} {}", asked.amount - free, asked.amount, asked.kind));
+    for requested in request.generic {
+        let free = free_generic(view, &requested.kind).max(0);
+        if requested.amount > free {
+            short.push(format!("{} short of {} {}", requested.amount - free, requested.amount, requested.kind));
         }
     }
     for named in request.named {
@@ -143,7 +150,7 @@ pub(crate) fn unmet(constraint: &Constraint, node: &Node) -> String {
         Some(label) => format!("label {label}"),
         None => key.to_owned(),
     };
-    match (constraint.found_on(node), constraint.is_equal()) {
+    match (constraint.value_on(node), constraint.is_equal()) {
         (None, _) => format!("nothing is known as {key}"),
         (Some(""), true) if label.is_some() => format!("{name}={value} missing"),
         (Some(""), true) => format!("{name} is not known, and not {value}"),
@@ -161,7 +168,7 @@ fn platform(platform: &Platform) -> String {
     }
 }
 
-fn word(protocol: Protocol) -> &'static str {
+fn protocol_name(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
@@ -170,14 +177,14 @@ fn word(protocol: Protocol) -> &'static str {
 }
 
 /// `0.5 CPU`, `2 CPUs`; at most three digits after the point, rounded up, so that nothing is short of nothing.
-fn cpus(nano: i64) -> String {
+fn format_cpus(nano: i64) -> String {
     let thousandths = nano.saturating_add(999_999) / 1_000_000;
     let unit = if thousandths > 1000 { "CPUs" } else { "CPU" };
     format!("{} {unit}", decimal(thousandths))
 }
 
 /// `512 MiB`, `1.5 GiB`.
-fn bytes(n: i64) -> String {
+fn format_bytes(n: i64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let power = (n.max(1).ilog2() / 10).min(5);
     let unit = 1_i64 << (10 * power);
@@ -195,9 +202,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_readable() {
+    fn amounts_are_formatted_with_units() {
         for (n, text) in [(512 << 20, "512 MiB"), (3 << 29, "1.5 GiB"), (1, "1 B"), (1025, "1.001 KiB"), (0, "0 B")] {
-            assert_eq!(bytes(n), text);
+            assert_eq!(format_bytes(n), text);
         }
         for (n, text) in [
             (500_000_000, "0.5 CPU"),
@@ -206,7 +213,7 @@ mod tests {
             (1, "0.001 CPU"),
             (1_250_000_000, "1.25 CPUs"),
         ] {
-            assert_eq!(cpus(n), text);
+            assert_eq!(format_cpus(n), text);
         }
     }
 }

@@ -1,14 +1,14 @@
 //! What tasks ask of a node, what those before them still hold, and how the tasks of a service lie.
 
 use model::{
-    GenericRequest, GenericResource, Holding, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, Task,
+    GenericRequest, GenericResource, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, SlotUsage, Task,
     TaskSpec, TaskState, Timestamp, limits,
 };
 use std::collections::BTreeMap;
 
 /// What each of several equal tasks asks of a node.
 #[derive(Debug, Clone)]
-pub struct Request<'a> {
+pub struct TaskRequirements<'a> {
     pub(super) reserved: Resources,
     pub(super) generic: &'a [GenericRequest],
     /// Asked for by name, which no node can give.
@@ -24,7 +24,7 @@ pub struct Request<'a> {
 
 /// How the tasks of one service lie, for ranking.
 #[derive(Debug, Clone, Default)]
-pub struct Spread {
+pub struct TaskDistribution {
     /// Its active tasks on each node.
     tasks: BTreeMap<NodeId, usize>,
     /// Recent failures of its present version on each node.
@@ -33,15 +33,15 @@ pub struct Spread {
 
 /// What the tasks of one slot that are being stopped still hold of one node.
 #[derive(Debug, Clone)]
-pub struct Held {
+pub struct HeldResources {
     /// Where.
     pub node: NodeId,
-    pub(super) holding: Holding,
+    pub(super) holding: SlotUsage,
 }
 
-// === impl Request ===
+// === impl TaskRequirements ===
 
-impl<'a> Request<'a> {
+impl<'a> TaskRequirements<'a> {
     /// What tasks of this spec with these host-mode ports ask.
     pub fn new(spec: &'a TaskSpec, host_ports: &'a [PortConfig]) -> Self {
         // A plugin needs no other: neither does it mount volumes of a driver, nor is there output of its own.
@@ -51,7 +51,7 @@ impl<'a> Request<'a> {
         let drivers = mounts.map(|m| m.volume_driver.as_str()).filter(|d| !d.is_empty() && *d != "local");
         let log_driver = container.and(spec.log_driver.as_ref()).map(|d| d.name.as_str());
         let reserved = spec.reservations();
-        Request {
+        TaskRequirements {
             reserved: Resources { nano_cpus: reserved.nano_cpus.max(0), memory_bytes: reserved.memory_bytes.max(0) },
             generic: spec.resources.as_ref().map_or(&[][..], |r| &r.generic),
             named: spec.resources.as_ref().map_or(&[][..], |r| &r.named),
@@ -76,12 +76,12 @@ impl<'a> Request<'a> {
     }
 
     /// What one such task holds of its node when it is given these generic resources.
-    pub(super) fn holding(&self, generic: &[GenericResource]) -> Holding {
-        let mut holding = Holding {
+    pub(super) fn holding(&self, generic: &[GenericResource]) -> SlotUsage {
+        let mut holding = SlotUsage {
             active: 1,
             resources: self.reserved,
             ports: self.ports.iter().copied().collect(),
-            ..Holding::default()
+            ..SlotUsage::default()
         };
         for resource in generic {
             match resource {
@@ -95,25 +95,28 @@ impl<'a> Request<'a> {
     }
 }
 
-// === impl Held ===
+// === impl HeldResources ===
 
-impl Held {
+impl HeldResources {
     /// What these tasks of one slot hold, for each node on which they hold something.
-    pub fn by<'a>(stopping: impl IntoIterator<Item = &'a Task>) -> Vec<Held> {
+    pub fn by<'a>(stopping: impl IntoIterator<Item = &'a Task>) -> Vec<HeldResources> {
         let mut nodes: BTreeMap<&NodeId, Vec<&Task>> = BTreeMap::new();
-        for task in stopping.into_iter().filter(|t| t.holds_its_node()) {
+        for task in stopping.into_iter().filter(|t| t.holds_resources()) {
             task.node_id.iter().for_each(|node| nodes.entry(node).or_default().push(task));
         }
-        nodes.into_iter().map(|(node, tasks)| Held { node: node.clone(), holding: Holding::of(tasks) }).collect()
+        nodes
+            .into_iter()
+            .map(|(node, tasks)| HeldResources { node: node.clone(), holding: SlotUsage::of(tasks) })
+            .collect()
     }
 }
 
-// === impl Spread ===
+// === impl TaskDistribution ===
 
-impl Spread {
+impl TaskDistribution {
     /// How these tasks of one service lie; failures count when they are of this version, and of the last five minutes.
-    pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>, spec_version: u64, now: Timestamp) -> Spread {
-        let mut spread = Spread::default();
+    pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>, spec_version: u64, now: Timestamp) -> TaskDistribution {
+        let mut spread = TaskDistribution::default();
         let mut unable = Vec::new();
         for task in tasks {
             let Some(node) = &task.node_id else { continue };
@@ -147,13 +150,13 @@ impl Spread {
     }
 
     /// Recent failures on the node, once they are many.
-    pub(crate) fn many_failures_on(&self, node: &NodeId) -> usize {
-        self.failures.get(node).copied().filter(|f| are_many(*f)).unwrap_or(0)
+    pub(crate) fn failure_penalty(&self, node: &NodeId) -> usize {
+        self.failures.get(node).copied().filter(|f| reaches_threshold(*f)).unwrap_or(0)
     }
 
     /// The nodes with many recent failures, and how many.
-    pub(super) fn many_failures(&self) -> impl Iterator<Item = (&NodeId, usize)> {
-        self.failures.iter().map(|(id, n)| (id, *n)).filter(|(_, n)| are_many(*n))
+    pub(super) fn failure_penalties(&self) -> impl Iterator<Item = (&NodeId, usize)> {
+        self.failures.iter().map(|(id, n)| (id, *n)).filter(|(_, n)| reaches_threshold(*n))
     }
 
     pub(crate) fn add(&mut self, node: &NodeId) {
@@ -174,7 +177,7 @@ fn never_started(task: &Task) -> bool {
     status.state == TaskState::Rejected || status.running_at.is_none() && has_no_exit_code
 }
 
-fn are_many(failures: usize) -> bool {
+fn reaches_threshold(failures: usize) -> bool {
     failures >= limits::NODE_FAILURES_MAX
 }
 

@@ -11,7 +11,7 @@ pub(super) struct Rank {
     /// Recent failures, once they are many. (SwarmKit compares them as soon as one of two nodes has many; that is the same
     /// order among nodes with many, and puts all others before them.)
     pub(super) failures: usize,
-    pub(super) of_service: usize,
+    pub(super) service_tasks: usize,
     pub(super) active: usize,
     pub(super) node: usize,
 }
@@ -22,14 +22,14 @@ pub(super) struct Leaf<'a> {
     /// What it has of each property over which tasks are spread, the outermost first.
     pub(super) values: Vec<&'a str>,
     /// Active tasks of the service on it. They count whether or not it can take another.
-    pub(super) of_service: usize,
+    pub(super) service_tasks: usize,
     /// Its rank, if it fits.
     pub(super) rank: Option<Rank>,
 }
 
 /// The nodes of one branch.
 #[derive(Debug)]
-pub(super) enum Tree {
+pub(super) enum DecisionTree {
     /// No preference is left: the best nodes first.
     Nodes(BinaryHeap<Reverse<Rank>>),
     /// A branch for each value.
@@ -37,22 +37,22 @@ pub(super) enum Tree {
         /// The branches that can take a task: whether the best node of each has many failures, how many tasks of the service are in
         /// it, that node, and which branch it is.
         order: BinaryHeap<Reverse<(bool, usize, Rank, usize)>>,
-        branches: Vec<Tree>,
+        branches: Vec<DecisionTree>,
     },
 }
 
-// === impl Tree ===
+// === impl DecisionTree ===
 
-impl Tree {
+impl DecisionTree {
     /// Arranges the nodes by so many levels of preferences.
-    pub(super) fn grow(leaves: Vec<Leaf<'_>>, levels: usize) -> Tree {
-        Tree::grow_from(leaves, 0, levels)
+    pub(super) fn build(leaves: Vec<Leaf<'_>>, levels: usize) -> DecisionTree {
+        DecisionTree::build_level(leaves, 0, levels)
     }
 
-    fn grow_from(leaves: Vec<Leaf<'_>>, level: usize, levels: usize) -> Tree {
+    fn build_level(leaves: Vec<Leaf<'_>>, level: usize, levels: usize) -> DecisionTree {
         if level == levels {
             let ranks: Vec<_> = leaves.into_iter().filter_map(|l| l.rank.map(Reverse)).collect();
-            return Tree::Nodes(ranks.into());
+            return DecisionTree::Nodes(ranks.into());
         }
         let mut values: BTreeMap<&str, Vec<Leaf<'_>>> = BTreeMap::new();
         for leaf in leaves {
@@ -60,33 +60,33 @@ impl Tree {
         }
         let (mut order, mut branches) = (Vec::new(), Vec::new());
         for leaves in values.into_values() {
-            let tasks = leaves.iter().map(|l| l.of_service).sum();
-            let branch = Tree::grow_from(leaves, level + 1, levels);
+            let tasks = leaves.iter().map(|l| l.service_tasks).sum();
+            let branch = DecisionTree::build_level(leaves, level + 1, levels);
             if let Some(best) = branch.best() {
                 order.push(Reverse((best.failures > 0, tasks, best, branches.len())));
                 branches.push(branch);
             }
         }
-        Tree::Fork { order: order.into(), branches }
+        DecisionTree::Fork { order: order.into(), branches }
     }
 
     /// The node that the next task goes to.
     pub(super) fn best(&self) -> Option<Rank> {
         match self {
-            Tree::Nodes(nodes) => nodes.peek().map(|Reverse(rank)| *rank),
-            Tree::Fork { order, .. } => order.peek().map(|Reverse((_, _, best, _))| *best),
+            DecisionTree::Nodes(nodes) => nodes.peek().map(|Reverse(rank)| *rank),
+            DecisionTree::Fork { order, .. } => order.peek().map(|Reverse((_, _, best, _))| *best),
         }
     }
 
     /// Gives the best node to `take`, which says how it ranks from then on, if it still fits. False when none is left.
     pub(super) fn take_best(&mut self, take: &mut impl FnMut(usize) -> Option<Rank>) -> bool {
         match self {
-            Tree::Nodes(nodes) => {
+            DecisionTree::Nodes(nodes) => {
                 let Some(Reverse(rank)) = nodes.pop() else { return false };
                 nodes.extend(take(rank.node).map(Reverse));
                 true
             }
-            Tree::Fork { order, branches } => {
+            DecisionTree::Fork { order, branches } => {
                 let Some(Reverse((_, tasks, _, i))) = order.pop() else { return false };
                 let taken = branches[i].take_best(take);
                 order.extend(branches[i].best().map(|best| Reverse((best.failures > 0, tasks + 1, best, i))));

@@ -1,9 +1,9 @@
 //! What the scheduler knows of the nodes.
 
 use super::filter::{NodeView, claim, first_obstacle};
-use super::request::{Held, Request, Spread};
-use super::tree::{Leaf, Rank, Tree};
-use super::{Filter, Seat};
+use super::request::{HeldResources, TaskDistribution, TaskRequirements};
+use super::tree::{DecisionTree, Leaf, Rank};
+use super::{Filter, NodeAssignment};
 use model::{GenericResource, Node, NodeId, NodeUsage, Preference};
 use std::sync::{Arc, LazyLock};
 use store::Snapshot;
@@ -16,7 +16,7 @@ pub struct ClusterView {
 }
 
 /// What nothing holds.
-static NOTHING: LazyLock<Arc<NodeUsage>> = LazyLock::new(Arc::default);
+static EMPTY_USAGE: LazyLock<Arc<NodeUsage>> = LazyLock::new(Arc::default);
 
 // === impl ClusterView ===
 
@@ -25,8 +25,8 @@ impl ClusterView {
     pub fn new(snapshot: &Snapshot) -> ClusterView {
         let view = |node: &Arc<Node>| NodeView {
             node: node.clone(),
-            available: node.takes_tasks(),
-            usage: snapshot.usage_of(&node.id).unwrap_or(&NOTHING).clone(),
+            available: node.is_schedulable(),
+            usage: snapshot.usage_of(&node.id).unwrap_or(&EMPTY_USAGE).clone(),
         };
         ClusterView { nodes: snapshot.nodes().map(view).collect() }
     }
@@ -50,7 +50,12 @@ impl ClusterView {
     }
 
     /// The first filter that turns the node away.
-    pub(super) fn first_obstacle(&self, i: usize, request: &Request<'_>, spread: &Spread) -> Option<Filter> {
+    pub(super) fn first_obstacle(
+        &self,
+        i: usize,
+        request: &TaskRequirements<'_>,
+        spread: &TaskDistribution,
+    ) -> Option<Filter> {
         first_obstacle(&self.nodes[i], request, spread, None)
     }
 
@@ -58,80 +63,96 @@ impl ClusterView {
     pub(super) fn obstacle_for_successor(
         &self,
         i: usize,
-        request: &Request<'_>,
-        spread: &Spread,
-        old: &[Held],
+        request: &TaskRequirements<'_>,
+        spread: &TaskDistribution,
+        old: &[HeldResources],
     ) -> Option<Filter> {
         let held = old.iter().find(|h| h.node == self.nodes[i].node.id);
         first_obstacle(&self.nodes[i], request, spread, held)
     }
 
-    pub(super) fn rank(&self, i: usize, spread: &Spread) -> Rank {
+    pub(super) fn rank(&self, i: usize, spread: &TaskDistribution) -> Rank {
         let id = &self.nodes[i].node.id;
-        self.rank_of(i, spread.many_failures_on(id), spread.tasks_on(id))
+        self.rank_of(i, spread.failure_penalty(id), spread.tasks_on(id))
     }
 
-    fn rank_of(&self, i: usize, failures: usize, of_service: usize) -> Rank {
-        Rank { failures, of_service, active: self.nodes[i].usage.active(), node: i }
+    fn rank_of(&self, i: usize, failures: usize, service_tasks: usize) -> Rank {
+        Rank { failures, service_tasks, active: self.nodes[i].usage.active(), node: i }
     }
 
     /// The nodes that fit, arranged by the preferences of the request.
-    pub(super) fn tree(&self, request: &Request<'_>, spread: &Spread, fits: impl Fn(&Self, usize) -> bool) -> Tree {
+    pub(super) fn tree(
+        &self,
+        request: &TaskRequirements<'_>,
+        spread: &TaskDistribution,
+        fits: impl Fn(&Self, usize) -> bool,
+    ) -> DecisionTree {
         let preferences = request.placement.map_or(&[][..], |p| &p.preferences);
         // Docker passes over a preference for anything but labels.
         let known = |p: &&Preference| self.nodes.first().is_some_and(|n| p.value_on(&n.node).is_some());
         let known: Vec<&Preference> = preferences.iter().filter(known).collect();
         // The service is on few of the nodes: these are looked up, not all nodes among them.
-        let mut lies = vec![(0, 0); self.nodes.len()];
+        let mut counts = vec![(0, 0); self.nodes.len()];
         let at = |id: &NodeId| self.index_of(id);
-        spread.tasks().for_each(|(id, n)| at(id).into_iter().for_each(|i| lies[i].0 = n));
-        spread.many_failures().for_each(|(id, n)| at(id).into_iter().for_each(|i| lies[i].1 = n));
-        let leaf = |(i, (of_service, failures)): (usize, (usize, usize))| {
-            let rank = fits(self, i).then(|| self.rank_of(i, failures, of_service));
+        spread.tasks().for_each(|(id, n)| at(id).into_iter().for_each(|i| counts[i].0 = n));
+        spread.failure_penalties().for_each(|(id, n)| at(id).into_iter().for_each(|i| counts[i].1 = n));
+        let leaf = |(i, (service_tasks, failures)): (usize, (usize, usize))| {
+            let rank = fits(self, i).then(|| self.rank_of(i, failures, service_tasks));
             let values = known.iter().map(|p| p.value_on(&self.nodes[i].node).unwrap_or_default()).collect();
-            (!known.is_empty() || rank.is_some()).then_some(Leaf { values, of_service, rank })
+            (!known.is_empty() || rank.is_some()).then_some(Leaf { values, service_tasks, rank })
         };
-        Tree::grow(lies.into_iter().enumerate().filter_map(leaf).collect(), known.len())
+        DecisionTree::build(counts.into_iter().enumerate().filter_map(leaf).collect(), known.len())
     }
 
     /// Notes that the node takes one such task.
-    pub(super) fn take(&mut self, i: usize, request: &Request<'_>, spread: &mut Spread) -> Seat {
+    pub(super) fn take(
+        &mut self,
+        i: usize,
+        request: &TaskRequirements<'_>,
+        spread: &mut TaskDistribution,
+    ) -> NodeAssignment {
         let view = &mut self.nodes[i];
         let generic = claim(view, request.generic);
         Arc::make_mut(&mut view.usage).add(&request.holding(&generic));
         spread.add(&view.node.id);
-        Seat { node: view.node.id.clone(), generic }
+        NodeAssignment { node: view.node.id.clone(), generic }
     }
 
     /// The same for a task that follows those that hold something, and shares it with them on the node where they are.
-    pub(super) fn take_shared(&mut self, i: usize, request: &Request<'_>, spread: &mut Spread, old: &[Held]) -> Seat {
+    pub(super) fn take_shared(
+        &mut self,
+        i: usize,
+        request: &TaskRequirements<'_>,
+        spread: &mut TaskDistribution,
+        old: &[HeldResources],
+    ) -> NodeAssignment {
         let view = &mut self.nodes[i];
         let Some(held) = old.iter().find(|h| h.node == view.node.id) else { return self.take(i, request, spread) };
         let generic: Vec<GenericResource> = claim(view, request.generic);
         let shared = request.holding(&generic).shared_with(held.holding.clone());
         Arc::make_mut(&mut view.usage).add(&shared);
         spread.add(&view.node.id);
-        Seat { node: view.node.id.clone(), generic }
+        NodeAssignment { node: view.node.id.clone(), generic }
     }
 
     /// Frees what is being stopped, for the one that comes after.
-    pub(super) fn release(&mut self, held: &Held) {
+    pub(super) fn release(&mut self, held: &HeldResources) {
         if let Some(i) = self.index_of(&held.node) {
             Arc::make_mut(&mut self.nodes[i].usage).subtract(&held.holding);
         }
     }
 
     /// Holds it again.
-    pub(super) fn hold(&mut self, held: &Held) {
+    pub(super) fn hold(&mut self, held: &HeldResources) {
         if let Some(i) = self.index_of(&held.node) {
             Arc::make_mut(&mut self.nodes[i].usage).add(&held.holding);
         }
     }
 
     /// A task on the node is no longer wanted. What it holds it holds until it is over.
-    pub fn relieve(&mut self, node: &NodeId) {
+    pub fn discount_task(&mut self, node: &NodeId) {
         if let Some(i) = self.index_of(node) {
-            Arc::make_mut(&mut self.nodes[i].usage).relieve();
+            Arc::make_mut(&mut self.nodes[i].usage).decrement_active();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Decides which node a task with pinned volumes may run on, and explains why a task has to wait.
 
 use super::observe::{Evidence, observe, on_node_loss, relocate};
-use super::pinned;
+use super::pinned_volumes;
 use model::{
     Availability, Mode, NodeId, NodeState, OnNodeLoss, Service, ServiceName, Task, TaskSpec, Volume, VolumeCopy,
     VolumeName,
@@ -11,32 +11,32 @@ use std::fmt;
 use store::Snapshot;
 
 /// The locations of volumes in a snapshot, plus the placements of the plan that is being made.
-pub(crate) struct Locator<'a> {
+pub(crate) struct VolumeLocator<'a> {
     snapshot: &'a Snapshot,
     volumes: BTreeMap<VolumeName, Volume>,
 }
 
 /// The nodes that a task's volumes allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum PlacementTarget {
     /// Any node.
     Any,
     /// Only the node of this volume.
-    Node(Location),
+    Node(VolumeLocation),
     /// No node, with the reason and the remedies.
     Blocked(String),
 }
 
-/// The outcome of [`Locator::decide`].
-pub(crate) struct Decision {
-    pub(crate) target: Target,
+/// The outcome of [`VolumeLocator::decide`].
+pub(crate) struct PlacementDecision {
+    pub(crate) target: PlacementTarget,
     /// The data that the task leaves behind if it runs on the target.
-    pub(crate) abandoned: Vec<Location>,
+    pub(crate) abandoned: Vec<VolumeLocation>,
 }
 
 /// The copy of a volume that a service uses or would use.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Location {
+pub(crate) struct VolumeLocation {
     pub(crate) volume: VolumeName,
     pub(crate) copy: VolumeCopy,
 }
@@ -52,11 +52,11 @@ enum Obstacle {
     NotReady,
 }
 
-// === impl Locator ===
+// === impl VolumeLocator ===
 
-impl<'a> Locator<'a> {
+impl<'a> VolumeLocator<'a> {
     pub(crate) fn new(snapshot: &'a Snapshot) -> Self {
-        Locator { snapshot, volumes: BTreeMap::new() }
+        VolumeLocator { snapshot, volumes: BTreeMap::new() }
     }
 
     pub(crate) fn volume(&mut self, name: &VolumeName) -> &mut Volume {
@@ -64,20 +64,20 @@ impl<'a> Locator<'a> {
     }
 
     /// Records a placement of this plan, so that other services with the same volumes follow it.
-    pub(crate) fn note_placed(&mut self, task: &Task, mode: &Mode) {
+    pub(crate) fn record_placement(&mut self, task: &Task, mode: &Mode) {
         let snapshot = self.snapshot;
-        pinned(task, mode).for_each(|name| relocate(snapshot, self.volume(&name), task));
+        pinned_volumes(task, mode).for_each(|name| relocate(snapshot, self.volume(&name), task));
     }
 
     /// The node with the current data of the service's first slot, if that is known.
-    pub(crate) fn home(&mut self, service: &Service) -> Option<NodeId> {
+    pub(crate) fn home_node(&mut self, service: &Service) -> Option<NodeId> {
         let name = &service.spec.name;
         service.local_mounts(1).find_map(|mount| Some(self.volume(&mount.name).copy_of(name)?.node.clone()))
     }
 
     /// Decides where a task of the service may run.
-    pub(crate) fn decide_task(&mut self, service: &Service, task: &Task) -> Decision {
-        self.decide(service, &task.spec, pinned(task, &service.spec.mode))
+    pub(crate) fn decide_task(&mut self, service: &Service, task: &Task) -> PlacementDecision {
+        self.decide(service, &task.spec, pinned_volumes(task, &service.spec.mode))
     }
 
     /// Decides where a task with this spec and these pinned volumes may run.
@@ -86,9 +86,9 @@ impl<'a> Locator<'a> {
         service: &Service,
         spec: &TaskSpec,
         volumes: impl Iterator<Item = VolumeName>,
-    ) -> Decision {
+    ) -> PlacementDecision {
         let (snapshot, name) = (self.snapshot, &service.spec.name);
-        let mut locations: Vec<Location> = volumes.filter_map(|volume| self.locate(name, spec, volume)).collect();
+        let mut locations: Vec<VolumeLocation> = volumes.filter_map(|volume| self.locate(name, spec, volume)).collect();
         // The data that the service has used before comes first.
         locations.sort_by_key(|location| !location.copy.services.contains(name));
         let target = match on_node_loss(snapshot, service) {
@@ -96,69 +96,87 @@ impl<'a> Locator<'a> {
             OnNodeLoss::StartEmpty => self.failover_target(name, spec, &locations),
         };
         match &target {
-            Target::Any => {}
-            Target::Node(chosen) => locations.retain(|location| location.copy.node != chosen.copy.node),
-            Target::Blocked(_) => locations.clear(),
+            PlacementTarget::Any => {}
+            PlacementTarget::Node(chosen) => locations.retain(|location| location.copy.node != chosen.copy.node),
+            PlacementTarget::Blocked(_) => locations.clear(),
         }
-        Decision { target, abandoned: locations }
+        PlacementDecision { target, abandoned: locations }
     }
 
     /// The service's own copy of the volume, or else the copy of another service, preferably one that it can reach.
-    pub(crate) fn locate(&mut self, service: &ServiceName, spec: &TaskSpec, name: VolumeName) -> Option<Location> {
+    pub(crate) fn locate(
+        &mut self,
+        service: &ServiceName,
+        spec: &TaskSpec,
+        name: VolumeName,
+    ) -> Option<VolumeLocation> {
         let snapshot = self.snapshot;
         let volume = &*self.volume(&name);
         let any_current = || volume.copies.iter().rfind(|copy| !copy.services.is_empty());
         let copy = volume.copy_of(service).or_else(|| reachable(snapshot, spec, volume)).or_else(any_current)?;
-        Some(Location { copy: copy.clone(), volume: name })
+        Some(VolumeLocation { copy: copy.clone(), volume: name })
     }
 
     /// The target of a service with `start-empty`.
-    fn failover_target(&mut self, service: &ServiceName, spec: &TaskSpec, locations: &[Location]) -> Target {
+    fn failover_target(
+        &mut self,
+        service: &ServiceName,
+        spec: &TaskSpec,
+        locations: &[VolumeLocation],
+    ) -> PlacementTarget {
         let snapshot = self.snapshot;
-        let obstacle_at = |location: &Location| obstacle(snapshot, spec, &location.copy);
+        let obstacle_at = |location: &VolumeLocation| obstacle(snapshot, spec, &location.copy);
         // Services that share a copy stay together, so one that waits for the node makes all of them wait.
         for location in locations {
             let Some(obstacle) = obstacle_at(location).filter(|o| o.is_node_loss()) else { continue };
             let waiting = waiting_services(snapshot, service, location);
             if !waiting.is_empty() {
-                return Target::Blocked(obstacle.explain(location, &waiting));
+                return PlacementTarget::Blocked(obstacle.explain(location, &waiting));
             }
         }
         let kept = locations.iter().find(|location| !obstacle_at(location).is_some_and(Obstacle::allows_failover));
         let joined = || {
-            locations.iter().find_map(|Location { volume, .. }| {
-                Some(Location { copy: reachable(snapshot, spec, self.volume(volume))?.clone(), volume: volume.clone() })
+            locations.iter().find_map(|VolumeLocation { volume, .. }| {
+                Some(VolumeLocation {
+                    copy: reachable(snapshot, spec, self.volume(volume))?.clone(),
+                    volume: volume.clone(),
+                })
             })
         };
         match kept.cloned().or_else(joined) {
-            None => Target::Any,
+            None => PlacementTarget::Any,
             Some(location) => match obstacle_at(&location) {
-                None => Target::Node(location),
-                Some(obstacle) => Target::Blocked(obstacle.explain(&location, &[])),
+                None => PlacementTarget::Node(location),
+                Some(obstacle) => PlacementTarget::Blocked(obstacle.explain(&location, &[])),
             },
         }
     }
 }
 
 /// The target of a service with `wait`.
-fn waiting_target(snapshot: &Snapshot, service: &ServiceName, spec: &TaskSpec, locations: &[Location]) -> Target {
-    let Some(first) = locations.first() else { return Target::Any };
+fn waiting_target(
+    snapshot: &Snapshot,
+    service: &ServiceName,
+    spec: &TaskSpec,
+    locations: &[VolumeLocation],
+) -> PlacementTarget {
+    let Some(first) = locations.first() else { return PlacementTarget::Any };
     let mut waiting = vec![service.clone()];
     if let Some(other) = locations.iter().find(|location| location.copy.node != first.copy.node) {
-        return Target::Blocked(format!(
+        return PlacementTarget::Blocked(format!(
             "{first}, but {other}; remove one of the mounts{}",
             start_empty_remedy(&waiting)
         ));
     }
-    let Some(obstacle) = obstacle(snapshot, spec, &first.copy) else { return Target::Node(first.clone()) };
+    let Some(obstacle) = obstacle(snapshot, spec, &first.copy) else { return PlacementTarget::Node(first.clone()) };
     if obstacle.is_node_loss() {
         waiting.extend(waiting_services(snapshot, service, first));
     }
-    Target::Blocked(obstacle.explain(first, &waiting))
+    PlacementTarget::Blocked(obstacle.explain(first, &waiting))
 }
 
 /// The other services that use the copy and wait for its node.
-fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &Location) -> Vec<ServiceName> {
+fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &VolumeLocation) -> Vec<ServiceName> {
     let waits = |service: &Service| {
         let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
         on_node_loss(snapshot, service) == OnNodeLoss::Wait && mounts.any(|m| m.per_slot || m.name == location.volume)
@@ -197,20 +215,20 @@ fn start_empty_remedy(services: &[ServiceName]) -> String {
     }
 }
 
-// === impl Location ===
+// === impl VolumeLocation ===
 
 /// The host name of the copy's node, or its id.
 pub(crate) fn host(copy: &VolumeCopy) -> &str {
     if copy.hostname.is_empty() { copy.node.as_str() } else { &copy.hostname }
 }
 
-impl fmt::Display for Location {
+impl fmt::Display for VolumeLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "volume {} is on node {}", self.volume, host(&self.copy))
     }
 }
 
-impl Location {
+impl VolumeLocation {
     /// The message for a task that the scheduler's filters keep off the volume's node.
     pub(crate) fn rejected(&self, reason: &str) -> String {
         format!(
@@ -233,7 +251,7 @@ impl Obstacle {
     }
 
     /// The status of the pending task. `waiting` are the services that would have to choose `start-empty`.
-    fn explain(self, location: &Location, waiting: &[ServiceName]) -> String {
+    fn explain(self, location: &VolumeLocation, waiting: &[ServiceName]) -> String {
         let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
         let (state, remedy) = match self {
             Obstacle::Removed => ("was removed from the swarm", "join that host again"),

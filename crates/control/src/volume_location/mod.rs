@@ -6,12 +6,12 @@
 mod locator;
 mod observe;
 
-pub(crate) use locator::{Decision, Location, Locator, Target, host};
+pub(crate) use locator::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, host};
 pub(crate) use observe::{Evidence, observe, on_node_loss};
 
 use model::{Mode, Task, VolumeName};
 
 /// The volumes that tie a task of a service in this mode to their node.
-pub(crate) fn pinned(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
+pub(crate) fn pinned_volumes(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
     task.local_mounts().filter(|mount| mount.is_pinned_in(mode)).map(|mount| mount.name)
 }

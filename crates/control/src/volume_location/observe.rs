@@ -1,7 +1,7 @@
 //! Derives the location of a volume from its record and from the tasks that mount it.
 
-use super::pinned;
-use crate::eligible::{away_since, is_away};
+use super::pinned_volumes;
+use crate::eligibility::{down_since, is_down};
 use model::{
     Availability, Meta, Node, NodeId, OnNodeLoss, Service, ServiceId, ServiceName, Task, TaskState, Timestamp, Volume,
     VolumeCopy, VolumeName,
@@ -31,10 +31,10 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
     let empty = || Volume { id: name.clone(), meta: Meta::default(), copies: Vec::new() };
     let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
     // A location is stored as soon as a task is starting. If that start fails, the copy has no data.
-    for task in snapshot.tasks_mounting(name).filter(|task| task.is_wanted() && failed_to_start(task)) {
+    for task in snapshot.tasks_mounting(name).filter(|task| task.should_run() && failed_to_start(task)) {
         volume.copies.retain(|copy| !is_first_user(task, copy));
     }
-    let may_start = |task: &Task| !task.status.state.is_terminal() && !is_away(node_of(snapshot, task));
+    let may_start = |task: &Task| !task.status.state.is_terminal() && !is_down(node_of(snapshot, task));
     let counts = |task: &Task| task.has_started() || evidence == Evidence::Assigned && may_start(task);
     let mut services: BTreeMap<&ServiceName, Vec<&Task>> = BTreeMap::new();
     let mut single_slot = BTreeMap::new();
@@ -46,7 +46,7 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
             Reverse((
                 t.has_started(),
                 t.job_iteration,
-                t.is_wanted(),
+                t.should_run(),
                 Reverse(t.slot),
                 t.spec_version,
                 t.meta.created_at,
@@ -57,8 +57,8 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
     // node, after the record was written and before the control loops reacted.
     for (service, tasks) in &services {
         let latest = tasks[0];
-        let is_news = latest.is_wanted() && latest.has_started() && latest.meta.version > volume.meta.version;
-        if volume.copy_of(service).is_none() || is_news && !tasks.iter().any(|t| is_live(snapshot, t)) {
+        let is_newer = latest.should_run() && latest.has_started() && latest.meta.version > volume.meta.version;
+        if volume.copy_of(service).is_none() || is_newer && !tasks.iter().any(|t| is_live(snapshot, t)) {
             relocate(snapshot, &mut volume, latest);
         }
     }
@@ -145,12 +145,12 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
 /// one left, or the operator must have removed the old one.
 fn rejoined<'a>(snapshot: &'a Snapshot, copy: &VolumeCopy) -> Option<&'a Arc<Node>> {
     let old = snapshot.node(&copy.node);
-    if copy.hostname.is_empty() || old.is_some() && (!is_away(old) || copy.engine_id.is_empty()) {
+    if copy.hostname.is_empty() || old.is_some() && (!is_down(old) || copy.engine_id.is_empty()) {
         return None;
     }
     let is_successor = |joined: Timestamp| {
         joined > copy.since
-            && old.is_none_or(|old| joined > old.meta.created_at && joined.plus(DOWN_DETECTED_WITHIN) > away_since(old))
+            && old.is_none_or(|old| joined > old.meta.created_at && joined.plus(DOWN_DETECTED_WITHIN) > down_since(old))
     };
     let same_host = snapshot.nodes().filter(|n| is_successor(n.meta.created_at) && copy.matches_host(n));
     same_host.max_by_key(|node| node.meta.created_at)
@@ -163,18 +163,18 @@ fn node_of<'a>(snapshot: &'a Snapshot, task: &Task) -> Option<&'a Arc<Node>> {
 /// Returns true if the task runs or will run, on a node that it can stay on.
 fn is_live(snapshot: &Snapshot, task: &Task) -> bool {
     let node = node_of(snapshot, task);
-    task.is_active() && !is_away(node) && node.is_some_and(|n| n.spec.availability != Availability::Drain)
+    task.is_active() && !is_down(node) && node.is_some_and(|n| n.spec.availability != Availability::Drain)
 }
 
 /// Returns true if the volume is pinned for the task. The mode of a removed service follows from the tasks that it left, and
 /// is cached in `single_slot`.
 fn pins(snapshot: &Snapshot, task: &Task, name: &VolumeName, single_slot: &mut BTreeMap<ServiceId, bool>) -> bool {
     if let Some(service) = snapshot.service(&task.service_id) {
-        return pinned(task, &service.spec.mode).any(|pinned| pinned == *name);
+        return pinned_volumes(task, &service.spec.mode).any(|pinned| pinned == *name);
     }
-    let is_only_slot = || snapshot.tasks_of_service(&task.service_id).all(|t| !t.is_wanted() || t.slot == task.slot);
+    let is_only_slot = || snapshot.tasks_of_service(&task.service_id).all(|t| !t.should_run() || t.slot == task.slot);
     let is_per_slot = || task.local_mounts().any(|mount| mount.name == *name && mount.per_slot);
-    task.is_wanted()
+    task.should_run()
         && task.for_node.is_none()
         && (is_per_slot() || *single_slot.entry(task.service_id.clone()).or_insert_with(is_only_slot))
 }

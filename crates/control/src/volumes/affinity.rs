@@ -1,10 +1,10 @@
 //! Turns the location of a task's volumes into a request to the scheduler.
 
-use crate::context::Context;
+use crate::context::ServiceContext;
 use crate::plan::Planner;
-use crate::scheduler::{ClusterView, Held, Placed, Request, Spread};
+use crate::scheduler::{ClusterView, HeldResources, ScheduleResult, TaskDistribution, TaskRequirements};
 use crate::slot::Slot;
-use crate::volume_location::{Decision, Location, Locator, Target, pinned};
+use crate::volume_location::{PlacementDecision, PlacementTarget, VolumeLocation, VolumeLocator, pinned_volumes};
 use model::{NodeId, Service, Task, TaskSpec};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
@@ -19,7 +19,7 @@ pub(crate) enum Affinity {
     /// The task tries these nodes, then nodes that suit `spec`, then any node.
     Preferred { nodes: Vec<NodeId>, spec: Option<Box<TaskSpec>> },
     /// The task runs only on this node.
-    Required(Location),
+    Required(VolumeLocation),
     /// The task stays pending for this reason.
     Blocked(String),
 }
@@ -33,7 +33,7 @@ pub(crate) fn previous_node(slot: &Slot) -> Option<NodeId> {
 impl Affinity {
     /// The affinity of a task that needs a node. `previous` is the slot's [`previous_node`].
     pub(crate) fn of(
-        context: &Context<'_>,
+        context: &ServiceContext<'_>,
         planner: &mut Planner<'_>,
         task: &Task,
         previous: Option<&NodeId>,
@@ -45,7 +45,7 @@ impl Affinity {
         let snapshot = context.snapshot;
         let service = snapshot.service(&context.service.id).map_or(context.service, AsRef::as_ref);
         let mode = &service.spec.mode;
-        if pinned(task, mode).next().is_none() {
+        if pinned_volumes(task, mode).next().is_none() {
             // A service that was scaled up may have lost its task history, but not its record.
             let recorded = || {
                 let mut records = task.local_mounts().filter_map(|mount| snapshot.volume(&mount.name));
@@ -57,49 +57,64 @@ impl Affinity {
                 None => Affinity::None,
             };
         }
-        let Decision { target, abandoned } = planner.volumes.decide_task(service, task);
+        let PlacementDecision { target, abandoned } = planner.volumes.decide_task(service, task);
         abandoned.iter().for_each(|location| check_failover(planner, location));
         match target {
-            _ if context.canary.abandon_volumes.is_on() => Affinity::None,
-            Target::Blocked(reason) => Affinity::Blocked(reason),
-            Target::Node(location) => Affinity::Required(location),
-            Target::Any if mode.has_single_slot() => group_affinity(snapshot, &mut planner.volumes, service, task),
+            _ if context.bugs.abandon_volumes.is_on() => Affinity::None,
+            PlacementTarget::Blocked(reason) => Affinity::Blocked(reason),
+            PlacementTarget::Node(location) => Affinity::Required(location),
+            PlacementTarget::Any if mode.has_single_slot() => {
+                group_affinity(snapshot, &mut planner.volumes, service, task)
+            }
             // Overlapping runs of a job have the same volumes, so each must see the placement of the one before.
-            Target::Any if mode.is_job() => Affinity::Preferred { nodes: Vec::new(), spec: None },
-            Target::Any => Affinity::None,
+            PlacementTarget::Any if mode.is_job() => Affinity::Preferred { nodes: Vec::new(), spec: None },
+            PlacementTarget::Any => Affinity::None,
         }
     }
 
     /// Places the task. `old` is what its predecessors in the slot still hold.
-    pub(crate) fn place(&self, view: &mut ClusterView, task: &Task, spread: &mut Spread, old: &[Held]) -> Placed {
-        let request = Request::new(&task.spec, &task.host_ports);
+    pub(crate) fn place(
+        &self,
+        view: &mut ClusterView,
+        task: &Task,
+        spread: &mut TaskDistribution,
+        old: &[HeldResources],
+    ) -> ScheduleResult {
+        let request = TaskRequirements::new(&task.spec, &task.host_ports);
         match (self, &task.for_node) {
             (_, Some(node)) => view.place_on(node, &request, spread, old),
             (Affinity::None, None) => view.place_successor(&request, spread, old),
-            (Affinity::Blocked(reason), None) => Placed { seats: Vec::new(), unplaced_because: Some(reason.clone()) },
+            (Affinity::Blocked(reason), None) => {
+                ScheduleResult { assignments: Vec::new(), unplaced_reason: Some(reason.clone()) }
+            }
             (Affinity::Required(location), None) => {
                 let placed = view.place_on(&location.copy.node, &request, spread, old);
-                Placed { unplaced_because: placed.unplaced_because.map(|why| location.rejected(&why)), ..placed }
+                ScheduleResult {
+                    unplaced_reason: placed.unplaced_reason.map(|cause| location.rejected(&cause)),
+                    ..placed
+                }
             }
             (Affinity::Preferred { nodes, spec }, None) => {
                 for node in nodes {
-                    if spread.many_failures_on(node) == 0 {
+                    if spread.failure_penalty(node) == 0 {
                         let placed = view.place_on(node, &request, spread, old);
-                        if !placed.seats.is_empty() {
+                        if !placed.assignments.is_empty() {
                             return placed;
                         }
                     }
                 }
-                let strict = spec.as_ref().map(|spec| Request::new(spec, &task.host_ports));
+                let strict = spec.as_ref().map(|spec| TaskRequirements::new(spec, &task.host_ports));
                 let placed = strict.map(|strict| view.place_successor(&strict, spread, old));
-                placed.filter(|p| !p.seats.is_empty()).unwrap_or_else(|| view.place_successor(&request, spread, old))
+                placed
+                    .filter(|p| !p.assignments.is_empty())
+                    .unwrap_or_else(|| view.place_successor(&request, spread, old))
             }
         }
     }
 }
 
 /// Makes the plan fail if the node returns or a label changes before a task is placed away from its data.
-fn check_failover(planner: &mut Planner<'_>, location: &Location) {
+fn check_failover(planner: &mut Planner<'_>, location: &VolumeLocation) {
     let snapshot = planner.snapshot;
     let services = location.copy.services.iter().filter_map(|name| snapshot.service_named(name));
     let mut ids: Vec<ObjectId> = services.map(|service| (&service.id).into()).collect();
@@ -116,8 +131,8 @@ fn check_failover(planner: &mut Planner<'_>, location: &Location) {
 /// The affinity of a task whose volumes have no node yet, given the services that are linked to it through shared volumes.
 ///
 /// If `backup` mounts the volumes of both `db` and `app`, all three need one node, and it has to meet all their constraints.
-fn group_affinity(snapshot: &Snapshot, locator: &mut Locator<'_>, service: &Service, task: &Task) -> Affinity {
-    let mut volumes: Vec<_> = pinned(task, &service.spec.mode).collect();
+fn group_affinity(snapshot: &Snapshot, locator: &mut VolumeLocator<'_>, service: &Service, task: &Task) -> Affinity {
+    let mut volumes: Vec<_> = pinned_volumes(task, &service.spec.mode).collect();
     let (mut seen_volumes, mut seen_services) = (BTreeSet::new(), BTreeSet::from([service.id.clone()]));
     let (mut nodes, mut constraints) = (Vec::new(), Vec::new());
     while let Some(name) = volumes.pop() {
@@ -127,7 +142,7 @@ fn group_affinity(snapshot: &Snapshot, locator: &mut Locator<'_>, service: &Serv
         let current = locator.volume(&name).copies.iter().filter(|copy| !copy.services.is_empty());
         nodes.extend(current.map(|copy| copy.node.clone()));
         let id = ObjectId::from(name);
-        for other in snapshot.services_naming(&id).filter(|other| other.spec.mode.has_single_slot()) {
+        for other in snapshot.services_referencing(&id).filter(|other| other.spec.mode.has_single_slot()) {
             if seen_services.len() < GROUP_MAX && seen_services.insert(other.id.clone()) {
                 volumes.extend(other.local_mounts(1).map(|mount| mount.name));
                 constraints.extend(other.spec.task.placement.iter().flat_map(|p| &p.constraints).cloned());

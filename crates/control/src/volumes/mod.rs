@@ -10,5 +10,5 @@ mod report;
 pub use report::{service_warnings, swarm_warnings};
 
 pub(crate) use affinity::{Affinity, previous_node};
-pub(crate) use record::{learn, prune};
-pub(crate) use report::{describe, forecast, waiting};
+pub(crate) use record::{prune, record_locations};
+pub(crate) use report::{describe, dry_run_notes, pending_warnings};

@@ -14,12 +14,12 @@ pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     if snapshot.volumes().len() > 0 {
         return None;
     }
-    snapshot.nodes().find(|n| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.knows_volumes())
+    snapshot.nodes().find(|n| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes())
 }
 
 /// Stores the locations that the service's tasks show. Returns false if the transaction is full. The caller must then leave the
 /// tasks alone, because they are the only evidence.
-pub(crate) fn learn(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) -> bool {
+pub(crate) fn record_locations(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) -> bool {
     let snapshot = planner.snapshot;
     let mode = snapshot.service(id).map(|service| &service.spec.mode);
     let mut outdated = BTreeSet::new();
@@ -51,7 +51,7 @@ pub(crate) fn learn(planner: &mut Planner<'_>, id: &ServiceId, slots: &Slots) ->
 /// Returns true if the task adds nothing to the stored record. This is the common case, and much cheaper than [`observe`].
 fn is_recorded(snapshot: &Snapshot, task: &Task, name: &VolumeName) -> bool {
     let Some(copy) = snapshot.volume(name).and_then(|volume| volume.copy_of(&task.service_name)) else { return false };
-    !task.is_wanted()
+    !task.should_run()
         || task.node_id.as_ref() == Some(&copy.node) && snapshot.node(&copy.node).is_none_or(|n| copy.matches_host(n))
 }
 

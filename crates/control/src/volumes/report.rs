@@ -1,11 +1,11 @@
 //! Warnings and explanations about volumes for `info`, deployments, plans and `service why`.
 
 use super::record::blocking_manager;
-use crate::eligible::is_away;
+use crate::eligibility::is_down;
 use crate::slot::Slots;
-use crate::volume_location::{Evidence, Locator, Target, host, observe, on_node_loss, pinned};
+use crate::volume_location::{Evidence, PlacementTarget, VolumeLocator, host, observe, on_node_loss, pinned_volumes};
 use model::{
-    Availability, Concurrency, LocalMount, Mode, OnNodeLoss, Place, Service, ServiceId, ServiceSpec, Task,
+    Availability, Concurrency, LocalMount, Mode, OnNodeLoss, Service, ServiceId, ServiceSpec, SlotId, Task,
     UpdateConfig, UpdateOrder, VolumeName,
 };
 use std::collections::BTreeSet;
@@ -41,20 +41,22 @@ const POLICY_REMEDY: &str =
 fn fails_over_by_default(snapshot: &Snapshot, service: Option<&ServiceSpec>) -> bool {
     snapshot.cluster().is_some_and(|cluster| {
         cluster.spec.initial_on_node_loss == OnNodeLoss::StartEmpty
-            && OnNodeLoss::chosen(service, Some(cluster)).is_none()
+            && OnNodeLoss::from_labels(service, Some(cluster)).is_none()
     })
 }
 
 /// Warnings for a service that was just created or updated.
 pub fn service_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     let mut warnings = settings_warnings(snapshot, service);
-    let (name, mut locator) = (&service.spec.name, Locator::new(snapshot));
+    let (name, mut locator) = (&service.spec.name, VolumeLocator::new(snapshot));
     let slots = service.spec.replicas().unwrap_or_else(|| service.spec.mode.completions()).min(SLOTS_CHECKED_MAX);
     let placement = (1..=slots).filter_map(|slot| {
         let volumes = pinned_in_slot(service, slot);
         let decision = locator.decide(service, &service.spec.task, volumes);
         match decision.target {
-            Target::Blocked(reason) => Some(format!("new tasks of service {name} will stay pending: {reason}")),
+            PlacementTarget::Blocked(reason) => {
+                Some(format!("new tasks of service {name} will stay pending: {reason}"))
+            }
             _ => decision.abandoned.first().map(|old| format!("service {name} will start without its data: {old}")),
         }
     });
@@ -70,7 +72,7 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     if was_single == is_single || service.spec.replicas() == Some(0) {
         return Vec::new();
     }
-    let mut locator = Locator::new(snapshot);
+    let mut locator = VolumeLocator::new(snapshot);
     let warning = |mount: LocalMount| {
         let volume = locator.volume(&mount.name);
         let (id, own) = (&volume.id, volume.copy_of(name)?);
@@ -83,7 +85,7 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
             ));
         }
         let node = snapshot.node(&own.node);
-        (is_away(node) || node.is_some_and(|n| n.spec.availability == Availability::Drain)).then(|| {
+        (is_down(node) || node.is_some_and(|n| n.spec.availability == Availability::Drain)).then(|| {
             format!(
                 "service {name} will start without its data: volume {id} is on node {}, which is unavailable, and several \
                  replicas do not wait for it",
@@ -95,12 +97,14 @@ fn scaling_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
 }
 
 /// Warnings for the tasks that `is_selected` accepts and that wait for the node of a volume.
-pub(crate) fn waiting(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool) -> Vec<String> {
-    let mut locator = Locator::new(snapshot);
+pub(crate) fn pending_warnings(snapshot: &Snapshot, is_selected: impl Fn(&Task) -> bool) -> Vec<String> {
+    let mut locator = VolumeLocator::new(snapshot);
     let lines = snapshot.unplaced_tasks().filter(|task| is_selected(task)).filter_map(|task| {
         match locator.decide_task(snapshot.service(&task.service_id)?, task).target {
-            Target::Blocked(reason) => Some(format!("{}.{} stays pending: {reason}", task.service_name, task.slot)),
-            Target::Any | Target::Node(_) => None,
+            PlacementTarget::Blocked(reason) => {
+                Some(format!("{}.{} stays pending: {reason}", task.service_name, task.slot))
+            }
+            PlacementTarget::Any | PlacementTarget::Node(_) => None,
         }
     });
     bounded(lines.collect(), "more tasks wait for the node of a volume")
@@ -121,10 +125,10 @@ fn settings_warnings(snapshot: &Snapshot, service: &Service) -> Vec<String> {
     if let Some(LocalMount { name: volume, .. }) = writable().next() {
         let starts_first =
             |config: &Option<UpdateConfig>| config.as_ref().is_some_and(|c| c.order == UpdateOrder::StartFirst);
-        for (what, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
+        for (operation, config) in [("update", &spec.update), ("rollback", &spec.rollback)] {
             if starts_first(config) && !spec.mode.is_job() {
                 warnings.push(format!(
-                    "service {name} has the {what} order start-first, so its old and new tasks write to volume {volume} \
+                    "service {name} has the {operation} order start-first, so its old and new tasks write to volume {volume} \
                      concurrently, which can corrupt a database; use stop-first unless the application supports this"
                 ));
             }
@@ -173,7 +177,7 @@ fn sharing_warning(snapshot: &Snapshot, service: &Service, mount: &LocalMount) -
     }
     let writes = |other: &Service| other.local_mounts(1).any(|m| m.name == *volume && !m.read_only);
     let id = ObjectId::from(volume);
-    let mut others = snapshot.services_naming(&id).filter(|other| other.id != service.id);
+    let mut others = snapshot.services_referencing(&id).filter(|other| other.id != service.id);
     let other = others.find(|other| other.spec.replicas() != Some(0) && writes(other))?;
     Some(format!(
         "services {name} and {} both mount volume {volume} read-write and can write to it concurrently; mount it read-only in one \
@@ -189,7 +193,7 @@ pub(crate) fn describe(snapshot: &Snapshot, service: &Service, slots: &Slots) ->
         OnNodeLoss::Wait => "waits for it",
         OnNodeLoss::StartEmpty => "starts on another node without the data",
     };
-    let numbers = slots.keys().filter_map(|key| if let Place::Number(n) = key.place { Some(n) } else { None });
+    let numbers = slots.keys().filter_map(|key| if let SlotId::Number(n) = key.slot { Some(n) } else { None });
     let mounts = [1].into_iter().chain(numbers.take(LINES_MAX)).flat_map(|slot| service.local_mounts(slot));
     let volumes: BTreeSet<VolumeName> = mounts.filter(|m| m.is_pinned_in(&service.spec.mode)).map(|m| m.name).collect();
     let mut lines = Vec::new();
@@ -209,19 +213,19 @@ pub(crate) fn describe(snapshot: &Snapshot, service: &Service, slots: &Slots) ->
 }
 
 /// The notes and the warnings of a plan that leads from `base` through `changed` to `end`.
-pub(crate) fn forecast<'a>(
+pub(crate) fn dry_run_notes<'a>(
     [base, changed, end]: [&Snapshot; 3],
     transactions: &[Transaction],
-    concerned: impl Iterator<Item = &'a ServiceId>,
+    affected: impl Iterator<Item = &'a ServiceId>,
 ) -> (Vec<String>, Vec<String>) {
     let (mut kept, mut abandoned) = (BTreeSet::new(), BTreeSet::new());
-    let mut locator = Locator::new(base);
-    for service in concerned.filter_map(|id| end.service(id)) {
+    let mut locator = VolumeLocator::new(base);
+    for service in affected.filter_map(|id| end.service(id)) {
         let name = &service.spec.name;
         let is_new = |task: &Task| base.task(&task.id).is_none_or(|before| before.node_id.is_none());
         for task in end.tasks_of_service(&service.id).filter(|task| task.is_active() || is_new(task)) {
             let Some(node) = &task.node_id else { continue };
-            for volume in pinned(task, &service.spec.mode) {
+            for volume in pinned_volumes(task, &service.spec.mode) {
                 let Some(old) = locator.locate(name, &task.spec, volume) else { continue };
                 if old.copy.node == *node {
                     kept.insert(format!("{name}.{} stays with its data: {old}", task.slot));

@@ -2,38 +2,38 @@
 //!
 //! It asks the scheduler's own filters, and the clocks that the loops themselves ask, so that what it says is what they do.
 
-pub mod reach;
+pub mod connectivity;
+mod format;
+mod network_path;
 mod resolve;
 mod route_health;
 mod routes;
 mod task;
 mod update;
-mod way;
-mod words;
 
-pub use crate::scheduler::Rejection;
+pub use crate::scheduler::NodeRejection;
+pub use network_path::{ConnectionTrace, TraceStage, TraceStep, resolve_service, trace_to_container, trace_to_service};
 pub use route_health::{RouteFault, RouteHealth};
-pub use way::{Part, Way, WayStep, named, way, way_to_container};
 
-use crate::after;
+use crate::depends_on;
 use crate::dirty::is_up_to_date;
-use crate::eligible::{Standing, standing};
+use crate::eligibility::{Eligibility, eligibility};
 use crate::endpoint::missing_ports;
 use crate::job;
+use crate::plural::pluralize;
 use crate::rebalance;
-use crate::scheduler::{ClusterView, Spread};
+use crate::scheduler::{ClusterView, TaskDistribution};
 use crate::slot::{self, Slot, Slots};
-use crate::volume_location::{Locator, Target};
+use crate::volume_location::{PlacementTarget, VolumeLocator};
 use crate::volumes;
-use crate::words::several;
+use format::DisplayNames;
 use model::{Mode, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp};
 use std::collections::BTreeSet;
 use store::Snapshot;
-use words::Names;
 
 /// Why a service is not as it should be.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Why {
+pub struct ServiceExplanation {
     /// The service.
     pub service: ServiceId,
     /// Its name.
@@ -43,14 +43,14 @@ pub struct Why {
     /// What its update waits for; empty when none is under way.
     pub update: String,
     /// The tasks that are not where they should be, by their place in the service.
-    pub tasks: Vec<TaskWhy>,
+    pub tasks: Vec<TaskExplanation>,
     /// The faults of the service's routes. Their messages are also in `lines`.
     pub route_faults: Vec<RouteFault>,
 }
 
 /// Why a task is not where it should be.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TaskWhy {
+pub struct TaskExplanation {
     /// The task.
     pub id: TaskId,
     /// Its place in its service: `web.3`, or `agent.node2` for one that is for a node.
@@ -66,75 +66,90 @@ pub struct TaskWhy {
     /// Why, in one sentence.
     pub line: String,
     /// Of a task without a node: each node that cannot have it.
-    pub rejected: Vec<Rejection>,
+    pub rejected: Vec<NodeRejection>,
 }
 
 /// What all tasks of one service are asked with.
-struct Asking<'a> {
+struct Explainer<'a> {
     snapshot: &'a Snapshot,
     service: &'a Service,
     now: Timestamp,
-    held: Option<String>,
+    blocked_reason: Option<String>,
     /// Of a job: the runs that go on.
     runs: BTreeSet<u64>,
-    names: Names<'a>,
+    names: DisplayNames<'a>,
     view: ClusterView,
-    spread: Spread,
-    volumes: Locator<'a>,
+    spread: TaskDistribution,
+    volumes: VolumeLocator<'a>,
 }
 
 /// Nodes that have no task of a global service and are named, at most: after them, their number.
 const NODES_NAMED_MAX: usize = 5;
 
 /// Why the service is not as it should be, at this time; says so when it is.
-pub fn service(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Why {
+pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -> ServiceExplanation {
     let slots = slot::load(snapshot, &service.id);
-    let mut asking = Asking::new(snapshot, service, &slots, now);
+    let mut explainer = Explainer::new(snapshot, service, &slots, now);
     // What a run has left that is over is history.
-    let counts = |asking: &Asking<'_>, slot: &Slot| {
-        !asking.is_of_old_run(slot) || slot.present().any(|i| i.task.holds_its_node())
+    let counts = |explainer: &Explainer<'_>, slot: &Slot| {
+        !explainer.is_of_old_run(slot) || slot.present().any(|i| i.task.holds_resources())
     };
-    let of_runs: Vec<&Slot> = slots.values().filter(|slot| counts(&asking, slot)).collect();
-    let tasks: Vec<TaskWhy> = of_runs.into_iter().flat_map(|slot| asking.of_slot(slot)).collect();
-    let update = update::waits_for(&asking, &slots);
+    let of_runs: Vec<&Slot> = slots.values().filter(|slot| counts(&explainer, slot)).collect();
+    let tasks: Vec<TaskExplanation> = of_runs.into_iter().flat_map(|slot| explainer.explain_slot(slot)).collect();
+    let update = update::describe_wait(&explainer, &slots);
     let route_faults = RouteHealth::new(snapshot, now).faults(service);
-    let lines = asking.lines(&slots, &tasks, &update, &route_faults);
-    Why { service: service.id.clone(), name: service.spec.name.to_string(), lines, update, tasks, route_faults }
+    let lines = explainer.lines(&slots, &tasks, &update, &route_faults);
+    ServiceExplanation {
+        service: service.id.clone(),
+        name: service.spec.name.to_string(),
+        lines,
+        update,
+        tasks,
+        route_faults,
+    }
 }
 
 /// Why the task is not where it should be, at this time; says where it is when it is there. `None` when its service is gone: then
 /// it is being removed, and nothing else.
-pub fn task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<Why> {
+pub fn explain_task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<ServiceExplanation> {
     let service = snapshot.service(&task.service_id)?;
     let slots = slot::load(snapshot, &service.id);
-    let mut asking = Asking::new(snapshot, service, &slots, now);
+    let mut explainer = Explainer::new(snapshot, service, &slots, now);
     let slot = slots.get(&task.slot_key())?;
-    let why = asking.of_task(slot, task);
-    let update = update::waits_for(&asking, &slots);
-    let lines = vec![format!("{}: {}", why.name, why.line)];
+    let explanation = explainer.explain_one(slot, task);
+    let update = update::describe_wait(&explainer, &slots);
+    let lines = vec![format!("{}: {}", explanation.name, explanation.line)];
     let (name, route_faults) = (service.spec.name.to_string(), Vec::new());
-    Some(Why { service: service.id.clone(), name, lines, update, tasks: vec![why], route_faults })
+    Some(ServiceExplanation {
+        service: service.id.clone(),
+        name,
+        lines,
+        update,
+        tasks: vec![explanation],
+        route_faults,
+    })
 }
 
-// === impl Asking ===
+// === impl Explainer ===
 
-impl<'a> Asking<'a> {
-    fn new(snapshot: &'a Snapshot, service: &'a Service, slots: &Slots, now: Timestamp) -> Asking<'a> {
+impl<'a> Explainer<'a> {
+    fn new(snapshot: &'a Snapshot, service: &'a Service, slots: &Slots, now: Timestamp) -> Explainer<'a> {
         let tasks = snapshot.tasks_of_service(&service.id).map(AsRef::as_ref);
-        let mut spread = Spread::of(tasks, service.spec_version, now);
+        let mut spread = TaskDistribution::of(tasks, service.spec_version, now);
         slots.values().filter_map(crate::standby::doubled_node).for_each(|node| spread.subtract(node));
-        let held = service.progress.waits.as_ref().and_then(|_| after::lacks(snapshot, service));
-        let (runs, view) = (job::runs(snapshot, service, slots), ClusterView::new(snapshot));
-        Asking {
+        let blocked_reason =
+            service.progress.waits.as_ref().and_then(|_| depends_on::unmet_dependency(snapshot, service));
+        let (runs, view) = (job::active_runs(snapshot, service, slots), ClusterView::new(snapshot));
+        Explainer {
             snapshot,
             service,
             now,
-            held,
+            blocked_reason,
             runs,
-            names: Names(snapshot),
+            names: DisplayNames(snapshot),
             view,
             spread,
-            volumes: Locator::new(snapshot),
+            volumes: VolumeLocator::new(snapshot),
         }
     }
 
@@ -144,31 +159,32 @@ impl<'a> Asking<'a> {
 
     /// The tasks of a slot that are not where they should be: those that are wanted and do not run, those that should not run
     /// any more and do, and the last one of a slot for which none is wanted.
-    fn of_slot(&mut self, slot: &Slot) -> Vec<TaskWhy> {
-        if !slot.is_occupied() && !slot.present().any(|i| i.task.holds_its_node()) {
+    fn explain_slot(&mut self, slot: &Slot) -> Vec<TaskExplanation> {
+        if !slot.is_occupied() && !slot.present().any(|i| i.task.holds_resources()) {
             return Vec::new();
         }
         let none_wanted = !slot.is_wanted() && slot.is_occupied();
         let newest = slot.newest().map(|i| i.task.id.clone()).filter(|_| none_wanted);
-        let is_asked = |t: &Task| Some(&t.id) == newest.as_ref() || self.is_amiss(t);
-        let asked: Vec<_> = slot.present().filter(|i| is_asked(&i.task)).collect();
-        asked.into_iter().map(|i| self.of_task(slot, &i.task)).collect()
+        let is_selected = |t: &Task| Some(&t.id) == newest.as_ref() || self.needs_explanation(t);
+        let selected: Vec<_> = slot.present().filter(|i| is_selected(&i.task)).collect();
+        selected.into_iter().map(|i| self.explain_one(slot, &i.task)).collect()
     }
 
-    fn is_amiss(&self, task: &Task) -> bool {
-        if !task.is_wanted() {
-            return task.holds_its_node();
+    fn needs_explanation(&self, task: &Task) -> bool {
+        if !task.should_run() {
+            return task.holds_resources();
         }
         let done = task.job_iteration.is_some() && task.status.state == TaskState::Complete;
         let runs = task.desired >= TaskState::Running && task.status.state == TaskState::Running;
         !(done || runs && is_up_to_date(self.snapshot, self.service, task))
     }
 
-    fn of_task(&mut self, slot: &Slot, task: &Task) -> TaskWhy {
-        let needs_node = task.node_id.is_none() && task.is_wanted();
-        let target = if needs_node { self.volumes.decide_task(self.service, task).target } else { Target::Any };
+    fn explain_one(&mut self, slot: &Slot, task: &Task) -> TaskExplanation {
+        let needs_node = task.node_id.is_none() && task.should_run();
+        let target =
+            if needs_node { self.volumes.decide_task(self.service, task).target } else { PlacementTarget::Any };
         let rejected = task::rejections(self, slot, task, &target);
-        TaskWhy {
+        TaskExplanation {
             id: task.id.clone(),
             name: self.names.task(task),
             slot: task.slot,
@@ -181,27 +197,33 @@ impl<'a> Asking<'a> {
         }
     }
 
-    fn lines(&self, slots: &Slots, tasks: &[TaskWhy], update: &str, route_faults: &[RouteFault]) -> Vec<String> {
-        let counted = self.counted(slots);
+    fn lines(
+        &self,
+        slots: &Slots,
+        tasks: &[TaskExplanation],
+        update: &str,
+        route_faults: &[RouteFault],
+    ) -> Vec<String> {
+        let summary = self.summary(slots);
         let worst = tasks.iter().find(|t| t.node.is_none()).or(tasks.first());
         let first = match (worst, update) {
-            (Some(t), _) => format!("{counted}; {}: {}", t.name, t.line),
-            (None, "") if !route_faults.is_empty() => format!("{counted}, but its routes fail"),
-            (None, "") => counted,
-            (None, update) => format!("{counted}; {update}"),
+            (Some(t), _) => format!("{summary}; {}: {}", t.name, t.line),
+            (None, "") if !route_faults.is_empty() => format!("{summary}, but its routes fail"),
+            (None, "") => summary,
+            (None, update) => format!("{summary}; {update}"),
         };
         let mut lines = vec![first];
         lines.extend(route_faults.iter().map(|fault| fault.message.clone()));
         lines.extend(self.next_run());
         lines.extend((!update.is_empty()).then(|| update.to_owned()));
-        lines.extend(rebalance::line(self.service));
+        lines.extend(rebalance::status_line(self.service));
         lines.extend(
             missing_ports(self.service)
-                .filter(|_| self.held.is_none())
+                .filter(|_| self.blocked_reason.is_none())
                 .map(|port| format!("port {} is not published yet: another service has it", port.published_port)),
         );
-        if let Some(left_out) = self.nodes_left_out() {
-            lines.push(left_out);
+        if let Some(excluded) = self.excluded_nodes() {
+            lines.push(excluded);
         }
         lines.extend(volumes::describe(self.snapshot, self.service, slots));
         lines.extend(routes::lines(self.snapshot, self.service, self.now));
@@ -212,38 +234,38 @@ impl<'a> Asking<'a> {
     fn next_run(&self) -> Option<String> {
         let cron = self.service.spec.cron.as_ref().filter(|_| self.service.spec.mode.is_job())?;
         Some(match cron.next_after(self.now) {
-            Some(at) => format!("next run: {}", cron.shown(at)),
+            Some(at) => format!("next run: {}", cron.format_time(at)),
             None => "its schedule has no time that is yet to come".into(),
         })
     }
 
     /// How many tasks do what they should.
-    fn counted(&self, slots: &Slots) -> String {
+    fn summary(&self, slots: &Slots) -> String {
         let of = |state: TaskState| {
             let is = |s: &&Slot| s.present().any(|i| i.is_wanted() && i.task.status.state == state);
             slots.values().filter(is).count()
         };
-        let (running, open) = (of(TaskState::Running), self.open_nodes());
+        let (running, open) = (of(TaskState::Running), self.eligible_nodes());
         match self.service.spec.mode {
             Mode::Replicated { replicas: 1 } if running == 1 => "its task runs".into(),
             Mode::Replicated { replicas } if running as u64 == replicas => format!("all {replicas} tasks run"),
             Mode::Replicated { replicas } => {
                 let run = if replicas == 1 || running == 1 { "runs" } else { "run" };
-                format!("{running} of {} {run}", several(replicas, "task", "tasks"))
+                format!("{running} of {} {run}", pluralize(replicas, "task", "tasks"))
             }
-            Mode::Global => format!("it runs on {running} of {}", several(open, "node", "nodes")),
+            Mode::Global => format!("it runs on {running} of {}", pluralize(open, "node", "nodes")),
             Mode::ReplicatedJob { .. } => {
                 let wanted =
                     last_run(slots).map_or(self.service.spec.mode.completions(), |r| self.service.completions_of(r));
                 format!(
                     "{} of {}, {running} running",
                     self.completed(slots),
-                    several(wanted, "completion", "completions")
+                    pluralize(wanted, "completion", "completions")
                 )
             }
             Mode::GlobalJob => {
                 let done = self.completed(slots);
-                format!("done on {done} of {}, {running} running", several(open, "node", "nodes"))
+                format!("done on {done} of {}, {running} running", pluralize(open, "node", "nodes"))
             }
         }
     }
@@ -255,30 +277,34 @@ impl<'a> Asking<'a> {
         of_last.filter(|s| s.present().any(|i| i.task.status.state == TaskState::Complete)).count()
     }
 
-    fn open_nodes(&self) -> usize {
-        let stands = |id: &NodeId| standing(self.snapshot, id, &self.service.spec.task);
-        self.snapshot.nodes().filter(|n| matches!(stands(&n.id), Standing::Open | Standing::Kept)).count()
+    fn eligible_nodes(&self) -> usize {
+        let status = |id: &NodeId| eligibility(self.snapshot, id, &self.service.spec.task);
+        self.snapshot
+            .nodes()
+            .filter(|n| matches!(status(&n.id), Eligibility::Eligible | Eligibility::KeepExisting))
+            .count()
     }
 
     /// Of a global service: the nodes that have no task, and why.
-    fn nodes_left_out(&self) -> Option<String> {
+    fn excluded_nodes(&self) -> Option<String> {
         if !self.service.spec.mode.is_global() {
             return None;
         }
         let spec = &self.service.spec.task;
-        let closed = self.snapshot.nodes().filter(|n| standing(self.snapshot, &n.id, spec) == Standing::Closed);
+        let ineligible =
+            self.snapshot.nodes().filter(|n| eligibility(self.snapshot, &n.id, spec) == Eligibility::Ineligible);
         let reason = |n: &model::Node| {
             let unmet = spec.placement.as_ref().and_then(|p| p.unmet(n).next().map(|c| crate::scheduler::unmet(c, n)));
             // One that is down may come back, and is left out all the same.
             let counts = n.status.state != NodeState::Ready || self.view.takes_tasks(&n.id);
             unmet.filter(|_| counts).unwrap_or_else(|| crate::scheduler::unavailable(n))
         };
-        let mut closed: Vec<_> = closed.collect();
+        let mut ineligible: Vec<_> = ineligible.collect();
         // Few reasons are named: first those of nodes that run it when they are back, for which people and programs wait.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
-        closed.sort_by_key(|n| !(n.status.state == NodeState::Down && fits(n)));
-        let reasons: Vec<(String, String)> = closed.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();
-        (!reasons.is_empty()).then(|| format!("left out: {}", words::by_reason(&reasons, NODES_NAMED_MAX)))
+        ineligible.sort_by_key(|n| !(n.status.state == NodeState::Down && fits(n)));
+        let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();
+        (!reasons.is_empty()).then(|| format!("left out: {}", format::by_reason(&reasons, NODES_NAMED_MAX)))
     }
 }
 

@@ -28,7 +28,7 @@ struct NetworkNames<'a> {
 
 /// Resolves a name as the containers of `client` would.
 pub(super) fn resolve<'a>(state: &'a Snapshot, client: &Service, name: &str) -> Option<Resolved<'a>> {
-    let networks = client.present_spec().task.swarm_networks().filter_map(|id| state.network(id));
+    let networks = client.effective_spec().task.swarm_networks().filter_map(|id| state.network(id));
     let tables: Vec<_> = networks.map(|network| NetworkNames { state, network }).collect();
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
     let found = resolve_name(&name, stack_of(client), &tables)?;
@@ -52,7 +52,7 @@ impl<'a> NameTable for NetworkNames<'a> {
         let target = |user: &ObjectId| match (kind, user) {
             (NameKind::Service | NameKind::Tasks, ObjectId::Service(id)) => {
                 let service = state.service(id)?;
-                let request = service.present_spec().task.networks.iter().find(|r| r.network == network)?;
+                let request = service.effective_spec().task.networks.iter().find(|r| r.network == network)?;
                 let is_match = matches(service.spec.name.as_str()) || request.aliases.iter().any(|a| matches(a));
                 is_match.then(|| (stack_of(service), Target::Service(service)))
             }
@@ -63,9 +63,10 @@ impl<'a> NameTable for NetworkNames<'a> {
                 is_match.then(|| (state.service(&task.service_id).and_then(|s| stack_of(s)), Target::Task(task)))
             }
             (NameKind::Container, ObjectId::NetworkAttachment(id)) => {
-                let plain = state.attachment(id)?;
-                let mut names = plain.container.iter().map(|container| &container.name).chain(&plain.place.aliases);
-                names.any(|other| matches(other)).then(|| (None, Target::Container(plain)))
+                let standalone = state.attachment(id)?;
+                let mut names =
+                    standalone.container.iter().map(|container| &container.name).chain(&standalone.attachment.aliases);
+                names.any(|other| matches(other)).then(|| (None, Target::Container(standalone)))
             }
             _ => None,
         };

@@ -1,6 +1,6 @@
 //! Faults that keep HTTP requests from a service although its tasks run.
 
-use super::words::{Names, listed};
+use super::format::{DisplayNames, join_list};
 use crate::routing;
 use model::{Listeners, NodeState, Service, ServiceId, Task, TaskState, Timestamp};
 use routes::Route;
@@ -62,7 +62,7 @@ impl<'a> RouteHealth<'a> {
             return (!service.spec.routes.is_empty()).then(|| lasting(message)).into_iter().collect();
         }
         let own = routes::read([&routing::labels(service, &policy.routes)]);
-        let ports: RoutePorts = own.iter().flat_map(|reading| &reading.routes).map(|route| route.port).collect();
+        let ports: RoutePorts = own.iter().flat_map(|parsed| &parsed.routes).map(|route| route.port).collect();
         if ports.is_empty() {
             return Vec::new();
         }
@@ -87,8 +87,9 @@ impl<'a> RouteHealth<'a> {
         if !self.forwarded_ports.get_or_init(|| forwarded_ports(self.snapshot)).get(&service.id)?.contains(&port) {
             return None;
         }
-        let names: Vec<String> = closed.iter().map(|(task, _)| Names(self.snapshot).task(task)).collect();
-        let subject = format!("{} {}", listed(&names, "and", NAMED_MAX), if names.len() == 1 { "does" } else { "do" });
+        let names: Vec<String> = closed.iter().map(|(task, _)| DisplayNames(self.snapshot).task(task)).collect();
+        let subject =
+            format!("{} {}", join_list(&names, "and", NAMED_MAX), if names.len() == 1 { "does" } else { "do" });
         let is_starting = |(task, listeners): &(&Task, &Listeners)| {
             // Other loopback ports belong to helpers, such as a database, that start before the web server.
             let mut candidates = port
@@ -115,7 +116,7 @@ pub(super) fn default_port(snapshot: &Snapshot, service: &Service) -> u16 {
 /// Returns the tasks that get requests and have reported their listeners.
 fn listeners<'a>(snapshot: &'a Snapshot, service: &'a Service) -> impl Iterator<Item = (&'a Task, &'a Listeners)> {
     let tasks = snapshot.tasks_of_service(&service.id);
-    let running = tasks.filter(|task| task.is_wanted() && task.status.state == TaskState::Running);
+    let running = tasks.filter(|task| task.should_run() && task.status.state == TaskState::Running);
     running.filter_map(|task| Some((&**task, task.status.listeners.as_deref()?)))
 }
 
@@ -129,14 +130,14 @@ fn describe_closed_port(port: Option<u16>, listeners: &Listeners) -> String {
         None if open.is_empty() => "no TCP port is open; check `service logs`".to_owned(),
         None => format!(
             "found {} instead; set the route's port (HOST=PORT, or Traefik's loadbalancer.server.port)",
-            listed(&open, "and", NAMED_MAX)
+            join_list(&open, "and", NAMED_MAX)
         ),
     };
     format!("the route's port {number}{or_exposed}: {advice}")
 }
 
 fn node_faults(snapshot: &Snapshot) -> Vec<String> {
-    let is_route_node = |node: &model::Node| snapshot.cluster().is_some_and(|c| c.spec.policy.has_routes_on(node));
+    let is_route_node = |node: &model::Node| snapshot.cluster().is_some_and(|c| c.spec.policy.is_route_node(node));
     let (down, up): (Vec<_>, Vec<_>) =
         snapshot.nodes().filter(|node| is_route_node(node)).partition(|node| node.status.state == NodeState::Down);
     if up.is_empty() {
@@ -148,11 +149,11 @@ fn node_faults(snapshot: &Snapshot) -> Vec<String> {
     let mut by_error = BTreeMap::<&str, Vec<String>>::new();
     for node in up {
         if let Some(error) = node.description.as_ref().and_then(|description| description.proxy_error.as_deref()) {
-            by_error.entry(error).or_default().push(Names(snapshot).node(&node.id));
+            by_error.entry(error).or_default().push(DisplayNames(snapshot).node(&node.id));
         }
     }
     let message = |(error, nodes): (&str, Vec<String>)| {
-        format!("the proxy is not running on {}: {error}", listed(&nodes, "and", NAMED_MAX))
+        format!("the proxy is not running on {}: {error}", join_list(&nodes, "and", NAMED_MAX))
     };
     by_error.into_iter().take(NAMED_MAX).map(message).collect()
 }
@@ -163,18 +164,22 @@ fn has_traefik(snapshot: &Snapshot) -> bool {
         let Some(container) = service.spec.task.container() else { return false };
         let name = container.image.rsplit('/').next().unwrap_or_default().split([':', '@']).next();
         let holds_port = routing::WEB_PORTS.into_iter().any(|port| routing::publishes(service, port));
-        name == Some("traefik") && (holds_port || service.spec.task.networks.iter().any(|r| !r.network.is_own()))
+        name == Some("traefik")
+            && (holds_port || service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()))
     })
 }
 
 fn forwarded_ports(snapshot: &Snapshot) -> BTreeMap<ServiceId, RoutePorts> {
     let ports = |routes: &[Route]| routes.iter().filter(|route| forwards(route)).map(|route| route.port).collect();
-    routing::readings(snapshot).iter().map(|(service, reading)| (service.id.clone(), ports(&reading.routes))).collect()
+    routing::parsed_labels(snapshot)
+        .iter()
+        .map(|(service, parsed)| (service.id.clone(), ports(&parsed.routes)))
+        .collect()
 }
 
 /// Returns false for a route that may never reach a task. Traefik requires a port even then, so stack files name an arbitrary one.
 fn forwards(route: &Route) -> bool {
-    let may_redirect = route.on_the_way.steps.iter().any(|step| matches!(step, routes::Step::Redirect(..)));
+    let may_redirect = route.middlewares.steps.iter().any(|step| matches!(step, routes::MiddlewareStep::Redirect(..)));
     !route.is_blocked() && !route.is_noop && !route.is_https_redirect() && !may_redirect
 }
 
@@ -188,10 +193,10 @@ mod tests {
 
     /// Returns the faults of `service`, whose only task has run for `age` seconds on the route node `node`.
     fn faults(service: &Service, node: Node, listeners: Option<Listeners>, age: u64) -> Vec<(String, bool)> {
-        faults_beside(&testing::service("other"), service, node, listeners, age)
+        faults_with(&testing::service("other"), service, node, listeners, age)
     }
 
-    fn faults_beside(
+    fn faults_with(
         other: &Service,
         service: &Service,
         node: Node,
@@ -268,17 +273,17 @@ mod tests {
     fn labels_that_traefik_serves_need_no_proxy() {
         let mut node = testing::node("h1");
         node.description.as_mut().unwrap().proxy_error = Some("cannot listen on port 80".into());
-        let mut labelled = testing::service("web");
-        labelled.spec.has_traefik_routes = true;
-        labelled.spec.labels = [("traefik.http.routers.a.rule".to_owned(), "Host(`a.org`)".to_owned())].into();
+        let mut labeled = testing::service("web");
+        labeled.spec.has_traefik_routes = true;
+        labeled.spec.labels = [("traefik.http.routers.a.rule".to_owned(), "Host(`a.org`)".to_owned())].into();
         for (image, port, expected) in
             [("traefik:v3@sha256:0", 80, 0), ("traefik:v3", 8080, 1), ("traefik/whoami", 80, 1), ("nginx", 80, 1)]
         {
             let mut other = testing::service("other");
             std::sync::Arc::make_mut(&mut other.spec.task).container_mut().unwrap().image = image.into();
             other.endpoint.ports = vec![testing::port(port)];
-            let count = |service: &Service| faults_beside(&other, service, node.clone(), None, 0).len();
-            assert_eq!([count(&labelled), count(&routed("a.org"))], [expected, 1], "{image} on port {port}");
+            let count = |service: &Service| faults_with(&other, service, node.clone(), None, 0).len();
+            assert_eq!([count(&labeled), count(&routed("a.org"))], [expected, 1], "{image} on port {port}");
         }
     }
 

@@ -1,10 +1,10 @@
 //! What keeps requests from a service that has routes.
 
-use crate::certificates::lack;
+use crate::certificates::describe_order;
 use crate::forward_auth::AuthenticatorResolver;
 use crate::routing;
 use model::{Service, ServiceSpec, Timestamp};
-use routes::{Resolution, Table};
+use routes::{Resolution, RouteTable};
 use std::collections::BTreeSet;
 use store::{Kind, Snapshot};
 
@@ -16,27 +16,28 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
         return Vec::new();
     }
     // Its labels ask for requests, whether or not its tasks get them.
-    let asks = Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
-    let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &asks, &policy.routes);
+    let activated =
+        Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
+    let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &activated, &policy.routes);
     let Some(known) = snapshot.service(&service.id).filter(|_| !own.is_empty()) else { return Vec::new() };
-    let mut all = routing::labelled(snapshot);
+    let mut all = routing::labeled_services(snapshot);
     all.retain(|(other, _)| other.id != service.id);
     let at = all.partition_point(|(other, _)| (other.meta.created_at, &other.id) < (known.meta.created_at, &known.id));
     all.insert(at, (known, own));
-    let readings = routes::read(all.iter().map(|(_, labels)| labels));
-    let reading = readings[at].clone();
-    let mut lines: Vec<String> = reading.troubles.iter().map(ToString::to_string).collect();
-    if reading.routes.is_empty() {
+    let all_parsed = routes::read(all.iter().map(|(_, labels)| labels));
+    let parsed = all_parsed[at].clone();
+    let mut lines: Vec<String> = parsed.errors.iter().map(ToString::to_string).collect();
+    if parsed.routes.is_empty() {
         return lines;
     }
-    if reading.routes.iter().any(|route| route.port.is_none()) {
+    if parsed.routes.iter().any(|route| route.port.is_none()) {
         let port = super::route_health::default_port(snapshot, service);
         lines.push(format!(
             "requests go to port {port} of its tasks: another one stands after `=` in --route, or is published"
         ));
     }
     if !service.spec.has_routes() {
-        lines.push(match service.spec.task.networks.iter().any(|r| !r.network.is_own()) {
+        lines.push(match service.spec.task.networks.iter().any(|r| !r.network.has_own_interface()) {
             true => "requests do not reach it: its containers have no network of their own".into(),
             false => format!(
                 "its labels for Traefik are older than the swarm's own routes: `service update --force {}` makes them count",
@@ -44,37 +45,38 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
             ),
         });
     }
-    lines.extend(routing::WEB_PORTS.into_iter().filter_map(|port| taken(snapshot, port)));
-    let has_some = || snapshot.objects_of(Kind::Secret).filter_map(|o| o.dependency()).any(|s| s.spec.is_certificate());
-    if policy.acme.is_none() && !has_some() {
+    lines.extend(routing::WEB_PORTS.into_iter().filter_map(|port| port_conflict(snapshot, port)));
+    let has_certificate =
+        || snapshot.objects_of(Kind::Secret).filter_map(|o| o.dependency()).any(|s| s.spec.is_certificate());
+    if policy.acme.is_none() && !has_certificate() {
         lines.push(
             "its hosts have no certificate: name an authority with `swarm update --acme-server`, or give your own"
                 .into(),
         );
     }
-    for route in &reading.routes {
-        for judge in route.on_the_way.authenticators().filter(|judge| judge.resolution == Resolution::Failed) {
-            let (route, judge) = (&route.name, &judge.host);
+    for route in &parsed.routes {
+        for auth in route.middlewares.authenticators().filter(|auth| auth.resolution == Resolution::Failed) {
+            let (route, auth) = (&route.name, &auth.host);
             lines.push(format!(
-                "nobody gets through route {route}: {judge} decides on it, and the name resolves to no service, or to several: \
+                "nobody gets through route {route}: {auth} decides on it, and the name resolves to no service, or to several: \
                  write its full name, and put it on a network of the service that defines the middleware"
             ));
         }
     }
     lines.extend(routing::override_warnings(snapshot, &service.id));
-    let (_, taken) = Table::new(readings);
+    let (_, taken) = RouteTable::new(all_parsed);
     lines.extend(taken.iter().filter(|taken| taken.service == at && !taken.is_shared).filter_map(|taken| {
         let (owner, _) = all.get(taken.by_service)?;
         let reason = if taken.is_stricter { "whose route is stricter" } else { "which is older" };
         Some(format!("requests for {} go to service {}, {reason}", taken.route, owner.spec.name))
     }));
-    let hosts: BTreeSet<_> = reading.routes.iter().flat_map(|route| route.rule.hosts()).collect();
-    lines.extend(hosts.into_iter().filter_map(|host| lack(cluster, host, now)));
+    let hosts: BTreeSet<_> = parsed.routes.iter().flat_map(|route| route.rule.hosts()).collect();
+    lines.extend(hosts.into_iter().filter_map(|host| describe_order(cluster, host, now)));
     lines
 }
 
 /// Who publishes a port on every node gets what comes there, before anybody looks at routes.
-fn taken(snapshot: &Snapshot, port: u16) -> Option<String> {
+fn port_conflict(snapshot: &Snapshot, port: u16) -> Option<String> {
     let by = snapshot.services().find(|service| routing::publishes(service, port))?;
     let name = &by.spec.name;
     Some(format!(
@@ -90,8 +92,8 @@ mod tests {
 
     // Promise: route-why
     #[test]
-    fn it_says_why_requests_go_elsewhere_or_without_tls() {
-        let said = |is_on: bool| {
+    fn reports_route_conflicts_and_missing_certs() {
+        let explain = |is_on: bool| {
             let (store, mut tx) = (Store::new(), Transaction::new(Timestamp(1)));
             let mut cluster = testing::cluster();
             cluster.spec.policy.route_nodes = is_on.then(Vec::new);
@@ -114,8 +116,8 @@ mod tests {
             store.apply(1, &tx).unwrap();
             let mut tx = Transaction::new(Timestamp(2));
             tx.create(service("new", &["a.org=8080", "b.org"]));
-            let mut labelled = service("labelled", &[]);
-            labelled.spec.labels = [
+            let mut labeled = service("labelled", &[]);
+            labeled.spec.labels = [
                 ("traefik.http.routers.a.rule".to_owned(), "Host(`c.org`)".to_owned()),
                 ("traefik.http.routers.a.middlewares".to_owned(), "there-is-none".to_owned()),
                 ("traefik.http.routers.b.rule".to_owned(), "Host(`d.org`)".to_owned()),
@@ -123,7 +125,7 @@ mod tests {
                 ("traefik.http.middlewares.sso.forwardauth.address".to_owned(), "http://auth/".to_owned()),
             ]
             .into();
-            tx.create(labelled);
+            tx.create(labeled);
             store.apply(2, &tx).unwrap();
             let state = store.snapshot();
             let lines = |name: &str| {
@@ -134,9 +136,9 @@ mod tests {
             };
             (lines("new"), lines("labelled"))
         };
-        let (new, labelled) = said(false);
+        let (new, labeled) = explain(false);
         assert!(new[0].starts_with("no node takes requests"), "{new:?}");
-        assert_eq!(labelled, [""; 0], "they are for Traefik then");
+        assert_eq!(labeled, [""; 0], "they are for Traefik then");
         let expected = [
             "requests go to port 80 of its tasks: another one stands after `=` in --route, or is published",
             "service old publishes port 80, and gets all requests that come there. Where routes have other ports (--http-port, --https-port), that is as it should be",
@@ -144,13 +146,13 @@ mod tests {
             "requests for a.org go to service old, which is older",
             "no certificate for b.org yet: DNS problem; it is tried again in 2 min",
         ];
-        let (new, labelled) = said(true);
+        let (new, labeled) = explain(true);
         assert_eq!(new, expected);
         assert!(
-            labelled[0].starts_with("label traefik.http.routers.a.middlewares: there is no middleware"),
-            "{labelled:?}"
+            labeled[0].starts_with("label traefik.http.routers.a.middlewares: there is no middleware"),
+            "{labeled:?}"
         );
-        assert!(labelled[2].contains("`service update --force labelled` makes them count"), "{labelled:?}");
-        assert!(labelled.iter().any(|line| line.contains("route b: auth decides on it")), "{labelled:?}");
+        assert!(labeled[2].contains("`service update --force labelled` makes them count"), "{labeled:?}");
+        assert!(labeled.iter().any(|line| line.contains("route b: auth decides on it")), "{labeled:?}");
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, Conflict, Event, Snapshot, Store, Transaction};
-use swarmlite_control::{Budget, Key, affected, expand, reconcile_services};
+use swarmlite_control::{Budget, ReconcileKey, affected, expand, reconcile_services};
 
 /// One second.
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -18,17 +18,17 @@ pub struct World {
     changes: Changes,
     index: u64,
     pub now: Timestamp,
-    witness: invariants::Witness,
-    turns: invariants::Turns,
-    volumes: invariants::VolumeWitness,
+    witness: invariants::HistoryChecker,
+    turns: invariants::AddressReuseChecker,
+    volumes: invariants::VolumeChecker,
     /// Nodes whose machine is off or cut off: they do nothing, whatever the store says of them.
-    pub off: BTreeSet<NodeId>,
+    pub offline: BTreeSet<NodeId>,
     /// What the loops still have to look at.
-    touched: BTreeSet<Key>,
+    touched: BTreeSet<ReconcileKey>,
     timers: BTreeMap<ServiceId, Timestamp>,
     pub budget: Budget,
     /// Images run well, whatever they are called.
-    pub all_is_well: bool,
+    pub all_images_succeed: bool,
     /// Transactions of the control loops that were applied.
     pub commits: usize,
     /// Changes that are only planned, while there is a plan in the making.
@@ -46,14 +46,14 @@ impl World {
             changes,
             index: 0,
             now: Timestamp::from_unix(Duration::from_secs(1_000_000)),
-            witness: invariants::Witness::new(),
-            turns: invariants::Turns::default(),
-            volumes: invariants::VolumeWitness::default(),
-            off: BTreeSet::new(),
+            witness: invariants::HistoryChecker::new(),
+            turns: invariants::AddressReuseChecker::default(),
+            volumes: invariants::VolumeChecker::default(),
+            offline: BTreeSet::new(),
             touched: BTreeSet::new(),
             timers: BTreeMap::new(),
             budget: Budget::default(),
-            all_is_well: false,
+            all_images_succeed: false,
             commits: 0,
             planned: None,
             next_id: 0,
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Commits what a user or a machine does; while it is only planned, writes it down instead.
-    pub fn must(&mut self, f: impl FnOnce(&mut Transaction)) {
+    pub fn commit(&mut self, f: impl FnOnce(&mut Transaction)) {
         let mut transaction = Transaction::new(self.now);
         f(&mut transaction);
         if let Some(planned) = &mut self.planned {
@@ -122,7 +122,7 @@ impl World {
         let id: NodeId = self.id().parse().unwrap();
         let status = NodeStatus { state: NodeState::Ready, takes_tasks_since: self.now, ..NodeStatus::default() };
         let node = Node { id: id.clone(), status, ..testing::node("") };
-        self.must(|t| _ = t.create(node));
+        self.commit(|t| _ = t.create(node));
         id
     }
 
@@ -137,7 +137,7 @@ impl World {
             None => Cluster { id: self.id().parse().unwrap(), ..testing::cluster() },
         };
         f(&mut cluster);
-        self.must(|t| t.changes.push(store::Change::Put(cluster.into())));
+        self.commit(|t| t.changes.push(store::Change::Put(cluster.into())));
     }
 
     pub fn node_ids(&self) -> Vec<NodeId> {
@@ -147,12 +147,12 @@ impl World {
     pub fn change_node(&mut self, id: &NodeId, f: impl FnOnce(&mut Node)) {
         let mut node = self.snapshot().node(id).expect("the node is there").as_ref().clone();
         f(&mut node);
-        self.must(|t| _ = t.update(node));
+        self.commit(|t| _ = t.update(node));
     }
 
     /// The machine dies, and the leader notices.
     pub fn node_down(&mut self, id: &NodeId) {
-        self.off.insert(id.clone());
+        self.offline.insert(id.clone());
         let now = self.now;
         self.change_node(id, |n| {
             if n.status.state != NodeState::Down {
@@ -162,14 +162,14 @@ impl World {
     }
 
     /// The daemon is stopped in good order, and says so. What runs goes on.
-    pub fn node_stops(&mut self, id: &NodeId) {
-        self.off.insert(id.clone());
+    pub fn stop_daemon(&mut self, id: &NodeId) {
+        self.offline.insert(id.clone());
         let now = self.now;
         self.change_node(id, |n| (n.status.state, n.status.since) = (NodeState::Disconnected, now));
     }
 
     pub fn node_up(&mut self, id: &NodeId) {
-        self.off.remove(id);
+        self.offline.remove(id);
         let now = self.now;
         self.change_node(id, |n| {
             if n.status.state != NodeState::Ready {
@@ -189,7 +189,7 @@ impl World {
     }
 
     pub fn remove_node(&mut self, id: &NodeId) {
-        self.off.insert(id.clone());
+        self.offline.insert(id.clone());
         let snapshot = self.snapshot();
         let version = snapshot.node(id).unwrap().meta.version;
         let forever = Timestamp(u64::MAX);
@@ -198,7 +198,7 @@ impl World {
             cluster.removed_nodes.insert(id.clone(), forever);
             cluster
         });
-        self.must(|t| {
+        self.commit(|t| {
             t.remove(id, version);
             cluster.into_iter().for_each(|c| _ = t.update(c));
         });
@@ -218,13 +218,13 @@ impl World {
         f: impl FnOnce(&mut ServiceSpec),
     ) -> ServiceId {
         let id: ServiceId = self.id().parse().unwrap();
-        let plain = testing::service(name);
-        let mut spec = ServiceSpec { task: Arc::new(task), mode: Mode::Replicated { replicas }, ..plain.spec.clone() };
+        let base = testing::service(name);
+        let mut spec = ServiceSpec { task: Arc::new(task), mode: Mode::Replicated { replicas }, ..base.spec.clone() };
         f(&mut spec);
         let first_run = JobRun { iteration: 0, last_execution: self.now };
-        let progress = Progress { job: spec.mode.is_job().then_some(first_run), ..Progress::default() };
-        let service = Service { id: id.clone(), spec, progress, ..plain };
-        self.must(|t| _ = t.create(service));
+        let progress = ServiceProgress { job: spec.mode.is_job().then_some(first_run), ..ServiceProgress::default() };
+        let service = Service { id: id.clone(), spec, progress, ..base };
+        self.commit(|t| _ = t.create(service));
         id
     }
 
@@ -238,14 +238,14 @@ impl World {
         if let Some(job) = &mut service.progress.job {
             *job = JobRun { iteration: job.iteration + 1, last_execution: self.now };
         }
-        self.must(|t| _ = t.update(service));
+        self.commit(|t| _ = t.update(service));
     }
 
     /// A change of the service that no user made, or a part of one.
     pub fn edit_service(&mut self, id: &ServiceId, f: impl FnOnce(&mut Service)) {
         let mut service = self.service(id);
         f(&mut service);
-        self.must(|t| _ = t.update(service));
+        self.commit(|t| _ = t.update(service));
     }
 
     pub fn scale(&mut self, id: &ServiceId, n: u64) {
@@ -258,7 +258,7 @@ impl World {
 
     pub fn remove_service(&mut self, id: &ServiceId) {
         let version = self.service(id).meta.version;
-        self.must(|t| _ = t.remove(id, version));
+        self.commit(|t| _ = t.remove(id, version));
     }
 
     pub fn service(&self, id: &ServiceId) -> Service {
@@ -275,16 +275,16 @@ impl World {
         self.snapshot().tasks_of_service(id).cloned().collect()
     }
 
-    pub fn wanted(&self, id: &ServiceId) -> Vec<Arc<Task>> {
-        self.tasks(id).into_iter().filter(|t| t.is_wanted()).collect()
+    pub fn active(&self, id: &ServiceId) -> Vec<Arc<Task>> {
+        self.tasks(id).into_iter().filter(|t| t.should_run()).collect()
     }
 
     pub fn running(&self, id: &ServiceId) -> Vec<Arc<Task>> {
-        self.wanted(id).into_iter().filter(|t| t.status.state == TaskState::Running).collect()
+        self.active(id).into_iter().filter(|t| t.status.state == TaskState::Running).collect()
     }
 
     pub fn images(&self, id: &ServiceId) -> Vec<String> {
-        self.running(id).iter().map(|t| t.spec.origin().to_owned()).collect()
+        self.running(id).iter().map(|t| t.spec.image_reference().to_owned()).collect()
     }
 
     pub fn set_status(&mut self, id: &TaskId, state: TaskState) {
@@ -295,16 +295,16 @@ impl World {
         let mut task = self.snapshot().task(id).expect("the task is there").as_ref().clone();
         move_to(&mut task, state, self.now);
         f(&mut task.status);
-        self.must(|t| _ = t.update(task));
+        self.commit(|t| _ = t.update(task));
     }
 
     /// Every agent takes each of its tasks one step on, in one batch of statuses.
     pub fn agents(&mut self) -> bool {
         let snapshot = self.snapshot();
         let mut transaction = Transaction::new(self.now);
-        for node in snapshot.nodes().filter(|n| n.status.state == NodeState::Ready && !self.off.contains(&n.id)) {
+        for node in snapshot.nodes().filter(|n| n.status.state == NodeState::Ready && !self.offline.contains(&n.id)) {
             for task in snapshot.tasks_on_node(&node.id) {
-                if let Some(state) = next_state(task, self.now, self.all_is_well) {
+                if let Some(state) = next_state(task, self.now, self.all_images_succeed) {
                     let mut task = task.as_ref().clone();
                     move_to(&mut task, state, self.now);
                     transaction.update(task);
@@ -324,13 +324,13 @@ impl World {
     pub fn control(&mut self) {
         for _ in 0..1_000 {
             let now = self.now;
-            let rung: Vec<_> = self.timers.iter().filter(|(_, at)| **at <= now).map(|(s, _)| s.clone()).collect();
+            let fired: Vec<_> = self.timers.iter().filter(|(_, at)| **at <= now).map(|(s, _)| s.clone()).collect();
             let touched = std::mem::take(&mut self.touched);
             let mut services = expand(&self.snapshot(), &touched);
-            rung.iter().for_each(|s| _ = self.timers.remove(s));
-            services.extend(rung);
+            fired.iter().for_each(|s| _ = self.timers.remove(s));
+            services.extend(fired);
             if services.is_empty() && touched.is_empty() {
-                return self.check_places();
+                return self.check_placement();
             }
             let batch = reconcile_services(&self.snapshot(), services.clone(), self.now, self.budget);
             services.iter().for_each(|s| _ = self.timers.remove(s));
@@ -346,15 +346,18 @@ impl World {
     }
 
     /// The same, and sees that a leader that looks at everything would do no more.
-    pub fn control_to_the_end(&mut self) {
+    pub fn control_and_verify(&mut self) {
         self.control();
         let more = self.plan();
-        assert!(self.only_explains(&more) || uses_a_join(&more), "what the changes did not show: {more:#?}");
+        assert!(
+            self.only_updates_reasons(&more) || only_rebalances_for_join(&more),
+            "what the changes did not show: {more:#?}"
+        );
     }
 
     /// True when the transaction does nothing but say anew why tasks find no node. That changes with all that runs elsewhere, and is
     /// written down again only when something might help.
-    fn only_explains(&self, transaction: &Transaction) -> bool {
+    fn only_updates_reasons(&self, transaction: &Transaction) -> bool {
         let snapshot = self.snapshot();
         transaction.changes.iter().all(|change| {
             let store::Change::Put(store::Object::Task(new)) = change else { return false };
@@ -366,25 +369,25 @@ impl World {
     }
 
     /// Once the loops have had their turn, nothing is wanted where it must not be.
-    fn check_places(&self) {
-        let unsuited = invariants::check_suited(&self.snapshot(), self.now, Duration::ZERO);
+    fn check_placement(&self) {
+        let unsuited = invariants::check_node_suitability(&self.snapshot(), self.now, Duration::ZERO);
         assert!(unsuited.is_empty(), "{unsuited:#?}");
         let end_of_time = Timestamp(u64::MAX);
         let drained = invariants::check_drained(&self.snapshot(), end_of_time, Duration::ZERO, &BTreeMap::new());
         assert!(drained.is_empty(), "{drained:#?}");
-        let too_many = too_many(&self.snapshot());
-        assert!(too_many.is_empty(), "{too_many:#?}");
+        let excess = excess_slots(&self.snapshot());
+        assert!(excess.is_empty(), "{excess:#?}");
     }
 
     /// A new leader: it knows nothing but the store.
     pub fn change_leader(&mut self) {
         self.timers.clear();
-        self.touched = [Key::All].into();
+        self.touched = [ReconcileKey::All].into();
     }
 
     /// What a leader would propose that saw everything as it is now.
     pub fn plan(&self) -> Transaction {
-        swarmlite_control::reconcile(&self.snapshot(), &Key::All, self.now).transaction
+        swarmlite_control::reconcile(&self.snapshot(), &ReconcileKey::All, self.now).transaction
     }
 
     /// Runs loops and agents in turn until nothing moves, without passing time.
@@ -421,7 +424,7 @@ impl World {
         let snapshot = self.snapshot();
         let on_good_nodes = |t: &&Arc<Task>| {
             let node = t.node_id.as_ref().and_then(|n| snapshot.node(n));
-            node.is_some_and(|n| n.status.state == NodeState::Ready && !self.off.contains(&n.id))
+            node.is_some_and(|n| n.status.state == NodeState::Ready && !self.offline.contains(&n.id))
         };
         let agents =
             snapshot.tasks().filter(on_good_nodes).filter_map(|t| next_event(t)).filter(|at| *at > self.now).min();
@@ -432,7 +435,7 @@ impl World {
     pub fn settle(&mut self) {
         for _ in 0..2_000 {
             self.run();
-            let Err(unsettled) = invariants::settled(&self.snapshot()) else { break };
+            let Err(unsettled) = invariants::check_converged(&self.snapshot()) else { break };
             if unsettled.iter().all(|u| u.explained) {
                 break;
             }
@@ -441,7 +444,7 @@ impl World {
                 None => panic!("nothing moves any more, and yet: {unsettled:#?}"),
             }
         }
-        if let Err(unsettled) = invariants::settled(&self.snapshot()) {
+        if let Err(unsettled) = invariants::check_converged(&self.snapshot()) {
             assert!(unsettled.iter().all(|u| u.explained), "{unsettled:#?}");
         }
         let history = invariants::check_history(&self.snapshot());
@@ -449,13 +452,16 @@ impl World {
         let kept = invariants::check_pruned(&self.snapshot());
         assert!(kept.is_empty(), "{kept:#?}");
         let left = self.plan();
-        assert!(self.only_explains(&left) || uses_a_join(&left), "a new leader would still do something: {left:#?}");
+        assert!(
+            self.only_updates_reasons(&left) || only_rebalances_for_join(&left),
+            "a new leader would still do something: {left:#?}"
+        );
     }
 }
 
 /// Whether a node that joined is of use to a service depends on everything else that runs. It is asked when the node joins and
 /// when the service changes; a new leader asks once more, and may find that by now it is.
-fn uses_a_join(transaction: &Transaction) -> bool {
+fn only_rebalances_for_join(transaction: &Transaction) -> bool {
     let moves =
         |s: &Service| s.progress.rebalance.as_ref().is_some_and(|r| r.because_of.is_some() && r.moving.is_some());
     let of_moving = |id: &ServiceId| {
@@ -473,21 +479,21 @@ fn uses_a_join(transaction: &Transaction) -> bool {
 }
 
 /// What is wanted beyond what the services ask for: slots, not tasks (of which a start-first update has two in one).
-fn too_many(snapshot: &Snapshot) -> Vec<String> {
+fn excess_slots(snapshot: &Snapshot) -> Vec<String> {
     let mut found = Vec::new();
     for service in snapshot.services() {
-        let wanted: Vec<_> = snapshot.tasks_of_service(&service.id).filter(|t| t.is_wanted()).collect();
+        let wanted: Vec<_> = snapshot.tasks_of_service(&service.id).filter(|t| t.should_run()).collect();
         let slots: BTreeSet<SlotKey> = wanted.iter().map(|t| t.slot_key()).collect();
-        let goes_on: BTreeSet<SlotKey> =
+        let unfinished: BTreeSet<SlotKey> =
             wanted.iter().filter(|t| !t.status.state.is_terminal()).map(|t| t.slot_key()).collect();
         let (have, most) = match service.spec.mode {
             Mode::Replicated { replicas } => (slots.len(), replicas),
             Mode::Global => (slots.len(), snapshot.nodes().len() as u64),
             Mode::ReplicatedJob { max_concurrent, total_completions } if service.spec.cron.is_none() => {
-                let at_once = if max_concurrent == 0 { total_completions } else { max_concurrent };
-                (goes_on.len(), at_once.min(total_completions))
+                let concurrency = if max_concurrent == 0 { total_completions } else { max_concurrent };
+                (unfinished.len(), concurrency.min(total_completions))
             }
-            Mode::GlobalJob if service.spec.cron.is_none() => (goes_on.len(), snapshot.nodes().len() as u64),
+            Mode::GlobalJob if service.spec.cron.is_none() => (unfinished.len(), snapshot.nodes().len() as u64),
             // Runs of a schedule may overlap, and begin with what the service said then.
             Mode::ReplicatedJob { .. } | Mode::GlobalJob => continue,
         };
@@ -556,28 +562,28 @@ fn move_to(task: &mut Task, state: TaskState, now: Timestamp) {
 }
 
 /// What an image does, and how long after it began to run (or to be prepared): `done/5s` ends well after five seconds.
-fn behaviour(image: &str) -> (&str, Duration) {
-    let Some((what, seconds)) = image.split_once('/') else { return (image, Duration::ZERO) };
+fn behavior(image: &str) -> (&str, Duration) {
+    let Some((kind, seconds)) = image.split_once('/') else { return (image, Duration::ZERO) };
     let seconds = seconds.trim_end_matches('s').parse().unwrap_or(0);
-    (what, Duration::from_secs(seconds))
+    (kind, Duration::from_secs(seconds))
 }
 
 /// When the agent of a task has something to do though nothing changes.
 fn next_event(task: &Task) -> Option<Timestamp> {
-    let (what, after) = behaviour(task.spec.origin());
+    let (kind, after) = behavior(task.spec.image_reference());
     let waits = match task.status.state {
         TaskState::Running if task.desired > TaskState::Complete => {
             // Nothing of it changes between the order and the end.
-            return (what == "stubborn").then(|| task.meta.updated_at.plus(after));
+            return (kind == "stubborn").then(|| task.meta.updated_at.plus(after));
         }
-        TaskState::Running => matches!(what, "crash" | "done"),
-        TaskState::Preparing => what == "slow",
+        TaskState::Running => matches!(kind, "crash" | "done"),
+        TaskState::Preparing => kind == "slow",
         _ => false,
     };
     waits.then(|| task.status.at.plus(after))
 }
 
-fn next_state(task: &Task, now: Timestamp, all_is_well: bool) -> Option<TaskState> {
+fn next_state(task: &Task, now: Timestamp, all_images_succeed: bool) -> Option<TaskState> {
     use TaskState::{Accepted, Assigned, Complete, Failed, Preparing, Ready, Rejected, Running, Shutdown, Starting};
     let state = task.status.state;
     if state.is_terminal() {
@@ -586,10 +592,10 @@ fn next_state(task: &Task, now: Timestamp, all_is_well: bool) -> Option<TaskStat
     if task.desired > Complete {
         return next_event(task).is_none_or(|at| now >= at).then_some(Shutdown);
     }
-    if !all_is_well && next_event(task).is_some_and(|at| now < at) {
+    if !all_images_succeed && next_event(task).is_some_and(|at| now < at) {
         return None;
     }
-    let (image, _) = if all_is_well { ("", Duration::ZERO) } else { behaviour(task.spec.origin()) };
+    let (image, _) = if all_images_succeed { ("", Duration::ZERO) } else { behavior(task.spec.image_reference()) };
     match state {
         Assigned => Some(Accepted),
         Accepted => Some(Preparing),
@@ -599,7 +605,7 @@ fn next_state(task: &Task, now: Timestamp, all_is_well: bool) -> Option<TaskStat
         Starting if image == "sick" => None,
         Starting => Some(Running),
         Running if image == "crash" => Some(Failed),
-        Running if image == "done" || all_is_well && task.job_iteration.is_some() => Some(Complete),
+        Running if image == "done" || all_images_succeed && task.job_iteration.is_some() => Some(Complete),
         _ => None,
     }
 }

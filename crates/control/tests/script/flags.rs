@@ -9,7 +9,7 @@ use std::time::Duration;
 const SWITCHES: &[&str] = &["--force"];
 
 /// Takes the flags off the words, one after another; what is left are the names.
-pub(crate) fn take<'a>(
+pub(crate) fn parse_flags<'a>(
     words: &[&'a str],
     mut f: impl FnMut(&str, &str) -> Result<(), String>,
 ) -> Result<Vec<&'a str>, String> {
@@ -50,7 +50,7 @@ pub(crate) fn set(spec: &mut ServiceSpec, flag: &str, value: &str) -> Result<(),
         }
         "--after" => {
             let (name, until) = value.split_once(':').unwrap_or((value, "running"));
-            let until = if until == "complete" { Until::Complete } else { Until::Running };
+            let until = if until == "complete" { DependencyCondition::Complete } else { DependencyCondition::Running };
             spec.after.insert(name.parse().map_err(|e| format!("{value}: {e}"))?, until);
         }
         "--mode" | "--replicas" | "--max-concurrent" => spec.mode = mode(&spec.mode, flag, value)?,
@@ -129,8 +129,8 @@ fn reservations(task: &mut TaskSpec) -> &mut Resources {
     task.resources.get_or_insert_default().reservations.get_or_insert_default()
 }
 
-fn set_update(config: &mut UpdateConfig, what: &str, value: &str) -> Result<(), String> {
-    match what {
+fn set_update(config: &mut UpdateConfig, option: &str, value: &str) -> Result<(), String> {
+    match option {
         "parallelism" => config.parallelism = number(value)?,
         "delay" => config.delay = duration(value)?,
         "monitor" => config.monitor = Some(duration(value)?),
@@ -150,19 +150,19 @@ fn set_update(config: &mut UpdateConfig, what: &str, value: &str) -> Result<(), 
                 _ => return Err(format!("{value:?} is no order")),
             };
         }
-        _ => return Err(format!("--update-{what} is no flag")),
+        _ => return Err(format!("--update-{option} is no flag")),
     }
     Ok(())
 }
 
-fn set_restart(spec: &mut ServiceSpec, what: &str, value: &str) -> Result<(), String> {
-    match (what, value) {
+fn set_restart(spec: &mut ServiceSpec, option: &str, value: &str) -> Result<(), String> {
+    match (option, value) {
         ("backoff", "off") => spec.backoff.on = false,
         ("backoff", "on") => spec.backoff.on = true,
         ("backoff-max", _) => spec.backoff.max = duration(value)?,
         _ => {
             let policy = Arc::make_mut(&mut spec.task).restart.get_or_insert_default();
-            match what {
+            match option {
                 "condition" => {
                     policy.condition = Some(match value {
                         "none" => RestartCondition::None,
@@ -174,7 +174,7 @@ fn set_restart(spec: &mut ServiceSpec, what: &str, value: &str) -> Result<(), St
                 "delay" => policy.delay = Some(duration(value)?),
                 "max-attempts" => policy.max_attempts = Some(number(value)?),
                 "window" => policy.window = Some(duration(value)?),
-                _ => return Err(format!("--restart-{what} is no flag")),
+                _ => return Err(format!("--restart-{option} is no flag")),
             }
         }
     }
@@ -225,7 +225,7 @@ pub(crate) fn bytes(text: &str) -> Result<i64, String> {
 }
 
 /// A service that says nothing but its name and image.
-pub(crate) fn plain(name: &str, image: &str) -> Result<ServiceSpec, String> {
+pub(crate) fn minimal_spec(name: &str, image: &str) -> Result<ServiceSpec, String> {
     Ok(ServiceSpec {
         name: name.parse().map_err(|e| format!("{name}: {e}"))?,
         task: Arc::new(crate::common::image(image)),
@@ -234,7 +234,7 @@ pub(crate) fn plain(name: &str, image: &str) -> Result<ServiceSpec, String> {
 }
 
 /// A time in words: `1h30m`, `5s`, `200ms`.
-pub(crate) fn words(time: Duration) -> String {
+pub(crate) fn format_duration(time: Duration) -> String {
     let s = time.as_secs();
     match (s / 3600, s % 3600 / 60, s % 60) {
         (0, 0, 0) => format!("{}ms", time.as_millis()),

@@ -28,8 +28,8 @@
 //! Images do what their names say: `crash` fails when it runs, `done` ends well, `reject` cannot be prepared, `slow` takes its
 //! time to be prepared, `sick` never becomes healthy; `crash/5s` after so long. `stubborn/80s` takes so long to stop. All others run.
 
+mod extensions;
 mod flags;
-mod foresight;
 mod nodes;
 mod services;
 mod show;
@@ -42,11 +42,11 @@ use std::time::Duration;
 /// A scenario as it stands in a file.
 pub(crate) struct Scenario {
     pub(crate) title: String,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<ScenarioStep>,
 }
 
 /// A command, and what is to be seen then.
-pub(crate) struct Step {
+pub(crate) struct ScenarioStep {
     /// Which of the scenario's commands it is, from 0.
     pub(crate) number: usize,
     pub(crate) command: String,
@@ -67,7 +67,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Scenario>, String> {
         } else if let Some(command) = line.strip_prefix("$ ") {
             let scenario = scenarios.last_mut().ok_or("a command comes before the first scenario")?;
             let number = scenario.steps.len();
-            scenario.steps.push(Step { number, command: command.to_owned(), expected: String::new() });
+            scenario.steps.push(ScenarioStep { number, command: command.to_owned(), expected: String::new() });
             in_output = true;
         } else if line.is_empty() {
             in_output = false;
@@ -158,16 +158,16 @@ impl Script {
     fn watch(&mut self, time: Duration, name: &str) -> Result<String, String> {
         let id = self.service_id(name)?;
         let end = self.world.now.plus(time);
-        let (mut least, mut most, mut coming) = (usize::MAX, 0, 0);
+        let (mut least, mut most, mut starting) = (usize::MAX, 0, 0);
         while self.world.now < end {
             self.world.control();
             self.world.agents();
             let running = self.world.running(&id).len();
-            let new = self.world.wanted(&id).iter().filter(|t| t.status.state < TaskState::Running).count();
-            (least, most, coming) = (least.min(running), most.max(running), coming.max(new));
+            let new = self.world.active(&id).iter().filter(|t| t.status.state < TaskState::Running).count();
+            (least, most, starting) = (least.min(running), most.max(running), starting.max(new));
             self.world.pass(Duration::from_millis(100));
         }
-        Ok(format!("{name}: {least} to {most} ran, at most {coming} were on their way\n"))
+        Ok(format!("{name}: {least} to {most} ran, at most {starting} were on their way\n"))
     }
 }
 

@@ -7,15 +7,15 @@ use model::{Availability, GenericResource, NodeSpec, Resources, Role};
 impl Script {
     /// `nodes a b c cpu=4 memory=8g platform=linux/arm64 gpu=2:generic zone=north`
     pub(super) fn join(&mut self, words: &[&str]) -> Result<String, String> {
-        let (facts, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|w| w.contains('='));
+        let (properties, names): (Vec<&str>, Vec<&str>) = words.iter().partition(|w| w.contains('='));
         for name in names {
             let id = self.world.add_node();
             self.nodes.insert(name.to_owned(), id.clone());
             let mut node = self.world.snapshot().node(&id).expect("it was added").as_ref().clone();
             let description = node.description.get_or_insert_default();
             description.hostname = name.to_owned();
-            for fact in &facts {
-                let (key, value) = fact.split_once('=').expect("facts have one");
+            for property in &properties {
+                let (key, value) = property.split_once('=').expect("facts have one");
                 match key {
                     "cpu" => description.resources.nano_cpus = cpus(value)?,
                     "memory" => description.resources.memory_bytes = bytes(value)?,
@@ -59,7 +59,7 @@ impl Script {
                 self.world.change_node(&id, |n| n.spec = spec);
             }
             "down" => self.each(words, |s, id| s.world.node_down(id))?,
-            "stop" => self.each(words, |s, id| s.world.node_stops(id))?,
+            "stop" => self.each(words, |s, id| s.world.stop_daemon(id))?,
             "up" => self.each(words, |s, id| s.world.node_up(id))?,
             "rm" => self.each(words, |s, id| s.world.remove_node(id))?,
             _ => return Err(format!("node {verb} is no command")),

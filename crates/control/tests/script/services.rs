@@ -3,14 +3,14 @@
 use super::{Script, flags, number};
 use model::{Mode, Runtime, ServiceSpec, Timestamp};
 use store::{Snapshot, Transaction};
-use swarmlite_control::change::service::Update;
-use swarmlite_control::change::{self, Refusal};
+use swarmlite_control::change::service::ServiceUpdate;
+use swarmlite_control::change::{self, Rejection};
 
 impl Script {
     /// `service create --name NAME FLAGS IMAGE`; with `--plugin NAME` its tasks are plugins, and IMAGE is where they come from.
     pub(super) fn create(&mut self, words: &[&str]) -> Result<String, String> {
-        let mut spec = flags::plain("unnamed", "nginx")?;
-        let rest = flags::take(words, |flag, value| flags::set(&mut spec, flag, value))?;
+        let mut spec = flags::minimal_spec("unnamed", "nginx")?;
+        let rest = flags::parse_flags(words, |flag, value| flags::set(&mut spec, flag, value))?;
         let [image] = rest.as_slice() else { return Err("one image is needed".into()) };
         match &mut std::sync::Arc::make_mut(&mut spec.task).runtime {
             Runtime::Container(container) => container.image = (*image).to_owned(),
@@ -23,7 +23,7 @@ impl Script {
     /// `service update FLAGS NAME`
     pub(super) fn update(&mut self, words: &[&str]) -> Result<String, String> {
         let mut changes: Vec<(String, String)> = Vec::new();
-        let rest = flags::take(words, |flag, value| {
+        let rest = flags::parse_flags(words, |flag, value| {
             changes.push((flag.to_owned(), value.to_owned()));
             Ok(())
         })?;
@@ -52,7 +52,7 @@ impl Script {
 
     fn put(&mut self, name: &str, spec: ServiceSpec) -> Result<String, String> {
         let service = self.world.service(&self.service_id(name)?);
-        let update = Update { version: service.meta.version, spec, rollback: false };
+        let update = ServiceUpdate { version: service.meta.version, spec, rollback: false };
         self.change(|state, now| change::service::update(state, &service, update, now))
     }
 
@@ -62,16 +62,17 @@ impl Script {
         if service.previous_spec.is_none() {
             return Err(format!("service {name} does not have a previous spec"));
         }
-        let update = Update { version: service.meta.version, spec: service.spec.clone(), rollback: true };
+        let update = ServiceUpdate { version: service.meta.version, spec: service.spec.clone(), rollback: true };
         self.change(|state, now| change::service::update(state, &service, update, now))
     }
 
     fn change(
         &mut self,
-        change: impl FnOnce(&Snapshot, Timestamp) -> Result<Transaction, Refusal>,
+        change: impl FnOnce(&Snapshot, Timestamp) -> Result<Transaction, Rejection>,
     ) -> Result<String, String> {
-        let transaction = change(&self.world.snapshot(), self.world.now).map_err(|refusal| format!("{refusal:?}"))?;
-        self.world.must(|t| *t = transaction);
+        let transaction =
+            change(&self.world.snapshot(), self.world.now).map_err(|rejection| format!("{rejection:?}"))?;
+        self.world.commit(|t| *t = transaction);
         Ok(String::new())
     }
 

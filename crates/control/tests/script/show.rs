@@ -10,17 +10,17 @@ impl Script {
         let snapshot = self.world.snapshot();
         let mut rows: Vec<Vec<String>> = Vec::new();
         for service in snapshot.services() {
-            let wanted: Vec<Arc<Task>> = self.world.wanted(&service.id);
-            let running = wanted.iter().filter(|t| t.status.state == TaskState::Running).count();
+            let active: Vec<Arc<Task>> = self.world.active(&service.id);
+            let running = active.iter().filter(|t| t.status.state == TaskState::Running).count();
             let of = match service.spec.mode {
                 Mode::Replicated { replicas } => replicas.to_string(),
                 Mode::ReplicatedJob { total_completions, .. } => {
                     format!("{total_completions} done {}", self.done(service))
                 }
-                Mode::Global => wanted.len().to_string(),
-                Mode::GlobalJob => format!("{} done {}", wanted.len(), self.done(service)),
+                Mode::Global => active.len().to_string(),
+                Mode::GlobalJob => format!("{} done {}", active.len(), self.done(service)),
             };
-            let image = service.spec.task.origin().to_owned();
+            let image = service.spec.task.image_reference().to_owned();
             rows.push(vec![
                 service.spec.name.to_string(),
                 service.spec.mode.as_str().into(),
@@ -56,7 +56,7 @@ impl Script {
         let key =
             |t: &Task| (t.job_iteration.map(std::cmp::Reverse), t.slot, t.for_node.as_ref().map(|n| self.node_name(n)));
         tasks.sort_by(|a, b| {
-            let newest = |t: &Task| (t.is_wanted(), t.spec_version, t.meta.created_at, t.meta.version);
+            let newest = |t: &Task| (t.should_run(), t.spec_version, t.meta.created_at, t.meta.version);
             key(a).cmp(&key(b)).then_with(|| newest(b).cmp(&newest(a)))
         });
         let mut rows = Vec::new();
@@ -87,7 +87,7 @@ impl Script {
             task.desired.to_string()
         };
         let state = task.status.state.to_string();
-        let mut row = vec![name, task.spec.origin().to_owned(), node, desired, state];
+        let mut row = vec![name, task.spec.image_reference().to_owned(), node, desired, state];
         if !task.generic.is_empty() {
             let given = task.generic.iter().map(|g| match g {
                 model::GenericResource::Named { kind, value } => format!("{kind}={value}"),

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use store::{Change, Changes, Event, Store, Transaction};
 
 /// A manager's store, and what it makes of it.
-struct Bench {
+struct Fixture {
     store: Store,
     changes: Changes,
-    networks: Networks,
+    networks: NetworkMembership,
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl Fixture {
+    fn new() -> Fixture {
         let store = Store::new();
-        Bench { changes: store.changes(), store, networks: Networks::default() }
+        Fixture { changes: store.changes(), store, networks: NetworkMembership::default() }
     }
 
     /// Commits changes; returns the nodes that are to be told.
@@ -34,19 +34,19 @@ impl Bench {
     }
 
     /// A manager that has just been started with the same state.
-    fn restarted(&self) -> Networks {
-        let mut networks = Networks::default();
-        networks.start_over(&self.store.snapshot());
+    fn restarted(&self) -> NetworkMembership {
+        let mut networks = NetworkMembership::default();
+        networks.resync(&self.store.snapshot());
         networks
     }
 
-    fn news(&self, network: &NetworkId, known: Option<&mut Known>) -> Option<News> {
-        self.networks.news(network, known, self.index())
+    fn delta(&self, network: &NetworkId, known: Option<&mut NetworkVersion>) -> Option<NetworkDelta> {
+        self.networks.delta_for(network, known, self.index())
     }
 
     /// What an agent knows that was told so much now.
-    fn known(&self, news: &News) -> Known {
-        Known { index: self.index(), digest: news.digest, is_from_here: true }
+    fn known(&self, delta: &NetworkDelta) -> NetworkVersion {
+        NetworkVersion { index: self.index(), digest: delta.digest, is_from_this_manager: true }
     }
 }
 
@@ -73,52 +73,52 @@ fn task(n: u64, on: u64, state: TaskState) -> Task {
     task
 }
 
-fn endpoint(news: &News, n: u64) -> EndpointRecord {
+fn endpoint(delta: &NetworkDelta, n: u64) -> EndpointRecord {
     let id = ObjectId::from(id::<TaskId>(n));
-    let (_, bytes) = news.put.iter().find(|(other, _)| *other == id).expect("it is told");
+    let (_, bytes) = delta.put.iter().find(|(other, _)| *other == id).expect("it is told");
     model::persisted::decode(bytes).unwrap()
 }
 
-fn ids(news: &News) -> Vec<&str> {
-    news.put.iter().map(|(id, _)| id.as_str()).collect()
+fn ids(delta: &NetworkDelta) -> Vec<&str> {
+    delta.put.iter().map(|(id, _)| id.as_str()).collect()
 }
 
 // Promise: network-told
 #[test]
-fn a_change_is_encoded_once_and_told_to_whoever_is_there() {
-    let (mut bench, front) = (Bench::new(), network().id);
+fn change_is_encoded_once_and_sent_to_members() {
+    let (mut fixture, front) = (Fixture::new(), network().id);
     let nodes = (1..=200).map(|n| put(node(n)));
     let tasks = (1..=200).map(|n| put(task(n, n, TaskState::Running)));
-    bench.commit([put(network())].into_iter().chain(nodes).chain(tasks));
-    let first = bench.news(&front, None).expect("the agent has nothing");
-    assert_eq!((first.whole, first.put.len()), (true, 201), "the network, and a container on each node");
-    let mut known = bench.known(&first);
-    assert_eq!(bench.news(&front, Some(&mut known)), None);
+    fixture.commit([put(network())].into_iter().chain(nodes).chain(tasks));
+    let first = fixture.delta(&front, None).expect("the agent has nothing");
+    assert_eq!((first.complete, first.put.len()), (true, 201), "the network, and a container on each node");
+    let mut known = fixture.known(&first);
+    assert_eq!(fixture.delta(&front, Some(&mut known)), None);
 
-    let told = bench.commit([put(Task { desired: TaskState::Shutdown, ..task(7, 7, TaskState::Running) })]);
-    assert_eq!(told.len(), 200);
-    let news = bench.news(&front, Some(&mut known)).expect("it is news");
-    assert_eq!((news.whole, ids(&news)), (false, vec![id::<TaskId>(7).as_str()]));
-    let others = bench.news(&front, Some(&mut known.clone())).unwrap();
-    assert_eq!(news.put[0].1.as_ptr(), others.put[0].1.as_ptr(), "the same bytes for all");
+    let notified = fixture.commit([put(Task { desired: TaskState::Shutdown, ..task(7, 7, TaskState::Running) })]);
+    assert_eq!(notified.len(), 200);
+    let delta = fixture.delta(&front, Some(&mut known)).expect("it is news");
+    assert_eq!((delta.complete, ids(&delta)), (false, vec![id::<TaskId>(7).as_str()]));
+    let others = fixture.delta(&front, Some(&mut known.clone())).unwrap();
+    assert_eq!(delta.put[0].1.as_ptr(), others.put[0].1.as_ptr(), "the same bytes for all");
 
     // What says nothing new to others is not told.
     let mut pulled = task(8, 8, TaskState::Running);
     pulled.status.message = "started".into();
-    assert!(bench.commit([put(pulled)]).is_empty());
+    assert!(fixture.commit([put(pulled)]).is_empty());
     // Whoever is alone on another network hears of nobody here.
     let mut elsewhere = task(201, 201, TaskState::Running);
     let back = Network { id: id(9), ..testing::network("back") };
     elsewhere.attachments[0].network = back.id.clone();
-    assert_eq!(bench.commit([put(back), put(node(201)), put(elsewhere)]), [id(201)]);
+    assert_eq!(fixture.commit([put(back), put(node(201)), put(elsewhere)]), [id(201)]);
 }
 
 // Promise: network-ready
 #[test]
-fn a_container_takes_connections_while_it_runs_and_is_not_asked_to_stop() {
+fn endpoint_is_ready_while_running_and_desired() {
     use TaskState::{Assigned, Complete, Failed, Ready, Remove, Running, Shutdown, Starting};
-    let (mut bench, front) = (Bench::new(), network().id);
-    bench.commit([put(network()), put(node(1))]);
+    let (mut fixture, front) = (Fixture::new(), network().id);
+    fixture.commit([put(network()), put(node(1))]);
     for (state, desired, expected) in [
         (Assigned, Running, Some((false, true))),
         (Starting, Running, Some((false, false))),
@@ -130,9 +130,9 @@ fn a_container_takes_connections_while_it_runs_and_is_not_asked_to_stop() {
         (Shutdown, Shutdown, None),
         (Failed, Running, None),
     ] {
-        bench.commit([put(Task { desired, ..task(5, 1, state) })]);
-        let news = bench.news(&front, None).unwrap();
-        let found = (news.put.len() == 2).then(|| endpoint(&news, 5));
+        fixture.commit([put(Task { desired, ..task(5, 1, state) })]);
+        let delta = fixture.delta(&front, None).unwrap();
+        let found = (delta.put.len() == 2).then(|| endpoint(&delta, 5));
         let found = found.map(|endpoint| (endpoint.is_ready, endpoint.is_yet_to_start));
         assert_eq!(found, expected, "{state}, should be {desired}");
     }
@@ -140,15 +140,19 @@ fn a_container_takes_connections_while_it_runs_and_is_not_asked_to_stop() {
 
 // Promise: network-bootstrap
 #[test]
-fn only_a_started_task_that_is_wanted_counts_as_starting() {
+fn only_desired_starting_task_is_marked_starting() {
     use TaskState::{Ready, Running, Shutdown, Starting};
-    let mut bench = Bench::new();
-    bench.commit([put(network()), put(node(1))]);
+    let mut fixture = Fixture::new();
+    fixture.commit([put(network()), put(node(1))]);
     for (state, desired, expected) in
         [(Ready, Running, false), (Starting, Running, true), (Starting, Shutdown, false), (Running, Shutdown, false)]
     {
-        bench.commit([put(Task { desired, ..task(5, 1, state) })]);
-        assert_eq!(endpoint(&bench.news(&network().id, None).unwrap(), 5).is_starting, expected, "{state}, {desired}");
+        fixture.commit([put(Task { desired, ..task(5, 1, state) })]);
+        assert_eq!(
+            endpoint(&fixture.delta(&network().id, None).unwrap(), 5).is_starting,
+            expected,
+            "{state}, {desired}"
+        );
     }
 }
 
@@ -170,8 +174,8 @@ fn records_carry_the_stack_and_the_network_order() {
 }
 
 #[test]
-fn a_container_is_found_by_the_host_name_that_its_task_gives_it() {
-    let (mut bench, front) = (Bench::new(), network().id);
+fn endpoint_aliases_include_the_hostname() {
+    let (mut fixture, front) = (Fixture::new(), network().id);
     let with = |hostname: &str| {
         let mut task = task(5, 1, TaskState::Running);
         task.status.container = Some(ContainerStatus { id: "0123456789abcdef".into(), ..Default::default() });
@@ -179,141 +183,141 @@ fn a_container_is_found_by_the_host_name_that_its_task_gives_it() {
         Arc::make_mut(&mut task.spec).container_mut().unwrap().hostname = hostname.into();
         task
     };
-    let called = |name: &str| {
+    let node_named = |name: &str| {
         let mut node = node(1);
         node.description.as_mut().unwrap().hostname = name.into();
         put(node)
     };
-    bench.commit([put(network()), called("h")]);
+    fixture.commit([put(network()), node_named("h")]);
     for (hostname, expected) in [
         ("", None),
         ("rabbit", Some("rabbit")),
         ("rabbit-{{.Task.Slot}}.{{.Node.Hostname}}", Some("rabbit-5.h")),
         ("{{.Service.Labels.none}}", None),
     ] {
-        bench.commit([put(with(hostname))]);
-        let aliases = endpoint(&bench.news(&front, None).unwrap(), 5).aliases;
+        fixture.commit([put(with(hostname))]);
+        let aliases = endpoint(&fixture.delta(&front, None).unwrap(), 5).aliases;
         let names: Vec<&str> = ["mq", "0123456789ab"].into_iter().chain(expected).collect();
         assert_eq!(aliases, names, "{hostname}");
     }
-    bench.commit([put(with("{{.Node.Hostname}}"))]);
-    bench.commit([called("other")]);
-    assert_eq!(endpoint(&bench.news(&front, None).unwrap(), 5).aliases[2], "other");
+    fixture.commit([put(with("{{.Node.Hostname}}"))]);
+    fixture.commit([node_named("other")]);
+    assert_eq!(endpoint(&fixture.delta(&front, None).unwrap(), 5).aliases[2], "other");
 }
 
 // Promise: network-resume
 #[test]
-fn an_agent_goes_on_from_where_it_was_with_any_manager() {
-    let (mut bench, front) = (Bench::new(), network().id);
-    bench.commit([
+fn agent_resumes_with_any_manager() {
+    let (mut fixture, front) = (Fixture::new(), network().id);
+    fixture.commit([
         put(network()),
         put(node(1)),
         put(task(5, 1, TaskState::Running)),
         put(task(6, 1, TaskState::Running)),
     ]);
-    let told = bench.news(&front, None).unwrap();
+    let initial = fixture.delta(&front, None).unwrap();
     // It was told elsewhere, long ago.
-    let said = Known { is_from_here: false, ..bench.known(&told) };
-    bench.store.advance(bench.index() + 5);
-    let restarted = bench.restarted();
-    let mut known = said.clone();
-    assert_eq!(restarted.news(&front, Some(&mut known), bench.index()), None, "nothing has changed since");
-    assert_eq!((known.index, known.is_from_here), (bench.index(), true));
+    let remote_version = NetworkVersion { is_from_this_manager: false, ..fixture.known(&initial) };
+    fixture.store.advance(fixture.index() + 5);
+    let restarted = fixture.restarted();
+    let mut known = remote_version.clone();
+    assert_eq!(restarted.delta_for(&front, Some(&mut known), fixture.index()), None, "nothing has changed since");
+    assert_eq!((known.index, known.is_from_this_manager), (fixture.index(), true));
 
-    bench.commit([Change::Remove(id::<TaskId>(5).into())]);
-    let news = bench.news(&front, Some(&mut said.clone())).unwrap();
-    assert_eq!((news.whole, news.put.len(), &news.gone[..]), (false, 0, &[id::<TaskId>(5).into()][..]));
+    fixture.commit([Change::Remove(id::<TaskId>(5).into())]);
+    let delta = fixture.delta(&front, Some(&mut remote_version.clone())).unwrap();
+    assert_eq!((delta.complete, delta.put.len(), &delta.removed[..]), (false, 0, &[id::<TaskId>(5).into()][..]));
     // One that was started since then cannot know who went.
-    let news = bench.restarted().news(&front, Some(&mut said.clone()), bench.index()).unwrap();
-    assert_eq!((news.whole, news.put.len()), (true, 2));
+    let delta = fixture.restarted().delta_for(&front, Some(&mut remote_version.clone()), fixture.index()).unwrap();
+    assert_eq!((delta.complete, delta.put.len()), (true, 2));
     // One that is behind says nothing until it is not.
-    let mut ahead = Known { index: bench.index() + 1, digest: 1, is_from_here: false };
-    assert_eq!(bench.news(&front, Some(&mut ahead)), None);
+    let mut ahead = NetworkVersion { index: fixture.index() + 1, digest: 1, is_from_this_manager: false };
+    assert_eq!(fixture.delta(&front, Some(&mut ahead)), None);
 
     // More than it remembers of so small a network.
-    let mut known = bench.known(&bench.news(&front, None).unwrap());
+    let mut known = fixture.known(&fixture.delta(&front, None).unwrap());
     for n in 0..=300 {
         let state = if n % 2 == 0 { TaskState::Starting } else { TaskState::Running };
-        bench.commit([put(task(6, 1, state))]);
+        fixture.commit([put(task(6, 1, state))]);
     }
-    assert!(bench.news(&front, Some(&mut known)).unwrap().whole);
+    assert!(fixture.delta(&front, Some(&mut known)).unwrap().complete);
 }
 
 // Promise: network-resume
 #[test]
-fn a_commit_that_is_read_late_keeps_nothing_from_an_agent_that_was_told_of_it_elsewhere() {
-    let (mut bench, front) = (Bench::new(), network().id);
-    bench.commit([put(network()), put(node(1)), put(task(5, 1, TaskState::Starting))]);
-    let apply = |bench: &mut Bench, state| {
-        let (index, changes) = (bench.index() + 1, [5, 6].map(|n| put(task(n, 1, state))).into());
-        bench.store.apply(index, &Transaction { changes, ..Transaction::new(model::Timestamp(index)) }).unwrap();
+fn late_commit_still_reports_removals() {
+    let (mut fixture, front) = (Fixture::new(), network().id);
+    fixture.commit([put(network()), put(node(1)), put(task(5, 1, TaskState::Starting))]);
+    let apply = |fixture: &mut Fixture, state| {
+        let (index, changes) = (fixture.index() + 1, [5, 6].map(|n| put(task(n, 1, state))).into());
+        fixture.store.apply(index, &Transaction { changes, ..Transaction::new(model::Timestamp(index)) }).unwrap();
     };
     // One of the two is new.
-    apply(&mut bench, TaskState::Running);
-    let elsewhere = bench.restarted().news(&front, None, bench.index()).unwrap();
-    let mut known = Known { is_from_here: false, ..bench.known(&elsewhere) };
-    apply(&mut bench, TaskState::Failed);
-    while let Some(Event::Commit(commit)) = bench.changes.try_next() {
-        bench.networks.commit(&commit, &bench.store.snapshot());
+    apply(&mut fixture, TaskState::Running);
+    let elsewhere = fixture.restarted().delta_for(&front, None, fixture.index()).unwrap();
+    let mut known = NetworkVersion { is_from_this_manager: false, ..fixture.known(&elsewhere) };
+    apply(&mut fixture, TaskState::Failed);
+    while let Some(Event::Commit(commit)) = fixture.changes.try_next() {
+        fixture.networks.commit(&commit, &fixture.store.snapshot());
     }
-    let news = bench.news(&front, Some(&mut known)).unwrap();
-    assert_eq!((news.whole, &news.gone[..]), (false, &[5, 6].map(|n| id::<TaskId>(n).into())[..]));
+    let delta = fixture.delta(&front, Some(&mut known)).unwrap();
+    assert_eq!((delta.complete, &delta.removed[..]), (false, &[5, 6].map(|n| id::<TaskId>(n).into())[..]));
 }
 
 #[test]
-fn commits_that_were_missed_are_made_up_for() {
-    let (mut bench, front) = (Bench::new(), network().id);
-    bench.commit([
+fn resync_recovers_missed_commits() {
+    let (mut fixture, front) = (Fixture::new(), network().id);
+    fixture.commit([
         put(network()),
         put(node(1)),
         put(task(5, 1, TaskState::Running)),
         put(task(6, 1, TaskState::Running)),
     ]);
-    let told = bench.news(&front, None).unwrap();
-    let mut known = bench.known(&told);
+    let initial = fixture.delta(&front, None).unwrap();
+    let mut known = fixture.known(&initial);
     let changes = vec![Change::Remove(id::<TaskId>(5).into()), put(task(7, 1, TaskState::Running))];
-    bench.store.apply(2, &Transaction { changes, ..Transaction::new(model::Timestamp(2)) }).unwrap();
-    bench.networks.start_over(&bench.store.snapshot());
+    fixture.store.apply(2, &Transaction { changes, ..Transaction::new(model::Timestamp(2)) }).unwrap();
+    fixture.networks.resync(&fixture.store.snapshot());
     // Who was told by this manager lacks only what it missed.
-    let mut elsewhere = Known { is_from_here: false, ..known.clone() };
-    let news = bench.news(&front, Some(&mut known)).unwrap();
-    assert_eq!((news.whole, ids(&news), news.gone.len()), (false, vec![id::<TaskId>(7).as_str()], 1));
-    assert!(bench.news(&front, Some(&mut elsewhere)).unwrap().whole);
-    assert_eq!(news.digest, bench.restarted().news(&front, None, 2).unwrap().digest, "the same everywhere");
+    let mut elsewhere = NetworkVersion { is_from_this_manager: false, ..known.clone() };
+    let delta = fixture.delta(&front, Some(&mut known)).unwrap();
+    assert_eq!((delta.complete, ids(&delta), delta.removed.len()), (false, vec![id::<TaskId>(7).as_str()], 1));
+    assert!(fixture.delta(&front, Some(&mut elsewhere)).unwrap().complete);
+    assert_eq!(delta.digest, fixture.restarted().delta_for(&front, None, 2).unwrap().digest, "the same everywhere");
 }
 
 #[test]
-fn where_a_node_takes_packets_is_said_of_all_its_containers() {
-    let (mut bench, front) = (Bench::new(), network().id);
-    bench.commit([put(network()), put(node(1)), put(node(2)), put(task(5, 1, TaskState::Running))]);
-    let mut known = bench.known(&bench.news(&front, None).unwrap());
+fn data_path_change_updates_the_nodes_endpoints() {
+    let (mut fixture, front) = (Fixture::new(), network().id);
+    fixture.commit([put(network()), put(node(1)), put(node(2)), put(task(5, 1, TaskState::Running))]);
+    let mut known = fixture.known(&fixture.delta(&front, None).unwrap());
     let moved = model::Node { description: node(9).description, ..node(1) };
-    assert_eq!(bench.commit([put(moved)]), [id(1)]);
-    let news = bench.news(&front, Some(&mut known)).unwrap();
-    assert_eq!(endpoint(&news, 5).data_path.to_string(), "10.0.0.9");
+    assert_eq!(fixture.commit([put(moved)]), [id(1)]);
+    let delta = fixture.delta(&front, Some(&mut known)).unwrap();
+    assert_eq!(endpoint(&delta, 5).data_path.to_string(), "10.0.0.9");
 }
 
 // Promise: rollout-lost
 #[test]
-fn whoever_is_on_a_node_that_is_down_is_gone_until_it_is_back() {
-    let (mut bench, front) = (Bench::new(), network().id);
+fn endpoints_of_down_node_are_withdrawn() {
+    let (mut fixture, front) = (Fixture::new(), network().id);
     let tasks = [put(task(5, 1, TaskState::Running)), put(task(6, 2, TaskState::Running))];
-    bench.commit([put(network()), put(node(1)), put(node(2))].into_iter().chain(tasks));
-    let mut known = bench.known(&bench.news(&front, None).unwrap());
+    fixture.commit([put(network()), put(node(1)), put(node(2))].into_iter().chain(tasks));
+    let mut known = fixture.known(&fixture.delta(&front, None).unwrap());
     let mut down = node(1);
     down.status.state = model::NodeState::Down;
-    assert_eq!(bench.commit([put(down)]), [id(2)]);
-    let news = bench.news(&front, Some(&mut known)).unwrap();
-    assert_eq!((news.put.len(), &news.gone[..]), (0, &[id::<TaskId>(5).into()][..]));
-    known = bench.known(&news);
-    assert_eq!(bench.commit([put(node(1))]), [id(1), id(2)]);
-    assert!(endpoint(&bench.news(&front, Some(&mut known)).unwrap(), 5).is_ready);
+    assert_eq!(fixture.commit([put(down)]), [id(2)]);
+    let delta = fixture.delta(&front, Some(&mut known)).unwrap();
+    assert_eq!((delta.put.len(), &delta.removed[..]), (0, &[id::<TaskId>(5).into()][..]));
+    known = fixture.known(&delta);
+    assert_eq!(fixture.commit([put(node(1))]), [id(1), id(2)]);
+    assert!(endpoint(&fixture.delta(&front, Some(&mut known)).unwrap(), 5).is_ready);
 }
 
 // Promise: network-ingress
 #[test]
-fn every_node_is_told_of_published_ports_and_of_all_nodes() {
-    let mut bench = Bench::new();
+fn ingress_lists_published_ports_and_all_nodes() {
+    let mut fixture = Fixture::new();
     let mut ingress = Network { id: id(99), ..testing::network("ingress") };
     ingress.spec.ingress = true;
     let port = |mode| PortConfig {
@@ -327,13 +331,13 @@ fn every_node_is_told_of_published_ports_and_of_all_nodes() {
     let mut web = testing::service("web");
     web.endpoint.ports = vec![port(model::PublishMode::Ingress), port(model::PublishMode::Host)];
     // Whatever came first.
-    bench.commit([put(node(1)), put(web), put(testing::service("other"))]);
-    assert_eq!(bench.commit([put(ingress.clone())]), [id(1)]);
-    assert_eq!(bench.commit([put(node(2))]), [id(1), id(2)]);
-    assert_eq!(bench.networks.everywhere(), &BTreeSet::from([ingress.id.clone()]));
-    let news = bench.news(&ingress.id, None).unwrap();
+    fixture.commit([put(node(1)), put(web), put(testing::service("other"))]);
+    assert_eq!(fixture.commit([put(ingress.clone())]), [id(1)]);
+    assert_eq!(fixture.commit([put(node(2))]), [id(1), id(2)]);
+    assert_eq!(fixture.networks.on_all_nodes(), &BTreeSet::from([ingress.id.clone()]));
+    let delta = fixture.delta(&ingress.id, None).unwrap();
     let (mut services, mut nodes) = (Vec::<ServiceRecord>::new(), Vec::<NodeRecord>::new());
-    for (id, bytes) in &news.put {
+    for (id, bytes) in &delta.put {
         match id {
             ObjectId::Service(_) => services.push(model::persisted::decode(bytes).unwrap()),
             ObjectId::Node(_) => nodes.push(model::persisted::decode(bytes).unwrap()),
@@ -346,16 +350,16 @@ fn every_node_is_told_of_published_ports_and_of_all_nodes() {
     let mut routed = testing::service("routed");
     for has_routes in [true, false] {
         routed.spec.has_traefik_routes = has_routes;
-        assert_eq!(bench.commit([put(routed.clone())]), [id(1), id(2)], "has routes: {has_routes}");
+        assert_eq!(fixture.commit([put(routed.clone())]), [id(1), id(2)], "has routes: {has_routes}");
     }
-    bench.commit([Change::Remove(ingress.id.clone().into())]);
-    assert!(bench.networks.everywhere().is_empty() && bench.news(&ingress.id, None).is_none());
+    fixture.commit([Change::Remove(ingress.id.clone().into())]);
+    assert!(fixture.networks.on_all_nodes().is_empty() && fixture.delta(&ingress.id, None).is_none());
 }
 
 // Promise: network-keys
 #[test]
-fn an_encrypted_network_has_keys_of_its_own() {
-    let mut bench = Bench::new();
+fn encrypted_network_has_distinct_keys() {
+    let mut fixture = Fixture::new();
     let encrypted = |n, name: &str| {
         let mut network = Network { id: id(n), ..testing::network(name) };
         network.spec.options.insert(model::NetworkSpec::ENCRYPTED.into(), String::new());
@@ -368,24 +372,30 @@ fn an_encrypted_network_has_keys_of_its_own() {
     };
     let mut task = task(5, 1, TaskState::Running);
     task.attachments[0].network = id(91);
-    bench.commit([put(cluster(&[1])), put(network()), put(encrypted(91, "a")), put(encrypted(92, "b")), put(node(1))]);
-    bench.commit([put(task)]);
-    let keys = |news: &News| {
-        let of_cluster = |(id, _): &&(ObjectId, Bytes)| matches!(id, ObjectId::Cluster(_));
-        let record = news.put.iter().find(of_cluster).map(|(_, bytes)| model::persisted::decode::<KeysRecord>(bytes));
+    fixture.commit([
+        put(cluster(&[1])),
+        put(network()),
+        put(encrypted(91, "a")),
+        put(encrypted(92, "b")),
+        put(node(1)),
+    ]);
+    fixture.commit([put(task)]);
+    let keys = |delta: &NetworkDelta| {
+        let is_keys = |(id, _): &&(ObjectId, Bytes)| matches!(id, ObjectId::Cluster(_));
+        let record = delta.put.iter().find(is_keys).map(|(_, bytes)| model::persisted::decode::<KeysRecord>(bytes));
         record.map(|record| record.unwrap().keys)
     };
-    let first = bench.news(&id(91), None).unwrap();
-    let (a, b) = (keys(&first).unwrap(), keys(&bench.news(&id(92), None).unwrap()).unwrap());
-    assert_eq!((a[0].id, a.len(), keys(&bench.news(&network().id, None).unwrap())), (1, 1, None));
+    let first = fixture.delta(&id(91), None).unwrap();
+    let (a, b) = (keys(&first).unwrap(), keys(&fixture.delta(&id(92), None).unwrap()).unwrap());
+    assert_eq!((a[0].id, a.len(), keys(&fixture.delta(&network().id, None).unwrap())), (1, 1, None));
     assert!(a[0].key != b[0].key && a[0].key != [1; 32], "what opens one opens nothing else");
     // Whoever is there hears of new ones, and of nothing else.
-    let mut known = bench.known(&first);
-    assert_eq!(bench.commit([put(cluster(&[1, 2]))]), [id(1)]);
-    let news = bench.news(&id(91), Some(&mut known)).unwrap();
-    let changed = keys(&news).unwrap();
-    assert_eq!((news.put.len(), changed.len(), &changed[0]), (1, 2, &a[0]));
+    let mut known = fixture.known(&first);
+    assert_eq!(fixture.commit([put(cluster(&[1, 2]))]), [id(1)]);
+    let delta = fixture.delta(&id(91), Some(&mut known)).unwrap();
+    let changed = keys(&delta).unwrap();
+    assert_eq!((delta.put.len(), changed.len(), &changed[0]), (1, 2, &a[0]));
     let mut renamed = cluster(&[1, 2]);
     renamed.subnet_size = 25;
-    assert!(bench.commit([put(renamed)]).is_empty());
+    assert!(fixture.commit([put(renamed)]).is_empty());
 }

@@ -1,8 +1,8 @@
 //! Calls to the containers of a node: questions with one answer, and commands that are talked with.
 
-use super::{Conversation, MESSAGES_BUFFER, Payload, Progress, Relay, RelayError, first};
+use super::{MESSAGE_BUFFER, Relay, RelayError, RelayProtocol, RelayedRequest, ResponseProgress, first_message};
 use crate::peer::Caller;
-use crate::server::Reply;
+use crate::server::ResponseStream;
 use futures::{StreamExt as _, stream};
 use model::NodeId;
 use rpc::proto::exec::exec_server::Exec;
@@ -15,19 +15,19 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Calls to the containers of a node.
 #[derive(Clone)]
-pub struct Calls;
+pub struct ExecCalls;
 
-impl Payload for Calls {
+impl RelayProtocol for ExecCalls {
     type Request = Call;
-    type Told = Call;
+    type Notification = Call;
     type Input = ManagerMessage;
-    type Answer = AgentMessage;
+    type Output = AgentMessage;
     type Relayed = ReceiverStream<ManagerMessage>;
 
-    const AT_ONCE_MAX: usize = 256;
+    const MAX_IN_FLIGHT: usize = 256;
     const TOO_MANY: RelayError = RelayError::TooManyCalls;
-    const HEAR_PATIENCE: Duration = Duration::from_secs(5);
-    const SILENT: &'static str = "did not answer in time";
+    const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+    const TIMEOUT_TEXT: &'static str = "did not answer in time";
 
     fn open(call: Call) -> Call {
         call
@@ -50,23 +50,23 @@ impl Payload for Calls {
         (ReceiverStream::new(for_agent), Some(message(manager_message::Body::Call(call))))
     }
 
-    fn progress(message: &AgentMessage) -> Progress {
+    fn progress(message: &AgentMessage) -> ResponseProgress {
         use agent_message::Body;
         match message.body {
-            Some(Body::CallId(_)) => Progress::Heard,
-            Some(Body::Started(_) | Body::Output(_)) => Progress::Begun,
-            _ => Progress::Over,
+            Some(Body::CallId(_)) => ResponseProgress::Acknowledged,
+            Some(Body::Started(_) | Body::Output(_)) => ResponseProgress::Streaming,
+            _ => ResponseProgress::Finished,
         }
     }
 }
 
-impl Relay<Calls> {
+impl Relay<ExecCalls> {
     /// Gives a call to the agent of a node, wherever its session is. The call's id is chosen here.
     ///
     /// # Errors
     /// [`RelayError`] when it reached nobody. Whatever goes wrong later is in the conversation.
-    pub async fn call(&self, node: &NodeId, call: Call) -> Result<Conversation<Calls>, RelayError> {
-        self.ask(node, |id| Call { id, ..call.clone() }).await
+    pub async fn call(&self, node: &NodeId, call: Call) -> Result<RelayedRequest<ExecCalls>, RelayError> {
+        self.send_request(node, |id| Call { id, ..call.clone() }).await
     }
 
     /// Passes messages both ways between another manager and an agent that listens here.
@@ -77,14 +77,15 @@ impl Relay<Calls> {
         out: &mpsc::Sender<Result<AgentMessage, Status>>,
     ) {
         // A manager that has found the agent elsewhere sends nothing more.
-        let Ok(ManagerMessage { body: Some(manager_message::Body::Call(call)) }) = first(&mut messages).await else {
+        let Ok(ManagerMessage { body: Some(manager_message::Body::Call(call)) }) = first_message(&mut messages).await
+        else {
             return;
         };
-        let Conversation { input, mut output } = match self.ask_here(node, call.id.clone(), call) {
-            Ok(conversation) => conversation,
+        let RelayedRequest { input, mut output } = match self.send_local(node, call.id.clone(), call) {
+            Ok(relayed_request) => relayed_request,
             Err(error) => {
                 let failure = agent_message::Body::Failure(Failure { status: 503, message: error.to_string() });
-                let _nobody_reads = out.send(Ok(AgentMessage { body: Some(failure) })).await;
+                let _receiver_dropped = out.send(Ok(AgentMessage { body: Some(failure) })).await;
                 return;
             }
         };
@@ -113,41 +114,41 @@ impl Relay<Calls> {
 }
 
 #[tonic::async_trait]
-impl Exec for Relay<Calls> {
-    type ListenStream = Reply<Call>;
-    type AnswerStream = Reply<ManagerMessage>;
-    type RelayStream = Reply<AgentMessage>;
+impl Exec for Relay<ExecCalls> {
+    type ListenStream = ResponseStream<Call>;
+    type AnswerStream = ResponseStream<ManagerMessage>;
+    type RelayStream = ResponseStream<AgentMessage>;
 
     async fn listen(&self, request: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
-        let node = Caller::of(&request)?.node;
-        self.listener(node, &request.into_inner().session_id).await
+        let node = Caller::from_request(&request)?.node;
+        self.register_listener(node, &request.into_inner().session_id).await
     }
 
     async fn answer(&self, request: Request<Streaming<AgentMessage>>) -> Result<Response<Self::AnswerStream>, Status> {
-        let node = Caller::of(&request)?.node;
+        let node = Caller::from_request(&request)?.node;
         let mut messages = request.into_inner();
-        let first = first(&mut messages).await?;
+        let first = first_message(&mut messages).await?;
         let Some(agent_message::Body::CallId(id)) = &first.body else {
             return Err(Status::invalid_argument("an answer begins with the id of its call"));
         };
-        let call = self.take(id, &node)?;
+        let call = self.claim(id, &node)?;
         let relay = self.clone();
         self.tasks.spawn("exec answer", async move {
-            relay.pass_on(stream::once(ready(Ok(first))).chain(messages), call.answers).await;
+            relay.forward_responses(stream::once(ready(Ok(first))).chain(messages), call.responses).await;
         });
         Ok(Response::new(ReceiverStream::new(call.input).map(Ok).boxed()))
     }
 
     async fn relay(&self, request: Request<Streaming<ManagerMessage>>) -> Result<Response<Self::RelayStream>, Status> {
         let mut messages = request.into_inner();
-        let Some(manager_message::Body::NodeId(node)) = first(&mut messages).await?.body else {
+        let Some(manager_message::Body::NodeId(node)) = first_message(&mut messages).await?.body else {
             return Err(Status::invalid_argument("a relayed call begins with the id of its node"));
         };
         let node: NodeId = node.parse().map_err(|_| Status::invalid_argument("not a node id"))?;
         if !self.state.lock().listeners.contains_key(&node) {
             return Err(RelayError::NodeUnavailable(node).into());
         }
-        let (out, answers) = mpsc::channel(MESSAGES_BUFFER);
+        let (out, responses) = mpsc::channel(MESSAGE_BUFFER);
         let relay = self.clone();
         self.tasks.spawn("exec relay", async move {
             tokio::select! {
@@ -156,6 +157,6 @@ impl Exec for Relay<Calls> {
                 () = relay.serve_relay(&node, messages, &out) => {}
             }
         });
-        Ok(Response::new(ReceiverStream::new(answers).boxed()))
+        Ok(Response::new(ReceiverStream::new(responses).boxed()))
     }
 }

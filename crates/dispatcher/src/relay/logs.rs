@@ -1,8 +1,8 @@
 //! The output of tasks, for whoever reads it.
 
-use super::{Payload, Progress, Relay, RelayError, first};
+use super::{Relay, RelayError, RelayProtocol, ResponseProgress, first_message};
 use crate::peer::Caller;
-use crate::server::Reply;
+use crate::server::ResponseStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use model::{NodeId, TaskId};
 use rpc::proto::logs::logs_server::Logs;
@@ -18,23 +18,23 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Batches that wait for a slow reader; then the agent waits too.
-const BATCHES_BUFFER: usize = 16;
+const BATCH_BUFFER: usize = 16;
 
 /// The output of tasks.
 #[derive(Clone)]
 pub struct TaskLogs;
 
-impl Payload for TaskLogs {
+impl RelayProtocol for TaskLogs {
     type Request = Subscription;
-    type Told = SubscriptionMessage;
+    type Notification = SubscriptionMessage;
     type Input = Infallible;
-    type Answer = LogBatch;
+    type Output = LogBatch;
     type Relayed = Subscription;
 
-    const AT_ONCE_MAX: usize = 1_000;
+    const MAX_IN_FLIGHT: usize = 1_000;
     const TOO_MANY: RelayError = RelayError::TooManyReaders;
-    const HEAR_PATIENCE: Duration = Duration::from_secs(10);
-    const SILENT: &'static str = "did not begin to send";
+    const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+    const TIMEOUT_TEXT: &'static str = "did not begin to send";
 
     fn open(request: Subscription) -> SubscriptionMessage {
         SubscriptionMessage { body: Some(Body::Open(request)) }
@@ -54,8 +54,8 @@ impl Payload for TaskLogs {
         (request, None)
     }
 
-    fn progress(batch: &LogBatch) -> Progress {
-        if batch.end { Progress::Over } else { Progress::Begun }
+    fn progress(batch: &LogBatch) -> ResponseProgress {
+        if batch.end { ResponseProgress::Finished } else { ResponseProgress::Streaming }
     }
 }
 
@@ -68,12 +68,12 @@ impl Relay<TaskLogs> {
         node: NodeId,
         options: LogOptions,
     ) -> ReceiverStream<Result<Vec<LogLine>, RelayError>> {
-        let (lines, reader) = mpsc::channel(BATCHES_BUFFER);
+        let (lines, reader) = mpsc::channel(BATCH_BUFFER);
         let relay = self.clone();
         self.tasks.spawn("task output", async move {
             let read = async {
                 if let Err(error) = relay.read(&task, &node, options, &lines).await {
-                    let _nobody_reads = lines.send(Err(error)).await;
+                    let _receiver_dropped = lines.send(Err(error)).await;
                 }
             };
             tokio::select! {
@@ -94,8 +94,9 @@ impl Relay<TaskLogs> {
     ) -> Result<(), RelayError> {
         let incomplete = |reason: &str| RelayError::Incomplete { task: task.clone(), reason: reason.to_owned() };
         let (task_id, node_id) = (task.to_string(), node.to_string());
-        let what = |id| Subscription { id, task_id: task_id.clone(), node_id: node_id.clone(), options: Some(options) };
-        let mut batches = self.ask(node, what).await?.output;
+        let subscription =
+            |id| Subscription { id, task_id: task_id.clone(), node_id: node_id.clone(), options: Some(options) };
+        let mut batches = self.send_request(node, subscription).await?.output;
         while let Some(batch) = batches.next().await {
             let batch = batch.map_err(|status| incomplete(status.message()))?;
             if !batch.lines.is_empty() && lines.send(Ok(batch.lines)).await.is_err() {
@@ -111,33 +112,33 @@ impl Relay<TaskLogs> {
 
 #[tonic::async_trait]
 impl Logs for Relay<TaskLogs> {
-    type ListenStream = Reply<SubscriptionMessage>;
-    type RelayStream = Reply<LogBatch>;
+    type ListenStream = ResponseStream<SubscriptionMessage>;
+    type RelayStream = ResponseStream<LogBatch>;
 
     async fn listen(&self, request: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
-        let node = Caller::of(&request)?.node;
-        self.listener(node, &request.into_inner().session_id).await
+        let node = Caller::from_request(&request)?.node;
+        self.register_listener(node, &request.into_inner().session_id).await
     }
 
     async fn publish(&self, request: Request<Streaming<PublishRequest>>) -> Result<Response<PublishResponse>, Status> {
-        let node = Caller::of(&request)?.node;
+        let node = Caller::from_request(&request)?.node;
         let mut requests = request.into_inner();
-        let first = first(&mut requests).await?;
-        let reader = self.take(&first.subscription_id, &node)?.answers;
+        let first = first_message(&mut requests).await?;
+        let reader = self.claim(&first.subscription_id, &node)?.responses;
         let stopped = Status::unavailable(format!("node {node} stopped sending"));
         let batches = stream::once(ready(Ok(first)))
             .chain(requests)
             .map_ok(|request| request.batch.unwrap_or_default())
             .map_err(|status| Status::new(status.code(), format!("node {node}: {}", status.message())))
             .chain(stream::once(ready(Err(stopped))));
-        self.pass_on(batches, reader).await;
+        self.forward_responses(batches, reader).await;
         Ok(Response::new(PublishResponse {}))
     }
 
     async fn relay(&self, request: Request<Subscription>) -> Result<Response<Self::RelayStream>, Status> {
-        let what = request.into_inner();
-        let node: NodeId = what.node_id.parse().map_err(|_| Status::invalid_argument("not a node id"))?;
-        let batches = self.ask_here(&node, what.id.clone(), what)?.output;
+        let subscription = request.into_inner();
+        let node: NodeId = subscription.node_id.parse().map_err(|_| Status::invalid_argument("not a node id"))?;
+        let batches = self.send_local(&node, subscription.id.clone(), subscription)?.output;
         let ended = |status: Status| LogBatch { error: status.message().to_owned(), end: true, ..Default::default() };
         Ok(Response::new(batches.map(move |batch| Ok(batch.unwrap_or_else(ended))).boxed()))
     }

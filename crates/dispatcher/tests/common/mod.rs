@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use store::{LocalStore, StoreClient, Transaction};
-use swarmlite_dispatcher::{Canary, Dispatcher, DispatcherParts, Leader, LeaderReports, ReportError};
+use swarmlite_dispatcher::{Dispatcher, DispatcherBugs, DispatcherParts, LeaderClient, LeaderReports, ReportError};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
@@ -42,9 +42,9 @@ impl Clock for FixedClock {
 }
 
 #[derive(Default)]
-pub struct Counting(AtomicU64);
+pub struct CountingRng(AtomicU64);
 
-impl Rand for Counting {
+impl Rand for CountingRng {
     fn fill(&self, buf: &mut [u8]) {
         let n = self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes();
         buf.iter_mut().enumerate().for_each(|(i, b)| *b = n[i % n.len()]);
@@ -52,24 +52,24 @@ impl Rand for Counting {
 }
 
 /// The way to the leader: this one, unless it is cut.
-pub struct Way {
+pub struct TestLeaderClient {
     pub reports: Arc<LeaderReports>,
-    pub cut: Mutex<bool>,
+    pub disconnected: Mutex<bool>,
     /// The leader does not take this manager for one.
     pub denied: Mutex<bool>,
-    pub seen: Mutex<Vec<ReportRequest>>,
+    pub requests: Mutex<Vec<ReportRequest>>,
 }
 
 #[async_trait]
-impl Leader for Way {
+impl LeaderClient for TestLeaderClient {
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {
-        if *self.cut.lock() {
+        if *self.disconnected.lock() {
             return Err(ReportError::Unavailable { reason: "cut".into() });
         }
         if *self.denied.lock() {
             return Err(ReportError::Denied { reason: "not a manager".into() });
         }
-        self.seen.lock().push(request.clone());
+        self.requests.lock().push(request.clone());
         self.reports.report(request).await
     }
 }
@@ -77,7 +77,7 @@ impl Leader for Way {
 pub struct Manager {
     pub store: Arc<LocalStore>,
     pub dispatcher: Dispatcher,
-    pub way: Arc<Way>,
+    pub leader_client: Arc<TestLeaderClient>,
     pub term: watch::Sender<u64>,
     pub suspects: watch::Sender<BTreeSet<NodeId>>,
     pub tasks: Tasks,
@@ -104,28 +104,28 @@ impl Manager {
             tx.create(node(n, NodeState::Unknown));
         }
         store.propose(tx).await.expect("an empty store takes it");
-        let reports = LeaderReports::new(Arc::new(FixedClock), Canary::default());
-        let way = Arc::new(Way {
+        let reports = LeaderReports::new(Arc::new(FixedClock), DispatcherBugs::default());
+        let leader_client = Arc::new(TestLeaderClient {
             reports: reports.clone(),
-            cut: Mutex::new(false),
+            disconnected: Mutex::new(false),
             denied: Mutex::new(false),
-            seen: Mutex::default(),
+            requests: Mutex::default(),
         });
-        let (term, term_seen) = watch::channel(1);
-        let (suspects, suspects_seen) = watch::channel(BTreeSet::new());
+        let (term, term_rx) = watch::channel(1);
+        let (suspects, suspects_rx) = watch::channel(BTreeSet::new());
         let tasks = Tasks::new();
-        let leads = store.clone();
-        tasks.spawn("lead", async move { reports.lead(leads, suspects_seen).await });
+        let leader_store = store.clone();
+        tasks.spawn("lead", async move { reports.lead(leader_store, suspects_rx).await });
         let parts = DispatcherParts {
             store: store.clone(),
-            leader: way.clone(),
-            term: term_seen,
-            rand: Arc::new(Counting::default()),
+            leader: leader_client.clone(),
+            term: term_rx,
+            rand: Arc::new(CountingRng::default()),
             clock: Arc::new(FixedClock),
-            canary: Canary::default(),
+            injected_bugs: DispatcherBugs::default(),
         };
         let dispatcher = Dispatcher::start(parts, &tasks);
-        Manager { store, dispatcher, way, term, suspects, tasks }
+        Manager { store, dispatcher, leader_client, term, suspects, tasks }
     }
 
     pub fn client(&self, n: u64) -> Client {
@@ -151,9 +151,9 @@ impl Manager {
     }
 
     /// Waits until the store is so.
-    pub async fn until(&self, mut so: impl FnMut(&store::Snapshot) -> bool) {
+    pub async fn until(&self, mut condition: impl FnMut(&store::Snapshot) -> bool) {
         let mut changes = self.store.changes();
-        while !so(&self.store.local()) {
+        while !condition(&self.store.local()) {
             changes.next().await;
         }
     }
@@ -189,7 +189,7 @@ impl Session {
     }
 
     /// Keeps it alive in the background.
-    pub fn beat(&self, tasks: &Tasks) {
+    pub fn keep_alive(&self, tasks: &Tasks) {
         let requests = self.requests.clone();
         tasks.spawn("heartbeats", async move {
             while requests.send(heartbeat()).await.is_ok() {

@@ -3,8 +3,8 @@
 mod access;
 mod mounts;
 
-use super::networks::settings;
-use super::pull::Reference;
+use super::networks::endpoint_settings;
+use super::pull::ImageReference;
 use crate::{EngineError, NewContainer};
 use bollard::ClientVersion;
 use bollard::models::{
@@ -16,35 +16,38 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The body of the create call. What this engine's API version would silently drop is refused.
-pub(super) fn body(container: &NewContainer, version: ClientVersion) -> Result<ContainerCreateBody, EngineError> {
+pub(super) fn create_body(
+    container: &NewContainer,
+    version: ClientVersion,
+) -> Result<ContainerCreateBody, EngineError> {
     let spec = &container.spec;
-    refuse_unknown(container, version)?;
+    reject_unsupported_options(container, version)?;
     let mut labels = spec.labels.clone();
     labels.extend(container.labels.clone());
     let (exposed, bindings) = ports(&container.ports);
     let mut host = host_config(container, version)?;
     host.port_bindings = bindings;
-    access::grant(&mut host, &spec.host_access);
+    access::apply_host_access(&mut host, &spec.host_access);
     Ok(ContainerCreateBody {
-        hostname: some(&spec.hostname),
-        user: some(&spec.user),
+        hostname: non_empty(&spec.hostname),
+        user: non_empty(&spec.user),
         attach_stdin: Some(false),
         attach_stdout: Some(false),
         attach_stderr: Some(false),
         exposed_ports: exposed,
         tty: Some(spec.tty),
         open_stdin: Some(spec.open_stdin),
-        env: some_list(&spec.env),
-        entrypoint: some_list(&spec.command),
-        cmd: some_list(&spec.args),
-        healthcheck: spec.healthcheck.as_ref().map(health),
-        image: Some(Reference::parse(&spec.image).full),
-        working_dir: some(&spec.dir),
+        env: non_empty_list(&spec.env),
+        entrypoint: non_empty_list(&spec.command),
+        cmd: non_empty_list(&spec.args),
+        healthcheck: spec.healthcheck.as_ref().map(health_config),
+        image: Some(ImageReference::parse(&spec.image).full),
+        working_dir: non_empty(&spec.dir),
         labels: Some(labels.into_iter().collect()),
-        stop_signal: some(&spec.stop_signal),
-        stop_timeout: spec.stop_grace_period.map(seconds_up),
+        stop_signal: non_empty(&spec.stop_signal),
+        stop_timeout: spec.stop_grace_period.map(ceil_seconds),
         host_config: Some(host),
-        networking_config: networking(container),
+        networking_config: networking_config(container),
         ..ContainerCreateBody::default()
     })
 }
@@ -68,24 +71,24 @@ fn host_config(container: &NewContainer, version: ClientVersion) -> Result<HostC
         memory_swappiness: container.memory_swappiness,
         oom_score_adj: (spec.oom_score_adj != 0).then_some(spec.oom_score_adj),
         pids_limit: positive(container.limits.pids),
-        ulimits: some_list(&ulimits),
+        ulimits: non_empty_list(&ulimits),
         init: spec.init,
         readonly_rootfs: Some(spec.read_only),
-        group_add: some_list(&spec.groups),
-        extra_hosts: some_list(&extra_hosts(&spec.hosts)),
-        network_mode: container.networks.first().map(|place| place.network.clone()),
-        dns: some_list(&dns.nameservers),
-        dns_search: some_list(&dns.search),
-        dns_options: some_list(&dns.options),
-        sysctls: some_map(&spec.sysctls).map(|m| m.into_iter().collect()),
-        cap_add: some_list(&spec.cap_add),
-        cap_drop: some_list(&spec.cap_drop),
-        security_opt: spec.privileges.as_ref().and_then(|p| some_list(&access::security_options(p))),
-        binds: some_list(&binds),
-        mounts: some_list(&mounts),
+        group_add: non_empty_list(&spec.groups),
+        extra_hosts: non_empty_list(&extra_hosts(&spec.hosts)),
+        network_mode: container.networks.first().map(|endpoint| endpoint.network.clone()),
+        dns: non_empty_list(&dns.nameservers),
+        dns_search: non_empty_list(&dns.search),
+        dns_options: non_empty_list(&dns.options),
+        sysctls: non_empty_map(&spec.sysctls).map(|m| m.into_iter().collect()),
+        cap_add: non_empty_list(&spec.cap_add),
+        cap_drop: non_empty_list(&spec.cap_drop),
+        security_opt: spec.privileges.as_ref().and_then(|p| non_empty_list(&access::security_options(p))),
+        binds: non_empty_list(&binds),
+        mounts: non_empty_list(&mounts),
         log_config: log.map(|l| HostConfigLogConfig {
-            typ: some(&l.name),
-            config: some_map(&l.options).map(|m| m.into_iter().collect()),
+            typ: non_empty(&l.name),
+            config: non_empty_map(&l.options).map(|m| m.into_iter().collect()),
         }),
         // Whether it runs again is for the cluster to say, never for the engine.
         restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
@@ -94,9 +97,9 @@ fn host_config(container: &NewContainer, version: ClientVersion) -> Result<HostC
 }
 
 /// The addresses on its first network. Older engines take no more than one here.
-fn networking(container: &NewContainer) -> Option<NetworkingConfig> {
-    let place = container.networks.first().filter(|place| !place.addresses.is_empty())?;
-    Some(NetworkingConfig { endpoints_config: Some([(place.network.clone(), settings(place))].into()) })
+fn networking_config(container: &NewContainer) -> Option<NetworkingConfig> {
+    let endpoint = container.networks.first().filter(|endpoint| !endpoint.addresses.is_empty())?;
+    Some(NetworkingConfig { endpoints_config: Some([(endpoint.network.clone(), endpoint_settings(endpoint))].into()) })
 }
 
 /// Docker's sum of memory and swap, of which swap alone was asked for. Without a limit of memory there is nothing to add to, and
@@ -109,12 +112,12 @@ fn memory_swap(container: &NewContainer) -> Option<i64> {
     }
 }
 
-fn refuse_unknown(container: &NewContainer, version: ClientVersion) -> Result<(), EngineError> {
+fn reject_unsupported_options(container: &NewContainer, version: ClientVersion) -> Result<(), EngineError> {
     let spec = &container.spec;
     let any = |is: fn(&Mount) -> bool| spec.mounts.iter().any(is);
     let start_interval = spec.healthcheck.as_ref().is_some_and(|h| h.start_interval.is_some());
     // The first API version of each (moby daemon/server/router/container/container_routes.go).
-    for (wanted, what, minor) in [
+    for (is_used, option, minor) in [
         (start_interval, "a health check's start interval", 44),
         (any(|m| m.bind_read_only_non_recursive), "a bind mount that is read-only by itself only", 44),
         (any(|m| m.bind_read_only_force_recursive), "a bind mount that is read-only with all below it", 44),
@@ -123,9 +126,9 @@ fn refuse_unknown(container: &NewContainer, version: ClientVersion) -> Result<()
         (any(|m| m.kind == MountKind::Image), "a mount of an image", 48),
     ] {
         let needed = ClientVersion { major_version: 1, minor_version: minor };
-        if wanted && version < needed {
-            return Err(EngineError::Refused(format!(
-                "{what} needs an engine with API version {needed}; this one has {version}"
+        if is_used && version < needed {
+            return Err(EngineError::Rejected(format!(
+                "{option} needs an engine with API version {needed}; this one has {version}"
             )));
         }
     }
@@ -135,17 +138,17 @@ fn refuse_unknown(container: &NewContainer, version: ClientVersion) -> Result<()
 /// `IP name [name…]` lines as Docker's `name:IP`.
 fn extra_hosts(lines: &[String]) -> Vec<String> {
     let split = |line: &String| {
-        let mut words = line.split_whitespace().map(str::to_owned);
-        let ip = words.next().unwrap_or_default();
-        words.map(move |name| format!("{name}:{ip}")).collect::<Vec<_>>()
+        let mut fields = line.split_whitespace().map(str::to_owned);
+        let ip = fields.next().unwrap_or_default();
+        fields.map(move |name| format!("{name}:{ip}")).collect::<Vec<_>>()
     };
     lines.iter().flat_map(split).collect()
 }
 
-fn health(check: &Healthcheck) -> HealthConfig {
+fn health_config(check: &Healthcheck) -> HealthConfig {
     let ns = |d: Option<Duration>| d.map(|d| i64::try_from(d.as_nanos()).unwrap_or(i64::MAX));
     HealthConfig {
-        test: some_list(&check.test),
+        test: non_empty_list(&check.test),
         interval: ns(check.interval),
         timeout: ns(check.timeout),
         retries: check.retries,
@@ -178,15 +181,15 @@ fn ports(ports: &[PortConfig]) -> (Option<Vec<String>>, Option<PortMap>) {
     (Some(bindings.keys().cloned().collect()), Some(bindings.into_iter().collect()))
 }
 
-fn some(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-fn some_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
+fn non_empty_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
 
-fn some_map(map: &BTreeMap<String, String>) -> Option<BTreeMap<String, String>> {
+fn non_empty_map(map: &BTreeMap<String, String>) -> Option<BTreeMap<String, String>> {
     (!map.is_empty()).then(|| map.clone())
 }
 
@@ -194,7 +197,7 @@ fn positive(number: i64) -> Option<i64> {
     (number > 0).then_some(number)
 }
 
-fn seconds_up(duration: Duration) -> i64 {
+fn ceil_seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis().div_ceil(1000)).unwrap_or(i64::MAX)
 }
 

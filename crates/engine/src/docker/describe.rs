@@ -6,9 +6,13 @@ use std::collections::BTreeSet;
 
 /// `managed`: the plugins that the engine runs itself, as (type, name), which it does not tell with the others. `besides`: what
 /// the machine has by our own settings, which count for a kind that both know.
-pub(super) fn node(info: SystemInfo, managed: Vec<(String, String)>, besides: &[GenericResource]) -> NodeDescription {
+pub(super) fn node_description(
+    info: SystemInfo,
+    managed: Vec<(String, String)>,
+    configured: &[GenericResource],
+) -> NodeDescription {
     let generic = info.generic_resources.unwrap_or_default().into_iter().filter_map(generic);
-    let generic = generic.filter(|g| besides.iter().all(|b| b.kind() != g.kind())).chain(besides.iter().cloned());
+    let generic = generic.filter(|g| configured.iter().all(|b| b.kind() != g.kind())).chain(configured.iter().cloned());
     let plugins = info.plugins.unwrap_or_default();
     // By kind and name, as Docker's nodes list them.
     let kinds = [
@@ -50,21 +54,22 @@ pub(super) fn node(info: SystemInfo, managed: Vec<(String, String)>, besides: &[
 
 /// Who the root of containers is on their machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Root {
+pub(super) struct ContainerRoot {
     pub(super) uid: u32,
     pub(super) gid: u32,
 }
 
-// === impl Root ===
+// === impl ContainerRoot ===
 
-impl Root {
+impl ContainerRoot {
     /// The machine's own root, unless dockerd runs with `userns-remap`: then its directory is called after another user
     /// (moby daemon/daemon_unix.go, `setupDaemonRoot`).
-    pub(super) fn of(info: &SystemInfo) -> Root {
+    pub(super) fn from_info(info: &SystemInfo) -> ContainerRoot {
         let is_remapped = info.security_options.iter().flatten().any(|option| option == "name=userns");
         let dir = info.docker_root_dir.as_deref().filter(|_| is_remapped).unwrap_or_default();
         let ids = dir.rsplit('/').next().and_then(|name| name.split_once('.'));
-        ids.and_then(|(uid, gid)| Some(Root { uid: uid.parse().ok()?, gid: gid.parse().ok()? })).unwrap_or_default()
+        ids.and_then(|(uid, gid)| Some(ContainerRoot { uid: uid.parse().ok()?, gid: gid.parse().ok()? }))
+            .unwrap_or_default()
     }
 }
 
@@ -82,14 +87,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_docker_says_of_its_machine_is_understood() {
+    fn system_info_converts_to_node_description() {
         let json = r#"{"ID":"E1","Name":"n1","NCPU":2,"MemTotal":1024,"OSType":"linux","Architecture":"x86_64","ServerVersion":"20.10",
             "Labels":["zone=a=b","bare"],"Plugins":{"Volume":["local"],"Network":["bridge"],"Authorization":null,"Log":["syslog","json-file"]},
             "GenericResources":[{"NamedResourceSpec":{"Kind":"GPU","Value":"u1"}},
                 {"DiscreteResourceSpec":{"Kind":"SSD","Value":3}},{"NamedResourceSpec":{"Kind":"GPU"}}]}"#;
         let pair = |k: &str, v: &str| (k.to_owned(), v.to_owned());
         assert_eq!(
-            node(serde_json::from_str(json).unwrap(), vec![pair("Volume", "nfs:latest")], &[]),
+            node_description(serde_json::from_str(json).unwrap(), vec![pair("Volume", "nfs:latest")], &[]),
             NodeDescription {
                 hostname: "n1".into(),
                 platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
@@ -114,16 +119,16 @@ mod tests {
             }
         );
         let ssds = [GenericResource::Discrete { kind: "SSD".into(), amount: 5 }];
-        let generic = node(serde_json::from_str(json).unwrap(), Vec::new(), &ssds).generic;
+        let generic = node_description(serde_json::from_str(json).unwrap(), Vec::new(), &ssds).generic;
         let kinds: Vec<&str> = generic.iter().map(GenericResource::kind).collect();
         assert_eq!((kinds, &generic[1..]), (vec!["GPU", "SSD"], &ssds[..]), "our own settings count");
     }
 
     #[test]
-    fn the_root_of_containers_may_be_another_user() {
+    fn container_root_follows_userns_remap() {
         let root = |dir: &str, options: &str| {
             let json = format!(r#"{{"DockerRootDir":"{dir}","SecurityOptions":[{options}]}}"#);
-            let Root { uid, gid } = Root::of(&serde_json::from_str(&json).unwrap());
+            let ContainerRoot { uid, gid } = ContainerRoot::from_info(&serde_json::from_str(&json).unwrap());
             (uid, gid)
         };
         let remapped = r#""name=seccomp,profile=builtin","name=userns""#;
@@ -133,10 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_without_root_has_no_overlay_networks() {
+    fn rootless_engine_has_no_overlay_driver() {
         let plugins = |options: &str| {
             let json = format!(r#"{{"Plugins":{{"Network":["bridge","overlay"]}},"SecurityOptions":[{options}]}}"#);
-            node(serde_json::from_str(&json).unwrap(), Vec::new(), &[]).engine.plugins.len()
+            node_description(serde_json::from_str(&json).unwrap(), Vec::new(), &[]).engine.plugins.len()
         };
         assert_eq!(
             (plugins(r#""name=seccomp,profile=builtin""#), plugins(r#""name=seccomp","name=rootless""#)),

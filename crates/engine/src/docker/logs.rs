@@ -1,7 +1,7 @@
 //! A container's output.
 
-use super::exec::segment;
-use super::raw::{Answer, Pieces, refused};
+use super::exec::path_segment;
+use super::raw::{BodyStream, RawResponse, response_error};
 use super::{DockerEngine, Endpoint, READ_TIMEOUT};
 use crate::{EngineError, LogChunk, LogOptions};
 use bollard::ClientVersion;
@@ -12,20 +12,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Bytes of one piece of output with its details.
-const LINE_BYTES_MAX: usize = 1 << 20;
+const MAX_RECORD_BYTES: usize = 1 << 20;
 /// Bytes after which an engine cuts a line, by the driver of its output: all but one have 16 KiB (moby daemon/logger/copier.go), and
 /// `awslogs` as much as its service takes.
-const PIECE_BYTES: [usize; 2] = [16 << 10, 262_144 - 26];
+const LINE_SPLIT_BYTES: [usize; 2] = [16 << 10, 262_144 - 26];
 /// Longest time in front of a piece, with the space after it.
-const TIME_BYTES_MAX: usize = 36;
+const MAX_TIMESTAMP_BYTES: usize = 36;
 /// How an engine begins when it tells that it cannot read the output (moby api/server/httputils/write_log_stream.go).
-const NO_OUTPUT: &[u8] = b"Error grabbing logs: ";
+const LOG_ERROR_PREFIX: &[u8] = b"Error grabbing logs: ";
 
 /// Without `follow` the engine only reads files: silence for so long means that it hangs.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same of an engine that looks for something: it passes over what was written before without a word, which takes
 /// minutes when that is some gigabytes. Who does not want to wait hangs up.
-const SEARCH_MAX: Duration = Duration::from_secs(3600);
+const FILTERED_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The output of a container; `tty` when it has a terminal. The request goes out when the stream is first polled.
 pub(super) fn stream(
@@ -42,16 +42,16 @@ pub(super) fn stream(
     let path = format!(
         "/v{version}/containers/{id}/logs?stdout={stdout}&stderr={stderr}&follow={follow}&timestamps=true&since={since}&tail={tail}"
     );
-    let output = Output { endpoint, path, pieces: None, cutter: Cutter { tty, rest: BytesMut::new() } };
-    let is_search = options.since_unix_ns > 0 || !(stdout && stderr);
-    let silence_max = if is_search { SEARCH_MAX } else { SILENCE_MAX };
+    let output = LogReader { endpoint, path, body: None, decoder: LogDecoder { tty, buffer: BytesMut::new() } };
+    let is_filtered = options.since_unix_ns > 0 || !(stdout && stderr);
+    let idle_timeout = if is_filtered { FILTERED_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
     stream::unfold(Some(output), move |output| async move {
         let mut output = output?;
         let next = if follow {
             output.next().await
         } else {
-            let late = EngineError::Timeout { call: "send more output", after: silence_max };
-            tokio::time::timeout(silence_max, output.next()).await.unwrap_or(Some(Err(late)))
+            let timed_out = EngineError::Timeout { call: "send more output", after: idle_timeout };
+            tokio::time::timeout(idle_timeout, output.next()).await.unwrap_or(Some(Err(timed_out)))
         };
         // Nothing comes after an error.
         next.map(|next| if next.is_ok() { (next, Some(output)) } else { (next, None) })
@@ -63,117 +63,117 @@ pub(super) fn stream(
 }
 
 /// A container's output on its way.
-struct Output {
+struct LogReader {
     endpoint: Endpoint,
     path: String,
     /// Once it was asked for.
-    pieces: Option<Pieces>,
-    cutter: Cutter,
+    body: Option<BodyStream>,
+    decoder: LogDecoder,
 }
 
-// === impl Output ===
+// === impl LogReader ===
 
-impl Output {
+impl LogReader {
     async fn next(&mut self) -> Option<Result<LogChunk, EngineError>> {
         loop {
-            if let Some(chunk) = self.cutter.next(false) {
+            if let Some(chunk) = self.decoder.next(false) {
                 return Some(chunk);
             }
-            let pieces = match &mut self.pieces {
-                Some(pieces) => pieces,
-                None => match self.endpoint.follow(Request::get(&self.path)).await {
-                    Ok(pieces) => self.pieces.insert(pieces),
+            let body = match &mut self.body {
+                Some(body) => body,
+                None => match self.endpoint.stream_response(Request::get(&self.path)).await {
+                    Ok(body) => self.body.insert(body),
                     Err(e) => return Some(Err(e)),
                 },
             };
-            match pieces.next().await {
-                Some(Ok(piece)) => self.cutter.rest.extend_from_slice(&piece),
+            match body.next().await {
+                Some(Ok(record)) => self.decoder.buffer.extend_from_slice(&record),
                 Some(Err(e)) => return Some(Err(e)),
-                None => return self.cutter.next(true),
+                None => return self.decoder.next(true),
             }
         }
     }
 }
 
 /// Cuts what an engine sends of a container's output into the pieces in which it was kept.
-struct Cutter {
+struct LogDecoder {
     /// The container has a terminal: there are no frames then, and nothing but the time in front of a piece tells where it begins.
     tty: bool,
-    rest: BytesMut,
+    buffer: BytesMut,
 }
 
-// === impl Cutter ===
+// === impl LogDecoder ===
 
-impl Cutter {
+impl LogDecoder {
     /// The next piece; `None` when more has to come first, or when that was the `last`.
-    fn next(&mut self, last: bool) -> Option<Result<LogChunk, EngineError>> {
-        if self.tty { self.line(last) } else { self.frame() }
+    fn next(&mut self, at_eof: bool) -> Option<Result<LogChunk, EngineError>> {
+        if self.tty { self.line(at_eof) } else { self.frame() }
     }
 
     /// Frames of an 8-byte head (which stream, and the length) and the piece (moby api/pkg/stdcopy).
     fn frame(&mut self) -> Option<Result<LogChunk, EngineError>> {
-        let [kind, _, _, _, a, b, c, d] = *self.rest.first_chunk::<8>()?;
+        let [kind, _, _, _, a, b, c, d] = *self.buffer.first_chunk::<8>()?;
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-        if kind > 3 || length > LINE_BYTES_MAX {
-            self.rest.clear();
-            let what = "cannot understand what the Docker Engine sent of a container's output";
-            return Some(Err(EngineError::Failed(what.into())));
+        if kind > 3 || length > MAX_RECORD_BYTES {
+            self.buffer.clear();
+            let message = "cannot understand what the Docker Engine sent of a container's output";
+            return Some(Err(EngineError::Failed(message.into())));
         }
-        if self.rest.len() < 8 + length {
+        if self.buffer.len() < 8 + length {
             return None;
         }
-        self.rest.advance(8);
-        let piece = self.rest.split_to(length).freeze();
+        self.buffer.advance(8);
+        let record = self.buffer.split_to(length).freeze();
         // The engine's own word, and none of the container's.
-        Some(if kind == 3 { Err(no_output(&piece)) } else { Ok(chunk(kind == 2, &piece)) })
+        Some(if kind == 3 { Err(log_error(&record)) } else { Ok(chunk(kind == 2, &record)) })
     }
 
-    fn line(&mut self, last: bool) -> Option<Result<LogChunk, EngineError>> {
-        let length = self.line_bytes(last)?;
-        let piece = self.rest.split_to(length).freeze();
-        Some(if piece.starts_with(NO_OUTPUT) { Err(no_output(&piece)) } else { Ok(chunk(false, &piece)) })
+    fn line(&mut self, at_eof: bool) -> Option<Result<LogChunk, EngineError>> {
+        let length = self.record_len(at_eof)?;
+        let record = self.buffer.split_to(length).freeze();
+        Some(if record.starts_with(LOG_ERROR_PREFIX) { Err(log_error(&record)) } else { Ok(chunk(false, &record)) })
     }
 
     /// Bytes of the piece at the beginning: a line, or as much of a long one as the engine keeps in one piece.
-    fn line_bytes(&self, last: bool) -> Option<usize> {
-        let end = self.rest.iter().position(|b| *b == b'\n').map(|at| at + 1);
-        let known = end.unwrap_or(self.rest.len());
-        let head = timestamp(&self.rest).map_or(0, |(_, head)| head);
-        let cuts = PIECE_BYTES.iter().map(|bytes| head + bytes).filter(|cut| *cut < known);
-        let cut = cuts.filter(|cut| timestamp(&self.rest[*cut..]).is_some()).min();
-        let over = (last || known > LINE_BYTES_MAX).then_some(known).filter(|n| *n > 0);
+    fn record_len(&self, at_eof: bool) -> Option<usize> {
+        let end = self.buffer.iter().position(|b| *b == b'\n').map(|at| at + 1);
+        let known = end.unwrap_or(self.buffer.len());
+        let head = timestamp(&self.buffer).map_or(0, |(_, head)| head);
+        let cuts = LINE_SPLIT_BYTES.iter().map(|bytes| head + bytes).filter(|cut| *cut < known);
+        let cut = cuts.filter(|cut| timestamp(&self.buffer[*cut..]).is_some()).min();
+        let over = (at_eof || known > MAX_RECORD_BYTES).then_some(known).filter(|n| *n > 0);
         // What follows may begin in the middle of a time.
         let whole = end.or(over);
         cut.or(whole)
     }
 }
 
-fn no_output(why: &[u8]) -> EngineError {
-    EngineError::Failed(String::from_utf8_lossy(why).trim().to_owned())
+fn log_error(message: &[u8]) -> EngineError {
+    EngineError::Failed(String::from_utf8_lossy(message).trim().to_owned())
 }
 
-fn chunk(stderr: bool, piece: &Bytes) -> LogChunk {
-    let (at_unix_ns, head) = timestamp(piece).unwrap_or((0, 0));
-    LogChunk { stderr, at_unix_ns, data: piece.slice(head..) }
+fn chunk(stderr: bool, record: &Bytes) -> LogChunk {
+    let (at_unix_ns, head) = timestamp(record).unwrap_or((0, 0));
+    LogChunk { stderr, at_unix_ns, data: record.slice(head..) }
 }
 
 /// Reads `2026-01-02T03:04:05.678901234Z rest`: the time, and how many bytes it takes.
-fn timestamp(piece: &[u8]) -> Option<(u64, usize)> {
-    let space = piece.iter().take(TIME_BYTES_MAX).position(|b| *b == b' ')?;
-    let time: jiff::Timestamp = std::str::from_utf8(&piece[..space]).ok()?.parse().ok()?;
+fn timestamp(record: &[u8]) -> Option<(u64, usize)> {
+    let space = record.iter().take(MAX_TIMESTAMP_BYTES).position(|b| *b == b' ')?;
+    let time: jiff::Timestamp = std::str::from_utf8(&record[..space]).ok()?.parse().ok()?;
     Some((u64::try_from(time.as_nanosecond()).ok()?, space + 1))
 }
 
 impl DockerEngine {
     /// The details in front of the newest line: `KEY=VALUE,…` with URL escapes, then a space. bollard does not ask for them.
-    pub(super) async fn details_of_output(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {
+    pub(super) async fn read_log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {
         let version = self.client().await?.client_version();
-        let path = format!("/v{version}/containers/{}/logs?stdout=1&stderr=1&tail=1&details=1", segment(id)?);
+        let path = format!("/v{version}/containers/{}/logs?stdout=1&stderr=1&tail=1&details=1", path_segment(id)?);
         let call = "give a container's output";
-        match self.raw(call, READ_TIMEOUT, Request::get(path), Vec::new(), LINE_BYTES_MAX).await? {
-            Answer::Whole(status, body) if status.is_success() => Ok(details(&body)),
-            Answer::Whole(status, body) => Err(refused(status, &body)),
-            Answer::Tunnel(..) => Ok(BTreeMap::new()),
+        match self.raw_request(call, READ_TIMEOUT, Request::get(path), Vec::new(), MAX_RECORD_BYTES).await? {
+            RawResponse::Complete(status, body) if status.is_success() => Ok(details(&body)),
+            RawResponse::Complete(status, body) => Err(response_error(status, &body)),
+            RawResponse::Upgraded(..) => Ok(BTreeMap::new()),
         }
     }
 }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn details_are_what_stands_before_the_first_space() {
+    fn details_end_at_the_first_space() {
         let of = |line: &[u8]| details(line).into_iter().map(|(k, v)| format!("{k} is {v}")).collect::<Vec<_>>();
         assert_eq!(of(b"\x01\0\0\0\0\0\0\x0fa=b+c,d%2Ce=%3D x y\n"), ["a is b c", "d,e is ="]);
         assert_eq!(of(b"\x02\0\0\0\0\0\0\x03 x\n"), [""; 0]);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_is_split_into_its_time_and_the_rest() {
+    fn record_splits_into_timestamp_and_data() {
         let out = |s: &'static str| chunk(false, &Bytes::from_static(s.as_bytes()));
         let good = out("1970-01-01T00:00:01.000000002Z hello world\n");
         assert_eq!((good.at_unix_ns, &good.data[..]), (1_000_000_002, &b"hello world\n"[..]));
@@ -224,13 +224,13 @@ mod tests {
     fn read(tty: bool, sent: &[u8]) -> Vec<Result<(bool, String), String>> {
         let sizes = if sent.len() < 1000 { [1, 7, 1000] } else { [5000, 16 << 10, sent.len()] };
         let all = sizes.map(|size| {
-            let mut cutter = Cutter { tty, rest: BytesMut::new() };
+            let mut decoder = LogDecoder { tty, buffer: BytesMut::new() };
             let mut read = Vec::new();
-            for piece in sent.chunks(size) {
-                cutter.rest.extend_from_slice(piece);
-                read.extend(std::iter::from_fn(|| cutter.next(false)));
+            for record in sent.chunks(size) {
+                decoder.buffer.extend_from_slice(record);
+                read.extend(std::iter::from_fn(|| decoder.next(false)));
             }
-            read.extend(std::iter::from_fn(|| cutter.next(true)));
+            read.extend(std::iter::from_fn(|| decoder.next(true)));
             read
         });
         assert!(all.iter().all(|read| *read == all[0]), "it depends on how it came");
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_engines_own_word_is_an_error_and_no_output() {
+    fn engine_log_error_is_not_treated_as_output() {
         let framed =
             [frame(1, &format!("{TIME}a\n")), frame(2, &format!("{TIME}b\n")), frame(3, "Error grabbing logs: x\n")];
         let error = "Error grabbing logs: x".to_owned();
@@ -255,17 +255,17 @@ mod tests {
             read(true, raw.as_bytes()),
             [Ok((false, "Error grabbing logs: of an application\n".into())), Err(error)]
         );
-        let nonsense = read(false, &frame(9, "x"));
-        assert!(nonsense[0].as_ref().is_err_and(|e| e.starts_with("cannot understand")), "{nonsense:?}");
+        let invalid = read(false, &frame(9, "x"));
+        assert!(invalid[0].as_ref().is_err_and(|e| e.starts_with("cannot understand")), "{invalid:?}");
     }
 
     #[test]
-    fn a_terminals_long_line_has_no_times_in_the_middle() {
-        for piece in PIECE_BYTES {
-            let (full, rest) = ("x".repeat(piece), format!("{TIME}is part of it\r\n"));
+    fn long_tty_line_has_no_embedded_timestamps() {
+        for record in LINE_SPLIT_BYTES {
+            let (full, rest) = ("x".repeat(record), format!("{TIME}is part of it\r\n"));
             let sent = format!("{TIME}{full}{TIME}{full}{TIME}{rest}{TIME}next\r\n{TIME}no end");
             let expected = [full.as_str(), &full, &rest, "next\r\n", "no end"].map(|text| Ok((false, text.to_owned())));
-            assert!(read(true, sent.as_bytes()) == expected, "pieces of {piece} bytes");
+            assert!(read(true, sent.as_bytes()) == expected, "pieces of {record} bytes");
         }
     }
 }

@@ -4,12 +4,12 @@ mod create;
 mod describe;
 mod exec;
 mod logs;
-mod mount_again;
 mod networks;
 mod observe;
 mod plugins;
 mod pull;
 mod raw;
+mod remount;
 mod sockets;
 mod tmpfs;
 
@@ -22,7 +22,7 @@ use bollard::errors::Error as Bollard;
 use bollard::models::SystemInfo;
 use bollard::query_parameters as query;
 use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker};
-use describe::Root;
+use describe::ContainerRoot;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use model::{GenericResource, NodeDescription};
 use parking_lot::Mutex;
@@ -33,16 +33,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Oldest API version that has all we need (Docker 20.10).
-const API_MIN: ClientVersion = ClientVersion { major_version: 1, minor_version: 41 };
+const MIN_API_VERSION: ClientVersion = ClientVersion { major_version: 1, minor_version: 41 };
 /// Running containers that are asked how long they have been there.
-const LOOKED_AT_MAX: usize = 8;
+const MAX_INSPECTED_CONTAINERS: usize = 8;
 /// For calls that only read.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// For calls that change something.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// For creating and starting containers. Creating copies an image's files into volumes, starting waits for mounts: the engine says
 /// nothing meanwhile, and as long as it holds the connection open it works. Newer ones give up what their caller gave up.
-const WORK_TIMEOUT: Duration = Duration::from_secs(3600);
+const CREATE_START_TIMEOUT: Duration = Duration::from_secs(3600);
 /// What the engine gets beyond the grace period to kill a container and answer.
 const STOP_MARGIN: Duration = Duration::from_secs(20);
 /// bollard's own timeout is switched off with this: each call has one of ours.
@@ -76,10 +76,10 @@ pub struct DockerEngine {
     docker_config: Option<PathBuf>,
     client: Arc<Mutex<Option<Docker>>>,
     /// By its last description.
-    root: Arc<Mutex<Option<Root>>>,
+    root: Arc<Mutex<Option<ContainerRoot>>>,
     /// See [`crate::Networks::mapped_hosts_dir`].
     mapped_hosts_dir: Arc<Mutex<Option<std::path::PathBuf>>>,
-    pulls: Arc<pull::Pulls>,
+    pulls: Arc<pull::RecentPulls>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,11 +165,11 @@ impl DockerEngine {
             Endpoint::Tcp(address) => Docker::connect_with_http(address, NO_TIMEOUT_SECS, API_DEFAULT_VERSION),
         }
         .map_err(|e| self.error("answer", READ_TIMEOUT, e))?;
-        let client = self.bound("say its version", READ_TIMEOUT, client.negotiate_version()).await?;
+        let client = self.call_with_timeout("say its version", READ_TIMEOUT, client.negotiate_version()).await?;
         let version = client.client_version();
-        if version < API_MIN {
-            return Err(EngineError::Refused(format!(
-                "the Docker Engine at {} speaks API version {version}; {API_MIN} (Docker 20.10) or newer is needed",
+        if version < MIN_API_VERSION {
+            return Err(EngineError::Rejected(format!(
+                "the Docker Engine at {} speaks API version {version}; {MIN_API_VERSION} (Docker 20.10) or newer is needed",
                 self.endpoint
             )));
         }
@@ -180,13 +180,13 @@ impl DockerEngine {
     }
 
     /// Who the root of its containers is on this machine.
-    async fn root(&self) -> Result<Root, EngineError> {
-        if let Some(known) = *self.root.lock() {
-            return Ok(known);
+    async fn root(&self) -> Result<ContainerRoot, EngineError> {
+        if let Some(cached) = *self.root.lock() {
+            return Ok(cached);
         }
         let client = self.client().await?;
-        let info = self.bound("describe itself", READ_TIMEOUT, client.info()).await?;
-        Ok(self.learn_root(&info))
+        let info = self.call_with_timeout("describe itself", READ_TIMEOUT, client.info()).await?;
+        Ok(self.cache_root(&info))
     }
 
     /// Returns the volumes, given with their drivers, whose data is not on this node's disk. A volume that existed before its
@@ -200,7 +200,7 @@ impl DockerEngine {
         for (name, driver) in volumes {
             let mut options = BTreeMap::new();
             if driver == "local" {
-                match self.bound("inspect a volume", READ_TIMEOUT, client.inspect_volume(&name)).await {
+                match self.call_with_timeout("inspect a volume", READ_TIMEOUT, client.inspect_volume(&name)).await {
                     Ok(volume) => options.extend(volume.options),
                     // The container has just been removed, and the volume after it.
                     Err(EngineError::NotFound(_)) => {}
@@ -218,13 +218,13 @@ impl DockerEngine {
     async fn is_outlived(&self, client: &Docker, id: &str) -> bool {
         let state = async |id: &str| {
             let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
-            self.bound("inspect a container", READ_TIMEOUT, call).await.ok()?.state
+            self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await.ok()?.state
         };
         let Some(ended) = state(id).await.and_then(|state| state.finished_at) else { return false };
         let call = client.list_containers(None::<query::ListContainersOptions>);
-        let running = self.bound("list containers", READ_TIMEOUT, call).await.unwrap_or_default();
+        let running = self.call_with_timeout("list containers", READ_TIMEOUT, call).await.unwrap_or_default();
         // The oldest come last.
-        for other in running.iter().rev().filter_map(|other| other.id.as_deref()).take(LOOKED_AT_MAX) {
+        for other in running.iter().rev().filter_map(|other| other.id.as_deref()).take(MAX_INSPECTED_CONTAINERS) {
             if state(other).await.and_then(|state| state.started_at).is_some_and(|started| started < ended) {
                 return true;
             }
@@ -232,12 +232,12 @@ impl DockerEngine {
         false
     }
 
-    fn learn_root(&self, info: &SystemInfo) -> Root {
-        *self.root.lock().insert(Root::of(info))
+    fn cache_root(&self, info: &SystemInfo) -> ContainerRoot {
+        *self.root.lock().insert(ContainerRoot::from_info(info))
     }
 
     /// Runs one call with a timeout, and its error in our terms.
-    async fn bound<T>(
+    async fn call_with_timeout<T>(
         &self,
         call: &'static str,
         after: Duration,
@@ -254,7 +254,7 @@ impl DockerEngine {
     fn error(&self, call: &'static str, after: Duration, error: Bollard) -> EngineError {
         match error {
             Bollard::DockerResponseServerError { status_code, message } => {
-                self.refused(status_code, message.trim().to_owned())
+                self.status_error(status_code, message.trim().to_owned())
             }
             Bollard::DockerStreamError { error } => EngineError::Failed(error.trim().to_owned()),
             Bollard::RequestTimeoutError => EngineError::Timeout { call, after },
@@ -269,9 +269,9 @@ impl DockerEngine {
     }
 
     /// An error status in our terms. An engine that does not speak the version that was negotiated is another one than before.
-    fn refused(&self, status: u16, message: String) -> EngineError {
+    fn status_error(&self, status: u16, message: String) -> EngineError {
         let other_version = status == 400 && message.starts_with("client version ");
-        if other_version { self.unreachable(message) } else { by_status(status, message) }
+        if other_version { self.unreachable(message) } else { error_from_status(status, message) }
     }
 
     fn unreachable(&self, reason: String) -> EngineError {
@@ -293,11 +293,11 @@ fn versioned(mut request: BollardRequest, version: ClientVersion) -> BollardRequ
 }
 
 /// What an error status of the engine's means.
-fn by_status(status: u16, message: String) -> EngineError {
+fn error_from_status(status: u16, message: String) -> EngineError {
     match status {
         404 => EngineError::NotFound(message),
         409 => EngineError::Conflict(message),
-        400..=499 | 501 => EngineError::Refused(message),
+        400..=499 | 501 => EngineError::Rejected(message),
         _ => EngineError::Failed(message),
     }
 }
@@ -326,16 +326,16 @@ impl Engine for DockerEngine {
     async fn is_in_swarm_mode(&self) -> Result<bool, EngineError> {
         use bollard::models::LocalNodeState::{EMPTY, INACTIVE};
         let client = self.client().await?;
-        let info = self.bound("describe itself", READ_TIMEOUT, client.info()).await?;
+        let info = self.call_with_timeout("describe itself", READ_TIMEOUT, client.info()).await?;
         Ok(!matches!(info.swarm.and_then(|swarm| swarm.local_node_state), None | Some(EMPTY | INACTIVE)))
     }
 
     async fn describe(&self) -> Result<NodeDescription, EngineError> {
         let client = self.client().await?;
-        let info = self.bound("describe itself", READ_TIMEOUT, client.info()).await?;
-        self.learn_root(&info);
+        let info = self.call_with_timeout("describe itself", READ_TIMEOUT, client.info()).await?;
+        self.cache_root(&info);
         *self.mapped_hosts_dir.lock() = networks::mapped_hosts_dir(&info);
-        Ok(describe::node(info, self.enabled_plugins().await?, &self.generic))
+        Ok(describe::node_description(info, self.enabled_plugins().await?, &self.generic))
     }
 
     async fn pull(&self, image: &str, registry_auth: Option<&str>) -> Result<(), EngineError> {
@@ -344,29 +344,33 @@ impl Engine for DockerEngine {
 
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError> {
         let client = self.client().await?;
-        let body = create::body(container, client.client_version())?;
+        let body = create::create_body(container, client.client_version())?;
         let options = query::CreateContainerOptionsBuilder::new().name(&container.name).build();
         let call = client.create_container(Some(options), body);
-        let made = match self.bound("create a container", WORK_TIMEOUT, call).await {
+        let created = match self.call_with_timeout("create a container", CREATE_START_TIMEOUT, call).await {
             // The engine reserves the name first and shows the container last (moby daemon/create.go).
-            Err(EngineError::Conflict(why))
-                if is_name_taken(&why) && self.inspect(&container.name).await?.is_none() =>
+            Err(EngineError::Conflict(message))
+                if is_name_taken(&message) && self.inspect(&container.name).await?.is_none() =>
             {
-                return Err(EngineError::Busy(format!("the engine is still creating the container: {why}")));
+                return Err(EngineError::Busy(format!("the engine is still creating the container: {message}")));
             }
-            made => made?,
+            created => created?,
         };
-        for warning in made.warnings {
+        for warning in created.warnings {
             tracing::warn!(container = container.name, "the engine warns: {warning}");
         }
-        Ok(made.id)
+        Ok(created.id)
     }
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
         // "Not modified" (it runs already) is a success for bollard too.
-        self.bound("start a container", WORK_TIMEOUT, client.start_container(id, None::<query::StartContainerOptions>))
-            .await
+        self.call_with_timeout(
+            "start a container",
+            CREATE_START_TIMEOUT,
+            client.start_container(id, None::<query::StartContainerOptions>),
+        )
+        .await
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError> {
@@ -374,7 +378,7 @@ impl Engine for DockerEngine {
         let secs = i32::try_from(grace.as_millis().div_ceil(1000)).unwrap_or(i32::MAX);
         let options = query::StopContainerOptionsBuilder::new().t(secs).build();
         let call = client.stop_container(id, Some(options));
-        match self.bound("stop a container", grace.saturating_add(STOP_MARGIN), call).await {
+        match self.call_with_timeout("stop a container", grace.saturating_add(STOP_MARGIN), call).await {
             Err(EngineError::NotFound(_)) => Ok(()),
             done => done,
         }
@@ -383,7 +387,10 @@ impl Engine for DockerEngine {
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
         let options = query::RemoveContainerOptionsBuilder::new().force(true).v(true).build();
-        match self.bound("remove a container", WRITE_TIMEOUT, client.remove_container(id, Some(options))).await {
+        match self
+            .call_with_timeout("remove a container", WRITE_TIMEOUT, client.remove_container(id, Some(options)))
+            .await
+        {
             Err(EngineError::NotFound(_)) => Ok(()),
             // "removal of container … is already in progress": not done yet, and not refused either.
             Err(EngineError::Conflict(message)) => Err(EngineError::Failed(message)),
@@ -394,7 +401,7 @@ impl Engine for DockerEngine {
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError> {
         let client = self.client().await?;
         let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
-        match self.bound("inspect a container", READ_TIMEOUT, call).await {
+        match self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await {
             Ok(response) => {
                 let non_local_volumes = self.non_local_volumes(&client, observe::named_volumes(&response)).await?;
                 Ok(Some(ContainerState { non_local_volumes, ..observe::state(response) }))
@@ -404,11 +411,13 @@ impl Engine for DockerEngine {
         }
     }
 
-    async fn saw_end(&self, id: &str) -> Result<bool, EngineError> {
+    async fn exited_on_its_own(&self, id: &str) -> Result<bool, EngineError> {
         let client = self.client().await?;
-        let info = self.bound("say its time", READ_TIMEOUT, client.info()).await?;
+        let info = self.call_with_timeout("say its time", READ_TIMEOUT, client.info()).await?;
         let Some(now) = info.system_time.as_deref().and_then(observe::unix_seconds) else { return Ok(false) };
-        let ends = self.bound("tell its past events", READ_TIMEOUT, observe::ends(&client, id, &now)).await?;
+        let ends = self
+            .call_with_timeout("tell its past events", READ_TIMEOUT, observe::exit_events(&client, id, &now))
+            .await?;
         // After a crash it stops what still runs as soon as it is back, and remembers that.
         if ends.iter().any(|action| action == "stop") {
             return Ok(false);
@@ -421,7 +430,8 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         let filters = label_filters(label).into_iter().collect();
         let options = query::ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let found = self.bound("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
+        let found =
+            self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
         let mut containers: Vec<ContainerSummary> = found.into_iter().map(observe::summary).collect();
         containers.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(containers)
@@ -431,19 +441,20 @@ impl Engine for DockerEngine {
         let client = self.client().await?;
         let filters = label_filters(label).into_iter().chain([("volume", vec![volume.to_owned()])]).collect();
         let options = query::ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let found = self.bound("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
+        let found =
+            self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
         Ok(found.into_iter().filter(|c| observe::writes_to(c, volume)).map(observe::summary).collect())
     }
 
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError> {
         let client = self.client().await?;
         // bollard sends the request when the stream is first polled; the engine's own time of now closes the gap.
-        let info = self.bound("say its time", READ_TIMEOUT, client.info()).await?;
-        self.learn_root(&info);
+        let info = self.call_with_timeout("say its time", READ_TIMEOUT, client.info()).await?;
+        self.cache_root(&info);
         let since = info.system_time.as_deref().and_then(observe::unix_seconds);
-        let known = Arc::clone(&self.client);
-        let forget = stream::once(async move { *known.lock() = None }).filter_map(|()| std::future::ready(None));
-        Ok(observe::events(&client, label, since).chain(forget).boxed())
+        let cached = Arc::clone(&self.client);
+        let reset_client = stream::once(async move { *cached.lock() = None }).filter_map(|()| std::future::ready(None));
+        Ok(observe::events(&client, label, since).chain(reset_client).boxed())
     }
 
     async fn logs(
@@ -453,36 +464,36 @@ impl Engine for DockerEngine {
     ) -> Result<BoxStream<'static, Result<LogChunk, EngineError>>, EngineError> {
         let client = self.client().await?;
         let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
-        let container = self.bound("inspect a container", READ_TIMEOUT, call).await?;
+        let container = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await?;
         let tty = container.config.and_then(|c| c.tty).unwrap_or_default();
         let id = container.id.unwrap_or_default();
-        Ok(logs::stream(self.endpoint.clone(), client.client_version(), exec::segment(&id)?, tty, options))
+        Ok(logs::stream(self.endpoint.clone(), client.client_version(), exec::path_segment(&id)?, tty, options))
     }
 
     async fn log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {
-        self.details_of_output(id).await
+        self.read_log_details(id).await
     }
 
     async fn signal(&self, id: &str, signal: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
         let options = query::KillContainerOptionsBuilder::new().signal(signal).build();
-        self.bound("signal a container", READ_TIMEOUT, client.kill_container(id, Some(options))).await
+        self.call_with_timeout("signal a container", READ_TIMEOUT, client.kill_container(id, Some(options))).await
     }
 
-    async fn mount_again(&self, id: &str, path: &Path) -> Result<(), EngineError> {
+    async fn remount(&self, id: &str, path: &Path) -> Result<(), EngineError> {
         let client = self.client().await?;
         let call = client.inspect_container(id, None::<query::InspectContainerOptions>);
-        let container = self.bound("inspect a container", READ_TIMEOUT, call).await?;
-        match mount_again::Mounted::find(container, path) {
-            Some(mounted) => mounted.again().await,
+        let container = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await?;
+        match remount::BindMounts::find(container, path) {
+            Some(mounted) => mounted.remount().await,
             None => Ok(()),
         }
     }
 
     fn files(&self) -> Arc<dyn HostFiles> {
         match &self.endpoint {
-            Endpoint::Unix(_) => Arc::new(tmpfs::TmpfsFiles::of(self)),
-            Endpoint::Tcp(_) => Arc::new(tmpfs::NoFiles { endpoint: self.endpoint.to_string() }),
+            Endpoint::Unix(_) => Arc::new(tmpfs::TmpfsFiles::for_engine(self)),
+            Endpoint::Tcp(_) => Arc::new(tmpfs::RemoteEngineFiles { endpoint: self.endpoint.to_string() }),
         }
     }
 
@@ -500,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn a_docker_host_is_a_socket_or_a_tcp_address() {
+    fn docker_host_parses_as_socket_or_tcp_address() {
         for (host, endpoint) in [
             ("unix:///var/run/docker.sock", "unix:///var/run/docker.sock"),
             ("/run/d.sock", "unix:///run/d.sock"),
@@ -526,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_code_says_what_kind_of_failure_it_is() {
+    fn status_code_determines_error_kind() {
         let engine = engine("/nowhere").unwrap();
         let map = |status_code| {
             let message = " text\n".to_owned();
@@ -534,19 +545,19 @@ mod tests {
         };
         assert_eq!(map(404), EngineError::NotFound("text".into()));
         assert_eq!(map(409), EngineError::Conflict("text".into()));
-        assert_eq!(map(400), EngineError::Refused("text".into()));
-        assert_eq!(map(403), EngineError::Refused("text".into()));
+        assert_eq!(map(400), EngineError::Rejected("text".into()));
+        assert_eq!(map(403), EngineError::Rejected("text".into()));
         assert_eq!(map(500), EngineError::Failed("text".into()));
         assert_eq!(map(503), EngineError::Failed("text".into()));
     }
 
     #[tokio::test]
-    async fn an_engine_that_is_not_there_is_unreachable_and_says_where() {
+    async fn unreachable_engine_error_names_the_endpoint() {
         let error = engine("/nowhere/docker.sock").unwrap().describe().await.unwrap_err();
         assert_eq!(
             error.to_string(),
             "cannot reach the container engine at unix:///nowhere/docker.sock: no such socket; is it running?"
         );
-        assert!(error.is_engine_away());
+        assert!(error.is_unavailable());
     }
 }

@@ -1,7 +1,7 @@
 //! Networks, in Docker's terms.
 
 use super::{DockerEngine, Endpoint, READ_TIMEOUT, WRITE_TIMEOUT, sockets};
-use crate::{ContainerState, EngineError, NetworkMember, NetworkPlace, NetworkState, Networks, NewNetwork, Sockets};
+use crate::{ContainerState, EngineError, NetworkEndpoint, NetworkMember, NetworkState, Networks, NewNetwork, Sockets};
 use async_trait::async_trait;
 use bollard::models::{
     EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig, NetworkConnectRequest, NetworkCreateRequest,
@@ -17,7 +17,7 @@ impl Networks for DockerEngine {
     async fn networks(&self) -> Result<Vec<NetworkState>, EngineError> {
         let client = self.client().await?;
         let call = client.list_networks(None::<ListNetworksOptions>);
-        let found = self.bound("list networks", READ_TIMEOUT, call).await?;
+        let found = self.call_with_timeout("list networks", READ_TIMEOUT, call).await?;
         let state = |network: bollard::models::Network| NetworkState {
             id: network.id.unwrap_or_default(),
             name: network.name.unwrap_or_default(),
@@ -29,30 +29,34 @@ impl Networks for DockerEngine {
 
     async fn network_create(&self, network: &NewNetwork) -> Result<(), EngineError> {
         let client = self.client().await?;
-        let call = client.create_network(request(network));
-        self.bound("create a network", WRITE_TIMEOUT, call).await.map(drop)
+        let call = client.create_network(create_request(network));
+        self.call_with_timeout("create a network", WRITE_TIMEOUT, call).await.map(drop)
     }
 
     async fn network_remove(&self, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
-        match self.bound("remove a network", WRITE_TIMEOUT, client.remove_network(id)).await {
+        match self.call_with_timeout("remove a network", WRITE_TIMEOUT, client.remove_network(id)).await {
             Err(EngineError::NotFound(_)) => Ok(()),
             // "network … has active endpoints"
-            Err(EngineError::Refused(why) | EngineError::Conflict(why)) => Err(EngineError::Busy(why)),
+            Err(EngineError::Rejected(message) | EngineError::Conflict(message)) => Err(EngineError::Busy(message)),
             done => done,
         }
     }
 
-    async fn network_connect(&self, container: &str, to: &NetworkPlace) -> Result<(), EngineError> {
+    async fn network_connect(&self, container: &str, to: &NetworkEndpoint) -> Result<(), EngineError> {
         let client = self.client().await?;
-        let request = NetworkConnectRequest { container: container.to_owned(), endpoint_config: Some(settings(to)) };
-        self.bound("connect a container", WRITE_TIMEOUT, client.connect_network(&to.network, request)).await
+        let request =
+            NetworkConnectRequest { container: container.to_owned(), endpoint_config: Some(endpoint_settings(to)) };
+        self.call_with_timeout("connect a container", WRITE_TIMEOUT, client.connect_network(&to.network, request)).await
     }
 
     async fn network_disconnect(&self, container: &str, id: &str) -> Result<(), EngineError> {
         let client = self.client().await?;
         let request = NetworkDisconnectRequest { container: container.to_owned(), force: Some(true) };
-        match self.bound("disconnect a container", WRITE_TIMEOUT, client.disconnect_network(id, request)).await {
+        match self
+            .call_with_timeout("disconnect a container", WRITE_TIMEOUT, client.disconnect_network(id, request))
+            .await
+        {
             Err(EngineError::NotFound(_)) => Ok(()),
             done => done,
         }
@@ -61,27 +65,29 @@ impl Networks for DockerEngine {
     async fn network_members(&self, id: &str) -> Result<Vec<NetworkMember>, EngineError> {
         let client = self.client().await?;
         let call = client.inspect_network(id, None::<InspectNetworkOptions>);
-        let there = match self.bound("inspect a network", READ_TIMEOUT, call).await {
+        let attached = match self.call_with_timeout("inspect a network", READ_TIMEOUT, call).await {
             Ok(network) => network.containers.unwrap_or_default(),
             Err(EngineError::NotFound(_)) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         };
         let mut members = Vec::new();
-        for (container, end) in there {
+        for (container, end) in attached {
             let call = client.inspect_container(&container, None::<InspectContainerOptions>);
             // One that is being started is there a moment later.
-            let Ok(found) = self.bound("inspect a container", READ_TIMEOUT, call).await else { continue };
+            let Ok(found) = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await else { continue };
             let endpoint = end.endpoint_id.unwrap_or_default();
-            let places = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
+            let endpoints = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
             // One that it is about to join has no id here yet.
-            let id = |(name, place): (&String, &EndpointSettings)| {
-                place.network_id.clone().filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone())
+            let id = |(name, attachment): (&String, &EndpointSettings)| {
+                attachment.network_id.clone().filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone())
             };
-            let networks = places.iter().map(id).collect();
-            let place = places.into_values().find(|place| place.endpoint_id.as_ref() == Some(&endpoint));
+            let networks = endpoints.iter().map(id).collect();
+            let attachment =
+                endpoints.into_values().find(|attachment| attachment.endpoint_id.as_ref() == Some(&endpoint));
             let name = found.name.unwrap_or_default().trim_start_matches('/').to_owned();
             // Since API 1.45 (Docker 26) the aliases are only those that somebody asked for, without the short id and the host name.
-            let names = place.and_then(|place| place.dns_names.or(place.aliases)).unwrap_or_default();
+            let names =
+                attachment.and_then(|attachment| attachment.dns_names.or(attachment.aliases)).unwrap_or_default();
             members.push(NetworkMember {
                 endpoint,
                 container,
@@ -94,20 +100,23 @@ impl Networks for DockerEngine {
         Ok(members)
     }
 
-    async fn network_left_out(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError> {
+    async fn network_failed_starts(&self, network: &str, reasons: &[&str]) -> Result<Vec<String>, EngineError> {
         let client = self.client().await?;
         let filters = [("network", vec![network]), ("status", vec!["created", "exited"])].into();
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let ended = self.bound("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
+        let ended =
+            self.call_with_timeout("list containers", READ_TIMEOUT, client.list_containers(Some(options))).await?;
         let mut found = Vec::new();
         for id in ended.into_iter().filter_map(|container| container.id) {
             let call = client.inspect_container(&id, None::<InspectContainerOptions>);
             // One that is being removed needs no start.
-            let Ok(container) = self.bound("inspect a container", READ_TIMEOUT, call).await else { continue };
+            let Ok(container) = self.call_with_timeout("inspect a container", READ_TIMEOUT, call).await else {
+                continue;
+            };
             let policy = container.host_config.and_then(|config| config.restart_policy?.name);
-            let is_kept = matches!(policy, Some(Policy::ALWAYS | Policy::UNLESS_STOPPED | Policy::ON_FAILURE));
+            let restarts = matches!(policy, Some(Policy::ALWAYS | Policy::UNLESS_STOPPED | Policy::ON_FAILURE));
             let error = container.state.and_then(|state| state.error).unwrap_or_default();
-            if is_kept && reasons.iter().any(|reason| error.contains(reason)) {
+            if restarts && reasons.iter().any(|reason| error.contains(reason)) {
                 found.push(id);
             }
         }
@@ -116,7 +125,7 @@ impl Networks for DockerEngine {
 
     async fn sockets(&self, container: &ContainerState) -> Option<Sockets> {
         match self.endpoint {
-            Endpoint::Unix(_) => sockets::of(container.pid).await,
+            Endpoint::Unix(_) => sockets::for_process(container.pid).await,
             Endpoint::Tcp(_) => None,
         }
     }
@@ -139,7 +148,7 @@ pub(super) fn mapped_hosts_dir(info: &SystemInfo) -> Option<PathBuf> {
     info.docker_root_dir.as_deref().filter(|_| is_affected).map(|root| Path::new(root).join("containers"))
 }
 
-fn request(network: &NewNetwork) -> NetworkCreateRequest {
+fn create_request(network: &NewNetwork) -> NetworkCreateRequest {
     let subnets = network.subnets.iter().map(|(subnet, gateway)| IpamConfig {
         subnet: Some(subnet.to_string()),
         gateway: Some(gateway.to_string()),
@@ -161,13 +170,13 @@ fn request(network: &NewNetwork) -> NetworkCreateRequest {
 }
 
 /// A container's place on a network.
-pub(super) fn settings(place: &NetworkPlace) -> EndpointSettings {
-    let address = |is_v6: bool| place.addresses.iter().find(|a| a.is_ipv6() == is_v6).map(ToString::to_string);
+pub(super) fn endpoint_settings(endpoint: &NetworkEndpoint) -> EndpointSettings {
+    let address = |is_v6: bool| endpoint.addresses.iter().find(|a| a.is_ipv6() == is_v6).map(ToString::to_string);
     let (ipv4_address, ipv6_address) = (address(false), address(true));
-    let given = ipv4_address.is_some() || ipv6_address.is_some();
+    let has_address = ipv4_address.is_some() || ipv6_address.is_some();
     EndpointSettings {
-        ipam_config: given.then_some(EndpointIpamConfig { ipv4_address, ipv6_address, link_local_ips: None }),
-        driver_opts: (!place.options.is_empty()).then(|| place.options.clone().into_iter().collect()),
+        ipam_config: has_address.then_some(EndpointIpamConfig { ipv4_address, ipv6_address, link_local_ips: None }),
+        driver_opts: (!endpoint.options.is_empty()).then(|| endpoint.options.clone().into_iter().collect()),
         ..EndpointSettings::default()
     }
 }

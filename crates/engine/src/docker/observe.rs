@@ -18,7 +18,7 @@ const ACTIONS: [&str; 10] =
     ["create", "start", "restart", "die", "oom", "destroy", "health_status", "pause", "unpause", "stop"];
 
 /// Health checks that must fail in a row when the container does not say how many (moby daemon/health.go).
-const RETRIES_DEFAULT: i64 = 3;
+const DEFAULT_HEALTH_RETRIES: i64 = 3;
 
 pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
     let state = response.state.unwrap_or_default();
@@ -29,7 +29,7 @@ pub(super) fn state(response: ContainerInspectResponse) -> ContainerState {
         Some(Status::CREATED | Status::EMPTY) | None => ContainerPhase::Created,
     };
     let is_paused = state.status == Some(Status::PAUSED);
-    let retries = config.healthcheck.and_then(|h| h.retries).filter(|n| *n > 0).unwrap_or(RETRIES_DEFAULT);
+    let retries = config.healthcheck.and_then(|h| h.retries).filter(|n| *n > 0).unwrap_or(DEFAULT_HEALTH_RETRIES);
     ContainerState {
         id: response.id.unwrap_or_default(),
         name: response.name.map(|n| n.trim_start_matches('/').to_owned()).unwrap_or_default(),
@@ -56,18 +56,19 @@ fn is_sandbox(runtime: &str) -> bool {
 }
 
 /// The engine names an anonymous volume with 64 random hexadecimal digits.
-fn is_random(name: &str) -> bool {
+fn is_anonymous_name(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 /// Returns the driver of each named volume of a container.
 pub(super) fn named_volumes(response: &ContainerInspectResponse) -> BTreeMap<String, String> {
     let volumes = response.mounts.iter().flatten().filter_map(|m| Some((m.name.clone()?, m.driver.clone()?)));
-    volumes.filter(|(name, _)| !name.is_empty() && !is_random(name)).collect()
+    volumes.filter(|(name, _)| !name.is_empty() && !is_anonymous_name(name)).collect()
 }
 
 fn anonymous_volumes(mounts: Vec<MountPoint>) -> Vec<String> {
-    let anonymous = mounts.into_iter().filter(|m| m.rw != Some(false) && m.name.as_deref().is_some_and(is_random));
+    let anonymous =
+        mounts.into_iter().filter(|m| m.rw != Some(false) && m.name.as_deref().is_some_and(is_anonymous_name));
     let mut paths: Vec<String> = anonymous.filter_map(|m| m.destination).collect();
     paths.sort();
     paths
@@ -177,7 +178,7 @@ pub(super) fn events(docker: &Docker, label: &str, since: Option<String>) -> Box
 }
 
 /// What the engine remembers of a container's ends until `now`: `die` of each, and `stop` where it was stopped.
-pub(super) async fn ends(docker: &Docker, id: &str, now: &str) -> Result<Vec<String>, bollard::errors::Error> {
+pub(super) async fn exit_events(docker: &Docker, id: &str, now: &str) -> Result<Vec<String>, bollard::errors::Error> {
     let filters = [("type", vec!["container"]), ("container", vec![id]), ("event", vec!["die", "stop"])];
     let filters = filters.into_iter().collect();
     let options = EventsOptionsBuilder::new().since("0").until(now).filters(&filters).build();
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_docker_20_10_says_of_a_container_is_understood() {
+    fn docker_20_10_inspect_response_is_parsed() {
         let json = r#"{"Id":"abc","Name":"/web.1.x","State":{"Status":"exited","Running":false,"OOMKilled":true,"Pid":0,
             "ExitCode":137,"Error":"boom","Health":{"Status":"unhealthy","FailingStreak":3,"Log":[]}},
             "Config":{"Labels":{"a":"b"},"StopTimeout":80},
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_list_says_of_a_container_is_understood() {
+    fn container_list_entry_is_parsed() {
         let json = r#"{"Id":"abc","Names":["/other/alias","/web.1.x"],"Labels":{"a":"b"},"State":"running",
             "Status":"Up 5 minutes (unhealthy)","Ports":[{"IP":"0.0.0.0","PrivatePort":80,"PublicPort":8080,"Type":"tcp"},
             {"IP":"::","PrivatePort":80,"PublicPort":8080,"Type":"tcp"},{"PrivatePort":99,"Type":"udp"}]}"#;
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_engines_time_is_given_back_in_its_own_form() {
+    fn unix_seconds_formats_engine_time() {
         assert_eq!(unix_seconds("1970-01-01T00:00:01.000000002Z").as_deref(), Some("1.000000002"));
         assert_eq!(unix_seconds("1970-01-01T02:00:01.5+02:00").as_deref(), Some("1.500000000"));
         assert_eq!(unix_seconds("yesterday"), None);

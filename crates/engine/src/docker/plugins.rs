@@ -1,7 +1,7 @@
 //! Plugins, for which bollard has no calls.
 
-use super::pull::{PULL_SILENCE, PULL_TIMEOUT, sensitive_header};
-use super::raw::{Answer, refused};
+use super::pull::{PULL_IDLE_TIMEOUT, PULL_TIMEOUT, sensitive_header};
+use super::raw::{RawResponse, response_error};
 use super::{DockerEngine, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::plugins::check_name;
 use crate::{EngineError, PluginSource, PluginState, Plugins};
@@ -10,11 +10,11 @@ use http::{Method, Request, request};
 use serde_json::{Value, json};
 
 /// Bytes of a plugin's description.
-const DESCRIPTION_BYTES_MAX: usize = 1 << 20;
+const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
 /// Bytes of the descriptions of all plugins.
-const LIST_BYTES_MAX: usize = 8 << 20;
+const MAX_LIST_BYTES: usize = 8 << 20;
 /// How long a plugin may take to open its socket once it was started (Docker Swarm's).
-const ENABLE_SECS: u32 = 30;
+const ENABLE_TIMEOUT_SECS: u32 = 30;
 
 #[async_trait]
 impl Plugins for DockerEngine {
@@ -41,14 +41,14 @@ impl Plugins for DockerEngine {
         let path = format!("/plugins/{name}/set");
         match self.plugin_post("change a plugin's settings", &path, &json!(changes)).await {
             // What the plugin does not know, or lets nobody set: it would be refused again.
-            Err(EngineError::Failed(why)) => Err(EngineError::Refused(why)),
+            Err(EngineError::Failed(message)) => Err(EngineError::Rejected(message)),
             done => done,
         }
     }
 
     async fn plugin_enable(&self, name: &str) -> Result<(), EngineError> {
         check_name(name)?;
-        let path = format!("/plugins/{name}/enable?timeout={ENABLE_SECS}");
+        let path = format!("/plugins/{name}/enable?timeout={ENABLE_TIMEOUT_SECS}");
         self.plugin_post("enable a plugin", &path, &Value::Null).await
     }
 
@@ -81,15 +81,17 @@ impl DockerEngine {
         check_name(name)?;
         let version = self.client().await?.client_version();
         let request = Request::get(format!("/v{version}/plugins/{name}/json"));
-        match self.raw("look at a plugin", READ_TIMEOUT, request, Vec::new(), DESCRIPTION_BYTES_MAX).await? {
-            Answer::Whole(status, body) if status.is_success() => match serde_json::from_slice::<Value>(&body) {
-                // By its id alone it is told from one that somebody installed by hand.
-                Ok(json) if json["Id"].as_str().is_some_and(|id| !id.is_empty()) => Ok(Some(json)),
-                _ => Err(nonsense()),
-            },
-            Answer::Whole(status, _) if status.as_u16() == 404 => Ok(None),
-            Answer::Whole(status, body) => Err(refused(status, &body)),
-            Answer::Tunnel(..) => Err(nonsense()),
+        match self.raw_request("look at a plugin", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
+            RawResponse::Complete(status, body) if status.is_success() => {
+                match serde_json::from_slice::<Value>(&body) {
+                    // By its id alone it is told from one that somebody installed by hand.
+                    Ok(json) if json["Id"].as_str().is_some_and(|id| !id.is_empty()) => Ok(Some(json)),
+                    _ => Err(invalid_response()),
+                }
+            }
+            RawResponse::Complete(status, _) if status.as_u16() == 404 => Ok(None),
+            RawResponse::Complete(status, body) => Err(response_error(status, &body)),
+            RawResponse::Upgraded(..) => Err(invalid_response()),
         }
     }
 
@@ -97,8 +99,8 @@ impl DockerEngine {
     pub(super) async fn enabled_plugins(&self) -> Result<Vec<(String, String)>, EngineError> {
         let version = self.client().await?.client_version();
         let request = Request::get(format!("/v{version}/plugins"));
-        match self.raw("list its plugins", READ_TIMEOUT, request, Vec::new(), LIST_BYTES_MAX).await? {
-            Answer::Whole(status, body) if status.is_success() => {
+        match self.raw_request("list its plugins", READ_TIMEOUT, request, Vec::new(), MAX_LIST_BYTES).await? {
+            RawResponse::Complete(status, body) if status.is_success() => {
                 Ok(enabled(&serde_json::from_slice(&body).unwrap_or_default()))
             }
             _ => Ok(Vec::new()),
@@ -118,10 +120,10 @@ impl DockerEngine {
         body: Vec<u8>,
     ) -> Result<(), EngineError> {
         let request = self.plugin_request(method, path).await?;
-        match self.raw(call, WRITE_TIMEOUT, request, body, DESCRIPTION_BYTES_MAX).await? {
-            Answer::Whole(status, _) if status.is_success() => Ok(()),
-            Answer::Whole(status, body) => Err(refused(status, &body)),
-            Answer::Tunnel(..) => Err(nonsense()),
+        match self.raw_request(call, WRITE_TIMEOUT, request, body, MAX_DESCRIPTION_BYTES).await? {
+            RawResponse::Complete(status, _) if status.is_success() => Ok(()),
+            RawResponse::Complete(status, body) => Err(response_error(status, &body)),
+            RawResponse::Upgraded(..) => Err(invalid_response()),
         }
     }
 
@@ -143,15 +145,19 @@ impl DockerEngine {
         let privileges: Vec<Value> =
             privileges.map(|p| json!({"Name": p.name, "Description": p.description, "Value": p.value})).collect();
         let body = json!(privileges).to_string().into_bytes();
-        match self.raw_progress(call, PULL_SILENCE, PULL_TIMEOUT, request, body).await {
-            Err(EngineError::Failed(why)) if why == "incorrect privileges" => Err(EngineError::Refused(format!(
-                "{why}: the plugin asks for others than it is granted (GET /plugins/privileges?remote={} says which)",
-                source.remote
-            ))),
+        match self.raw_progress(call, PULL_IDLE_TIMEOUT, PULL_TIMEOUT, request, body).await {
+            Err(EngineError::Failed(message)) if message == "incorrect privileges" => {
+                Err(EngineError::Rejected(format!(
+                    "{message}: the plugin asks for others than it is granted (GET /plugins/privileges?remote={} says which)",
+                    source.remote
+                )))
+            }
             // Somebody else installed one of that name while it was pulled.
-            Err(EngineError::Failed(why)) if why.ends_with(" already exists") => Err(EngineError::Conflict(why)),
+            Err(EngineError::Failed(message)) if message.ends_with(" already exists") => {
+                Err(EngineError::Conflict(message))
+            }
             // It is the registry that does not answer.
-            Err(slow @ EngineError::Timeout { .. }) => Err(EngineError::Failed(slow.to_string())),
+            Err(timeout @ EngineError::Timeout { .. }) => Err(EngineError::Failed(timeout.to_string())),
             done => done,
         }
     }
@@ -162,7 +168,7 @@ impl DockerEngine {
     }
 }
 
-fn nonsense() -> EngineError {
+fn invalid_response() -> EngineError {
     EngineError::Failed("cannot understand what the Docker Engine answered when asked about a plugin".into())
 }
 
@@ -173,7 +179,7 @@ fn state(json: &Value) -> PluginState {
         name: text(&json["Name"]),
         remote: text(&json["PluginReference"]),
         enabled: json["Enabled"].as_bool().unwrap_or_default(),
-        env: lines(&json["Settings"]["Env"]).map(str::to_owned).collect(),
+        env: strings(&json["Settings"]["Env"]).map(str::to_owned).collect(),
     }
 }
 
@@ -181,7 +187,7 @@ fn state(json: &Value) -> PluginState {
 fn enabled(list: &Value) -> Vec<(String, String)> {
     let plugins = list.as_array().into_iter().flatten().filter(|p| p["Enabled"] == true);
     let types = plugins.flat_map(|p| {
-        lines(&p["Config"]["Interface"]["Types"]).filter_map(|kind| {
+        strings(&p["Config"]["Interface"]["Types"]).filter_map(|kind| {
             let capability = kind.strip_prefix("docker.")?.split('/').next()?;
             let kind = match capability {
                 "volumedriver" => "Volume",
@@ -195,24 +201,24 @@ fn enabled(list: &Value) -> Vec<(String, String)> {
     types.collect()
 }
 
-fn lines(list: &Value) -> impl Iterator<Item = &str> {
+fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 /// What must be set so that the plugin has these settings, and its own defaults for all others. What the plugin does not know,
 /// or does not let anybody set, is for the engine to refuse.
 fn changes(json: &Value, env: &[String]) -> Vec<String> {
-    let has: Vec<&str> = lines(&json["Settings"]["Env"]).collect();
+    let current: Vec<&str> = strings(&json["Settings"]["Env"]).collect();
     let key = |line: &str| line.split_once('=').map_or(line, |(key, _)| key).to_owned();
-    let own = json["Config"]["Env"].as_array().into_iter().flatten().filter_map(|e| {
-        let settable = lines(&e["Settable"]).any(|what| what == "value");
+    let defaults = json["Config"]["Env"].as_array().into_iter().flatten().filter_map(|e| {
+        let settable = strings(&e["Settable"]).any(|field| field == "value");
         let (name, value) = (e["Name"].as_str()?, e["Value"].as_str().unwrap_or_default());
         (settable && !env.iter().any(|line| key(line) == name)).then(|| format!("{name}={value}"))
     });
     // A variable that nobody ever set and that has no default is not there, which is as good as empty.
-    let unset = |line: &str| line.ends_with('=') && !has.iter().any(|h| key(h) == key(line));
-    let wanted = env.iter().cloned().chain(own.filter(|line| !unset(line)));
-    wanted.filter(|line| !has.contains(&line.as_str())).collect()
+    let unset = |line: &str| line.ends_with('=') && !current.iter().any(|h| key(h) == key(line));
+    let desired = env.iter().cloned().chain(defaults.filter(|line| !unset(line)));
+    desired.filter(|line| !current.contains(&line.as_str())).collect()
 }
 
 #[cfg(test)]
@@ -231,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_docker_says_of_a_plugin_is_understood() {
+    fn plugin_description_is_parsed() {
         let expected = PluginState {
             id: "abc".into(),
             name: "net:latest".into(),
@@ -244,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_is_told_by_what_it_is_good_for() {
+    fn enabled_plugins_are_listed_by_capability() {
         let of = |name: &str, enabled: bool, kind: &str| json!({"Name": name, "Enabled": enabled, "Config": {"Interface": {"Types": [kind]}}});
         let list = json!([
             of("nfs:latest", true, "docker.volumedriver/1.0"), of("off:latest", false, "docker.volumedriver/1.0"),
@@ -258,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_those_that_are_wanted_and_defaults_otherwise() {
+    fn changes_apply_settings_and_restore_defaults() {
         let changes = |env: &[&str]| changes(&plugin(), &env.iter().map(|e| (*e).to_owned()).collect::<Vec<_>>());
         assert_eq!(changes(&[]), ["A=1"], "what was set before is as the plugin has it by itself");
         assert_eq!(changes(&["A=9"]), Vec::<String>::new());

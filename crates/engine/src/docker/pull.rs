@@ -10,7 +10,7 @@
 //!
 //! A pull that the registry rejects is repeated with the node's own login, and then without any.
 
-use super::raw::{self, Answer};
+use super::raw::{self, RawResponse};
 use super::{DockerEngine, READ_TIMEOUT};
 use crate::{EngineError, logins};
 use bollard::query_parameters::CreateImageOptionsBuilder;
@@ -22,21 +22,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Time without a word after which an engine that holds the connection open is taken to hang.
-pub(super) const PULL_SILENCE: Duration = Duration::from_secs(3600);
+pub(super) const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// No pull takes longer than this.
 pub(super) const PULL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// How long a task whose image is already on the node waits for the registry to send the manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest description of an image that is read.
-const DESCRIPTION_BYTES_MAX: usize = 16 << 20;
+const MAX_DESCRIPTION_BYTES: usize = 16 << 20;
 /// For so long a pull's result is good for other tasks that want the same image and have it.
-const RESULT_FRESH: Duration = Duration::from_secs(10);
+const RESULT_TTL: Duration = Duration::from_secs(10);
 /// Images whose last pull is remembered.
-const REMEMBERED_MAX: usize = 256;
+const MAX_TRACKED_IMAGES: usize = 256;
 
 /// Which images were pulled lately. Keyed by reference.
 #[derive(Debug, Default)]
-pub(super) struct Pulls(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Instant>>>>>);
+pub(super) struct RecentPulls(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Option<Instant>>>>>);
 
 /// How much of an image the engine has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,13 +47,13 @@ enum LocalImage {
     Complete,
 }
 
-// === impl Pulls ===
+// === impl RecentPulls ===
 
-impl Pulls {
+impl RecentPulls {
     /// The lock of one image's pulls, holding when the last one ended.
-    fn of(&self, image: &str) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
+    fn lock_for(&self, image: &str) -> Arc<tokio::sync::Mutex<Option<Instant>>> {
         let mut pulls = self.0.lock();
-        if pulls.len() >= REMEMBERED_MAX {
+        if pulls.len() >= MAX_TRACKED_IMAGES {
             // What nobody waits for can be forgotten; at worst it is pulled again.
             pulls.retain(|_, p| Arc::strong_count(p) > 1);
         }
@@ -62,12 +62,12 @@ impl Pulls {
 }
 
 fn is_fresh(ended: Instant) -> bool {
-    ended.elapsed() < RESULT_FRESH
+    ended.elapsed() < RESULT_TTL
 }
 
 /// What a reference says without asking a registry.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Reference {
+pub(super) struct ImageReference {
     /// With `:latest` when it has neither tag nor digest.
     pub(super) full: String,
     /// Names content that never changes.
@@ -76,15 +76,15 @@ pub(super) struct Reference {
     local_id: bool,
 }
 
-impl Reference {
-    pub(super) fn parse(image: &str) -> Reference {
+impl ImageReference {
+    pub(super) fn parse(image: &str) -> ImageReference {
         let hex = |s: &str| s.len() == 64 && s.bytes().all(|b| b.is_ascii_hexdigit());
         let local_id = hex(image.strip_prefix("sha256:").unwrap_or(image));
         let by_digest = image.contains('@');
         let last = image.rsplit('/').next().unwrap_or(image);
         let named_only = !local_id && !by_digest && !last.contains(':');
         let full = if named_only { format!("{image}:latest") } else { image.to_owned() };
-        Reference { full, by_digest, local_id }
+        ImageReference { full, by_digest, local_id }
     }
 }
 
@@ -93,13 +93,13 @@ impl Reference {
 impl DockerEngine {
     pub(super) async fn pull_image(&self, image: &str, registry_auth: Option<&str>) -> Result<(), EngineError> {
         if image.is_empty() {
-            return Err(EngineError::Refused("invalid reference format: no image was given".into()));
+            return Err(EngineError::Rejected("invalid reference format: no image was given".into()));
         }
-        let reference = Reference::parse(image);
-        if self.is_enough(&reference).await? {
+        let reference = ImageReference::parse(image);
+        if self.can_skip_pull(&reference).await? {
             return Ok(());
         }
-        let pulls = self.pulls.of(&reference.full);
+        let pulls = self.pulls.lock_for(&reference.full);
         let mut last = tokio::time::timeout(PULL_TIMEOUT, pulls.lock())
             .await
             .map_err(|_| EngineError::Timeout { call: "pull an image", after: PULL_TIMEOUT })?;
@@ -111,7 +111,7 @@ impl DockerEngine {
         }
         let pulled = self.pull_with_fallbacks(&reference, registry_auth, local).await;
         if let Err(e) = &pulled
-            && e.is_engine_away()
+            && e.is_unavailable()
         {
             // That says nothing of the registry, nor whether the image here is the newest.
             return pulled;
@@ -127,7 +127,7 @@ impl DockerEngine {
         }
     }
 
-    async fn is_enough(&self, reference: &Reference) -> Result<bool, EngineError> {
+    async fn can_skip_pull(&self, reference: &ImageReference) -> Result<bool, EngineError> {
         if reference.local_id {
             // Nothing to pull: creating the container will say when it is not there.
             return Ok(true);
@@ -140,20 +140,20 @@ impl DockerEngine {
     async fn local_image(&self, image: &str) -> Result<LocalImage, EngineError> {
         // Anything else would change the request's path or query.
         if !image.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-+:/@[]".contains(&b)) {
-            return Err(EngineError::Refused(format!("invalid reference format: {image:?}")));
+            return Err(EngineError::Rejected(format!("invalid reference format: {image:?}")));
         }
         let version = self.client().await?.client_version();
         let request = http::Request::get(format!("/v{version}/images/{image}/json"));
-        match self.raw("inspect an image", READ_TIMEOUT, request, Vec::new(), DESCRIPTION_BYTES_MAX).await? {
-            Answer::Whole(http::StatusCode::NOT_FOUND, _) => Ok(LocalImage::Missing),
-            Answer::Whole(status, body) if status.is_success() => {
+        match self.raw_request("inspect an image", READ_TIMEOUT, request, Vec::new(), MAX_DESCRIPTION_BYTES).await? {
+            RawResponse::Complete(http::StatusCode::NOT_FOUND, _) => Ok(LocalImage::Missing),
+            RawResponse::Complete(status, body) if status.is_success() => {
                 let description: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
                 let lacks_layers =
                     description.get("RootFS").is_some_and(|fs| fs["Type"].as_str().is_none_or(str::is_empty));
                 Ok(if lacks_layers { LocalImage::OtherPlatform } else { LocalImage::Complete })
             }
-            Answer::Whole(status, body) => Err(raw::refused(status, &body)),
-            Answer::Tunnel(..) => {
+            RawResponse::Complete(status, body) => Err(raw::response_error(status, &body)),
+            RawResponse::Upgraded(..) => {
                 Err(EngineError::Failed("failed to inspect an image: unexpected protocol upgrade".into()))
             }
         }
@@ -163,7 +163,7 @@ impl DockerEngine {
     /// also fails for a public image. Returns the first error if all are rejected.
     async fn pull_with_fallbacks(
         &self,
-        reference: &Reference,
+        reference: &ImageReference,
         registry_auth: Option<&str>,
         local: LocalImage,
     ) -> Result<(), EngineError> {
@@ -187,7 +187,7 @@ impl DockerEngine {
 
     /// Reads the node's login for the image's registry. It is read for each pull, so a new `docker login` needs no restart.
     async fn node_login(&self, image: &str) -> Option<String> {
-        match logins::header(&*seams::real::seams().disk, self.docker_config.as_ref()?, image).await {
+        match logins::header(&*seams::real::env().disk, self.docker_config.as_ref()?, image).await {
             Ok(header) => logins::is_login(&header).then_some(header),
             Err(error) => {
                 tracing::warn!(image, "failed to read this node's registry login: {error}");
@@ -198,7 +198,7 @@ impl DockerEngine {
 
     async fn pull_once(
         &self,
-        reference: &Reference,
+        reference: &ImageReference,
         registry_auth: Option<&str>,
         local: LocalImage,
     ) -> Result<(), EngineError> {
@@ -221,11 +221,13 @@ impl DockerEngine {
         }
         let deadline = Instant::now() + PULL_TIMEOUT;
         while Instant::now() < deadline {
-            match tokio::time::timeout(PULL_SILENCE, progress.next()).await {
+            match tokio::time::timeout(PULL_IDLE_TIMEOUT, progress.next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(Ok(_))) => {}
-                Ok(Some(Err(e))) => return Err(self.error("pull an image", PULL_SILENCE, e)),
-                Err(_) => return Err(EngineError::Timeout { call: "make progress with a pull", after: PULL_SILENCE }),
+                Ok(Some(Err(e))) => return Err(self.error("pull an image", PULL_IDLE_TIMEOUT, e)),
+                Err(_) => {
+                    return Err(EngineError::Timeout { call: "make progress with a pull", after: PULL_IDLE_TIMEOUT });
+                }
             }
         }
         Err(EngineError::Timeout { call: "finish a pull", after: PULL_TIMEOUT })
@@ -237,12 +239,12 @@ fn is_login_rejected(error: &EngineError) -> bool {
     const PHRASES: [&str; 7] =
         ["unauthorized", "denied", "forbidden", "authenticat", "authoriz", "credentials", "docker login"];
     let message = error.to_string().to_ascii_lowercase();
-    !error.is_engine_away() && PHRASES.iter().any(|phrase| message.contains(phrase))
+    !error.is_unavailable() && PHRASES.iter().any(|phrase| message.contains(phrase))
 }
 
 pub(super) fn sensitive_header(auth: &str) -> Result<http::HeaderValue, EngineError> {
     let mut value = http::HeaderValue::from_str(auth).map_err(|_| {
-        EngineError::Refused("the registry credentials contain characters that no header may have".into())
+        EngineError::Rejected("the registry credentials contain characters that no header may have".into())
     })?;
     value.set_sensitive(true);
     Ok(value)
@@ -253,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reference_says_what_must_be_asked_of_a_registry() {
+    fn reference_parses_tag_digest_and_image_id() {
         let digest = format!("web@sha256:{}", "a".repeat(64));
         let id = format!("sha256:{}", "b".repeat(64));
         for (image, full, by_digest, local_id) in [
@@ -264,22 +266,26 @@ mod tests {
             (digest.as_str(), digest.as_str(), true, false),
             (id.as_str(), id.as_str(), false, true),
         ] {
-            assert_eq!(Reference::parse(image), Reference { full: full.into(), by_digest, local_id }, "{image}");
+            assert_eq!(
+                ImageReference::parse(image),
+                ImageReference { full: full.into(), by_digest, local_id },
+                "{image}"
+            );
         }
     }
 
     #[test]
-    fn credentials_that_cannot_be_a_header_are_refused_and_not_repeated() {
+    fn invalid_credentials_are_rejected_without_leaking() {
         let error = sensitive_header("sec\nret").unwrap_err().to_string();
         assert!(!error.contains("ret\n") && !error.contains("sec\n"), "{error}");
     }
 
     #[test]
-    fn the_memory_of_pulls_is_bounded() {
-        let pulls = Pulls::default();
-        for n in 0..3 * REMEMBERED_MAX {
-            drop(pulls.of(&format!("image:{n}")));
+    fn recent_pulls_are_bounded() {
+        let pulls = RecentPulls::default();
+        for n in 0..3 * MAX_TRACKED_IMAGES {
+            drop(pulls.lock_for(&format!("image:{n}")));
         }
-        assert!(pulls.0.lock().len() <= REMEMBERED_MAX);
+        assert!(pulls.0.lock().len() <= MAX_TRACKED_IMAGES);
     }
 }

@@ -20,11 +20,11 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 /// What the engine answered.
-pub(super) enum Answer {
+pub(super) enum RawResponse {
     /// A whole answer.
-    Whole(StatusCode, Bytes),
+    Complete(StatusCode, Bytes),
     /// The connection is now a tunnel; these bytes have come through it already.
-    Tunnel(BoxStream, Bytes),
+    Upgraded(BoxStream, Bytes),
 }
 
 // === impl DockerEngine ===
@@ -32,25 +32,29 @@ pub(super) enum Answer {
 impl DockerEngine {
     /// Sends one request (path without a version) and reads the answer, of at most `bytes_max` bytes. With `upgrade` it asks
     /// for a tunnel.
-    pub(super) async fn raw(
+    pub(super) async fn raw_request(
         &self,
         call: &'static str,
         after: Duration,
         request: http::request::Builder,
         body: Vec<u8>,
-        bytes_max: usize,
-    ) -> Result<Answer, EngineError> {
+        max_bytes: usize,
+    ) -> Result<RawResponse, EngineError> {
         let exchange = async {
             let stream = self.dial().await.map_err(|e| self.unreachable(e.to_string()))?;
-            exchange(stream, whole(call, request, body)?, bytes_max).await.map_err(|e| self.unreachable(e))
+            exchange(stream, build_request(call, request, body)?, max_bytes).await.map_err(|e| self.unreachable(e))
         };
         match tokio::time::timeout(after, exchange).await {
-            Ok(Ok(Answer::Whole(StatusCode::BAD_REQUEST, body))) => {
+            Ok(Ok(RawResponse::Complete(StatusCode::BAD_REQUEST, body))) => {
                 // Another engine than before, perhaps: then nothing is answered, and the next try is in its version.
-                let error = self.refused(400, message(&body));
-                if error.is_engine_away() { Err(error) } else { Ok(Answer::Whole(StatusCode::BAD_REQUEST, body)) }
+                let error = self.status_error(400, message(&body));
+                if error.is_unavailable() {
+                    Err(error)
+                } else {
+                    Ok(RawResponse::Complete(StatusCode::BAD_REQUEST, body))
+                }
             }
-            Ok(answer) => answer,
+            Ok(result) => result,
             Err(_) => Err(EngineError::Timeout { call, after }),
         }
     }
@@ -65,16 +69,16 @@ impl DockerEngine {
         request: http::request::Builder,
         body: Vec<u8>,
     ) -> Result<(), EngineError> {
-        let request = whole(call, request, body)?;
-        let dialled = tokio::time::timeout(stall, self.dial()).await;
-        let stream = dialled.map_err(|_| EngineError::Timeout { call, after: stall })?;
+        let request = build_request(call, request, body)?;
+        let dialed = tokio::time::timeout(stall, self.dial()).await;
+        let stream = dialed.map_err(|_| EngineError::Timeout { call, after: stall })?;
         let stream = stream.map_err(|e| self.unreachable(e.to_string()))?;
-        match tokio::time::timeout(total, follow(stream, request, stall)).await {
-            Ok(Followed::Done) => Ok(()),
-            Ok(Followed::Failed(EngineError::Refused(why))) => Err(self.refused(400, why)),
-            Ok(Followed::Failed(error)) => Err(error),
-            Ok(Followed::Lost(why)) => Err(self.unreachable(why)),
-            Ok(Followed::Stalled) => Err(EngineError::Timeout { call, after: stall }),
+        match tokio::time::timeout(total, read_progress(stream, request, stall)).await {
+            Ok(ProgressOutcome::Done) => Ok(()),
+            Ok(ProgressOutcome::Failed(EngineError::Rejected(reason))) => Err(self.status_error(400, reason)),
+            Ok(ProgressOutcome::Failed(error)) => Err(error),
+            Ok(ProgressOutcome::Disconnected(reason)) => Err(self.unreachable(reason)),
+            Ok(ProgressOutcome::Stalled) => Err(EngineError::Timeout { call, after: stall }),
             Err(_) => Err(EngineError::Timeout { call, after: total }),
         }
     }
@@ -98,31 +102,31 @@ impl Endpoint {
     }
 
     /// Sends one request and gives the answer's body as it comes. The engine may take its time before it begins to answer.
-    pub(super) async fn follow(&self, request: http::request::Builder) -> Result<Pieces, EngineError> {
+    pub(super) async fn stream_response(&self, request: http::request::Builder) -> Result<BodyStream, EngineError> {
         let lost =
             |reason: &dyn Display| EngineError::Unreachable { endpoint: self.to_string(), reason: reason.to_string() };
         let stream = self.dial().await.map_err(|e| lost(&e))?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| lost(&e))?;
-        let request = whole("follow what it says", request, Vec::new())?;
-        let driven: Driven = Box::pin(async move {
+        let request = build_request("follow what it says", request, Vec::new())?;
+        let driver: ConnectionDriver = Box::pin(async move {
             if let Err(error) = connection.await {
                 tracing::debug!("a connection to the engine ended: {error}");
             }
         });
-        let (response, driven) = match select(pin!(sender.send_request(request)), driven).await {
-            Either::Left((response, driven)) => (response, Some(driven)),
+        let (response, driver) = match select(pin!(sender.send_request(request)), driver).await {
+            Either::Left((response, driver)) => (response, Some(driver)),
             Either::Right(((), response)) => (response.await, None),
         };
         let response = response.map_err(|e| lost(&e))?;
         let status = response.status();
-        let reading = Reading { body: response.into_body(), driven, _sender: sender };
+        let reader = BodyReader { body: response.into_body(), driver, _sender: sender };
         let endpoint = self.clone();
-        let mut pieces = stream::unfold(Some(reading), move |reading| {
+        let mut chunks = stream::unfold(Some(reader), move |reader| {
             let endpoint = endpoint.clone();
             async move {
-                let mut reading = reading?;
-                match reading.next().await? {
-                    Ok(piece) => Some((Ok(piece), Some(reading))),
+                let mut reader = reader?;
+                match reader.next().await? {
+                    Ok(chunk) => Some((Ok(chunk), Some(reader))),
                     Err(reason) => {
                         Some((Err(EngineError::Unreachable { endpoint: endpoint.to_string(), reason }), None))
                     }
@@ -131,40 +135,40 @@ impl Endpoint {
         })
         .boxed();
         if status.is_success() {
-            return Ok(pieces);
+            return Ok(chunks);
         }
-        let mut why = Vec::new();
-        while let Some(piece) = pieces.next().await
-            && why.len() < LINE_BYTES_MAX
+        let mut error_body = Vec::new();
+        while let Some(chunk) = chunks.next().await
+            && error_body.len() < MAX_LINE_BYTES
         {
-            why.extend_from_slice(&piece?);
+            error_body.extend_from_slice(&chunk?);
         }
-        Err(refused(status, &why))
+        Err(response_error(status, &error_body))
     }
 }
 
 /// The body of an answer, piece by piece.
-pub(super) type Pieces = stream::BoxStream<'static, Result<Bytes, EngineError>>;
+pub(super) type BodyStream = stream::BoxStream<'static, Result<Bytes, EngineError>>;
 
 /// What moves a connection on; over when the connection is.
-type Driven = Pin<Box<dyn Future<Output = ()> + Send>>;
+type ConnectionDriver = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// An answer that is being read. The connection has no task of its own, so that it ends with whoever reads.
-struct Reading {
+struct BodyReader {
     body: Incoming,
-    driven: Option<Driven>,
+    driver: Option<ConnectionDriver>,
     _sender: http1::SendRequest<Full<Bytes>>,
 }
 
-// === impl Reading ===
+// === impl BodyReader ===
 
-impl Reading {
+impl BodyReader {
     async fn next(&mut self) -> Option<Result<Bytes, String>> {
         loop {
-            let frame = match self.driven.take() {
-                Some(driven) => match select(self.body.frame(), driven).await {
-                    Either::Left((frame, driven)) => {
-                        self.driven = Some(driven);
+            let frame = match self.driver.take() {
+                Some(driver) => match select(self.body.frame(), driver).await {
+                    Either::Left((frame, driver)) => {
+                        self.driver = Some(driver);
                         frame
                     }
                     Either::Right(((), frame)) => frame.await,
@@ -180,7 +184,7 @@ impl Reading {
     }
 }
 
-fn whole(
+fn build_request(
     call: &'static str,
     request: http::request::Builder,
     body: Vec<u8>,
@@ -189,12 +193,12 @@ fn whole(
         .header(header::HOST, "docker")
         .header(header::CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(body)))
-        .map_err(|e| EngineError::Refused(format!("cannot ask the engine to {call}: {e}")))
+        .map_err(|e| EngineError::Rejected(format!("cannot ask the engine to {call}: {e}")))
 }
 
 /// An answer with an error status, in our terms.
-pub(super) fn refused(status: StatusCode, body: &[u8]) -> EngineError {
-    super::by_status(status.as_u16(), message(body))
+pub(super) fn response_error(status: StatusCode, body: &[u8]) -> EngineError {
+    super::error_from_status(status.as_u16(), message(body))
 }
 
 /// What the engine says went wrong.
@@ -206,88 +210,88 @@ fn message(body: &[u8]) -> String {
 
 /// Sends the request and drives the connection until there is an answer. There is no task of its own for the connection, so
 /// that it ends with whoever waits for the answer.
-async fn exchange(stream: BoxStream, request: Request<Full<Bytes>>, bytes_max: usize) -> Result<Answer, String> {
+async fn exchange(stream: BoxStream, request: Request<Full<Bytes>>, max_bytes: usize) -> Result<RawResponse, String> {
     let text = |e: &dyn Display| e.to_string();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| text(&e))?;
-    let answer = pin!(async {
+    let result = pin!(async {
         let response = sender.send_request(request).await.map_err(|e| text(&e))?;
         let status = response.status();
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return Ok((status, Bytes::new()));
         }
-        let body = Limited::new(response.into_body(), bytes_max).collect().await.map_err(|e| text(&e))?;
+        let body = Limited::new(response.into_body(), max_bytes).collect().await.map_err(|e| text(&e))?;
         Ok::<_, String>((status, body.to_bytes()))
     });
     let connection = pin!(connection.without_shutdown());
-    let (answer, connection) = match select(answer, connection).await {
-        Either::Left((answer, connection)) => (answer?, Either::Left(connection)),
-        Either::Right((ended, answer)) => (answer.await?, Either::Right(ended)),
+    let (result, connection) = match select(result, connection).await {
+        Either::Left((result, connection)) => (result?, Either::Left(connection)),
+        Either::Right((ended, result)) => (result.await?, Either::Right(ended)),
     };
-    if answer.0 != StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(Answer::Whole(answer.0, answer.1));
+    if result.0 != StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(RawResponse::Complete(result.0, result.1));
     }
     let ended = match connection {
         Either::Left(connection) => connection.await,
         Either::Right(ended) => ended,
     };
     let parts = ended.map_err(|e| text(&e))?;
-    Ok(Answer::Tunnel(parts.io.into_inner(), parts.read_buf))
+    Ok(RawResponse::Upgraded(parts.io.into_inner(), parts.read_buf))
 }
 
 /// How following an answer ended.
-enum Followed {
+enum ProgressOutcome {
     Done,
     Failed(EngineError),
-    Lost(String),
+    Disconnected(String),
     Stalled,
 }
 
 /// Bytes of a line of progress, and of an answer that says why there is none.
-const LINE_BYTES_MAX: usize = 64 << 10;
+const MAX_LINE_BYTES: usize = 64 << 10;
 
-async fn follow(stream: BoxStream, request: Request<Full<Bytes>>, stall: Duration) -> Followed {
+async fn read_progress(stream: BoxStream, request: Request<Full<Bytes>>, stall: Duration) -> ProgressOutcome {
     let (mut sender, connection) = match http1::handshake(TokioIo::new(stream)).await {
         Ok(both) => both,
-        Err(e) => return Followed::Lost(e.to_string()),
+        Err(e) => return ProgressOutcome::Disconnected(e.to_string()),
     };
     let progress = pin!(async {
         let response = match tokio::time::timeout(stall, sender.send_request(request)).await {
             Ok(Ok(response)) => response,
-            Ok(Err(e)) => return Followed::Lost(e.to_string()),
-            Err(_) => return Followed::Stalled,
+            Ok(Err(e)) => return ProgressOutcome::Disconnected(e.to_string()),
+            Err(_) => return ProgressOutcome::Stalled,
         };
         let (status, mut body) = (response.status(), response.into_body());
         let mut line = Vec::new();
         loop {
             match tokio::time::timeout(stall, body.frame()).await {
                 Ok(Some(Ok(frame))) => line.extend_from_slice(frame.data_ref().map_or(&[][..], |d| d)),
-                Ok(Some(Err(e))) => return Followed::Lost(e.to_string()),
-                Err(_) => return Followed::Stalled,
-                Ok(None) if status.is_success() => return ended(&line),
-                Ok(None) => return Followed::Failed(refused(status, &line)),
+                Ok(Some(Err(e))) => return ProgressOutcome::Disconnected(e.to_string()),
+                Err(_) => return ProgressOutcome::Stalled,
+                Ok(None) if status.is_success() => return parse_progress_line(&line),
+                Ok(None) => return ProgressOutcome::Failed(response_error(status, &line)),
             }
             while status.is_success()
                 && let Some(end) = line.iter().position(|b| *b == b'\n')
             {
-                if let failed @ Followed::Failed(_) = ended(&line[..end]) {
+                if let failed @ ProgressOutcome::Failed(_) = parse_progress_line(&line[..end]) {
                     return failed;
                 }
                 line.drain(..=end);
             }
-            if line.len() > LINE_BYTES_MAX {
-                return Followed::Lost("a line of its progress is too long".into());
+            if line.len() > MAX_LINE_BYTES {
+                return ProgressOutcome::Disconnected("a line of its progress is too long".into());
             }
         }
     });
     match select(progress, pin!(connection)).await {
-        Either::Left((followed, _)) => followed,
+        Either::Left((outcome, _)) => outcome,
         Either::Right((_, progress)) => progress.await,
     }
 }
 
 /// What a line of progress says: an error comes in one too, when the engine had begun to answer.
-fn ended(line: &[u8]) -> Followed {
+fn parse_progress_line(line: &[u8]) -> ProgressOutcome {
     let json: Option<serde_json::Value> = serde_json::from_slice(line).ok();
     let error = json.as_ref().and_then(|j| j.get("error")).and_then(|e| e.as_str());
-    error.map_or(Followed::Done, |error| Followed::Failed(EngineError::Failed(error.to_owned())))
+    error.map_or(ProgressOutcome::Done, |error| ProgressOutcome::Failed(EngineError::Failed(error.to_owned())))
 }

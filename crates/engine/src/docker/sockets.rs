@@ -8,19 +8,19 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// The kernel's words for a TCP socket that takes connections, and for a UDP socket that takes datagrams from anybody.
-const LISTENS: &str = "0A";
-const UNCONNECTED: &str = "07";
+const TCP_LISTEN: &str = "0A";
+const UDP_UNCONNECTED: &str = "07";
 /// What the lists begin with: addresses in hexadecimal digits, each group of four bytes in the machine's order.
 const LOOPBACK_V4: u8 = 127;
 /// The address of the engine's DNS server in each container.
 const ENGINE_DNS: [u8; 4] = [127, 0, 0, 11];
 
 /// The sockets in the network of a process; `None` when it is gone, or has this process's own network.
-pub(super) async fn of(pid: i64) -> Option<Sockets> {
+pub(super) async fn for_process(pid: i64) -> Option<Sockets> {
     if pid <= 0 {
         return None;
     }
-    tokio::task::spawn_blocking(move || look(&Path::new("/proc").join(pid.to_string()))).await.ok()?
+    tokio::task::spawn_blocking(move || read_sockets(&Path::new("/proc").join(pid.to_string()))).await.ok()?
 }
 
 /// Returns a container's listening TCP ports, or `None` if its process is gone or shares this process's network namespace.
@@ -42,7 +42,7 @@ fn add_listeners(listeners: &mut Listeners, list: impl BufRead) {
     let engine_dns = format!("{:08X}", u32::from_ne_bytes(ENGINE_DNS));
     for line in list.lines().skip(1).map_while(Result::ok) {
         let mut fields = line.split_ascii_whitespace().skip(1);
-        let (Some(local), Some(LISTENS)) = (fields.next(), fields.nth(1)) else { return };
+        let (Some(local), Some(TCP_LISTEN)) = (fields.next(), fields.nth(1)) else { return };
         let Some((address, port)) = local.split_once(':').filter(|(address, _)| *address != engine_dns) else {
             continue;
         };
@@ -62,22 +62,22 @@ fn has_own_network(process: &Path) -> Option<bool> {
     Some(network(process)? != network(Path::new("/proc/self"))?)
 }
 
-fn look(process: &Path) -> Option<Sockets> {
+fn read_sockets(process: &Path) -> Option<Sockets> {
     if !has_own_network(process)? {
         return None;
     }
     let list = |name: &str| fs::read_to_string(process.join("net").join::<PathBuf>(name.into())).unwrap_or_default();
     let any = |names: [&str; 2], state| names.iter().any(|name| has_open(&list(name), state));
-    let listens = any(["tcp", "tcp6"], LISTENS) || any(["udp", "udp6"], UNCONNECTED);
+    let listens = any(["tcp", "tcp6"], TCP_LISTEN) || any(["udp", "udp6"], UDP_UNCONNECTED);
     Some(Sockets { listens, accepted: accepted(&list("snmp"))? })
 }
 
 /// True when a socket in this state can be reached from elsewhere. The engine's own name server can not: it is at a loopback address.
 fn has_open(list: &str, state: &str) -> bool {
     list.lines().skip(1).any(|line| {
-        let mut words = line.split_ascii_whitespace().skip(1);
-        let (local, _, its_state) = (words.next(), words.next(), words.next());
-        its_state == Some(state)
+        let mut fields = line.split_ascii_whitespace().skip(1);
+        let (local, _, socket_state) = (fields.next(), fields.next(), fields.next());
+        socket_state == Some(state)
             && local.and_then(|l| l.split_once(':')).is_some_and(|(address, _)| !is_loopback(address))
     })
 }
@@ -96,9 +96,9 @@ fn is_loopback(address: &str) -> bool {
 
 /// The kernel counts connections that were asked for by others, in a line of figures below one of names.
 fn accepted(counters: &str) -> Option<u64> {
-    let mut of_tcp = counters.lines().filter_map(|line| line.strip_prefix("Tcp: "));
-    let (names, figures) = (of_tcp.next()?, of_tcp.next()?);
-    let mut both = names.split_ascii_whitespace().zip(figures.split_ascii_whitespace());
+    let mut tcp_lines = counters.lines().filter_map(|line| line.strip_prefix("Tcp: "));
+    let (names, values) = (tcp_lines.next()?, tcp_lines.next()?);
+    let mut both = names.split_ascii_whitespace().zip(values.split_ascii_whitespace());
     both.find(|(name, _)| *name == "PassiveOpens")?.1.parse().ok()
 }
 
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_lists_are_read() {
+    fn has_open_ignores_loopback_and_connected_sockets() {
         let line = |address: &str, state: &str| {
             format!(
                 "  sl  local_address rem_address   st\n   0: {address}:0050 00000000:0000 {state} 00000000:00000000\n"
@@ -128,10 +128,10 @@ mod tests {
             (v6("::ffff:127.0.0.1"), false),
             (v6("::ffff:10.0.1.7"), true),
         ] {
-            assert_eq!(has_open(&line(&address, LISTENS), LISTENS), expected, "{address}");
-            assert!(!has_open(&line(&address, "01"), LISTENS), "somebody is connected there");
+            assert_eq!(has_open(&line(&address, TCP_LISTEN), TCP_LISTEN), expected, "{address}");
+            assert!(!has_open(&line(&address, "01"), TCP_LISTEN), "somebody is connected there");
         }
-        assert!(!has_open("", LISTENS) && !has_open("x\n\n1:\n", LISTENS));
+        assert!(!has_open("", TCP_LISTEN) && !has_open("x\n\n1:\n", TCP_LISTEN));
     }
 
     // Promise: route-default-port
@@ -142,9 +142,9 @@ mod tests {
         };
         let list = [
             "  sl  local_address rem_address   st\n".to_owned(),
-            line(ENGINE_DNS, 40000, LISTENS),
-            line([0, 0, 0, 0], 3000, LISTENS),
-            line([127, 0, 0, 1], 9000, LISTENS),
+            line(ENGINE_DNS, 40000, TCP_LISTEN),
+            line([0, 0, 0, 0], 3000, TCP_LISTEN),
+            line([127, 0, 0, 1], 9000, TCP_LISTEN),
             line([10, 0, 0, 2], 50000, "01"),
         ];
         let mut listeners = Listeners::default();

@@ -1,10 +1,10 @@
 //! The records of the embedded engine's containers. Pure: the time is an argument.
 
-use super::behaviour::{Behaviour, HEALTH_TAKES, STOP_TAKES};
-use super::{CONTAINERS_MAX, has_label};
+use super::behavior::{Behavior, HEALTH_DELAY, STOP_DELAY};
+use super::{MAX_CONTAINERS, has_label};
 use crate::{
-    ContainerEvent, ContainerPhase, ContainerState, EngineError, FileMount, Health, LogChunk, LogOptions, NetworkPlace,
-    NewContainer,
+    ContainerEvent, ContainerPhase, ContainerState, EngineError, FileMount, Health, LogChunk, LogOptions,
+    NetworkEndpoint, NewContainer,
 };
 use bytes::Bytes;
 use model::{MountKind, PortStatus};
@@ -12,17 +12,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Events kept for listeners that are slow.
-const EVENTS_MAX: usize = 4096;
+const MAX_EVENTS: usize = 4096;
 /// Lines of output kept for each container.
-const LOG_LINES_MAX: usize = 2000;
+const MAX_LOG_LINES: usize = 2000;
 /// First port that the engine chooses, as Linux' ephemeral range.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 /// Exit code of a container that was killed.
-pub(super) const KILLED: i64 = 137;
+pub(super) const KILLED_EXIT_CODE: i64 = 137;
 
 /// That a container was started.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Started {
+pub struct ContainerStart {
     /// Its id.
     pub id: String,
     /// Its name.
@@ -34,19 +34,19 @@ pub struct Started {
 /// All containers and what happened to them.
 #[derive(Default)]
 pub(crate) struct Containers {
-    by_id: BTreeMap<String, Record>,
+    by_id: BTreeMap<String, ContainerRecord>,
     events: VecDeque<(u64, ContainerState, String)>,
     changes: u64,
-    starts: VecDeque<Started>,
+    starts: VecDeque<ContainerStart>,
     pids: i64,
 }
 
-struct Record {
+struct ContainerRecord {
     state: ContainerState,
     new: NewContainer,
-    behaviour: Behaviour,
+    behavior: Behavior,
     /// When it will end, and how.
-    ends: Option<(Duration, i64)>,
+    exit_due: Option<(Duration, i64)>,
     /// When its health will be known.
     health_due: Option<(Duration, Health)>,
     log: VecDeque<(u64, LogChunk)>,
@@ -65,7 +65,7 @@ impl Containers {
         self.changes
     }
 
-    pub(crate) fn starts(&self) -> Vec<Started> {
+    pub(crate) fn starts(&self) -> Vec<ContainerStart> {
         self.starts.iter().cloned().collect()
     }
 
@@ -77,15 +77,15 @@ impl Containers {
                 new.name
             )));
         }
-        if self.by_id.len() >= CONTAINERS_MAX {
-            return Err(EngineError::Failed(format!("the embedded engine holds at most {CONTAINERS_MAX} containers")));
+        if self.by_id.len() >= MAX_CONTAINERS {
+            return Err(EngineError::Failed(format!("the embedded engine holds at most {MAX_CONTAINERS} containers")));
         }
-        let behaviour = Behaviour::of(&new.spec.image);
-        if behaviour.no_image {
+        let behavior = Behavior::for_image(&new.spec.image);
+        if behavior.image_missing {
             return Err(EngineError::NotFound(format!("No such image: {}", new.spec.image)));
         }
-        if behaviour.no_create {
-            return Err(EngineError::Refused(
+        if behavior.create_fails {
+            return Err(EngineError::Rejected(
                 "invalid mount config for type \"bind\": bind source path does not exist".into(),
             ));
         }
@@ -97,10 +97,17 @@ impl Containers {
         anonymous_volumes.sort();
         let state =
             ContainerState { id: id.clone(), name, labels, stop_grace, anonymous_volumes, ..ContainerState::default() };
-        let record =
-            Record { state, new: new.clone(), behaviour, ends: None, health_due: None, log: VecDeque::new(), lines: 0 };
+        let record = ContainerRecord {
+            state,
+            new: new.clone(),
+            behavior,
+            exit_due: None,
+            health_due: None,
+            log: VecDeque::new(),
+            lines: 0,
+        };
         self.by_id.insert(id.clone(), record);
-        self.happened(&id, "create");
+        self.record_event(&id, "create");
         Ok(id)
     }
 
@@ -113,27 +120,27 @@ impl Containers {
         if record.state.phase == ContainerPhase::Running {
             return Ok(());
         }
-        if record.behaviour.no_start {
+        if record.behavior.start_fails {
             record.state.error =
                 "OCI runtime create failed: exec: \"app\": executable file not found in $PATH: unknown".into();
-            return Err(EngineError::Refused(record.state.error.clone()));
+            return Err(EngineError::Rejected(record.state.error.clone()));
         }
         record.start(now, pid, ports);
-        let started = Started { id: id.clone(), name: record.state.name.clone(), at: now };
+        let started = ContainerStart { id: id.clone(), name: record.state.name.clone(), at: now };
         self.starts.push_back(started);
-        if self.starts.len() > CONTAINERS_MAX {
+        if self.starts.len() > MAX_CONTAINERS {
             self.starts.pop_front();
         }
-        self.happened(&id, "start");
+        self.record_event(&id, "start");
         Ok(())
     }
 
     /// Gives it a place on a network, unless it has one there.
-    pub(crate) fn connect(&mut self, id: &str, to: &NetworkPlace) -> Result<(), EngineError> {
+    pub(crate) fn connect(&mut self, id: &str, to: &NetworkEndpoint) -> Result<(), EngineError> {
         let found = self.find(id);
         let record = found.and_then(|id| self.by_id.get_mut(&id)).ok_or_else(|| no_such_container(id))?;
         let networks = &mut record.new.networks;
-        if networks.iter().all(|place| place.network != to.network) {
+        if networks.iter().all(|endpoint| endpoint.network != to.network) {
             networks.push(to.clone());
         }
         Ok(())
@@ -142,7 +149,7 @@ impl Containers {
     /// Takes it from a network.
     pub(crate) fn disconnect(&mut self, id: &str, network: &str) {
         if let Some(record) = self.find(id).and_then(|id| self.by_id.get_mut(&id)) {
-            record.new.networks.retain(|place| place.network != network);
+            record.new.networks.retain(|endpoint| endpoint.network != network);
         }
     }
 
@@ -157,12 +164,12 @@ impl Containers {
 
     /// Ports as Docker gives them: those asked for, or free ones; a port that another container has is an error.
     fn bind_ports(&self, id: &str) -> Result<Vec<PortStatus>, EngineError> {
-        let running = |r: &&Record| r.state.phase == ContainerPhase::Running && r.state.id != id;
+        let running = |r: &&ContainerRecord| r.state.phase == ContainerPhase::Running && r.state.id != id;
         let mut taken: Vec<PortStatus> =
             self.by_id.values().filter(running).flat_map(|r| r.state.ports.iter().cloned()).collect();
-        let wanted = self.by_id.get(id).map(|r| r.new.ports.clone()).unwrap_or_default();
+        let selected = self.by_id.get(id).map(|r| r.new.ports.clone()).unwrap_or_default();
         let mut bound = Vec::new();
-        for port in wanted {
+        for port in selected {
             let is_taken = |number| taken.iter().any(|t| t.protocol == port.protocol && t.published_port == number);
             let published_port = match port.published_port {
                 0 => (FIRST_EPHEMERAL_PORT..=u16::MAX).find(|n| !is_taken(*n)).unwrap_or(u16::MAX),
@@ -188,13 +195,16 @@ impl Containers {
         if record.state.phase != ContainerPhase::Running {
             return None;
         }
-        let (after, code) =
-            if record.behaviour.stubborn || grace < STOP_TAKES { (grace, KILLED) } else { (STOP_TAKES, 0) };
+        let (after, code) = if record.behavior.ignores_stop || grace < STOP_DELAY {
+            (grace, KILLED_EXIT_CODE)
+        } else {
+            (STOP_DELAY, 0)
+        };
         let end = now + after;
-        if record.ends.is_none_or(|(at, _)| at > end) {
-            record.ends = Some((end, code));
+        if record.exit_due.is_none_or(|(at, _)| at > end) {
+            record.exit_due = Some((end, code));
         }
-        record.ends.map(|(at, _)| at)
+        record.exit_due.map(|(at, _)| at)
     }
 
     /// Ends it now.
@@ -204,7 +214,7 @@ impl Containers {
             return false;
         };
         record.end(now, code);
-        self.happened(&id, "die");
+        self.record_event(&id, "die");
         true
     }
 
@@ -217,11 +227,11 @@ impl Containers {
     }
 
     /// An engine that is started anew remembers nothing that happened.
-    pub(crate) fn forget_events(&mut self) {
+    pub(crate) fn clear_events(&mut self) {
         self.events.clear();
     }
 
-    pub(crate) fn remembers_end(&self, id: &str) -> bool {
+    pub(crate) fn has_exit_event(&self, id: &str) -> bool {
         self.events.iter().any(|(_, container, action)| container.id == id && action == "die")
     }
 
@@ -229,14 +239,14 @@ impl Containers {
         let Some(id) = self.find(id) else { return false };
         let Some(record) = self.by_id.get_mut(&id) else { return false };
         (record.state.health, record.health_due) = (health, None);
-        self.happened(&id, health_event(health));
+        self.record_event(&id, health_event(health));
         true
     }
 
     pub(crate) fn remove(&mut self, id: &str, now: Duration) {
         let Some(id) = self.find(id) else { return };
-        self.kill(&id, now, KILLED);
-        self.happened(&id, "destroy");
+        self.kill(&id, now, KILLED_EXIT_CODE);
+        self.record_event(&id, "destroy");
         self.by_id.remove(&id);
     }
 
@@ -251,7 +261,7 @@ impl Containers {
         all
     }
 
-    pub(crate) fn has_ended(&self, id: &str, now: Duration) -> bool {
+    pub(crate) fn has_exited(&self, id: &str, now: Duration) -> bool {
         self.get(id, now).is_none_or(|c| c.phase == ContainerPhase::Exited)
     }
 
@@ -263,10 +273,10 @@ impl Containers {
     /// Its output with line numbers; `None` when it is not there.
     pub(crate) fn log(&self, id: &str, options: LogOptions, _now: Duration) -> Option<Vec<(u64, LogChunk)>> {
         let record = self.by_id.get(&self.find(id)?)?;
-        let wanted = |c: &LogChunk| {
+        let selected = |c: &LogChunk| {
             (if c.stderr { options.stderr } else { options.stdout }) && c.at_unix_ns > options.since_unix_ns
         };
-        let mut lines: Vec<(u64, LogChunk)> = record.log.iter().filter(|(_, c)| wanted(c)).cloned().collect();
+        let mut lines: Vec<(u64, LogChunk)> = record.log.iter().filter(|(_, c)| selected(c)).cloned().collect();
         if let Some(tail) = options.tail {
             let skip = lines.len().saturating_sub(usize::try_from(tail).unwrap_or(usize::MAX));
             lines.drain(..skip);
@@ -284,22 +294,22 @@ impl Containers {
         };
         let labels = names("labels").into_iter().filter_map(|name| record.state.labels.get_key_value(&name));
         let mut details: BTreeMap<String, String> = labels.map(|(k, v)| (k.clone(), v.clone())).collect();
-        let wanted = names("env");
+        let selected = names("env");
         let env = record.new.spec.env.iter().filter_map(|e| e.split_once('='));
-        details.extend(env.filter(|(k, _)| wanted.iter().any(|w| w == k)).map(|(k, v)| (k.to_owned(), v.to_owned())));
+        details.extend(env.filter(|(k, _)| selected.iter().any(|w| w == k)).map(|(k, v)| (k.to_owned(), v.to_owned())));
         Some(details)
     }
 
     /// Does everything that is due.
-    pub(crate) fn settle(&mut self, now: Duration) {
+    pub(crate) fn advance(&mut self, now: Duration) {
         while let Some((id, at)) = self.first_due().filter(|(_, at)| *at <= now) {
             let Some(record) = self.by_id.get_mut(&id) else { return };
             if let Some((_, health)) = record.health_due.take_if(|(due, _)| *due <= at) {
                 record.state.health = health;
-                self.happened(&id, health_event(health));
-            } else if let Some((_, code)) = record.ends.take() {
+                self.record_event(&id, health_event(health));
+            } else if let Some((_, code)) = record.exit_due.take() {
                 record.end(at, code);
-                self.happened(&id, "die");
+                self.record_event(&id, "die");
             }
         }
     }
@@ -309,7 +319,9 @@ impl Containers {
     }
 
     fn first_due(&self) -> Option<(String, Duration)> {
-        let due = |r: &Record| [r.ends.map(|(at, _)| at), r.health_due.map(|(at, _)| at)].into_iter().flatten().min();
+        let due = |r: &ContainerRecord| {
+            [r.exit_due.map(|(at, _)| at), r.health_due.map(|(at, _)| at)].into_iter().flatten().min()
+        };
         let first = self.by_id.iter().filter_map(|(id, r)| due(r).map(|at| (at, id))).min()?;
         Some((first.1.clone(), first.0))
     }
@@ -321,11 +333,11 @@ impl Containers {
         Some((*n, ContainerEvent { id: state.id.clone(), action: action.clone() }))
     }
 
-    fn happened(&mut self, id: &str, action: &str) {
+    fn record_event(&mut self, id: &str, action: &str) {
         let Some(record) = self.by_id.get(id) else { return };
         self.changes += 1;
         self.events.push_back((self.changes, record.state.clone(), action.to_owned()));
-        if self.events.len() > EVENTS_MAX {
+        if self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
     }
@@ -347,20 +359,20 @@ fn health_event(health: Health) -> &'static str {
     }
 }
 
-// === impl Record ===
+// === impl ContainerRecord ===
 
-impl Record {
+impl ContainerRecord {
     fn start(&mut self, now: Duration, pid: i64, ports: Vec<PortStatus>) {
         self.state.phase = ContainerPhase::Running;
         self.state.pid = pid;
         self.state.exit_code = None;
         self.state.ports = ports;
-        self.ends = self.behaviour.ends.map(|(after, code)| (now + after, code));
+        self.exit_due = self.behavior.exits.map(|(after, code)| (now + after, code));
         let checked = self.new.spec.healthcheck.as_ref().is_some_and(|h| h.test.first().is_none_or(|t| t != "NONE"));
         self.state.health = if checked { Health::Starting } else { Health::None };
-        let result = if self.behaviour.unhealthy { Health::Unhealthy } else { Health::Healthy };
-        self.health_due = checked.then_some((now + HEALTH_TAKES, result));
-        for n in 1..=self.behaviour.lines {
+        let result = if self.behavior.unhealthy { Health::Unhealthy } else { Health::Healthy };
+        self.health_due = checked.then_some((now + HEALTH_DELAY, result));
+        for n in 1..=self.behavior.lines {
             self.print(now, false, &format!("{}: line {n}", self.new.spec.image));
         }
     }
@@ -371,7 +383,7 @@ impl Record {
         self.state.pid = 0;
         self.state.exit_code = Some(code);
         self.state.ports.clear();
-        (self.ends, self.health_due) = (None, None);
+        (self.exit_due, self.health_due) = (None, None);
     }
 
     fn print(&mut self, now: Duration, stderr: bool, text: &str) {
@@ -380,7 +392,7 @@ impl Record {
         let at_unix_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX).max(after);
         self.log.push_back((self.lines, LogChunk { stderr, at_unix_ns, data: Bytes::from(format!("{text}\n")) }));
         self.lines += 1;
-        if self.log.len() > LOG_LINES_MAX {
+        if self.log.len() > MAX_LOG_LINES {
             self.log.pop_front();
         }
     }

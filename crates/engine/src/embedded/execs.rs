@@ -13,7 +13,7 @@
 
 use super::containers::no_such_container;
 use super::{EmbeddedEngine, Inner, State};
-use crate::embedded::faults::Call;
+use crate::embedded::faults::EngineCall;
 use crate::exec::EXEC_CHUNK_BYTES;
 use crate::{ContainerPhase, EngineError, ExecIo, ExecStart, ExecState, Execs, NewExec, TerminalSize};
 use async_trait::async_trait;
@@ -25,17 +25,17 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, DuplexStream};
 
 /// Commands that are remembered; the oldest is forgotten.
-const EXECS_MAX: usize = 1000;
+const MAX_EXECS: usize = 1000;
 /// Exit code of a command that cannot be found.
-const NOT_FOUND: i64 = 127;
+const NOT_FOUND_EXIT_CODE: i64 = 127;
 /// For each call.
-const TAKES: Duration = Duration::from_millis(3);
+const LATENCY: Duration = Duration::from_millis(3);
 
 /// All commands, oldest first.
 #[derive(Default)]
-pub(crate) struct Table(VecDeque<Record>);
+pub(crate) struct ExecTable(VecDeque<ExecRecord>);
 
-struct Record {
+struct ExecRecord {
     id: String,
     state: ExecState,
     started: bool,
@@ -43,20 +43,20 @@ struct Record {
 }
 
 /// What a command is about to do.
-enum Act {
+enum ExecAction {
     Print(Vec<u8>, i64),
-    Complain(Vec<u8>, i64),
+    PrintError(Vec<u8>, i64),
     Echo,
     Size,
     Stall,
 }
 
 /// A command that runs.
-struct Running {
+struct RunningExec {
     inner: Arc<Inner>,
     id: String,
     tty: bool,
-    act: Option<Act>,
+    action: Option<ExecAction>,
     input: DuplexStream,
 }
 
@@ -64,34 +64,34 @@ fn no_such_exec(id: &str) -> EngineError {
     EngineError::NotFound(format!("No such exec instance: {id}"))
 }
 
-// === impl Table ===
+// === impl ExecTable ===
 
-impl Table {
-    fn get_mut(&mut self, id: &str) -> Option<&mut Record> {
+impl ExecTable {
+    fn get_mut(&mut self, id: &str) -> Option<&mut ExecRecord> {
         self.0.iter_mut().find(|r| r.id == id)
     }
 }
 
-// === impl Running ===
+// === impl RunningExec ===
 
-impl Running {
+impl RunningExec {
     /// The next piece of output; `None` at the end, when what became of it is known.
     async fn next(&mut self) -> Option<Bytes> {
-        match self.act.take()? {
-            Act::Print(text, code) => {
+        match self.action.take()? {
+            ExecAction::Print(text, code) => {
                 self.end(code);
                 (!text.is_empty()).then(|| self.framed(1, &text))
             }
-            Act::Complain(text, code) => {
+            ExecAction::PrintError(text, code) => {
                 self.end(code);
                 Some(self.framed(2, &text))
             }
-            Act::Echo => {
-                let mut piece = BytesMut::with_capacity(EXEC_CHUNK_BYTES / 2);
-                match self.input.read_buf(&mut piece).await {
+            ExecAction::Echo => {
+                let mut chunk = BytesMut::with_capacity(EXEC_CHUNK_BYTES / 2);
+                match self.input.read_buf(&mut chunk).await {
                     Ok(read) if read > 0 => {
-                        self.act = Some(Act::Echo);
-                        Some(self.framed(1, &piece))
+                        self.action = Some(ExecAction::Echo);
+                        Some(self.framed(1, &chunk))
                     }
                     _ => {
                         self.end(0);
@@ -99,8 +99,8 @@ impl Running {
                     }
                 }
             }
-            Act::Stall => std::future::pending().await,
-            Act::Size => {
+            ExecAction::Stall => std::future::pending().await,
+            ExecAction::Size => {
                 let mut sink = [0; 64];
                 while self.input.read(&mut sink).await.is_ok_and(|n| n > 0) {}
                 let size = self.inner.with(|s, _| s.execs.get_mut(&self.id).and_then(|r| r.size)).unwrap_or_default();
@@ -130,35 +130,35 @@ impl Running {
 }
 
 /// What a command does, in a container with this id.
-fn act(command: &[String], container: &str) -> Act {
-    let words: Vec<&str> = match command {
+fn action_for(command: &[String], container: &str) -> ExecAction {
+    let args: Vec<&str> = match command {
         [shell, flag, script] if shell == "sh" && flag == "-c" => script.split_whitespace().collect(),
-        words => words.iter().map(String::as_str).collect(),
+        args => args.iter().map(String::as_str).collect(),
     };
-    match words.as_slice() {
-        ["cat"] => Act::Echo,
-        ["size"] => Act::Size,
-        ["stall"] => Act::Stall,
-        ["echo", rest @ ..] => Act::Print(format!("{}\n", rest.join(" ")).into_bytes(), 0),
-        ["hostname"] => Act::Print(format!("{}\n", &container[..container.len().min(12)]).into_bytes(), 0),
-        ["true"] => Act::Print(Vec::new(), 0),
-        ["false"] => Act::Print(Vec::new(), 1),
-        ["exit", code] => Act::Print(Vec::new(), code.parse().unwrap_or(2)),
+    match args.as_slice() {
+        ["cat"] => ExecAction::Echo,
+        ["size"] => ExecAction::Size,
+        ["stall"] => ExecAction::Stall,
+        ["echo", rest @ ..] => ExecAction::Print(format!("{}\n", rest.join(" ")).into_bytes(), 0),
+        ["hostname"] => ExecAction::Print(format!("{}\n", &container[..container.len().min(12)]).into_bytes(), 0),
+        ["true"] => ExecAction::Print(Vec::new(), 0),
+        ["false"] => ExecAction::Print(Vec::new(), 1),
+        ["exit", code] => ExecAction::Print(Vec::new(), code.parse().unwrap_or(2)),
         other => {
             let name = other.first().copied().unwrap_or_default();
             let text = format!(
                 "OCI runtime exec failed: exec failed: unable to start container process: exec: \"{name}\": executable file \
                  not found in $PATH: unknown\r\n"
             );
-            Act::Complain(text.into_bytes(), NOT_FOUND)
+            ExecAction::PrintError(text.into_bytes(), NOT_FOUND_EXIT_CODE)
         }
     }
 }
 
 #[async_trait]
 impl Execs for EmbeddedEngine {
-    async fn describe_container(&self, id: &str, bytes_max: usize) -> Result<Option<Bytes>, EngineError> {
-        let found = self.call(Call::Inspect, TAKES, |s, now| Ok(s.containers.get(id, now))).await?;
+    async fn describe_container(&self, id: &str, max_bytes: usize) -> Result<Option<Bytes>, EngineError> {
+        let found = self.call(EngineCall::Inspect, LATENCY, |s, now| Ok(s.containers.get(id, now))).await?;
         let Some(c) = found else { return Ok(None) };
         let running = c.phase == ContainerPhase::Running;
         let status = match c.phase {
@@ -176,7 +176,7 @@ impl Execs for EmbeddedEngine {
             "Config": {"Labels": c.labels, "Tty": false},
         });
         let json = Bytes::from(json.to_string());
-        let fits = json.len() <= bytes_max;
+        let fits = json.len() <= max_bytes;
         if fits { Ok(Some(json)) } else { Err(EngineError::Failed("the description is too long".into())) }
     }
 
@@ -184,14 +184,14 @@ impl Execs for EmbeddedEngine {
         let mut id = [0; 32];
         self.inner.rand.fill(&mut id);
         let id: String = id.iter().map(|b| format!("{b:02x}")).collect();
-        self.call(Call::Exec, TAKES, |s, now| {
+        self.call(EngineCall::Exec, LATENCY, |s, now| {
             let found = s.containers.get(container, now).ok_or_else(|| no_such_container(container))?;
             if found.phase != ContainerPhase::Running {
                 return Err(EngineError::Conflict(format!("container {} is not running", found.id)));
             }
-            let state = ExecState { container: found.id, made: exec.clone(), ..ExecState::default() };
-            s.execs.0.push_back(Record { id: id.clone(), state, started: false, size: exec.size });
-            if s.execs.0.len() > EXECS_MAX {
+            let state = ExecState { container: found.id, config: exec.clone(), ..ExecState::default() };
+            s.execs.0.push_back(ExecRecord { id: id.clone(), state, started: false, size: exec.size });
+            if s.execs.0.len() > MAX_EXECS {
                 s.execs.0.pop_front();
             }
             Ok(id)
@@ -200,7 +200,7 @@ impl Execs for EmbeddedEngine {
     }
 
     async fn exec_start(&self, exec: &str, start: ExecStart) -> Result<Option<ExecIo>, EngineError> {
-        let begun = self.call(Call::Exec, TAKES, |s: &mut State, now| {
+        let started = self.call(EngineCall::Exec, LATENCY, |s: &mut State, now| {
             let record = s.execs.get_mut(exec).ok_or_else(|| no_such_exec(exec))?;
             if record.started {
                 return Err(EngineError::Conflict(format!("exec command {exec} has already run")));
@@ -212,33 +212,33 @@ impl Execs for EmbeddedEngine {
             let record = s.execs.get_mut(exec).ok_or_else(|| no_such_exec(exec))?;
             (record.started, record.state.running, record.state.pid) = (true, true, 1);
             record.size = start.size.or(record.size);
-            Ok((act(&record.state.made.command, &container), record.state.made.attach_stdin))
+            Ok((action_for(&record.state.config.command, &container), record.state.config.attach_stdin))
         });
-        let (act, has_input) = begun.await?;
+        let (action, has_input) = started.await?;
         let (input_reader, input) = tokio::io::duplex(EXEC_CHUNK_BYTES);
         let (inner, id) = (Arc::clone(&self.inner), exec.to_owned());
-        let mut running = Running { inner, id, tty: start.tty, act: Some(act), input: input_reader };
+        let mut running = RunningExec { inner, id, tty: start.tty, action: Some(action), input: input_reader };
         if start.detach || !has_input {
             // Nobody types anything.
-            running.input = ended();
+            running.input = closed_input();
         }
         if start.detach {
-            while !matches!(running.act, Some(Act::Stall)) && running.next().await.is_some() {}
+            while !matches!(running.action, Some(ExecAction::Stall)) && running.next().await.is_some() {}
             return Ok(None);
         }
         let output = stream::unfold(running, |mut running| async move {
-            let piece = running.next().await?;
-            Some((Ok(piece), running))
+            let chunk = running.next().await?;
+            Some((Ok(chunk), running))
         });
         Ok(Some(ExecIo { input: Box::new(input), output: output.boxed() }))
     }
 
     async fn exec_inspect(&self, exec: &str) -> Result<Option<ExecState>, EngineError> {
-        self.call(Call::Exec, TAKES, |s, _| Ok(s.execs.get_mut(exec).map(|r| r.state.clone()))).await
+        self.call(EngineCall::Exec, LATENCY, |s, _| Ok(s.execs.get_mut(exec).map(|r| r.state.clone()))).await
     }
 
     async fn exec_resize(&self, exec: &str, size: TerminalSize) -> Result<(), EngineError> {
-        self.call(Call::Exec, TAKES, |s, _| {
+        self.call(EngineCall::Exec, LATENCY, |s, _| {
             let record = s.execs.get_mut(exec).ok_or_else(|| no_such_exec(exec))?;
             if !record.state.running {
                 return Err(EngineError::Conflict(format!("exec process {exec} is not running")));
@@ -251,7 +251,7 @@ impl Execs for EmbeddedEngine {
 }
 
 /// An input at its end.
-fn ended() -> DuplexStream {
+fn closed_input() -> DuplexStream {
     let (reader, _writer_is_gone) = tokio::io::duplex(1);
     reader
 }

@@ -1,7 +1,7 @@
 //! Switches with which the simulation makes the embedded engine misbehave.
 
 use super::Inner;
-use super::containers::KILLED;
+use super::containers::KILLED_EXIT_CODE;
 use crate::{EngineError, Health, PluginState};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The calls of the [`Engine`](crate::Engine) trait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Call {
+pub enum EngineCall {
     /// `describe`
     Describe,
     /// `pull`
@@ -41,7 +41,7 @@ pub enum Call {
     /// `network_connect`
     NetworkConnect,
     /// `plugin`
-    PluginLook,
+    PluginInspect,
     /// `plugin_install` and `plugin_upgrade`
     PluginPull,
     /// `plugin_set`
@@ -65,15 +65,15 @@ pub struct Faults {
 pub(crate) struct Fault {
     pub(crate) fail_before: Option<EngineError>,
     pub(crate) hang: bool,
-    pub(crate) lose_answer: bool,
-    pub(crate) slower: Duration,
+    pub(crate) lose_response: bool,
+    pub(crate) extra_latency: Duration,
 }
 
 /// What is to go wrong.
 #[derive(Default)]
-pub(crate) struct Plan {
-    next: BTreeMap<Call, VecDeque<Fault>>,
-    slower: BTreeMap<Call, Duration>,
+pub(crate) struct FaultPlan {
+    next: BTreeMap<EngineCall, VecDeque<Fault>>,
+    extra_latency: BTreeMap<EngineCall, Duration>,
     events_to_lose: u64,
     /// Containers that hang, by id, and until when.
     hanging: BTreeMap<String, Duration>,
@@ -84,71 +84,72 @@ pub(crate) struct Plan {
 }
 
 /// Faults queued for one call.
-const QUEUE_MAX: usize = 10_000;
+const MAX_QUEUED_FAULTS: usize = 10_000;
 
-// === impl Call ===
+// === impl EngineCall ===
 
-impl Call {
+impl EngineCall {
     /// All calls that an agent makes by itself for containers; what a user asks for is not among them.
-    pub const ALL: [Call; 10] = [
-        Call::Describe,
-        Call::Pull,
-        Call::Create,
-        Call::Start,
-        Call::Stop,
-        Call::Remove,
-        Call::Inspect,
-        Call::List,
-        Call::Events,
-        Call::Logs,
+    pub const ALL: [EngineCall; 10] = [
+        EngineCall::Describe,
+        EngineCall::Pull,
+        EngineCall::Create,
+        EngineCall::Start,
+        EngineCall::Stop,
+        EngineCall::Remove,
+        EngineCall::Inspect,
+        EngineCall::List,
+        EngineCall::Events,
+        EngineCall::Logs,
     ];
 
     /// All calls that an agent makes for networks.
-    pub const NETWORKS: [Call; 4] = [Call::NetworkList, Call::NetworkCreate, Call::NetworkRemove, Call::NetworkConnect];
+    pub const NETWORKS: [EngineCall; 4] =
+        [EngineCall::NetworkList, EngineCall::NetworkCreate, EngineCall::NetworkRemove, EngineCall::NetworkConnect];
 
     /// All calls that an agent makes for plugins.
-    pub const PLUGINS: [Call; 6] = [
-        Call::PluginLook,
-        Call::PluginPull,
-        Call::PluginSet,
-        Call::PluginEnable,
-        Call::PluginDisable,
-        Call::PluginRemove,
+    pub const PLUGINS: [EngineCall; 6] = [
+        EngineCall::PluginInspect,
+        EngineCall::PluginPull,
+        EngineCall::PluginSet,
+        EngineCall::PluginEnable,
+        EngineCall::PluginDisable,
+        EngineCall::PluginRemove,
     ];
 
     pub(crate) fn verb(self) -> &'static str {
         match self {
-            Call::Describe => "describe itself",
-            Call::Pull => "pull an image",
-            Call::Create => "create a container",
-            Call::Start => "start a container",
-            Call::Stop => "stop a container",
-            Call::Remove => "remove a container",
-            Call::Inspect => "inspect a container",
-            Call::List => "list containers",
-            Call::Events => "tell its events",
-            Call::Logs => "give a container's output",
-            Call::Exec => "run a command in a container",
-            Call::NetworkList => "list networks",
-            Call::NetworkCreate => "create a network",
-            Call::NetworkRemove => "remove a network",
-            Call::NetworkConnect => "connect a container",
-            Call::PluginLook => "look at a plugin",
-            Call::PluginPull => "install a plugin",
-            Call::PluginSet => "change a plugin's settings",
-            Call::PluginEnable => "enable a plugin",
-            Call::PluginDisable => "disable a plugin",
-            Call::PluginRemove => "remove a plugin",
+            EngineCall::Describe => "describe itself",
+            EngineCall::Pull => "pull an image",
+            EngineCall::Create => "create a container",
+            EngineCall::Start => "start a container",
+            EngineCall::Stop => "stop a container",
+            EngineCall::Remove => "remove a container",
+            EngineCall::Inspect => "inspect a container",
+            EngineCall::List => "list containers",
+            EngineCall::Events => "tell its events",
+            EngineCall::Logs => "give a container's output",
+            EngineCall::Exec => "run a command in a container",
+            EngineCall::NetworkList => "list networks",
+            EngineCall::NetworkCreate => "create a network",
+            EngineCall::NetworkRemove => "remove a network",
+            EngineCall::NetworkConnect => "connect a container",
+            EngineCall::PluginInspect => "look at a plugin",
+            EngineCall::PluginPull => "install a plugin",
+            EngineCall::PluginSet => "change a plugin's settings",
+            EngineCall::PluginEnable => "enable a plugin",
+            EngineCall::PluginDisable => "disable a plugin",
+            EngineCall::PluginRemove => "remove a plugin",
         }
     }
 }
 
-// === impl Plan ===
+// === impl FaultPlan ===
 
-impl Plan {
-    pub(crate) fn next(&mut self, call: Call) -> Fault {
+impl FaultPlan {
+    pub(crate) fn next(&mut self, call: EngineCall) -> Fault {
         let mut fault = self.next.get_mut(&call).and_then(VecDeque::pop_front).unwrap_or_default();
-        fault.slower = self.slower.get(&call).copied().unwrap_or_default();
+        fault.extra_latency = self.extra_latency.get(&call).copied().unwrap_or_default();
         fault
     }
 
@@ -175,10 +176,10 @@ impl Plan {
         std::mem::take(&mut self.changed)
     }
 
-    fn queue(&mut self, call: Call, times: u32, fault: &Fault) {
+    fn queue(&mut self, call: EngineCall, times: u32, fault: &Fault) {
         let queue = self.next.entry(call).or_default();
         queue.extend((0..times).map(|_| fault.clone()));
-        queue.truncate(QUEUE_MAX);
+        queue.truncate(MAX_QUEUED_FAULTS);
     }
 }
 
@@ -190,24 +191,24 @@ impl Faults {
     }
 
     /// The next `times` calls fail with this error and do nothing.
-    pub fn fail_next(&self, call: Call, times: u32, error: EngineError) {
+    pub fn fail_next(&self, call: EngineCall, times: u32, error: EngineError) {
         let fault = Fault { fail_before: Some(error), ..Fault::default() };
         self.inner.with(|s, _| s.faults.queue(call, times, &fault));
     }
 
     /// The next `times` calls do nothing and end with a timeout, after [`CALL_TIMEOUT`](super::CALL_TIMEOUT).
-    pub fn hang_next(&self, call: Call, times: u32) {
+    pub fn hang_next(&self, call: EngineCall, times: u32) {
         self.inner.with(|s, _| s.faults.queue(call, times, &Fault { hang: true, ..Fault::default() }));
     }
 
     /// The next `times` calls do their work, but the caller is told that they timed out.
-    pub fn lose_answer_next(&self, call: Call, times: u32) {
-        self.inner.with(|s, _| s.faults.queue(call, times, &Fault { lose_answer: true, ..Fault::default() }));
+    pub fn lose_response_next(&self, call: EngineCall, times: u32) {
+        self.inner.with(|s, _| s.faults.queue(call, times, &Fault { lose_response: true, ..Fault::default() }));
     }
 
     /// From now on this call takes so much longer.
-    pub fn slow(&self, call: Call, by: Duration) {
-        self.inner.with(|s, _| s.faults.slower.insert(call, by));
+    pub fn slow(&self, call: EngineCall, by: Duration) {
+        self.inner.with(|s, _| s.faults.extra_latency.insert(call, by));
     }
 
     /// A container ends with this code; false when no such container (id or name) runs.
@@ -217,11 +218,11 @@ impl Faults {
 
     /// A container hangs for so long, as one does whose mount is on a dead server: the engine answers no call that concerns it. False
     /// when there is no such container.
-    pub fn hang_container(&self, id_or_name: &str, how_long: Duration) -> bool {
+    pub fn hang_container(&self, id_or_name: &str, duration: Duration) -> bool {
         self.inner.with(|s, now| {
             let Some(container) = s.containers.get(id_or_name, now) else { return false };
             s.faults.hanging.retain(|_, until| *until > now);
-            s.faults.hanging.insert(container.id, now + how_long);
+            s.faults.hanging.insert(container.id, now + duration);
             true
         })
     }
@@ -232,7 +233,7 @@ impl Faults {
     }
 
     /// A container vanishes, as when somebody removes it by hand.
-    pub fn vanish(&self, id_or_name: &str) {
+    pub fn remove_container(&self, id_or_name: &str) {
         self.inner.with(|s, now| s.containers.remove(id_or_name, now));
     }
 
@@ -242,12 +243,12 @@ impl Faults {
     }
 
     /// A plugin is removed by hand; false when it was not there.
-    pub fn vanish_plugin(&self, name: &str) -> bool {
+    pub fn remove_plugin(&self, name: &str) -> bool {
         self.inner.with(|s, _| s.plugins.remove(name))
     }
 
     /// A plugin is installed by hand.
-    pub fn put_plugin(&self, state: PluginState) {
+    pub fn install_plugin(&self, state: PluginState) {
         self.inner.with(|s, _| s.plugins.put(state));
     }
 
@@ -258,7 +259,7 @@ impl Faults {
 
     /// The engine stops answering and its event streams end; its containers go on, or are killed with it.
     pub fn stop_engine(&self, kill_containers: bool) {
-        self.stop_with(kill_containers.then_some(KILLED));
+        self.stop_with(kill_containers.then_some(KILLED_EXIT_CODE));
     }
 
     /// The same, as when the machine is shut down: its containers are asked to stop before, and end with code 0.
@@ -266,15 +267,15 @@ impl Faults {
         self.stop_with(Some(0));
     }
 
-    fn stop_with(&self, code_of_containers: Option<i64>) {
+    fn stop_with(&self, exit_code: Option<i64>) {
         self.inner.with(|s, now| {
             s.faults.down = true;
             s.faults.epoch += 1;
             s.faults.changed = true;
-            if let Some(code) = code_of_containers {
+            if let Some(code) = exit_code {
                 s.containers.kill_all(now, code);
             }
-            s.containers.forget_events();
+            s.containers.clear_events();
         });
     }
 
@@ -295,7 +296,7 @@ impl Faults {
     pub fn clear(&self) {
         self.inner.with(|s, _| {
             let epoch = s.faults.epoch;
-            s.faults = Plan { epoch, changed: true, ..Plan::default() };
+            s.faults = FaultPlan { epoch, changed: true, ..FaultPlan::default() };
         });
     }
 }

@@ -5,7 +5,7 @@
 //! deterministic: time is the given clock's, ids and latencies come from the given randomness, and nothing happens on its
 //! own: what is due by the clock is done when somebody calls or listens.
 
-pub mod behaviour;
+pub mod behavior;
 mod containers;
 mod execs;
 mod faults;
@@ -13,18 +13,18 @@ mod files;
 mod networks;
 mod plugins;
 
-pub use containers::Started;
-pub use faults::{Call, Faults};
-pub use files::FileThere;
-pub use networks::{NETWORKS_MAX, NetworkDriver};
-pub use plugins::PLUGINS_MAX;
+pub use containers::ContainerStart;
+pub use faults::{EngineCall, Faults};
+pub use files::StoredFile;
+pub use networks::{MAX_NETWORKS, NetworkDriver};
+pub use plugins::MAX_PLUGINS;
 
 use crate::{
     ContainerEvent, ContainerPhase, ContainerState, ContainerSummary, Engine, EngineError, Health, HostFiles, LogChunk,
     LogOptions, NewContainer,
 };
 use async_trait::async_trait;
-use behaviour::Behaviour;
+use behavior::Behavior;
 use containers::Containers;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use model::{EngineDescription, GenericResource, NodeDescription, Platform, Resources};
@@ -39,11 +39,11 @@ use tokio::sync::watch;
 /// How long a call may take; a call that hangs ends with [`EngineError::Timeout`] after it.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Containers of one engine.
-pub const CONTAINERS_MAX: usize = 10_000;
+pub const MAX_CONTAINERS: usize = 10_000;
 /// Signals that are remembered.
-pub const SIGNALS_MAX: usize = 1000;
+pub const MAX_SIGNALS: usize = 1000;
 /// Longest sleep of a listener between two looks at the clock, which may have been set.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the engine says of its machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,14 +84,14 @@ pub(crate) struct Inner {
 #[derive(Default)]
 pub(crate) struct State {
     containers: Containers,
-    faults: faults::Plan,
+    faults: faults::FaultPlan,
     signals: Vec<(String, String)>,
-    execs: execs::Table,
-    networks: networks::Made,
+    execs: execs::ExecTable,
+    networks: networks::NetworkTable,
     /// Of any container.
     sockets: Option<crate::Sockets>,
     listeners: Option<model::Listeners>,
-    plugins: plugins::Installed,
+    plugins: plugins::PluginTable,
 }
 
 /// A clock that follows tokio's time from when it is made: for tests with paused time.
@@ -158,17 +158,17 @@ impl EmbeddedEngine {
         self.inner.with(|s, _| s.containers.created(id_or_name).cloned())
     }
 
-    /// The last starts of containers, oldest first (at most [`CONTAINERS_MAX`]).
-    pub fn starts(&self) -> Vec<Started> {
+    /// The last starts of containers, oldest first (at most [`MAX_CONTAINERS`]).
+    pub fn starts(&self) -> Vec<ContainerStart> {
         self.inner.with(|s, _| s.containers.starts())
     }
 
     /// The files that its containers are given, past every fault.
-    pub fn file_contents(&self) -> Vec<FileThere> {
+    pub fn file_contents(&self) -> Vec<StoredFile> {
         self.inner.files.all()
     }
 
-    /// The signals that containers were sent, oldest first (at most [`SIGNALS_MAX`]): the container's id and the signal.
+    /// The signals that containers were sent, oldest first (at most [`MAX_SIGNALS`]): the container's id and the signal.
     pub fn signals(&self) -> Vec<(String, String)> {
         self.inner.with(|s, _| s.signals.clone())
     }
@@ -183,13 +183,13 @@ impl EmbeddedEngine {
     /// Lets a call take its time and suffer its fault; then does it; then perhaps loses its answer.
     async fn call<T>(
         &self,
-        call: Call,
+        call: EngineCall,
         latency: Duration,
         work: impl FnOnce(&mut State, Duration) -> Result<T, EngineError> + Send,
     ) -> Result<T, EngineError> {
         let fault = self.inner.with(|s, _| s.faults.next(call));
         let jitter = Duration::from_millis(self.inner.rand.below(5));
-        tokio::time::sleep(latency + jitter + fault.slower).await;
+        tokio::time::sleep(latency + jitter + fault.extra_latency).await;
         if let Some(error) = fault.fail_before {
             return Err(error);
         }
@@ -197,8 +197,8 @@ impl EmbeddedEngine {
             tokio::time::sleep(CALL_TIMEOUT).await;
             return Err(EngineError::Timeout { call: call.verb(), after: CALL_TIMEOUT });
         }
-        let done = self.inner.with(|s, now| if s.faults.is_down() { Err(down()) } else { work(s, now) });
-        if fault.lose_answer {
+        let done = self.inner.with(|s, now| if s.faults.is_down() { Err(engine_stopped()) } else { work(s, now) });
+        if fault.lose_response {
             return Err(EngineError::Timeout { call: call.verb(), after: CALL_TIMEOUT });
         }
         done
@@ -209,20 +209,24 @@ impl EmbeddedEngine {
 
 impl EmbeddedEngine {
     /// Waits while a container hangs, as an engine's calls wait for its lock.
-    async fn lock(&self, call: Call, id: &str) -> Result<(), EngineError> {
-        let left = self.inner.with(|s, now| {
+    async fn wait_while_hung(&self, call: EngineCall, id: &str) -> Result<(), EngineError> {
+        let remaining = self.inner.with(|s, now| {
             let id = s.containers.get(id, now).map(|c| c.id);
             id.map_or(Duration::ZERO, |id| s.faults.hangs_for(&id, now))
         });
-        if left.is_zero() {
+        if remaining.is_zero() {
             return Ok(());
         }
-        tokio::time::sleep(left.min(CALL_TIMEOUT)).await;
-        if left > CALL_TIMEOUT { Err(EngineError::Timeout { call: call.verb(), after: CALL_TIMEOUT }) } else { Ok(()) }
+        tokio::time::sleep(remaining.min(CALL_TIMEOUT)).await;
+        if remaining > CALL_TIMEOUT {
+            Err(EngineError::Timeout { call: call.verb(), after: CALL_TIMEOUT })
+        } else {
+            Ok(())
+        }
     }
 }
 
-fn down() -> EngineError {
+fn engine_stopped() -> EngineError {
     EngineError::Unreachable { endpoint: "embedded".into(), reason: "the engine is stopped".into() }
 }
 
@@ -234,7 +238,7 @@ impl Inner {
         let now = self.clock.unix_now();
         let mut state = self.state.lock();
         let before = state.containers.changes();
-        state.containers.settle(now);
+        state.containers.advance(now);
         let out = f(&mut state, now);
         let changed = state.containers.changes() != before || state.faults.take_changed();
         drop(state);
@@ -253,7 +257,7 @@ impl Engine for EmbeddedEngine {
 
     async fn describe(&self) -> Result<NodeDescription, EngineError> {
         let options = self.inner.options.clone();
-        self.call(Call::Describe, Duration::from_millis(2), |s, _| {
+        self.call(EngineCall::Describe, Duration::from_millis(2), |s, _| {
             Ok(NodeDescription {
                 hostname: options.hostname,
                 platform: options.platform,
@@ -272,55 +276,57 @@ impl Engine for EmbeddedEngine {
     }
 
     async fn pull(&self, image: &str, _registry_auth: Option<&str>) -> Result<(), EngineError> {
-        let behaviour = Behaviour::of(image);
-        self.call(Call::Pull, behaviour.pull_takes, |_, _| {
+        let behavior = Behavior::for_image(image);
+        self.call(EngineCall::Pull, behavior.pull_duration, |_, _| {
             if image.is_empty() {
-                return Err(EngineError::Refused("invalid reference format: no image was given".into()));
+                return Err(EngineError::Rejected("invalid reference format: no image was given".into()));
             }
-            if behaviour.no_image { Err(EngineError::NotFound(format!("No such image: {image}"))) } else { Ok(()) }
+            if behavior.image_missing { Err(EngineError::NotFound(format!("No such image: {image}"))) } else { Ok(()) }
         })
         .await
     }
 
     async fn create(&self, container: &NewContainer) -> Result<String, EngineError> {
         let id = self.new_id();
-        self.call(Call::Create, Duration::from_millis(10), |s, _| {
-            container.networks.iter().take(1).try_for_each(|place| s.networks.check(place))?;
+        self.call(EngineCall::Create, Duration::from_millis(10), |s, _| {
+            container.networks.iter().take(1).try_for_each(|endpoint| s.networks.check(endpoint))?;
             s.containers.create(id, container)
         })
         .await
     }
 
     async fn start(&self, id: &str) -> Result<(), EngineError> {
-        self.lock(Call::Start, id).await?;
+        self.wait_while_hung(EngineCall::Start, id).await?;
         let files = Arc::clone(&self.inner.files);
-        let start = self.call(Call::Start, Duration::from_millis(20), move |s, now| {
-            if let Some(gone) = files.missing(s.containers.files(id)) {
-                return Err(EngineError::Refused(format!(
+        let start = self.call(EngineCall::Start, Duration::from_millis(20), move |s, now| {
+            if let Some(missing) = files.missing(s.containers.files(id)) {
+                return Err(EngineError::Rejected(format!(
                     "invalid mount config for type \"bind\": bind source path does not exist: {}",
-                    gone.source
+                    missing.source
                 )));
             }
             s.containers.start(id, now)
         });
-        self.plugged(id, start).await
+        self.start_attached(id, start).await
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), EngineError> {
-        self.lock(Call::Stop, id).await?;
+        self.wait_while_hung(EngineCall::Stop, id).await?;
         // The signal is sent at once; the answer comes when it has ended.
-        let ends =
-            self.call(Call::Stop, Duration::from_millis(5), |s, now| Ok(s.containers.stop(id, now, grace))).await?;
-        while let Some(left) = ends.and_then(|at| at.checked_sub(self.inner.clock.unix_now())).filter(|d| !d.is_zero())
+        let exits_at = self
+            .call(EngineCall::Stop, Duration::from_millis(5), |s, now| Ok(s.containers.stop(id, now, grace)))
+            .await?;
+        while let Some(remaining) =
+            exits_at.and_then(|at| at.checked_sub(self.inner.clock.unix_now())).filter(|d| !d.is_zero())
         {
-            tokio::time::sleep(left.min(LOOK_AGAIN)).await;
+            tokio::time::sleep(remaining.min(CLOCK_POLL_INTERVAL)).await;
         }
-        self.inner.with(|s, _| if s.faults.is_down() { Err(down()) } else { Ok(()) })
+        self.inner.with(|s, _| if s.faults.is_down() { Err(engine_stopped()) } else { Ok(()) })
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
-        self.lock(Call::Remove, id).await?;
-        self.call(Call::Remove, Duration::from_millis(10), |s, now| {
+        self.wait_while_hung(EngineCall::Remove, id).await?;
+        self.call(EngineCall::Remove, Duration::from_millis(10), |s, now| {
             s.containers.remove(id, now);
             Ok(())
         })
@@ -328,16 +334,16 @@ impl Engine for EmbeddedEngine {
     }
 
     async fn inspect(&self, id: &str) -> Result<Option<ContainerState>, EngineError> {
-        self.lock(Call::Inspect, id).await?;
-        self.call(Call::Inspect, Duration::from_millis(2), |s, now| Ok(s.containers.get(id, now))).await
+        self.wait_while_hung(EngineCall::Inspect, id).await?;
+        self.call(EngineCall::Inspect, Duration::from_millis(2), |s, now| Ok(s.containers.get(id, now))).await
     }
 
-    async fn saw_end(&self, id: &str) -> Result<bool, EngineError> {
-        self.call(Call::Inspect, Duration::from_millis(2), |s, _| Ok(s.containers.remembers_end(id))).await
+    async fn exited_on_its_own(&self, id: &str) -> Result<bool, EngineError> {
+        self.call(EngineCall::Inspect, Duration::from_millis(2), |s, _| Ok(s.containers.has_exit_event(id))).await
     }
 
     async fn list(&self, label: &str) -> Result<Vec<ContainerSummary>, EngineError> {
-        self.call(Call::List, Duration::from_millis(3), |s, now| {
+        self.call(EngineCall::List, Duration::from_millis(3), |s, now| {
             let mut all = s.containers.all(now);
             all.retain(|c| has_label(c, label));
             Ok(all.into_iter().map(summary).collect())
@@ -347,7 +353,7 @@ impl Engine for EmbeddedEngine {
 
     async fn volume_writers(&self, label: &str, volume: &str) -> Result<Vec<ContainerSummary>, EngineError> {
         let writes = |m: &model::Mount| m.kind == model::MountKind::Volume && m.source == volume && !m.read_only;
-        self.call(Call::List, Duration::from_millis(3), |s, now| {
+        self.call(EngineCall::List, Duration::from_millis(3), |s, now| {
             let is_writer = |id: &str| s.containers.created(id).is_some_and(|new| new.spec.mounts.iter().any(writes));
             let mut all = s.containers.all(now);
             all.retain(|c| has_label(c, label) && is_writer(&c.id));
@@ -358,9 +364,9 @@ impl Engine for EmbeddedEngine {
 
     async fn events(&self, label: &str) -> Result<BoxStream<'static, ContainerEvent>, EngineError> {
         let (from, epoch) = self
-            .call(Call::Events, Duration::from_millis(2), |s, _| Ok((s.containers.changes(), s.faults.epoch())))
+            .call(EngineCall::Events, Duration::from_millis(2), |s, _| Ok((s.containers.changes(), s.faults.epoch())))
             .await?;
-        let listener = Listener { inner: Arc::clone(&self.inner), changed: self.inner.changed.subscribe() };
+        let listener = ChangeListener { inner: Arc::clone(&self.inner), changed: self.inner.changed.subscribe() };
         let label = label.to_owned();
         let events = stream::unfold((listener, from), move |(mut listener, from)| {
             let label = label.clone();
@@ -392,7 +398,7 @@ impl Engine for EmbeddedEngine {
     ) -> Result<BoxStream<'static, Result<LogChunk, EngineError>>, EngineError> {
         let id = id.to_owned();
         let (lines, from) = self
-            .call(Call::Logs, Duration::from_millis(3), |s, now| {
+            .call(EngineCall::Logs, Duration::from_millis(3), |s, now| {
                 let lines = s.containers.log(&id, options, now).ok_or_else(|| containers::no_such_container(&id))?;
                 Ok((lines, s.containers.next_line(&id)))
             })
@@ -402,7 +408,7 @@ impl Engine for EmbeddedEngine {
             return Ok(past.boxed());
         }
         let options = LogOptions { tail: None, ..options };
-        let listener = Listener { inner: Arc::clone(&self.inner), changed: self.inner.changed.subscribe() };
+        let listener = ChangeListener { inner: Arc::clone(&self.inner), changed: self.inner.changed.subscribe() };
         let later = stream::unfold((listener, from), move |(mut listener, from)| {
             let id = id.clone();
             async move {
@@ -410,7 +416,7 @@ impl Engine for EmbeddedEngine {
                     listener.changed.borrow_and_update();
                     let (down, lines, ended) = listener.inner.with(|s, now| {
                         let lines = s.containers.log(&id, options, now);
-                        (s.faults.is_down(), lines, s.containers.has_ended(&id, now))
+                        (s.faults.is_down(), lines, s.containers.has_exited(&id, now))
                     });
                     if down {
                         return None;
@@ -429,19 +435,19 @@ impl Engine for EmbeddedEngine {
     }
 
     async fn log_details(&self, id: &str) -> Result<BTreeMap<String, String>, EngineError> {
-        self.call(Call::Inspect, Duration::from_millis(2), |s, _| {
+        self.call(EngineCall::Inspect, Duration::from_millis(2), |s, _| {
             s.containers.log_details(id).ok_or_else(|| containers::no_such_container(id))
         })
         .await
     }
 
     async fn signal(&self, id: &str, signal: &str) -> Result<(), EngineError> {
-        self.call(Call::Stop, Duration::from_millis(2), |s, now| {
+        self.call(EngineCall::Stop, Duration::from_millis(2), |s, now| {
             let container = s.containers.get(id, now).ok_or_else(|| containers::no_such_container(id))?;
             if container.phase != ContainerPhase::Running {
                 return Err(EngineError::Conflict(format!("Container {id} is not running")));
             }
-            if s.signals.len() < SIGNALS_MAX {
+            if s.signals.len() < MAX_SIGNALS {
                 s.signals.push((container.id, signal.to_owned()));
             }
             Ok(())
@@ -449,7 +455,7 @@ impl Engine for EmbeddedEngine {
         .await
     }
 
-    async fn mount_again(&self, _id: &str, _path: &Path) -> Result<(), EngineError> {
+    async fn remount(&self, _id: &str, _path: &Path) -> Result<(), EngineError> {
         // Its containers see no files.
         Ok(())
     }
@@ -463,12 +469,12 @@ impl Engine for EmbeddedEngine {
     }
 }
 
-struct Listener {
+struct ChangeListener {
     inner: Arc<Inner>,
     changed: watch::Receiver<u64>,
 }
 
-impl Listener {
+impl ChangeListener {
     /// Until something changed or is due.
     async fn wait(&mut self) {
         let due = self.inner.with(|s, now| s.containers.next_due(now).map(|at| at.saturating_sub(now)));
@@ -476,7 +482,7 @@ impl Listener {
             biased;
             // The sender lives as long as `inner`.
             _ = self.changed.changed() => {}
-            () = tokio::time::sleep(due.unwrap_or(LOOK_AGAIN).min(LOOK_AGAIN).max(Duration::from_millis(1))) => {}
+            () = tokio::time::sleep(due.unwrap_or(CLOCK_POLL_INTERVAL).min(CLOCK_POLL_INTERVAL).max(Duration::from_millis(1))) => {}
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Networks of the embedded engine: records, as its containers are. Nothing goes over them, unless somebody drives them.
 
-use super::faults::Call;
+use super::faults::EngineCall;
 use super::{EmbeddedEngine, State};
 use crate::{
-    ContainerPhase, ContainerState, EngineError, NetworkMember, NetworkPlace, NetworkState, Networks, NewNetwork,
+    ContainerPhase, ContainerState, EngineError, NetworkEndpoint, NetworkMember, NetworkState, Networks, NewNetwork,
     Sockets,
 };
 use async_trait::async_trait;
@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Networks of one engine.
-pub const NETWORKS_MAX: usize = 10_000;
+pub const MAX_NETWORKS: usize = 10_000;
 /// Those that every engine has.
 const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
 /// For each call.
-const TAKES: Duration = Duration::from_millis(5);
+const LATENCY: Duration = Duration::from_millis(5);
 
 /// Who drives the networks that were made, and is asked as a real engine asks its network driver.
 #[async_trait]
@@ -26,21 +26,25 @@ pub trait NetworkDriver: Send + Sync + 'static {
     /// When a network has gone.
     async fn delete_network(&self, id: &str) -> Result<(), EngineError>;
     /// Before a container starts, with its places on networks that were made, and the engine's ids of these.
-    async fn plug(&self, container: &str, places: &[(String, NewNetwork, NetworkPlace)]) -> Result<(), EngineError>;
+    async fn attach(
+        &self,
+        container: &str,
+        endpoints: &[(String, NewNetwork, NetworkEndpoint)],
+    ) -> Result<(), EngineError>;
     /// When a container has not started after all. One that has ended the driver is to find by itself.
-    async fn unplug(&self, container: &str);
+    async fn detach(&self, container: &str);
 }
 
 /// All networks that were made, by id.
 #[derive(Default)]
-pub(crate) struct Made(BTreeMap<String, NewNetwork>);
+pub(crate) struct NetworkTable(BTreeMap<String, NewNetwork>);
 
-// === impl Made ===
+// === impl NetworkTable ===
 
-impl Made {
+impl NetworkTable {
     /// Refuses a place on a network that is not there.
-    pub(super) fn check(&self, place: &NetworkPlace) -> Result<(), EngineError> {
-        let name = place.network.as_str();
+    pub(super) fn check(&self, endpoint: &NetworkEndpoint) -> Result<(), EngineError> {
+        let name = endpoint.network.as_str();
         if PREDEFINED.contains(&name) || self.0.values().any(|network| network.name == name) {
             return Ok(());
         }
@@ -52,7 +56,7 @@ impl Made {
 
 impl EmbeddedEngine {
     /// The networks that were made, past every fault: for whoever checks the engine from outside.
-    pub fn made_networks(&self) -> Vec<NewNetwork> {
+    pub fn created_networks(&self) -> Vec<NewNetwork> {
         self.inner.with(|s, _| s.networks.0.values().cloned().collect())
     }
 
@@ -67,37 +71,37 @@ impl EmbeddedEngine {
     }
 
     /// Has this driver asked from now on. There is one for an engine's life.
-    pub fn drive_networks(&self, driver: Arc<dyn NetworkDriver>) {
-        let _there_is_one = self.inner.driver.set(driver);
+    pub fn set_network_driver(&self, driver: Arc<dyn NetworkDriver>) {
+        let _already_set = self.inner.driver.set(driver);
     }
 
     /// Does what starts a container, which is plugged in before.
-    pub(super) async fn plugged<T>(
+    pub(super) async fn start_attached<T>(
         &self,
         id: &str,
         start: impl Future<Output = Result<T, EngineError>> + Send,
     ) -> Result<T, EngineError> {
-        let runs = || {
+        let is_running = || {
             let container = self.inner.with(|s, now| s.containers.get(id, now));
             container.is_some_and(|c| c.phase == ContainerPhase::Running)
         };
-        let places = self.inner.with(|s, _| {
-            let places = s.containers.created(id).map_or(&[][..], |new| &new.networks);
-            let made = |place: &NetworkPlace| {
-                let (id, network) = s.networks.0.iter().find(|(_, network)| network.name == place.network)?;
-                Some((id.clone(), network.clone(), place.clone()))
+        let endpoints = self.inner.with(|s, _| {
+            let endpoints = s.containers.created(id).map_or(&[][..], |new| &new.networks);
+            let created = |endpoint: &NetworkEndpoint| {
+                let (id, network) = s.networks.0.iter().find(|(_, network)| network.name == endpoint.network)?;
+                Some((id.clone(), network.clone(), endpoint.clone()))
             };
-            places.iter().filter_map(made).collect::<Vec<_>>()
+            endpoints.iter().filter_map(created).collect::<Vec<_>>()
         });
-        let driver = self.inner.driver.get().filter(|_| !places.is_empty() && !runs());
+        let driver = self.inner.driver.get().filter(|_| !endpoints.is_empty() && !is_running());
         let Some(driver) = driver else { return start.await };
-        let plugged = driver.plug(id, &places).await;
+        let plugged = driver.attach(id, &endpoints).await;
         let started = match plugged {
             Ok(()) => start.await,
             Err(error) => Err(error),
         };
-        if started.is_err() && !runs() {
-            driver.unplug(id).await;
+        if started.is_err() && !is_running() {
+            driver.detach(id).await;
         }
         started
     }
@@ -106,20 +110,20 @@ impl EmbeddedEngine {
 #[async_trait]
 impl Networks for EmbeddedEngine {
     async fn networks(&self) -> Result<Vec<NetworkState>, EngineError> {
-        self.call(Call::NetworkList, TAKES, |s, _| {
+        self.call(EngineCall::NetworkList, LATENCY, |s, _| {
             let predefined = PREDEFINED.iter().map(|name| NetworkState {
                 id: (*name).to_owned(),
                 name: (*name).to_owned(),
                 labels: BTreeMap::new(),
                 internal: false,
             });
-            let made = s.networks.0.iter().map(|(id, network)| NetworkState {
+            let created = s.networks.0.iter().map(|(id, network)| NetworkState {
                 id: id.clone(),
                 name: network.name.clone(),
                 labels: network.labels.clone(),
                 internal: network.internal,
             });
-            Ok(predefined.chain(made).collect())
+            Ok(predefined.chain(created).collect())
         })
         .await
     }
@@ -129,9 +133,9 @@ impl Networks for EmbeddedEngine {
         if let Some(driver) = self.inner.driver.get() {
             driver.create_network(&id, network).await?;
         }
-        self.call(Call::NetworkCreate, TAKES, |s, _| {
-            if s.networks.0.len() >= NETWORKS_MAX {
-                return Err(EngineError::Failed(format!("the embedded engine holds at most {NETWORKS_MAX} networks")));
+        self.call(EngineCall::NetworkCreate, LATENCY, |s, _| {
+            if s.networks.0.len() >= MAX_NETWORKS {
+                return Err(EngineError::Failed(format!("the embedded engine holds at most {MAX_NETWORKS} networks")));
             }
             s.networks.0.insert(id, network.clone());
             Ok(())
@@ -140,13 +144,13 @@ impl Networks for EmbeddedEngine {
     }
 
     async fn network_remove(&self, id: &str) -> Result<(), EngineError> {
-        self.call(Call::NetworkRemove, TAKES, |s: &mut State, now| {
+        self.call(EngineCall::NetworkRemove, LATENCY, |s: &mut State, now| {
             let Some(network) = s.networks.0.get(id) else { return Ok(()) };
-            let runs = |c: &ContainerState| c.phase == ContainerPhase::Running;
-            let is_on = |c: &ContainerState| {
+            let is_running = |c: &ContainerState| c.phase == ContainerPhase::Running;
+            let is_attached = |c: &ContainerState| {
                 s.containers.created(&c.id).is_some_and(|new| new.networks.iter().any(|p| p.network == network.name))
             };
-            if s.containers.all(now).iter().any(|c| runs(c) && is_on(c)) {
+            if s.containers.all(now).iter().any(|c| is_running(c) && is_attached(c)) {
                 let name = &network.name;
                 return Err(EngineError::Busy(format!(
                     "error while removing network: network {name} id {id} has active endpoints"
@@ -162,8 +166,8 @@ impl Networks for EmbeddedEngine {
         }
     }
 
-    async fn network_connect(&self, container: &str, to: &NetworkPlace) -> Result<(), EngineError> {
-        self.call(Call::NetworkConnect, TAKES, |s, _| {
+    async fn network_connect(&self, container: &str, to: &NetworkEndpoint) -> Result<(), EngineError> {
+        self.call(EngineCall::NetworkConnect, LATENCY, |s, _| {
             s.networks.check(to)?;
             s.containers.connect(container, to)
         })
@@ -171,7 +175,7 @@ impl Networks for EmbeddedEngine {
     }
 
     async fn network_disconnect(&self, container: &str, id: &str) -> Result<(), EngineError> {
-        self.call(Call::NetworkConnect, TAKES, |s, _| {
+        self.call(EngineCall::NetworkConnect, LATENCY, |s, _| {
             if let Some(network) = s.networks.0.get(id) {
                 s.containers.disconnect(container, &network.name);
             }
@@ -181,18 +185,18 @@ impl Networks for EmbeddedEngine {
     }
 
     async fn network_members(&self, id: &str) -> Result<Vec<NetworkMember>, EngineError> {
-        self.call(Call::NetworkList, TAKES, |s: &mut State, now| {
+        self.call(EngineCall::NetworkList, LATENCY, |s: &mut State, now| {
             let Some(network) = s.networks.0.get(id) else { return Ok(Vec::new()) };
             let running = s.containers.all(now).into_iter().filter(|c| c.phase == ContainerPhase::Running);
             let on = running.filter_map(|c| {
-                let made = s.containers.created(&c.id)?;
-                made.networks.iter().any(|place| place.network == network.name).then(|| NetworkMember {
+                let created = s.containers.created(&c.id)?;
+                created.networks.iter().any(|endpoint| endpoint.network == network.name).then(|| NetworkMember {
                     endpoint: c.id.clone(),
                     container: c.id.clone(),
-                    name: made.name.clone(),
+                    name: created.name.clone(),
                     aliases: Vec::new(),
-                    networks: made.networks.iter().map(|place| place.network.clone()).collect(),
-                    labels: made.labels.clone(),
+                    networks: created.networks.iter().map(|endpoint| endpoint.network.clone()).collect(),
+                    labels: created.labels.clone(),
                 })
             });
             Ok(on.collect())
@@ -200,7 +204,7 @@ impl Networks for EmbeddedEngine {
         .await
     }
 
-    async fn network_left_out(&self, _: &str, _: &[&str]) -> Result<Vec<String>, EngineError> {
+    async fn network_failed_starts(&self, _: &str, _: &[&str]) -> Result<Vec<String>, EngineError> {
         // It has no containers but those that it is told to start.
         Ok(Vec::new())
     }

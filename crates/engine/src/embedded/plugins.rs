@@ -2,8 +2,8 @@
 //! [`behaviour`](super::behaviour)): `fail:pull` is in no registry, `fail:start` cannot be enabled, `slow:MS` takes so long to come. Each is a volume
 //! driver.
 
-use super::behaviour::Behaviour;
-use super::faults::Call;
+use super::behavior::Behavior;
+use super::faults::EngineCall;
 use super::{EmbeddedEngine, State};
 use crate::plugins::check_name;
 use crate::{EngineError, PluginSource, PluginState, Plugins};
@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Plugins of one engine.
-pub const PLUGINS_MAX: usize = 100;
+pub const MAX_PLUGINS: usize = 100;
 /// For each call but a pull.
-const TAKES: Duration = Duration::from_millis(10);
+const LATENCY: Duration = Duration::from_millis(10);
 
 /// All plugins by name.
 #[derive(Default)]
-pub(crate) struct Installed(BTreeMap<String, Record>);
+pub(crate) struct PluginTable(BTreeMap<String, PluginRecord>);
 
-struct Record {
+struct PluginRecord {
     state: PluginState,
     source: PluginSource,
 }
@@ -29,15 +29,15 @@ fn no_such_plugin(name: &str) -> EngineError {
     EngineError::NotFound(format!("plugin {name:?} not found"))
 }
 
-// === impl Installed ===
+// === impl PluginTable ===
 
-impl Installed {
-    fn get_mut(&mut self, name: &str) -> Result<&mut Record, EngineError> {
+impl PluginTable {
+    fn get_mut(&mut self, name: &str) -> Result<&mut PluginRecord, EngineError> {
         self.0.get_mut(name).ok_or_else(|| no_such_plugin(name))
     }
 
     /// The same, when it is not enabled.
-    fn idle_mut(&mut self, name: &str) -> Result<&mut Record, EngineError> {
+    fn disabled_mut(&mut self, name: &str) -> Result<&mut PluginRecord, EngineError> {
         let record = self.get_mut(name)?;
         if record.state.enabled {
             return Err(EngineError::Failed(format!("plugin {name} is enabled: disable it before")));
@@ -49,12 +49,12 @@ impl Installed {
         if self.0.contains_key(name) {
             return Err(EngineError::Conflict(format!("plugin {name} already exists")));
         }
-        if self.0.len() >= PLUGINS_MAX {
-            return Err(EngineError::Failed(format!("the embedded engine holds at most {PLUGINS_MAX} plugins")));
+        if self.0.len() >= MAX_PLUGINS {
+            return Err(EngineError::Failed(format!("the embedded engine holds at most {MAX_PLUGINS} plugins")));
         }
         let (name, remote) = (name.to_owned(), source.remote.clone());
         let state = PluginState { id, name: name.clone(), remote, ..PluginState::default() };
-        self.0.insert(name, Record { state, source: source.clone() });
+        self.0.insert(name, PluginRecord { state, source: source.clone() });
         Ok(())
     }
 
@@ -72,7 +72,7 @@ impl Installed {
     }
 
     pub(crate) fn put(&mut self, state: PluginState) {
-        self.0.insert(state.name.clone(), Record { state, source: PluginSource::default() });
+        self.0.insert(state.name.clone(), PluginRecord { state, source: PluginSource::default() });
     }
 }
 
@@ -91,25 +91,25 @@ impl EmbeddedEngine {
 
     async fn plugin_call<T>(
         &self,
-        call: Call,
+        call: EngineCall,
         name: &str,
-        work: impl FnOnce(&mut Installed) -> Result<T, EngineError> + Send,
+        work: impl FnOnce(&mut PluginTable) -> Result<T, EngineError> + Send,
     ) -> Result<T, EngineError> {
         check_name(name)?;
-        self.call(call, TAKES, |s: &mut State, _| work(&mut s.plugins)).await
+        self.call(call, LATENCY, |s: &mut State, _| work(&mut s.plugins)).await
     }
 
     async fn plugin_pull(
         &self,
         name: &str,
         source: &PluginSource,
-        work: impl FnOnce(&mut Installed) -> Result<(), EngineError> + Send,
+        work: impl FnOnce(&mut PluginTable) -> Result<(), EngineError> + Send,
     ) -> Result<(), EngineError> {
         check_name(name)?;
         check_name(&source.remote)?;
-        let behaviour = Behaviour::of(&source.remote);
-        self.call(Call::PluginPull, behaviour.pull_takes, |s, _| {
-            if behaviour.no_image {
+        let behavior = Behavior::for_image(&source.remote);
+        self.call(EngineCall::PluginPull, behavior.pull_duration, |s, _| {
+            if behavior.image_missing {
                 return Err(EngineError::NotFound(format!(
                     "error resolving plugin reference: {}: not found",
                     source.remote
@@ -124,7 +124,7 @@ impl EmbeddedEngine {
 #[async_trait]
 impl Plugins for EmbeddedEngine {
     async fn plugin(&self, name: &str) -> Result<Option<PluginState>, EngineError> {
-        self.plugin_call(Call::PluginLook, name, |p| Ok(p.0.get(name).map(|r| r.state.clone()))).await
+        self.plugin_call(EngineCall::PluginInspect, name, |p| Ok(p.0.get(name).map(|r| r.state.clone()))).await
     }
 
     async fn plugin_install(&self, name: &str, source: &PluginSource) -> Result<(), EngineError> {
@@ -134,7 +134,7 @@ impl Plugins for EmbeddedEngine {
 
     async fn plugin_upgrade(&self, name: &str, source: &PluginSource) -> Result<(), EngineError> {
         self.plugin_pull(name, source, |p| {
-            let record = p.idle_mut(name)?;
+            let record = p.disabled_mut(name)?;
             record.source = source.clone();
             record.state.remote.clone_from(&source.remote);
             Ok(())
@@ -143,20 +143,20 @@ impl Plugins for EmbeddedEngine {
     }
 
     async fn plugin_set(&self, name: &str, env: &[String]) -> Result<(), EngineError> {
-        self.plugin_call(Call::PluginSet, name, |p| {
-            p.idle_mut(name)?.state.env = env.to_vec();
+        self.plugin_call(EngineCall::PluginSet, name, |p| {
+            p.disabled_mut(name)?.state.env = env.to_vec();
             Ok(())
         })
         .await
     }
 
     async fn plugin_enable(&self, name: &str) -> Result<(), EngineError> {
-        self.plugin_call(Call::PluginEnable, name, |p| {
+        self.plugin_call(EngineCall::PluginEnable, name, |p| {
             let record = p.get_mut(name)?;
             if record.state.enabled {
                 return Err(EngineError::Conflict(format!("already enabled: plugin {name} is enabled")));
             }
-            if Behaviour::of(&record.state.remote).no_start {
+            if Behavior::for_image(&record.state.remote).start_fails {
                 return Err(EngineError::Failed(
                     "dial unix /run/docker/plugins/plugin.sock: connect: no such file".into(),
                 ));
@@ -168,7 +168,7 @@ impl Plugins for EmbeddedEngine {
     }
 
     async fn plugin_disable(&self, name: &str) -> Result<(), EngineError> {
-        self.plugin_call(Call::PluginDisable, name, |p| {
+        self.plugin_call(EngineCall::PluginDisable, name, |p| {
             p.set_enabled(name, false);
             Ok(())
         })
@@ -176,7 +176,7 @@ impl Plugins for EmbeddedEngine {
     }
 
     async fn plugin_remove(&self, name: &str) -> Result<(), EngineError> {
-        self.plugin_call(Call::PluginRemove, name, |p| {
+        self.plugin_call(EngineCall::PluginRemove, name, |p| {
             p.remove(name);
             Ok(())
         })

@@ -16,7 +16,7 @@ pub(crate) const IMAGE: &str = "swarmlite-engine-test:1";
 const LABEL: &str = "swarmlite.engine-test";
 
 /// An engine with the test image, and a label of the test's own.
-pub(crate) struct Bench {
+pub(crate) struct Fixture {
     pub(crate) engine: DockerEngine,
     pub(crate) label: String,
     pub(crate) name: String,
@@ -26,14 +26,15 @@ pub(crate) struct Bench {
 /// machine's own, else the one of `cargo xtask docker up`.
 pub(crate) fn host() -> String {
     let named = ["SWARMLITE_TEST_DOCKER_HOST", "DOCKER_HOST"].map(|name| std::env::var(name).unwrap_or_default());
-    let usual = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];
-    let there = usual.iter().find(|path| std::os::unix::net::UnixStream::connect(path).is_ok());
-    let found = named.into_iter().find(|host| !host.is_empty()).or_else(|| there.map(|path| format!("unix://{path}")));
+    let default_sockets = ["/var/run/docker.sock", "/run/swarmlite-xtask/docker.sock"];
+    let listening = default_sockets.iter().find(|path| std::os::unix::net::UnixStream::connect(path).is_ok());
+    let found =
+        named.into_iter().find(|host| !host.is_empty()).or_else(|| listening.map(|path| format!("unix://{path}")));
     found.unwrap_or_else(|| {
         panic!(
             "this test needs a real Docker Engine, and none answers at {}: `cargo xtask docker up`, or set DOCKER_HOST \
              (unix:///path or tcp://host:port)",
-            usual.join(" or ")
+            default_sockets.join(" or ")
         )
     })
 }
@@ -44,8 +45,8 @@ pub(crate) fn engine() -> DockerEngine {
 
 /// Imports an image that holds a static busybox and nothing else.
 pub(crate) async fn make_image() {
-    static MADE: OnceCell<()> = OnceCell::const_new();
-    MADE.get_or_init(|| async {
+    static IMPORTED: OnceCell<()> = OnceCell::const_new();
+    IMPORTED.get_or_init(|| async {
         let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|p| std::path::Path::new(p).exists());
         let busybox = busybox.expect("the test image is made from a static busybox: apt-get install busybox-static");
         let dir = std::env::temp_dir().join(format!("swarmlite-engine-test-{}", std::process::id()));
@@ -75,14 +76,14 @@ pub(crate) fn client() -> Docker {
     .unwrap()
 }
 
-// === impl Bench ===
+// === impl Fixture ===
 
-impl Bench {
-    async fn new(test: &str) -> Bench {
+impl Fixture {
+    async fn new(test: &str) -> Fixture {
         make_image().await;
         let label = format!("{LABEL}={test}-{}", std::process::id());
         let name = format!("swarmlite-engine-test-{test}-{}", std::process::id());
-        Bench { engine: engine(), label, name }
+        Fixture { engine: engine(), label, name }
     }
 
     /// A container that runs this shell script.
@@ -107,11 +108,11 @@ impl Bench {
         id
     }
 
-    pub(crate) async fn until(&self, id: &str, what: impl Fn(&ContainerState) -> bool) -> ContainerState {
+    pub(crate) async fn wait_until(&self, id: &str, condition: impl Fn(&ContainerState) -> bool) -> ContainerState {
         let waited = Instant::now();
         loop {
             let state = self.engine.inspect(id).await.unwrap().unwrap();
-            if what(&state) {
+            if condition(&state) {
                 return state;
             }
             assert!(waited.elapsed() < Duration::from_secs(30), "{state:?}");
@@ -127,16 +128,16 @@ impl Bench {
 }
 
 /// Runs a test and removes its containers, also when it fails.
-pub(crate) async fn with_bench<F: Future<Output = ()> + Send + 'static>(
+pub(crate) async fn with_fixture<F: Future<Output = ()> + Send + 'static>(
     name: &str,
-    test: impl FnOnce(std::sync::Arc<Bench>) -> F,
+    test: impl FnOnce(std::sync::Arc<Fixture>) -> F,
 ) {
-    let bench = std::sync::Arc::new(Bench::new(name).await);
-    bench.clean().await;
+    let fixture = std::sync::Arc::new(Fixture::new(name).await);
+    fixture.clean().await;
     let mut set = tokio::task::JoinSet::new();
-    set.spawn(test(std::sync::Arc::clone(&bench)));
+    set.spawn(test(std::sync::Arc::clone(&fixture)));
     let done = set.join_next().await.unwrap();
-    bench.clean().await;
+    fixture.clean().await;
     if let Err(panic) = done {
         std::panic::resume_unwind(panic.into_panic());
     }

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use model::{ClusterId, NodeId, SharedKey};
 use parking_lot::Mutex;
 use seams::real::{FileDisk, OsRand};
-use seams::{BoxStream, Clock, Datagrams, Listener, Net, Seams, Tasks};
+use seams::{BoxStream, Clock, DatagramSocket, Env, Listener, Net, Tasks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -26,24 +26,24 @@ pub(crate) fn key(id: u32) -> SharedKey {
 }
 
 /// 2027 and on, in step with the paused clock; each node's may be off by some seconds.
-struct StepClock {
+struct OffsetClock {
     start: Instant,
-    off: watch::Receiver<Duration>,
+    clock_offset: watch::Receiver<Duration>,
 }
 
-impl Clock for StepClock {
+impl Clock for OffsetClock {
     fn unix_now(&self) -> Duration {
-        Duration::from_secs(1_800_000_000) + *self.off.borrow() + self.start.elapsed()
+        Duration::from_secs(1_800_000_000) + *self.clock_offset.borrow() + self.start.elapsed()
     }
 }
 
 type Packet = (Vec<u8>, SocketAddr);
 
 #[derive(Default)]
-struct Wires {
+struct NetState {
     sockets: BTreeMap<SocketAddr, mpsc::UnboundedSender<Packet>>,
     /// (from, to, bytes) of everything sent.
-    seen: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
+    captured: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
     /// Packets to or from these are lost.
     down: BTreeSet<SocketAddr>,
     /// Every so manieth packet is lost; zero for none.
@@ -53,7 +53,7 @@ struct Wires {
 
 /// Delivers datagrams, remembers them, and can inject.
 #[derive(Clone, Default)]
-pub(crate) struct UdpNet(Arc<Mutex<Wires>>);
+pub(crate) struct UdpNet(Arc<Mutex<NetState>>);
 
 struct MemUdp {
     addr: SocketAddr,
@@ -68,12 +68,12 @@ impl UdpNet {
         }
     }
 
-    pub(crate) fn seen(&self) -> Vec<(SocketAddr, SocketAddr, Vec<u8>)> {
-        self.0.lock().seen.clone()
+    pub(crate) fn captured(&self) -> Vec<(SocketAddr, SocketAddr, Vec<u8>)> {
+        self.0.lock().captured.clone()
     }
 
-    pub(crate) fn forget_seen(&self) {
-        self.0.lock().seen.clear();
+    pub(crate) fn clear_captured(&self) {
+        self.0.lock().captured.clear();
     }
 
     pub(crate) fn lose_one_in(&self, n: usize) {
@@ -81,11 +81,11 @@ impl UdpNet {
     }
 
     pub(crate) fn cut(&self, addr: SocketAddr, down: bool) {
-        let mut wires = self.0.lock();
+        let mut state = self.0.lock();
         if down {
-            wires.down.insert(addr)
+            state.down.insert(addr)
         } else {
-            wires.down.remove(&addr)
+            state.down.remove(&addr)
         };
     }
 }
@@ -98,30 +98,30 @@ impl Net for UdpNet {
     async fn listen(&self, _on: SocketAddr) -> io::Result<Box<dyn Listener>> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+    async fn bind_udp(&self, on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         let (tx, rx) = mpsc::unbounded_channel();
-        let mut wires = self.0.lock();
-        if wires.sockets.contains_key(&on) {
+        let mut state = self.0.lock();
+        if state.sockets.contains_key(&on) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        wires.sockets.insert(on, tx);
+        state.sockets.insert(on, tx);
         Ok(Box::new(MemUdp { addr: on, net: self.clone(), incoming: tokio::sync::Mutex::new(rx) }))
     }
 }
 
 #[async_trait]
-impl Datagrams for MemUdp {
+impl DatagramSocket for MemUdp {
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
-        let mut wires = self.net.0.lock();
-        if wires.down.contains(&self.addr) || wires.down.contains(&to) {
+        let mut state = self.net.0.lock();
+        if state.down.contains(&self.addr) || state.down.contains(&to) {
             return Ok(());
         }
-        wires.sent += 1;
-        if wires.lose_one_in > 0 && wires.sent.is_multiple_of(wires.lose_one_in) {
+        state.sent += 1;
+        if state.lose_one_in > 0 && state.sent.is_multiple_of(state.lose_one_in) {
             return Ok(());
         }
-        wires.seen.push((self.addr, to, bytes.to_vec()));
-        if let Some(socket) = wires.sockets.get(&to) {
+        state.captured.push((self.addr, to, bytes.to_vec()));
+        if let Some(socket) = state.sockets.get(&to) {
             let _ = socket.send((bytes.to_vec(), self.addr));
         }
         Ok(())
@@ -144,7 +144,7 @@ impl Drop for MemUdp {
 }
 
 /// Nodes on one network. The first is everybody's seed.
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) net: UdpNet,
     pub(crate) start: Instant,
     pub(crate) members: watch::Sender<BTreeSet<NodeId>>,
@@ -156,7 +156,7 @@ pub(crate) struct TestNode {
     pub(crate) gossip: Gossip,
     pub(crate) keys: watch::Sender<Vec<SharedKey>>,
     /// How far its clock is ahead.
-    pub(crate) off: watch::Sender<Duration>,
+    pub(crate) clock_offset: watch::Sender<Duration>,
     pub(crate) addr: SocketAddr,
 }
 
@@ -170,9 +170,9 @@ pub(crate) fn node_id(n: u8) -> NodeId {
     id(char::from(letter))
 }
 
-impl World {
-    pub(crate) fn new() -> World {
-        World {
+impl TestCluster {
+    pub(crate) fn new() -> TestCluster {
+        TestCluster {
             net: UdpNet::default(),
             start: Instant::now(),
             members: watch::Sender::default(),
@@ -185,11 +185,17 @@ impl World {
         self.node_in(n, id('c'), vec![key(1)], Duration::ZERO).await
     }
 
-    pub(crate) async fn node_in(&self, n: u8, cluster_id: ClusterId, keys: Vec<SharedKey>, off: Duration) -> TestNode {
-        let off = watch::Sender::new(off);
-        let clock = Arc::new(StepClock { start: self.start, off: off.subscribe() });
+    pub(crate) async fn node_in(
+        &self,
+        n: u8,
+        cluster_id: ClusterId,
+        keys: Vec<SharedKey>,
+        clock_offset: Duration,
+    ) -> TestNode {
+        let clock_offset = watch::Sender::new(clock_offset);
+        let clock = Arc::new(OffsetClock { start: self.start, clock_offset: clock_offset.subscribe() });
         let net = Arc::new(self.net.clone());
-        let seams = Seams { clock, rand: Arc::new(OsRand), net, disk: Arc::new(FileDisk) };
+        let seams = Env { clock, rand: Arc::new(OsRand), net, disk: Arc::new(FileDisk) };
         let keys = watch::Sender::new(keys);
         let config = GossipConfig {
             node_id: node_id(n),
@@ -199,10 +205,10 @@ impl World {
             keys: keys.subscribe(),
             members: self.members.subscribe(),
             seeds: [addr(0)].into(),
-            takes_part: true,
+            enabled: true,
             timings: self.timings,
         };
-        TestNode { gossip: Gossip::start(config, seams, &self.tasks).await.unwrap(), keys, off, addr: addr(n) }
+        TestNode { gossip: Gossip::start(config, seams, &self.tasks).await.unwrap(), keys, clock_offset, addr: addr(n) }
     }
 
     pub(crate) async fn nodes(&self, count: u8) -> Vec<TestNode> {
@@ -215,7 +221,7 @@ impl World {
 }
 
 /// Waits until a node's live set is this one; the time that it took.
-pub(crate) async fn live_is(node: &TestNode, expected: impl IntoIterator<Item = u8>) -> Duration {
+pub(crate) async fn wait_for_live(node: &TestNode, expected: impl IntoIterator<Item = u8>) -> Duration {
     let expected: BTreeSet<NodeId> = expected.into_iter().map(node_id).collect();
     let (mut live, since) = (node.gossip.live(), Instant::now());
     let reached =
@@ -231,9 +237,9 @@ pub(crate) async fn live_is(node: &TestNode, expected: impl IntoIterator<Item = 
 }
 
 /// Waits until a condition holds, looking every 50 ms of virtual time.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..1200 {
-        if holds() {
+        if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

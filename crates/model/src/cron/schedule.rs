@@ -45,10 +45,10 @@ checked_text!(Schedule, text);
 pub enum InvalidSchedule {
     /// Not five fields, and no word.
     #[error("a schedule has five fields (minute, hour, day of the month, month, day of the week), '{0}' has not")]
-    Fields(String),
+    FieldCount(String),
     /// A word that begins with `@` and is none of cron's.
     #[error("unknown schedule '{0}': use five fields, or @hourly, @daily, @weekly, @monthly or @yearly")]
-    Word(String),
+    UnknownAlias(String),
     /// A field that cannot be read.
     #[error("'{text}' is not valid as {field} of a schedule: use numbers from {min} to {max}, as in *, */5, 1-5, 1,15")]
     Field {
@@ -63,7 +63,7 @@ pub enum InvalidSchedule {
     },
     /// Such a day never comes.
     #[error("the schedule '{0}' never comes: no such month has such a day")]
-    Never(String),
+    NeverRuns(String),
     /// Longer than any schedule needs.
     #[error("a schedule has at most {BYTES_MAX} characters")]
     TooLong,
@@ -124,16 +124,18 @@ impl Schedule {
         let date = begin.date();
         let dates = (0..DAYS_MAX as i64).map_while(move |n| date.checked_add(Span::new().try_days(n).ok()?).ok());
         let of_day = move |date: Date| {
-            let hours = (0..24_i8).filter(move |h| has(self.hours, *h));
-            hours.flat_map(move |h| (0..60_i8).filter(move |m| has(self.minutes, *m)).map(move |m| date.at(h, m, 0, 0)))
+            let hours = (0..24_i8).filter(move |h| has_bit(self.hours, *h));
+            hours.flat_map(move |h| {
+                (0..60_i8).filter(move |m| has_bit(self.minutes, *m)).map(move |m| date.at(h, m, 0, 0))
+            })
         };
-        dates.filter(|d| self.has_date(*d)).flat_map(of_day).filter(move |t| *t >= begin)
+        dates.filter(|d| self.matches_date(*d)).flat_map(of_day).filter(move |t| *t >= begin)
     }
 
-    fn has_date(&self, date: Date) -> bool {
-        let day = has(self.days, date.day());
-        let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
-        has(self.months, date.month()) && if self.either_day { day || weekday } else { day && weekday }
+    fn matches_date(&self, date: Date) -> bool {
+        let day = has_bit(self.days, date.day());
+        let weekday = has_bit(self.weekdays, date.weekday().to_sunday_zero_offset());
+        has_bit(self.months, date.month()) && if self.either_day { day || weekday } else { day && weekday }
     }
 
     /// When it is that time: once, unless the clocks are changed around it.
@@ -147,7 +149,7 @@ impl Schedule {
     }
 }
 
-fn has(bits: u64, n: i8) -> bool {
+fn has_bit(bits: u64, n: i8) -> bool {
     u32::try_from(n).is_ok_and(|n| bits >> n & 1 == 1)
 }
 
@@ -163,10 +165,10 @@ impl std::str::FromStr for Schedule {
         if text.len() > BYTES_MAX {
             return Err(InvalidSchedule::TooLong);
         }
-        let fields = if text.starts_with('@') { word(text)? } else { text };
+        let fields = if text.starts_with('@') { expand_alias(text)? } else { text };
         let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
         let [minute, hour, day, month, weekday] = fields[..] else {
-            return Err(InvalidSchedule::Fields(text.into()));
+            return Err(InvalidSchedule::FieldCount(text.into()));
         };
         let weekdays = WEEKDAY.parse(weekday)?;
         let schedule = Schedule {
@@ -179,19 +181,19 @@ impl std::str::FromStr for Schedule {
             every_hour: hour.starts_with('*'),
             either_day: !day.starts_with('*') && !weekday.starts_with('*'),
         };
-        let comes = schedule.next_after(Timestamp(0), &TimeZoneName::default()).is_some();
-        if comes { Ok(schedule) } else { Err(InvalidSchedule::Never(text.into())) }
+        let ever_runs = schedule.next_after(Timestamp(0), &TimeZoneName::default()).is_some();
+        if ever_runs { Ok(schedule) } else { Err(InvalidSchedule::NeverRuns(text.into())) }
     }
 }
 
-fn word(text: &str) -> Result<&'static str, InvalidSchedule> {
+fn expand_alias(text: &str) -> Result<&'static str, InvalidSchedule> {
     Ok(match text.to_ascii_lowercase().as_str() {
         "@yearly" | "@annually" => "0 0 1 1 *",
         "@monthly" => "0 0 1 * *",
         "@weekly" => "0 0 * * 0",
         "@daily" | "@midnight" => "0 0 * * *",
         "@hourly" => "0 * * * *",
-        _ => return Err(InvalidSchedule::Word(text.into())),
+        _ => return Err(InvalidSchedule::UnknownAlias(text.into())),
     })
 }
 
@@ -199,10 +201,10 @@ impl Field {
     /// The numbers that the text stands for, as bits.
     fn parse(&self, text: &str) -> Result<u64, InvalidSchedule> {
         let invalid = || InvalidSchedule::Field { field: self.name, text: text.into(), min: self.min, max: self.max };
-        text.split(',').try_fold(0, |bits, part| Ok(bits | self.part(part).ok_or_else(invalid)?))
+        text.split(',').try_fold(0, |bits, part| Ok(bits | self.parse_part(part).ok_or_else(invalid)?))
     }
 
-    fn part(&self, text: &str) -> Option<u64> {
+    fn parse_part(&self, text: &str) -> Option<u64> {
         let (range, step) = match text.split_once('/') {
             Some((range, step)) => (range, Some(number(step).filter(|s| *s > 0)?)),
             None => (text, None),

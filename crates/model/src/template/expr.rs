@@ -20,14 +20,14 @@ pub(super) enum Expr {
 }
 
 /// What an expression comes to.
-pub(super) enum Outcome {
+pub(super) enum ExprValue {
     Text(Vec<u8>),
-    Truth(bool),
+    Bool(bool),
 }
 
 /// Reads expressions, and keeps count of what they may come to.
 #[derive(Default)]
-pub(super) struct Reader {
+pub(super) struct ExprParser {
     /// Bytes of separators that the template's joins put in.
     separators: usize,
 }
@@ -37,21 +37,21 @@ const DEPTH_MAX: usize = 8;
 /// Commands in one pipeline. Each is within the next, and whoever evaluates them, or only drops them, goes as deep.
 const PIPELINE_MAX: usize = 16;
 
-// === impl Outcome ===
+// === impl ExprValue ===
 
-impl Outcome {
+impl ExprValue {
     pub(super) fn into_bytes(self) -> Vec<u8> {
         match self {
-            Outcome::Text(text) => text,
-            Outcome::Truth(truth) => truth.to_string().into_bytes(),
+            ExprValue::Text(text) => text,
+            ExprValue::Bool(truth) => truth.to_string().into_bytes(),
         }
     }
 
     /// Go's truth: an empty string is none.
-    pub(super) fn holds(&self) -> bool {
+    pub(super) fn is_truthy(&self) -> bool {
         match self {
-            Outcome::Text(text) => !text.is_empty(),
-            Outcome::Truth(truth) => *truth,
+            ExprValue::Text(text) => !text.is_empty(),
+            ExprValue::Bool(truth) => *truth,
         }
     }
 }
@@ -59,10 +59,10 @@ impl Outcome {
 // === impl Expr ===
 
 impl Expr {
-    pub(super) fn evaluate<E>(&self, value: super::Ask<'_, E>) -> Result<Outcome, E> {
+    pub(super) fn evaluate<E>(&self, value: super::Resolver<'_, E>) -> Result<ExprValue, E> {
         Ok(match self {
-            Expr::Text(text) => Outcome::Text(text.clone().into_bytes()),
-            Expr::Value(wanted) => Outcome::Text(value(wanted)?),
+            Expr::Text(text) => ExprValue::Text(text.clone().into_bytes()),
+            Expr::Value(reference) => ExprValue::Text(value(reference)?),
             Expr::Join(separator, parts) => {
                 let mut text = Vec::new();
                 for (n, part) in parts.iter().enumerate() {
@@ -71,7 +71,7 @@ impl Expr {
                     }
                     text.extend(part.evaluate(value)?.into_bytes());
                 }
-                Outcome::Text(text)
+                ExprValue::Text(text)
             }
             Expr::IsOneOf(one, others) => {
                 let one = one.evaluate(value)?.into_bytes();
@@ -79,11 +79,11 @@ impl Expr {
                 for other in others {
                     found |= other.evaluate(value)?.into_bytes() == one;
                 }
-                Outcome::Truth(found)
+                ExprValue::Bool(found)
             }
-            Expr::Not(expr) => Outcome::Truth(!expr.evaluate(value)?.holds()),
-            Expr::And(all) => first(all, value, |outcome| !outcome.holds())?,
-            Expr::Or(any) => first(any, value, Outcome::holds)?,
+            Expr::Not(expr) => ExprValue::Bool(!expr.evaluate(value)?.is_truthy()),
+            Expr::And(all) => first(all, value, |result| !result.is_truthy())?,
+            Expr::Or(any) => first(any, value, ExprValue::is_truthy)?,
         })
     }
 
@@ -106,18 +106,22 @@ impl Expr {
     }
 }
 
-fn first<E>(exprs: &[Expr], value: super::Ask<'_, E>, is_it: impl Fn(&Outcome) -> bool) -> Result<Outcome, E> {
-    let mut last = Outcome::Truth(true);
+fn first<E>(
+    exprs: &[Expr],
+    value: super::Resolver<'_, E>,
+    predicate: impl Fn(&ExprValue) -> bool,
+) -> Result<ExprValue, E> {
+    let mut last = ExprValue::Bool(true);
     for expr in exprs {
         last = expr.evaluate(value)?;
-        if is_it(&last) {
+        if predicate(&last) {
             break;
         }
     }
     Ok(last)
 }
 
-enum Word<'a> {
+enum Token<'a> {
     Name(&'a str),
     String(String),
     Open,
@@ -125,65 +129,65 @@ enum Word<'a> {
     Pipe,
 }
 
-// === impl Reader ===
+// === impl ExprParser ===
 
-impl Reader {
+impl ExprParser {
     /// Reads an action; `None` when it is none that is supported.
-    pub(super) fn read(&mut self, action: &str) -> Option<Expr> {
-        let words = words(action)?;
-        let mut rest = words.as_slice();
+    pub(super) fn parse(&mut self, action: &str) -> Option<Expr> {
+        let tokens = tokenize(action)?;
+        let mut rest = tokens.as_slice();
         let expr = self.pipeline(&mut rest, 0)?;
         rest.is_empty().then_some(expr)
     }
 
     /// Commands, each of which is given what the one before came to, up to a closing parenthesis or the end.
-    fn pipeline(&mut self, rest: &mut &[Word<'_>], depth: usize) -> Option<Expr> {
-        let mut given = None;
+    fn pipeline(&mut self, rest: &mut &[Token<'_>], depth: usize) -> Option<Expr> {
+        let mut piped = None;
         for _ in 0..PIPELINE_MAX {
-            given = Some(self.command(rest, given, depth)?);
+            piped = Some(self.command(rest, piped, depth)?);
             match rest {
-                [Word::Pipe, after @ ..] => *rest = after,
-                _ => return given,
+                [Token::Pipe, after @ ..] => *rest = after,
+                _ => return piped,
             }
         }
         None
     }
 
     /// One operand, or a function and its operands; `given` is the last of them.
-    fn command(&mut self, rest: &mut &[Word<'_>], given: Option<Expr>, depth: usize) -> Option<Expr> {
-        if let [Word::Name(name), after @ ..] = rest
+    fn command(&mut self, rest: &mut &[Token<'_>], piped: Option<Expr>, depth: usize) -> Option<Expr> {
+        if let [Token::Name(name), after @ ..] = rest
             && !name.starts_with('.')
         {
             *rest = after;
-            let of_labels = matches!(rest, [Word::Name(".Service.Labels"), ..]);
+            let of_labels = matches!(rest, [Token::Name(".Service.Labels"), ..]);
             if *name == "index" && of_labels {
                 *rest = &rest[1..];
             } else if *name == "index" {
                 return None;
             }
             let mut operands = Vec::new();
-            while !matches!(rest, [] | [Word::Pipe | Word::Close, ..]) {
+            while !matches!(rest, [] | [Token::Pipe | Token::Close, ..]) {
                 operands.push(self.operand(rest, depth)?);
             }
-            operands.extend(given);
+            operands.extend(piped);
             return self.function(name, operands);
         }
-        if given.is_some() { None } else { self.operand(rest, depth) }
+        if piped.is_some() { None } else { self.operand(rest, depth) }
     }
 
-    fn operand(&mut self, rest: &mut &[Word<'_>], depth: usize) -> Option<Expr> {
+    fn operand(&mut self, rest: &mut &[Token<'_>], depth: usize) -> Option<Expr> {
         let (first, after) = rest.split_first()?;
         *rest = after;
         match first {
-            Word::String(text) => Some(Expr::Text(text.clone())),
-            Word::Name(name) => path(name).map(Expr::Value),
-            Word::Open if depth < DEPTH_MAX => {
+            Token::String(text) => Some(Expr::Text(text.clone())),
+            Token::Name(name) => path(name).map(Expr::Value),
+            Token::Open if depth < DEPTH_MAX => {
                 let expr = self.pipeline(rest, depth + 1)?;
                 let (close, after) = rest.split_first()?;
                 *rest = after;
-                matches!(close, Word::Close).then_some(expr)
+                matches!(close, Token::Close).then_some(expr)
             }
-            Word::Open | Word::Close | Word::Pipe => None,
+            Token::Open | Token::Close | Token::Pipe => None,
         }
     }
 
@@ -255,38 +259,38 @@ fn path(name: &str) -> Option<TemplateValue> {
 }
 
 /// The words of an action. Operands have spaces between them.
-fn words(action: &str) -> Option<Vec<Word<'_>>> {
-    let mut words: Vec<Word<'_>> = Vec::new();
+fn tokenize(action: &str) -> Option<Vec<Token<'_>>> {
+    let mut tokens: Vec<Token<'_>> = Vec::new();
     let mut rest = action.trim_matches(SPACE);
-    let mut apart = true;
+    let mut separated = true;
     while let Some(first) = rest.chars().next() {
-        let (word, end) = match first {
-            '(' => (Word::Open, 1),
-            ')' => (Word::Close, 1),
-            '|' => (Word::Pipe, 1),
+        let (token, end) = match first {
+            '(' => (Token::Open, 1),
+            ')' => (Token::Close, 1),
+            '|' => (Token::Pipe, 1),
             '"' | '`' => {
-                let end = closing(rest, first)? + 1;
-                (Word::String(string(&rest[..end])?), end)
+                let end = find_closing_quote(rest, first)? + 1;
+                (Token::String(string(&rest[..end])?), end)
             }
             _ => {
                 let end = rest.find(|c: char| SPACE.contains(&c) || "()|\"`".contains(c)).unwrap_or(rest.len());
-                (Word::Name(&rest[..end]), end)
+                (Token::Name(&rest[..end]), end)
             }
         };
-        let opens = matches!(words.last(), None | Some(Word::Open | Word::Pipe));
-        if !(apart || opens || matches!(word, Word::Close | Word::Pipe)) {
+        let opens = matches!(tokens.last(), None | Some(Token::Open | Token::Pipe));
+        if !(separated || opens || matches!(token, Token::Close | Token::Pipe)) {
             return None;
         }
-        words.push(word);
+        tokens.push(token);
         let after = rest[end..].trim_start_matches(SPACE);
-        apart = after.len() < rest.len() - end;
+        separated = after.len() < rest.len() - end;
         rest = after;
     }
-    Some(words)
+    Some(tokens)
 }
 
 /// Where the string that `text` begins with closes.
-fn closing(text: &str, quote: char) -> Option<usize> {
+fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     for (at, c) in text.char_indices().skip(1) {
         match c {

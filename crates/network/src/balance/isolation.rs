@@ -7,7 +7,7 @@
 //! a packet leaves through: the engine names those of its containers `veth*`. The IP hook knows the connection but not the port, so it
 //! marks the packet for the bridge hook. No list of networks is involved, so a new network is isolated from its first packet.
 
-use crate::step::CONTAINER_LINKS;
+use crate::overlay::CONTAINER_LINKS;
 
 /// The top byte of the mark of a packet that must not reach a container on a bridge.
 const ISOLATED: u32 = 0x5600_0000;

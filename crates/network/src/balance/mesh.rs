@@ -4,11 +4,11 @@
 //! tunnel. The container's node remembers with the connection which node that was, and sends the answers back there.
 
 use super::ports::{Backends, PortTable, Upstream};
-use super::script::{Script, elements, nat_chains};
-use super::{Flow, Rules, isolation, number};
-use crate::Wanted;
+use super::script::{NftScript, elements, nat_chains};
+use super::{Flow, Rules, isolation, protocol_number};
+use crate::DesiredNetworks;
 use crate::ingress::{TO_CONTAINERS, TO_NODES, TO_NODES_MASK};
-use crate::step::CONTAINER_LINKS;
+use crate::overlay::CONTAINER_LINKS;
 use ipnet::{IpNet, Ipv4Net};
 use model::{NetworkId, PortConfig, Protocol, PublishMode, ServiceId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,16 +25,16 @@ const FOR_CONTAINER: u32 = 0x10_0000;
 const BY_CONTAINER: u32 = 0x20_0000;
 /// Where answers seem to go while a route is chosen, when their client has one of this node's own addresses: otherwise
 /// they would stay here. Nobody has this one.
-const AWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+const REPLY_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 /// Where a node's own programs ask systemd-resolved for names. The nodes of a swarm on one machine have others of
 /// 127.0.0.0/8.
-const RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
+const SYSTEMD_RESOLVED: &str = "{ 127.0.0.53, 127.0.0.54 }";
 /// The mark of packets that go into the tunnel. They keep it on their way out of it, and no route is chosen by it.
-pub(super) const TUNNELLED: u32 = 0x5500_0000;
+pub(super) const TUNNELED: u32 = 0x5500_0000;
 
 /// What tells a node from the others in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Peer {
+pub(crate) struct MeshPeer {
     /// Its link-layer address in the mesh, the same everywhere.
     pub mac: [u8; 6],
     /// Its address in the mesh, the same everywhere: that of its data path, if that is an IPv4 address.
@@ -54,7 +54,7 @@ pub struct Mesh {
     containers: BTreeMap<Ipv4Addr, bool>,
     /// Who must not see which client's address, as its answers would never come back here: a container's own, and its
     /// node's. Of a node's other addresses only the node itself knows.
-    hidden: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
+    masqueraded: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// The subnets of other networks: a container on one sends its answers there, and not back here.
     networks: BTreeSet<Ipv4Net>,
     /// The other nodes' marks, by their link-layer addresses.
@@ -63,9 +63,9 @@ pub struct Mesh {
 
 /// The nodes on the ingress network, this one among them, by where they take packets from others. A node keeps its mark, whoever comes
 /// and goes, unless there are two that differ in the first byte of their address alone.
-pub(crate) fn peers(wanted: &Wanted, ingress: &NetworkId) -> BTreeMap<IpAddr, Peer> {
-    let nodes = wanted.nodes.values().filter(|node| node.network == *ingress).map(|node| node.data_path);
-    let nodes: BTreeSet<IpAddr> = nodes.chain([wanted.data_path]).collect();
+pub(crate) fn peers(desired: &DesiredNetworks, ingress: &NetworkId) -> BTreeMap<IpAddr, MeshPeer> {
+    let nodes = desired.nodes.values().filter(|node| node.network == *ingress).map(|node| node.data_path);
+    let nodes: BTreeSet<IpAddr> = nodes.chain([desired.data_path]).collect();
     let mut taken = BTreeSet::new();
     let peer = |node: IpAddr| {
         let number = match node {
@@ -85,26 +85,26 @@ pub(crate) fn peers(wanted: &Wanted, ingress: &NetworkId) -> BTreeMap<IpAddr, Pe
             // Of those that nobody has.
             IpAddr::V6(_) => Ipv4Addr::from(0xf000_0000 | number >> 4),
         };
-        (node, Peer { mac: [0x02, 0x53, a, b, c, d], address, mark })
+        (node, MeshPeer { mac: [0x02, 0x53, a, b, c, d], address, mark })
     };
     nodes.into_iter().map(peer).collect()
 }
 
 /// What the mesh needs on this node. `own_ports` are published on it alone, by container address.
-pub fn mesh(wanted: &Wanted, own_ports: impl IntoIterator<Item = (Ipv4Addr, Vec<PortConfig>)>) -> Mesh {
+pub fn mesh_rules(desired: &DesiredNetworks, own_ports: impl IntoIterator<Item = (Ipv4Addr, Vec<PortConfig>)>) -> Mesh {
     let v4 = |address: &IpAddr| if let IpAddr::V4(v4) = address { Some(*v4) } else { None };
-    let mut found = Mesh::default();
-    let Some(network) = wanted.networks.values().find(|network| network.spec.ingress) else { return found };
-    let nodes = peers(wanted, &network.id);
+    let mut rules = Mesh::default();
+    let Some(network) = desired.networks.values().find(|network| network.spec.ingress) else { return rules };
+    let nodes = peers(desired, &network.id);
     let mut ready: BTreeMap<&ServiceId, Vec<(Ipv4Addr, bool)>> = BTreeMap::new();
     let mut has_own = false;
-    for endpoint in wanted.endpoints_on(&network.id) {
-        let is_here = endpoint.data_path == wanted.data_path;
+    for endpoint in desired.endpoints_on(&network.id) {
+        let is_here = endpoint.data_path == desired.data_path;
         has_own |= is_here;
         let node = nodes.get(&endpoint.data_path).filter(|_| !is_here).map(|node| node.address);
         for address in endpoint.addresses.iter().filter_map(v4) {
-            found.hidden.insert((node.unwrap_or(address), address));
-            found.containers.insert(address, endpoint.is_ready);
+            rules.masqueraded.insert((node.unwrap_or(address), address));
+            rules.containers.insert(address, endpoint.is_ready);
             if endpoint.is_ready {
                 ready.entry(&endpoint.service).or_default().push((address, is_here));
             }
@@ -112,9 +112,9 @@ pub fn mesh(wanted: &Wanted, own_ports: impl IntoIterator<Item = (Ipv4Addr, Vec<
     }
     // They come first, so that they take precedence.
     for (address, ports) in own_ports {
-        found.ports.add(&ports, Backends { active: [address].into(), standby: Vec::new() });
+        rules.ports.add(&ports, Backends { active: [address].into(), standby: Vec::new() });
     }
-    for service in wanted.services_on(&network.id) {
+    for service in desired.services_on(&network.id) {
         let mut all = ready.remove(&service.service).unwrap_or_default();
         all.sort_unstable();
         let only_here = service.prefer_local && all.iter().any(|(_, is_here)| *is_here);
@@ -122,18 +122,18 @@ pub fn mesh(wanted: &Wanted, own_ports: impl IntoIterator<Item = (Ipv4Addr, Vec<
             all.iter().filter(move |(_, is_here)| (*is_here || !only_here) == is_active).map(|(address, _)| *address)
         };
         let backends = Backends { active: addresses(true).collect(), standby: addresses(false).collect() };
-        found.ports.add(service.ports.iter().filter(|port| port.mode == PublishMode::Ingress), backends);
+        rules.ports.add(service.ports.iter().filter(|port| port.mode == PublishMode::Ingress), backends);
     }
-    if found.ports.ports().next().is_none() && !has_own && !wanted.leads_to(&network.id) {
+    if rules.ports.ports().next().is_none() && !has_own && !desired.uses_ingress(&network.id) {
         return Mesh::default();
     }
-    found.is_used = true;
-    let others = wanted.networks.values().filter(|network| !network.spec.ingress).flat_map(|network| &network.subnets);
-    found.networks =
+    rules.is_used = true;
+    let others = desired.networks.values().filter(|network| !network.spec.ingress).flat_map(|network| &network.subnets);
+    rules.networks =
         outermost(others.filter_map(|s| if let IpNet::V4(v4) = s.subnet { Some(v4.trunc()) } else { None }));
-    let others = nodes.into_iter().filter(|(node, _)| *node != wanted.data_path);
-    found.peers = others.map(|(_, peer)| (peer.mac, peer.mark)).collect();
-    found
+    let others = nodes.into_iter().filter(|(node, _)| *node != desired.data_path);
+    rules.peers = others.map(|(_, peer)| (peer.mac, peer.mark)).collect();
+    rules
 }
 
 /// Leaves out subnets within others, as a network and its successor may have them for a while: `nft` takes no set with
@@ -149,9 +149,9 @@ fn outermost(subnets: impl Iterator<Item = Ipv4Net>) -> BTreeSet<Ipv4Net> {
     outer
 }
 
-// === impl Peer ===
+// === impl MeshPeer ===
 
-impl Peer {
+impl MeshPeer {
     /// An address that nobody has, for a node whose links do not have the one by which others know it.
     pub(crate) fn alias(&self) -> Ipv4Addr {
         let [.., a, b, c, d] = self.mac;
@@ -183,30 +183,30 @@ impl Mesh {
     }
 
     /// Who shares the connections to a port: containers' addresses and their own ports.
-    pub fn behind(&self, protocol: Protocol, port: u16) -> impl Iterator<Item = (IpAddr, u16)> {
+    pub fn backends(&self, protocol: Protocol, port: u16) -> impl Iterator<Item = (IpAddr, u16)> {
         let backends = |to: Upstream| (0..to.addresses.len()).map(move |at| (to.addresses[at].into(), to.port));
         self.ports.upstream((protocol, port)).into_iter().flat_map(backends)
     }
 }
 
 impl Rules for Mesh {
-    fn whole(&self) -> Script {
+    fn full_script(&self) -> NftScript {
         const TABLE: &str = "table ip swarmlite_mesh";
         let mut text = format!("{TABLE}\ndelete {TABLE}\n{}", isolation::REMOVAL);
         if !self.is_used {
-            return Script::new(text);
+            return NftScript::new(text);
         }
         let (links, tunnel) = (CONTAINER_LINKS, MESH_LINK);
         let [is_for, is_by] = [FOR_CONTAINER, BY_CONTAINER]
             .map(|bit| format!("ct mark and {:#x} == {:#x}", TO_NODES_MASK | bit, TO_CONTAINERS | bit));
         let through = format!("ct mark and {TO_NODES_MASK:#x} == {TO_NODES:#x}");
-        let by = with_bit(BY_CONTAINER);
+        let by = set_mark_bit(BY_CONTAINER);
         let to_port = "fib daddr type local meta l4proto . th dport vmap @ports";
         let to_bound_port = "fib daddr type local ip daddr . meta l4proto . th dport vmap @bound_ports";
         // Translation precedes the kernel's check that packets for loopback addresses come from this node.
         let from_outside = format!("{to_port}\n  ip daddr != 127.0.0.0/8 {to_bound_port}");
         let from_outside = nat_chains("from_outside", "prerouting", -105, &from_outside);
-        let from_here = format!("ip daddr {RESOLVED} th dport 53 accept\n  {to_port}\n  {to_bound_port}");
+        let from_here = format!("ip daddr {SYSTEMD_RESOLVED} th dport 53 accept\n  {to_port}\n  {to_bound_port}");
         let from_here = nat_chains("from_here", "output", -105, &from_here);
         let sources = format!(
             "oifname \"{links}*\" ip saddr 127.0.0.0/8 masquerade
@@ -288,7 +288,7 @@ impl Rules for Mesh {
  }}
 {from_outside}{from_here} chain answering {{
   type filter hook prerouting priority -95; policy accept;
-  {through} ct direction reply fib daddr type local ip daddr set {AWAY}
+  {through} ct direction reply fib daddr type local ip daddr set {REPLY_PLACEHOLDER}
  }}
  chain to_containers {{
   type filter hook forward priority -150; policy accept;
@@ -305,44 +305,45 @@ impl Rules for Mesh {
  }}
  chain leaving {{
   type filter hook postrouting priority -150; policy accept;
-  oifname \"{tunnel}\" meta mark set {TUNNELLED:#x}
-  oifname \"{tunnel}\" ip daddr {AWAY} ip daddr set ct original ip saddr
+  oifname \"{tunnel}\" meta mark set {TUNNELED:#x}
+  oifname \"{tunnel}\" ip daddr {REPLY_PLACEHOLDER} ip daddr set ct original ip saddr
  }}
 {sources}}}
 "
         );
-        elements(&mut text, "add", "hidden", self.hidden.iter().map(pair));
+        elements(&mut text, "add", "hidden", self.masqueraded.iter().map(format_pair));
         elements(&mut text, "add", "networks", self.networks.iter().map(Ipv4Net::to_string));
-        elements(&mut text, "add", "peers", self.peers.iter().map(mark));
+        elements(&mut text, "add", "peers", self.peers.iter().map(format_peer_mark));
         self.ports.write_changes(&PortTable::default(), &marking(), &mut text);
         text.push_str(&isolation::rules());
-        Script::new(text)
+        NftScript::new(text)
     }
 
-    fn changes_from(&self, made: &Mesh) -> Option<Script> {
-        if self.is_used != made.is_used {
-            return Some(self.whole());
+    fn changes_from(&self, previous: &Mesh) -> Option<NftScript> {
+        if self.is_used != previous.is_used {
+            return Some(self.full_script());
         }
         let mut text = String::new();
-        let gone = made.peers.iter().filter(|(mac, mark)| self.peers.get(*mac) != Some(mark));
-        elements(&mut text, "delete", "peers", gone.map(mark));
-        let new = self.peers.iter().filter(|(mac, mark)| made.peers.get(*mac) != Some(mark));
-        elements(&mut text, "add", "peers", new.map(mark));
-        elements(&mut text, "delete", "hidden", made.hidden.difference(&self.hidden).map(pair));
-        elements(&mut text, "add", "hidden", self.hidden.difference(&made.hidden).map(pair));
-        elements(&mut text, "delete", "networks", made.networks.difference(&self.networks).map(Ipv4Net::to_string));
-        elements(&mut text, "add", "networks", self.networks.difference(&made.networks).map(Ipv4Net::to_string));
-        self.ports.write_changes(&made.ports, &marking(), &mut text);
-        (!text.is_empty()).then(|| Script::new(text))
+        let removed = previous.peers.iter().filter(|(mac, mark)| self.peers.get(*mac) != Some(mark));
+        elements(&mut text, "delete", "peers", removed.map(format_peer_mark));
+        let new = self.peers.iter().filter(|(mac, mark)| previous.peers.get(*mac) != Some(mark));
+        elements(&mut text, "add", "peers", new.map(format_peer_mark));
+        elements(&mut text, "delete", "hidden", previous.masqueraded.difference(&self.masqueraded).map(format_pair));
+        elements(&mut text, "add", "hidden", self.masqueraded.difference(&previous.masqueraded).map(format_pair));
+        elements(&mut text, "delete", "networks", previous.networks.difference(&self.networks).map(Ipv4Net::to_string));
+        elements(&mut text, "add", "networks", self.networks.difference(&previous.networks).map(Ipv4Net::to_string));
+        self.ports.write_changes(&previous.ports, &marking(), &mut text);
+        (!text.is_empty()).then(|| NftScript::new(text))
     }
 
     /// Who has spoken to a port before it was open goes on to speak to nobody, unless he is forgotten. Who has spoken
     /// to one that leads elsewhere now goes on with whoever had it.
-    fn forbids_more_than(&self, made: &Mesh) -> bool {
-        if self.ports.invalidates_udp_flows(&made.ports) {
+    fn forbids_more_than(&self, previous: &Mesh) -> bool {
+        if self.ports.invalidates_udp_flows(&previous.ports) {
             return true;
         }
-        made.containers
+        previous
+            .containers
             .iter()
             .any(|(address, was_ready)| self.containers.get(address).is_none_or(|now| now < was_ready))
     }
@@ -350,16 +351,17 @@ impl Rules for Mesh {
     /// A connection that was sent to a container may go on while there is one. What needs none goes where its port
     /// leads.
     fn allows(&self, before: Option<&Mesh>, flow: &Flow) -> bool {
-        let (SocketAddr::V4(to), SocketAddr::V4(at)) = (flow.to, flow.at) else { return true };
-        let protocol = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|p| number(*p) == flow.protocol);
+        let (SocketAddr::V4(to), SocketAddr::V4(at)) = (flow.destination, flow.backend) else { return true };
+        let protocol =
+            [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|p| protocol_number(*p) == flow.protocol);
         let is_published = protocol.is_some_and(|protocol| self.ports.is_open(protocol, to));
         if at.ip() == to.ip() {
             // The IPv6 relay sends straight to containers.
             let is_relayed = self.containers.contains_key(to.ip());
-            return flow.is_answered || protocol != Some(Protocol::Udp) || !is_published || is_relayed;
+            return flow.has_reply || protocol != Some(Protocol::Udp) || !is_published || is_relayed;
         }
         match (self.containers.contains_key(at.ip()), before) {
-            (true, _) if flow.is_bound() => true,
+            (true, _) if flow.is_established() => true,
             (true, _) => protocol.is_some_and(|protocol| self.ports.forwards(protocol, to, at)),
             (false, Some(before)) => !before.containers.contains_key(at.ip()),
             // A daemon that has just started does not know who was there; but nobody else has the published ports.
@@ -368,20 +370,20 @@ impl Rules for Mesh {
     }
 }
 
-fn pair((client, container): &(Ipv4Addr, Ipv4Addr)) -> String {
+fn format_pair((client, container): &(Ipv4Addr, Ipv4Addr)) -> String {
     format!("{client} . {container}")
 }
 
-fn mark(([a, b, c, d, e, f], mark): (&[u8; 6], &u32)) -> String {
+fn format_peer_mark(([a, b, c, d, e, f], mark): (&[u8; 6], &u32)) -> String {
     format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x} : {mark:#x}")
 }
 
 /// The statements that mark a connection to a published port, and its first packet. Later packets are marked by their connection.
 fn marking() -> String {
-    format!("{} meta mark set {TO_CONTAINERS:#x}", with_bit(FOR_CONTAINER))
+    format!("{} meta mark set {TO_CONTAINERS:#x}", set_mark_bit(FOR_CONTAINER))
 }
 
 /// Marks a connection as one of ours, with a bit more than it has.
-fn with_bit(bit: u32) -> String {
+fn set_mark_bit(bit: u32) -> String {
     format!("ct mark set ct mark and {:#x} or {:#x}", !TO_NODES_MASK, TO_CONTAINERS | bit)
 }

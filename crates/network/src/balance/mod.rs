@@ -3,30 +3,30 @@
 //! No interface has a virtual address. A rule in the namespace of whoever connects puts a container's address in its place, so that
 //! packets need no way through a balancer.
 
-mod flows;
-mod identities;
+mod anti_spoof;
+mod conn_reset;
+mod conntrack;
 mod isolation;
 mod mesh;
 mod namespace;
 mod netlink;
-mod nudge;
 mod ports;
-mod ruleset;
 mod script;
-mod senders;
+mod tunnel_filter;
+mod vip;
 
-pub use flows::Flow;
-pub(crate) use flows::number;
-pub use identities::Identities;
+pub use anti_spoof::AntiSpoofRules;
+pub use conntrack::Flow;
+pub(crate) use conntrack::protocol_number;
 pub(crate) use mesh::peers;
-pub use mesh::{MESH_LINK, MESH_TABLE, Mesh, mesh};
+pub use mesh::{MESH_LINK, MESH_TABLE, Mesh, mesh_rules};
 pub use namespace::{Namespace, NamespaceError};
-pub(crate) use netlink::Changes;
+pub(crate) use netlink::ChangeListener;
 pub use netlink::Family;
 pub(crate) use ports::Upstream;
-pub use ruleset::{DnsRedirect, Ruleset, rules};
-pub use script::Script;
-pub use senders::{Senders, senders};
+pub use script::NftScript;
+pub use tunnel_filter::{TunnelFilter, tunnel_filter};
+pub use vip::{DnsRedirect, VipRules, vip_rules};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,53 +35,53 @@ use std::time::Duration;
 /// Rules that are made in one step, and changed in one.
 pub trait Rules: Clone + Send + 'static {
     /// Puts exactly these in the place of whatever there is.
-    fn whole(&self) -> Script;
+    fn full_script(&self) -> NftScript;
     /// Turns those that were made before into these; `None` when nothing is to be done.
-    fn changes_from(&self, made: &Self) -> Option<Script>;
+    fn changes_from(&self, previous: &Self) -> Option<NftScript>;
     /// Whether there can be connections that were allowed before and are not now.
-    fn forbids_more_than(&self, made: &Self) -> bool;
+    fn forbids_more_than(&self, previous: &Self) -> bool;
     /// Whether a connection may go on. `before` are the rules until now, where they are known.
     fn allows(&self, before: Option<&Self>, flow: &Flow) -> bool;
 }
 
 /// The rules of the machine's own network namespace: for published ports, and for the swarm's tunnels.
-pub type HostRules = (Mesh, Senders);
+pub type HostRules = (Mesh, TunnelFilter);
 
 /// Within this time a container that is there answers to a new connection.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(50);
+const REPLY_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
 /// Keeps the rules of one namespace.
 #[derive(Debug)]
-pub struct Balancer<R> {
+pub struct RuleManager<R> {
     namespace: Namespace,
-    made: Option<Made<R>>,
+    applied: Option<AppliedRules<R>>,
 }
 
 /// What the kernel was given last.
 #[derive(Debug)]
-struct Made<R> {
+struct AppliedRules<R> {
     rules: R,
     /// The change that it came with; `None` when somebody else's came between.
     generation: Option<u32>,
     /// Somebody else had changed rules before that.
-    was_disturbed: bool,
+    was_modified: bool,
 }
 
 /// Rules of two kinds in one namespace, which change together: each would take the other's changes for somebody else's.
 impl<A: Rules, B: Rules> Rules for (A, B) {
-    fn whole(&self) -> Script {
-        self.0.whole().and(self.1.whole())
+    fn full_script(&self) -> NftScript {
+        self.0.full_script().and(self.1.full_script())
     }
 
-    fn changes_from(&self, made: &(A, B)) -> Option<Script> {
-        match (self.0.changes_from(&made.0), self.1.changes_from(&made.1)) {
+    fn changes_from(&self, previous: &(A, B)) -> Option<NftScript> {
+        match (self.0.changes_from(&previous.0), self.1.changes_from(&previous.1)) {
             (Some(one), Some(other)) => Some(one.and(other)),
             (one, other) => one.or(other),
         }
     }
 
-    fn forbids_more_than(&self, made: &(A, B)) -> bool {
-        self.0.forbids_more_than(&made.0) || self.1.forbids_more_than(&made.1)
+    fn forbids_more_than(&self, previous: &(A, B)) -> bool {
+        self.0.forbids_more_than(&previous.0) || self.1.forbids_more_than(&previous.1)
     }
 
     fn allows(&self, before: Option<&(A, B)>, flow: &Flow) -> bool {
@@ -89,77 +89,78 @@ impl<A: Rules, B: Rules> Rules for (A, B) {
     }
 }
 
-// === impl Balancer ===
+// === impl RuleManager ===
 
-impl<R: Rules> Balancer<R> {
+impl<R: Rules> RuleManager<R> {
     /// For a namespace of which nothing is known.
-    pub fn new(namespace: Namespace) -> Balancer<R> {
-        Balancer { namespace, made: None }
+    pub fn new(namespace: Namespace) -> RuleManager<R> {
+        RuleManager { namespace, applied: None }
     }
 
     /// The rules that were made last, if any were.
-    pub fn made(&self) -> Option<&R> {
-        self.made.as_ref().map(|made| &made.rules)
+    pub fn applied(&self) -> Option<&R> {
+        self.applied.as_ref().map(|previous| &previous.rules)
     }
 
     /// Whether somebody else has changed rules in the namespace since ours were made, or just before: a firewall that is loaded again goes
     /// on with it, and what was looked at meanwhile is to be looked at once more.
-    pub async fn is_disturbed(&self) -> bool {
-        let Some(made) = &self.made else { return false };
-        self.namespace.generation().await.is_ok_and(|now| made.was_disturbed || made.generation != Some(now))
+    pub async fn is_modified_externally(&self) -> bool {
+        let Some(previous) = &self.applied else { return false };
+        self.namespace.generation().await.is_ok_and(|now| previous.was_modified || previous.generation != Some(now))
     }
 
     /// Whether somebody else has removed a table that was made.
-    pub async fn has_lost(&self, table: &'static str, is_made: impl Fn(&R) -> bool) -> bool {
-        self.made().is_some_and(is_made)
+    pub async fn is_table_missing(&self, table: &'static str, is_expected: impl Fn(&R) -> bool) -> bool {
+        self.applied().is_some_and(is_expected)
             && self.namespace.has_table(Family::Ip, table).await.is_ok_and(|is_there| !is_there)
     }
 
     /// Makes new connections follow these rules, and ends those to containers that are gone. Says how many that were. Costs next
     /// to nothing when all is as it was, and makes everything anew when somebody else touched the kernel's rules: so it is for
     /// changes, and for a look now and then.
-    pub async fn make(&mut self, rules: R) -> Result<usize, NamespaceError> {
-        let made = self.made.take();
+    pub async fn apply(&mut self, rules: R) -> Result<usize, NamespaceError> {
+        let previous = self.applied.take();
         let before = self.namespace.generation().await?;
-        let script = match &made {
-            Some(made) if made.generation == Some(before) => rules.changes_from(&made.rules),
-            _ => Some(rules.whole()),
+        let script = match &previous {
+            Some(previous) if previous.generation == Some(before) => rules.changes_from(&previous.rules),
+            _ => Some(rules.full_script()),
         };
-        let was_disturbed = made.as_ref().is_some_and(|made| made.generation.is_some_and(|known| known != before));
+        let was_modified =
+            previous.as_ref().is_some_and(|previous| previous.generation.is_some_and(|known| known != before));
         let mut generation = Some(before);
         if let Some(script) = script {
             self.namespace.nft(&script).await?;
             let after = self.namespace.generation().await?;
             generation = (after == before.wrapping_add(1)).then_some(after);
         }
-        let made = made.map(|made| made.rules);
-        let mut ended = 0;
-        if made.as_ref().is_none_or(|made| rules.forbids_more_than(made)) {
-            ended = self.end_forbidden(&rules, made.as_ref()).await?;
+        let previous = previous.map(|previous| previous.rules);
+        let mut deleted = 0;
+        if previous.as_ref().is_none_or(|previous| rules.forbids_more_than(previous)) {
+            deleted = self.delete_forbidden_flows(&rules, previous.as_ref()).await?;
         }
-        self.made = Some(Made { rules, generation, was_disturbed });
-        Ok(ended)
+        self.applied = Some(AppliedRules { rules, generation, was_modified });
+        Ok(deleted)
     }
 
     /// Ends the connections that these rules do not allow, and says how many those were. `before` are the rules until now.
-    async fn end_forbidden(&self, rules: &R, before: Option<&R>) -> Result<usize, NamespaceError> {
+    async fn delete_forbidden_flows(&self, rules: &R, before: Option<&R>) -> Result<usize, NamespaceError> {
         let allows = || {
             let (rules, before) = (rules.clone(), before.cloned());
             move |flow: &Flow| rules.allows(before.as_ref(), flow)
         };
-        let (is_allowed, some_wait) = (allows(), Arc::new(AtomicBool::new(false)));
-        let waiting = Arc::clone(&some_wait);
-        let first = self.namespace.end_flows(move |flow| {
+        let (is_allowed, has_pending) = (allows(), Arc::new(AtomicBool::new(false)));
+        let waiting = Arc::clone(&has_pending);
+        let first = self.namespace.delete_flows(move |flow| {
             // The container that it was sent to may be about to answer, and may finish what was begun.
-            let waits = !is_allowed(flow) && !flow.is_answered && is_allowed(&Flow { is_answered: true, ..*flow });
-            waiting.fetch_or(waits, Ordering::Relaxed);
-            waits || is_allowed(flow)
+            let is_pending = !is_allowed(flow) && !flow.has_reply && is_allowed(&Flow { has_reply: true, ..*flow });
+            waiting.fetch_or(is_pending, Ordering::Relaxed);
+            is_pending || is_allowed(flow)
         });
-        let ended = first.await?;
-        if !some_wait.load(Ordering::Relaxed) {
-            return Ok(ended);
+        let deleted = first.await?;
+        if !has_pending.load(Ordering::Relaxed) {
+            return Ok(deleted);
         }
-        tokio::time::sleep(ANSWERS_WITHIN).await;
-        Ok(ended + self.namespace.end_flows(allows()).await?)
+        tokio::time::sleep(REPLY_GRACE_PERIOD).await;
+        Ok(deleted + self.namespace.delete_flows(allows()).await?)
     }
 }

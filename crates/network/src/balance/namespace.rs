@@ -1,6 +1,6 @@
 //! Work inside a container's network namespace: `nft` with text on its standard input, and the kernel's list of connections.
 
-use super::{Family, Flow, Script, flows, netlink};
+use super::{Family, Flow, NftScript, conntrack, netlink};
 use crate::namespace::{enter, on_thread, open};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// For a program, or a question to the kernel. Ten thousand services take a second on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether packets belong to a connection whatever their place in it.
-const OUT_OF_TURN: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
+const TCP_BE_LIBERAL: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
 
 /// A network namespace, by the path that an engine or `ip netns` gives it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Namespace(PathBuf);
 pub enum NamespaceError {
     /// There is none, yet or any more.
     #[error("there is no network namespace at {0}")]
-    Absent(PathBuf),
+    NotFound(PathBuf),
     /// This process may not enter it.
     #[error("cannot enter the network namespace {path}: {source}")]
     Enter {
@@ -36,21 +36,21 @@ pub enum NamespaceError {
     },
     /// There is no such program.
     #[error("the program `nft` is not on this node: install the package `nftables`, then restart the daemon")]
-    NoNft,
+    NftMissing,
     /// The kernel was built without it, or does not find the module.
     #[error("this node's kernel has no nf_tables, without which services have no virtual addresses: {0}")]
-    NoTables(String),
+    NftablesUnsupported(String),
     /// The rules were not taken; nothing has changed.
     #[error("`nft` refuses the rules for {path}: {reason}")]
-    Refused {
+    RulesRejected {
         /// The namespace's path.
         path: PathBuf,
         /// The first lines of what `nft` says.
         reason: String,
     },
     /// Something took too long.
-    #[error("{0} did not finish within {PATIENCE:?}")]
-    Late(&'static str),
+    #[error("{0} did not finish within {OPERATION_TIMEOUT:?}")]
+    TimedOut(&'static str),
     /// Anything else.
     #[error("cannot {what} in {path}: {source}")]
     Failed {
@@ -79,18 +79,18 @@ impl Namespace {
     /// Whether there can be rules here, without making any.
     pub async fn check(&self) -> Result<(), NamespaceError> {
         self.generation().await?;
-        self.nft(&Script::new(String::new())).await
+        self.nft(&NftScript::new(String::new())).await
     }
 
     /// Runs a script: all of it, or none.
-    pub async fn nft(&self, script: &Script) -> Result<(), NamespaceError> {
+    pub async fn nft(&self, script: &NftScript) -> Result<(), NamespaceError> {
         let start = || {
             let mut nft = Command::new("nft");
             nft.args(["-f", "-"]).env("LC_ALL", "C").kill_on_drop(true);
             nft.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
         };
         let mut nft = self.inside(start).await?.map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => NamespaceError::NoNft,
+            io::ErrorKind::NotFound => NamespaceError::NftMissing,
             _ => self.failed("start `nft`", source),
         })?;
         let stdin = nft.stdin.take();
@@ -100,48 +100,48 @@ impl Namespace {
                 let _ = stdin.write_all(script.as_str().as_bytes()).await;
             }
         };
-        let ended = async { tokio::join!(write, nft.wait_with_output()).1 };
-        let ended = timeout(PATIENCE, ended).await.map_err(|_| NamespaceError::Late("`nft`"))?;
-        let ended = ended.map_err(|source| self.failed("run `nft`", source))?;
-        if ended.status.success() {
+        let result = async { tokio::join!(write, nft.wait_with_output()).1 };
+        let result = timeout(OPERATION_TIMEOUT, result).await.map_err(|_| NamespaceError::TimedOut("`nft`"))?;
+        let result = result.map_err(|source| self.failed("run `nft`", source))?;
+        if result.status.success() {
             return Ok(());
         }
-        let said = String::from_utf8_lossy(&ended.stderr);
-        let reason = said.lines().take(3).collect::<Vec<_>>().join("; ");
+        let stderr = String::from_utf8_lossy(&result.stderr);
+        let reason = stderr.lines().take(3).collect::<Vec<_>>().join("; ");
         if ["Protocol not supported", "Operation not supported"].iter().any(|sign| reason.contains(sign)) {
-            return Err(NamespaceError::NoTables(reason));
+            return Err(NamespaceError::NftablesUnsupported(reason));
         }
-        Err(NamespaceError::Refused { path: self.0.clone(), reason })
+        Err(NamespaceError::RulesRejected { path: self.0.clone(), reason })
     }
 
     /// The number of the last change to the rules here, whoever made it.
     pub(super) async fn generation(&self) -> Result<u32, NamespaceError> {
         let found = self.inside(netlink::generation).await?;
-        found.map_err(|error| NamespaceError::NoTables(error.to_string()))
+        found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
     }
 
     /// Whether there is a table of this name.
     pub async fn has_table(&self, family: Family, name: &'static str) -> Result<bool, NamespaceError> {
         let found = self.inside(move || netlink::has_table(family, name)).await?;
-        found.map_err(|error| NamespaceError::NoTables(error.to_string()))
+        found.map_err(|error| NamespaceError::NftablesUnsupported(error.to_string()))
     }
 
     /// Has packets that come out of turn belong to their connection. Otherwise they keep the address of the container
     /// that sent them instead of the virtual one, the kernel knows no such connection, and ends it at the other side.
     /// Before Linux 6.1 a copy that comes late is enough.
     #[allow(clippy::disallowed_methods)] // the kernel's own file, in the namespace that the thread is in
-    pub(crate) async fn accept_out_of_turn(&self) -> Result<(), NamespaceError> {
-        let written = self.inside(|| std::fs::write(OUT_OF_TURN, "1")).await?;
+    pub(crate) async fn accept_out_of_window(&self) -> Result<(), NamespaceError> {
+        let written = self.inside(|| std::fs::write(TCP_BE_LIBERAL, "1")).await?;
         written.map_err(|source| self.failed("have packets accepted that come out of turn", source))
     }
 
     /// Ends the connections that are not allowed, and says how many.
-    pub(super) async fn end_flows(
+    pub(super) async fn delete_flows(
         &self,
         is_allowed: impl Fn(&Flow) -> bool + Send + 'static,
     ) -> Result<usize, NamespaceError> {
-        let ended = self.inside(move || flows::end_all(|flow| !is_allowed(flow))).await?;
-        ended.map_err(|source| self.failed("end connections to containers that are gone", source))
+        let result = self.inside(move || conntrack::delete_matching(|flow| !is_allowed(flow))).await?;
+        result.map_err(|source| self.failed("end connections to containers that are gone", source))
     }
 
     /// Does something in it.
@@ -152,10 +152,11 @@ impl Namespace {
             enter(&namespace)?;
             Ok(Some(work()))
         });
-        let done =
-            timeout(PATIENCE, on_thread).await.map_err(|_| NamespaceError::Late("work in a network namespace"))?;
+        let done = timeout(OPERATION_TIMEOUT, on_thread)
+            .await
+            .map_err(|_| NamespaceError::TimedOut("work in a network namespace"))?;
         let done = done.map_err(|source| NamespaceError::Enter { path: self.0.clone(), source })?;
-        done.ok_or_else(|| NamespaceError::Absent(self.0.clone()))
+        done.ok_or_else(|| NamespaceError::NotFound(self.0.clone()))
     }
 
     fn failed(&self, what: &'static str, source: io::Error) -> NamespaceError {

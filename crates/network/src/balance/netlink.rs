@@ -11,9 +11,9 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 use tokio::net::UdpSocket;
 
-const HEADER: usize = 16;
+const HEADER_BYTES: usize = 16;
 /// What follows the header of messages about tables and connections: family, version, two unused bytes.
-pub(super) const TABLE_HEADER: usize = 4;
+pub(super) const NFGENMSG_BYTES: usize = 4;
 /// A bit of the kinds of attributes that hold others.
 pub(super) const NESTED: u16 = 0x8000;
 const REQUEST: u16 = 1;
@@ -24,13 +24,13 @@ const DONE: u16 = 3;
 const GET_GENERATION: u16 = 0xa10;
 const GET_TABLE: u16 = 0xa01;
 /// The group that hears of changes to tables, as a bit: it is the seventh.
-const TABLE_CHANGES: u32 = 1 << 6;
+const NFTABLES_GROUP: u32 = 1 << 6;
 /// The group that hears of changes to links' settings for IPv4: it is the 24th.
-const SETTING_CHANGES: u32 = 1 << 23;
+const IPV4_NETCONF_GROUP: u32 = 1 << 23;
 
 /// The number of the last change to nftables in this thread's network namespace, whoever made it.
 pub(super) fn generation() -> io::Result<u32> {
-    Kernel::open(netlink::NETFILTER)?.number(GET_GENERATION)
+    NetlinkSocket::open(netlink::NETFILTER)?.request_u32(GET_GENERATION)
 }
 
 /// Which packets a table of nftables is for.
@@ -45,41 +45,41 @@ pub enum Family {
 /// Whether there is an nftables table of this name in this thread's network namespace.
 pub(super) fn has_table(family: Family, name: &str) -> io::Result<bool> {
     let body = [&[family as u8, 0, 0, 0][..], &attribute(1, &[name.as_bytes(), &[0]].concat())].concat();
-    match Kernel::open(netlink::NETFILTER)?.ask(GET_TABLE, &body) {
+    match NetlinkSocket::open(netlink::NETFILTER)?.request(GET_TABLE, &body) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        asked => asked.map(|()| true),
+        result => result.map(|()| true),
     }
 }
 
 /// Hears of changes, whoever makes them. To the runtime each socket of datagrams is as good as one of UDP.
-pub(crate) struct Changes(UdpSocket);
+pub(crate) struct ChangeListener(UdpSocket);
 
-impl Changes {
+impl ChangeListener {
     /// Of those to nftables in this thread's network namespace, from now on.
-    pub(crate) fn of_tables() -> io::Result<Changes> {
-        Changes::open(Some(netlink::NETFILTER), TABLE_CHANGES)
+    pub(crate) fn nftables() -> io::Result<ChangeListener> {
+        ChangeListener::open(Some(netlink::NETFILTER), NFTABLES_GROUP)
     }
 
     /// Of those to links' settings there. Not all are told.
-    pub(crate) fn of_settings() -> io::Result<Changes> {
+    pub(crate) fn ipv4_settings() -> io::Result<ChangeListener> {
         // Links belong to the part without a number.
-        Changes::open(None, SETTING_CHANGES)
+        ChangeListener::open(None, IPV4_NETCONF_GROUP)
     }
 
-    fn open(part: Option<rustix::net::Protocol>, group: u32) -> io::Result<Changes> {
+    fn open(protocol: Option<rustix::net::Protocol>, group: u32) -> io::Result<ChangeListener> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, part)?;
+        let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
         bind(&socket, &SocketAddrNetlink::new(0, group))?;
-        Ok(Changes(UdpSocket::from_std(socket.into())?))
+        Ok(ChangeListener(UdpSocket::from_std(socket.into())?))
     }
 
     /// Waits for some.
     pub(crate) async fn next(&self) -> io::Result<()> {
         self.0.readable().await?;
         let mut buffer = [0; 4096];
-        let is_over = |read: io::Result<usize>| read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let is_drained = |read: io::Result<usize>| read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         // What they are does not matter, nor that the kernel had no room for all of them.
-        while !is_over(self.0.try_recv(&mut buffer)) {}
+        while !is_drained(self.0.try_recv(&mut buffer)) {}
         Ok(())
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 }
 
 /// The value of the first attribute of a kind.
-pub(super) fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+pub(super) fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
         let found = u16::from_ne_bytes(*attributes.get(2..)?.first_chunk()?);
@@ -106,27 +106,27 @@ pub(super) fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 /// A socket to a part of the kernel.
-pub(super) struct Kernel(OwnedFd);
+pub(super) struct NetlinkSocket(OwnedFd);
 
-// === impl Kernel ===
+// === impl NetlinkSocket ===
 
-impl Kernel {
-    pub(super) fn open(part: rustix::net::Protocol) -> io::Result<Kernel> {
-        let socket = socket(AddressFamily::NETLINK, SocketType::RAW, Some(part))?;
+impl NetlinkSocket {
+    pub(super) fn open(protocol: rustix::net::Protocol) -> io::Result<NetlinkSocket> {
+        let socket = socket(AddressFamily::NETLINK, SocketType::RAW, Some(protocol))?;
         set_socket_timeout(&socket, Timeout::Recv, Some(Duration::from_secs(5)))?;
-        Ok(Kernel(socket))
+        Ok(NetlinkSocket(socket))
     }
 
     /// Asks for something to be done, and waits until it is.
-    pub(super) fn ask(&self, kind: u16, body: &[u8]) -> io::Result<()> {
+    pub(super) fn request(&self, kind: u16, body: &[u8]) -> io::Result<()> {
         self.exchange(kind, REQUEST | ACKNOWLEDGE, body, |_| {})
     }
 
     /// Asks for a number: the first attribute of the answer.
-    pub(super) fn number(&self, kind: u16) -> io::Result<u32> {
+    pub(super) fn request_u32(&self, kind: u16) -> io::Result<u32> {
         let mut found = None;
-        self.exchange(kind, REQUEST | ACKNOWLEDGE, &[0; TABLE_HEADER], |body| {
-            let number = body.get(TABLE_HEADER..).and_then(|attributes| find(attributes, 1)?.first_chunk());
+        self.exchange(kind, REQUEST | ACKNOWLEDGE, &[0; NFGENMSG_BYTES], |body| {
+            let number = body.get(NFGENMSG_BYTES..).and_then(|attributes| find_attribute(attributes, 1)?.first_chunk());
             found = found.or(number.map(|number| u32::from_be_bytes(*number)));
         })?;
         found.ok_or_else(|| io::Error::other("the kernel does not say"))
@@ -138,7 +138,7 @@ impl Kernel {
     }
 
     fn exchange(&self, kind: u16, flags: u16, body: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
-        let length = u32::try_from(HEADER + body.len()).map_err(io::Error::other)?;
+        let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
         let mut request = length.to_ne_bytes().to_vec();
         request.extend([kind.to_ne_bytes(), flags.to_ne_bytes()].as_flattened());
         request.extend([0; 8]);
@@ -148,7 +148,7 @@ impl Kernel {
         loop {
             let (received, _) = recv(&self.0, buffer.as_mut_slice(), RecvFlags::empty())?;
             let mut rest = &buffer[..received];
-            while let Some((kind, body, after)) = message(rest) {
+            while let Some((kind, body, after)) = split_message(rest) {
                 rest = after;
                 match kind {
                     DONE => return Ok(()),
@@ -164,9 +164,9 @@ impl Kernel {
 }
 
 /// The kind and the body of the first message, and what follows it.
-fn message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
+fn split_message(bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
     let length = usize::try_from(u32::from_ne_bytes(*bytes.first_chunk()?)).ok()?;
     let kind = u16::from_ne_bytes(*bytes.get(4..)?.first_chunk()?);
-    let body = bytes.get(HEADER..length)?;
+    let body = bytes.get(HEADER_BYTES..length)?;
     Some((kind, body, bytes.get(length.next_multiple_of(4)..).unwrap_or_default()))
 }

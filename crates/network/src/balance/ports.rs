@@ -1,9 +1,9 @@
 //! A node's published ports, and their chains and set elements in the mesh's nftables table.
 //!
 //! The cost of loading them is linear. The kernel needs quadratic time for anonymous maps, so a rule has one only if it stands for
-//! more than [`PLAIN_RULES_MAX`] ports or backends.
+//! more than [`MAX_PLAIN_RULES`] ports or backends.
 
-use super::script::{elements, one_of};
+use super::script::{elements, write_random_choice};
 use model::{PortConfig, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;
 
 /// A service with at most this many ports and backends gets a chain per port, with a rule per backend.
-const PLAIN_RULES_MAX: usize = 8;
+const MAX_PLAIN_RULES: usize = 8;
 
 /// A protocol and a published port number.
 pub(super) type Port = (Protocol, u16);
@@ -90,7 +90,7 @@ impl PortTable {
         }
         let ports = ports.into_iter().filter_map(|port| Some((port.fixed()?, port)));
         let ports: BTreeMap<Port, &PortConfig> = ports.filter(|(key, _)| !self.ports.contains_key(key)).collect();
-        let shares_chains = ports.len().max(backends.active.len()) > PLAIN_RULES_MAX;
+        let shares_chains = ports.len().max(backends.active.len()) > MAX_PLAIN_RULES;
         let (backends, mut lowest) = (Arc::new(backends), BTreeMap::new());
         for (key, port) in ports {
             let chain = if shares_chains { *lowest.entry(port.protocol).or_insert(key) } else { key };
@@ -132,15 +132,15 @@ impl PortTable {
     }
 
     /// Whether tracked UDP flows may be stale: a port was opened, closed or rebound, or lost a backend.
-    pub(super) fn invalidates_udp_flows(&self, made: &PortTable) -> bool {
+    pub(super) fn invalidates_udp_flows(&self, previous: &PortTable) -> bool {
         let is_udp = |(port, _): &(&Port, &Entry)| port.0 == Protocol::Udp;
-        if !self.ports.iter().filter(is_udp).map(|p| p.0).eq(made.ports.iter().filter(is_udp).map(|p| p.0)) {
+        if !self.ports.iter().filter(is_udp).map(|p| p.0).eq(previous.ports.iter().filter(is_udp).map(|p| p.0)) {
             return true;
         }
         let mut compared = BTreeSet::new();
         self.ports.iter().filter(is_udp).any(|(port, now)| {
-            let before = &made.ports[port];
-            let (old, new) = (made.backends(before), self.backends(now));
+            let before = &previous.ports[port];
+            let (old, new) = (previous.backends(before), self.backends(now));
             (before.target, &before.host_ips) != (now.target, &now.host_ips)
                 || compared.insert((before.chain, now.chain))
                     && !old.active.iter().chain(&old.standby).all(|address| new.has(address))
@@ -148,14 +148,14 @@ impl PortTable {
     }
 
     /// Writes the commands that turn `made` into this table. `marking` holds the statements that precede each translation.
-    pub(super) fn write_changes(&self, made: &PortTable, marking: &str, text: &mut String) {
-        let (before, now) = (made.elements(), self.elements());
+    pub(super) fn write_changes(&self, previous: &PortTable, marking: &str, text: &mut String) {
+        let (before, now) = (previous.elements(), self.elements());
         write_elements(text, "delete", before.difference(&now));
-        for name in made.chains.keys().filter(|name| !self.chains.contains_key(name)).map(chain_name) {
+        for name in previous.chains.keys().filter(|name| !self.chains.contains_key(name)).map(chain_name) {
             let _ = writeln!(text, "flush chain ip swarmlite_mesh {name}\ndelete chain ip swarmlite_mesh {name}");
         }
         for (name, chain) in &self.chains {
-            let verb = match made.chains.get(name) {
+            let verb = match previous.chains.get(name) {
                 None => "add",
                 Some(old) if old.backends.active != chain.backends.active || old.targets != chain.targets => "flush",
                 Some(_) => continue,
@@ -191,9 +191,9 @@ impl Chain {
                 format!(" : {protocol} dport map {{ {} }}", pairs.join(", "))
             }
         };
-        if self.targets.len() > 1 || backends.len() > PLAIN_RULES_MAX {
+        if self.targets.len() > 1 || backends.len() > MAX_PLAIN_RULES {
             let _ = write!(text, "{rule} {marking} dnat to ");
-            one_of(text, backends);
+            write_random_choice(text, backends);
             let _ = writeln!(text, "{target}");
             return;
         }

@@ -5,7 +5,7 @@ use std::fmt::{Display, Write as _};
 
 /// Commands for `nft` that are carried out all or not at all.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Script(String);
+pub struct NftScript(String);
 
 /// Adds elements to a set or a map of the mesh's table, or deletes them.
 pub(super) fn elements(text: &mut String, verb: &str, set: &str, elements: impl IntoIterator<Item = String>) {
@@ -16,7 +16,7 @@ pub(super) fn elements(text: &mut String, verb: &str, set: &str, elements: impl 
 }
 
 /// One of the targets for each new connection, by chance.
-pub(super) fn one_of(text: &mut String, targets: &[impl Display]) {
+pub(super) fn write_random_choice(text: &mut String, targets: &[impl Display]) {
     let _ = write!(text, "numgen random mod {} map {{ ", targets.len());
     for (number, target) in targets.iter().enumerate() {
         let _ = write!(text, "{}{number} : {target}", if number == 0 { "" } else { ", " });
@@ -34,15 +34,15 @@ pub(super) fn nat_chains(name: &str, hook: &str, priority: i32, rules: &str) -> 
     chain(name, priority) + &chain(&format!("{name}_again"), priority + 1)
 }
 
-// === impl Script ===
+// === impl NftScript ===
 
-impl Script {
-    pub(super) fn new(text: String) -> Script {
-        Script(text)
+impl NftScript {
+    pub(super) fn new(text: String) -> NftScript {
+        NftScript(text)
     }
 
     /// Both, all or none.
-    pub(super) fn and(mut self, other: Script) -> Script {
+    pub(super) fn and(mut self, other: NftScript) -> NftScript {
         self.0.push_str(&other.0);
         self
     }

@@ -3,7 +3,7 @@
 //! Docker Engine 28 writes an address from an IPAM plugin as `::ffff:10.0.1.5`, so `hostname -i` returns an IPv6 address. The engine
 //! writes the line after `Join`, and calls `EndpointOperInfo` before it starts the container's process. The repair happens in that call.
 
-use crate::driver::State;
+use crate::driver::DriverState;
 use crate::namespace::on_thread;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Larger files are ignored: a container can write to its own hosts file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 /// The longest time that the engine waits for an edit.
 const EDIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -26,9 +26,9 @@ pub(super) struct HostsFiles(Mutex<BTreeMap<String, Option<(PathBuf, Ipv4Addr)>>
 
 impl HostsFiles {
     /// Repairs the line of an endpoint that has joined, once. `containers` is the engine's directory of containers.
-    pub(super) async fn repair(&self, containers: PathBuf, state: &State, id: &str) {
+    pub(super) async fn repair(&self, containers: PathBuf, state: &DriverState, id: &str) {
         let joined = state.endpoints.get(id).filter(|endpoint| endpoint.sandbox.is_some());
-        let Some(address) = joined.and_then(|endpoint| Some(endpoint.published()?.address)) else { return };
+        let Some(address) = joined.and_then(|endpoint| Some(endpoint.ingress_container()?.address)) else { return };
         if self.0.lock().contains_key(id) {
             return;
         }
@@ -73,8 +73,8 @@ fn edit(path: &Path, prefix: &str, replace: impl Fn(&str) -> String) -> io::Resu
         opened => opened?,
     };
     let mut bytes = Vec::new();
-    let size = (&file).take(FILE_BYTES_MAX).read_to_end(&mut bytes)? as u64;
-    let Some(text) = std::str::from_utf8(&bytes).ok().filter(|_| size < FILE_BYTES_MAX) else { return Ok(false) };
+    let size = (&file).take(MAX_FILE_BYTES).read_to_end(&mut bytes)? as u64;
+    let Some(text) = std::str::from_utf8(&bytes).ok().filter(|_| size < MAX_FILE_BYTES) else { return Ok(false) };
     let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
     let Some(line) = lines.iter_mut().rfind(|line| line.starts_with(prefix)) else { return Ok(false) };
     let replacement = replace(&line[prefix.len()..]);

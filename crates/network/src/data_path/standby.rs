@@ -20,14 +20,14 @@ impl DataPath {
     /// # Errors
     /// The first failure to duplicate a socket. The other containers are still served.
     pub async fn stand_in_for(&self, pid: i32) -> io::Result<()> {
-        let (mut updates, names, tasks) = (self.wanted.clone(), Arc::clone(&self.names), self.tasks.clone());
-        let Some(wanted) = updates.borrow_and_update().clone() else { return Ok(()) };
-        names.tell(Arc::clone(&wanted));
+        let (mut updates, dns, tasks) = (self.desired.clone(), Arc::clone(&self.dns), self.tasks.clone());
+        let Some(desired) = updates.borrow_and_update().clone() else { return Ok(()) };
+        dns.update(Arc::clone(&desired));
         self.tasks.spawn("standby DNS", async move {
             let follow = async {
                 while updates.changed().await.is_ok() {
                     let newest = updates.borrow_and_update().clone();
-                    newest.into_iter().for_each(|wanted| names.tell(wanted));
+                    newest.into_iter().for_each(|desired| dns.update(desired));
                 }
             };
             let _elapsed = tokio::time::timeout(STANDBY_TIME, follow).await;
@@ -41,7 +41,7 @@ impl DataPath {
         let (process, mut outcome) = (ProcessSockets::list(pid).await?, Ok(()));
         for sandbox in sandboxes.into_keys() {
             match process.share_dns(sandbox).await {
-                Ok(Some(opened)) => self.in_containers.serve_shared(sandbox, opened, &wanted, &state),
+                Ok(Some(opened)) => self.container_dns.serve_shared(sandbox, opened, &desired, &state),
                 Ok(None) => {}
                 Err(error) => outcome = outcome.and(Err(error)),
             }

@@ -1,8 +1,8 @@
 //! The way to the other nodes. An address that no link has is a router's, unless a link has had it: then it is lost.
 
 use super::DataPath;
-use crate::Wanted;
-use crate::driver::State;
+use crate::DesiredNetworks;
+use crate::driver::DriverState;
 use crate::fabric::{FabricError, Uplink};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use std::sync::Arc;
 impl DataPath {
     /// Fails where other nodes send to an address that is lost, as while a VPN is down: containers would start cut off, and with links
     /// that are made for another way's longest packet.
-    pub(super) async fn uplink(self: &Arc<Self>, wanted: &Wanted) -> Result<Uplink, FabricError> {
-        let (data_path, another) = (wanted.data_path, wanted.others().next());
-        let uplink = self.fabric.underlay(data_path, another).await?;
+    pub(super) async fn uplink(self: &Arc<Self>, desired: &DesiredNetworks) -> Result<Uplink, FabricError> {
+        let (data_path, peer) = (desired.data_path, desired.peer_addresses().next());
+        let uplink = self.fabric.uplink(data_path, peer).await?;
         let was_own = self.state.borrow().own_address == Some(data_path);
-        if uplink.local != data_path && was_own && another.is_some() {
+        if uplink.local != data_path && was_own && peer.is_some() {
             return Err(FabricError::new(
                 format!("use {data_path} as the data path's address"),
                 "no link of this machine has it any more: bring its link up, or restart the daemon if the machine has got \
@@ -23,22 +23,22 @@ impl DataPath {
         }
         // Nodes that share a machine take turns with the addresses of its loopback link, which it never loses.
         if uplink.local == data_path && !was_own && !data_path.is_loopback() {
-            self.remember_as_own(data_path).await;
+            self.record_own_address(data_path).await;
         }
-        self.take_from(data_path, uplink.local);
+        self.set_local_address(data_path, uplink.local);
         Ok(uplink)
     }
 
-    async fn remember_as_own(self: &Arc<Self>, address: IpAddr) {
-        let _turn = self.memory.lock().await;
-        let state = State { own_address: Some(address), ..State::clone(&self.state.borrow()) };
-        if let Err(error) = self.remember(state, false).await {
+    async fn record_own_address(self: &Arc<Self>, address: IpAddr) {
+        let _guard = self.state_lock.lock().await;
+        let state = DriverState { own_address: Some(address), ..DriverState::clone(&self.state.borrow()) };
+        if let Err(error) = self.persist(state, false).await {
             tracing::warn!(%error, "the data path's address is noted at the next look");
         }
     }
 
     /// Remembers at which address packets from other nodes arrive, and says so where they do not know it.
-    fn take_from(&self, data_path: IpAddr, local: IpAddr) {
+    fn set_local_address(&self, data_path: IpAddr, local: IpAddr) {
         let local = (local != data_path).then_some(local);
         let before = std::mem::replace(&mut *self.local.lock(), local);
         if let Some(local) = local

@@ -1,23 +1,23 @@
 //! What the engine asks of a network driver, and what it is answered.
 //!
 //! The engine asks over HTTP on a unix socket: for addresses, and for networks and the ends of containers on them. The answers
-//! follow from a small [`State`] that is kept on disk, as the engine says each thing once and not again after a restart. No
+//! follow from a small [`DriverState`] that is kept on disk, as the engine says each thing once and not again after a restart. No
 //! answer may wait for the engine's own API: the engine asks while it holds the locks that its API needs.
 
-mod addresses;
-mod answer;
+mod allocator;
 mod pool;
 mod protocol;
+mod response;
 mod server;
 mod state;
 
-pub use addresses::Addresses;
-pub use answer::{Answer, Join, Refusal, answer};
-pub use pool::{NoPool, Pool};
-pub(crate) use protocol::mtu;
-pub use protocol::{AddressWish, HostPort, InvalidRequest, NewEndpoint, Request};
-pub use server::{Answerer, serve};
-pub use state::{Endpoint, KnownNetwork, KnownSubnet, State};
+pub use allocator::AddressAllocator;
+pub use pool::{InvalidPool, Pool};
+pub(crate) use protocol::parse_mtu;
+pub use protocol::{DriverRequest, HostPort, InvalidRequest, NewEndpoint, RequestedAddress};
+pub use response::{DriverError, DriverResponse, Join, handle_request};
+pub use server::{DriverBackend, serve};
+pub use state::{DriverNetwork, DriverState, DriverSubnet, Endpoint};
 
 use model::Network;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const VNI: &str = "swarmlite.vni";
 /// The option that says that published ports are reached through it.
 const INGRESS: &str = "swarmlite.ingress";
 /// The option of a container's end that says that the container has name servers of its own, which the engine asks where ours fails.
-pub const OWN_RESOLVERS: &str = "swarmlite.own-resolvers";
+pub const CUSTOM_DNS_OPTION: &str = "swarmlite.own-resolvers";
 /// Docker's option for the longest packet.
 pub(crate) const MTU: &str = "com.docker.network.driver.mtu";
 

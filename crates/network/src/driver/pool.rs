@@ -17,7 +17,7 @@ pub struct Pool {
 /// Text that is no pool of ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("neither a subnet nor one with a network")]
-pub struct NoPool;
+pub struct InvalidPool;
 
 // === impl Pool ===
 
@@ -37,13 +37,13 @@ impl fmt::Display for Pool {
 }
 
 impl FromStr for Pool {
-    type Err = NoPool;
+    type Err = InvalidPool;
 
-    fn from_str(text: &str) -> Result<Pool, NoPool> {
+    fn from_str(text: &str) -> Result<Pool, InvalidPool> {
         let (subnet, network) = match text.split_once('@') {
-            Some((subnet, network)) => (subnet, Some(network.parse().map_err(|_| NoPool)?)),
+            Some((subnet, network)) => (subnet, Some(network.parse().map_err(|_| InvalidPool)?)),
             None => (text, None),
         };
-        Ok(Pool { subnet: subnet.parse().map_err(|_| NoPool)?, network })
+        Ok(Pool { subnet: subnet.parse().map_err(|_| InvalidPool)?, network })
     }
 }

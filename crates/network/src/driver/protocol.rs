@@ -1,6 +1,6 @@
 //! The engine's requests, typed. Only what the answers depend on is read.
 
-use super::{INGRESS, KnownNetwork, KnownSubnet, MTU, NETWORK, OWN_RESOLVERS, Pool, VNI};
+use super::{CUSTOM_DNS_OPTION, DriverNetwork, DriverSubnet, INGRESS, MTU, NETWORK, Pool, VNI};
 use crate::{Mac, balance};
 use ipnet::IpNet;
 use model::{NetworkSpec, Protocol, Vni};
@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Shorter packets are no longer Ethernet's business; IPv6 wants 1280 and says so itself.
-const MTU_MIN: u32 = 576;
+const MIN_MTU: u32 = 576;
 
 /// What the engine asks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Request {
+pub enum DriverRequest {
     /// What the plugin is.
     Activate,
     /// How far its networks reach.
@@ -27,11 +27,11 @@ pub enum Request {
     /// A subnet for a network.
     RequestPool(Pool),
     /// An address in a subnet.
-    RequestAddress(Pool, AddressWish),
+    RequestAddress(Pool, RequestedAddress),
     /// A subnet or an address is no longer needed. Nobody counts them here.
     Release,
     /// A network is made; its id.
-    CreateNetwork(String, KnownNetwork),
+    CreateNetwork(String, DriverNetwork),
     /// A network is removed.
     DeleteNetwork(String),
     /// A container gets an end on a network.
@@ -52,9 +52,9 @@ pub enum Request {
 
 /// Which address is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AddressWish {
+pub enum RequestedAddress {
     /// This one.
-    This(IpAddr),
+    Specific(IpAddr),
     /// Any for the gateway.
     Gateway,
     /// Any for a container.
@@ -73,7 +73,7 @@ pub struct NewEndpoint {
     /// Its link-layer address, where somebody said one.
     pub mac: Option<Mac>,
     /// The container has name servers of its own.
-    pub has_resolvers: bool,
+    pub has_custom_dns: bool,
 }
 
 /// A port of the machine that leads to a container.
@@ -107,7 +107,7 @@ struct PortBody {
 pub enum InvalidRequest {
     /// The engine takes that for "this driver has no use for it".
     #[error("Swarmlite's network driver has no method `{0}`")]
-    NoMethod(String),
+    UnknownMethod(String),
     /// Not the protocol's JSON.
     #[error("cannot read `{0}`: {1}")]
     Malformed(String, String),
@@ -116,7 +116,7 @@ pub enum InvalidRequest {
         "networks with the driver `swarmlite` are made by the swarm: `swarmlite network create -d overlay` on a manager makes one \
          on every node that needs it"
     )]
-    NotOurs,
+    NotSwarmNetwork,
     /// An option that means nothing.
     #[error("option `{0}` of the network cannot be `{1}`")]
     Option(&'static str, String),
@@ -184,71 +184,72 @@ struct InterfaceBody {
     mac: String,
 }
 
-// === impl Request ===
+// === impl DriverRequest ===
 
-impl Request {
+impl DriverRequest {
     /// Whether it changes what the driver remembers, or the answer follows from that.
-    pub fn is_remembered(&self) -> bool {
-        use Request::{CreateEndpoint, CreateNetwork, DeleteEndpoint, DeleteNetwork, HostPorts, Join, Leave};
+    pub fn uses_state(&self) -> bool {
+        use DriverRequest::{CreateEndpoint, CreateNetwork, DeleteEndpoint, DeleteNetwork, HostPorts, Join, Leave};
         match self {
             CreateNetwork(..) | DeleteNetwork(_) | CreateEndpoint(_) | DeleteEndpoint(_) => true,
             Join(..) | Leave(_) | HostPorts(..) => true,
-            Request::Activate | Request::DriverCapabilities | Request::IpamCapabilities | Request::AddressSpaces => {
-                false
-            }
-            Request::RequestPool(_) | Request::RequestAddress(..) | Request::Release => false,
-            Request::EndpointInfo(_) | Request::Discovered => false,
+            DriverRequest::Activate
+            | DriverRequest::DriverCapabilities
+            | DriverRequest::IpamCapabilities
+            | DriverRequest::AddressSpaces => false,
+            DriverRequest::RequestPool(_) | DriverRequest::RequestAddress(..) | DriverRequest::Release => false,
+            DriverRequest::EndpointInfo(_) | DriverRequest::Discovered => false,
         }
     }
 
     /// Reads a request: the path that it came on, and its body.
-    pub fn parse(path: &str, body: &[u8]) -> Result<Request, InvalidRequest> {
+    pub fn parse(path: &str, body: &[u8]) -> Result<DriverRequest, InvalidRequest> {
         let method = path.trim_start_matches('/');
         let endpoint = || read::<EndpointBody>(method, body);
         Ok(match method {
-            "Plugin.Activate" => Request::Activate,
-            "NetworkDriver.GetCapabilities" => Request::DriverCapabilities,
-            "IpamDriver.GetCapabilities" => Request::IpamCapabilities,
-            "IpamDriver.GetDefaultAddressSpaces" => Request::AddressSpaces,
+            "Plugin.Activate" => DriverRequest::Activate,
+            "NetworkDriver.GetCapabilities" => DriverRequest::DriverCapabilities,
+            "IpamDriver.GetCapabilities" => DriverRequest::IpamCapabilities,
+            "IpamDriver.GetDefaultAddressSpaces" => DriverRequest::AddressSpaces,
             "IpamDriver.RequestPool" => {
-                let asked: PoolBody = read(method, body)?;
-                if asked.pool.is_empty() {
-                    return Err(InvalidRequest::NotOurs);
+                let parsed: PoolBody = read(method, body)?;
+                if parsed.pool.is_empty() {
+                    return Err(InvalidRequest::NotSwarmNetwork);
                 }
-                let subnet: IpNet = value(method, &asked.pool)?;
-                let network = asked.options.iter().flatten().find(|(option, _)| *option == NETWORK);
+                let subnet: IpNet = value(method, &parsed.pool)?;
+                let network = parsed.options.iter().flatten().find(|(option, _)| *option == NETWORK);
                 let network = network.map(|(_, network)| value(method, network)).transpose()?;
-                Request::RequestPool(Pool { subnet: subnet.trunc(), network })
+                DriverRequest::RequestPool(Pool { subnet: subnet.trunc(), network })
             }
             "IpamDriver.RequestAddress" => {
-                let asked: AddressBody = read(method, body)?;
-                let is_gateway = asked.options.iter().flatten().any(|(_, kind)| kind == "com.docker.network.gateway");
-                let wish = match asked.address.as_str() {
-                    "" if is_gateway => AddressWish::Gateway,
-                    "" => AddressWish::Any,
-                    address => AddressWish::This(value(method, address)?),
+                let parsed: AddressBody = read(method, body)?;
+                let is_gateway = parsed.options.iter().flatten().any(|(_, kind)| kind == "com.docker.network.gateway");
+                let address_request = match parsed.address.as_str() {
+                    "" if is_gateway => RequestedAddress::Gateway,
+                    "" => RequestedAddress::Any,
+                    address => RequestedAddress::Specific(value(method, address)?),
                 };
-                Request::RequestAddress(value(method, &asked.pool)?, wish)
+                DriverRequest::RequestAddress(value(method, &parsed.pool)?, address_request)
             }
-            "IpamDriver.ReleasePool" | "IpamDriver.ReleaseAddress" => Request::Release,
+            "IpamDriver.ReleasePool" | "IpamDriver.ReleaseAddress" => DriverRequest::Release,
             "NetworkDriver.CreateNetwork" => {
-                let asked: NetworkBody = read(method, body)?;
-                Request::CreateNetwork(asked.network.clone(), asked.known(method)?)
+                let parsed: NetworkBody = read(method, body)?;
+                DriverRequest::CreateNetwork(parsed.network.clone(), parsed.to_network(method)?)
             }
-            "NetworkDriver.DeleteNetwork" => Request::DeleteNetwork(endpoint()?.network),
-            "NetworkDriver.CreateEndpoint" => Request::CreateEndpoint(endpoint()?.new_endpoint(method)?),
-            "NetworkDriver.DeleteEndpoint" => Request::DeleteEndpoint(endpoint()?.endpoint),
-            "NetworkDriver.EndpointOperInfo" => Request::EndpointInfo(endpoint()?.endpoint),
-            "NetworkDriver.Join" => endpoint().map(|asked| Request::Join(asked.endpoint, asked.sandbox))?,
-            "NetworkDriver.Leave" => Request::Leave(endpoint()?.endpoint),
+            "NetworkDriver.DeleteNetwork" => DriverRequest::DeleteNetwork(endpoint()?.network),
+            "NetworkDriver.CreateEndpoint" => DriverRequest::CreateEndpoint(endpoint()?.new_endpoint(method)?),
+            "NetworkDriver.DeleteEndpoint" => DriverRequest::DeleteEndpoint(endpoint()?.endpoint),
+            "NetworkDriver.EndpointOperInfo" => DriverRequest::EndpointInfo(endpoint()?.endpoint),
+            "NetworkDriver.Join" => endpoint().map(|parsed| DriverRequest::Join(parsed.endpoint, parsed.sandbox))?,
+            "NetworkDriver.Leave" => DriverRequest::Leave(endpoint()?.endpoint),
             "NetworkDriver.ProgramExternalConnectivity" => {
-                let asked = endpoint()?;
-                let ports = asked.host_ports(method)?;
-                Request::HostPorts(asked.endpoint, ports)
+                let parsed = endpoint()?;
+                let ports = parsed.host_ports(method)?;
+                DriverRequest::HostPorts(parsed.endpoint, ports)
             }
-            "NetworkDriver.RevokeExternalConnectivity" => Request::HostPorts(endpoint()?.endpoint, Vec::new()),
-            "NetworkDriver.DiscoverNew" | "NetworkDriver.DiscoverDelete" => Request::Discovered,
-            _ => return Err(InvalidRequest::NoMethod(method.chars().take(64).collect())),
+            "NetworkDriver.RevokeExternalConnectivity" => DriverRequest::HostPorts(endpoint()?.endpoint, Vec::new()),
+            "NetworkDriver.DiscoverNew" | "NetworkDriver.DiscoverDelete" => DriverRequest::Discovered,
+            _ => return Err(InvalidRequest::UnknownMethod(method.chars().take(64).collect())),
         })
     }
 }
@@ -265,20 +266,20 @@ fn value<T: std::str::FromStr<Err: std::fmt::Display>>(method: &str, text: &str)
 // === impl NetworkBody ===
 
 impl NetworkBody {
-    fn known(&self, method: &str) -> Result<KnownNetwork, InvalidRequest> {
+    fn to_network(&self, method: &str) -> Result<DriverNetwork, InvalidRequest> {
         let options = self.options.as_ref();
-        let of_driver =
+        let driver_options =
             options.and_then(|options| options.get("com.docker.network.generic")).and_then(Value::as_object);
-        let option = |name: &str| of_driver.and_then(|options| options.get(name)).and_then(Value::as_str);
-        let id = option(NETWORK).and_then(|id| id.parse().ok()).ok_or(InvalidRequest::NotOurs)?;
-        let vni: u32 = option(VNI).and_then(|vni| vni.parse().ok()).ok_or(InvalidRequest::NotOurs)?;
+        let option = |name: &str| driver_options.and_then(|options| options.get(name)).and_then(Value::as_str);
+        let id = option(NETWORK).and_then(|id| id.parse().ok()).ok_or(InvalidRequest::NotSwarmNetwork)?;
+        let vni: u32 = option(VNI).and_then(|vni| vni.parse().ok()).ok_or(InvalidRequest::NotSwarmNetwork)?;
         if vni == 0 || vni > Vni::LAST.0 {
             return Err(InvalidRequest::Option(VNI, vni.to_string()));
         }
-        let mtu = option(MTU).map(|text| mtu(text).ok_or_else(|| InvalidRequest::Option(MTU, text.into())));
-        let subnets = self.v4.iter().chain(&self.v6).flatten().map(|subnet| subnet.known(method));
+        let mtu = option(MTU).map(|text| parse_mtu(text).ok_or_else(|| InvalidRequest::Option(MTU, text.into())));
+        let subnets = self.v4.iter().chain(&self.v6).flatten().map(|subnet| subnet.to_subnet(method));
         let internal = options.and_then(|options| options.get("com.docker.network.internal"));
-        Ok(KnownNetwork {
+        Ok(DriverNetwork {
             id,
             vni: Vni(vni),
             subnets: subnets.collect::<Result<_, _>>()?,
@@ -291,19 +292,19 @@ impl NetworkBody {
 }
 
 /// The longest packet, as Docker's option says it.
-pub(crate) fn mtu(text: &str) -> Option<u32> {
-    text.parse().ok().filter(|mtu| (MTU_MIN..=u32::from(u16::MAX)).contains(mtu))
+pub(crate) fn parse_mtu(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|mtu| (MIN_MTU..=u32::from(u16::MAX)).contains(mtu))
 }
 
 // === impl SubnetBody ===
 
 impl SubnetBody {
-    fn known(&self, method: &str) -> Result<KnownSubnet, InvalidRequest> {
+    fn to_subnet(&self, method: &str) -> Result<DriverSubnet, InvalidRequest> {
         let gateway = match self.gateway.split('/').next() {
             None | Some("") => None,
             Some(gateway) => Some(value(method, gateway)?),
         };
-        Ok(KnownSubnet { subnet: value(method, &self.pool)?, gateway })
+        Ok(DriverSubnet { subnet: value(method, &self.pool)?, gateway })
     }
 }
 
@@ -311,15 +312,16 @@ impl SubnetBody {
 
 impl EndpointBody {
     fn host_ports(&self, method: &str) -> Result<Vec<HostPort>, InvalidRequest> {
-        let malformed = |why: &dyn std::fmt::Display| InvalidRequest::Malformed(method.into(), why.to_string());
+        let malformed = |reason: &dyn std::fmt::Display| InvalidRequest::Malformed(method.into(), reason.to_string());
         let Some(ports) = self.options.as_ref().and_then(|options| options.get("com.docker.network.portmap")) else {
             return Ok(Vec::new());
         };
         let ports = Option::<Vec<PortBody>>::deserialize(ports).map_err(|error| malformed(&error))?;
         let port = |port: PortBody| {
             let number = port.protocol;
-            let known =
-                [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|p| balance::number(*p) == number);
+            let known = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp]
+                .into_iter()
+                .find(|p| balance::protocol_number(*p) == number);
             let protocol =
                 known.ok_or_else(|| malformed(&format_args!("no ports are published over protocol {number}")))?;
             let host_ip = port.host_ip.filter(|ip| !ip.is_empty()).map(|ip| value(method, &ip)).transpose()?;
@@ -336,7 +338,7 @@ impl EndpointBody {
             id: self.endpoint,
             addresses: addresses.map(|address| value(method, &address)).collect::<Result<_, _>>()?,
             mac: if mac.is_empty() { None } else { Some(value(method, &mac)?) },
-            has_resolvers: self.options.is_some_and(|options| options.contains_key(OWN_RESOLVERS)),
+            has_custom_dns: self.options.is_some_and(|options| options.contains_key(CUSTOM_DNS_OPTION)),
         })
     }
 }

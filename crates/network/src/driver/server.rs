@@ -1,7 +1,7 @@
 //! The engine's way to the driver: HTTP on a unix socket.
 
 use super::protocol::InvalidRequest;
-use super::{Answer, Refusal, Request, State, answer};
+use super::{DriverError, DriverRequest, DriverResponse, DriverState, handle_request};
 use crate::DataPath;
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -19,28 +19,28 @@ use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 
 /// The longest request lists a container's host-mode ports, at about 130 bytes each.
-const BODY_BYTES_MAX: usize = 16 << 20;
+const MAX_BODY_BYTES: usize = 16 << 20;
 /// The engine has a few connections; more than this wait.
-const CONNECTIONS_MAX: usize = 64;
+const MAX_CONNECTIONS: usize = 64;
 /// For a request's head and for its body.
-const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Who answers the engine: a data path, or why there is none. An engine that is refused goes on at once, and one that nobody answers tries
 /// again for half a minute each time.
-pub type Answerer = Result<Arc<DataPath>, String>;
+pub type DriverBackend = Result<Arc<DataPath>, String>;
 
 /// Answers the engine for as long as it is polled. What it has asked is answered when `tasks` stop: it would ask again without saying what.
-pub async fn serve(listener: UnixListener, answerer: Answerer, tasks: Tasks) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+pub async fn serve(listener: UnixListener, backend: DriverBackend, tasks: Tasks) {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let (stream, _) =
-            seams::accepted("a connection of the engine's for the network driver", || listener.accept()).await;
-        let (answerer, group) = (answerer.clone(), tasks.clone());
-        tasks.spawn_to_end("network driver", async move {
+            seams::accept_with_retry("a connection of the engine's for the network driver", || listener.accept()).await;
+        let (backend, group) = (backend.clone(), tasks.clone());
+        tasks.spawn_graceful("network driver", async move {
             let service = service_fn(move |request| {
-                let answerer = answerer.clone();
-                async move { Ok::<_, Infallible>(respond(&answerer, request).await) }
+                let backend = backend.clone();
+                async move { Ok::<_, Infallible>(respond(&backend, request).await) }
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(None);
@@ -56,52 +56,54 @@ pub async fn serve(listener: UnixListener, answerer: Answerer, tasks: Tasks) {
             if let Err(error) = served {
                 tracing::debug!(%error, "a connection of the engine's to the network driver broke");
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-async fn respond(answerer: &Answerer, request: http::Request<Incoming>) -> Response<Full<Bytes>> {
+async fn respond(backend: &DriverBackend, request: http::Request<Incoming>) -> Response<Full<Bytes>> {
     let path = request.uri().path().to_owned();
-    let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
-    let body = match tokio::time::timeout(REQUEST_LIMIT, body).await {
+    let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
+    let body = match tokio::time::timeout(REQUEST_TIMEOUT, body).await {
         Ok(Ok(body)) => body.to_bytes(),
-        Ok(Err(error)) => return said(StatusCode::BAD_REQUEST, &refused(&path, &error)),
-        Err(_) => return said(StatusCode::REQUEST_TIMEOUT, &refused(&path, &"its body did not come")),
+        Ok(Err(error)) => return json_response(StatusCode::BAD_REQUEST, &error_body(&path, &error)),
+        Err(_) => return json_response(StatusCode::REQUEST_TIMEOUT, &error_body(&path, &"its body did not come")),
     };
-    match Request::parse(&path, &body) {
+    match DriverRequest::parse(&path, &body) {
         // The engine does without a method that is not found.
-        Err(error @ InvalidRequest::NoMethod(_)) => said(StatusCode::NOT_FOUND, &refused(&path, &error)),
-        Err(error) => said(StatusCode::OK, &refused(&path, &error)),
+        Err(error @ InvalidRequest::UnknownMethod(_)) => {
+            json_response(StatusCode::NOT_FOUND, &error_body(&path, &error))
+        }
+        Err(error) => json_response(StatusCode::OK, &error_body(&path, &error)),
         Ok(request) => {
-            let answer = match answerer {
-                Ok(data_path) => data_path.ask(request).await,
-                Err(why) => without_data_path(request, why),
+            let result = match backend {
+                Ok(data_path) => data_path.handle(request).await,
+                Err(reason) => without_data_path(request, reason),
             };
-            said(StatusCode::OK, &answer.unwrap_or_else(|error| refused(&path, &error)))
+            json_response(StatusCode::OK, &result.unwrap_or_else(|error| error_body(&path, &error)))
         }
     }
 }
 
 /// What the engine remembers of a driver for as long as it runs is as always.
-fn without_data_path(request: Request, why: &str) -> Answer {
-    use Request::{Activate, AddressSpaces, DriverCapabilities, IpamCapabilities, Release};
+fn without_data_path(request: DriverRequest, reason: &str) -> DriverResponse {
+    use DriverRequest::{Activate, AddressSpaces, DriverCapabilities, IpamCapabilities, Release};
     match request {
         Activate | AddressSpaces | DriverCapabilities | IpamCapabilities | Release => {
-            answer(State::default(), request).1
+            handle_request(DriverState::default(), request).1
         }
-        _ => Err(Refusal::None(why.to_owned())),
+        _ => Err(DriverError::Unavailable(reason.to_owned())),
     }
 }
 
 /// Drivers of networks say errors in one field and those of addresses in another.
-fn refused(path: &str, error: &dyn std::fmt::Display) -> serde_json::Value {
+fn error_body(path: &str, error: &dyn std::fmt::Display) -> serde_json::Value {
     let text = error.to_string();
     tracing::warn!(method = path, error = text, "the engine was refused by the network driver");
     json!({ "Err": text, "Error": text })
 }
 
-fn said(status: StatusCode, body: &serde_json::Value) -> Response<Full<Bytes>> {
+fn json_response(status: StatusCode, body: &serde_json::Value) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.to_string().into()));
     *response.status_mut() = status;
     let kind = http::HeaderValue::from_static("application/vnd.docker.plugins.v1.1+json");

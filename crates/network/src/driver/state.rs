@@ -1,8 +1,8 @@
 //! What the driver remembers.
 
 use super::HostPort;
-use crate::ingress::Container;
-use crate::{Mac, PlugName};
+use crate::ingress::IngressContainer;
+use crate::{Mac, VethName};
 use ipnet::IpNet;
 use model::{NetworkId, PortConfig, PublishMode, Vni};
 use serde::{Deserialize, Serialize};
@@ -11,10 +11,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The engine's networks of our driver and the ends of containers on them, by the engine's own ids.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct State {
+pub struct DriverState {
     /// Its networks.
     #[serde(default)]
-    pub networks: BTreeMap<String, KnownNetwork>,
+    pub networks: BTreeMap<String, DriverNetwork>,
     /// Its endpoints.
     #[serde(default)]
     pub endpoints: BTreeMap<String, Endpoint>,
@@ -25,13 +25,13 @@ pub struct State {
 
 /// A network that the engine has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownNetwork {
+pub struct DriverNetwork {
     /// Which network of the swarm it is.
     pub id: NetworkId,
     /// What tells its packets from those of others.
     pub vni: Vni,
     /// Its subnets.
-    pub subnets: Vec<KnownSubnet>,
+    pub subnets: Vec<DriverSubnet>,
     /// No way leads out of it.
     #[serde(default)]
     pub internal: bool,
@@ -48,7 +48,7 @@ pub struct KnownNetwork {
 
 /// A subnet of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownSubnet {
+pub struct DriverSubnet {
     /// All of its addresses.
     pub subnet: IpNet,
     /// The gateway's address.
@@ -80,54 +80,57 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// The container, as the ingress network needs it; `None` without IPv4.
-    pub(crate) fn published(&self) -> Option<Container> {
+    pub(crate) fn ingress_container(&self) -> Option<IngressContainer> {
         let v4 = |address: &IpNet| if let IpNet::V4(v4) = address { Some(v4.addr()) } else { None };
-        Some(Container { address: self.addresses.iter().find_map(v4)?, mac: self.mac })
+        Some(IngressContainer { address: self.addresses.iter().find_map(v4)?, mac: self.mac })
     }
 
     /// Its host-mode ports. The engine lists a port once for each address that it is bound to.
     fn port_configs(&self) -> Vec<PortConfig> {
         let mut ports = BTreeMap::new();
-        for HostPort { protocol, target, published, host_ip } in self.host_ports.iter().copied() {
+        for HostPort { protocol, target, published: ingress_container, host_ip } in self.host_ports.iter().copied() {
             let new = || PortConfig {
                 name: String::new(),
                 protocol,
                 target_port: target,
-                published_port: published,
+                published_port: ingress_container,
                 mode: PublishMode::Host,
                 host_ips: Vec::new(),
             };
-            ports.entry((protocol, published)).or_insert_with(new).host_ips.extend(host_ip);
+            ports.entry((protocol, ingress_container)).or_insert_with(new).host_ips.extend(host_ip);
         }
         ports.into_values().collect()
     }
 }
 
-// === impl State ===
+// === impl DriverState ===
 
-impl State {
+impl DriverState {
     /// The containers that are plugged into a network of the swarm.
-    pub fn plugged(&self, network: Vni) -> impl Iterator<Item = (PlugName, &Endpoint)> {
+    pub fn attached(&self, network: Vni) -> impl Iterator<Item = (VethName, &Endpoint)> {
         let on = move |endpoint: &Endpoint| self.networks.get(&endpoint.network).is_some_and(|n| n.vni == network);
-        let endpoints = self.endpoints.iter().filter(move |(_, end)| end.sandbox.is_some() && on(end));
-        endpoints.filter_map(|(id, end)| Some((PlugName::of_endpoint(id)?, end)))
+        let endpoints = self
+            .endpoints
+            .iter()
+            .filter(move |(_, endpoint_state)| endpoint_state.sandbox.is_some() && on(endpoint_state));
+        endpoints.filter_map(|(id, endpoint_state)| Some((VethName::from_endpoint_id(id)?, endpoint_state)))
     }
 
     /// The addresses of an end that other containers have on its network, each with the other one's namespace.
-    pub(crate) fn shared(&self, endpoint: &str, sandbox: &str) -> Vec<(NetworkId, IpAddr, String)> {
+    pub(crate) fn address_conflicts(&self, endpoint: &str, sandbox: &str) -> Vec<(NetworkId, IpAddr, String)> {
         let mut found = Vec::new();
-        let Some(end) = self.endpoints.get(endpoint) else { return found };
-        let Some(network) = self.networks.get(&end.network) else { return found };
-        for other in self.endpoints.values().filter(|other| other.network == end.network) {
+        let Some(endpoint_state) = self.endpoints.get(endpoint) else { return found };
+        let Some(network) = self.networks.get(&endpoint_state.network) else { return found };
+        for other in self.endpoints.values().filter(|other| other.network == endpoint_state.network) {
             let Some(at) = other.sandbox.as_deref().filter(|at| *at != sandbox) else { continue };
-            let both = other.addresses.iter().filter(|address| end.addresses.contains(address));
-            found.extend(both.map(|address| (network.id.clone(), address.addr(), at.to_owned())));
+            let common = other.addresses.iter().filter(|address| endpoint_state.addresses.contains(address));
+            found.extend(common.map(|address| (network.id.clone(), address.addr(), at.to_owned())));
         }
         found
     }
 
     /// Where containers are that have name servers of their own.
-    pub(crate) fn with_resolvers(&self) -> BTreeSet<(NetworkId, IpAddr)> {
+    pub(crate) fn custom_dns_clients(&self) -> BTreeSet<(NetworkId, IpAddr)> {
         let mut found = BTreeSet::new();
         for endpoint in self.endpoints.values().filter(|endpoint| endpoint.has_resolvers) {
             if let Some(network) = self.networks.get(&endpoint.network) {
@@ -152,8 +155,11 @@ impl State {
 
     /// Where the machine's own ports lead, which are published on this node alone.
     pub(crate) fn host_ports(&self) -> impl Iterator<Item = (Ipv4Addr, Vec<PortConfig>)> {
-        let publishing = self.endpoints.values().filter(|end| end.sandbox.is_some() && !end.host_ports.is_empty());
-        publishing.filter_map(|endpoint| Some((endpoint.published()?.address, endpoint.port_configs())))
+        let publishing = self
+            .endpoints
+            .values()
+            .filter(|endpoint_state| endpoint_state.sandbox.is_some() && !endpoint_state.host_ports.is_empty());
+        publishing.filter_map(|endpoint| Some((endpoint.ingress_container()?.address, endpoint.port_configs())))
     }
 
     /// Whether any container is plugged in.

@@ -4,14 +4,14 @@ fn ip(text: &str) -> Ipv4Addr {
     text.parse().unwrap()
 }
 
-fn plug(id: &str) -> PlugName {
-    PlugName::of_endpoint(id).unwrap()
+fn veth_name(id: &str) -> VethName {
+    VethName::from_endpoint_id(id).unwrap()
 }
 
 /// A node with a container, another node with one, and the way back to clients there.
-fn whole() -> Ingress {
-    let (there, mark) = (ip("192.0.2.2"), 0x5300_0202);
-    let container = Container { address: ip("10.0.0.5"), mac: Mac([2, 0x42, 10, 0, 0, 5]) };
+fn sample() -> Ingress {
+    let (state, mark) = (ip("192.0.2.2"), 0x5300_0202);
+    let container = IngressContainer { address: ip("10.0.0.5"), mac: Mac([2, 0x42, 10, 0, 0, 5]) };
     Ingress {
         tunnel: Some(IngressTunnel {
             vni: Vni(4096),
@@ -21,59 +21,59 @@ fn whole() -> Ingress {
             mac: Mac([2, 0x53, 192, 0, 2, 1]),
             address: ip("192.0.2.1"),
         }),
-        peers: [(there, Peer { mac: Mac([2, 0x53, 192, 0, 2, 2]), node: there.into() })].into(),
-        routes: [(Route::to(ip("10.0.0.6")), there), (Route::back(mark), there)].into(),
-        policies: [Policy::End, Policy::Others, Policy::Marked(mark)].into(),
-        firewall: Firewall::Open,
-        containers: [(plug("0123456789abcdef"), Some(container))].into(),
+        peers: [(state, IngressPeer { mac: Mac([2, 0x53, 192, 0, 2, 2]), node: state.into() })].into(),
+        routes: [(IngressRoute::to(ip("10.0.0.6")), state), (IngressRoute::return_path(mark), state)].into(),
+        policies: [RoutingPolicy::End, RoutingPolicy::SkipUnmarked, RoutingPolicy::Marked(mark)].into(),
+        firewall: FirewallState::Open,
+        containers: [(veth_name("0123456789abcdef"), Some(container))].into(),
     }
 }
 
-fn done(seen: &Ingress, wanted: &Ingress) -> Ingress {
-    let mut there = seen.clone();
-    changes(wanted, seen).iter().for_each(|change| there.after(change));
-    there
+fn converged(observed: &Ingress, desired: &Ingress) -> Ingress {
+    let mut state = observed.clone();
+    plan_changes(desired, observed).iter().for_each(|change| state.apply(change));
+    state
 }
 
 #[test]
-fn from_nothing_and_to_nothing() {
-    let wanted = whole();
-    assert_eq!(changes(&wanted, &wanted), []);
-    let mut there = done(&Ingress::default(), &wanted);
-    assert_eq!(there.containers, BTreeMap::new(), "the engine asks for those");
-    there.containers = wanted.containers.clone();
-    assert_eq!(there, wanted);
-    assert_eq!(done(&there, &Ingress::default()), Ingress::default());
+fn creates_and_removes_everything() {
+    let desired = sample();
+    assert_eq!(plan_changes(&desired, &desired), []);
+    let mut state = converged(&Ingress::default(), &desired);
+    assert_eq!(state.containers, BTreeMap::new(), "the engine asks for those");
+    state.containers = desired.containers.clone();
+    assert_eq!(state, desired);
+    assert_eq!(converged(&state, &Ingress::default()), Ingress::default());
 }
 
 #[test]
-fn only_what_differs_is_touched() {
-    let (seen, mut wanted) = (whole(), whole());
-    wanted.routes.insert(Route::to(ip("10.0.0.7")), ip("192.0.2.2"));
-    wanted.routes.remove(&Route::to(ip("10.0.0.6")));
-    wanted.containers.clear();
+fn changes_only_what_differs() {
+    let (observed, mut desired) = (sample(), sample());
+    desired.routes.insert(IngressRoute::to(ip("10.0.0.7")), ip("192.0.2.2"));
+    desired.routes.remove(&IngressRoute::to(ip("10.0.0.6")));
+    desired.containers.clear();
     assert_eq!(
-        changes(&wanted, &seen),
+        plan_changes(&desired, &observed),
         [
-            IngressChange::Unplug(plug("0123456789abcdef")),
-            IngressChange::ForgetRoute(Route::to(ip("10.0.0.6"))),
-            IngressChange::Route(Route::to(ip("10.0.0.7")), ip("192.0.2.2")),
+            IngressChange::RemoveVeth(veth_name("0123456789abcdef")),
+            IngressChange::RemoveRoute(IngressRoute::to(ip("10.0.0.6"))),
+            IngressChange::AddRoute(IngressRoute::to(ip("10.0.0.7")), ip("192.0.2.2")),
         ]
     );
 }
 
 #[test]
-fn what_goes_with_the_tunnel_is_made_again() {
-    let (mut seen, wanted) = (whole(), whole());
-    seen.tunnel.as_mut().unwrap().port = 4790;
-    assert_eq!(changes(&wanted, &seen).len(), 1 + 1 + 2);
-    assert_eq!(done(&seen, &wanted), wanted);
+fn new_tunnel_restores_peers_and_routes() {
+    let (mut observed, desired) = (sample(), sample());
+    observed.tunnel.as_mut().unwrap().port = 4790;
+    assert_eq!(plan_changes(&desired, &observed).len(), 1 + 1 + 2);
+    assert_eq!(converged(&observed, &desired), desired);
 }
 
 #[test]
-fn half_of_what_a_container_needs_is_made_whole() {
-    let (mut seen, wanted) = (whole(), whole());
-    seen.containers.insert(plug("0123456789abcdef"), None);
-    assert!(matches!(&changes(&wanted, &seen)[..], [IngressChange::Container(..)]));
-    assert_eq!(done(&seen, &wanted), wanted);
+fn partly_configured_container_is_repaired() {
+    let (mut observed, desired) = (sample(), sample());
+    observed.containers.insert(veth_name("0123456789abcdef"), None);
+    assert!(matches!(&plan_changes(&desired, &observed)[..], [IngressChange::ConfigureContainer(..)]));
+    assert_eq!(converged(&observed, &desired), desired);
 }

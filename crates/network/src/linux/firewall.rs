@@ -8,9 +8,9 @@
 //! there each time, as it forgets that when it is loaded again.
 
 use crate::balance::{Family, Namespace};
-use crate::ingress::{Firewall, OURS_MASK, TO_CONTAINERS};
+use crate::ingress::{FirewallState, SWARMLITE_MARK_MASK, TO_CONTAINERS};
 use crate::namespace::on_thread;
-use crate::step::CONTAINER_LINKS;
+use crate::overlay::CONTAINER_LINKS;
 use std::io;
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -19,17 +19,17 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// For a run of `iptables`, which waits for others' for as long as that.
-const PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The jumps that must precede ours: to the user's rules, and to the engine's isolation rules in older and newer versions. An engine
 /// inserts them at the top, so they stay ahead when it starts later.
 const ENGINE_JUMPS: [&str; 3] =
     ["-A FORWARD -j DOCKER-USER", "-A FORWARD -j DOCKER-ISOLATION-STAGE-1", "-A FORWARD -j DOCKER-FORWARD"];
 /// Our chain, and how it is called.
 const CHAIN: &str = "SWARMLITE";
-const CALL: &str = "-A FORWARD -j SWARMLITE";
+const JUMP: &str = "-A FORWARD -j SWARMLITE";
 
 /// The names of the tables that `iptables-legacy` has made.
-const OLDER_TABLES: &str = "/proc/thread-self/net/ip_tables_names";
+const LEGACY_TABLES: &str = "/proc/thread-self/net/ip_tables_names";
 
 /// firewalld's own table, its program, and the zone for whatever needs no guard of its own.
 const FIREWALLD_TABLE: &str = "firewalld";
@@ -37,30 +37,30 @@ const FIREWALLD: &str = "firewall-cmd";
 const ZONE: &str = "--zone=trusted";
 
 /// Looks at the firewall.
-pub(super) async fn look() -> Firewall {
-    let found = rules().await.ok().flatten().map_or(Firewall::Alone, |rules| judge(&rules));
-    if found == Firewall::Open && is_in_zone().await == Some(false) { Firewall::Half } else { found }
+pub(super) async fn read_state() -> FirewallState {
+    let found = rules().await.ok().flatten().map_or(FirewallState::Untouched, |rules| classify(&rules));
+    if found == FirewallState::Open && is_in_zone().await == Some(false) { FirewallState::Incomplete } else { found }
 }
 
 /// Whether published ports are closed by rules in the kernel's older tables: it tells nobody of changes to those.
 #[allow(clippy::disallowed_methods)] // the kernel's own file
-pub(super) async fn has_closed() -> bool {
-    let names = || std::fs::read_to_string(OLDER_TABLES);
-    let is_older = on_thread(names).await.is_ok_and(|names| names.lines().any(|name| name == "filter"));
-    is_older && rules().await.ok().flatten().is_some_and(|rules| is_closed(&rules))
+pub(super) async fn is_closed_by_legacy_rules() -> bool {
+    let names = || std::fs::read_to_string(LEGACY_TABLES);
+    let is_legacy = on_thread(names).await.is_ok_and(|names| names.lines().any(|name| name == "filter"));
+    is_legacy && rules().await.ok().flatten().is_some_and(|rules| is_closed(&rules))
 }
 
 /// Whether firewalld has our links in the zone; `None` where it is not running.
 async fn is_in_zone() -> Option<bool> {
-    let is_there = Namespace::at(super::HERE).has_table(Family::Inet, FIREWALLD_TABLE).await;
-    is_there.is_ok_and(|is_there| is_there).then_some(())?;
+    let exists = Namespace::at(super::HOST_NAMESPACE).has_table(Family::Inet, FIREWALLD_TABLE).await;
+    exists.is_ok_and(|exists| exists).then_some(())?;
     Some(run(FIREWALLD, &[ZONE, &format!("--query-interface={CONTAINER_LINKS}+")], "").await.is_ok())
 }
 
-async fn set_zone(wanted: Firewall) {
-    let verb = match (wanted, is_in_zone().await) {
-        (Firewall::Open, Some(false)) => "add",
-        (Firewall::Alone, Some(true)) => "remove",
+async fn set_zone(desired: FirewallState) {
+    let verb = match (desired, is_in_zone().await) {
+        (FirewallState::Open, Some(false)) => "add",
+        (FirewallState::Untouched, Some(true)) => "remove",
         _ => return,
     };
     if let Err(error) = run(FIREWALLD, &[ZONE, &format!("--{verb}-interface={CONTAINER_LINKS}+")], "").await {
@@ -69,8 +69,8 @@ async fn set_zone(wanted: Firewall) {
 }
 
 /// Has the firewall let published ports be, or takes that back. One that `iptables` cannot read is somebody's own of nftables.
-pub(super) async fn set(wanted: Firewall) -> io::Result<()> {
-    set_zone(wanted).await;
+pub(super) async fn set(desired: FirewallState) -> io::Result<()> {
+    set_zone(desired).await;
     let rules = match rules().await {
         Ok(Some(rules)) => rules,
         Ok(None) => return Ok(()),
@@ -79,7 +79,7 @@ pub(super) async fn set(wanted: Firewall) -> io::Result<()> {
             return Ok(());
         }
     };
-    if let Some(script) = script(&rules, wanted == Firewall::Open) {
+    if let Some(script) = script(&rules, desired == FirewallState::Open) {
         run("iptables-restore", &["-w", "5", "--noflush"], &script).await?;
     }
     Ok(())
@@ -94,26 +94,26 @@ async fn rules() -> io::Result<Option<String>> {
     }
 }
 
-async fn run(program: &str, words: &[&str], input: &str) -> io::Result<Output> {
+async fn run(program: &str, args: &[&str], input: &str) -> io::Result<Output> {
     let mut command = Command::new(program);
-    command.args(words).env("LC_ALL", "C").kill_on_drop(true);
+    command.args(args).env("LC_ALL", "C").kill_on_drop(true);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         // Whoever closes its input early has a reason, which it says below.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
-    let late = |_| io::Error::other(format!("`{program}` did not finish within {PATIENCE:?}"));
-    let output = timeout(PATIENCE, child.wait_with_output()).await.map_err(late)??;
+    let timed_out = |_| io::Error::other(format!("`{program}` did not finish within {COMMAND_TIMEOUT:?}"));
+    let output = timeout(COMMAND_TIMEOUT, child.wait_with_output()).await.map_err(timed_out)??;
     if output.status.success() {
         return Ok(output);
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("`{program}`: {}", said.lines().next().unwrap_or_default())))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("`{program}`: {}", stderr.lines().next().unwrap_or_default())))
 }
 
 /// The rules of our chain.
-fn own() -> [String; 2] {
-    let is_marked = format!("-m connmark --mark {TO_CONTAINERS:#x}/{OURS_MASK:#x}");
+fn chain_rules() -> [String; 2] {
+    let is_marked = format!("-m connmark --mark {TO_CONTAINERS:#x}/{SWARMLITE_MARK_MASK:#x}");
     ["-i", "-o"].map(|direction| format!("-A {CHAIN} {direction} {CONTAINER_LINKS}+ {is_marked} -j ACCEPT"))
 }
 
@@ -122,35 +122,36 @@ fn engine_rules_end<'a>(rules: impl Iterator<Item = &'a str>) -> usize {
     rules.enumerate().filter(|(_, rule)| ENGINE_JUMPS.contains(rule)).last().map_or(0, |(at, _)| at + 1)
 }
 
-fn judge(rules: &str) -> Firewall {
-    let place = |rule: &str| rules.lines().position(|line| line == rule);
-    let is_whole = rules.lines().filter(|line| line.starts_with("-A SWARMLITE ")).eq(own().iter().map(String::as_str));
-    match place(CALL) {
-        Some(call) if is_whole && engine_rules_end(rules.lines()) <= call => Firewall::Open,
-        None if place(&format!("-N {CHAIN}")).is_none() => Firewall::Alone,
-        _ => Firewall::Half,
+fn classify(rules: &str) -> FirewallState {
+    let position = |rule: &str| rules.lines().position(|line| line == rule);
+    let is_complete =
+        rules.lines().filter(|line| line.starts_with("-A SWARMLITE ")).eq(chain_rules().iter().map(String::as_str));
+    match position(JUMP) {
+        Some(jump) if is_complete && engine_rules_end(rules.lines()) <= jump => FirewallState::Open,
+        None if position(&format!("-N {CHAIN}")).is_none() => FirewallState::Untouched,
+        _ => FirewallState::Incomplete,
     }
 }
 
 fn is_closed(rules: &str) -> bool {
-    judge(rules) != Firewall::Open && script(rules, true).is_some()
+    classify(rules) != FirewallState::Open && script(rules, true).is_some()
 }
 
 /// Commands for `iptables-restore`; `None` when nothing is to be done.
 fn script(rules: &str, is_open: bool) -> Option<String> {
-    let is_there = rules.lines().any(|line| line == format!("-N {CHAIN}"));
+    let exists = rules.lines().any(|line| line == format!("-N {CHAIN}"));
     let is_firewall = rules.lines().any(|line| line == "-P FORWARD DROP" || line.starts_with("-A FORWARD "));
     // One that forwards everything needs nothing of ours.
-    let is_due = is_there || (is_open && is_firewall);
-    if !is_due {
+    let is_needed = exists || (is_open && is_firewall);
+    if !is_needed {
         return None;
     }
     let mut lines = vec!["*filter".to_owned(), format!(":{CHAIN} - [0:0]")];
-    let calls = rules.lines().filter(|line| *line == CALL);
-    lines.extend(calls.map(|call| call.replacen("-A", "-D", 1)));
+    let jumps = rules.lines().filter(|line| *line == JUMP);
+    lines.extend(jumps.map(|jump| jump.replacen("-A", "-D", 1)));
     if is_open {
-        lines.extend(own());
-        let rest = rules.lines().filter(|line| line.starts_with("-A FORWARD ") && *line != CALL);
+        lines.extend(chain_rules());
+        let rest = rules.lines().filter(|line| line.starts_with("-A FORWARD ") && *line != JUMP);
         lines.push(format!("-I FORWARD {} -j {CHAIN}", engine_rules_end(rest) + 1));
     } else {
         lines.push(format!("-X {CHAIN}"));
@@ -184,23 +185,26 @@ mod tests {
 
     /// The rules with our chain, and the jump to it after the rule `after`.
     fn with_chain(rules: &str, after: &str, chain: &str) -> String {
-        format!("{}-N SWARMLITE\n{chain}", rules.replace(after, &format!("{after}\n{CALL}")))
+        format!("{}-N SWARMLITE\n{chain}", rules.replace(after, &format!("{after}\n{JUMP}")))
     }
 
     #[test]
-    fn published_ports_are_open_behind_the_users_own_rules() {
-        assert_eq!(judge(ENGINE), Firewall::Alone);
+    fn jump_follows_user_and_isolation_rules() {
+        assert_eq!(classify(ENGINE), FirewallState::Untouched);
         let script = script(ENGINE, true).unwrap();
         assert_eq!(script, format!("*filter\n:SWARMLITE - [0:0]\n{OWN}-I FORWARD 3 -j SWARMLITE\nCOMMIT\n"));
         let open = with_chain(ENGINE, ISOLATION, OWN);
-        assert_eq!(judge(&open), Firewall::Open);
-        assert!(is_closed(ENGINE) && !is_closed(&open) && is_closed(&open.replace(CALL, "")));
+        assert_eq!(classify(&open), FirewallState::Open);
+        assert!(is_closed(ENGINE) && !is_closed(&open) && is_closed(&open.replace(JUMP, "")));
         // An engine that was started again puts its users' rules first, and others may write before ours.
-        assert_eq!(judge(&open.replace(USERS, &format!("{USERS}\n-A FORWARD -i tun0 -j DROP"))), Firewall::Open);
+        assert_eq!(
+            classify(&open.replace(USERS, &format!("{USERS}\n-A FORWARD -i tun0 -j DROP"))),
+            FirewallState::Open
+        );
         let swapped = with_chain(ENGINE, "-N DOCKER-USER", OWN);
-        assert_eq!(judge(&swapped), Firewall::Half);
+        assert_eq!(classify(&swapped), FirewallState::Incomplete);
         assert!(self::script(&swapped, true).unwrap().contains("-D FORWARD -j SWARMLITE\n-A"), "it is moved");
-        assert_eq!(judge(&open.replace(" -o slwm+", " -o slwm0")), Firewall::Half);
+        assert_eq!(classify(&open.replace(" -o slwm+", " -o slwm0")), FirewallState::Incomplete);
     }
 
     // Promise: network-isolation
@@ -209,9 +213,13 @@ mod tests {
         let released = "-A SWARMLITE -i slwm+ -j ACCEPT\n-A SWARMLITE -o slwm+ -j ACCEPT\n";
         let engine_28 = "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-FORWARD\n";
         for engine in [ENGINE, engine_28] {
-            assert_eq!(judge(&with_chain(engine, USERS, OWN)), Firewall::Half, "the jump precedes the isolation rules");
+            assert_eq!(
+                classify(&with_chain(engine, USERS, OWN)),
+                FirewallState::Incomplete,
+                "the jump precedes the isolation rules"
+            );
             let before = with_chain(engine, USERS, released);
-            assert_eq!(judge(&before), Firewall::Half);
+            assert_eq!(classify(&before), FirewallState::Incomplete);
             assert_eq!(
                 script(&before, true).unwrap(),
                 format!(
@@ -222,16 +230,16 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_forwards_everything_is_left_alone() {
+    fn host_without_forward_rules_is_unchanged() {
         let forwards = "-P INPUT DROP\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n";
         assert!(script(forwards, true).is_none() && !is_closed(forwards));
         assert_eq!(script("-P FORWARD DROP\n", true).unwrap().lines().rev().nth(1), Some("-I FORWARD 1 -j SWARMLITE"));
     }
 
     #[test]
-    fn all_of_it_goes_again() {
+    fn closing_removes_chain_and_jump() {
         assert_eq!(script(ENGINE, false), None);
-        let there = format!("{ENGINE}-N SWARMLITE\n{CALL}\n");
+        let there = format!("{ENGINE}-N SWARMLITE\n{JUMP}\n");
         assert_eq!(
             script(&there, false).unwrap(),
             "*filter\n:SWARMLITE - [0:0]\n-D FORWARD -j SWARMLITE\n-X SWARMLITE\nCOMMIT\n"

@@ -1,14 +1,15 @@
 //! The ingress network in the machine's own network namespace.
 
-use super::change::{add_tunnel, address_message, behind_node, neighbour};
+use super::apply::{add_tunnel, address_message, neighbor_entry, vxlan_fdb_entry};
 use super::netlink::{Link, Netlink, entry_address, entry_mac};
-use super::{firewall, settings};
+use super::{firewall, sysctl};
 use crate::balance::MESH_LINK;
 use crate::fabric::FabricError;
 use crate::ingress::{
-    Container, GATEWAY, Ingress, IngressChange, IngressTunnel, OURS_MASK, Peer, Policy, Route, TO_CONTAINERS,
+    GATEWAY, Ingress, IngressChange, IngressContainer, IngressPeer, IngressRoute, IngressTunnel, RoutingPolicy,
+    SWARMLITE_MARK_MASK, TO_CONTAINERS,
 };
-use crate::{Mac, PlugName};
+use crate::{Mac, VethName};
 use ipnet::{IpNet, Ipv4Net};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourMessage, NeighbourState};
@@ -20,139 +21,142 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// Where our rules about tables of routes stand: behind the one for the machine's own addresses, and before everybody else's.
-const FROM_GATEWAY: u32 = 889;
-const OTHERS: u32 = 890;
-const MARKED: u32 = 891;
-const LOST: u32 = 898;
-const END: u32 = 899;
+const GATEWAY_PRIORITY: u32 = 889;
+const SKIP_PRIORITY: u32 = 890;
+const MARKED_PRIORITY: u32 = 891;
+const UNREACHABLE_PRIORITY: u32 = 898;
+const END_PRIORITY: u32 = 899;
 /// Behind the machine's own rules.
-const LAST: u32 = 32_768;
+const FALLBACK_PRIORITY: u32 = 32_768;
 
 /// A route, as far as it matters here.
-struct Way {
-    route: Route,
+struct KernelRoute {
+    route: IngressRoute,
     link: u32,
-    through: Option<Ipv4Addr>,
+    via: Option<Ipv4Addr>,
 }
 
 /// What the kernel says, all links together.
-struct Seen {
+struct KernelDump {
     addresses: Vec<(u32, IpNet)>,
-    neighbours: Vec<NeighbourMessage>,
-    ways: Vec<Way>,
+    neighbors: Vec<NeighbourMessage>,
+    routes: Vec<KernelRoute>,
 }
 
 /// What the kernel has of the ingress network.
-pub(super) async fn look(here: &Netlink) -> io::Result<Ingress> {
-    let links = here.links().await?;
+pub(super) async fn read_state(host: &Netlink) -> io::Result<Ingress> {
+    let links = host.links().await?;
     let tunnel = links.iter().find(|link| link.name == MESH_LINK);
-    let plugs: Vec<_> = links.iter().filter_map(|link| Some((PlugName::of_host_link(&link.name)?, link))).collect();
-    let policies = here.policies().await?.iter().filter_map(Policy::parse).collect();
-    let mut found = Ingress { policies, firewall: firewall::look().await, ..Ingress::default() };
-    if tunnel.is_none() && plugs.is_empty() {
+    let veths: Vec<_> = links.iter().filter_map(|link| Some((VethName::from_host_end(&link.name)?, link))).collect();
+    let policies = host.policies().await?.iter().filter_map(RoutingPolicy::parse).collect();
+    let mut found = Ingress { policies, firewall: firewall::read_state().await, ..Ingress::default() };
+    if tunnel.is_none() && veths.is_empty() {
         return Ok(found);
     }
-    let seen = Seen {
-        addresses: here.addresses().await?,
-        neighbours: here.neighbours(AddressFamily::Inet).await?,
-        ways: here.routes().await?.iter().filter_map(Way::parse).collect(),
+    let observed = KernelDump {
+        addresses: host.addresses().await?,
+        neighbors: host.neighbors(AddressFamily::Inet).await?,
+        routes: host.routes().await?.iter().filter_map(KernelRoute::parse).collect(),
     };
-    for (name, link) in plugs {
-        found.containers.insert(name, seen.container(link));
+    for (name, link) in veths {
+        found.containers.insert(name, observed.container(link));
     }
     let Some(link) = tunnel else { return Ok(found) };
-    found.tunnel = seen.tunnel(link);
-    let of_tunnel = here.behind(link.index, AddressFamily::Bridge).await?;
-    let of_tunnel = of_tunnel.iter().filter(|entry| entry.header.flags.contains(NeighbourFlags::Own));
-    let nodes: BTreeMap<Mac, IpAddr> =
-        of_tunnel.filter_map(|entry| entry_mac(entry).zip(entry_address(entry))).collect();
-    let peers = seen.behind(link).filter_map(|(at, mac)| Some((at, Peer { mac, node: *nodes.get(&mac)? })));
+    found.tunnel = observed.tunnel(link);
+    let fdb = host.neighbors_of(link.index, AddressFamily::Bridge).await?;
+    let fdb = fdb.iter().filter(|entry| entry.header.flags.contains(NeighbourFlags::Own));
+    let nodes: BTreeMap<Mac, IpAddr> = fdb.filter_map(|entry| entry_mac(entry).zip(entry_address(entry))).collect();
+    let peers = observed
+        .static_neighbors(link)
+        .filter_map(|(at, mac)| Some((at, IngressPeer { mac, node: *nodes.get(&mac)? })));
     found.peers = peers.collect();
-    let ways = seen.ways.iter().filter(|way| way.link == link.index);
-    found.routes = ways.filter_map(|way| Some((way.route, way.through?))).collect();
+    let routes = observed.routes.iter().filter(|route| route.link == link.index);
+    found.routes = routes.filter_map(|route| Some((route.route, route.via?))).collect();
     Ok(found)
 }
 
 /// Makes changes, one after the other. One that fails does not keep the rest from being made, as few need each other; the first
 /// failure is what is said of them.
-pub(super) async fn apply(here: &Netlink, changes: &[IngressChange]) -> Result<(), FabricError> {
+pub(super) async fn apply(host: &Netlink, changes: &[IngressChange]) -> Result<(), FabricError> {
     let mut outcome = Ok(());
     // The tunnel's index, once it has been looked up.
     let mut tunnel = None;
     for change in changes {
-        if matches!(change, IngressChange::RemoveTunnel | IngressChange::Tunnel(_)) {
+        if matches!(change, IngressChange::RemoveTunnel | IngressChange::CreateTunnel(_)) {
             tunnel = None;
         }
-        let made = self::change(here, &mut tunnel, change).await;
-        outcome = outcome.and(made.map_err(|error| FabricError::new(describe(change), error)));
+        let result = self::change(host, &mut tunnel, change).await;
+        outcome = outcome.and(result.map_err(|error| FabricError::new(describe(change), error)));
     }
     outcome
 }
 
 fn describe(change: &IngressChange) -> String {
     match change {
-        IngressChange::Unplug(_) => "unplug a container from the ingress network".into(),
+        IngressChange::RemoveVeth(_) => "unplug a container from the ingress network".into(),
         IngressChange::RemoveTunnel => "remove the ingress network's tunnel".into(),
-        IngressChange::Tunnel(tunnel) => format!("make the ingress network's tunnel on UDP port {}", tunnel.port),
-        IngressChange::ForgetPeer(_, peer) => format!("forget the node {} on the ingress network", peer.node),
-        IngressChange::Peer(_, peer) => format!("add the node {} to the ingress network", peer.node),
-        IngressChange::ForgetRoute(route) => format!("forget the way to {} on the ingress network", route.to),
-        IngressChange::Route(route, through) => {
+        IngressChange::CreateTunnel(tunnel) => format!("make the ingress network's tunnel on UDP port {}", tunnel.port),
+        IngressChange::RemovePeer(_, peer) => format!("forget the node {} on the ingress network", peer.node),
+        IngressChange::AddPeer(_, peer) => format!("add the node {} to the ingress network", peer.node),
+        IngressChange::RemoveRoute(route) => format!("forget the way to {} on the ingress network", route.to),
+        IngressChange::AddRoute(route, through) => {
             format!("add the way to {} through {through} to the ingress network", route.to)
         }
-        IngressChange::ForgetPolicy(_) | IngressChange::Policy(_) => {
+        IngressChange::RemovePolicy(_) | IngressChange::AddPolicy(_) => {
             "change who follows the ingress network's routes".into()
         }
-        IngressChange::Firewall(_) => "have the machine's firewall let published ports be".into(),
-        IngressChange::Plug(_, container) => format!("plug {} into the ingress network", container.address),
-        IngressChange::Container(_, container) => {
+        IngressChange::SetFirewall(_) => "have the machine's firewall let published ports be".into(),
+        IngressChange::AddVeth(_, container) => format!("plug {} into the ingress network", container.address),
+        IngressChange::ConfigureContainer(_, container) => {
             format!("make the way to {} on the ingress network", container.address)
         }
     }
 }
 
-async fn change(here: &Netlink, tunnel: &mut Option<u32>, change: &IngressChange) -> io::Result<()> {
+async fn change(host: &Netlink, tunnel: &mut Option<u32>, change: &IngressChange) -> io::Result<()> {
     match change {
-        IngressChange::Unplug(name) => here.remove_link(&name.host_end()).await,
-        IngressChange::ForgetPolicy(policy) => here.remove_policy(policy.message()).await,
-        IngressChange::Policy(policy) => {
+        IngressChange::RemoveVeth(name) => host.remove_link(&name.host_end()).await,
+        IngressChange::RemovePolicy(policy) => host.remove_policy(policy.message()).await,
+        IngressChange::AddPolicy(policy) => {
             let mut message = policy.message();
             // systemd-networkd removes all rules but its own and the kernel's, as when it starts or a link goes down.
             message.attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
-            here.put_policy(message).await
+            host.put_policy(message).await
         }
-        IngressChange::RemoveTunnel => here.remove_link(MESH_LINK).await,
-        IngressChange::Tunnel(wanted) => make_tunnel(here, wanted).await,
-        IngressChange::ForgetPeer(address, peer) => {
-            let link = index(here, tunnel).await?;
-            here.remove_behind(neighbour(link, (*address).into(), None)).await?;
-            here.remove_behind(behind_node(link, peer.mac, None)).await
+        IngressChange::RemoveTunnel => host.remove_link(MESH_LINK).await,
+        IngressChange::CreateTunnel(desired) => create_tunnel(host, desired).await,
+        IngressChange::RemovePeer(address, peer) => {
+            let link = tunnel_index(host, tunnel).await?;
+            host.remove_neighbor(neighbor_entry(link, (*address).into(), None)).await?;
+            host.remove_neighbor(vxlan_fdb_entry(link, peer.mac, None)).await
         }
-        IngressChange::Peer(address, peer) => {
-            let link = index(here, tunnel).await?;
-            here.put_behind(behind_node(link, peer.mac, Some(peer.node))).await?;
-            here.put_behind(neighbour(link, (*address).into(), Some(peer.mac))).await
+        IngressChange::AddPeer(address, peer) => {
+            let link = tunnel_index(host, tunnel).await?;
+            host.put_neighbor(vxlan_fdb_entry(link, peer.mac, Some(peer.node))).await?;
+            host.put_neighbor(neighbor_entry(link, (*address).into(), Some(peer.mac))).await
         }
-        IngressChange::ForgetRoute(route) => here.remove_route(route.through(index(here, tunnel).await?, None)).await,
-        IngressChange::Route(route, through) => {
-            here.put_route(route.through(index(here, tunnel).await?, Some(*through))).await
+        IngressChange::RemoveRoute(route) => {
+            host.remove_route(route.to_message(tunnel_index(host, tunnel).await?, None)).await
         }
-        IngressChange::Firewall(wanted) => firewall::set(*wanted).await,
-        IngressChange::Plug(name, container) => plug(here, name, container).await,
-        IngressChange::Container(name, container) => lead_to(here, name, container).await,
+        IngressChange::AddRoute(route, through) => {
+            host.put_route(route.to_message(tunnel_index(host, tunnel).await?, Some(*through))).await
+        }
+        IngressChange::SetFirewall(desired) => firewall::set(*desired).await,
+        IngressChange::AddVeth(name, container) => add_veth(host, name, container).await,
+        IngressChange::ConfigureContainer(name, container) => configure_container(host, name, container).await,
     }
 }
 
-async fn index(here: &Netlink, known: &mut Option<u32>) -> io::Result<u32> {
+async fn tunnel_index(host: &Netlink, known: &mut Option<u32>) -> io::Result<u32> {
     if let Some(index) = known {
         return Ok(*index);
     }
-    let link = here.link(MESH_LINK).await?.ok_or_else(|| io::Error::other(format!("the link {MESH_LINK} is gone")))?;
+    let link = host.link(MESH_LINK).await?.ok_or_else(|| io::Error::other(format!("the link {MESH_LINK} is gone")))?;
     Ok(*known.insert(link.index))
 }
 
-async fn make_tunnel(here: &Netlink, tunnel: &IngressTunnel) -> io::Result<()> {
-    here.remove_link(MESH_LINK).await?;
+async fn create_tunnel(host: &Netlink, tunnel: &IngressTunnel) -> io::Result<()> {
+    host.remove_link(MESH_LINK).await?;
     let message = || {
         let message = LinkVxlan::new(MESH_LINK, tunnel.vni.0).port(tunnel.port).learning(false).udp_csum(true);
         let message = match tunnel.local {
@@ -161,39 +165,39 @@ async fn make_tunnel(here: &Netlink, tunnel: &IngressTunnel) -> io::Result<()> {
         };
         message.mtu(tunnel.mtu).address(tunnel.mac.0.to_vec()).build()
     };
-    add_tunnel(here, message).await?;
-    settings::set(MESH_LINK).await?;
-    let link = index(here, &mut None).await?;
-    here.add_address(address_message(link, IpNet::from(IpAddr::from(tunnel.address)))).await?;
-    here.set_link(LinkUnspec::new_with_index(link).up().build()).await
+    add_tunnel(host, message).await?;
+    sysctl::set(MESH_LINK).await?;
+    let link = tunnel_index(host, &mut None).await?;
+    host.add_address(address_message(link, IpNet::from(IpAddr::from(tunnel.address)))).await?;
+    host.set_link(LinkUnspec::new_with_index(link).up().build()).await
 }
 
 /// The container's end waits in this namespace until the engine takes it.
-async fn plug(here: &Netlink, name: &PlugName, container: &Container) -> io::Result<()> {
+async fn add_veth(host: &Netlink, name: &VethName, container: &IngressContainer) -> io::Result<()> {
     let (outer, inner) = (name.host_end(), name.container_end());
-    here.remove_link(&outer).await?;
+    host.remove_link(&outer).await?;
     let mut pair = LinkVeth::new(&inner, &outer).address(container.mac.0.to_vec());
     // The other end takes what this one can send.
-    if let Some(tunnel) = here.link(MESH_LINK).await? {
+    if let Some(tunnel) = host.link(MESH_LINK).await? {
         pair = pair.mtu(tunnel.mtu);
     }
-    here.add_link(pair.build()).await?;
-    lead_to(here, name, container).await
+    host.add_link(pair.build()).await?;
+    configure_container(host, name, container).await
 }
 
-async fn lead_to(here: &Netlink, name: &PlugName, container: &Container) -> io::Result<()> {
+async fn configure_container(host: &Netlink, name: &VethName, container: &IngressContainer) -> io::Result<()> {
     let name = name.host_end();
-    settings::set(&name).await?;
-    let link = here.link(&name).await?.ok_or_else(|| io::Error::other(format!("the link {name} is gone")))?.index;
-    here.set_link(LinkUnspec::new_with_index(link).up().build()).await?;
-    here.add_address(address_message(link, IpNet::from(IpAddr::from(GATEWAY)))).await?;
-    here.put_behind(neighbour(link, container.address.into(), Some(container.mac))).await?;
-    here.put_route(Route::to(container.address).through(link, None)).await
+    sysctl::set(&name).await?;
+    let link = host.link(&name).await?.ok_or_else(|| io::Error::other(format!("the link {name} is gone")))?.index;
+    host.set_link(LinkUnspec::new_with_index(link).up().build()).await?;
+    host.add_address(address_message(link, IpNet::from(IpAddr::from(GATEWAY)))).await?;
+    host.put_neighbor(neighbor_entry(link, container.address.into(), Some(container.mac))).await?;
+    host.put_route(IngressRoute::to(container.address).to_message(link, None)).await
 }
 
-// === impl Seen ===
+// === impl KernelDump ===
 
-impl Seen {
+impl KernelDump {
     fn address(&self, link: &Link) -> Option<Ipv4Addr> {
         self.addresses.iter().find_map(|(of, address)| match address {
             IpNet::V4(v4) if *of == link.index => Some(v4.addr()),
@@ -202,9 +206,9 @@ impl Seen {
     }
 
     /// Who was written down to be behind a link.
-    fn behind(&self, link: &Link) -> impl Iterator<Item = (Ipv4Addr, Mac)> {
+    fn static_neighbors(&self, link: &Link) -> impl Iterator<Item = (Ipv4Addr, Mac)> {
         let is_ours = |entry: &&NeighbourMessage| entry.header.state == NeighbourState::Permanent;
-        let of_link = self.neighbours.iter().filter(|entry| entry.header.ifindex == link.index).filter(is_ours);
+        let of_link = self.neighbors.iter().filter(|entry| entry.header.ifindex == link.index).filter(is_ours);
         of_link.filter_map(|entry| match entry_address(entry)? {
             IpAddr::V4(address) => Some((address, entry_mac(entry)?)),
             IpAddr::V6(_) => None,
@@ -212,11 +216,11 @@ impl Seen {
     }
 
     /// The container behind a link, with all that belongs to it.
-    fn container(&self, link: &Link) -> Option<Container> {
-        let (address, mac) = self.behind(link).next()?;
-        let is_way = |way: &Way| way.link == link.index && way.route == Route::to(address);
-        let is_whole = link.is_up && self.address(link) == Some(GATEWAY) && self.ways.iter().any(is_way);
-        is_whole.then_some(Container { address, mac })
+    fn container(&self, link: &Link) -> Option<IngressContainer> {
+        let (address, mac) = self.static_neighbors(link).next()?;
+        let is_route = |entry: &KernelRoute| entry.link == link.index && entry.route == IngressRoute::to(address);
+        let is_complete = link.is_up && self.address(link) == Some(GATEWAY) && self.routes.iter().any(is_route);
+        is_complete.then_some(IngressContainer { address, mac })
     }
 
     fn tunnel(&self, link: &Link) -> Option<IngressTunnel> {
@@ -225,28 +229,28 @@ impl Seen {
     }
 }
 
-// === impl Way, Route ===
+// === impl KernelRoute, AddRoute ===
 
-impl Way {
-    fn parse(message: &RouteMessage) -> Option<Way> {
+impl KernelRoute {
+    fn parse(message: &RouteMessage) -> Option<KernelRoute> {
         let (mut to, mut table) = (Ipv4Addr::UNSPECIFIED, u32::from(message.header.table));
-        let (mut link, mut through) = (None, None);
+        let (mut link, mut via) = (None, None);
         for attribute in &message.attributes {
             match attribute {
                 RouteAttribute::Destination(RouteAddress::Inet(address)) => to = *address,
                 RouteAttribute::Table(number) => table = *number,
                 RouteAttribute::Oif(index) => link = Some(*index),
-                RouteAttribute::Gateway(RouteAddress::Inet(address)) => through = Some(*address),
+                RouteAttribute::Gateway(RouteAddress::Inet(address)) => via = Some(*address),
                 _ => {}
             }
         }
         let to = Ipv4Net::new(to, message.header.destination_prefix_length).ok()?;
-        Some(Way { route: Route { table, to }, link: link?, through })
+        Some(KernelRoute { route: IngressRoute { table, to }, link: link?, via })
     }
 }
 
-impl Route {
-    fn through(self, link: u32, node: Option<Ipv4Addr>) -> RouteMessage {
+impl IngressRoute {
+    fn to_message(self, link: u32, node: Option<Ipv4Addr>) -> RouteMessage {
         let message = RouteMessageBuilder::<Ipv4Addr>::new().table_id(self.table).output_interface(link);
         let message = message.destination_prefix(self.to.addr(), self.to.prefix_len());
         match node {
@@ -256,50 +260,50 @@ impl Route {
     }
 }
 
-// === impl Policy ===
+// === impl AddPolicy ===
 
-impl Policy {
+impl RoutingPolicy {
     fn message(self) -> RuleMessage {
         let mut message = RuleMessage::default();
         message.header.family = AddressFamily::Inet;
         let (action, priority) = match self {
-            Policy::Others => (RuleAction::Goto, OTHERS),
-            Policy::Marked(_) => (RuleAction::ToTable, MARKED),
-            Policy::Lost => (RuleAction::Unreachable, LOST),
-            Policy::End => (RuleAction::Nop, END),
-            Policy::Gateway => (RuleAction::ToTable, FROM_GATEWAY),
-            Policy::Last => (RuleAction::ToTable, LAST),
+            RoutingPolicy::SkipUnmarked => (RuleAction::Goto, SKIP_PRIORITY),
+            RoutingPolicy::Marked(_) => (RuleAction::ToTable, MARKED_PRIORITY),
+            RoutingPolicy::Unreachable => (RuleAction::Unreachable, UNREACHABLE_PRIORITY),
+            RoutingPolicy::End => (RuleAction::Nop, END_PRIORITY),
+            RoutingPolicy::Gateway => (RuleAction::ToTable, GATEWAY_PRIORITY),
+            RoutingPolicy::Fallback => (RuleAction::ToTable, FALLBACK_PRIORITY),
         };
         message.header.action = action;
         message.attributes.push(RuleAttribute::Priority(priority));
-        let ours = [RuleAttribute::FwMark(TO_CONTAINERS), RuleAttribute::FwMask(OURS_MASK)];
+        let ours = [RuleAttribute::FwMark(TO_CONTAINERS), RuleAttribute::FwMask(SWARMLITE_MARK_MASK)];
         // No user's process gets at containers by these: the kernel's own questions are root's.
         let only_root = RuleAttribute::UidRange(RuleUidRange { start: 0, end: 0 });
         let of_kernel = [only_root, RuleAttribute::Table(TO_CONTAINERS)];
         match self {
-            Policy::Others => {
+            RoutingPolicy::SkipUnmarked => {
                 message.header.flags = RuleFlags::Invert;
                 message.attributes.extend(ours);
-                message.attributes.push(RuleAttribute::Goto(END));
+                message.attributes.push(RuleAttribute::Goto(END_PRIORITY));
             }
-            Policy::Lost => message.attributes.extend(ours),
-            Policy::Marked(mark) => {
+            RoutingPolicy::Unreachable => message.attributes.extend(ours),
+            RoutingPolicy::Marked(mark) => {
                 let of_one = [RuleAttribute::FwMark(mark), RuleAttribute::FwMask(u32::MAX), RuleAttribute::Table(mark)];
                 message.attributes.extend(of_one);
             }
-            Policy::End => {}
-            Policy::Gateway => {
+            RoutingPolicy::End => {}
+            RoutingPolicy::Gateway => {
                 message.header.src_len = 32;
                 message.attributes.push(RuleAttribute::Source(GATEWAY.into()));
                 message.attributes.extend(of_kernel);
             }
-            Policy::Last => message.attributes.extend(of_kernel),
+            RoutingPolicy::Fallback => message.attributes.extend(of_kernel),
         }
         message
     }
 
     /// A rule of ours.
-    fn parse(message: &RuleMessage) -> Option<Policy> {
+    fn parse(message: &RuleMessage) -> Option<RoutingPolicy> {
         let (mut priority, mut table) = (None, None);
         for attribute in &message.attributes {
             match attribute {
@@ -309,14 +313,14 @@ impl Policy {
             }
         }
         match (priority?, message.header.action) {
-            (OTHERS, RuleAction::Goto) => Some(Policy::Others),
-            (MARKED, RuleAction::ToTable) => {
-                table.filter(|table| table & OURS_MASK == TO_CONTAINERS).map(Policy::Marked)
+            (SKIP_PRIORITY, RuleAction::Goto) => Some(RoutingPolicy::SkipUnmarked),
+            (MARKED_PRIORITY, RuleAction::ToTable) => {
+                table.filter(|table| table & SWARMLITE_MARK_MASK == TO_CONTAINERS).map(RoutingPolicy::Marked)
             }
-            (LOST, RuleAction::Unreachable) => Some(Policy::Lost),
-            (END, RuleAction::Nop) => Some(Policy::End),
-            (FROM_GATEWAY, RuleAction::ToTable) if table == Some(TO_CONTAINERS) => Some(Policy::Gateway),
-            (LAST, RuleAction::ToTable) if table == Some(TO_CONTAINERS) => Some(Policy::Last),
+            (UNREACHABLE_PRIORITY, RuleAction::Unreachable) => Some(RoutingPolicy::Unreachable),
+            (END_PRIORITY, RuleAction::Nop) => Some(RoutingPolicy::End),
+            (GATEWAY_PRIORITY, RuleAction::ToTable) if table == Some(TO_CONTAINERS) => Some(RoutingPolicy::Gateway),
+            (FALLBACK_PRIORITY, RuleAction::ToTable) if table == Some(TO_CONTAINERS) => Some(RoutingPolicy::Fallback),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use crate::balance::Upstream;
 use model::Protocol;
 use seams::Tasks;
 use socket2::{Domain, Socket, Type};
-use sources::Slots;
+use sources::ConnectionLimiter;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddrV4, SocketAddrV6};
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// TCP connections on all ports, in total and from one source. The same limits apply to UDP flows.
-const CLIENTS_MAX: (usize, usize) = (10_000, 8_000);
+const MAX_CLIENTS: (usize, usize) = (10_000, 8_000);
 /// The listen backlog; the kernel may allow less.
 const BACKLOG: i32 = 4096;
 /// The interval between attempts to bind a port that another program uses.
@@ -27,8 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The relay's listeners.
 pub(super) struct Ipv6Relay {
     tasks: Tasks,
-    connections: Slots,
-    flows: Slots,
+    connections: ConnectionLimiter,
+    flows: ConnectionLimiter,
     listeners: BTreeMap<(Protocol, SocketAddrV6), Listener>,
 }
 
@@ -48,19 +48,19 @@ struct BackendSelector {
 impl Ipv6Relay {
     /// Creates a relay without listeners.
     pub(super) fn new(tasks: Tasks) -> Ipv6Relay {
-        let slots = || Slots::new(CLIENTS_MAX.0, CLIENTS_MAX.1);
+        let slots = || ConnectionLimiter::new(MAX_CLIENTS.0, MAX_CLIENTS.1);
         Ipv6Relay { tasks, connections: slots(), flows: slots(), listeners: BTreeMap::new() }
     }
 
     /// Listens on exactly these ports. A listener stays open while its backends change, and established TCP connections continue.
-    pub(super) async fn update(&mut self, wanted: BTreeMap<(Protocol, SocketAddrV6), Upstream>) {
-        let closed: Vec<_> = self.listeners.extract_if(.., |key, _| !wanted.contains_key(key)).collect();
+    pub(super) async fn update(&mut self, desired: BTreeMap<(Protocol, SocketAddrV6), Upstream>) {
+        let closed: Vec<_> = self.listeners.extract_if(.., |key, _| !desired.contains_key(key)).collect();
         closed.iter().for_each(|(_, listener)| listener.task.abort());
         for (_, listener) in closed {
             // The port is free once the task has ended.
             let _ = listener.task.await;
         }
-        for ((protocol, at), upstream) in wanted {
+        for ((protocol, at), upstream) in desired {
             if let Some(listener) = self.listeners.get(&(protocol, at)) {
                 listener.upstream.send_replace(upstream);
                 continue;

@@ -52,7 +52,7 @@ impl Namespaces {
     }
 
     /// A network's namespace, made where there is none.
-    pub(super) async fn make(&self, network: Vni) -> io::Result<Arc<OwnedFd>> {
+    pub(super) async fn create(&self, network: Vni) -> io::Result<Arc<OwnedFd>> {
         let path = self.path(network);
         on_thread(move || {
             if let Some(namespace) = open(&path)? {

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 /// For a list that changes each time while the kernel says it.
-const LIST_TRIES: usize = 10;
+const MAX_DUMP_ATTEMPTS: usize = 10;
 
 /// A conversation with the kernel. It ends when this is dropped, as it holds the namespace.
 pub(super) struct Netlink {
@@ -51,7 +51,7 @@ pub(super) struct Link {
 
 impl Netlink {
     /// In this process's own namespace.
-    pub(super) fn here(tasks: &Tasks) -> io::Result<Netlink> {
+    pub(super) fn host(tasks: &Tasks) -> io::Result<Netlink> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         Ok(Netlink { handle, connection: tasks.spawn("netlink", connection) })
     }
@@ -62,39 +62,39 @@ impl Netlink {
         Ok(Netlink { handle, connection: tasks.spawn("netlink", connection) })
     }
 
-    async fn ask(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
+    async fn request(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
-        for _ in 1..LIST_TRIES {
-            let (said, is_whole) = self.ask_once(request.clone()).await?;
-            if is_whole {
-                return Ok(said);
+        for _ in 1..MAX_DUMP_ATTEMPTS {
+            let (messages, is_complete) = self.request_once(request.clone()).await?;
+            if is_complete {
+                return Ok(messages);
             }
         }
-        Ok(self.ask_once(request).await?.0)
+        Ok(self.request_once(request).await?.0)
     }
 
     /// The answer, and whether it is whole: a list that changed meanwhile may lack what was there all the time.
-    async fn ask_once(
+    async fn request_once(
         &self,
         request: NetlinkMessage<RouteNetlinkMessage>,
     ) -> io::Result<(Vec<RouteNetlinkMessage>, bool)> {
-        let mut answers = self.handle.clone().request(request).map_err(io::Error::other)?;
-        let (mut said, mut is_whole) = (Vec::new(), true);
-        while let Some(answer) = answers.next().await {
-            is_whole &= answer.header.flags & NLM_F_DUMP_INTR == 0;
-            match answer.payload {
-                NetlinkPayload::InnerMessage(message) => said.push(message),
+        let mut responses = self.handle.clone().request(request).map_err(io::Error::other)?;
+        let (mut messages, mut is_complete) = (Vec::new(), true);
+        while let Some(response) = responses.next().await {
+            is_complete &= response.header.flags & NLM_F_DUMP_INTR == 0;
+            match response.payload {
+                NetlinkPayload::InnerMessage(message) => messages.push(message),
                 NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
                 _ => {}
             }
         }
-        Ok((said, is_whole))
+        Ok((messages, is_complete))
     }
 
     pub(super) async fn links(&self) -> io::Result<Vec<Link>> {
-        let said = self.ask(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP).await?;
-        let links = said.into_iter().filter_map(|message| match message {
+        let messages = self.request(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP).await?;
+        let links = messages.into_iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewLink(link) => Some(Link::from(link)),
             _ => None,
         });
@@ -107,12 +107,12 @@ impl Netlink {
     }
 
     pub(super) async fn add_link(&self, link: LinkMessage) -> io::Result<()> {
-        self.ask(RouteNetlinkMessage::NewLink(link), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).await.map(drop)
+        self.request(RouteNetlinkMessage::NewLink(link), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).await.map(drop)
     }
 
     /// Changes a link: what the message does not say stays.
     pub(super) async fn set_link(&self, link: LinkMessage) -> io::Result<()> {
-        self.ask(RouteNetlinkMessage::NewLink(link), NLM_F_ACK).await.map(drop)
+        self.request(RouteNetlinkMessage::NewLink(link), NLM_F_ACK).await.map(drop)
     }
 
     /// Removes a link; no error when there is none with this name.
@@ -120,13 +120,13 @@ impl Netlink {
         let Some(link) = self.link(name).await? else { return Ok(()) };
         let mut message = LinkMessage::default();
         message.header.index = link.index;
-        gone_is_fine(self.ask(RouteNetlinkMessage::DelLink(message), NLM_F_ACK).await)
+        ignore_not_found(self.request(RouteNetlinkMessage::DelLink(message), NLM_F_ACK).await)
     }
 
     /// All addresses, with the indexes of their links.
     pub(super) async fn addresses(&self) -> io::Result<Vec<(u32, IpNet)>> {
-        let said = self.ask(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP).await?;
-        let addresses = said.into_iter().filter_map(|message| match message {
+        let messages = self.request(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP).await?;
+        let addresses = messages.into_iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewAddress(address) => {
                 let own = |attribute: &AddressAttribute| match attribute {
                     AddressAttribute::Local(own) => Some(*own),
@@ -147,19 +147,19 @@ impl Netlink {
     }
 
     pub(super) async fn add_address(&self, address: AddressMessage) -> io::Result<()> {
-        self.ask(RouteNetlinkMessage::NewAddress(address), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
+        self.request(RouteNetlinkMessage::NewAddress(address), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
     }
 
     pub(super) async fn remove_address(&self, address: AddressMessage) -> io::Result<()> {
-        gone_is_fine(self.ask(RouteNetlinkMessage::DelAddress(address), NLM_F_ACK).await)
+        ignore_not_found(self.request(RouteNetlinkMessage::DelAddress(address), NLM_F_ACK).await)
     }
 
     /// Who is behind links: neighbours, or a bridge's and a tunnel's ways to them.
-    pub(super) async fn neighbours(&self, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
+    pub(super) async fn neighbors(&self, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
         let mut message = NeighbourMessage::default();
         message.header.family = family;
-        let said = self.ask(RouteNetlinkMessage::GetNeighbour(message), NLM_F_DUMP).await?;
-        let neighbours = said.into_iter().filter_map(|message| match message {
+        let messages = self.request(RouteNetlinkMessage::GetNeighbour(message), NLM_F_DUMP).await?;
+        let neighbours = messages.into_iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewNeighbour(entry) => Some(entry),
             _ => None,
         });
@@ -167,25 +167,25 @@ impl Netlink {
     }
 
     /// Who is behind one link.
-    pub(super) async fn behind(&self, link: u32, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
-        let mut entries = self.neighbours(family).await?;
+    pub(super) async fn neighbors_of(&self, link: u32, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
+        let mut entries = self.neighbors(family).await?;
         entries.retain(|entry| entry.header.ifindex == link);
         Ok(entries)
     }
 
-    pub(super) async fn put_behind(&self, entry: NeighbourMessage) -> io::Result<()> {
-        self.ask(RouteNetlinkMessage::NewNeighbour(entry), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
+    pub(super) async fn put_neighbor(&self, entry: NeighbourMessage) -> io::Result<()> {
+        self.request(RouteNetlinkMessage::NewNeighbour(entry), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
     }
 
-    pub(super) async fn remove_behind(&self, entry: NeighbourMessage) -> io::Result<()> {
-        gone_is_fine(self.ask(RouteNetlinkMessage::DelNeighbour(entry), NLM_F_ACK).await)
+    pub(super) async fn remove_neighbor(&self, entry: NeighbourMessage) -> io::Result<()> {
+        ignore_not_found(self.request(RouteNetlinkMessage::DelNeighbour(entry), NLM_F_ACK).await)
     }
 
     /// The IPv4 routes of all tables.
     pub(super) async fn routes(&self) -> io::Result<Vec<RouteMessage>> {
         let message = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let said = self.ask(RouteNetlinkMessage::GetRoute(message), NLM_F_DUMP).await?;
-        let routes = said.into_iter().filter_map(|message| match message {
+        let messages = self.request(RouteNetlinkMessage::GetRoute(message), NLM_F_DUMP).await?;
+        let routes = messages.into_iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewRoute(route) => Some(route),
             _ => None,
         });
@@ -193,36 +193,36 @@ impl Netlink {
     }
 
     /// The link that packets to another machine leave by, and the address that they come from, where there is a way.
-    pub(super) async fn way(&self, to: IpAddr) -> io::Result<Option<(u32, Option<IpAddr>)>> {
+    pub(super) async fn route_to(&self, to: IpAddr) -> io::Result<Option<(u32, Option<IpAddr>)>> {
         let mut message = RouteMessage::default();
         let (family, length) = if to.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
         (message.header.address_family, message.header.destination_prefix_length) = (family, length);
         message.attributes.push(RouteAttribute::Destination(to.into()));
-        let said = self.ask(RouteNetlinkMessage::GetRoute(message), 0).await?;
-        let mut ways = said.iter().filter_map(|message| match message {
-            RouteNetlinkMessage::NewRoute(route) => way(route),
+        let messages = self.request(RouteNetlinkMessage::GetRoute(message), 0).await?;
+        let mut egresses = messages.iter().filter_map(|message| match message {
+            RouteNetlinkMessage::NewRoute(route) => route_egress(route),
             _ => None,
         });
-        Ok(ways.next())
+        Ok(egresses.next())
     }
 
     /// Adds a route, or puts it in the place of another one to there.
     pub(super) async fn put_route(&self, route: RouteMessage) -> io::Result<()> {
-        self.ask(RouteNetlinkMessage::NewRoute(route), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
+        self.request(RouteNetlinkMessage::NewRoute(route), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
     }
 
     pub(super) async fn remove_route(&self, mut route: RouteMessage) -> io::Result<()> {
         // The kernel finds none where this differs, unless it is left open.
         route.header.scope = RouteScope::NoWhere;
-        gone_is_fine(self.ask(RouteNetlinkMessage::DelRoute(route), NLM_F_ACK).await)
+        ignore_not_found(self.request(RouteNetlinkMessage::DelRoute(route), NLM_F_ACK).await)
     }
 
     /// The rules that say who looks into which table of IPv4 routes.
     pub(super) async fn policies(&self) -> io::Result<Vec<RuleMessage>> {
         let mut message = RuleMessage::default();
         message.header.family = AddressFamily::Inet;
-        let said = self.ask(RouteNetlinkMessage::GetRule(message), NLM_F_DUMP).await?;
-        let rules = said.into_iter().filter_map(|message| match message {
+        let messages = self.request(RouteNetlinkMessage::GetRule(message), NLM_F_DUMP).await?;
+        let rules = messages.into_iter().filter_map(|message| match message {
             RouteNetlinkMessage::NewRule(rule) => Some(rule),
             _ => None,
         });
@@ -231,14 +231,14 @@ impl Netlink {
 
     /// Adds such a rule, unless there is the same already.
     pub(super) async fn put_policy(&self, rule: RuleMessage) -> io::Result<()> {
-        match self.ask(RouteNetlinkMessage::NewRule(rule), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).await {
+        match self.request(RouteNetlinkMessage::NewRule(rule), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).await {
             Err(error) if error.raw_os_error() != Some(rustix::io::Errno::EXIST.raw_os_error()) => Err(error),
             _ => Ok(()),
         }
     }
 
     pub(super) async fn remove_policy(&self, rule: RuleMessage) -> io::Result<()> {
-        gone_is_fine(self.ask(RouteNetlinkMessage::DelRule(rule), NLM_F_ACK).await)
+        ignore_not_found(self.request(RouteNetlinkMessage::DelRule(rule), NLM_F_ACK).await)
     }
 }
 
@@ -249,7 +249,7 @@ impl Drop for Netlink {
 }
 
 /// What is to be removed may be gone already.
-fn gone_is_fine<T>(outcome: io::Result<T>) -> io::Result<()> {
+fn ignore_not_found<T>(outcome: io::Result<T>) -> io::Result<()> {
     use rustix::io::Errno;
     let gone = [Errno::NODEV, Errno::NOENT, Errno::ADDRNOTAVAIL, Errno::SRCH];
     match outcome {
@@ -280,7 +280,7 @@ impl From<LinkMessage> for Link {
 }
 
 /// Of a route: its link, and the address that the kernel has chosen for packets there.
-fn way(route: &RouteMessage) -> Option<(u32, Option<IpAddr>)> {
+fn route_egress(route: &RouteMessage) -> Option<(u32, Option<IpAddr>)> {
     let (mut link, mut from) = (None, None);
     for attribute in &route.attributes {
         match attribute {

@@ -25,10 +25,10 @@ const UDP_HEADER_BYTES: usize = 8;
 const IPV4_HEADER_BYTES: usize = 20;
 const IPV6_HEADER_BYTES: usize = 40;
 /// What other nodes send at once must wait somewhere until it is read.
-const WAITING_BYTES: usize = 4 << 20;
+const RECV_BUFFER_BYTES: usize = 4 << 20;
 
 /// Routes that managers are told of; a machine that has more routes others' packets.
-const ROUTES_MAX: usize = 100;
+const MAX_ROUTES: usize = 100;
 
 struct LinuxProbes {
     sender: UdpSocket,
@@ -44,37 +44,37 @@ impl fmt::Debug for LinuxFabric {
 
 #[async_trait]
 impl Underlay for LinuxFabric {
-    async fn mtu(&self, data_path: IpAddr, another: Option<IpAddr>) -> Result<u32, FabricError> {
-        self.underlay(data_path, another).await.map(|uplink| uplink.mtu)
+    async fn mtu(&self, data_path: IpAddr, peer: Option<IpAddr>) -> Result<u32, FabricError> {
+        self.uplink(data_path, peer).await.map(|uplink| uplink.mtu)
     }
 
     async fn routes(&self) -> Result<Vec<IpNet>, FabricError> {
         let failed = |error: io::Error| FabricError::new("look at this machine's routes", error);
-        let here = self.here().await?;
-        let (routes, links) = (here.routes().await.map_err(failed)?, here.links().await.map_err(failed)?);
+        let host = self.host_netlink().await?;
+        let (routes, links) = (host.routes().await.map_err(failed)?, host.links().await.map_err(failed)?);
         let own: Vec<u32> = links.iter().filter(|link| link.name.starts_with("slw")).map(|link| link.index).collect();
         let mut found: Vec<IpNet> = routes.iter().filter_map(|route| destination(route, &own)).collect();
         found.sort_unstable();
         found.dedup();
-        found.truncate(ROUTES_MAX);
+        found.truncate(MAX_ROUTES);
         Ok(found)
     }
 
-    async fn probes(&self, data_path: SocketAddr, another: Option<IpAddr>) -> io::Result<Box<dyn Probes>> {
-        let uplink = self.underlay(data_path.ip(), another).await.map_err(io::Error::other)?;
+    async fn probes(&self, data_path: SocketAddr, peer: Option<IpAddr>) -> io::Result<Box<dyn Probes>> {
+        let uplink = self.uplink(data_path.ip(), peer).await.map_err(io::Error::other)?;
         let (local, port) = (uplink.local, data_path.port());
         Ok(Box::new(LinuxProbes { sender: sender(local)?, listener: listener(SocketAddr::new(local, port))?, port }))
     }
 }
 
 /// A subnet that a route of the main table leads to, unless it does so over one of these links. A single address is no subnet.
-fn destination(route: &RouteMessage, but_over: &[u32]) -> Option<IpNet> {
+fn destination(route: &RouteMessage, excluded_links: &[u32]) -> Option<IpNet> {
     let (mut to, mut table, mut is_own) = (None, u32::from(route.header.table), false);
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => to = Some(*address),
             RouteAttribute::Table(number) => table = *number,
-            RouteAttribute::Oif(link) => is_own = but_over.contains(link),
+            RouteAttribute::Oif(link) => is_own = excluded_links.contains(link),
             _ => {}
         }
     }
@@ -100,18 +100,18 @@ fn listener(at: SocketAddr) -> io::Result<UdpSocket> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(family, SocketType::RAW, flags, Some(ipproto::UDP))?;
     // Before it is bound: it hears everything from its first moment.
-    SockRef::from(&socket).attach_filter(&only_probes(at))?;
+    SockRef::from(&socket).attach_filter(&probe_filter(at))?;
     bind(&socket, &SocketAddr::new(at.ip(), 0))?;
-    set_socket_recv_buffer_size(&socket, WAITING_BYTES)?;
+    set_socket_recv_buffer_size(&socket, RECV_BUFFER_BYTES)?;
     UdpSocket::from_std(std::net::UdpSocket::from(socket))
 }
 
 /// Lets the kernel drop the tunnels' packets, of which there may be a million a second. (A program of the kernel's packet filter: each
 /// line is an instruction, with how many to skip when a comparison holds and when it does not.)
-fn only_probes(at: SocketAddr) -> Vec<SockFilter> {
-    const ANYTHING: u32 = u32::MAX;
+fn probe_filter(at: SocketAddr) -> Vec<SockFilter> {
+    const ACCEPT_ALL: u32 = u32::MAX;
     let (port, magic) = (u32::from(at.port()), u32::from_be_bytes(MAGIC));
-    let text_at = (UDP_HEADER_BYTES + TUNNEL_HEADER.len()) as u32;
+    let magic_offset = (UDP_HEADER_BYTES + TUNNEL_HEADER.len()) as u32;
     let mut program = match at.is_ipv4() {
         // Raw sockets see the IPv4 header, which says how long it is, and not that of IPv6.
         true => vec![SockFilter::new(0xb1, 0, 0, 0), SockFilter::new(0x48, 0, 0, 2)],
@@ -120,26 +120,26 @@ fn only_probes(at: SocketAddr) -> Vec<SockFilter> {
     let load = if at.is_ipv4() { 0x40 } else { 0x20 };
     program.extend([
         SockFilter::new(0x15, 0, 3, port),
-        SockFilter::new(load, 0, 0, text_at),
+        SockFilter::new(load, 0, 0, magic_offset),
         SockFilter::new(0x15, 0, 1, magic),
-        SockFilter::new(0x06, 0, 0, ANYTHING),
+        SockFilter::new(0x06, 0, 0, ACCEPT_ALL),
         SockFilter::new(0x06, 0, 0, 0),
     ]);
     program
 }
 
 /// What is before the text in a packet.
-fn headers(ip: IpAddr) -> usize {
+fn header_bytes(ip: IpAddr) -> usize {
     let of_ip = if ip.is_ipv4() { IPV4_HEADER_BYTES } else { IPV6_HEADER_BYTES };
     of_ip + UDP_HEADER_BYTES + TUNNEL_HEADER.len() + MAGIC.len()
 }
 
 #[async_trait]
 impl Probes for LinuxProbes {
-    async fn send(&self, to: IpAddr, text: &[u8], bytes: u32) -> io::Result<()> {
-        let mut datagram = [&TUNNEL_HEADER[..], &MAGIC, text].concat();
-        let more = (bytes as usize).saturating_sub(headers(to) + text.len());
-        datagram.resize(datagram.len() + more, 0);
+    async fn send(&self, to: IpAddr, payload: &[u8], bytes: u32) -> io::Result<()> {
+        let mut datagram = [&TUNNEL_HEADER[..], &MAGIC, payload].concat();
+        let padding = (bytes as usize).saturating_sub(header_bytes(to) + payload.len());
+        datagram.resize(datagram.len() + padding, 0);
         self.sender.send_to(&datagram, (to, self.port)).await.map(drop)
     }
 
@@ -154,9 +154,9 @@ impl Probes for LinuxProbes {
                 false => (0, IPV6_HEADER_BYTES),
             };
             let Some(datagram) = packet[..length].get(start + UDP_HEADER_BYTES..) else { continue };
-            let text = datagram.get(TUNNEL_HEADER.len()..).and_then(|rest| rest.strip_prefix(&MAGIC));
-            if let Some(text) = text {
-                return Ok((text.to_vec(), u32::try_from(length + before).unwrap_or(u32::MAX)));
+            let payload = datagram.get(TUNNEL_HEADER.len()..).and_then(|rest| rest.strip_prefix(&MAGIC));
+            if let Some(payload) = payload {
+                return Ok((payload.to_vec(), u32::try_from(length + before).unwrap_or(u32::MAX)));
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Duplicates of the DNS sockets that another data path process has opened in containers.
 
-use super::container_names::InContainer;
+use super::container_dns::ContainerNet;
 use crate::balance::DnsRedirect;
-use crate::fabric::NameSockets;
+use crate::fabric::DnsSockets;
 use crate::namespace::{inside, on_thread, open};
 use async_trait::async_trait;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use seams::{BoxStream, Datagrams, Listener, Net};
+use seams::{BoxStream, DatagramSocket, Listener, Net};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader};
 use std::net::SocketAddr;
@@ -47,14 +47,14 @@ impl ProcessSockets {
     }
 
     /// Duplicates the process's DNS sockets in a sandbox. Returns `None` if the sandbox is gone or the process has none there.
-    pub(crate) async fn share_dns(self: &Arc<Self>, sandbox: &str) -> io::Result<Option<(NameSockets, Arc<dyn Net>)>> {
+    pub(crate) async fn share_dns(self: &Arc<Self>, sandbox: &str) -> io::Result<Option<(DnsSockets, Arc<dyn Net>)>> {
         let (path, this) = (PathBuf::from(sandbox), Arc::clone(self));
         let Some(namespace) = on_thread(move || open(&path)).await? else { return Ok(None) };
         let found = inside(&namespace, move || Ok(this.duplicate("udp")?.zip(this.duplicate("tcp")?))).await?;
         let Some((udp, tcp)) = found else { return Ok(None) };
         // The non-blocking flag is shared with the original.
         let (udp, tcp) = (UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?);
-        Ok(Some(((Box::new(SharedUdp(udp)), Box::new(SharedTcp(tcp))), Arc::new(InContainer(namespace)))))
+        Ok(Some(((Box::new(SharedUdp(udp)), Box::new(SharedTcp(tcp))), Arc::new(ContainerNet(namespace)))))
     }
 
     /// Duplicates the process's server socket on the resolver address in this thread's network namespace.
@@ -81,7 +81,7 @@ impl ProcessSockets {
 }
 
 #[async_trait]
-impl Datagrams for SharedUdp {
+impl DatagramSocket for SharedUdp {
     async fn send_to(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         self.0.send_to(bytes, to).await.map(drop)
     }

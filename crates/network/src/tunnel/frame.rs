@@ -6,9 +6,9 @@ use std::ops::Range;
 /// The kernel's description of what is left to be done, before each frame (`struct virtio_net_hdr`).
 pub(super) const OFFLOAD_BYTES: usize = 10;
 /// The longest frame with its description: more than 64 KiB the kernel hands over only where an administrator asked for it.
-pub(super) const FRAME_BYTES_MAX: usize = OFFLOAD_BYTES + ETHERNET_BYTES + 65_536;
+pub(super) const MAX_FRAME_BYTES: usize = OFFLOAD_BYTES + ETHERNET_BYTES + 65_536;
 /// A segment's place in its frame, and what is left to be done of it.
-pub(super) const PLACE_BYTES: usize = 10;
+pub(super) const SEGMENT_HEADER_BYTES: usize = 10;
 
 const ETHERNET_BYTES: usize = 14;
 const IPV4: [u8; 2] = [0x08, 0x00];
@@ -21,7 +21,7 @@ const FIN_AND_PUSH: u8 = 0x09;
 pub(super) struct Offload {
     /// The checksum is that of the addresses alone.
     needs_checksum: bool,
-    cut: Cut,
+    segmentation: Segmentation,
     /// Where what the checksum is about begins: the transport's header.
     transport: u16,
     /// Where the checksum is, from there.
@@ -30,10 +30,10 @@ pub(super) struct Offload {
 
 /// How a frame is to be cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Cut {
+enum Segmentation {
     /// It is one packet.
     #[default]
-    Not,
+    Unsegmented,
     /// Into TCP segments with so much data each.
     Tcp(u16),
     /// Into UDP datagrams with so much data each.
@@ -55,14 +55,14 @@ pub(super) struct Segment<'a> {
 /// Puts segments together again, which come from one [`Segment`] after the other as `S` counts them. What is missing was lost on the
 /// way: the rest goes on as the shorter frames that it makes.
 #[derive(Debug, Default)]
-pub(super) struct Joiner<S> {
+pub(super) struct Reassembler<S> {
     /// The frame so far, after room for its description.
     frame: Vec<u8>,
-    under_way: Option<UnderWay<S>>,
+    partial: Option<PartialFrame<S>>,
 }
 
 #[derive(Debug)]
-struct UnderWay<S> {
+struct PartialFrame<S> {
     offload: Offload,
     first: u16,
     next: u16,
@@ -77,25 +77,25 @@ impl Offload {
     fn parse(bytes: &[u8; OFFLOAD_BYTES]) -> Option<Offload> {
         let [flags, kind, _, _, size @ .., s0, s1, c0, c1] = bytes;
         let size = u16::from_ne_bytes(*size);
-        let cut = match kind {
-            0 => Cut::Not,
-            1 | 4 => Cut::Tcp(size),
-            5 => Cut::Udp(size),
+        let segmentation = match kind {
+            0 => Segmentation::Unsegmented,
+            1 | 4 => Segmentation::Tcp(size),
+            5 => Segmentation::Udp(size),
             _ => return None,
         };
         let (transport, checksum) = (u16::from_ne_bytes([*s0, *s1]), u16::from_ne_bytes([*c0, *c1]));
-        Some(Offload { needs_checksum: flags & NEEDS_CHECKSUM != 0, cut, transport, checksum })
+        Some(Offload { needs_checksum: flags & NEEDS_CHECKSUM != 0, segmentation, transport, checksum })
     }
 
     /// The same for the kernel, of this frame.
-    fn describe(&self, frame: &[u8]) -> [u8; OFFLOAD_BYTES] {
+    fn to_virtio_header(&self, frame: &[u8]) -> [u8; OFFLOAD_BYTES] {
         let is_v6 = frame.get(12..14) == Some(&IPV6);
-        let (kind, size) = match self.cut {
-            Cut::Not => (0, 0),
-            Cut::Tcp(size) => (if is_v6 { 4 } else { 1 }, size),
-            Cut::Udp(size) => (5, size),
+        let (kind, size) = match self.segmentation {
+            Segmentation::Unsegmented => (0, 0),
+            Segmentation::Tcp(size) => (if is_v6 { 4 } else { 1 }, size),
+            Segmentation::Udp(size) => (5, size),
         };
-        let headers = self.headers(frame).and_then(|len| u16::try_from(len).ok()).unwrap_or_default();
+        let headers = self.header_len(frame).and_then(|len| u16::try_from(len).ok()).unwrap_or_default();
         let [h0, h1] = headers.to_ne_bytes();
         let [s0, s1] = size.to_ne_bytes();
         let [t0, t1] = self.transport.to_ne_bytes();
@@ -104,21 +104,21 @@ impl Offload {
     }
 
     /// The length of a frame's headers, where it is to be cut after them.
-    fn headers(&self, frame: &[u8]) -> Option<usize> {
+    fn header_len(&self, frame: &[u8]) -> Option<usize> {
         let transport = usize::from(self.transport);
-        let len = match self.cut {
-            Cut::Not => return None,
-            Cut::Tcp(_) => transport + usize::from(frame.get(transport + 12)? >> 4) * 4,
-            Cut::Udp(_) => transport + 8,
+        let len = match self.segmentation {
+            Segmentation::Unsegmented => return None,
+            Segmentation::Tcp(_) => transport + usize::from(frame.get(transport + 12)? >> 4) * 4,
+            Segmentation::Udp(_) => transport + 8,
         };
         (len <= frame.len()).then_some(len)
     }
 
     /// The data of each segment; `None` when the frame is not cut.
-    fn size(&self) -> Option<usize> {
-        match self.cut {
-            Cut::Not => None,
-            Cut::Tcp(size) | Cut::Udp(size) => Some(size.into()),
+    fn segment_size(&self) -> Option<usize> {
+        match self.segmentation {
+            Segmentation::Unsegmented => None,
+            Segmentation::Tcp(size) | Segmentation::Udp(size) => Some(size.into()),
         }
     }
 }
@@ -127,16 +127,16 @@ impl Offload {
 
 impl<'a> Segment<'a> {
     /// The segments of a frame as the kernel hands it over; none when it makes no sense.
-    pub(super) fn of(handed: &'a [u8]) -> impl Iterator<Item = Segment<'a>> {
-        let parsed = handed.split_first_chunk().and_then(|(offload, frame)| Some((Offload::parse(offload)?, frame)));
-        let cut = parsed.and_then(|(offload, frame)| match offload.size() {
+    pub(super) fn split(raw: &'a [u8]) -> impl Iterator<Item = Segment<'a>> {
+        let parsed = raw.split_first_chunk().and_then(|(offload, frame)| Some((Offload::parse(offload)?, frame)));
+        let parts = parsed.and_then(|(offload, frame)| match offload.segment_size() {
             None => Some((offload, &frame[..0], frame, usize::MAX)),
             Some(size) => {
-                let (headers, data) = frame.split_at(offload.headers(frame)?);
+                let (headers, data) = frame.split_at(offload.header_len(frame)?);
                 (size > 0).then_some((offload, headers, data, size))
             }
         });
-        cut.into_iter().flat_map(|(offload, headers, data, size)| {
+        parts.into_iter().flat_map(|(offload, headers, data, size)| {
             let last = data.len().div_ceil(size).saturating_sub(1);
             data.chunks(size).enumerate().filter_map(move |(index, data)| {
                 let is_last = index == last;
@@ -147,15 +147,15 @@ impl<'a> Segment<'a> {
 
     /// How many bytes it takes on the wire.
     pub(super) fn len(&self) -> usize {
-        PLACE_BYTES + self.headers.len() + self.data.len()
+        SEGMENT_HEADER_BYTES + self.headers.len() + self.data.len()
     }
 
     /// Writes it for the wire.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        let (kind, size) = match self.offload.cut {
-            Cut::Not => (0, 0),
-            Cut::Tcp(size) => (1, size),
-            Cut::Udp(size) => (2, size),
+        let (kind, size) = match self.offload.segmentation {
+            Segmentation::Unsegmented => (0, 0),
+            Segmentation::Tcp(size) => (1, size),
+            Segmentation::Udp(size) => (2, size),
         };
         out.extend([u8::from(self.offload.needs_checksum) | u8::from(self.is_last) << 1, kind]);
         for number in [self.index, size, self.offload.transport, self.offload.checksum] {
@@ -167,20 +167,20 @@ impl<'a> Segment<'a> {
 
     /// Reads it from the wire; `None` when it makes no sense.
     pub(super) fn read(bytes: &'a [u8]) -> Option<Segment<'a>> {
-        let ([flags, kind, rest @ ..], content) = bytes.split_first_chunk::<PLACE_BYTES>()?;
+        let ([flags, kind, rest @ ..], content) = bytes.split_first_chunk::<SEGMENT_HEADER_BYTES>()?;
         let number = |at: usize| u16::from_be_bytes([rest[at], rest[at + 1]]);
-        let cut = match (kind, number(2)) {
-            (0, _) => Cut::Not,
-            (1, size @ 1..) => Cut::Tcp(size),
-            (2, size @ 1..) => Cut::Udp(size),
+        let segmentation = match (kind, number(2)) {
+            (0, _) => Segmentation::Unsegmented,
+            (1, size @ 1..) => Segmentation::Tcp(size),
+            (2, size @ 1..) => Segmentation::Udp(size),
             _ => return None,
         };
         let needs_checksum = flags & 1 != 0;
-        let offload = Offload { needs_checksum, cut, transport: number(4), checksum: number(6) };
-        let (headers, data) = match offload.size() {
+        let offload = Offload { needs_checksum, segmentation, transport: number(4), checksum: number(6) };
+        let (headers, data) = match offload.segment_size() {
             None => content.split_at(0),
             Some(size) => {
-                let (headers, data) = content.split_at(offload.headers(content)?);
+                let (headers, data) = content.split_at(offload.header_len(content)?);
                 // All but the last are full, so that a place in the frame follows from the number.
                 let is_full = data.len() == size || flags & 2 != 0 && data.len() < size;
                 (headers, is_full.then_some(data)?)
@@ -190,63 +190,66 @@ impl<'a> Segment<'a> {
     }
 
     /// The link-layer addresses that the frame goes to and comes from.
-    pub(super) fn ends(&self) -> Option<([u8; 6], [u8; 6])> {
+    pub(super) fn mac_addresses(&self) -> Option<([u8; 6], [u8; 6])> {
         let frame = if self.headers.is_empty() { self.data } else { self.headers };
         let (to, rest) = frame.split_first_chunk()?;
         Some((*to, *rest.first_chunk()?))
     }
 }
 
-// === impl Joiner ===
+// === impl Reassembler ===
 
-impl<S: PartialEq> Joiner<S> {
+impl<S: PartialEq> Reassembler<S> {
     /// Takes the next segment: what it comes from, and what the one after it will. Hands over every frame that has come to its end,
     /// with its description for the kernel.
     pub(super) fn add(&mut self, segment: &Segment<'_>, (source, next): (S, S), mut deliver: impl FnMut(&[u8])) {
-        let has_room = self.frame.len() + segment.data.len() <= FRAME_BYTES_MAX;
-        let follows = |now: &UnderWay<S>| {
-            has_room && now.source == source && now.next == segment.index && now.offload == segment.offload
+        let fits = self.frame.len() + segment.data.len() <= MAX_FRAME_BYTES;
+        let follows = |now: &PartialFrame<S>| {
+            fits && now.source == source && now.next == segment.index && now.offload == segment.offload
         };
-        match &mut self.under_way {
+        match &mut self.partial {
             Some(now) if follows(now) => (now.next, now.source) = (now.next.saturating_add(1), next),
             _ => {
-                self.end(&mut deliver);
+                self.flush(&mut deliver);
                 self.frame.clear();
                 self.frame.extend([0; OFFLOAD_BYTES]);
                 self.frame.extend(segment.headers);
                 let (offload, first) = (segment.offload, segment.index);
-                self.under_way = Some(UnderWay { offload, first, next: first.saturating_add(1), source: next });
+                self.partial = Some(PartialFrame { offload, first, next: first.saturating_add(1), source: next });
             }
         }
         self.frame.extend(segment.data);
         // Older kernels take no UDP datagrams that are still to be cut.
-        if segment.is_last || !matches!(segment.offload.cut, Cut::Tcp(_)) {
+        if segment.is_last || !matches!(segment.offload.segmentation, Segmentation::Tcp(_)) {
             self.finish(segment.is_last, deliver);
         }
     }
 
     /// Hands over what there is of a frame: nothing more comes for now.
-    pub(super) fn end(&mut self, deliver: impl FnMut(&[u8])) {
+    pub(super) fn flush(&mut self, deliver: impl FnMut(&[u8])) {
         self.finish(false, deliver);
     }
 
     fn finish(&mut self, is_last: bool, mut deliver: impl FnMut(&[u8])) {
-        let Some(UnderWay { mut offload, first, .. }) = self.under_way.take() else { return };
+        let Some(PartialFrame { mut offload, first, .. }) = self.partial.take() else { return };
         let frame = &mut self.frame[OFFLOAD_BYTES..];
-        let is_whole = first == 0 && is_last && !matches!(offload.cut, Cut::Udp(_));
-        if offload.cut != Cut::Not && !is_whole && shorten(frame, &mut offload, first, is_last).is_none() {
+        let is_complete = first == 0 && is_last && !matches!(offload.segmentation, Segmentation::Udp(_));
+        if offload.segmentation != Segmentation::Unsegmented
+            && !is_complete
+            && fix_partial_headers(frame, &mut offload, first, is_last).is_none()
+        {
             return;
         }
-        let description = offload.describe(frame);
-        self.frame[..OFFLOAD_BYTES].copy_from_slice(&description);
+        let virtio_header = offload.to_virtio_header(frame);
+        self.frame[..OFFLOAD_BYTES].copy_from_slice(&virtio_header);
         deliver(&self.frame);
     }
 }
 
 /// Makes a frame of its own of some successive segments of a longer one, whose headers it has: `None` when they are not what they were
 /// said to be.
-fn shorten(frame: &mut [u8], offload: &mut Offload, first: u16, is_last: bool) -> Option<()> {
-    let headers = offload.headers(frame)?;
+fn fix_partial_headers(frame: &mut [u8], offload: &mut Offload, first: u16, is_last: bool) -> Option<()> {
+    let headers = offload.header_len(frame)?;
     let data = frame.len() - headers;
     let (network, transport) = frame.split_at_mut_checked(offload.transport.into())?;
     let length = u32::try_from(transport.len()).ok()?;
@@ -256,7 +259,7 @@ fn shorten(frame: &mut [u8], offload: &mut Offload, first: u16, is_last: bool) -
             let total = u16::try_from(ip.len() + transport.len()).ok()?;
             put(ip, 2..4, total)?;
             put(ip, 10..12, 0)?;
-            let sum = !folded(sum(ip));
+            let sum = !fold_checksum(sum(ip));
             put(ip, 10..12, sum)?;
             ip.get(12..20)?
         }
@@ -267,9 +270,9 @@ fn shorten(frame: &mut [u8], offload: &mut Offload, first: u16, is_last: bool) -
         }
         _ => return None,
     };
-    let (protocol, checksum) = match offload.cut {
-        Cut::Not => return None,
-        Cut::Tcp(size) => {
+    let (protocol, checksum) = match offload.segmentation {
+        Segmentation::Unsegmented => return None,
+        Segmentation::Tcp(size) => {
             let sequence = transport.get_mut(4..8)?;
             let before = u32::from_be_bytes(sequence.try_into().ok()?);
             let skipped = u32::from(first) * u32::from(size);
@@ -278,18 +281,18 @@ fn shorten(frame: &mut [u8], offload: &mut Offload, first: u16, is_last: bool) -
                 *transport.get_mut(13)? &= !FIN_AND_PUSH;
             }
             if data <= size.into() {
-                offload.cut = Cut::Not;
+                offload.segmentation = Segmentation::Unsegmented;
             }
             (6, 16..18)
         }
-        Cut::Udp(_) => {
+        Segmentation::Udp(_) => {
             put(transport, 4..6, u16::try_from(length).ok()?)?;
-            offload.cut = Cut::Not;
+            offload.segmentation = Segmentation::Unsegmented;
             (17, 6..8)
         }
     };
     // The rest of the checksum is left to be done.
-    put(transport, checksum, folded(sum(addresses) + protocol + length))
+    put(transport, checksum, fold_checksum(sum(addresses) + protocol + length))
 }
 
 fn put(bytes: &mut [u8], at: Range<usize>, number: u16) -> Option<()> {
@@ -304,7 +307,7 @@ fn sum(bytes: &[u8]) -> u32 {
     pairs + odd.first().map_or(0, |byte| u32::from(*byte) << 8)
 }
 
-fn folded(sum: u32) -> u16 {
+fn fold_checksum(sum: u32) -> u16 {
     let once = (sum & 0xffff) + (sum >> 16);
     let twice = (once & 0xffff) + (once >> 16);
     u16::try_from(twice).unwrap_or(u16::MAX)

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_a_member_while_it_has_a_container() {
+    fn node_is_peer_while_it_has_a_container() {
         let [one, two]: [IpAddr; 2] = ["192.0.2.1", "192.0.2.2"].map(|address| address.parse().unwrap());
         let [a, b] = [1, 2].map(|n| Mac([2, 0, 0, 0, 0, n]));
         let mut peers = Peers::default();

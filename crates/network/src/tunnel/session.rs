@@ -9,7 +9,7 @@
 //! of them remembers anything: whoever begins to send chooses a session at random, seals with a key that follows from it, and counts.
 
 use super::frame::Segment;
-use super::window::Window;
+use super::replay_window::ReplayWindow;
 use model::{SharedKey, Vni};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
@@ -18,16 +18,16 @@ use std::net::IpAddr;
 
 const VERSION: u8 = 1;
 /// Before what is sealed.
-const CLEAR_BYTES: usize = 24;
+const HEADER_BYTES: usize = 24;
 /// After it.
 const TAG_BYTES: usize = 16;
 /// What a datagram has beside the segment.
-pub(super) const SEAL_BYTES: usize = CLEAR_BYTES + TAG_BYTES;
+pub(super) const ENCRYPTION_OVERHEAD: usize = HEADER_BYTES + TAG_BYTES;
 /// Sessions that keep a derived key and a full replay window. A node starts a session when it begins to send on a network, with each
 /// new key, and after 2^32 datagrams.
-const ACTIVE_MAX: usize = 4096;
+const MAX_ACTIVE_SESSIONS: usize = 4096;
 /// Sessions that are tracked in all. Further ones are rejected until the key rotates, because evicting one would allow replays.
-const SESSIONS_MAX: usize = 262_144;
+const MAX_SESSIONS: usize = 262_144;
 
 /// Names a session.
 pub(super) type SessionId = [u8; 12];
@@ -40,7 +40,7 @@ pub(super) type SessionHistory = BTreeMap<SessionKey, u32>;
 
 /// What is clear of a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Clear {
+pub(super) struct PacketHeader {
     pub(super) network: Vni,
     key: u32,
     session: SessionId,
@@ -48,15 +48,15 @@ pub(super) struct Clear {
 }
 
 /// Seals what this node sends on a network.
-pub(super) struct Sealer {
-    next: Option<Clear>,
+pub(super) struct Encryptor {
+    next: Option<PacketHeader>,
     key: LessSafeKey,
 }
 
 /// Opens what other nodes send on a network.
-pub(super) struct Opener {
+pub(super) struct Decryptor {
     /// The address at which this node takes it.
-    here: IpAddr,
+    local: IpAddr,
     keys: Vec<SharedKey>,
     active: BTreeMap<SessionKey, Session>,
     /// The keys of `active`, oldest first.
@@ -66,12 +66,12 @@ pub(super) struct Opener {
 
 struct Session {
     key: LessSafeKey,
-    window: Window,
+    window: ReplayWindow,
 }
 
 /// Why a datagram is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Bad {
+pub(super) enum DropReason {
     Malformed,
     UnknownKey,
     Forged,
@@ -81,22 +81,22 @@ pub(super) enum Bad {
     TooManySessions,
 }
 
-fn key_of(session: &SessionId, key: &SharedKey) -> LessSafeKey {
+fn derive_session_key(session: &SessionId, key: &SharedKey) -> LessSafeKey {
     let secret = Salt::new(HKDF_SHA256, session).extract(&key.key);
     let derived = secret.expand(&[b"swarmlite tunnel session"], &AES_256_GCM).expect("the length of a key is allowed");
     LessSafeKey::new(UnboundKey::from(derived))
 }
 
-// === impl Clear ===
+// === impl PacketHeader ===
 
-impl Clear {
+impl PacketHeader {
     /// Reads what is clear of a datagram; `None` when it is none of ours.
-    pub(super) fn read(datagram: &[u8]) -> Option<Clear> {
-        let [VERSION, n0, n1, n2, k0, k1, k2, k3, rest @ ..] = datagram.first_chunk::<CLEAR_BYTES>()? else {
+    pub(super) fn read(datagram: &[u8]) -> Option<PacketHeader> {
+        let [VERSION, n0, n1, n2, k0, k1, k2, k3, rest @ ..] = datagram.first_chunk::<HEADER_BYTES>()? else {
             return None;
         };
         let (session, number) = (rest.first_chunk()?, rest.last_chunk()?);
-        Some(Clear {
+        Some(PacketHeader {
             network: Vni(u32::from_be_bytes([0, *n0, *n1, *n2])),
             key: u32::from_be_bytes([*k0, *k1, *k2, *k3]),
             session: *session,
@@ -104,8 +104,8 @@ impl Clear {
         })
     }
 
-    fn bytes(&self) -> [u8; CLEAR_BYTES] {
-        let mut bytes = [0; CLEAR_BYTES];
+    fn bytes(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&self.network.0.to_be_bytes());
         bytes[0] = VERSION;
         bytes[4..8].copy_from_slice(&self.key.to_be_bytes());
@@ -121,56 +121,56 @@ impl Clear {
     }
 
     /// With the receiver's address, so that nobody can send it to another node.
-    fn associated(&self, to: IpAddr) -> Aad<[u8; CLEAR_BYTES + 16]> {
+    fn associated_data(&self, to: IpAddr) -> Aad<[u8; HEADER_BYTES + 16]> {
         let to = match to {
             IpAddr::V4(v4) => v4.to_ipv6_mapped(),
             IpAddr::V6(v6) => v6,
         };
-        let mut bytes = [0; CLEAR_BYTES + 16];
-        bytes[..CLEAR_BYTES].copy_from_slice(&self.bytes());
-        bytes[CLEAR_BYTES..].copy_from_slice(&to.octets());
+        let mut bytes = [0; HEADER_BYTES + 16];
+        bytes[..HEADER_BYTES].copy_from_slice(&self.bytes());
+        bytes[HEADER_BYTES..].copy_from_slice(&to.octets());
         Aad::from(bytes)
     }
 
     /// Which datagram it is, and which one the sender seals after it.
-    pub(super) fn place(&self) -> ((SessionId, u32), (SessionId, u32)) {
+    pub(super) fn sequence_positions(&self) -> ((SessionId, u32), (SessionId, u32)) {
         ((self.session, self.number), (self.session, self.number.wrapping_add(1)))
     }
 }
 
-// === impl Sealer ===
+// === impl Encryptor ===
 
-impl Sealer {
+impl Encryptor {
     /// Begins a session, whose id must be random.
-    pub(super) fn new(network: Vni, key: &SharedKey, session: SessionId) -> Sealer {
-        let next = Some(Clear { network, key: key.id, session, number: 0 });
-        Sealer { next, key: key_of(&session, key) }
+    pub(super) fn new(network: Vni, key: &SharedKey, session: SessionId) -> Encryptor {
+        let next = Some(PacketHeader { network, key: key.id, session, number: 0 });
+        Encryptor { next, key: derive_session_key(&session, key) }
     }
 
     /// Whether it can go on under this key; else another session has to begin.
-    pub(super) fn goes_on(&self, key: &SharedKey) -> bool {
+    pub(super) fn can_continue(&self, key: &SharedKey) -> bool {
         self.next.is_some_and(|next| next.key == key.id)
     }
 
     /// Adds a datagram with a segment; `false` when the session has come to its end.
-    pub(super) fn seal(&mut self, segment: &Segment<'_>, to: IpAddr, out: &mut Vec<u8>) -> bool {
-        let Some(clear) = self.next else { return false };
-        self.next = clear.number.checked_add(1).map(|number| Clear { number, ..clear });
-        out.extend(clear.bytes());
+    pub(super) fn encrypt(&mut self, segment: &Segment<'_>, to: IpAddr, out: &mut Vec<u8>) -> bool {
+        let Some(header) = self.next else { return false };
+        self.next = header.number.checked_add(1).map(|number| PacketHeader { number, ..header });
+        out.extend(header.bytes());
         let begin = out.len();
         segment.write(out);
-        let tag = self.key.seal_in_place_separate_tag(clear.nonce(), clear.associated(to), &mut out[begin..]);
+        let tag = self.key.seal_in_place_separate_tag(header.nonce(), header.associated_data(to), &mut out[begin..]);
         out.extend(tag.expect("a segment is shorter than 64 GiB").as_ref());
         true
     }
 }
 
-// === impl Opener ===
+// === impl Decryptor ===
 
-impl Opener {
+impl Decryptor {
     /// Creates an opener without keys that rejects the datagrams recorded in `history`.
-    pub(super) fn new(here: IpAddr, history: SessionHistory) -> Opener {
-        Opener { here, keys: Vec::new(), active: BTreeMap::new(), order: VecDeque::new(), history }
+    pub(super) fn new(local: IpAddr, history: SessionHistory) -> Decryptor {
+        Decryptor { local, keys: Vec::new(), active: BTreeMap::new(), order: VecDeque::new(), history }
     }
 
     /// Drops the keys and returns the replay state, for the network's next opener.
@@ -191,36 +191,36 @@ impl Opener {
 
     /// Decrypts a datagram in place. The replay state changes only if the datagram is authentic and `is_sender_valid` accepts it, so
     /// a copy from another address cannot displace the original.
-    pub(super) fn open<'a>(
+    pub(super) fn decrypt<'a>(
         &mut self,
-        clear: &Clear,
+        header: &PacketHeader,
         datagram: &'a mut [u8],
         is_sender_valid: impl FnOnce(&Segment<'a>) -> bool,
-    ) -> Result<Segment<'a>, Bad> {
-        let sealed = datagram.get_mut(CLEAR_BYTES..).ok_or(Bad::Malformed)?;
-        let (id, associated) = ((clear.key, clear.session), clear.associated(self.here));
+    ) -> Result<Segment<'a>, DropReason> {
+        let ciphertext = datagram.get_mut(HEADER_BYTES..).ok_or(DropReason::Malformed)?;
+        let (id, associated) = ((header.key, header.session), header.associated_data(self.local));
         let verify = move |key: &LessSafeKey| {
-            let buffer = sealed;
-            let opened = key.open_in_place(clear.nonce(), associated, buffer).map_err(|_| Bad::Forged)?;
-            let segment = Segment::read(opened).ok_or(Bad::Malformed)?;
-            if is_sender_valid(&segment) { Ok(segment) } else { Err(Bad::WrongSender) }
+            let buffer = ciphertext;
+            let plaintext = key.open_in_place(header.nonce(), associated, buffer).map_err(|_| DropReason::Forged)?;
+            let segment = Segment::read(plaintext).ok_or(DropReason::Malformed)?;
+            if is_sender_valid(&segment) { Ok(segment) } else { Err(DropReason::WrongSender) }
         };
         if let Some(session) = self.active.get_mut(&id) {
             let segment = verify(&session.key)?;
-            return if session.window.take(clear.number) { Ok(segment) } else { Err(Bad::Replayed) };
+            return if session.window.accept(header.number) { Ok(segment) } else { Err(DropReason::Replayed) };
         }
-        let key = self.keys.iter().find(|key| key.id == clear.key).ok_or(Bad::UnknownKey)?;
-        let key = key_of(&clear.session, key);
+        let key = self.keys.iter().find(|key| key.id == header.key).ok_or(DropReason::UnknownKey)?;
+        let key = derive_session_key(&header.session, key);
         let segment = verify(&key)?;
         let mut window = match self.history.get(&id) {
-            Some(highest) => Window::after(*highest),
-            None if self.active.len() + self.history.len() >= SESSIONS_MAX => return Err(Bad::TooManySessions),
-            None => Window::new(),
+            Some(highest) => ReplayWindow::after(*highest),
+            None if self.active.len() + self.history.len() >= MAX_SESSIONS => return Err(DropReason::TooManySessions),
+            None => ReplayWindow::new(),
         };
-        if !window.take(clear.number) {
-            return Err(Bad::Replayed);
+        if !window.accept(header.number) {
+            return Err(DropReason::Replayed);
         }
-        if self.active.len() == ACTIVE_MAX {
+        if self.active.len() == MAX_ACTIVE_SESSIONS {
             self.deactivate_oldest();
         }
         self.history.remove(&id);

@@ -1,6 +1,6 @@
 //! The device through which the kernel hands over frames, as a port of a network's bridge.
 
-use super::wire::ready;
+use super::socket::wait_ready;
 use rustix::event::PollFlags;
 use std::io;
 use tun_rs::{DeviceBuilder, Layer, SyncDevice};
@@ -28,7 +28,7 @@ impl Tap {
     pub(super) fn read<'a>(&self, buffer: &'a mut [u8]) -> io::Result<Option<&'a [u8]>> {
         match rustix::io::read(&self.0, &mut *buffer) {
             Ok(len) => Ok(Some(&buffer[..len])),
-            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => ready(&self.0, PollFlags::IN).map(|_| None),
+            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => wait_ready(&self.0, PollFlags::IN).map(|_| None),
             Err(error) => Err(error.into()),
         }
     }

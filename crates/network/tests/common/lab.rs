@@ -9,20 +9,20 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd as _;
 use std::process::Command;
 use std::time::Duration;
-use swarmlite_network::balance::{Balancer, Namespace, Rules};
+use swarmlite_network::balance::{Namespace, RuleManager, Rules};
 
 /// A network: a bridge with the gateway's address, and a container for each other address.
-pub(crate) struct Lab {
+pub(crate) struct NetnsLab {
     name: String,
     hosts: Vec<String>,
 }
 
-// === impl Lab ===
+// === impl NetnsLab ===
 
-impl Lab {
-    pub(crate) fn new(test: &str, containers: &[&str]) -> Lab {
+impl NetnsLab {
+    pub(crate) fn new(test: &str, containers: &[&str]) -> NetnsLab {
         let name = format!("slwt{}{test}", std::process::id());
-        let mut lab = Lab { name, hosts: Vec::new() };
+        let mut lab = NetnsLab { name, hosts: Vec::new() };
         let bridge = lab.add("br");
         ip(&format!("-n {bridge} link add br0 type bridge"));
         ip(&format!("-n {bridge} addr add 10.1.0.1/24 dev br0"));
@@ -91,7 +91,7 @@ impl Lab {
     }
 
     /// A socket that takes answers from one address alone.
-    pub(crate) fn datagrams(&self, from: &str, to: &str) -> UdpSocket {
+    pub(crate) fn udp_socket(&self, from: &str, to: &str) -> UdpSocket {
         let any = if to.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
         let socket = self.inside(from, || UdpSocket::bind(any).unwrap());
         socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -101,11 +101,11 @@ impl Lab {
 
     /// A connection, and who greets it.
     pub(crate) fn connect(&self, from: &str, to: &str) -> std::io::Result<(TcpStream, String)> {
-        self.greeted(from, to).map(|(stream, at, _)| (stream, at))
+        self.connect_with_greeting(from, to).map(|(stream, at, _)| (stream, at))
     }
 
     /// The same from a port of one's own.
-    pub(crate) fn connect_by(&self, from: &str, port: u16, to: &str) -> std::io::Result<(TcpStream, String)> {
+    pub(crate) fn connect_from_port(&self, from: &str, port: u16, to: &str) -> std::io::Result<(TcpStream, String)> {
         let to: SocketAddr = to.parse().unwrap();
         let stream = self.inside(from, || {
             let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
@@ -113,21 +113,21 @@ impl Lab {
             socket.bind(&SocketAddr::from(([0, 0, 0, 0], port)).into())?;
             socket.connect_timeout(&to.into(), Duration::from_secs(5)).map(|()| TcpStream::from(socket))
         });
-        greeting(stream?).map(|(stream, at, _)| (stream, at))
+        read_greeting(stream?).map(|(stream, at, _)| (stream, at))
     }
 
     /// A connection, who greets it, and what that one takes its client's address for.
-    pub(crate) fn greeted(&self, from: &str, to: &str) -> std::io::Result<(TcpStream, String, String)> {
+    pub(crate) fn connect_with_greeting(&self, from: &str, to: &str) -> std::io::Result<(TcpStream, String, String)> {
         let to: SocketAddr = to.parse().unwrap();
-        greeting(self.inside(from, || TcpStream::connect_timeout(&to, Duration::from_secs(5)))?)
+        read_greeting(self.inside(from, || TcpStream::connect_timeout(&to, Duration::from_secs(5)))?)
     }
 
-    pub(crate) fn balancer<R: Rules>(&self, host: &str) -> Balancer<R> {
-        Balancer::new(Namespace::at(self.path(host)))
+    pub(crate) fn rule_manager<R: Rules>(&self, host: &str) -> RuleManager<R> {
+        RuleManager::new(Namespace::at(self.path(host)))
     }
 }
 
-fn greeting(mut stream: TcpStream) -> std::io::Result<(TcpStream, String, String)> {
+fn read_greeting(mut stream: TcpStream) -> std::io::Result<(TcpStream, String, String)> {
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let mut greeting = [0; 32];
     stream.read_exact(&mut greeting)?;
@@ -136,52 +136,51 @@ fn greeting(mut stream: TcpStream) -> std::io::Result<(TcpStream, String, String
     Ok((stream, at.trim().to_owned(), client.trim().to_owned()))
 }
 
-impl Drop for Lab {
+impl Drop for NetnsLab {
     fn drop(&mut self) {
         let all = std::fs::read_dir("/run/netns").into_iter().flatten().flatten().map(|entry| entry.file_name());
         for name in all.filter_map(|name| name.into_string().ok()) {
             // A node's networks have its name before theirs.
-            let is_of =
+            let belongs_to =
                 |host: &String| name.strip_prefix(host).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'));
-            if self.hosts.iter().any(is_of) {
+            if self.hosts.iter().any(belongs_to) {
                 let _ = Command::new("ip").args(["netns", "del", &name]).status();
             }
         }
     }
 }
 
-pub(crate) fn ip(words: &str) {
-    run("ip", words);
+pub(crate) fn ip(args: &str) {
+    run("ip", args);
 }
 
-pub(crate) fn run(program: &str, words: &str) {
-    machines::run(Command::new(program).args(words.split(' ')))
-        .expect("`ip` and `bridge` are needed: install iproute2");
+pub(crate) fn run(program: &str, args: &str) {
+    machines::run(Command::new(program).args(args.split(' '))).expect("`ip` and `bridge` are needed: install iproute2");
 }
 
-pub(crate) fn repeats(stream: &mut TcpStream) -> std::io::Result<()> {
+pub(crate) fn check_echo(stream: &mut TcpStream) -> std::io::Result<()> {
     stream.write_all(b"hello")?;
-    let mut answer = [0; 5];
-    stream.read_exact(&mut answer)?;
-    assert_eq!(&answer, b"hello");
+    let mut reply = [0; 5];
+    stream.read_exact(&mut reply)?;
+    assert_eq!(&reply, b"hello");
     Ok(())
 }
 
 /// Who answers a datagram.
-pub(crate) fn who_answers(socket: &UdpSocket) -> std::io::Result<String> {
+pub(crate) fn udp_responder(socket: &UdpSocket) -> std::io::Result<String> {
     socket.send(b"who")?;
-    let mut answer = [0; 64];
-    let length = socket.recv(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer[..length]).into_owned())
+    let mut reply = [0; 64];
+    let length = socket.recv(&mut reply)?;
+    Ok(String::from_utf8_lossy(&reply[..length]).into_owned())
 }
 
 /// A node's own resolver, which knows one name.
 pub(crate) fn serve_example(socket: &UdpSocket) {
     let mut buffer = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut buffer) {
-        let question = Packet::parse(&buffer[..length]).unwrap();
-        let is_known = question.questions[0].qname.to_string() == "example.com";
-        let mut reply = question.into_reply();
+        let query = Packet::parse(&buffer[..length]).unwrap();
+        let is_known = query.questions[0].qname.to_string() == "example.com";
+        let mut reply = query.into_reply();
         *reply.rcode_mut() = if is_known { RCODE::NoError } else { RCODE::NameError };
         socket.send_to(&reply.build_bytes_vec().unwrap(), from).unwrap();
     }

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 pub(crate) const IMAGE: &str = "swarmlite-network-test:1";
-const LIMIT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Lab {
     pub(crate) machines: Vec<Machine>,
@@ -34,14 +34,14 @@ pub(crate) struct Machine {
 }
 
 /// Why these tests cannot run here.
-fn missing() -> Option<String> {
+fn missing_requirement() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("root".into());
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_there = |program: &&str| std::env::split_paths(&path).any(|dir| dir.join(program).exists());
+    let is_installed = |program: &&str| std::env::split_paths(&path).any(|dir| dir.join(program).exists());
     let programs = ["dockerd", "docker", "docker-init", "ip", "nsenter", "unshare", "busybox"];
-    programs.into_iter().find(|program| !is_there(program)).map(|program| format!("the program `{program}`"))
+    programs.into_iter().find(|program| !is_installed(program)).map(|program| format!("the program `{program}`"))
 }
 
 pub(crate) fn run(command: &mut Command) -> Result<String, String> {
@@ -59,7 +59,7 @@ pub(crate) fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String
     loop {
         match attempt() {
             Ok(done) => return done,
-            Err(error) => assert!(began.elapsed() < LIMIT, "{what}: {error}"),
+            Err(error) => assert!(began.elapsed() < WAIT_TIMEOUT, "{what}: {error}"),
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -74,7 +74,7 @@ fn ip(args: &str) -> Result<String, String> {
 impl Lab {
     /// Machines with engines that answer and have the test image.
     pub(crate) fn new(machines: usize) -> Lab {
-        if let Some(missing) = missing() {
+        if let Some(missing) = missing_requirement() {
             panic!("this test makes network namespaces and starts Docker Engines in them, and needs {missing}");
         }
         let name = format!("slwt{}", std::process::id());
@@ -176,7 +176,7 @@ impl Machine {
     }
 
     pub(crate) fn end_engine(&mut self, signal: &str) {
-        end(self.engine.take().unwrap(), signal);
+        stop_process(self.engine.take().unwrap(), signal);
     }
 
     fn import_image(&self) {
@@ -204,7 +204,7 @@ impl Machine {
 
     /// Ends it as a crash would.
     pub(crate) fn kill_driver(&mut self) {
-        end(self.driver.take().unwrap(), "-KILL");
+        stop_process(self.driver.take().unwrap(), "-KILL");
     }
 
     /// What there is of ours: namespaces of networks, and links on the machine.
@@ -237,7 +237,7 @@ pub(crate) fn driver_socket() -> tokio::net::UnixListener {
 }
 
 /// Sends a signal to what `nsenter` started, and waits until it is gone.
-fn end(mut nsenter: Child, signal: &str) {
+fn stop_process(mut nsenter: Child, signal: &str) {
     run(Command::new("kill").arg(signal).arg(child_of(nsenter.id()).unwrap().to_string())).unwrap();
     nsenter.wait().unwrap();
 }

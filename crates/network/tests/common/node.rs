@@ -1,27 +1,27 @@
 //! A node's data path in a network namespace, with what an engine does done by hand.
 
-use super::lab::{Lab, ip};
-use seams::{MemoryDisk, Seams, Tasks};
+use super::lab::{NetnsLab, ip};
+use seams::{Env, MemoryDisk, Tasks};
 use std::sync::Arc;
 use std::time::Duration;
-use swarmlite_network::driver::{AddressWish, KnownNetwork, NewEndpoint, Request};
+use swarmlite_network::driver::{DriverNetwork, DriverRequest, NewEndpoint, RequestedAddress};
 use swarmlite_network::linux::LinuxFabric;
-use swarmlite_network::{DataPath, PlugName, Wanted};
+use swarmlite_network::{DataPath, DesiredNetworks, VethName};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-pub(crate) struct Node {
+pub(crate) struct TestNode {
     /// Its network namespace.
     host: String,
     runtime: Runtime,
     disk: Arc<MemoryDisk>,
     data_path: Arc<DataPath>,
-    told: watch::Sender<Option<Arc<Wanted>>>,
+    desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
     tasks: Tasks,
 }
 
 /// The engine's id of a container's end.
-pub(crate) fn endpoint(at: &str) -> String {
+pub(crate) fn endpoint_id(at: &str) -> String {
     at.replace('.', "").repeat(8)
 }
 
@@ -29,45 +29,45 @@ fn open(
     runtime: &Runtime,
     host: &str,
     disk: &Arc<MemoryDisk>,
-    told: watch::Receiver<Option<Arc<Wanted>>>,
+    desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
 ) -> (Arc<DataPath>, Tasks) {
     let (tasks, host, disk) = (Tasks::new(), host.to_owned(), Arc::clone(disk));
     let group = tasks.clone();
     let open = async move {
         let fabric = Arc::new(LinuxFabric::new(&host, group.clone()));
-        let seams = Seams { disk, ..seams::real::seams() };
-        DataPath::open(fabric, seams, "/driver".into(), "/none".into(), told, &group).await.unwrap()
+        let env = Env { disk, ..seams::real::env() };
+        DataPath::open(fabric, env, "/driver".into(), "/none".into(), desired, &group).await.unwrap()
     };
     (runtime.block_on(runtime.spawn(open)).unwrap(), tasks)
 }
 
-// === impl Node ===
+// === impl TestNode ===
 
-impl Node {
+impl TestNode {
     /// The node at an address of the lab's.
-    pub(crate) fn start(lab: &Lab, at: &str) -> Node {
+    pub(crate) fn start(lab: &NetnsLab, at: &str) -> TestNode {
         // All threads of the runtime are in the namespace then.
         let runtime = lab.inside(at, || tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap());
-        let (host, told, disk) = (lab.host(at), watch::Sender::new(None), Arc::new(MemoryDisk::default()));
-        let (data_path, tasks) = open(&runtime, &host, &disk, told.subscribe());
-        Node { host, runtime, disk, data_path, told, tasks }
+        let (host, desired, disk) = (lab.host(at), watch::Sender::new(None), Arc::new(MemoryDisk::default()));
+        let (data_path, tasks) = open(&runtime, &host, &disk, desired.subscribe());
+        TestNode { host, runtime, disk, data_path, desired, tasks }
     }
 
     /// Starts it again: it looks at what the kernel has.
     pub(crate) fn restart(&mut self) {
-        self.end();
-        (self.data_path, self.tasks) = open(&self.runtime, &self.host, &self.disk, self.told.subscribe());
+        self.shut_down();
+        (self.data_path, self.tasks) = open(&self.runtime, &self.host, &self.disk, self.desired.subscribe());
         self.reconcile();
     }
 
-    fn end(&self) {
+    fn shut_down(&self) {
         let tasks = self.tasks.clone();
         assert!(self.runtime.block_on(async move { tasks.shutdown(Duration::from_secs(5)).await }));
     }
 
     /// Tells the node something and waits until it is so.
-    pub(crate) fn tell(&self, wanted: &Wanted) {
-        self.told.send_replace(Some(Arc::new(wanted.clone())));
+    pub(crate) fn set_desired(&self, desired: &DesiredNetworks) {
+        self.desired.send_replace(Some(Arc::new(desired.clone())));
         self.reconcile();
     }
 
@@ -83,43 +83,44 @@ impl Node {
         self.runtime.block_on(self.runtime.spawn(async move { data_path.reconcile().await })).unwrap().unwrap();
     }
 
-    pub(crate) fn ask(&self, request: Request) -> serde_json::Value {
+    pub(crate) fn request(&self, request: DriverRequest) -> serde_json::Value {
         let data_path = Arc::clone(&self.data_path);
-        self.runtime.block_on(self.runtime.spawn(async move { data_path.ask(request).await })).unwrap().unwrap()
+        self.runtime.block_on(self.runtime.spawn(async move { data_path.handle(request).await })).unwrap().unwrap()
     }
 
     /// Ends a container, as the engine does after its last process.
     pub(crate) fn stop_container(&self, at: &str) {
-        self.ask(Request::Leave(endpoint(at)));
-        self.ask(Request::DeleteEndpoint(endpoint(at)));
+        self.request(DriverRequest::Leave(endpoint_id(at)));
+        self.request(DriverRequest::DeleteEndpoint(endpoint_id(at)));
     }
 
     /// Starts a container with an address on a network.
-    pub(crate) fn start_container(&self, lab: &mut Lab, known: KnownNetwork, at: &str) {
-        let (id, pool) = (endpoint(at), known.subnets[0].subnet);
-        self.ask(Request::CreateNetwork("n".into(), known));
-        let given = self.ask(Request::RequestAddress(pool.into(), AddressWish::This(at.parse().unwrap())));
-        let address = given["Address"].as_str().unwrap();
+    pub(crate) fn start_container(&self, lab: &mut NetnsLab, known: DriverNetwork, at: &str) {
+        let (id, pool) = (endpoint_id(at), known.subnets[0].subnet);
+        self.request(DriverRequest::CreateNetwork("n".into(), known));
+        let granted =
+            self.request(DriverRequest::RequestAddress(pool.into(), RequestedAddress::Specific(at.parse().unwrap())));
+        let address = granted["Address"].as_str().unwrap();
         let addresses = vec![address.parse().unwrap()];
-        let new = NewEndpoint { network: "n".into(), id: id.clone(), addresses, mac: None, has_resolvers: false };
-        self.ask(Request::CreateEndpoint(new));
+        let new = NewEndpoint { network: "n".into(), id: id.clone(), addresses, mac: None, has_custom_dns: false };
+        self.request(DriverRequest::CreateEndpoint(new));
         let container = lab.add(at);
-        let said = self.ask(Request::Join(id.clone(), lab.path(at)));
-        let plug = PlugName::of_endpoint(&id).unwrap().container_end();
-        ip(&format!("-n {} link set {plug} netns {container}", self.host));
-        ip(&format!("-n {container} link set {plug} name eth0"));
+        let response = self.request(DriverRequest::Join(id.clone(), lab.path(at)));
+        let veth = VethName::from_endpoint_id(&id).unwrap().container_end();
+        ip(&format!("-n {} link set {veth} netns {container}", self.host));
+        ip(&format!("-n {container} link set {veth} name eth0"));
         ip(&format!("-n {container} addr add {address} dev eth0"));
         ip(&format!("-n {container} link set eth0 up"));
-        for route in said["StaticRoutes"].as_array().into_iter().flatten() {
+        for route in response["StaticRoutes"].as_array().into_iter().flatten() {
             ip(&format!("-n {container} route add {} dev eth0", route["Destination"].as_str().unwrap()));
         }
-        if let Some(gateway) = said["Gateway"].as_str() {
+        if let Some(gateway) = response["Gateway"].as_str() {
             ip(&format!("-n {container} route add default via {gateway} dev eth0"));
         }
     }
 }
 
-impl Drop for Node {
+impl Drop for TestNode {
     fn drop(&mut self) {
         let tasks = self.tasks.clone();
         self.runtime.block_on(async move { tasks.shutdown(Duration::from_secs(5)).await });

@@ -5,11 +5,11 @@ use model::PortConfig;
 use std::sync::Arc;
 use swarmlite_network::testing::addresses;
 
-impl Bench {
+impl MeshFixture {
     /// Changes the service's published ports on all nodes.
     fn edit_ports(&mut self, edit: impl FnOnce(&mut Vec<PortConfig>)) {
-        edit(&mut Arc::make_mut(self.wanted.services.values_mut().next().unwrap()).ports);
-        self.tell();
+        edit(&mut Arc::make_mut(self.desired.services.values_mut().next().unwrap()).ports);
+        self.sync();
     }
 
     fn bind(&mut self, host_ips: &str) {
@@ -27,8 +27,8 @@ impl Bench {
     /// Asserts that both containers answer over TCP and UDP.
     #[track_caller]
     fn assert_open(&self, from: &str, to: &str) {
-        assert_eq!(who(self.seen(from, to)), CONTAINERS, "TCP from {from} to {to}");
-        let answers: BTreeSet<_> = (0..20).map(|_| who_answers(&self.lab.datagrams(from, to)).unwrap()).collect();
+        assert_eq!(servers(self.responders(from, to)), CONTAINERS, "TCP from {from} to {to}");
+        let answers: BTreeSet<_> = (0..20).map(|_| udp_responder(&self.lab.udp_socket(from, to)).unwrap()).collect();
         assert_eq!(Vec::from_iter(answers), CONTAINERS, "UDP from {from} to {to}");
     }
 
@@ -42,39 +42,39 @@ impl Bench {
 // Promise: network-published
 #[test]
 fn kernel_published_port_answers_over_ipv6() {
-    let mut bench = Bench::new("v6");
-    bench.enable_ipv6();
+    let mut fixture = MeshFixture::new("v6");
+    fixture.enable_ipv6();
     // The client accepts UDP replies only from the address that it sent to.
-    ip(&format!("-n {} addr add fd00::121/64 dev eth0 nodad", bench.lab.host(NODES[0])));
+    ip(&format!("-n {} addr add fd00::121/64 dev eth0 nodad", fixture.lab.host(NODES[0])));
     for to in ["[fd00::21]:8080", "[fd00::121]:8080", "[fd00::23]:8080"] {
-        bench.assert_open(CLIENT, to);
+        fixture.assert_open(CLIENT, to);
     }
-    bench.assert_open(NODES[0], "[::1]:8080");
+    fixture.assert_open(NODES[0], "[::1]:8080");
 
     let to = "[fd00::23]:8080";
-    let mut streams = [0, 1].map(|_| bench.lab.connect(CLIENT, to).unwrap().0);
-    let flows = [0, 1].map(|_| bench.lab.datagrams(CLIENT, to));
-    let answers = || flows.each_ref().map(|flow| who_answers(flow).unwrap());
+    let mut streams = [0, 1].map(|_| fixture.lab.connect(CLIENT, to).unwrap().0);
+    let flows = [0, 1].map(|_| fixture.lab.udp_socket(CLIENT, to));
+    let answers = || flows.each_ref().map(|flow| udp_responder(flow).unwrap());
     let before = answers();
     assert!(before[0] != before[1] && answers() == before, "a flow stays with its container");
-    bench.put(1, false);
-    bench.tell();
-    assert_eq!(who(bench.seen(CLIENT, to)), [CONTAINERS[0]]);
+    fixture.put_task(1, false);
+    fixture.sync();
+    assert_eq!(servers(fixture.responders(CLIENT, to)), [CONTAINERS[0]]);
     assert_eq!(answers(), [CONTAINERS[0]; 2]);
-    streams.iter_mut().for_each(|stream| repeats(stream).unwrap());
-    bench.edit_ports(Vec::clear);
-    bench.assert_closed(CLIENT, to);
+    streams.iter_mut().for_each(|stream| check_echo(stream).unwrap());
+    fixture.edit_ports(Vec::clear);
+    fixture.assert_closed(CLIENT, to);
 }
 
 // Promise: network-host-ip
 #[test]
 fn kernel_bound_port_is_open_only_on_its_addresses() {
-    let mut bench = Bench::new("hi");
-    bench.enable_ipv6();
-    let flow = bench.lab.datagrams(CLIENT, "10.1.0.21:8080");
-    who_answers(&flow).unwrap();
-    bench.bind("10.1.0.22 127.0.0.1 ::1 fd00::23");
-    assert!(who_answers(&flow).is_err(), "an existing UDP flow ends");
+    let mut fixture = MeshFixture::new("hi");
+    fixture.enable_ipv6();
+    let flow = fixture.lab.udp_socket(CLIENT, "10.1.0.21:8080");
+    udp_responder(&flow).unwrap();
+    fixture.bind("10.1.0.22 127.0.0.1 ::1 fd00::23");
+    assert!(udp_responder(&flow).is_err(), "an existing UDP flow ends");
     for (from, to) in [
         (NODES[0], "127.0.0.1:8080"),
         (NODES[2], "127.0.0.1:8080"),
@@ -83,7 +83,7 @@ fn kernel_bound_port_is_open_only_on_its_addresses() {
         (NODES[0], "10.1.0.22:8080"),
         (CLIENT, "[fd00::23]:8080"),
     ] {
-        bench.assert_open(from, to);
+        fixture.assert_open(from, to);
     }
     for (from, to) in [
         (CLIENT, "10.1.0.21:8080"),
@@ -91,31 +91,31 @@ fn kernel_bound_port_is_open_only_on_its_addresses() {
         (NODES[0], "127.0.0.2:8080"),
         (CONTAINERS[0], "10.1.0.21:8080"),
     ] {
-        bench.assert_closed(from, to);
+        fixture.assert_closed(from, to);
     }
-    bench.bind("0.0.0.0");
-    bench.assert_open(CLIENT, "10.1.0.21:8080");
-    bench.assert_closed(CLIENT, "[fd00::21]:8080");
-    bench.bind("::");
-    bench.assert_closed(CLIENT, "10.1.0.21:8080");
-    bench.assert_open(CLIENT, "[fd00::21]:8080");
+    fixture.bind("0.0.0.0");
+    fixture.assert_open(CLIENT, "10.1.0.21:8080");
+    fixture.assert_closed(CLIENT, "[fd00::21]:8080");
+    fixture.bind("::");
+    fixture.assert_closed(CLIENT, "10.1.0.21:8080");
+    fixture.assert_open(CLIENT, "[fd00::21]:8080");
 }
 
 // Promise: network-host-ip
 #[test]
 fn kernel_loopback_port_is_closed_to_a_neighbor() {
-    let mut bench = Bench::new("hn");
-    let client = bench.lab.host(CLIENT);
+    let mut fixture = MeshFixture::new("hn");
+    let client = fixture.lab.host(CLIENT);
     // The lab's client routes 127.0.0.1 to a node instead of to itself.
     ip(&format!("netns exec {client} sysctl -qw net.ipv4.conf.all.route_localnet=1"));
     ip(&format!("-n {client} addr del 127.0.0.1/8 dev lo"));
     ip(&format!("-n {client} route add 127.0.0.1/32 via {}", NODES[0]));
-    let inside = CONTAINERS.map(|at| bench.lab.inside(at, || UdpSocket::bind("0.0.0.0:81").unwrap()));
-    bench.put(1, false);
-    bench.edit_ports(|ports| ports.iter_mut().for_each(|port| port.target_port = 81));
-    bench.bind(&format!("{} 127.0.0.1", NODES[0]));
+    let inside = CONTAINERS.map(|at| fixture.lab.inside(at, || UdpSocket::bind("0.0.0.0:81").unwrap()));
+    fixture.put_task(1, false);
+    fixture.edit_ports(|ports| ports.iter_mut().for_each(|port| port.target_port = 81));
+    fixture.bind(&format!("{} 127.0.0.1", NODES[0]));
     for (to, text) in [("127.0.0.1:8080", "loopback"), ("10.1.0.21:8080", "allowed")] {
-        bench.lab.datagrams(CLIENT, to).send(text.as_bytes()).unwrap();
+        fixture.lab.udp_socket(CLIENT, to).send(text.as_bytes()).unwrap();
     }
     let mut received = [0; 16];
     inside[0].set_read_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -126,29 +126,29 @@ fn kernel_loopback_port_is_closed_to_a_neighbor() {
 // Promise: network-host-ip
 #[test]
 fn kernel_host_mode_port_is_bound_to_its_address() {
-    let bench = Bench::new("hh");
-    bench.enable_ipv6();
+    let fixture = MeshFixture::new("hh");
+    fixture.enable_ipv6();
     let port = |host_ip| HostPort { protocol: Protocol::Tcp, target: 80, published: 8443, host_ip: Some(host_ip) };
     let ports = addresses("127.0.0.1 ::1").into_iter().map(port).collect();
     // Another program has the same port on another address.
-    let _other = bench.lab.inside(NODES[0], || std::net::TcpListener::bind("127.0.0.2:8443").unwrap());
-    bench.nodes[0].ask(Request::HostPorts(endpoint(CONTAINERS[0]), ports));
+    let _other = fixture.lab.inside(NODES[0], || std::net::TcpListener::bind("127.0.0.2:8443").unwrap());
+    fixture.nodes[0].request(DriverRequest::HostPorts(endpoint_id(CONTAINERS[0]), ports));
     for to in ["127.0.0.1:8443", "[::1]:8443"] {
-        assert_eq!(bench.lab.connect(NODES[0], to).unwrap().1, CONTAINERS[0]);
+        assert_eq!(fixture.lab.connect(NODES[0], to).unwrap().1, CONTAINERS[0]);
     }
     for to in ["10.1.0.21:8443", "[fd00::21]:8443"] {
-        bench.assert_closed(CLIENT, to);
+        fixture.assert_closed(CLIENT, to);
     }
 }
 
 // Promise: network-many-ports
 #[test]
 fn kernel_ten_thousand_ports_open_and_close() {
-    let mut bench = Bench::new("tt");
+    let mut fixture = MeshFixture::new("tt");
     // IPv4 only: the nodes share this process, and its limit of open files.
-    bench.bind("0.0.0.0");
+    fixture.bind("0.0.0.0");
     let mut original = Vec::new();
-    bench.edit_ports(|ports| {
+    fixture.edit_ports(|ports| {
         original.clone_from(ports);
         // Over TCP the targets are shifted; over UDP they equal the published ports, and stay below the tunnel's.
         let tcp =
@@ -156,13 +156,13 @@ fn kernel_ten_thousand_ports_open_and_close() {
         let udp = (1..=4000).map(|n| PortConfig { published_port: n, target_port: n, ..original[1].clone() });
         *ports = tcp.chain(udp).collect();
     });
-    assert_eq!(bench.seen(CLIENT, "10.1.0.23:10079"), all_as(CLIENT));
-    bench.assert_closed(CLIENT, "10.1.0.23:10080");
-    assert!(CONTAINERS.contains(&who_answers(&bench.lab.datagrams(CLIENT, "10.1.0.23:80")).unwrap().as_str()));
+    assert_eq!(fixture.responders(CLIENT, "10.1.0.23:10079"), all_seeing(CLIENT));
+    fixture.assert_closed(CLIENT, "10.1.0.23:10080");
+    assert!(CONTAINERS.contains(&udp_responder(&fixture.lab.udp_socket(CLIENT, "10.1.0.23:80")).unwrap().as_str()));
     // The lowest port, which names the chain, goes away.
-    bench.edit_ports(|ports| drop(ports.remove(0)));
-    assert_eq!(bench.seen(CLIENT, "10.1.0.23:10079"), all_as(CLIENT));
-    bench.edit_ports(|ports| *ports = original);
-    bench.assert_closed(CLIENT, "10.1.0.23:10079");
-    bench.assert_open(CLIENT, "10.1.0.23:8080");
+    fixture.edit_ports(|ports| drop(ports.remove(0)));
+    assert_eq!(fixture.responders(CLIENT, "10.1.0.23:10079"), all_seeing(CLIENT));
+    fixture.edit_ports(|ports| *ports = original);
+    fixture.assert_closed(CLIENT, "10.1.0.23:10079");
+    fixture.assert_open(CLIENT, "10.1.0.23:8080");
 }

@@ -5,7 +5,7 @@ use super::*;
 const DATABASE: &str = "172.30.0.2";
 const NEIGHBOR: &str = "172.31.0.2";
 
-impl Bench {
+impl MeshFixture {
     /// Adds a bridge `.1` to the first node, with a server at `.2` behind the bridge port `port`.
     fn add_bridge(&mut self, bridge: &str, port: &str, at: &'static str) {
         let (node, host, gateway) = (self.lab.host(NODES[0]), self.lab.add(at), at.replace(".0.2", ".0.1"));
@@ -34,28 +34,32 @@ impl Bench {
 // Promise: network-isolation
 #[test]
 fn kernel_task_reaches_only_published_ports_on_bridges() {
-    let mut bench = Bench::new("ib");
+    let mut fixture = MeshFixture::new("ib");
     // No firewall protects these networks, and they are newer than the rules.
-    bench.add_bridge("custom-name", "veth1a2b3c4", DATABASE);
-    bench.add_bridge("br-lan", "enp1s0", NEIGHBOR);
-    bench.iptables(&["-t nat -A PREROUTING -p tcp --dport 5432 -j DNAT --to-destination 172.30.0.2:80"]);
+    fixture.add_bridge("custom-name", "veth1a2b3c4", DATABASE);
+    fixture.add_bridge("br-lan", "enp1s0", NEIGHBOR);
+    fixture.iptables(&["-t nat -A PREROUTING -p tcp --dport 5432 -j DNAT --to-destination 172.30.0.2:80"]);
     let task = CONTAINERS[0];
-    assert_eq!(bench.lab.connect(task, "10.1.0.21:5432").unwrap().1, DATABASE, "a port that the engine publishes");
-    assert_eq!(bench.lab.connect(task, "172.31.0.2:80").unwrap().1, NEIGHBOR, "a host behind an uplink bridge");
-    assert_eq!(bench.lab.connect(NODES[0], "172.30.0.2:80").unwrap().1, DATABASE, "the node itself");
-    assert_eq!(who(bench.seen(DATABASE, "10.1.0.21:8080")), CONTAINERS, "replies to a container on a bridge");
-    bench.lab.connect(task, "172.30.0.2:80").expect_err("the port is not published");
-    ip(&format!("netns exec {} nft delete table bridge swarmlite_mesh", bench.lab.host(NODES[0])));
-    assert_eq!(bench.lab.connect(task, "172.30.0.2:80").unwrap().1, DATABASE, "only our rules block it");
+    assert_eq!(fixture.lab.connect(task, "10.1.0.21:5432").unwrap().1, DATABASE, "a port that the engine publishes");
+    assert_eq!(fixture.lab.connect(task, "172.31.0.2:80").unwrap().1, NEIGHBOR, "a host behind an uplink bridge");
+    assert_eq!(fixture.lab.connect(NODES[0], "172.30.0.2:80").unwrap().1, DATABASE, "the node itself");
+    assert_eq!(
+        servers(fixture.responders(DATABASE, "10.1.0.21:8080")),
+        CONTAINERS,
+        "replies to a container on a bridge"
+    );
+    fixture.lab.connect(task, "172.30.0.2:80").expect_err("the port is not published");
+    ip(&format!("netns exec {} nft delete table bridge swarmlite_mesh", fixture.lab.host(NODES[0])));
+    assert_eq!(fixture.lab.connect(task, "172.30.0.2:80").unwrap().1, DATABASE, "only our rules block it");
 }
 
 // Promise: network-isolation
 #[test]
 fn kernel_upgrade_restores_isolation_and_keeps_connections() {
-    let mut bench = Bench::new("iu");
-    bench.add_bridge("br-internal", "veth1a2b3c4", DATABASE);
+    let mut fixture = MeshFixture::new("iu");
+    fixture.add_bridge("br-internal", "veth1a2b3c4", DATABASE);
     // An engine with an internal network, and the chain of the previous release.
-    bench.iptables(&[
+    fixture.iptables(&[
         "-P FORWARD DROP",
         "-N DOCKER-USER",
         "-N DOCKER-FORWARD",
@@ -67,15 +71,15 @@ fn kernel_upgrade_restores_isolation_and_keeps_connections() {
         "-A FORWARD -j SWARMLITE",
         "-A FORWARD -j DOCKER-FORWARD",
     ]);
-    bench.lab.connect(DATABASE, "172.30.0.1:8080").expect("the previous rules bypass the engine's");
+    fixture.lab.connect(DATABASE, "172.30.0.1:8080").expect("the previous rules bypass the engine's");
     let mut streams = [(CLIENT, "10.1.0.21:8080"), (CLIENT, "10.1.0.22:8080")]
-        .map(|(from, to)| bench.lab.connect(from, to).unwrap().0);
-    bench.nodes[0].restart();
-    streams.iter_mut().for_each(|stream| repeats(stream).unwrap());
+        .map(|(from, to)| fixture.lab.connect(from, to).unwrap().0);
+    fixture.nodes[0].restart();
+    streams.iter_mut().for_each(|stream| check_echo(stream).unwrap());
     for node in NODES {
-        assert_eq!(bench.seen(CLIENT, &format!("{node}:8080")), all_as(CLIENT), "through {node}");
+        assert_eq!(fixture.responders(CLIENT, &format!("{node}:8080")), all_seeing(CLIENT), "through {node}");
     }
-    bench.lab.serve(CLIENT);
-    assert_eq!(bench.lab.connect(CONTAINERS[0], "10.1.0.29:80").unwrap().1, CLIENT, "tasks still reach other hosts");
-    bench.lab.connect(DATABASE, "172.30.0.1:8080").expect_err("the network is internal");
+    fixture.lab.serve(CLIENT);
+    assert_eq!(fixture.lab.connect(CONTAINERS[0], "10.1.0.29:80").unwrap().1, CLIENT, "tasks still reach other hosts");
+    fixture.lab.connect(DATABASE, "172.30.0.1:8080").expect_err("the network is internal");
 }

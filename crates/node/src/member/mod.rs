@@ -1,25 +1,25 @@
 //! A node as a member of a swarm: identity, gossip and agent always, the manager's part while its certificate says so.
 
 mod certificate;
-mod group;
-mod keys;
-mod role;
+mod data_keys;
+mod raft_group;
+mod session;
 
+use crate::context::{InjectedBugs, NodeContext};
+use crate::disk_keys::DiskKeys;
 use crate::gossip_keys;
-use crate::join::{Founding, internal};
-use crate::keys::DiskKeys;
-use crate::link::ManagerLink;
+use crate::join::{NewCluster, internal};
 use crate::manager::{Manager, ManagerError, ManagerParts};
+use crate::manager_link::ManagerLink;
 use crate::probe::Prober;
 use crate::state::{Layout, Membership};
 use crate::tunnel_keys;
-use crate::world::{Canaries, World};
 
-use agent::{Agent, AgentConfig, NodeNetworks, SavedError, SessionInfo};
+use agent::{Agent, AgentConfig, NodeNetworks, SessionInfo, StateFileError};
 use api::{LocalState, LocalView, SwarmError};
 use ca::Identity;
 use control::change::network;
-use gossip::{Gossip, GossipConfig, GossipError, GossipTimings, fact};
+use gossip::{Gossip, GossipConfig, GossipError, GossipTimings, metadata_key};
 use model::{NodeDescription, NodeId, NodeState, RaftTicks, Role, Timestamp};
 use raft::RaftConfig;
 use rpc::{ChannelTimings, Channels};
@@ -34,17 +34,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Between two tries to get a certificate, or to get into the Raft group.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// For one question to one manager.
-const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// For a founder's engine.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a founder waits to lead itself.
-const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
+const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two looks at the engine for the node's facts (SwarmKit's agent refreshes its description as often).
-const FACTS_PERIOD: Duration = Duration::from_secs(20);
+const METADATA_INTERVAL: Duration = Duration::from_secs(20);
 /// How long gossip must miss a node until a manager that does not lead calls it unreachable: time to be heard of at first.
-const MISSED_AFTER: Duration = Duration::from_secs(3);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// How long the member's tasks have to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -53,25 +53,25 @@ pub(crate) struct MemberParts {
     pub(crate) membership: Membership,
     pub(crate) identity: Identity,
     /// Sealed.
-    pub(crate) world: World,
+    pub(crate) context: NodeContext,
     pub(crate) keys: DiskKeys,
     pub(crate) data_key_max_age: Duration,
     pub(crate) layout: Layout,
     pub(crate) hostname: Option<String>,
     pub(crate) api_socket: Option<PathBuf>,
     pub(crate) raft: RaftConfig,
-    pub(crate) canaries: Canaries,
+    pub(crate) injected_bugs: InjectedBugs,
 }
 
 /// A running member.
 pub struct Member {
     /// Sealed: what goes through its disk and its Raft logs lies there encrypted.
-    world: World,
+    context: NodeContext,
     keys: DiskKeys,
     data_key_max_age: Duration,
     layout: Layout,
     raft: RaftConfig,
-    canaries: Canaries,
+    injected_bugs: InjectedBugs,
     membership: watch::Sender<Membership>,
     identity: watch::Sender<Option<Arc<Identity>>>,
     channels: Channels,
@@ -84,7 +84,7 @@ pub struct Member {
     /// How long the engine took to say what it is; `None` when it did not.
     engine_latency: Mutex<Option<Duration>>,
     /// Since when somebody asked for a node that gossip did not hear.
-    missed: Mutex<BTreeMap<NodeId, Instant>>,
+    missing_since: Mutex<BTreeMap<NodeId, Instant>>,
     tasks: Tasks,
 }
 
@@ -99,7 +99,7 @@ pub enum MemberError {
     Gossip(#[from] GossipError),
     /// The agent.
     #[error(transparent)]
-    Agent(#[from] SavedError),
+    Agent(#[from] StateFileError),
 }
 
 // === impl Member ===
@@ -120,51 +120,51 @@ impl Member {
         let MemberParts {
             membership,
             identity,
-            world,
+            context,
             keys,
             data_key_max_age,
             layout,
             hostname,
             api_socket,
             raft,
-            canaries,
+            injected_bugs,
         } = parts;
         let is_manager = identity.role == Role::Manager;
         let (identity, _) = watch::channel(Some(Arc::new(identity)));
-        let channels = Channels::new(world.seams.clone(), identity.subscribe(), ChannelTimings::default());
+        let channels = Channels::new(context.env.clone(), identity.subscribe(), ChannelTimings::default());
         let (membership, _) = watch::channel(membership);
         let (gossip_members, members) = watch::channel(BTreeSet::new());
         // A worker is told by its first session whether it takes part.
-        let gossip = start_gossip(&membership, &world, members, is_manager, tasks).await?;
+        let gossip = start_gossip(&membership, &context, members, is_manager, tasks).await?;
         let tls = derive(identity.subscribe(), tasks, "certificate told", |i| i.as_ref().map(|i| i.tls()));
-        let (machine, seams) = (world.interfaces.clone(), world.seams.clone());
+        let (interfaces, env) = (context.interfaces.clone(), context.env.clone());
         let prober = Prober {
             membership: membership.subscribe(),
             channels: channels.clone(),
             gossip: gossip.clone(),
-            networks: world.networks.clone(),
-            seams: seams.clone(),
+            networks: context.networks.clone(),
+            env: env.clone(),
         };
         let link =
-            ManagerLink::new(membership.subscribe(), identity.subscribe(), tls, machine, channels.clone(), seams)
+            ManagerLink::new(membership.subscribe(), identity.subscribe(), tls, interfaces, channels.clone(), env)
                 .with_prober(prober);
         let agent_config = AgentConfig {
             hostname,
             api_socket,
             data_path: Some(membership.borrow().data_path()),
-            no_networks: world.networks.unavailable.clone(),
-            canaries: canaries.agent,
+            no_networks: context.networks.unavailable.clone(),
+            injected_bugs: injected_bugs.agent,
             ..AgentConfig::new(membership.borrow().node_id.clone(), layout.agent().join("assignments"))
         };
-        let (engine, networks, seams) = (world.engine.clone(), world.networks.clone(), world.seams.clone());
-        let agent = Agent::start(agent_config.clone(), seams, engine, Arc::new(link), networks, tasks).await?;
+        let (engine, networks, env) = (context.engine.clone(), context.networks.clone(), context.env.clone());
+        let agent = Agent::start(agent_config.clone(), env, engine, Arc::new(link), networks, tasks).await?;
         let member = Arc::new(Member {
-            world,
+            context,
             keys,
             data_key_max_age,
             layout,
             raft,
-            canaries,
+            injected_bugs,
             membership,
             identity,
             channels,
@@ -175,29 +175,32 @@ impl Member {
             agent_config,
             manager: RwLock::new(None),
             engine_latency: Mutex::default(),
-            missed: Mutex::default(),
+            missing_since: Mutex::default(),
             tasks: tasks.clone(),
         });
         match is_manager {
             true => member.start_manager().await?,
             false => member.finish_demotion().await,
         }
-        tasks.spawn("session news", member.clone().take_session_news());
-        tasks.spawn_to_end("data keys", member.clone().keep_data_keys());
-        tasks.spawn("node facts", member.clone().spread_facts());
-        tasks.spawn("silent nodes told", tell_silent(member.gossip.silent(), member.world.networks.clone()));
-        tasks.spawn("gossip keys told", gossip_keys::tell(member.membership.subscribe(), member.gossip.clone()));
-        let (mut lost, gossip) = (member.world.networks.engine_lost.subscribe(), member.gossip.clone());
+        tasks.spawn("session news", member.clone().follow_session());
+        tasks.spawn_graceful("data keys", member.clone().maintain_data_keys());
+        tasks.spawn("node facts", member.clone().publish_metadata());
+        tasks.spawn(
+            "silent nodes told",
+            forward_unresponsive(member.gossip.unresponsive(), member.context.networks.clone()),
+        );
+        tasks.spawn("gossip keys told", gossip_keys::publish(member.membership.subscribe(), member.gossip.clone()));
+        let (mut lost, gossip) = (member.context.networks.engine_lost.subscribe(), member.gossip.clone());
         tasks.spawn("lost engine told", async move {
             loop {
-                gossip.set_mute(*lost.borrow_and_update());
+                gossip.set_muted(*lost.borrow_and_update());
                 if lost.changed().await.is_err() {
                     return;
                 }
             }
         });
-        let wanted = member.world.networks.wanted.subscribe();
-        tasks.spawn("keys of networks told", tunnel_keys::tell(wanted, member.gossip.clone()));
+        let wanted = member.context.networks.desired.subscribe();
+        tasks.spawn("keys of networks told", tunnel_keys::publish(wanted, member.gossip.clone()));
         Ok(member)
     }
 
@@ -225,8 +228,8 @@ impl Member {
     }
 
     /// What the agent has in memory of secrets and configs; `None` when it has stopped.
-    pub(crate) fn granted(&self) -> Option<Vec<model::PayloadId>> {
-        self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::granted)
+    pub(crate) fn cached_payloads(&self) -> Option<Vec<model::PayloadId>> {
+        self.agent.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Agent::payload_ids)
     }
 
     pub(crate) fn engine_latency(&self) -> Option<Duration> {
@@ -235,7 +238,7 @@ impl Member {
 
     /// HTTP requests for routes that were answered on this node; `None` where it takes none.
     pub(crate) fn route_requests(&self) -> Option<[u64; 5]> {
-        *self.world.networks.route_requests.borrow()
+        *self.context.networks.route_requests.borrow()
     }
 
     pub(crate) fn identity(&self) -> Arc<Identity> {
@@ -244,26 +247,29 @@ impl Member {
 
     /// Whether gossip hears each of these nodes; `None` where that cannot be said yet, because a node that is not heard may
     /// have come a moment ago.
-    pub(crate) fn hears<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeMap<NodeId, Option<bool>> {
+    pub(crate) fn gossip_liveness<'a>(
+        &self,
+        nodes: impl Iterator<Item = &'a NodeId>,
+    ) -> BTreeMap<NodeId, Option<bool>> {
         let live = self.gossip.live().borrow().clone();
-        let mut missed = self.missed.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::take(&mut *missed);
-        let judge = |node: &NodeId| {
+        let mut missing_since = self.missing_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::take(&mut *missing_since);
+        let liveness = |node: &NodeId| {
             if live.contains(node) {
                 return (node.clone(), Some(true));
             }
             let since = before.get(node).copied().unwrap_or_else(Instant::now);
-            missed.insert(node.clone(), since);
-            (node.clone(), (since.elapsed() >= MISSED_AFTER).then_some(false))
+            missing_since.insert(node.clone(), since);
+            (node.clone(), (since.elapsed() >= UNREACHABLE_AFTER).then_some(false))
         };
-        nodes.map(judge).collect()
+        nodes.map(liveness).collect()
     }
 
     pub(crate) fn local_view(&self) -> LocalView {
         let membership = self.membership.borrow();
         LocalView {
-            state: match (self.expired(), self.identity().role) {
-                (Some(words), _) => LocalState::Error(words),
+            state: match (self.expiry_error(), self.identity().role) {
+                (Some(message), _) => LocalState::Error(message),
                 (None, Role::Manager) => LocalState::Manager,
                 (None, Role::Worker) => LocalState::Worker,
             },
@@ -275,7 +281,7 @@ impl Member {
     }
 
     /// Resolves when the node is what its certificate says: a manager in the Raft group, a worker with a session.
-    pub(crate) async fn settled(&self) {
+    pub(crate) async fn wait_until_ready(&self) {
         let mut session = self.session.clone();
         if session.wait_for(|s| s.connected).await.is_err() {
             return std::future::pending().await;
@@ -293,31 +299,31 @@ impl Member {
     async fn start_manager(self: &Arc<Self>) -> Result<(), ManagerError> {
         let (raft_id, listen_addr, ticks) = {
             let m = self.membership.borrow();
-            (m.raft_id, m.listen_addr, RaftTicks::bounded(m.raft_ticks.heartbeat, m.raft_ticks.election))
+            (m.raft_id, m.listen_addr, RaftTicks::clamped(m.raft_ticks.heartbeat, m.raft_ticks.election))
         };
         let parts = ManagerParts {
             raft_id,
             listen_addr,
             layout: self.layout.clone(),
-            seams: self.world.seams.clone(),
-            logs: self.world.raft_logs.clone(),
-            threads: self.world.threads.clone(),
+            env: self.context.env.clone(),
+            logs: self.context.raft_logs.clone(),
+            threads: self.context.threads.clone(),
             identity: self.identity.subscribe(),
             channels: self.channels.clone(),
             suspects: self.gossip.suspects(),
-            facts: self.gossip.fact_changes(),
+            gossip_metadata: self.gossip.metadata_changes(),
             members: self.gossip_members.clone(),
-            raft: self.raft.clone().slowed(ticks.heartbeat, ticks.election),
-            store_canary: self.canaries.store,
-            control_canary: self.canaries.control,
-            dispatcher_canary: self.canaries.dispatcher,
-            accept_removed: self.canaries.accept_removed,
+            raft: self.raft.clone().with_ticks(ticks.heartbeat, ticks.election),
+            store_bugs: self.injected_bugs.store,
+            control_bug: self.injected_bugs.control,
+            dispatcher_bug: self.injected_bugs.dispatcher,
+            accept_removed: self.injected_bugs.accept_removed,
         };
         let manager = Manager::start(parts, &self.tasks).await?;
         *self.manager.write().unwrap_or_else(PoisonError::into_inner) = Some(manager.clone());
-        manager.tasks().spawn_to_end("autolock", self.clone().follow_autolock(manager.clone()));
-        let asking = self.clone();
-        manager.tasks().spawn("into the Raft group", asking.stay_in_group(manager.clone()));
+        manager.tasks().spawn_graceful("autolock", self.clone().follow_autolock(manager.clone()));
+        let member = self.clone();
+        manager.tasks().spawn("into the Raft group", member.stay_in_group(manager.clone()));
         Ok(())
     }
 
@@ -329,33 +335,33 @@ impl Member {
     }
 
     /// Makes this manager the founder of a new cluster.
-    pub(crate) async fn found(&self, founding: &Founding) -> Result<(), SwarmError> {
+    pub(crate) async fn init_cluster(&self, new_cluster: &NewCluster) -> Result<(), SwarmError> {
         let manager = self.manager().ok_or_else(|| internal("the founder is no manager"))?;
         let me = raft::Member {
-            addr: founding.membership.advertise_addr.to_string(),
-            node_id: founding.membership.node_id.to_string(),
+            addr: new_cluster.membership.advertise_addr.to_string(),
+            node_id: new_cluster.membership.node_id.to_string(),
         };
         manager.raft.initialize(me).await.map_err(internal)?;
-        let leads = manager.raft.wait_view("to lead", FOUND_TIMEOUT, |v| v.role == raft::Role::Leader);
+        let leads = manager.raft.wait_view("to lead", INIT_TIMEOUT, |v| v.role == raft::Role::Leader);
         leads.await.map_err(internal)?;
-        let mut tx = Transaction::new(Timestamp::from_unix(self.world.seams.clock.unix_now()));
-        let id = self.world.seams.rand.id25().parse().expect("id25 makes ids");
-        let made = network::first(&founding.cluster, id);
-        let (cluster, ingress) = made.map_or_else(
-            |why| {
-                tracing::warn!(?why, "there is no ingress network: no service can publish ports on every node");
-                (founding.cluster.clone(), None)
+        let mut tx = Transaction::new(Timestamp::from_unix(self.context.env.clock.unix_now()));
+        let id = self.context.env.rand.id25().parse().expect("id25 makes ids");
+        let created = network::initial_ingress(&new_cluster.cluster, id);
+        let (cluster, ingress) = created.map_or_else(
+            |reason| {
+                tracing::warn!(?reason, "there is no ingress network: no service can publish ports on every node");
+                (new_cluster.cluster.clone(), None)
             },
             |(cluster, ingress)| (cluster, Some(ingress)),
         );
         tx.create(cluster);
         ingress.into_iter().for_each(|network| _ = tx.create(network));
-        let mut node = founding.node.clone();
-        if let Some(description) = self.described().await {
+        let mut node = new_cluster.node.clone();
+        if let Some(description) = self.describe_node().await {
             // What its first session says in a moment, and so no change then.
             node.description = Some(description);
             node.status.state = NodeState::Ready;
-            node.status.addr = founding.membership.advertise_addr.ip().to_string();
+            node.status.addr = new_cluster.membership.advertise_addr.ip().to_string();
             (node.status.since, node.status.takes_tasks_since) = (tx.at, tx.at);
         }
         tx.create(node);
@@ -363,38 +369,42 @@ impl Member {
     }
 
     /// What the node's agent says of it; `None` while the engine does not answer.
-    async fn described(&self) -> Option<NodeDescription> {
-        let asked = tokio::time::timeout(DESCRIBE_TIMEOUT, self.world.engine.describe()).await;
-        let described = self.agent_config.describe(asked.ok()?.ok()?, Some(self.identity().tls()));
-        Some(NodeDescription { routes: self.world.networks.routes().await, ..described })
+    async fn describe_node(&self) -> Option<NodeDescription> {
+        let response = tokio::time::timeout(DESCRIBE_TIMEOUT, self.context.engine.describe()).await;
+        let described = self.agent_config.describe(response.ok()?.ok()?, Some(self.identity().tls()));
+        Some(NodeDescription { routes: self.context.networks.routes().await, ..described })
     }
 
     // --- gossip ---
 
     /// Tells everybody what this node is: addresses, resources, engine, version.
-    async fn spread_facts(self: Arc<Self>) {
+    async fn publish_metadata(self: Arc<Self>) {
         let addr = self.membership.borrow().advertise_addr.to_string();
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let mut facts = vec![(fact::ADDR, addr), (fact::VERSION, version), (fact::PULSE, String::new())];
-        let always = facts.len();
+        let mut metadata = vec![
+            (metadata_key::ADDR, addr),
+            (metadata_key::VERSION, version),
+            (metadata_key::FAST_HEARTBEAT, String::new()),
+        ];
+        let static_entries = metadata.len();
         loop {
-            let asked = Instant::now();
-            let described = self.world.engine.describe().await;
+            let started = Instant::now();
+            let described = self.context.engine.describe().await;
             *self.engine_latency.lock().unwrap_or_else(PoisonError::into_inner) =
-                described.is_ok().then(|| asked.elapsed());
+                described.is_ok().then(|| started.elapsed());
             if let Ok(d) = described {
-                facts.truncate(always);
-                facts.push((fact::HOSTNAME, self.agent_config.hostname.clone().unwrap_or(d.hostname)));
-                facts.push((fact::NANO_CPUS, d.resources.nano_cpus.to_string()));
-                facts.push((fact::MEMORY_BYTES, d.resources.memory_bytes.to_string()));
-                facts.push((fact::ENGINE, d.engine.version));
+                metadata.truncate(static_entries);
+                metadata.push((metadata_key::HOSTNAME, self.agent_config.hostname.clone().unwrap_or(d.hostname)));
+                metadata.push((metadata_key::NANO_CPUS, d.resources.nano_cpus.to_string()));
+                metadata.push((metadata_key::MEMORY_BYTES, d.resources.memory_bytes.to_string()));
+                metadata.push((metadata_key::ENGINE, d.engine.version));
             }
-            for (key, value) in &facts {
-                if let Err(e) = self.gossip.set_fact(key, value) {
+            for (key, value) in &metadata {
+                if let Err(e) = self.gossip.set_metadata(key, value) {
                     tracing::warn!(error = %e, "a fact of this node is not spread");
                 }
             }
-            tokio::time::sleep(FACTS_PERIOD).await;
+            tokio::time::sleep(METADATA_INTERVAL).await;
         }
     }
 
@@ -402,7 +412,7 @@ impl Member {
 
     /// After the member has stopped for good: no container of this node is left.
     pub(crate) async fn remove_containers(&self) -> Result<(), engine::EngineError> {
-        agent::remove_everything(&self.agent_config, &self.world.seams, &*self.world.engine).await
+        agent::remove_everything(&self.agent_config, &self.context.env, &*self.context.engine).await
     }
 
     /// Stops: leadership is handed over, containers run on.
@@ -422,10 +432,10 @@ impl Member {
 }
 
 /// Tells the node's networks whom gossip does not hear at the moment.
-async fn tell_silent(mut silent: watch::Receiver<BTreeSet<NodeId>>, networks: Arc<NodeNetworks>) {
+async fn forward_unresponsive(mut silent: watch::Receiver<BTreeSet<NodeId>>, networks: Arc<NodeNetworks>) {
     loop {
         let now = silent.borrow_and_update().clone();
-        networks.silent.send_replace(now);
+        networks.unresponsive.send_replace(now);
         if silent.changed().await.is_err() {
             return;
         }
@@ -434,7 +444,7 @@ async fn tell_silent(mut silent: watch::Receiver<BTreeSet<NodeId>>, networks: Ar
 
 async fn start_gossip(
     membership: &watch::Sender<Membership>,
-    world: &World,
+    context: &NodeContext,
     members: watch::Receiver<BTreeSet<NodeId>>,
     takes_part: bool,
     tasks: &Tasks,
@@ -449,10 +459,10 @@ async fn start_gossip(
         keys: derive(membership.subscribe(), tasks, "gossip keys", |m| m.gossip_keys.clone()),
         members,
         seeds: seeds(&now),
-        takes_part,
+        enabled: takes_part,
         timings: GossipTimings::default(),
     };
-    Gossip::start(config, world.seams.clone(), tasks).await
+    Gossip::start(config, context.env.clone(), tasks).await
 }
 
 /// Where the managers gossip: on the same port everywhere, as Docker's nodes do.
@@ -466,12 +476,12 @@ fn derive<A: Send + Sync + 'static, B: PartialEq + Send + Sync + 'static>(
     mut source: watch::Receiver<A>,
     tasks: &Tasks,
     name: &'static str,
-    of: impl Fn(&A) -> B + Send + 'static,
+    map: impl Fn(&A) -> B + Send + 'static,
 ) -> watch::Receiver<B> {
-    let (sender, receiver) = watch::channel(of(&source.borrow_and_update()));
+    let (sender, receiver) = watch::channel(map(&source.borrow_and_update()));
     tasks.spawn(name, async move {
         while source.changed().await.is_ok() {
-            let value = of(&source.borrow_and_update());
+            let value = map(&source.borrow_and_update());
             sender.send_if_modified(|old| {
                 let changed = *old != value;
                 *old = value;

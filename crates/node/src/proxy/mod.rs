@@ -4,20 +4,20 @@
 //! The daemon starts it when managers say that this node takes requests, and tells it what has changed. One of another program is
 //! followed by a new one, which takes over its ports: no connection is refused in between.
 
-mod keep;
 mod ports;
 mod privileges;
+mod process;
 mod wire;
 
-pub use keep::{KeepProxy, OpenProxy, open_proxy};
 pub use privileges::drop_privileges;
+pub use process::{BoundProxy, ProxyOptions, open_proxy};
 
-use crate::daemon_error::DaemonError;
-use crate::networks::spawn;
+use crate::data_path::spawn;
+use crate::error::DaemonError;
 use crate::state::Layout;
 use agent::{NodeNetworks, RoutedService, Routing};
 use model::{Data, DependencyId, EndpointRecord, NetworkId, PayloadId, Protocol, SecretId, ServiceId, ServiceRecord};
-use network::{Wanted, frames};
+use network::{DesiredNetworks, frames};
 use proxy::{Config, Pem, Service, TaskAddress};
 use seams::Tasks;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,16 +31,16 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wire::{Count, ToProxy, Welcome};
+use wire::{ProxyCommand, ResponseCounts, Welcome};
 
 /// For one that was started to answer.
-const START_LIMIT: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries to reach it.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Between two starts.
-const START_AGAIN: Duration = Duration::from_secs(5);
+const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two looks at how many requests were answered.
-const COUNT_EVERY: Duration = Duration::from_secs(5);
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a new proxy may take to open its socket before the daemon checks whether the ports are free.
 const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
 
@@ -48,7 +48,7 @@ const CHECK_PORTS_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProxyConfig {
     /// How it is kept.
-    pub keep: KeepProxy,
+    pub options: ProxyOptions,
     /// What starts it.
     pub command: Vec<OsString>,
 }
@@ -62,88 +62,92 @@ pub async fn retire_proxy(dir: &Path) {
 
 /// Tells a proxy, where there is one, that a node needs it no more. It ends unless another node of this machine does.
 async fn leave(socket: &Path) -> io::Result<()> {
-    match welcome(socket).await {
-        Ok((mut stream, _)) => frames::write(&mut stream, &ToProxy::Leave).await,
+    match handshake(socket).await {
+        Ok((mut stream, _)) => frames::write(&mut stream, &ProxyCommand::Leave).await,
         Err(_) => Ok(()),
     }
 }
 
 /// A daemon's part: follows what it hears of managers.
-struct Follower {
+struct ProxySupervisor {
     config: ProxyConfig,
     socket: PathBuf,
     /// Whether this node takes requests.
     routing: watch::Receiver<Routing>,
-    wanted: watch::Receiver<Option<Arc<Wanted>>>,
+    desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
     /// The data that the node has, that of certificates among it.
-    granted: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
+    payloads: watch::Receiver<Option<Arc<BTreeMap<PayloadId, Data>>>>,
     /// The reason why the proxy does not start, which the agent reports to the managers.
     error: watch::Sender<Option<String>>,
 }
 
 /// Has a proxy there while this node takes requests for routes, until `tasks` stop. It goes on without the daemon.
-pub(crate) fn follow(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
-    let socket = Layout::new(&config.keep.dir).proxy_socket();
-    let follower = Follower {
+pub(crate) fn supervise(networks: &NodeNetworks, config: ProxyConfig, tasks: &Tasks) {
+    let socket = Layout::new(&config.options.dir).proxy_socket();
+    let supervisor = ProxySupervisor {
         socket: socket.clone(),
         config,
         routing: networks.routing.subscribe(),
-        wanted: networks.for_data_path(tasks),
-        granted: networks.granted.subscribe(),
+        desired: networks.for_data_path(tasks),
+        payloads: networks.payloads.subscribe(),
         error: networks.proxy_error.clone(),
     };
-    tasks.spawn("proxy followed", follower.run());
+    tasks.spawn("proxy followed", supervisor.run());
     tasks.spawn(
         "requests for routes counted",
-        count(networks.route_requests.clone(), socket, networks.routing.subscribe()),
+        poll_request_counts(networks.route_requests.clone(), socket, networks.routing.subscribe()),
     );
 }
 
 /// Asks now and then how many requests were answered.
-async fn count(told: watch::Sender<Option<[u64; 5]>>, socket: PathBuf, mut routing: watch::Receiver<Routing>) {
-    let ask = async || -> io::Result<[u64; 5]> {
-        let (mut stream, _) = welcome(&socket).await?;
-        frames::write(&mut stream, &ToProxy::Count).await?;
-        Ok(frames::read::<Count>(&mut stream).await?.answered)
+async fn poll_request_counts(
+    counts: watch::Sender<Option<[u64; 5]>>,
+    socket: PathBuf,
+    mut routing: watch::Receiver<Routing>,
+) {
+    let query = async || -> io::Result<[u64; 5]> {
+        let (mut stream, _) = handshake(&socket).await?;
+        frames::write(&mut stream, &ProxyCommand::Count).await?;
+        Ok(frames::read::<ResponseCounts>(&mut stream).await?.answered)
     };
     loop {
         if !matches!(*routing.borrow_and_update(), Routing::On { .. }) {
-            told.send_replace(None);
+            counts.send_replace(None);
         }
         if routing.wait_for(|routing| matches!(routing, Routing::On { .. })).await.is_err() {
             return;
         }
-        let answered = timeout(COUNT_EVERY, ask()).await.ok().and_then(Result::ok);
-        told.send_replace(answered);
-        sleep(COUNT_EVERY).await;
+        let answered = timeout(COUNT_INTERVAL, query()).await.ok().and_then(Result::ok);
+        counts.send_replace(answered);
+        sleep(COUNT_INTERVAL).await;
     }
 }
 
 /// The network of published ports, where the node has a part in it.
-fn ingress(wanted: &Wanted) -> Option<&NetworkId> {
-    wanted.networks.values().find(|network| network.spec.ingress).map(|network| &network.id)
+fn ingress(desired: &DesiredNetworks) -> Option<&NetworkId> {
+    desired.networks.values().find(|network| network.spec.ingress).map(|network| &network.id)
 }
 
 /// The containers there, until they have ended or their nodes are down; `None` while that cannot be known.
-fn containers(wanted: &Wanted) -> Option<BTreeSet<IpAddr>> {
-    let there = wanted.endpoints_on(ingress(wanted)?).filter(|endpoint| !endpoint.is_yet_to_start);
-    Some(there.flat_map(|endpoint| endpoint.addresses.iter().copied()).collect())
+fn containers(desired: &DesiredNetworks) -> Option<BTreeSet<IpAddr>> {
+    let endpoints = desired.endpoints_on(ingress(desired)?).filter(|endpoint| !endpoint.is_yet_to_start);
+    Some(endpoints.flat_map(|endpoint| endpoint.addresses.iter().copied()).collect())
 }
 
 /// The services that have something to say of requests, and their tasks that take some.
-fn services(wanted: &Wanted, routed: &[RoutedService]) -> Vec<Service> {
-    let ingress = ingress(wanted);
+fn services(desired: &DesiredNetworks, routed: &[RoutedService]) -> Vec<Service> {
+    let ingress = ingress(desired);
     let mut ready: BTreeMap<&ServiceId, Vec<&EndpointRecord>> = BTreeMap::new();
-    let there = ingress.into_iter().flat_map(|ingress| wanted.endpoints_on(ingress));
-    for endpoint in there.filter(|endpoint| endpoint.is_ready) {
+    let endpoints = ingress.into_iter().flat_map(|ingress| desired.endpoints_on(ingress));
+    for endpoint in endpoints.filter(|endpoint| endpoint.is_ready) {
         ready.entry(&endpoint.service).or_default().push(endpoint);
     }
-    let records = ingress.into_iter().flat_map(|ingress| wanted.services_on(ingress));
+    let records = ingress.into_iter().flat_map(|ingress| desired.services_on(ingress));
     let records: BTreeMap<&ServiceId, &Arc<ServiceRecord>> = records.map(|record| (&record.service, record)).collect();
     let services = routed.iter().map(|service| {
         let tasks = ready.get(&service.id).into_iter().flatten().flat_map(|endpoint| {
-            let is_here = endpoint.data_path == wanted.data_path;
-            endpoint.addresses.iter().map(move |address| TaskAddress { address: *address, is_here })
+            let is_here = endpoint.data_path == desired.data_path;
+            endpoint.addresses.iter().map(move |address| TaskAddress { address: *address, is_local: is_here })
         });
         let ports = records.get(&service.id).into_iter().flat_map(|record| &record.ports);
         let published = ports.into_iter().find(|port| port.protocol == Protocol::Tcp);
@@ -159,9 +163,9 @@ fn services(wanted: &Wanted, routed: &[RoutedService]) -> Vec<Service> {
 }
 
 /// The newest data of these secrets.
-fn certificates(secrets: &BTreeSet<SecretId>, granted: &BTreeMap<PayloadId, Data>) -> Vec<Pem> {
+fn certificates(secrets: &BTreeSet<SecretId>, payloads: &BTreeMap<PayloadId, Data>) -> Vec<Pem> {
     let mut newest = BTreeMap::new();
-    for (id, data) in granted {
+    for (id, data) in payloads {
         if let DependencyId::Secret(secret) = &id.of
             && secrets.contains(secret)
         {
@@ -174,30 +178,30 @@ fn certificates(secrets: &BTreeSet<SecretId>, granted: &BTreeMap<PayloadId, Data
 
 /// What a proxy has yet to hear that was `told` something before. Containers come and go all the time, and the rest is
 /// long.
-fn news(told: &mut Option<Config>, config: Config) -> Option<ToProxy> {
-    let before = told.as_mut().map(|told| std::mem::replace(&mut told.containers, config.containers.clone()));
-    if told.as_ref() != Some(&config) {
-        *told = Some(config.clone());
-        return Some(ToProxy::Tell(config));
+fn next_update(sent: &mut Option<Config>, config: Config) -> Option<ProxyCommand> {
+    let before = sent.as_mut().map(|sent| std::mem::replace(&mut sent.containers, config.containers.clone()));
+    if sent.as_ref() != Some(&config) {
+        *sent = Some(config.clone());
+        return Some(ProxyCommand::Configure(config));
     }
-    (before.as_ref() != Some(&config.containers)).then_some(ToProxy::Containers(config.containers))
+    (before.as_ref() != Some(&config.containers)).then_some(ProxyCommand::Containers(config.containers))
 }
 
-// === impl Follower ===
+// === impl ProxySupervisor ===
 
-impl Follower {
+impl ProxySupervisor {
     async fn run(mut self) {
         loop {
             let (routing, since) = (self.routing.borrow_and_update().clone(), Instant::now());
             let done = match routing {
-                Routing::On { .. } => self.tell().await,
-                Routing::Off => self.give_up().await,
+                Routing::On { .. } => self.sync().await,
+                Routing::Off => self.release().await,
                 Routing::Unknown => Ok(()),
             };
             if let Err(error) = done {
                 tracing::warn!(%error, "the proxy for services' routes is started again");
                 // One that was there for long is missed at once.
-                sleep_until(since + START_AGAIN).await;
+                sleep_until(since + RESTART_INTERVAL).await;
             } else if self.routing.changed().await.is_err() {
                 return;
             }
@@ -205,46 +209,61 @@ impl Follower {
     }
 
     /// Tells the proxy of each change, while this node is to have one.
-    async fn tell(&mut self) -> io::Result<()> {
-        let reached = self.reach().await;
-        self.report(reached.as_ref().err().map(ToString::to_string));
-        let mut stream = reached?;
-        let mut told = None;
-        self.wanted.mark_changed();
+    async fn sync(&mut self) -> io::Result<()> {
+        let connected = self.connect().await;
+        self.report(connected.as_ref().err().map(ToString::to_string));
+        let mut stream = connected?;
+        let mut sent = None;
+        self.desired.mark_changed();
         loop {
             tokio::select! {
                 biased;
                 // It says nothing more: this is its end.
                 _ = stream.read_u8() => return Err(io::Error::other("the proxy has ended")),
                 Ok(()) = self.routing.changed() => {}
-                Ok(()) = self.wanted.changed() => {}
-                Ok(()) = self.granted.changed() => {}
+                Ok(()) = self.desired.changed() => {}
+                Ok(()) = self.payloads.changed() => {}
             }
             let routing = self.routing.borrow_and_update().clone();
-            let Routing::On { certificates: secrets, answers, services: routed, is_logged, balancers, trusted_proxies } =
-                routing
+            let Routing::On {
+                certificates: secrets,
+                acme_challenges: answers,
+                services: routed,
+                access_log: is_logged,
+                load_balancers: balancers,
+                trusted_proxies,
+            } = routing
             else {
-                return frames::write(&mut stream, &ToProxy::Leave).await;
+                return frames::write(&mut stream, &ProxyCommand::Leave).await;
             };
             // What managers have yet to say is no news.
-            let (wanted, granted) = (self.wanted.borrow_and_update().clone(), self.granted.borrow_and_update().clone());
-            let Some((wanted, granted)) = wanted.zip(granted) else { continue };
-            let certificates = certificates(&secrets, &granted);
-            let (services, containers) = (services(&wanted, &routed), containers(&wanted));
-            let config = Config { services, containers, certificates, answers, is_logged, balancers, trusted_proxies };
-            if let Some(news) = news(&mut told, config) {
-                frames::write(&mut stream, &news).await?;
+            let (desired, payloads) =
+                (self.desired.borrow_and_update().clone(), self.payloads.borrow_and_update().clone());
+            let Some((desired, payloads)) = desired.zip(payloads) else { continue };
+            let certificates = certificates(&secrets, &payloads);
+            let (services, containers) = (services(&desired, &routed), containers(&desired));
+            let config = Config {
+                services,
+                containers,
+                certificates,
+                acme_responses: answers,
+                access_log: is_logged,
+                balancers,
+                trusted_proxies,
+            };
+            if let Some(update) = next_update(&mut sent, config) {
+                frames::write(&mut stream, &update).await?;
             }
         }
     }
 
     /// The proxy of this program, which is started where it is not there.
-    async fn reach(&self) -> io::Result<UnixStream> {
-        let reaching = async {
+    async fn connect(&self) -> io::Result<UnixStream> {
+        let connecting = async {
             let (mut is_started, since) = (false, Instant::now());
             loop {
-                match welcome(&self.socket).await {
-                    Ok((stream, Welcome { name })) if name == self.config.keep.name() => return Ok(stream),
+                match handshake(&self.socket).await {
+                    Ok((stream, Welcome { name })) if name == self.config.options.name() => return Ok(stream),
                     _ if !is_started => {
                         spawn(&self.config.command)?;
                         is_started = true;
@@ -256,33 +275,33 @@ impl Follower {
                     }
                     _ => {}
                 }
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        let late = |_| {
+        let timed_out = |_| {
             let unknown = || "the proxy was started and does not answer: its log says why".to_owned();
             io::Error::new(io::ErrorKind::TimedOut, self.port_error().unwrap_or_else(unknown))
         };
-        timeout(START_LIMIT, reaching).await.map_err(late)?
+        timeout(START_TIMEOUT, connecting).await.map_err(timed_out)?
     }
 
     /// Returns the error that a new proxy gets when it opens its ports.
     fn port_error(&self) -> Option<String> {
         let error = |port| ports::check(port).err().map(|source| DaemonError::RoutePort { port, source }.to_string());
-        error(self.config.keep.http_port).or_else(|| error(self.config.keep.https_port))
+        error(self.config.options.http_port).or_else(|| error(self.config.options.https_port))
     }
 
     fn report(&self, error: Option<String>) {
         self.error.send_if_modified(|old| std::mem::replace(old, error.clone()) != error);
     }
 
-    async fn give_up(&self) -> io::Result<()> {
+    async fn release(&self) -> io::Result<()> {
         self.report(None);
         leave(&self.socket).await
     }
 }
 
-async fn welcome(socket: &Path) -> io::Result<(UnixStream, Welcome)> {
+async fn handshake(socket: &Path) -> io::Result<(UnixStream, Welcome)> {
     let mut stream = UnixStream::connect(socket).await?;
     let welcome = frames::read(&mut stream).await?;
     Ok((stream, welcome))
@@ -295,37 +314,37 @@ mod tests {
 
     // Promise: rollout-lost
     #[test]
-    fn a_proxy_hears_of_containers_until_they_have_ended() {
-        let mut wanted = Wanted::nothing(IpAddr::from([192, 0, 2, 1]), 4789);
-        assert_eq!(containers(&wanted), None);
+    fn containers_are_listed_until_they_exit() {
+        let mut desired = DesiredNetworks::empty(IpAddr::from([192, 0, 2, 1]), 4789);
+        assert_eq!(containers(&desired), None);
         let mut network = testing::network("ingress");
         network.spec.ingress = true;
         let ingress = network.id.clone();
-        wanted.networks.insert(ingress.clone(), Arc::new(network));
+        desired.networks.insert(ingress.clone(), Arc::new(network));
         let address = |number: u8| IpAddr::from([10, 0, 0, number]);
         for (number, is_ready, is_yet_to_start) in [(1_u8, true, false), (2, false, false), (3, false, true)] {
             let endpoint = EndpointRecord {
                 network: ingress.clone(),
                 task: id(number.into()),
                 service: id(1),
-                is_plain: false,
+                is_standalone: false,
                 default_route_port: Some(if is_ready { 3000 } else { 80 }),
                 name: "web".into(),
                 aliases: Vec::new(),
                 addresses: vec![address(number)],
                 node: id(1),
-                data_path: wanted.data_path,
+                data_path: desired.data_path,
                 is_ready,
                 is_yet_to_start,
                 is_starting: false,
                 network_order: 0,
             };
-            wanted.endpoints.insert((ingress.clone(), endpoint.task.clone()), Arc::new(endpoint));
+            desired.endpoints.insert((ingress.clone(), endpoint.task.clone()), Arc::new(endpoint));
         }
-        assert_eq!(containers(&wanted), Some([address(1), address(2)].into()));
+        assert_eq!(containers(&desired), Some([address(1), address(2)].into()));
         let routed = RoutedService { id: id(1), name: "web".into(), labels: BTreeMap::new() };
-        let services = services(&wanted, &[routed]);
-        assert_eq!(services[0].tasks, [TaskAddress { address: address(1), is_here: true }]);
+        let services = services(&desired, &[routed]);
+        assert_eq!(services[0].tasks, [TaskAddress { address: address(1), is_local: true }]);
         assert_eq!(services[0].port, 3000, "only ready tasks choose the default port");
     }
 
@@ -334,37 +353,41 @@ mod tests {
     async fn occupied_port_is_reported_until_routes_are_off() {
         let (directory, occupied) = (tempfile::tempdir().unwrap(), ports::open(0).unwrap());
         let https_port = ports::number(&occupied).unwrap();
-        let keep = KeepProxy { dir: directory.path().to_owned(), http_port: 0, https_port };
+        let keep = ProxyOptions { dir: directory.path().to_owned(), http_port: 0, https_port };
         let (networks, tasks) = (NodeNetworks::default(), Tasks::new());
-        let mut follower = Follower {
+        let mut supervisor = ProxySupervisor {
             socket: Layout::new(&keep.dir).proxy_socket(),
             // Exits without opening the socket, as a proxy does that cannot bind its port.
-            config: ProxyConfig { keep, command: vec!["false".into()] },
+            config: ProxyConfig { options: keep, command: vec!["false".into()] },
             routing: networks.routing.subscribe(),
-            wanted: networks.for_data_path(&tasks),
-            granted: networks.granted.subscribe(),
+            desired: networks.for_data_path(&tasks),
+            payloads: networks.payloads.subscribe(),
             error: networks.proxy_error.clone(),
         };
         let mut errors = networks.proxy_error.subscribe();
         tokio::select! {
             biased;
             _ = errors.wait_for(Option::is_some) => {}
-            _ = follower.tell() => {}
+            _ = supervisor.sync() => {}
         }
         let error = errors.borrow().clone().unwrap();
         assert!(error.starts_with(&format!("cannot listen on port {https_port} ")), "{error}");
-        follower.give_up().await.unwrap();
+        supervisor.release().await.unwrap();
         assert_eq!(*errors.borrow(), None);
     }
 
     #[test]
-    fn a_proxy_hears_of_containers_alone_where_nothing_else_is_new() {
-        let (mut told, nobody) = (None, Config { containers: Some(BTreeSet::new()), ..Config::default() });
-        assert!(matches!(news(&mut told, nobody.clone()), Some(ToProxy::Tell(config)) if config == nobody));
-        assert!(news(&mut told, nobody.clone()).is_none());
-        assert!(matches!(news(&mut told, Config::default()), Some(ToProxy::Containers(None))));
-        let logged = Config { is_logged: true, ..nobody };
-        assert!(matches!(news(&mut told, logged.clone()), Some(ToProxy::Tell(config)) if config == logged));
-        assert!(news(&mut told, logged).is_none());
+    fn container_only_changes_send_a_small_update() {
+        let (mut sent, no_containers) = (None, Config { containers: Some(BTreeSet::new()), ..Config::default() });
+        assert!(
+            matches!(next_update(&mut sent, no_containers.clone()), Some(ProxyCommand::Configure(config)) if config == no_containers)
+        );
+        assert!(next_update(&mut sent, no_containers.clone()).is_none());
+        assert!(matches!(next_update(&mut sent, Config::default()), Some(ProxyCommand::Containers(None))));
+        let logged = Config { access_log: true, ..no_containers };
+        assert!(
+            matches!(next_update(&mut sent, logged.clone()), Some(ProxyCommand::Configure(config)) if config == logged)
+        );
+        assert!(next_update(&mut sent, logged).is_none());
     }
 }

@@ -16,22 +16,22 @@ use tokio::net::{TcpListener, UnixStream};
 /// Connections that wait to be taken; the kernel may allow fewer.
 const BACKLOG: i32 = 4096;
 /// When a client that says nothing is asked whether it is there: a phone may have lost its network.
-const CLIENT_IDLE: Duration = Duration::from_secs(60);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// Sockets that one proxy hands to the next.
-const PORTS_MAX: usize = 8;
+const MAX_PORTS: usize = 8;
 
 /// Opens a port at all addresses of the machine.
 pub(super) fn open(number: u16) -> io::Result<TcpPort> {
     // One that has no IPv6 has no such socket.
     let opened = listen(Domain::IPV6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, number)));
-    of(opened.or_else(|_| listen(Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, number))))?.into())
+    from_fd(opened.or_else(|_| listen(Domain::IPV4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, number))))?.into())
 }
 
 /// The port of a socket that listens.
-pub(super) fn of(socket: OwnedFd) -> io::Result<TcpPort> {
+pub(super) fn from_fd(socket: OwnedFd) -> io::Result<TcpPort> {
     let listener = StdListener::from(socket);
     listener.set_nonblocking(true)?;
-    TcpPort::new(TcpListener::from_std(listener)?, &TcpKeepalive::new().with_time(CLIENT_IDLE))
+    TcpPort::new(TcpListener::from_std(listener)?, &TcpKeepalive::new().with_time(KEEPALIVE_IDLE))
 }
 
 /// Its number.
@@ -40,7 +40,7 @@ pub(super) fn number(port: &TcpPort) -> io::Result<u16> {
 }
 
 /// The same socket, for another runtime.
-pub(super) fn socket(port: &TcpPort) -> io::Result<StdListener> {
+pub(super) fn duplicate(port: &TcpPort) -> io::Result<StdListener> {
     Ok(port.0.as_fd().try_clone_to_owned()?.into())
 }
 
@@ -70,7 +70,7 @@ fn bind(domain: Domain, at: SocketAddr) -> io::Result<Socket> {
 pub(super) async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Result<()> {
     let sockets: Vec<_> = ports.iter().map(|port| port.0.as_fd()).collect();
     let send = || {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORTS_MAX))];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_PORTS))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !control.push(SendAncillaryMessage::ScmRights(&sockets)) {
             return Err(io::Error::other("more ports than can be handed over"));
@@ -84,7 +84,7 @@ pub(super) async fn hand_over(stream: &UnixStream, ports: &[TcpPort]) -> io::Res
 /// Takes ports from another process.
 pub(super) async fn take_over(stream: &UnixStream) -> io::Result<Vec<TcpPort>> {
     let receive = || {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORTS_MAX))];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_PORTS))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut byte = [0];
         let flags = RecvFlags::CMSG_CLOEXEC;
@@ -98,7 +98,7 @@ pub(super) async fn take_over(stream: &UnixStream) -> io::Result<Vec<TcpPort>> {
         });
         Ok(sockets.flatten().collect::<Vec<OwnedFd>>())
     };
-    stream.async_io(Interest::READABLE, receive).await?.into_iter().map(of).collect()
+    stream.async_io(Interest::READABLE, receive).await?.into_iter().map(from_fd).collect()
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
 
     // Promise: proxy-update
     #[tokio::test]
-    async fn who_waits_at_a_port_is_taken_by_the_next_one() {
+    async fn pending_connections_survive_a_handover() {
         let port = open(0).unwrap();
         let address = SocketAddr::from(([127, 0, 0, 1], port.local_addr().unwrap().port()));
         let (old, new) = UnixStream::pair().unwrap();

@@ -37,7 +37,7 @@ mod tests {
     // Promise: proxy-privileges
     #[test]
     #[allow(clippy::disallowed_methods)] // privileges are a thread's own
-    fn nothing_is_left_but_the_marking_of_packets() {
+    fn only_cap_net_admin_is_kept() {
         if !geteuid().is_root() {
             // It has none to lose, and loses none.
             return drop_privileges().unwrap();

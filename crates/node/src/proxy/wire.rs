@@ -14,15 +14,16 @@ pub(super) struct Welcome {
 /// Requests that a proxy has answered, by the first digit of their status.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Count {
+pub(super) struct ResponseCounts {
     pub(super) answered: [u64; 5],
 }
 
 /// What it is told.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ToProxy {
+pub(super) enum ProxyCommand {
     /// All that it has to know, in place of what it knew.
-    Tell(proxy::Config),
+    #[serde(rename = "Tell")]
+    Configure(proxy::Config),
     /// Whose containers there are, where nothing else has changed. Only for a proxy of the same program, and for one
     /// that was taken over: an older one would not understand it, and has hung up by then.
     Containers(Option<BTreeSet<IpAddr>>),

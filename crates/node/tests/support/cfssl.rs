@@ -20,18 +20,18 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
-use super::SetClock;
+use super::OffsetClock;
 
 /// What it does when it is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mood {
+pub enum CaBehavior {
     Honest,
     /// Says no, and why.
-    Refuses,
+    Rejects,
     /// Answers something else.
-    Rubbish,
+    Garbage,
     /// More than anybody should read.
-    TooMuch,
+    Oversized,
     /// Not in this test's time.
     Slow,
     /// Signs for a key of its own.
@@ -41,7 +41,7 @@ pub enum Mood {
     /// Makes a manager of everybody.
     Promotes,
     /// Leaves the managers' mark out.
-    Unmarked,
+    Unattested,
     /// Its profile `CA` has no `ca_constraint`.
     Unconstrained,
 }
@@ -56,37 +56,37 @@ pub struct Cfssl {
 struct Shared {
     root: RootCa,
     other: RootCa,
-    clock: SetClock,
-    mood: Mutex<Mood>,
+    clock: OffsetClock,
+    behavior: Mutex<CaBehavior>,
     /// What it was asked, and whether a client's certificate was shown.
-    asked: Mutex<Vec<(Value, bool)>>,
+    requests: Mutex<Vec<(Value, bool)>>,
     /// How long its certificates are valid.
     validity: Mutex<Duration>,
 }
 
 /// The test's time, for the certificates that it is shown.
-struct Time(SetClock);
+struct TestTime(OffsetClock);
 
-impl TimeProvider for Time {
+impl TimeProvider for TestTime {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(self.0.unix_now()))
     }
 }
 
-impl std::fmt::Debug for Time {
+impl std::fmt::Debug for TestTime {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Time")
     }
 }
 
 pub fn new_root() -> RootCa {
-    let seams = seams::real::seams();
-    ca::generate_root(seams.clock.unix_now(), &*seams.rand).expect("a root")
+    let env = seams::real::env();
+    ca::generate_root(env.clock.unix_now(), &*env.rand).expect("a root")
 }
 
 /// Signs a request as cfssl does (api/signhandler, signer/local): the profile alone says what kind of certificate it is, and the
 /// `extensions` of a request are read over. `authorities`: the profile `CA` has `"ca_constraint": {"is_ca": true}`.
-pub fn sign(root: &RootCa, request: &Value, now: Duration, validity: Duration, authorities: bool) -> String {
+pub fn sign(root: &RootCa, request: &Value, now: Duration, validity: Duration, allow_ca: bool) -> String {
     let csr = request["certificate_request"].as_str().expect("a request");
     let csr = CertificateSigningRequestParams::from_pem(csr).expect("a PKCS#10 request");
     let key = SubjectPublicKeyInfo::from_der(&csr.public_key.subject_public_key_info()).expect("a key");
@@ -104,13 +104,13 @@ pub fn sign(root: &RootCa, request: &Value, now: Duration, validity: Duration, a
     let hosts = request["hosts"].as_array().expect("names").iter();
     let name = |host: &Value| SanType::DnsName(host.as_str().expect("a name").try_into().expect("a DNS name"));
     params.subject_alt_names = hosts.map(name).collect();
-    let authority = request["profile"] == "CA";
-    if authority {
+    let wants_ca = request["profile"] == "CA";
+    if wants_ca {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     } else {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     }
-    params.is_ca = match authority && authorities {
+    params.is_ca = match wants_ca && allow_ca {
         true => IsCa::Ca(BasicConstraints::Unconstrained),
         false => IsCa::ExplicitNoCa,
     };
@@ -124,17 +124,17 @@ pub fn sign(root: &RootCa, request: &Value, now: Duration, validity: Duration, a
 
 impl Cfssl {
     /// It takes managers for managers by certificates of its own root and of `also_trusts`.
-    pub async fn start(ip: &str, root: RootCa, also_trusts: &[&str], clock: &SetClock) -> Cfssl {
+    pub async fn start(ip: &str, root: RootCa, also_trusts: &[&str], clock: &OffsetClock) -> Cfssl {
         let addr = SocketAddr::new(ip.parse().expect("an address"), 0);
-        let listener = seams::real::seams().net.listen(addr).await.expect("a port");
+        let listener = seams::real::env().net.listen(addr).await.expect("a port");
         let url = format!("https://{}/api/v1/cfssl/sign", listener.local_addr().expect("an address"));
         let acceptor = TlsAcceptor::from(server_config(ip, &root, also_trusts, clock));
         let shared = Arc::new(Shared {
             root: root.clone(),
             other: new_root(),
             clock: clock.clone(),
-            mood: Mutex::new(Mood::Honest),
-            asked: Mutex::default(),
+            behavior: Mutex::new(CaBehavior::Honest),
+            requests: Mutex::default(),
             validity: Mutex::new(Duration::from_secs(30 * 24 * 3600)),
         });
         let tasks = Tasks::new();
@@ -144,10 +144,11 @@ impl Cfssl {
                 let (acceptor, state) = (acceptor.clone(), state.clone());
                 serving.spawn("cfssl connection", async move {
                     let Ok(tls) = acceptor.accept(stream).await else { return };
-                    let shown = tls.get_ref().1.peer_certificates().is_some();
-                    let answer = hyper::service::service_fn(move |request| state.clone().answer(request, shown));
+                    let has_client_cert = tls.get_ref().1.peer_certificates().is_some();
+                    let service =
+                        hyper::service::service_fn(move |request| state.clone().handle(request, has_client_cert));
                     let served = hyper::server::conn::http1::Builder::new();
-                    let _ended = served.serve_connection(TokioIo::new(tls), answer).await;
+                    let _ended = served.serve_connection(TokioIo::new(tls), service).await;
                 });
             }
         });
@@ -158,8 +159,8 @@ impl Cfssl {
         ExternalCa { url: self.url.clone(), options: Default::default(), ca_cert_pem: self.root.cert_pem.clone() }
     }
 
-    pub fn be(&self, mood: Mood) {
-        *self.shared.mood.lock().expect("no poison") = mood;
+    pub fn set_behavior(&self, behavior: CaBehavior) {
+        *self.shared.behavior.lock().expect("no poison") = behavior;
     }
 
     pub fn valid_for(&self, validity: Duration) {
@@ -167,8 +168,8 @@ impl Cfssl {
     }
 
     /// What it was asked so far, with whether the asking manager showed its certificate.
-    pub fn asked(&self) -> Vec<(Value, bool)> {
-        self.shared.asked.lock().expect("no poison").clone()
+    pub fn requests(&self) -> Vec<(Value, bool)> {
+        self.shared.requests.lock().expect("no poison").clone()
     }
 
     pub async fn stop(&self) {
@@ -179,48 +180,48 @@ impl Cfssl {
 // === impl Shared ===
 
 impl Shared {
-    async fn answer(
+    async fn handle(
         self: Arc<Self>,
         request: Request<hyper::body::Incoming>,
-        shown: bool,
+        has_client_cert: bool,
     ) -> Result<Response<Full<Bytes>>, std::convert::Infallible> {
         assert_eq!((request.method().as_str(), request.uri().path()), ("POST", "/api/v1/cfssl/sign"));
         let body = request.into_body().collect().await.expect("a body").to_bytes();
-        let mut asked: Value = serde_json::from_slice(&body).expect("JSON");
-        self.asked.lock().expect("no poison").push((asked.clone(), shown));
-        let mood = *self.mood.lock().expect("no poison");
+        let mut sign_request: Value = serde_json::from_slice(&body).expect("JSON");
+        self.requests.lock().expect("no poison").push((sign_request.clone(), has_client_cert));
+        let behavior = *self.behavior.lock().expect("no poison");
         let now = self.clock.unix_now();
         let validity = *self.validity.lock().expect("no poison");
-        let whole = |body: String| Response::new(Full::new(Bytes::from(body)));
-        match mood {
-            Mood::Honest | Mood::Unconstrained => {}
-            Mood::Refuses => {
+        let respond = |body: String| Response::new(Full::new(Bytes::from(body)));
+        match behavior {
+            CaBehavior::Honest | CaBehavior::Unconstrained => {}
+            CaBehavior::Rejects => {
                 let errors = json!([{"code": 5200, "message": "not on a Sunday"}]);
-                return Ok(whole(json!({"success": false, "result": null, "errors": errors}).to_string()));
+                return Ok(respond(json!({"success": false, "result": null, "errors": errors}).to_string()));
             }
-            Mood::Rubbish => return Ok(whole("<html>It works!</html>".into())),
-            Mood::TooMuch => return Ok(whole("x".repeat(300 << 10))),
-            Mood::Slow => std::future::pending::<()>().await,
-            Mood::OtherKey => {
+            CaBehavior::Garbage => return Ok(respond("<html>It works!</html>".into())),
+            CaBehavior::Oversized => return Ok(respond("x".repeat(300 << 10))),
+            CaBehavior::Slow => std::future::pending::<()>().await,
+            CaBehavior::OtherKey => {
                 let key = ca::NodeKey::generate().expect("a key");
-                asked["certificate_request"] = json!(key.csr_pem().expect("a request"));
+                sign_request["certificate_request"] = json!(key.csr_pem().expect("a request"));
             }
-            Mood::OtherRoot => {}
-            Mood::Promotes => {
-                asked =
-                    serde_json::from_str(&asked.to_string().replace("swarm-worker", "swarm-manager")).expect("JSON");
+            CaBehavior::OtherRoot => {}
+            CaBehavior::Promotes => {
+                sign_request = serde_json::from_str(&sign_request.to_string().replace("swarm-worker", "swarm-manager"))
+                    .expect("JSON");
             }
-            Mood::Unmarked => drop(asked["hosts"].as_array_mut().expect("names").pop()),
+            CaBehavior::Unattested => drop(sign_request["hosts"].as_array_mut().expect("names").pop()),
         }
-        let root = if mood == Mood::OtherRoot { &self.other } else { &self.root };
-        let certificate = sign(root, &asked, now, validity, mood != Mood::Unconstrained);
-        let answer = json!({"success": true, "result": {"certificate": certificate}, "errors": [], "messages": []});
-        Ok(whole(answer.to_string()))
+        let root = if behavior == CaBehavior::OtherRoot { &self.other } else { &self.root };
+        let certificate = sign(root, &sign_request, now, validity, behavior != CaBehavior::Unconstrained);
+        let response = json!({"success": true, "result": {"certificate": certificate}, "errors": [], "messages": []});
+        Ok(respond(response.to_string()))
     }
 }
 
 /// A server's settings under the root, with a client's certificate if there is one.
-fn server_config(ip: &str, root: &RootCa, also_trusts: &[&str], clock: &SetClock) -> Arc<ServerConfig> {
+fn server_config(ip: &str, root: &RootCa, also_trusts: &[&str], clock: &OffsetClock) -> Arc<ServerConfig> {
     let key = KeyPair::generate().expect("a key");
     let mut params = CertificateParams::default();
     params.subject_alt_names = vec![SanType::IpAddress(ip.parse().expect("an address"))];
@@ -236,7 +237,7 @@ fn server_config(ip: &str, root: &RootCa, also_trusts: &[&str], clock: &SetClock
         .build()
         .expect("a verifier");
     let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).expect("a key");
-    let config = ServerConfig::builder_with_details(provider, Arc::new(Time(clock.clone())))
+    let config = ServerConfig::builder_with_details(provider, Arc::new(TestTime(clock.clone())))
         .with_safe_default_protocol_versions()
         .expect("TLS")
         .with_client_cert_verifier(verifier)

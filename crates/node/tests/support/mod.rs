@@ -7,16 +7,16 @@ use api::{InitOptions, JoinOptions, Swarm as _, SwarmError};
 use engine::EmbeddedEngine;
 use engine::embedded::EmbeddedOptions;
 use model::{ContainerSpec, Mode, NodeId, NodeState, Service, ServiceId, TaskSpec, TaskState, Timestamp, testing};
-use seams::{Clock, RandExt as _, Seams};
+use seams::{Clock, Env, RandExt as _};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 use store::{Check, Kind, ProposeError, Snapshot, StoreClient, Transaction};
-use swarmlite_node::{Interfaces, ManagerThreads, Node, NodeConfig, OpenError, SledLogs, World};
+use swarmlite_node::{Interfaces, ManagerThreads, Node, NodeConfig, NodeContext, OpenError, SledLogOpener};
 
 /// Generous: a busy machine is slow, and every wait is on a condition.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Loopback(IpAddr);
 
@@ -28,17 +28,17 @@ impl Interfaces for Loopback {
 
 /// The machine's clock, ahead of itself by so many seconds.
 #[derive(Clone, Default)]
-pub struct SetClock(Arc<AtomicU64>);
+pub struct OffsetClock(Arc<AtomicU64>);
 
-impl SetClock {
-    pub fn ahead(&self, by: Duration) {
+impl OffsetClock {
+    pub fn set_offset(&self, by: Duration) {
         self.0.store(by.as_secs(), Ordering::SeqCst);
     }
 }
 
-impl Clock for SetClock {
+impl Clock for OffsetClock {
     fn unix_now(&self) -> Duration {
-        seams::real::seams().clock.unix_now() + Duration::from_secs(self.0.load(Ordering::SeqCst))
+        seams::real::env().clock.unix_now() + Duration::from_secs(self.0.load(Ordering::SeqCst))
     }
 }
 
@@ -47,7 +47,7 @@ pub struct Host {
     pub ip: String,
     pub dir: tempfile::TempDir,
     pub engine: EmbeddedEngine,
-    pub clock: SetClock,
+    pub clock: OffsetClock,
     pub data_key_max_age: Duration,
     pub node: Option<Node>,
 }
@@ -66,40 +66,40 @@ pub fn ip(net: u8, n: u8) -> String {
 
 impl Host {
     pub async fn start(net: u8, n: u8) -> Host {
-        Host::start_with(net, n, &SetClock::default()).await
+        Host::start_with(net, n, &OffsetClock::default()).await
     }
 
-    pub async fn start_with(net: u8, n: u8, clock: &SetClock) -> Host {
-        let mut host = Host { clock: clock.clone(), ..Host::asleep(&ip(net, n)) };
+    pub async fn start_with(net: u8, n: u8, clock: &OffsetClock) -> Host {
+        let mut host = Host { clock: clock.clone(), ..Host::stopped(&ip(net, n)) };
         host.boot().await;
         host
     }
 
     /// A machine on which no daemon runs yet.
-    pub fn asleep(ip: &str) -> Host {
+    pub fn stopped(ip: &str) -> Host {
         // RUST_LOG shows what the nodes say when a test fails.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        let _already_there = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        let seams = seams::real::seams();
+        let _already_initialized = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+        let env = seams::real::env();
         let options = EmbeddedOptions { hostname: format!("host-{ip}"), ..EmbeddedOptions::default() };
-        let engine = EmbeddedEngine::new(options, seams.clock.clone(), seams.rand.clone());
+        let engine = EmbeddedEngine::new(options, env.clock.clone(), env.rand.clone());
         let dir = tempfile::tempdir().expect("a temporary directory");
         let data_key_max_age = NodeConfig::new(dir.path()).data_key_max_age;
-        Host { ip: ip.to_owned(), dir, engine, clock: SetClock::default(), data_key_max_age, node: None }
+        Host { ip: ip.to_owned(), dir, engine, clock: OffsetClock::default(), data_key_max_age, node: None }
     }
 
-    pub fn seams(&self) -> Seams {
-        Seams { clock: Arc::new(self.clock.clone()), ..seams::real::seams() }
+    pub fn env(&self) -> Env {
+        Env { clock: Arc::new(self.clock.clone()), ..seams::real::env() }
     }
 
-    pub fn world(&self) -> World {
-        World {
-            seams: self.seams(),
+    pub fn context(&self) -> NodeContext {
+        NodeContext {
+            env: self.env(),
             engine: Arc::new(self.engine.clone()),
             engine_api: None,
             networks: Arc::default(),
             interfaces: Arc::new(Loopback(self.ip.parse().expect("an address"))),
-            raft_logs: Arc::new(SledLogs),
+            raft_logs: Arc::new(SledLogOpener),
             threads: ManagerThreads::real(),
         }
     }
@@ -114,7 +114,7 @@ impl Host {
             data_key_max_age: self.data_key_max_age,
             ..NodeConfig::new(self.dir.path())
         };
-        self.node = Some(Node::open(config, self.world()).await?);
+        self.node = Some(Node::open(config, self.context()).await?);
         Ok(())
     }
 
@@ -141,7 +141,7 @@ impl Host {
 }
 
 pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(WAIT_TIMEOUT, async {
         loop {
             if let Some(found) = condition().await {
                 return found;
@@ -149,7 +149,7 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>)
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    waited.await.unwrap_or_else(|_| panic!("still waiting after {PATIENCE:?}: {what}"))
+    waited.await.unwrap_or_else(|_| panic!("still waiting after {WAIT_TIMEOUT:?}: {what}"))
 }
 
 pub async fn state(host: &Host) -> Snapshot {
@@ -158,11 +158,11 @@ pub async fn state(host: &Host) -> Snapshot {
 
 /// A cluster of so many managers and workers; the first host is the founder.
 pub async fn cluster(managers: u8, workers: u8) -> Vec<Host> {
-    cluster_with(managers, workers, &SetClock::default(), InitOptions::default()).await
+    cluster_with(managers, workers, &OffsetClock::default(), InitOptions::default()).await
 }
 
 /// The same with one clock, which the test sets, and other settings.
-pub async fn cluster_with(managers: u8, workers: u8, clock: &SetClock, options: InitOptions) -> Vec<Host> {
+pub async fn cluster_with(managers: u8, workers: u8, clock: &OffsetClock, options: InitOptions) -> Vec<Host> {
     let net = new_net();
     let mut hosts = vec![Host::start_with(net, 1, clock).await];
     hosts[0].node().init(options).await.expect("init");
@@ -210,7 +210,7 @@ pub async fn try_create(store: &dyn StoreClient, name: &str, replicas: u64) -> R
 /// The running tasks of a service: (task, node).
 pub fn running(state: &Snapshot, service: &ServiceId) -> Vec<(String, NodeId)> {
     let tasks = state.tasks_of_service(service);
-    let running = tasks.filter(|t| t.is_wanted() && t.status.state == TaskState::Running);
+    let running = tasks.filter(|t| t.should_run() && t.status.state == TaskState::Running);
     running.map(|t| (t.id.to_string(), t.node_id.clone().expect("a running task has a node"))).collect()
 }
 

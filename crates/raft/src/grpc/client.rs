@@ -1,10 +1,10 @@
 //! The calling side.
 
-use super::appends::Appends;
-use super::{Dial, RECEIPTS, TARGET, snapshots};
+use super::append_stream::AppendStream;
+use super::{Dial, RECEIPTS_HEADER, TARGET_HEADER, snapshots};
 use crate::check_quorum::{CheckQuorum, Lane};
 use crate::config::RaftConfig;
-use crate::peer::Book;
+use crate::peer::PeerAddresses;
 use crate::types::{Member, Snapshot, TypeConfig, Vote, decode, encode};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
@@ -33,60 +33,66 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 pub(super) type C = TypeConfig<TokioRuntime>;
-pub(super) type Rpc = RPCError<C>;
+pub(super) type RpcError = RPCError<C>;
 
 /// Channels kept; far more than a group has members.
-const CHANNELS_MAX: usize = 256;
+const MAX_CACHED_CHANNELS: usize = 256;
 
 /// openraft's network over gRPC. Clones share their channels.
 #[derive(Clone)]
-pub(crate) struct Network {
+pub(crate) struct GrpcNetwork {
     append_timeout: Duration,
     snapshot_timeout: Duration,
-    book: Book,
-    channels: Channels,
+    addresses: PeerAddresses,
+    channels: ChannelCache,
     check_quorum: Arc<CheckQuorum>,
 }
 
 /// Open channels, shared by everything that talks to a member.
 #[derive(Clone)]
-struct Channels {
+struct ChannelCache {
     dial: Arc<dyn Dial>,
-    open: Arc<Mutex<Open>>,
+    open: Arc<Mutex<ChannelMap>>,
 }
 
-type Open = BTreeMap<(u64, Lane), (Member, u64, Channel)>;
+type ChannelMap = BTreeMap<(u64, Lane), (Member, u64, Channel)>;
 
 /// The way to one member.
-pub(crate) struct Peer {
+pub(crate) struct GrpcPeer {
     target: u64,
     lane: Lane,
-    book: Book,
-    channels: Channels,
+    addresses: PeerAddresses,
+    channels: ChannelCache,
     check_quorum: Arc<CheckQuorum>,
     append_timeout: Duration,
     snapshot_timeout: Duration,
 }
 
-// === impl Network ===
+// === impl GrpcNetwork ===
 
-impl Network {
-    pub(crate) fn new(config: &RaftConfig, dial: Arc<dyn Dial>, book: Book, check_quorum: Arc<CheckQuorum>) -> Network {
+impl GrpcNetwork {
+    pub(crate) fn new(
+        config: &RaftConfig,
+        dial: Arc<dyn Dial>,
+        addresses: PeerAddresses,
+        check_quorum: Arc<CheckQuorum>,
+    ) -> GrpcNetwork {
         let RaftConfig { append_timeout, snapshot_timeout, .. } = *config;
-        Network {
+        GrpcNetwork {
             append_timeout,
             snapshot_timeout,
-            book,
-            channels: Channels { dial, open: Arc::default() },
+            addresses,
+            channels: ChannelCache { dial, open: Arc::default() },
             check_quorum,
         }
     }
 
-    fn peer(&self, target: u64, member: &Member, lane: Lane) -> Peer {
-        self.book.note(target, member);
-        let (book, channels, check_quorum) = (self.book.clone(), self.channels.clone(), self.check_quorum.clone());
-        let Network { append_timeout, snapshot_timeout, .. } = *self;
-        Peer { target, lane, book, channels, check_quorum, append_timeout, snapshot_timeout }
+    fn peer(&self, target: u64, member: &Member, lane: Lane) -> GrpcPeer {
+        self.addresses.insert(target, member);
+        let (addresses, channels, check_quorum) =
+            (self.addresses.clone(), self.channels.clone(), self.check_quorum.clone());
+        let GrpcNetwork { append_timeout, snapshot_timeout, .. } = *self;
+        GrpcPeer { target, lane, addresses, channels, check_quorum, append_timeout, snapshot_timeout }
     }
 
     /// Connects to a member, unless there are connections already.
@@ -95,35 +101,35 @@ impl Network {
             let peer = self.peer(target, member, lane);
             let Ok(mut client) = peer.client() else { return };
             // To append nothing changes nothing.
-            let nothing = peer.request(stream::empty::<proto::AppendRequest>());
-            let answered = tokio::time::timeout(self.append_timeout, client.stream_append(nothing)).await;
-            if !matches!(answered, Ok(Ok(_))) {
+            let empty = peer.request(stream::empty::<proto::AppendRequest>());
+            let responded = tokio::time::timeout(self.append_timeout, client.stream_append(empty)).await;
+            if !matches!(responded, Ok(Ok(_))) {
                 return;
             }
         }
     }
 }
 
-impl RaftNetworkFactory<C> for Network {
-    type Network = Peer;
+impl RaftNetworkFactory<C> for GrpcNetwork {
+    type Network = GrpcPeer;
 
-    async fn new_client(&mut self, target: u64, node: &Member) -> Peer {
+    async fn new_client(&mut self, target: u64, node: &Member) -> GrpcPeer {
         self.peer(target, node, Lane::Bulk)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Peer {
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> GrpcPeer {
         self.peer(target, node, Lane::Heartbeat)
     }
 }
 
-// === impl Channels ===
+// === impl ChannelCache ===
 
-impl Channels {
+impl ChannelCache {
     fn get(&self, target: u64, member: Member, lane: Lane) -> Result<Channel, String> {
         let generation = self.dial.generation().map_or(0, |g| *g.borrow());
         let mut open = self.open.lock();
-        if let Some((known, of, channel)) = open.get(&(target, lane))
-            && (known, *of) == (&member, generation)
+        if let Some((known, cached_generation, channel)) = open.get(&(target, lane))
+            && (known, *cached_generation) == (&member, generation)
         {
             return Ok(channel.clone());
         }
@@ -131,7 +137,7 @@ impl Channels {
             tracing::error!(target, addr = member.addr, error = %e, "cannot dial a manager");
             format!("cannot dial {}: {e}", member.addr)
         })?;
-        if open.len() >= CHANNELS_MAX {
+        if open.len() >= MAX_CACHED_CHANNELS {
             open.clear();
         }
         open.insert((target, lane), (member, generation, channel.clone()));
@@ -140,7 +146,7 @@ impl Channels {
 }
 
 /// Resolves when the generation of channels is another one than it is now.
-fn outdated(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'static {
+fn generation_changed(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'static {
     let mut generation = dial.generation();
     generation.iter_mut().for_each(watch::Receiver::mark_unchanged);
     async move {
@@ -154,12 +160,12 @@ fn outdated(dial: &dyn Dial) -> impl Future<Output = ()> + Send + 'static {
     }
 }
 
-// === impl Peer ===
+// === impl GrpcPeer ===
 
-impl Peer {
-    fn client(&self) -> Result<RaftClient<Channel>, Rpc> {
+impl GrpcPeer {
+    fn client(&self) -> Result<RaftClient<Channel>, RpcError> {
         let unreachable = |text: String| RPCError::Unreachable(Unreachable::from_string(text));
-        let member = self.book.find(self.target).ok_or_else(|| unreachable("it is no member any more".into()))?;
+        let member = self.addresses.get(self.target).ok_or_else(|| unreachable("it is no member any more".into()))?;
         let channel = self.channels.get(self.target, member, self.lane).map_err(unreachable)?;
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(crate::MESSAGE_BYTES_MAX)
@@ -168,13 +174,13 @@ impl Peer {
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        request.metadata_mut().insert(TARGET, MetadataValue::from(self.target));
+        request.metadata_mut().insert(TARGET_HEADER, MetadataValue::from(self.target));
         request
     }
 
-    fn with_receipts<T>(&self, message: T) -> Request<T> {
+    fn request_with_receipts<T>(&self, message: T) -> Request<T> {
         let mut request = self.request(message);
-        request.metadata_mut().insert(RECEIPTS, MetadataValue::from_static("1"));
+        request.metadata_mut().insert(RECEIPTS_HEADER, MetadataValue::from_static("1"));
         request
     }
 
@@ -183,40 +189,40 @@ impl Peer {
         limit: Duration,
         call: impl Future<Output = Result<tonic::Response<R>, Status>> + Send,
         body: impl FnOnce(R) -> Vec<u8>,
-    ) -> Result<B, Rpc> {
-        let response = C::timeout(limit, call).await.map_err(|_| no_answer(limit))?.map_err(failed)?;
-        decode("a peer's answer", &body(response.into_inner())).map_err(|e| network(&e))
+    ) -> Result<B, RpcError> {
+        let response = C::timeout(limit, call).await.map_err(|_| timeout_error(limit))?.map_err(status_error)?;
+        decode("a peer's answer", &body(response.into_inner())).map_err(|e| network_error(&e))
     }
 }
 
-pub(super) fn network(e: &std::io::Error) -> Rpc {
+pub(super) fn network_error(e: &std::io::Error) -> RpcError {
     RPCError::Network(NetworkError::new(e))
 }
 
-pub(super) fn no_answer(limit: Duration) -> Rpc {
+pub(super) fn timeout_error(limit: Duration) -> RpcError {
     RPCError::Network(NetworkError::from_string(format!("no answer within {limit:?}")))
 }
 
 /// Always `Unreachable`: openraft waits before it tries such a peer again, and tries one with a `Network` error at once. A
 /// call on a connection that is gone fails at once, too, whatever its code, and would be repeated without end.
-pub(super) fn failed(status: Status) -> Rpc {
+pub(super) fn status_error(status: Status) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&status))
 }
 
-impl RaftNetworkV2<C> for Peer {
+impl RaftNetworkV2<C> for GrpcPeer {
     type SnapshotData = Bytes;
 
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, Rpc> {
+    ) -> Result<AppendEntriesResponse<C>, RpcError> {
         let last = rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id);
-        let mut answers = self.stream_append(stream::iter([rpc]), option).await?;
-        match answers.next().await {
+        let mut responses = self.stream_append(stream::iter([rpc]), option).await?;
+        match responses.next().await {
             Some(Ok(Ok(at))) if at == last => Ok(AppendEntriesResponse::Success),
             Some(Ok(Ok(at))) => Ok(AppendEntriesResponse::PartialSuccess(at)),
-            Some(Ok(refused)) => Ok(refused.into()),
+            Some(Ok(rejected)) => Ok(rejected.into()),
             Some(Err(e)) => Err(e),
             None => {
                 Err(RPCError::Unreachable(Unreachable::from_string("the peer closed the stream without an answer")))
@@ -228,7 +234,7 @@ impl RaftNetworkV2<C> for Peer {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, Rpc>>, Rpc>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
@@ -243,26 +249,26 @@ impl RaftNetworkV2<C> for Peer {
                 .map_err(|e| Unreachable::new(&e))?;
             // Before the channel is chosen: a change in between ends the stream at once. What openraft has not handed over by
             // then stays with it, for the next stream.
-            let input = input.take_until(Box::pin(outdated(&*self.channels.dial)));
+            let input = input.take_until(Box::pin(generation_changed(&*self.channels.dial)));
             // A heartbeat is one small message.
             let request = |requests| match self.lane {
                 Lane::Heartbeat => self.request(requests),
-                Lane::Bulk => self.with_receipts(requests),
+                Lane::Bulk => self.request_with_receipts(requests),
             };
-            let appends = Appends::open(self.client()?, request, first, input, self.append_timeout).await?;
-            Ok(Box::pin(appends.answers()) as BoxStream<'s, _>)
+            let appends = AppendStream::open(self.client()?, request, first, input, self.append_timeout).await?;
+            Ok(Box::pin(appends.responses()) as BoxStream<'s, _>)
         })
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, Rpc> {
+    async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
-        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network(&e))? });
+        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network_error(&e))? });
         self.unary(option.hard_ttl(), client.vote(request), |r: proto::VoteResponse| r.body).await
     }
 
-    async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, Rpc> {
+    async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RpcError> {
         let mut client = self.client()?;
-        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network(&e))? });
+        let request = self.request(proto::VoteRequest { body: encode(&rpc).map_err(|e| network_error(&e))? });
         self.unary(option.hard_ttl(), client.pre_vote(request), |r: proto::VoteResponse| r.body).await
     }
 
@@ -270,9 +276,9 @@ impl RaftNetworkV2<C> for Peer {
         &mut self,
         req: TransferLeaderRequest<C>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<C>, Rpc> {
+    ) -> Result<TransferLeaderResponse<C>, RpcError> {
         let mut client = self.client()?;
-        let request = self.request(proto::TransferLeaderRequest { body: encode(&req).map_err(|e| network(&e))? });
+        let request = self.request(proto::TransferLeaderRequest { body: encode(&req).map_err(|e| network_error(&e))? });
         let call = client.transfer_leader(request);
         self.unary(option.hard_ttl(), call, |r: proto::TransferLeaderResponse| r.body).await
     }
@@ -284,13 +290,20 @@ impl RaftNetworkV2<C> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let header = crate::peer::header::<TokioRuntime>(&vote, &snapshot.meta).map_err(|e| network(&e))?;
+        let header =
+            crate::peer::encode_header::<TokioRuntime>(&vote, &snapshot.meta).map_err(|e| network_error(&e))?;
         let client = self.client()?;
-        let sent = snapshots::send(client, |m| self.with_receipts(m), header, snapshot.snapshot, self.snapshot_timeout);
+        let sent = snapshots::send(
+            client,
+            |m| self.request_with_receipts(m),
+            header,
+            snapshot.snapshot,
+            self.snapshot_timeout,
+        );
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            answer = sent => Ok(decode("a peer's answer", &answer?).map_err(|e| network(&e))?),
+            response = sent => Ok(decode("a peer's answer", &response?).map_err(|e| network_error(&e))?),
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Members talk gRPC: `proto/raft.proto`.
 
-mod appends;
+mod append_stream;
 mod client;
-mod links;
-mod pace;
+mod preconnect;
 mod receipts;
+mod send_window;
 mod server;
 mod snapshots;
 
-pub(crate) use client::Network;
-pub(crate) use links::keep;
-pub use server::Service;
+pub(crate) use client::GrpcNetwork;
+pub(crate) use preconnect::maintain_connections;
+pub use server::RaftService;
 
 use crate::types::Member;
 use tokio::sync::watch;
@@ -35,6 +35,6 @@ pub trait Dial: Send + Sync + 'static {
 }
 
 /// Metadata that names the member that is meant.
-const TARGET: &str = "swarmlite-raft-target";
+const TARGET_HEADER: &str = "swarmlite-raft-target";
 /// Metadata of a call whose caller wants receipts, and of the answer of a member that gives them.
-const RECEIPTS: &str = "swarmlite-raft-receipts";
+const RECEIPTS_HEADER: &str = "swarmlite-raft-receipts";

@@ -1,7 +1,7 @@
 //! What a peer is told of what it sends, beside the answers: how much has arrived, and that somebody is at work on it. From receipts it
 //! knows a slow link, or a slow disk behind it, from one that is dead.
 
-use super::RECEIPTS;
+use super::RECEIPTS_HEADER;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt as _};
 use std::time::Duration;
@@ -14,83 +14,83 @@ const RECEIPT_BYTES: u64 = 4 << 10;
 
 /// What has arrived on one stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Arrived {
+pub(super) struct ReceiveProgress {
     pub(super) bytes: u64,
     /// Requests that are whole.
     pub(super) requests: u64,
 }
 
 /// Answers with receipts between them.
-struct Told<A> {
-    answers: A,
-    answered: u64,
-    arrived: watch::Receiver<Arrived>,
+struct AckStream<A> {
+    responses: A,
+    responded: u64,
+    progress: watch::Receiver<ReceiveProgress>,
     /// More may arrive.
     open: bool,
     /// Up to which byte the peer was told.
-    told: u64,
+    reported: u64,
     /// None are wanted without it. While a request waits for its answer, a receipt says so as often as that.
-    every: Option<Duration>,
+    interval: Option<Duration>,
 }
 
 /// Whether the caller wants receipts.
-pub(super) fn wanted<T>(request: &Request<T>) -> bool {
-    request.metadata().contains_key(RECEIPTS)
+pub(super) fn wants_receipts<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(RECEIPTS_HEADER)
 }
 
 /// The response to a call whose answers are `answers`, with receipts if they are `wanted`. `message` makes a message of an answer and of how
 /// many bytes had arrived by then; without an answer it is a receipt.
 pub(super) fn respond<A, R>(
-    wanted: bool,
-    every: Duration,
-    answers: A,
-    arrived: watch::Receiver<Arrived>,
+    with_receipts: bool,
+    interval: Duration,
+    responses: A,
+    progress: watch::Receiver<ReceiveProgress>,
     message: fn(Vec<u8>, u64) -> R,
 ) -> Response<BoxStream<'static, Result<R, Status>>>
 where
     A: Stream<Item = Result<Vec<u8>, Status>> + Send + Unpin + 'static,
     R: 'static,
 {
-    let every = wanted.then_some(every);
-    let told = Told { answers, answered: 0, arrived, open: true, told: 0, every };
-    let messages = stream::unfold(told, async |mut told| {
-        let next = told.next().await?;
-        Some((next, told))
+    let interval = with_receipts.then_some(interval);
+    let acks = AckStream { responses, responded: 0, progress, open: true, reported: 0, interval };
+    let messages = stream::unfold(acks, async |mut acks| {
+        let next = acks.next().await?;
+        Some((next, acks))
     });
-    let messages = messages.map(move |next| next.map(|(answer, received)| message(answer, received)));
+    let messages = messages.map(move |next| next.map(|(body, received)| message(body, received)));
     let mut response = Response::new(messages.boxed());
-    if wanted {
-        response.metadata_mut().insert(RECEIPTS, tonic::metadata::MetadataValue::from_static("1"));
+    if with_receipts {
+        response.metadata_mut().insert(RECEIPTS_HEADER, tonic::metadata::MetadataValue::from_static("1"));
     }
     response
 }
 
-// === impl Told ===
+// === impl AckStream ===
 
-impl<A: Stream<Item = Result<Vec<u8>, Status>> + Unpin> Told<A> {
+impl<A: Stream<Item = Result<Vec<u8>, Status>> + Unpin> AckStream<A> {
     async fn next(&mut self) -> Option<Result<(Vec<u8>, u64), Status>> {
         loop {
-            let (every, open) = (self.every.unwrap_or_default(), self.every.is_some() && self.open);
-            let owes = self.every.is_some() && self.arrived.borrow().requests > self.answered;
+            let (interval, open) = (self.interval.unwrap_or_default(), self.interval.is_some() && self.open);
+            let is_processing = self.interval.is_some() && self.progress.borrow().requests > self.responded;
             tokio::select! {
                 biased;
-                answer = self.answers.next() => {
-                    self.answered += 1;
-                    return Some(answer?.map(|body| (body, self.tell())));
+                response = self.responses.next() => {
+                    self.responded += 1;
+                    return Some(response?.map(|body| (body, self.report())));
                 }
-                more = self.arrived.changed(), if open => {
+                more = self.progress.changed(), if open => {
                     self.open = more.is_ok();
-                    if self.arrived.borrow().bytes >= self.told + RECEIPT_BYTES {
-                        return Some(Ok((Vec::new(), self.tell())));
+                    if self.progress.borrow().bytes >= self.reported + RECEIPT_BYTES {
+                        return Some(Ok((Vec::new(), self.report())));
                     }
                 }
-                () = sleep(every), if owes => return Some(Ok((Vec::new(), self.tell()))),
+                () = sleep(interval), if is_processing => return Some(Ok((Vec::new(), self.report()))),
             }
         }
     }
 
-    fn tell(&mut self) -> u64 {
-        self.told = self.arrived.borrow().bytes;
-        self.told
+    fn report(&mut self) -> u64 {
+        self.reported = self.progress.borrow().bytes;
+        self.reported
     }
 }

@@ -1,7 +1,7 @@
 //! The answering side.
 
-use super::TARGET;
-use super::receipts::{Arrived, respond, wanted};
+use super::TARGET_HEADER;
+use super::receipts::{ReceiveProgress, respond, wants_receipts};
 use crate::handle::Raft;
 use crate::peer::{PeerCall, PeerError};
 use crate::types::{TypeConfig, decode, encode};
@@ -20,20 +20,20 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// Answers peers. Who may call is decided before: every method is for managers of this cluster only.
 #[derive(Clone)]
-pub struct Service {
+pub struct RaftService {
     raft: Raft,
     /// A snapshot is held in memory while it arrives: one at a time.
     installing: Arc<Semaphore>,
 }
 
-// === impl Service ===
+// === impl RaftService ===
 
-impl Service {
-    pub(crate) fn new(raft: Raft) -> Service {
-        Service { raft, installing: Arc::new(Semaphore::new(1)) }
+impl RaftService {
+    pub(crate) fn new(raft: Raft) -> RaftService {
+        RaftService { raft, installing: Arc::new(Semaphore::new(1)) }
     }
 
-    pub(crate) fn into_server(self) -> RaftServer<Service> {
+    pub(crate) fn into_server(self) -> RaftServer<RaftService> {
         RaftServer::new(self)
             .max_decoding_message_size(crate::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(crate::MESSAGE_BYTES_MAX)
@@ -41,18 +41,18 @@ impl Service {
 
     /// A member that joined anew must not answer for the one that was at its address before.
     fn check_target<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let meant = request.metadata().get(TARGET).and_then(|v| v.to_str().ok()).unwrap_or("nobody");
-        match meant.parse() == Ok(self.raft.raft_id()) {
+        let target = request.metadata().get(TARGET_HEADER).and_then(|v| v.to_str().ok()).unwrap_or("nobody");
+        match target.parse() == Ok(self.raft.raft_id()) {
             true => Ok(()),
             false => Err(Status::failed_precondition(format!(
-                "this manager has the Raft id {}, the call is for {meant}",
+                "this manager has the Raft id {}, the call is for {target}",
                 self.raft.raft_id()
             ))),
         }
     }
 
     /// How often a peer hears that its request is worked on: some times before it loses its patience.
-    fn sign_of_life(&self) -> Duration {
+    fn receipt_interval(&self) -> Duration {
         self.raft.config().append_timeout / 4
     }
 
@@ -66,14 +66,14 @@ impl Service {
     async fn receive(
         &self,
         mut chunks: Streaming<proto::SnapshotChunk>,
-        arrived: watch::Sender<Arrived>,
+        progress: watch::Sender<ReceiveProgress>,
     ) -> Result<PeerCall, Status> {
-        let (limit, patience) = (self.raft.config().snapshot_bytes_max as u64, self.raft.config().snapshot_timeout);
+        let (limit, idle_timeout) = (self.raft.config().snapshot_bytes_max as u64, self.raft.config().snapshot_timeout);
         let mut state = Vec::new();
         let (mut header, mut total) = (None, 0);
-        while let Some(chunk) = timeout(patience, chunks.message())
+        while let Some(chunk) = timeout(idle_timeout, chunks.message())
             .await
-            .map_err(|_| Status::deadline_exceeded(format!("no part of the snapshot for {patience:?}")))??
+            .map_err(|_| Status::deadline_exceeded(format!("no part of the snapshot for {idle_timeout:?}")))??
         {
             if header.is_none() {
                 header = Some(chunk.header);
@@ -95,7 +95,7 @@ impl Service {
                 return Err(Status::data_loss(format!("the snapshot was damaged on its way at {}", chunk.offset)));
             }
             state.extend_from_slice(&chunk.data);
-            arrived.send_replace(Arrived { bytes: state.len() as u64, requests: 1 });
+            progress.send_replace(ReceiveProgress { bytes: state.len() as u64, requests: 1 });
         }
         match header {
             Some(header) if state.len() as u64 == total => {
@@ -107,7 +107,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl RaftRpc for Service {
+impl RaftRpc for RaftService {
     type StreamAppendStream = BoxStream<'static, Result<proto::AppendResponse, Status>>;
     type InstallSnapshotStream = BoxStream<'static, Result<proto::SnapshotResponse, Status>>;
 
@@ -116,17 +116,17 @@ impl RaftRpc for Service {
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         self.check_target(&request)?;
-        let (wanted, every) = (wanted(&request), self.sign_of_life());
-        let (arrived, told) = watch::channel(Arrived::default());
+        let (with_receipts, interval) = (wants_receipts(&request), self.receipt_interval());
+        let (progress, progress_rx) = watch::channel(ReceiveProgress::default());
         let raft = self.raft.clone();
-        let appends = stream::unfold((request.into_inner(), arrived), next_append);
-        let appends = appends.inspect(move |append| raft.heard(append));
-        let answers = self.raft.inner.stream_append(appends).map(|answer| {
-            let result = answer.map_err(|e| Status::unavailable(format!("Raft has stopped: {e}")))?;
+        let appends = stream::unfold((request.into_inner(), progress), next_append);
+        let appends = appends.inspect(move |append| raft.on_leader_message(append));
+        let responses = self.raft.inner.stream_append(appends).map(|response| {
+            let result = response.map_err(|e| Status::unavailable(format!("Raft has stopped: {e}")))?;
             encode(&result).map_err(|e| Status::internal(e.to_string()))
         });
         let message = |body, received| proto::AppendResponse { body, received };
-        Ok(respond(wanted, every, answers.boxed(), told, message))
+        Ok(respond(with_receipts, interval, responses.boxed(), progress_rx, message))
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
@@ -146,19 +146,19 @@ impl RaftRpc for Service {
         request: Request<Streaming<proto::SnapshotChunk>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         self.check_target(&request)?;
-        let Ok(alone) = self.installing.clone().try_acquire_owned() else {
+        let Ok(permit) = self.installing.clone().try_acquire_owned() else {
             return Err(Status::unavailable("another snapshot is being received"));
         };
-        let (wanted, every) = (wanted(&request), self.sign_of_life());
-        let (arrived, told) = watch::channel(Arrived::default());
+        let (with_receipts, interval) = (wants_receipts(&request), self.receipt_interval());
+        let (progress, progress_rx) = watch::channel(ReceiveProgress::default());
         let service = self.clone();
         let installed = async move {
-            let _alone = alone;
-            let call = service.receive(request.into_inner(), arrived).await?;
+            let _permit = permit;
+            let call = service.receive(request.into_inner(), progress).await?;
             service.call(call).await
         };
         let message = |body, received| proto::SnapshotResponse { body, received };
-        Ok(respond(wanted, every, stream::once(installed).boxed(), told, message))
+        Ok(respond(with_receipts, interval, stream::once(installed).boxed(), progress_rx, message))
     }
 
     async fn transfer_leader(
@@ -171,26 +171,26 @@ impl RaftRpc for Service {
     }
 }
 
-type Appends = (Streaming<proto::AppendRequest>, watch::Sender<Arrived>);
+type AppendSource = (Streaming<proto::AppendRequest>, watch::Sender<ReceiveProgress>);
 
 /// The next append of a stream, put together if it comes in pieces; the stream ends with the connection, or at bytes that are no append.
 async fn next_append(
-    (mut from, arrived): Appends,
-) -> Option<(AppendEntriesRequest<TypeConfig<TokioRuntime>>, Appends)> {
+    (mut from, progress): AppendSource,
+) -> Option<(AppendEntriesRequest<TypeConfig<TokioRuntime>>, AppendSource)> {
     let mut body = Vec::new();
     loop {
-        let piece = match from.message().await {
-            Ok(piece) => piece?,
+        let chunk = match from.message().await {
+            Ok(chunk) => chunk?,
             Err(status) => {
                 tracing::debug!(%status, "a leader's stream ended");
                 return None;
             }
         };
-        arrived.send_modify(|arrived| {
-            arrived.bytes += piece.body.len() as u64;
-            arrived.requests += u64::from(!piece.more);
+        progress.send_modify(|progress| {
+            progress.bytes += chunk.body.len() as u64;
+            progress.requests += u64::from(!chunk.more);
         });
-        if body.len() + piece.body.len() > crate::MESSAGE_BYTES_MAX {
+        if body.len() + chunk.body.len() > crate::MESSAGE_BYTES_MAX {
             tracing::error!(
                 max = crate::MESSAGE_BYTES_MAX,
                 "a leader's append is too large: it may run another release"
@@ -198,15 +198,15 @@ async fn next_append(
             return None;
         }
         match body.is_empty() {
-            true => body = piece.body,
-            false => body.extend_from_slice(&piece.body),
+            true => body = chunk.body,
+            false => body.extend_from_slice(&chunk.body),
         }
-        if !piece.more {
+        if !chunk.more {
             break;
         }
     }
     match decode("an append", &body) {
-        Ok(append) => Some((append, (from, arrived))),
+        Ok(append) => Some((append, (from, progress))),
         Err(e) => {
             tracing::error!(error = %e, "a leader sent what is no append: it may run another release");
             None

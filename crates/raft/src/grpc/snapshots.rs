@@ -1,9 +1,9 @@
 //! Sends a snapshot to a peer, as its link carries it.
 
-use super::RECEIPTS;
-use super::appends::room;
-use super::client::{Rpc, failed, no_answer};
-use super::pace::Pace;
+use super::RECEIPTS_HEADER;
+use super::append_stream::sender_ready;
+use super::client::{RpcError, status_error, timeout_error};
+use super::send_window::SendWindow;
 use bytes::Bytes;
 use futures::channel::mpsc;
 use openraft::errors::{RPCError, Unreachable};
@@ -18,10 +18,10 @@ use tonic::{Request, Status, Streaming};
 type Chunks = mpsc::Receiver<proto::SnapshotChunk>;
 
 /// A member that gives receipts accepts a call at once. One that has not by then gives none: it answers when all is over.
-const ACCEPTS_WITHIN: Duration = Duration::from_secs(2);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bytes of a piece for who gives no receipts.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Sends a snapshot and gives the peer's answer. It may take as long as it needs while something gets on: `patience` is for silence.
 pub(super) async fn send(
@@ -29,47 +29,47 @@ pub(super) async fn send(
     request: impl FnOnce(Chunks) -> Request<Chunks>,
     header: Vec<u8>,
     state: Bytes,
-    patience: Duration,
-) -> Result<Vec<u8>, Rpc> {
+    idle_timeout: Duration,
+) -> Result<Vec<u8>, RpcError> {
     let (out, chunks) = mpsc::channel(0);
     let mut out = Some(out);
     let mut call = pin!(client.install_snapshot(request(chunks)));
-    let mut answers = None;
+    let mut responses = None;
     let (total, mut rest, mut header) = (state.len(), state, Some(header));
     // `None` for a peer that gives no receipts.
-    let mut pace = Some(Pace::new());
-    let begun = Instant::now();
-    let mut silent_since = begun;
+    let mut window = Some(SendWindow::new());
+    let started = Instant::now();
+    let mut last_progress = started;
     loop {
-        let open = pace.as_ref().is_none_or(Pace::is_open);
+        let open = window.as_ref().is_none_or(SendWindow::is_open);
         tokio::select! {
             biased;
-            accepted = &mut call, if answers.is_none() => {
-                let accepted = accepted.map_err(failed)?;
-                pace = pace.filter(|_| accepted.metadata().contains_key(RECEIPTS));
-                answers = Some(accepted.into_inner());
+            accepted = &mut call, if responses.is_none() => {
+                let accepted = accepted.map_err(status_error)?;
+                window = window.filter(|_| accepted.metadata().contains_key(RECEIPTS_HEADER));
+                responses = Some(accepted.into_inner());
             }
-            answer = message(&mut answers), if answers.is_some() => match answer.map_err(failed)? {
-                Some(answer) if answer.body.is_empty() => {
-                    silent_since = Instant::now();
-                    if let Some(pace) = &mut pace {
-                        pace.arrived(answer.received, silent_since);
+            response = next_response(&mut responses), if responses.is_some() => match response.map_err(status_error)? {
+                Some(response) if response.body.is_empty() => {
+                    last_progress = Instant::now();
+                    if let Some(window) = &mut window {
+                        window.on_ack(response.received, last_progress);
                     }
                 }
-                Some(answer) => return Ok(answer.body),
+                Some(response) => return Ok(response.body),
                 None => {
                     let text = "the peer closed the stream without an answer";
                     return Err(RPCError::Unreachable(Unreachable::from_string(text)));
                 }
             },
-            room = room(&mut out), if out.is_some() && open => {
+            is_ready = sender_ready(&mut out), if out.is_some() && open => {
                 let offset = total - rest.len();
-                let piece = pace.as_ref().map_or(PIECE_BYTES, Pace::piece);
-                let data = rest.split_to(rest.len().min(piece));
-                match &mut pace {
-                    Some(pace) => pace.sent(data.len(), Instant::now()),
+                let chunk_size = window.as_ref().map_or(CHUNK_BYTES, SendWindow::chunk_size);
+                let data = rest.split_to(rest.len().min(chunk_size));
+                match &mut window {
+                    Some(window) => window.on_sent(data.len(), Instant::now()),
                     // What the transport takes, the peer has made room for.
-                    None => silent_since = Instant::now(),
+                    None => last_progress = Instant::now(),
                 }
                 let chunk = proto::SnapshotChunk {
                     header: header.take().unwrap_or_default(),
@@ -78,21 +78,21 @@ pub(super) async fn send(
                     crc32c: crc32c::crc32c(&data),
                     data: data.into(),
                 };
-                let sent = room && out.as_mut().is_some_and(|out| out.start_send(chunk).is_ok());
+                let sent = is_ready && out.as_mut().is_some_and(|out| out.start_send(chunk).is_ok());
                 // Where nobody takes it any more, the answer will say why.
                 out = out.filter(|_| sent && !rest.is_empty());
             }
-            () = sleep_until(begun + ACCEPTS_WITHIN), if answers.is_none() && pace.is_some() => pace = None,
-            () = sleep_until(silent_since + patience) => return Err(no_answer(patience)),
+            () = sleep_until(started + ACCEPT_TIMEOUT), if responses.is_none() && window.is_some() => window = None,
+            () = sleep_until(last_progress + idle_timeout) => return Err(timeout_error(idle_timeout)),
         }
     }
 }
 
-async fn message(
-    answers: &mut Option<Streaming<proto::SnapshotResponse>>,
+async fn next_response(
+    responses: &mut Option<Streaming<proto::SnapshotResponse>>,
 ) -> Result<Option<proto::SnapshotResponse>, Status> {
-    match answers {
-        Some(answers) => answers.message().await,
+    match responses {
+        Some(responses) => responses.message().await,
         None => Ok(None),
     }
 }

@@ -1,8 +1,8 @@
 //! sled, and nothing but: whatever is asked of it is asked here, where a panic of its own becomes an error like any other.
 
-use super::rows::{self, Assembly, RowError};
-use crate::log::Meta;
-use crate::panics::caught;
+use super::rows::{self, EntryAssembler, RowError};
+use crate::log::MetaKey;
+use crate::panics::catch_panic;
 use bytes::Bytes;
 use std::io;
 use std::ops::Range;
@@ -27,7 +27,7 @@ struct Trees {
 }
 
 /// A row's key, and how many bytes it has.
-pub(super) type RowAt = (sled::IVec, usize);
+pub(super) type RowInfo = (sled::IVec, usize);
 
 // === impl Db ===
 
@@ -40,7 +40,7 @@ impl Db {
             .flush_every_ms(None)
             .cache_capacity(CACHE_BYTES)
             .mode(sled::Mode::HighThroughput);
-        let opened = guarded(|| {
+        let opened = call_sled(|| {
             let db = config.open()?;
             Ok(Trees { log: db.open_tree("log")?, meta: db.open_tree("meta")?, db })
         });
@@ -53,50 +53,50 @@ impl Db {
         }
     }
 
-    fn ask<T>(&self, what: impl FnOnce(&Trees) -> sled::Result<T>) -> io::Result<T> {
+    fn with_trees<T>(&self, call: impl FnOnce(&Trees) -> sled::Result<T>) -> io::Result<T> {
         let trees = self.trees.as_ref().filter(|_| !self.panicked.load(Ordering::Acquire));
         let Some(trees) = trees else { return Err(io::Error::other("sled has panicked")) };
         let mut returned = false;
-        let answer = guarded(|| {
-            let answer = what(trees);
+        let response = call_sled(|| {
+            let response = call(trees);
             returned = true;
-            answer
+            response
         });
         if !returned {
             self.panicked.store(true, Ordering::Release);
         }
-        answer
+        response
     }
 
     /// Hands what was written to the kernel, which has made nothing of it durable yet.
     pub(super) fn flush(&self) -> io::Result<()> {
-        self.ask(|trees| trees.db.flush().map(drop))
+        self.with_trees(|trees| trees.db.flush().map(drop))
     }
 
     pub(super) fn put_row(&self, key: [u8; 12], row: Vec<u8>) -> io::Result<()> {
-        self.ask(|trees| trees.log.insert(key, row).map(drop))
+        self.with_trees(|trees| trees.log.insert(key, row).map(drop))
     }
 
     pub(super) fn remove_row(&self, key: &[u8]) -> io::Result<()> {
-        self.ask(|trees| trees.log.remove(key).map(drop))
+        self.with_trees(|trees| trees.log.remove(key).map(drop))
     }
 
     /// The first row of the entries up to and including an index.
-    pub(super) fn first_row(&self, up_to: u64) -> io::Result<Option<RowAt>> {
-        self.ask(|trees| size(trees.log.range(..rows::key(up_to.saturating_add(1), 0)).next()))
+    pub(super) fn first_row(&self, up_to: u64) -> io::Result<Option<RowInfo>> {
+        self.with_trees(|trees| row_info(trees.log.range(..rows::key(up_to.saturating_add(1), 0)).next()))
     }
 
     /// The last row of the entries from an index on.
-    pub(super) fn last_row(&self, from: u64) -> io::Result<Option<RowAt>> {
-        self.ask(|trees| size(trees.log.range(rows::key(from, 0)..).next_back()))
+    pub(super) fn last_row(&self, from: u64) -> io::Result<Option<RowInfo>> {
+        self.with_trees(|trees| row_info(trees.log.range(rows::key(from, 0)..).next_back()))
     }
 
-    pub(super) fn put_record(&self, key: Meta, row: Vec<u8>) -> io::Result<()> {
-        self.ask(|trees| trees.meta.insert(record_key(key), row).map(drop))
+    pub(super) fn put_record(&self, key: MetaKey, row: Vec<u8>) -> io::Result<()> {
+        self.with_trees(|trees| trees.meta.insert(record_key(key), row).map(drop))
     }
 
-    pub(super) fn record(&self, key: Meta) -> io::Result<Option<Bytes>> {
-        let row = self.ask(|trees| trees.meta.get(record_key(key)))?;
+    pub(super) fn record(&self, key: MetaKey) -> io::Result<Option<Bytes>> {
+        let row = self.with_trees(|trees| trees.meta.get(record_key(key)))?;
         Ok(row.map(|row| Bytes::copy_from_slice(&row)))
     }
 
@@ -104,10 +104,10 @@ impl Db {
     pub(super) fn scan(
         &self,
         range: Range<u64>,
-        mut take: impl FnMut(u64, Result<Bytes, RowError>) -> bool,
+        mut visit: impl FnMut(u64, Result<Bytes, RowError>) -> bool,
     ) -> io::Result<()> {
-        self.ask(|trees| {
-            let mut open: Option<(u64, Result<Assembly, RowError>)> = None;
+        self.with_trees(|trees| {
+            let mut open: Option<(u64, Result<EntryAssembler, RowError>)> = None;
             for row in trees.log.range(rows::key(range.start, 0)..rows::key(range.end, 0)) {
                 let (key, value) = row?;
                 let Some((index, piece)) = rows::parse_key(&key) else {
@@ -117,15 +117,15 @@ impl Db {
                 if let Some((before, _)) = &open
                     && *before != index
                     && let Some((before, entry)) = open.take()
-                    && !take(before, entry.and_then(Assembly::finish))
+                    && !visit(before, entry.and_then(EntryAssembler::finish))
                 {
                     return Ok(());
                 }
-                let (_, entry) = open.take().unwrap_or_else(|| (index, Ok(Assembly::new(index))));
+                let (_, entry) = open.take().unwrap_or_else(|| (index, Ok(EntryAssembler::new(index))));
                 open = Some((index, entry.and_then(|mut a| a.push(piece, &value).map(|()| a))));
             }
             if let Some((index, entry)) = open {
-                take(index, entry.and_then(Assembly::finish));
+                visit(index, entry.and_then(EntryAssembler::finish));
             }
             Ok(())
         })
@@ -138,7 +138,7 @@ impl Drop for Db {
         if self.panicked.load(Ordering::Acquire) {
             // Closing it could wait for ever. The process is about to end.
             std::mem::forget(trees);
-        } else if let Err(error) = guarded(|| {
+        } else if let Err(error) = call_sled(|| {
             drop(trees);
             Ok(())
         }) {
@@ -147,26 +147,26 @@ impl Drop for Db {
     }
 }
 
-fn size(row: Option<sled::Result<(sled::IVec, sled::IVec)>>) -> sled::Result<Option<RowAt>> {
+fn row_info(row: Option<sled::Result<(sled::IVec, sled::IVec)>>) -> sled::Result<Option<RowInfo>> {
     row.transpose().map(|row| row.map(|(key, value)| (key, value.len())))
 }
 
-fn record_key(key: Meta) -> &'static [u8] {
+fn record_key(key: MetaKey) -> &'static [u8] {
     match key {
-        Meta::Vote => b"vote",
-        Meta::Committed => b"committed",
-        Meta::Purged => b"purged",
+        MetaKey::Vote => b"vote",
+        MetaKey::Committed => b"committed",
+        MetaKey::Purged => b"purged",
     }
 }
 
 /// Calls sled. It panics on some damage, and where it did not expect the system to refuse.
-fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
+fn call_sled<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     let damaged = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-    match caught(call) {
+    match catch_panic(call) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Io(e))) => Err(e),
         Ok(Err(e)) => damaged(e.to_string()),
-        Err(words) => damaged(format!("sled panicked: {words}")),
+        Err(message) => damaged(format!("sled panicked: {message}")),
     }
 }
 
@@ -176,13 +176,13 @@ mod tests {
 
     // Promise: raft-panic
     #[test]
-    fn a_panic_is_an_error_and_the_last_that_is_asked() {
+    fn panic_becomes_an_error_and_poisons_the_db() {
         let dir = tempfile::tempdir().unwrap();
         let db = Db::open(dir.path()).unwrap();
-        db.put_record(Meta::Vote, b"vote".to_vec()).unwrap();
-        let error = db.ask::<()>(|_| panic!("page {} is gone", 7)).unwrap_err();
+        db.put_record(MetaKey::Vote, b"vote".to_vec()).unwrap();
+        let error = db.with_trees::<()>(|_| panic!("page {} is gone", 7)).unwrap_err();
         assert_eq!(error.to_string(), "sled panicked: page 7 is gone");
-        assert_eq!(db.record(Meta::Vote).unwrap_err().to_string(), "sled has panicked");
+        assert_eq!(db.record(MetaKey::Vote).unwrap_err().to_string(), "sled has panicked");
         assert!(db.scan(0..9, |_, _| true).is_err() && db.flush().is_err());
         // It ends, whatever sled holds.
         drop(db);

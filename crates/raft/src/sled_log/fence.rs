@@ -46,14 +46,14 @@ impl FenceFile {
     pub(super) fn write(&self, fence: Fence) -> io::Result<()> {
         let tmp = self.dir.join("FENCE.tmp");
         let mut file = File::create(&tmp)?;
-        file.write_all(print(fence).as_bytes())?;
+        file.write_all(serialize(fence).as_bytes())?;
         file.sync_all()?;
         fs::rename(&tmp, self.dir.join(NAME))?;
         File::open(&self.dir)?.sync_all()
     }
 }
 
-fn print(fence: Fence) -> String {
+fn serialize(fence: Fence) -> String {
     let body = format!("{FORMAT} votes={} floor={}", fence.votes, fence.floor);
     format!("{body} crc32c={:08x}\n", crc32c::crc32c(body.as_bytes()))
 }
@@ -72,9 +72,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_is_parsed_and_damage_is_found() {
+    fn fence_round_trips_and_detects_damage() {
         let fence = Fence { votes: 3, floor: 4096 };
-        let text = print(fence);
+        let text = serialize(fence);
         assert_eq!(parse(&text), Some(fence));
         assert_eq!(parse(""), None);
         assert_eq!(parse(&text.replace("4096", "4097")), None);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fence_is_replaced() {
+    fn write_replaces_the_fence() {
         let dir = tempfile::tempdir().unwrap();
         let file = FenceFile::new(dir.path());
         assert_eq!(file.read().unwrap(), None);

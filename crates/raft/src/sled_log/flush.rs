@@ -3,7 +3,7 @@
 use super::Shared;
 use super::fence::{Fence, FenceFile};
 use super::writer::Writer;
-use crate::log::{Meta, Synced};
+use crate::log::{MetaKey, SyncCallback};
 use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use std::time::Duration;
 const FLOOR_STEP: u64 = 1024;
 /// Quiet after which the fence catches up with what is durable. Not at once: an election is a series of votes, and each
 /// would wait for the fence of the one before.
-const FENCE_QUIET: Duration = Duration::from_millis(250);
+const FENCE_IDLE_DELAY: Duration = Duration::from_millis(250);
 
 /// What is to be written.
-pub(super) enum Op {
+pub(super) enum WriteOp {
     /// Entries from `first` on.
-    Append { first: u64, entries: Vec<Bytes>, synced: Synced },
+    Append { first: u64, entries: Vec<Bytes>, synced: SyncCallback },
     /// A record with its number: that of the vote, or the index up to which the log is purged. The entries up to there are removed
     /// when there is nothing else to do. Nobody waits for one that is written lazily.
-    Record { key: Meta, number: u64, value: Bytes, synced: Option<Synced> },
+    Record { key: MetaKey, number: u64, value: Bytes, synced: Option<SyncCallback> },
     /// The entries from here on are to go.
-    Truncate { from: u64, synced: Synced },
+    Truncate { from: u64, synced: SyncCallback },
 }
 
 pub(super) struct Flusher {
@@ -35,7 +35,7 @@ pub(super) struct Flusher {
     /// What is durable by now; the fence follows when there is time. A fence that is behind is only less strict.
     durable: Fence,
     /// False until the fence file is there: it must be before the first acknowledgement.
-    fenced: bool,
+    fence_exists: bool,
     /// Entries up to here wait for their removal.
     remove_up_to: Option<u64>,
     /// After a failed sync nobody knows what is durable, and a later success would prove nothing.
@@ -52,12 +52,12 @@ impl Flusher {
         fence: Option<Fence>,
         remove_up_to: Option<u64>,
     ) -> Flusher {
-        let fenced = fence.is_some();
+        let fence_exists = fence.is_some();
         let fence = fence.unwrap_or_default();
-        Flusher { shared, writer, fence_file, fence, durable: fence, fenced, remove_up_to, failed: None }
+        Flusher { shared, writer, fence_file, fence, durable: fence, fence_exists, remove_up_to, failed: None }
     }
 
-    pub(super) fn run(mut self, queue: &Receiver<Op>) {
+    pub(super) fn run(mut self, queue: &Receiver<WriteOp>) {
         while let Some(batch) = self.next_batch(queue) {
             self.commit(batch);
         }
@@ -72,14 +72,14 @@ impl Flusher {
     }
 
     /// All that is waiting; while nothing is, removes purged rows, or sleeps.
-    fn next_batch(&mut self, queue: &Receiver<Op>) -> Option<Vec<Op>> {
+    fn next_batch(&mut self, queue: &Receiver<WriteOp>) -> Option<Vec<WriteOp>> {
         let first = loop {
             match (queue.try_recv(), self.remove_up_to) {
                 (Ok(op), _) => break op,
                 (Err(TryRecvError::Disconnected), _) => return None,
                 (Err(TryRecvError::Empty), Some(up_to)) => self.remove_some(up_to),
                 (Err(TryRecvError::Empty), None) if self.fence == self.durable => break queue.recv().ok()?,
-                (Err(TryRecvError::Empty), None) => match queue.recv_timeout(FENCE_QUIET) {
+                (Err(TryRecvError::Empty), None) => match queue.recv_timeout(FENCE_IDLE_DELAY) {
                     Ok(op) => break op,
                     Err(RecvTimeoutError::Timeout) => self.raise_fence(),
                     Err(RecvTimeoutError::Disconnected) => return None,
@@ -93,12 +93,12 @@ impl Flusher {
         Some(batch)
     }
 
-    fn commit(&mut self, batch: Vec<Op>) {
+    fn commit(&mut self, batch: Vec<WriteOp>) {
         let result = match &self.failed {
             Some(reason) => Err(io::Error::other(reason.clone())),
             None => self.make_durable(&batch).inspect_err(|e| self.fail(e)),
         };
-        for synced in batch.into_iter().filter_map(Op::into_synced) {
+        for synced in batch.into_iter().filter_map(WriteOp::into_synced) {
             synced(match &result {
                 Ok(()) => Ok(()),
                 Err(e) => Err(io::Error::new(e.kind(), e.to_string())),
@@ -117,37 +117,37 @@ impl Flusher {
         self.durable = self.fence;
     }
 
-    fn make_durable(&mut self, batch: &[Op]) -> io::Result<()> {
+    fn make_durable(&mut self, batch: &[WriteOp]) -> io::Result<()> {
         let mut durable = self.durable;
         for op in batch {
             match op {
-                Op::Append { first, entries, .. } => {
+                WriteOp::Append { first, entries, .. } => {
                     for (entry, index) in entries.iter().zip(*first..) {
                         self.writer.append(index, entry)?;
                         durable.floor = index;
                     }
-                    self.shared.state.lock().is_in_db(durable.floor);
+                    self.shared.state.lock().mark_written(durable.floor);
                 }
-                Op::Truncate { from, .. } => {
+                WriteOp::Truncate { from, .. } => {
                     durable.floor = durable.floor.min(from.saturating_sub(1));
                     self.truncate(*from)?;
                 }
-                Op::Record { key, number, value, synced } => {
+                WriteOp::Record { key, number, value, synced } => {
                     self.writer.record(*key, *number, value)?;
                     match key {
-                        Meta::Vote => durable.votes = *number,
-                        Meta::Purged if synced.is_some() => self.remove_up_to = self.remove_up_to.max(Some(*number)),
-                        Meta::Purged | Meta::Committed => {}
+                        MetaKey::Vote => durable.votes = *number,
+                        MetaKey::Purged if synced.is_some() => self.remove_up_to = self.remove_up_to.max(Some(*number)),
+                        MetaKey::Purged | MetaKey::Committed => {}
                     }
                 }
             }
         }
-        if batch.iter().all(Op::is_lazy) {
+        if batch.iter().all(WriteOp::is_lazy) {
             return Ok(());
         }
         self.writer.sync()?;
         self.durable = durable;
-        match self.fenced {
+        match self.fence_exists {
             true => Ok(()),
             false => self.write_fence(durable),
         }
@@ -156,7 +156,7 @@ impl Flusher {
     fn write_fence(&mut self, fence: Fence) -> io::Result<()> {
         self.fence_file.write(fence)?;
         self.fence = fence;
-        self.fenced = true;
+        self.fence_exists = true;
         Ok(())
     }
 
@@ -166,7 +166,7 @@ impl Flusher {
             self.write_fence(Fence { floor: from.saturating_sub(1), ..self.fence })?;
         }
         self.writer.remove_from(from)?;
-        self.shared.state.lock().forget_from(from);
+        self.shared.state.lock().truncate(from);
         Ok(())
     }
 
@@ -190,17 +190,17 @@ impl Flusher {
     }
 }
 
-// === impl Op ===
+// === impl WriteOp ===
 
-impl Op {
+impl WriteOp {
     fn is_lazy(&self) -> bool {
-        matches!(self, Op::Record { synced: None, .. })
+        matches!(self, WriteOp::Record { synced: None, .. })
     }
 
-    fn into_synced(self) -> Option<Synced> {
+    fn into_synced(self) -> Option<SyncCallback> {
         match self {
-            Op::Append { synced, .. } | Op::Truncate { synced, .. } => Some(synced),
-            Op::Record { synced, .. } => synced,
+            WriteOp::Append { synced, .. } | WriteOp::Truncate { synced, .. } => Some(synced),
+            WriteOp::Record { synced, .. } => synced,
         }
     }
 }

@@ -33,11 +33,11 @@ mod tests;
 mod writer;
 
 use crate::error::OpenLogError;
-use crate::log::{LogStore, Meta, Synced};
+use crate::log::{LogStore, MetaKey, SyncCallback};
 use async_trait::async_trait;
 use bytes::Bytes;
 use db::Db;
-use flush::Op;
+use flush::WriteOp;
 use parking_lot::Mutex;
 use rows::RowError;
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ use tokio::sync::oneshot;
 pub struct SledLog {
     shared: Arc<Shared>,
     /// Taken when it is dropped, which ends the thread.
-    queue: Option<SyncSender<Op>>,
+    queue: Option<SyncSender<WriteOp>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -69,13 +69,13 @@ struct State {
     /// First and last entry that is not purged.
     bounds: Option<(u64, u64)>,
     /// The end of the log, as far as it is not in the database yet.
-    waiting: BTreeMap<u64, Bytes>,
+    pending: BTreeMap<u64, Bytes>,
     /// Each with its number: that of the vote, or the index up to which the log is purged.
-    records: BTreeMap<Meta, (u64, Bytes)>,
+    records: BTreeMap<MetaKey, (u64, Bytes)>,
 }
 
 /// Entries that are read: consecutive, and no more than are wanted.
-struct Found {
+struct ReadBuffer {
     first: u64,
     entries: Vec<Bytes>,
     bytes: usize,
@@ -85,7 +85,7 @@ struct Found {
 
 /// Operations that wait for the flush thread at most. A caller beyond that blocks its thread: the disk has stalled, and
 /// there is nothing better to do with a Raft member then.
-const QUEUE_MAX: usize = 4096;
+const MAX_QUEUED_OPS: usize = 4096;
 
 // === impl State ===
 
@@ -103,18 +103,18 @@ impl State {
             None => first,
         };
         for (entry, index) in entries.iter().zip(first..) {
-            self.waiting.insert(index, entry.clone());
+            self.pending.insert(index, entry.clone());
             self.bounds = Some((begin, index));
         }
         Ok(())
     }
 
     /// The entries up to here are in the database.
-    fn is_in_db(&mut self, last: u64) {
-        self.waiting = self.waiting.split_off(&last.saturating_add(1));
+    fn mark_written(&mut self, last: u64) {
+        self.pending = self.pending.split_off(&last.saturating_add(1));
     }
 
-    fn forget_from(&mut self, from: u64) {
+    fn truncate(&mut self, from: u64) {
         self.bounds = self.bounds.filter(|(first, _)| *first < from).map(|(first, last)| (first, last.min(from - 1)));
     }
 
@@ -124,19 +124,19 @@ impl State {
     }
 
     /// Keeps a record, and gives its number.
-    fn record(&mut self, key: Meta, value: &Bytes) -> u64 {
+    fn record(&mut self, key: MetaKey, value: &Bytes) -> u64 {
         let before = self.records.get(&key).map_or(0, |(number, _)| *number);
-        let number = if key == Meta::Vote { before + 1 } else { before };
+        let number = if key == MetaKey::Vote { before + 1 } else { before };
         self.records.insert(key, (number, value.clone()));
         number
     }
 }
 
-// === impl Found ===
+// === impl ReadBuffer ===
 
-impl Found {
+impl ReadBuffer {
     /// Takes the next entry; false when it is the last that is wanted, or is not as it must be.
-    fn take(&mut self, index: u64, entry: Result<Bytes, RowError>) -> bool {
+    fn push(&mut self, index: u64, entry: Result<Bytes, RowError>) -> bool {
         let next = self.first + self.entries.len() as u64;
         let entry = match entry {
             _ if self.damage.is_some() => return false,
@@ -175,12 +175,12 @@ impl SledLog {
         open::open(dir).await
     }
 
-    fn submit(&self, op: Op) -> io::Result<()> {
+    fn submit(&self, op: WriteOp) -> io::Result<()> {
         let sent = self.queue.as_ref().is_some_and(|queue| queue.send(op).is_ok());
         sent.then_some(()).ok_or_else(|| io::Error::other("the flush thread of the Raft log has ended"))
     }
 
-    async fn durably(&self, op: impl FnOnce(Synced) -> Op) -> io::Result<()> {
+    async fn submit_and_wait(&self, op: impl FnOnce(SyncCallback) -> WriteOp) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
         self.submit(op(Box::new(move |result| {
             // Nobody waits any more when the caller was dropped; the write is durable all the same.
@@ -208,65 +208,70 @@ impl LogStore for SledLog {
 
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Bytes>> {
         // What is not waiting now is in the database.
-        let waiting: Vec<(u64, Bytes)> = {
+        let pending: Vec<(u64, Bytes)> = {
             let state = self.shared.state.lock();
             match state.bounds {
                 Some((first, last)) if (first..=last).contains(&range.start) && !range.is_empty() => {}
                 _ => return Ok(Vec::new()),
             }
-            state.waiting.range(range.clone()).map(|(index, entry)| (*index, entry.clone())).collect()
+            state.pending.range(range.clone()).map(|(index, entry)| (*index, entry.clone())).collect()
         };
-        let mut found = Found { first: range.start, entries: Vec::new(), bytes: 0, bytes_max, damage: None };
-        let in_db = range.start..waiting.first().map_or(range.end, |(index, _)| *index);
+        let mut buffer = ReadBuffer { first: range.start, entries: Vec::new(), bytes: 0, bytes_max, damage: None };
+        let in_db = range.start..pending.first().map_or(range.end, |(index, _)| *index);
         if !in_db.is_empty() {
-            self.shared.db.scan(in_db, |index, entry| found.take(index, entry))?;
+            self.shared.db.scan(in_db, |index, entry| buffer.push(index, entry))?;
         }
-        for (index, entry) in waiting {
-            if found.is_full() || !found.take(index, Ok(entry)) {
+        for (index, entry) in pending {
+            if buffer.is_full() || !buffer.push(index, Ok(entry)) {
                 break;
             }
         }
-        match found.damage {
-            None => Ok(found.entries),
+        match buffer.damage {
+            None => Ok(buffer.entries),
             Some(reason) => {
                 Err(io::Error::new(io::ErrorKind::InvalidData, format!("the Raft log is damaged: {reason}")))
             }
         }
     }
 
-    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: Synced) -> io::Result<()> {
+    async fn append(&self, first: u64, entries: Vec<Bytes>, synced: SyncCallback) -> io::Result<()> {
         self.shared.state.lock().append(first, &entries)?;
-        self.submit(Op::Append { first, entries, synced })
+        self.submit(WriteOp::Append { first, entries, synced })
     }
 
     async fn truncate(&self, from: u64) -> io::Result<()> {
         if self.shared.state.lock().bounds.is_none_or(|(_, last)| last < from) {
             return Ok(());
         }
-        self.durably(|synced| Op::Truncate { from, synced }).await
+        self.submit_and_wait(|synced| WriteOp::Truncate { from, synced }).await
     }
 
     async fn purge(&self, up_to: u64, purged: Bytes) -> io::Result<()> {
         {
             let mut state = self.shared.state.lock();
-            state.records.insert(Meta::Purged, (up_to, purged.clone()));
+            state.records.insert(MetaKey::Purged, (up_to, purged.clone()));
             state.purge(up_to);
         }
-        self.durably(|synced| Op::Record { key: Meta::Purged, number: up_to, value: purged, synced: Some(synced) })
-            .await
+        self.submit_and_wait(|synced| WriteOp::Record {
+            key: MetaKey::Purged,
+            number: up_to,
+            value: purged,
+            synced: Some(synced),
+        })
+        .await
     }
 
-    async fn read_meta(&self, key: Meta) -> io::Result<Option<Bytes>> {
+    async fn read_meta(&self, key: MetaKey) -> io::Result<Option<Bytes>> {
         Ok(self.shared.state.lock().records.get(&key).map(|(_, value)| value.clone()))
     }
 
-    async fn write_meta(&self, key: Meta, value: Bytes) -> io::Result<()> {
+    async fn write_meta(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
         let number = self.shared.state.lock().record(key, &value);
-        self.durably(|synced| Op::Record { key, number, value, synced: Some(synced) }).await
+        self.submit_and_wait(|synced| WriteOp::Record { key, number, value, synced: Some(synced) }).await
     }
 
-    async fn write_meta_lazily(&self, key: Meta, value: Bytes) -> io::Result<()> {
+    async fn write_meta_lazily(&self, key: MetaKey, value: Bytes) -> io::Result<()> {
         let number = self.shared.state.lock().record(key, &value);
-        self.submit(Op::Record { key, number, value, synced: None })
+        self.submit(WriteOp::Record { key, number, value, synced: None })
     }
 }

@@ -5,9 +5,9 @@ use super::fence::{Fence, FenceFile};
 use super::flush::Flusher;
 use super::rows::{self, RowError};
 use super::writer::Writer;
-use super::{QUEUE_MAX, Shared, SledLog, State};
+use super::{MAX_QUEUED_OPS, Shared, SledLog, State};
 use crate::error::OpenLogError;
-use crate::log::Meta;
+use crate::log::MetaKey;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a log that is in use is tried again: a member that was just stopped in this process lets go of it shortly after.
-const LOCK_TRIES: u32 = 40;
-const LOCK_WAIT: Duration = Duration::from_millis(50);
+const LOCK_RETRIES: u32 = 40;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Where the parts lie.
-struct Place {
+struct LogPaths {
     dir: PathBuf,
     sled: PathBuf,
 }
@@ -33,7 +33,7 @@ type Bounds = Option<(u64, u64)>;
 
 /// The entries seen so far: consecutive, whole, checksums right.
 #[derive(Default)]
-struct Seen {
+struct EntryVerifier {
     /// The index that must come next; any when nothing was purged.
     next: Option<u64>,
     bounds: Bounds,
@@ -42,24 +42,24 @@ struct Seen {
 }
 
 pub(super) async fn open(dir: &Path) -> Result<SledLog, OpenLogError> {
-    let place = Place { dir: dir.to_owned(), sled: dir.join("log") };
-    let mut tries = 0;
+    let paths = LogPaths { dir: dir.to_owned(), sled: dir.join("log") };
+    let mut retries = 0;
     let db = loop {
-        match place.open_db() {
-            Err(OpenLogError::InUse { .. }) if tries < LOCK_TRIES => {
-                tries += 1;
-                tokio::time::sleep(LOCK_WAIT).await;
+        match paths.open_db() {
+            Err(OpenLogError::InUse { .. }) if retries < LOCK_RETRIES => {
+                retries += 1;
+                tokio::time::sleep(LOCK_RETRY_DELAY).await;
             }
             result => break result?,
         }
     };
-    place.finish(Arc::new(db))
+    paths.finish(Arc::new(db))
 }
 
-// === impl Place ===
+// === impl LogPaths ===
 
-impl Place {
-    fn failed(&self, source: io::Error) -> OpenLogError {
+impl LogPaths {
+    fn open_error(&self, source: io::Error) -> OpenLogError {
         match source.kind() {
             io::ErrorKind::InvalidData => self.damaged(source),
             io::ErrorKind::WouldBlock => OpenLogError::InUse { dir: self.dir.clone() },
@@ -73,31 +73,31 @@ impl Place {
 
     fn open_db(&self) -> Result<Db, OpenLogError> {
         let mut builder = std::fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&self.sled).map_err(|e| self.failed(e))?;
-        Db::open(&self.sled).map_err(|e| self.failed(e))
+        builder.recursive(true).mode(0o700).create(&self.sled).map_err(|e| self.open_error(e))?;
+        Db::open(&self.sled).map_err(|e| self.open_error(e))
     }
 
     fn finish(&self, db: Arc<Db>) -> Result<SledLog, OpenLogError> {
-        let failed = |e| self.failed(e);
-        db.flush().and_then(|()| self.sync_files()).map_err(failed)?;
+        let open_error = |e| self.open_error(e);
+        db.flush().and_then(|()| self.sync_files()).map_err(open_error)?;
         let fence_file = FenceFile::new(&self.dir);
-        let fence = fence_file.read().map_err(failed)?;
+        let fence = fence_file.read().map_err(open_error)?;
         let records = self.records(&db)?;
         let number = |key| records.get(&key).map(|(number, _)| *number);
-        let (purged, votes) = (number(Meta::Purged), number(Meta::Vote).unwrap_or_default());
-        let mut writer = Writer::new(db.clone(), &self.sled).map_err(failed)?;
+        let (purged, votes) = (number(MetaKey::Purged), number(MetaKey::Vote).unwrap_or_default());
+        let mut writer = Writer::new(db.clone(), &self.sled).map_err(open_error)?;
         let bounds = self.verify(&db, &mut writer, purged, fence.unwrap_or_default())?;
         if let Some(fence) = fence {
             self.check_fence(fence, votes, bounds, purged)?;
         }
-        let state = State { bounds, records, waiting: BTreeMap::new() };
+        let state = State { bounds, records, pending: BTreeMap::new() };
         let shared = Arc::new(Shared { db, state: Mutex::new(state) });
-        let (queue, operations) = std::sync::mpsc::sync_channel(QUEUE_MAX);
+        let (queue, operations) = std::sync::mpsc::sync_channel(MAX_QUEUED_OPS);
         let flusher = Flusher::new(shared.clone(), writer, fence_file, fence, purged);
         let thread = std::thread::Builder::new()
             .name("raft-flush".into())
             .spawn(move || flusher.run(&operations))
-            .map_err(failed)?;
+            .map_err(open_error)?;
         Ok(SledLog { shared, queue: Some(queue), thread: Some(thread) })
     }
 
@@ -118,10 +118,10 @@ impl Place {
         self.dir.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
     }
 
-    fn records(&self, db: &Db) -> Result<BTreeMap<Meta, (u64, Bytes)>, OpenLogError> {
+    fn records(&self, db: &Db) -> Result<BTreeMap<MetaKey, (u64, Bytes)>, OpenLogError> {
         let mut records = BTreeMap::new();
-        for key in [Meta::Vote, Meta::Committed, Meta::Purged] {
-            let Some(row) = db.record(key).map_err(|e| self.failed(e))? else { continue };
+        for key in [MetaKey::Vote, MetaKey::Committed, MetaKey::Purged] {
+            let Some(row) = db.record(key).map_err(|e| self.open_error(e))? else { continue };
             let record = rows::parse_record(&row);
             records.insert(key, record.ok_or_else(|| self.damaged(format!("its record {key:?} is damaged")))?);
         }
@@ -130,24 +130,24 @@ impl Place {
 
     /// Reads every entry. A cut-off one at the very end was never acknowledged, unless the fence says so, and is removed.
     fn verify(&self, db: &Db, writer: &mut Writer, purged: Option<u64>, fence: Fence) -> Result<Bounds, OpenLogError> {
-        let mut seen = Seen { next: purged.map(|p| p.saturating_add(1)), ..Seen::default() };
+        let mut verifier = EntryVerifier { next: purged.map(|p| p.saturating_add(1)), ..EntryVerifier::default() };
         let mut bad = None;
-        let scanned = db.scan(seen.next.unwrap_or_default()..u64::MAX, |index, entry| {
-            bad = seen.take(index, entry).err();
+        let scanned = db.scan(verifier.next.unwrap_or_default()..u64::MAX, |index, entry| {
+            bad = verifier.check(index, entry).err();
             bad.is_none()
         });
-        scanned.map_err(|e| self.failed(e))?;
+        scanned.map_err(|e| self.open_error(e))?;
         if let Some(reason) = bad {
             return Err(self.damaged(reason));
         }
-        if let Some(index) = seen.cut_off {
+        if let Some(index) = verifier.cut_off {
             if index <= fence.floor {
-                return Err(self.damaged(RowError::CutOff(index)));
+                return Err(self.damaged(RowError::Truncated(index)));
             }
             tracing::info!(index, "removed an unacknowledged Raft log entry that a crash had cut off");
-            writer.remove_from(index).and_then(|()| writer.sync()).map_err(|e| self.failed(e))?;
+            writer.remove_from(index).and_then(|()| writer.sync()).map_err(|e| self.open_error(e))?;
         }
-        Ok(seen.bounds)
+        Ok(verifier.bounds)
     }
 
     fn check_fence(&self, fence: Fence, votes: u64, bounds: Bounds, purged: Option<u64>) -> Result<(), OpenLogError> {
@@ -165,19 +165,19 @@ impl Place {
     }
 }
 
-// === impl Seen ===
+// === impl EntryVerifier ===
 
-impl Seen {
-    fn take(&mut self, index: u64, entry: Result<Bytes, RowError>) -> Result<(), String> {
+impl EntryVerifier {
+    fn check(&mut self, index: u64, entry: Result<Bytes, RowError>) -> Result<(), String> {
         if let Some(before) = self.cut_off {
-            return Err(RowError::CutOff(before).to_string());
+            return Err(RowError::Truncated(before).to_string());
         }
         if let Some(missing) = self.next.filter(|next| *next != index) {
             return Err(format!("entry {missing} is missing"));
         }
         match entry {
             Ok(_) => self.bounds = Some((self.bounds.map_or(index, |(first, _)| first), index)),
-            Err(RowError::CutOff(index)) => self.cut_off = Some(index),
+            Err(RowError::Truncated(index)) => self.cut_off = Some(index),
             Err(e @ RowError::Checksum(_)) => return Err(e.to_string()),
         }
         self.next = Some(index.saturating_add(1));

@@ -9,14 +9,14 @@ use bytes::{Bytes, BytesMut};
 pub(super) const PIECE_BYTES: usize = 6400;
 /// Length (u32) and CRC32C (u32), little endian, before the entry's bytes. The checksum covers index and bytes, so that an
 /// entry in the wrong place is found too.
-const HEAD_BYTES: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// Number (u64) and CRC32C (u32), little endian, before a record's value.
-const RECORD_HEAD_BYTES: usize = 12;
+const RECORD_HEADER_BYTES: usize = 12;
 /// Of sled's for each row, and for a page.
-const BOOKKEEPING_BYTES: usize = 64;
+const OVERHEAD_BYTES: usize = 64;
 
-const _: () = assert!(20 * (PIECE_BYTES + 12 + BOOKKEEPING_BYTES) + BOOKKEEPING_BYTES < 128 * 1024);
+const _: () = assert!(20 * (PIECE_BYTES + 12 + OVERHEAD_BYTES) + OVERHEAD_BYTES < 128 * 1024);
 
 /// The key of a piece: big endian, so that sled's order is the log's.
 pub(super) fn key(index: u64, piece: u32) -> [u8; 12] {
@@ -34,7 +34,7 @@ pub(super) fn parse_key(key: &[u8]) -> Option<(u64, u32)> {
 
 /// The rows of an entry.
 pub(super) fn rows(index: u64, entry: &[u8]) -> Vec<([u8; 12], Vec<u8>)> {
-    let mut framed = Vec::with_capacity(HEAD_BYTES + entry.len());
+    let mut framed = Vec::with_capacity(HEADER_BYTES + entry.len());
     framed.extend_from_slice(&u32::try_from(entry.len()).unwrap_or(u32::MAX).to_le_bytes());
     framed.extend_from_slice(&checksum(index, entry).to_le_bytes());
     framed.extend_from_slice(entry);
@@ -47,7 +47,7 @@ fn checksum(index: u64, entry: &[u8]) -> u32 {
 
 /// The row of a record.
 pub(super) fn record(number: u64, value: &[u8]) -> Vec<u8> {
-    let mut row = Vec::with_capacity(RECORD_HEAD_BYTES + value.len());
+    let mut row = Vec::with_capacity(RECORD_HEADER_BYTES + value.len());
     row.extend_from_slice(&number.to_le_bytes());
     row.extend_from_slice(&record_checksum(number, value).to_le_bytes());
     row.extend_from_slice(value);
@@ -56,10 +56,10 @@ pub(super) fn record(number: u64, value: &[u8]) -> Vec<u8> {
 
 /// Number and value of a record; `None` when it is damaged.
 pub(super) fn parse_record(row: &Bytes) -> Option<(u64, Bytes)> {
-    let (head, value) = row.split_at_checked(RECORD_HEAD_BYTES)?;
+    let (head, value) = row.split_at_checked(RECORD_HEADER_BYTES)?;
     let number = u64::from_le_bytes(head[..8].try_into().ok()?);
     let crc = u32::from_le_bytes(head[8..].try_into().ok()?);
-    (crc == record_checksum(number, value)).then(|| (number, row.slice(RECORD_HEAD_BYTES..)))
+    (crc == record_checksum(number, value)).then(|| (number, row.slice(RECORD_HEADER_BYTES..)))
 }
 
 fn record_checksum(number: u64, value: &[u8]) -> u32 {
@@ -71,7 +71,7 @@ fn record_checksum(number: u64, value: &[u8]) -> u32 {
 pub(super) enum RowError {
     /// Rows are missing at its end: a write that was cut off.
     #[error("log entry {0} is cut off")]
-    CutOff(u64),
+    Truncated(u64),
     /// Its rows do not belong together.
     #[error("the checksum of log entry {0} is wrong")]
     Checksum(u64),
@@ -79,23 +79,23 @@ pub(super) enum RowError {
 
 /// Puts an entry together from its rows, which come in order.
 #[derive(Debug, Default)]
-pub(super) struct Assembly {
+pub(super) struct EntryAssembler {
     index: u64,
     pieces: u32,
     framed: BytesMut,
 }
 
-// === impl Assembly ===
+// === impl EntryAssembler ===
 
-impl Assembly {
-    pub(super) fn new(index: u64) -> Assembly {
-        Assembly { index, pieces: 0, framed: BytesMut::new() }
+impl EntryAssembler {
+    pub(super) fn new(index: u64) -> EntryAssembler {
+        EntryAssembler { index, pieces: 0, framed: BytesMut::new() }
     }
 
     /// Takes the next row.
     pub(super) fn push(&mut self, piece: u32, bytes: &[u8]) -> Result<(), RowError> {
         if piece != self.pieces {
-            return Err(RowError::CutOff(self.index));
+            return Err(RowError::Truncated(self.index));
         }
         self.pieces += 1;
         self.framed.extend_from_slice(bytes);
@@ -105,14 +105,14 @@ impl Assembly {
     /// The entry.
     pub(super) fn finish(self) -> Result<Bytes, RowError> {
         let framed = self.framed.freeze();
-        if framed.len() < HEAD_BYTES {
-            return Err(RowError::CutOff(self.index));
+        if framed.len() < HEADER_BYTES {
+            return Err(RowError::Truncated(self.index));
         }
         let number = |at: usize| framed[at..at + 4].try_into().map(u32::from_le_bytes).unwrap_or_default();
         let (len, crc) = (number(0) as usize, number(4));
-        let entry = framed.slice(HEAD_BYTES..);
+        let entry = framed.slice(HEADER_BYTES..);
         match entry.len() {
-            n if n < len => Err(RowError::CutOff(self.index)),
+            n if n < len => Err(RowError::Truncated(self.index)),
             n if n == len && checksum(self.index, &entry) == crc => Ok(entry),
             _ => Err(RowError::Checksum(self.index)),
         }
@@ -126,7 +126,7 @@ mod tests {
 
     fn assemble(rows: &[([u8; 12], Vec<u8>)]) -> Result<Bytes, RowError> {
         let (index, _) = parse_key(&rows[0].0).unwrap();
-        let mut assembly = Assembly::new(index);
+        let mut assembly = EntryAssembler::new(index);
         for (key, bytes) in rows {
             assembly.push(parse_key(key).unwrap().1, bytes)?;
         }
@@ -135,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_split_is_assembled(index: u64, len in 0_usize..40_000, fill: u8) {
+        fn split_entry_reassembles(index: u64, len in 0_usize..40_000, fill: u8) {
             let entry = vec![fill; len];
             let rows = rows(index, &entry);
             prop_assert!(rows.iter().all(|(k, v)| k.len() + v.len() < 6500));
@@ -144,7 +144,7 @@ mod tests {
         }
 
         #[test]
-        fn a_lost_row_or_a_flipped_bit_is_found(index: u64, len in 1_usize..30_000, at: prop::sample::Index, bit in 0..8_u8) {
+        fn lost_row_or_bit_flip_is_detected(index: u64, len in 1_usize..30_000, at: prop::sample::Index, bit in 0..8_u8) {
             let whole = rows(index, &vec![7; len]);
             let lost = at.index(whole.len());
             let mut rows = whole.clone();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_in_another_ones_place_is_found() {
+    fn misplaced_entry_is_detected() {
         let mut moved = rows(7, b"entry");
         moved[0].0 = key(8, 0);
         assert_eq!(assemble(&moved), Err(RowError::Checksum(8)));

@@ -30,26 +30,26 @@ fn blobs(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn what_was_appended_is_there_after_reopening_and_no_blob_is_written() {
+async fn data_survives_reopening_without_blob_files() {
     let dir = tempfile::tempdir().unwrap();
     let big = vec![9_u8; 1_500_000];
     {
         let log = SledLog::open(dir.path()).await.unwrap();
         assert_eq!(log.bounds().await.unwrap(), None);
         append(&log, 1, &[b"one", b"", &big]).await;
-        log.write_meta(Meta::Vote, Bytes::from("vote")).await.unwrap();
-        log.write_meta_lazily(Meta::Committed, Bytes::from("2")).await.unwrap();
+        log.write_meta(MetaKey::Vote, Bytes::from("vote")).await.unwrap();
+        log.write_meta_lazily(MetaKey::Committed, Bytes::from("2")).await.unwrap();
     }
     let log = SledLog::open(dir.path()).await.unwrap();
     assert_eq!(log.bounds().await.unwrap(), Some((1, 3)));
     assert_eq!(all(&log).await, vec![Bytes::from("one"), Bytes::new(), Bytes::from(big)]);
-    assert_eq!(log.read_meta(Meta::Vote).await.unwrap().unwrap(), "vote");
-    assert_eq!(log.read_meta(Meta::Committed).await.unwrap().unwrap(), "2");
+    assert_eq!(log.read_meta(MetaKey::Vote).await.unwrap().unwrap(), "vote");
+    assert_eq!(log.read_meta(MetaKey::Committed).await.unwrap().unwrap(), "2");
     assert_eq!(blobs(dir.path()), Vec::<PathBuf>::new());
 }
 
 #[tokio::test]
-async fn reads_stop_at_the_byte_limit_but_give_at_least_one_entry() {
+async fn read_obeys_byte_limit_but_returns_one_entry() {
     let dir = tempfile::tempdir().unwrap();
     let log = SledLog::open(dir.path()).await.unwrap();
     append(&log, 1, &[&[1; 100], &[2; 100], &[3; 100]]).await;
@@ -61,7 +61,7 @@ async fn reads_stop_at_the_byte_limit_but_give_at_least_one_entry() {
 }
 
 #[tokio::test]
-async fn what_is_on_its_way_to_the_disk_is_read_like_everything_else() {
+async fn pending_entries_are_readable() {
     let dir = tempfile::tempdir().unwrap();
     let log = SledLog::open(dir.path()).await.unwrap();
     let entry = |index: u64| Bytes::from(index.to_string().repeat(500));
@@ -73,17 +73,17 @@ async fn what_is_on_its_way_to_the_disk_is_read_like_everything_else() {
         assert_eq!(read, (from..first + 3).map(entry).collect::<Vec<_>>());
         assert_eq!(log.read(first + 1..first + 9, 600).await.unwrap(), [entry(first + 1)]);
     }
-    log.write_meta_lazily(Meta::Committed, Bytes::from("400")).await.unwrap();
-    assert_eq!(log.read_meta(Meta::Committed).await.unwrap().unwrap(), "400");
+    log.write_meta_lazily(MetaKey::Committed, Bytes::from("400")).await.unwrap();
+    assert_eq!(log.read_meta(MetaKey::Committed).await.unwrap().unwrap(), "400");
     log.truncate(100).await.unwrap();
     drop(log);
     let log = SledLog::open(dir.path()).await.unwrap();
     assert_eq!(log.read(1..u64::MAX, usize::MAX).await.unwrap(), (1..100).map(entry).collect::<Vec<_>>());
-    assert_eq!(log.read_meta(Meta::Committed).await.unwrap().unwrap(), "400");
+    assert_eq!(log.read_meta(MetaKey::Committed).await.unwrap().unwrap(), "400");
 }
 
 #[tokio::test]
-async fn truncated_and_purged_entries_stay_away() {
+async fn truncate_and_purge_survive_reopening() {
     let dir = tempfile::tempdir().unwrap();
     {
         let log = SledLog::open(dir.path()).await.unwrap();
@@ -102,11 +102,11 @@ async fn truncated_and_purged_entries_stay_away() {
     drop(log);
     let log = SledLog::open(dir.path()).await.unwrap();
     assert_eq!(log.bounds().await.unwrap(), Some((41, 41)));
-    assert_eq!(log.read_meta(Meta::Purged).await.unwrap().unwrap(), "forty");
+    assert_eq!(log.read_meta(MetaKey::Purged).await.unwrap().unwrap(), "forty");
 }
 
 #[tokio::test]
-async fn a_hole_and_an_overwrite_are_refused() {
+async fn append_rejects_gaps_and_overwrites() {
     let dir = tempfile::tempdir().unwrap();
     let log = SledLog::open(dir.path()).await.unwrap();
     append(&log, 1, &[b"1"]).await;
@@ -117,7 +117,7 @@ async fn a_hole_and_an_overwrite_are_refused() {
 }
 
 #[tokio::test]
-async fn the_floor_rises_with_the_log_and_falls_with_a_truncation() {
+async fn fence_floor_follows_appends_and_truncation() {
     let dir = tempfile::tempdir().unwrap();
     let log = SledLog::open(dir.path()).await.unwrap();
     let entries = vec![b"x".as_slice(); 1500];
@@ -132,7 +132,7 @@ async fn the_floor_rises_with_the_log_and_falls_with_a_truncation() {
 
 // Promise: raft-damage
 #[tokio::test]
-async fn an_emptied_store_is_refused() {
+async fn open_rejects_an_emptied_store() {
     let dir = tempfile::tempdir().unwrap();
     {
         let log = SledLog::open(dir.path()).await.unwrap();
@@ -147,21 +147,21 @@ async fn an_emptied_store_is_refused() {
 
 // Promise: raft-damage
 #[tokio::test]
-async fn a_lost_vote_or_tail_is_refused() {
+async fn open_rejects_a_lost_vote_or_tail() {
     let dir = tempfile::tempdir().unwrap();
     {
         let log = SledLog::open(dir.path()).await.unwrap();
         append(&log, 1, &vec![b"x".as_slice(); 1100]).await;
-        log.write_meta(Meta::Vote, Bytes::from("a")).await.unwrap();
-        log.write_meta(Meta::Vote, Bytes::from("b")).await.unwrap();
+        log.write_meta(MetaKey::Vote, Bytes::from("a")).await.unwrap();
+        log.write_meta(MetaKey::Vote, Bytes::from("b")).await.unwrap();
     }
     let fence = FenceFile::new(dir.path()).read().unwrap().unwrap();
     assert_eq!(fence, fence::Fence { votes: 2, floor: 1100 });
-    for (told, expected) in [
+    for (written, expected) in [
         (fence::Fence { votes: 3, floor: 0 }, "2 of the 3 votes"),
         (fence::Fence { votes: 2, floor: 1200 }, "ends at entry 1100, and had reached 1200"),
     ] {
-        FenceFile::new(dir.path()).write(told).unwrap();
+        FenceFile::new(dir.path()).write(written).unwrap();
         let text = damage(dir.path()).await;
         assert!(text.contains(expected), "{text}");
     }
@@ -183,7 +183,7 @@ async fn tamper(dir: &Path, change: impl FnOnce(&sled::Tree)) {
 
 // Promise: noise-disk
 #[tokio::test]
-async fn a_wrong_checksum_or_a_hole_is_refused_and_a_cut_off_tail_is_removed() {
+async fn open_rejects_damage_but_drops_a_torn_tail() {
     let dir = tempfile::tempdir().unwrap();
     {
         let log = SledLog::open(dir.path()).await.unwrap();
@@ -209,7 +209,7 @@ async fn a_wrong_checksum_or_a_hole_is_refused_and_a_cut_off_tail_is_removed() {
 
 // Promise: raft-damage
 #[tokio::test]
-async fn garbage_in_sleds_file_is_damage_not_a_crash() {
+async fn garbage_db_file_is_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
     {
         let log = SledLog::open(dir.path()).await.unwrap();
@@ -224,7 +224,7 @@ async fn garbage_in_sleds_file_is_damage_not_a_crash() {
 }
 
 #[tokio::test]
-async fn a_log_in_use_says_so() {
+async fn open_reports_a_log_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let _open = SledLog::open(dir.path()).await.unwrap();
     let error = SledLog::open(dir.path()).await.err().expect("must not open twice");

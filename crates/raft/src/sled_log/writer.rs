@@ -1,20 +1,20 @@
 //! Writes to sled, which must never have much that is not synced: see the module above for the rule and its reason.
 
-use super::db::{Db, RowAt};
+use super::db::{Db, RowInfo};
 use super::rows;
-use crate::log::Meta;
+use crate::log::MetaKey;
 use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 /// Bytes that sled may write to its log between two syncs, as they are estimated here.
-const UNSYNCED_MAX: usize = 256 << 10;
+const MAX_UNSYNCED_BYTES: usize = 256 << 10;
 /// What a row costs in sled's log for each of its bytes: it is written itself, with its page after every tenth change of that, and
 /// with a page that makes room for another.
-const COST_OF_BYTE: usize = 4;
+const COST_PER_BYTE: usize = 4;
 /// And whatever its size is.
-const COST_OF_ROW: usize = 256;
+const COST_PER_ROW: usize = 256;
 
 /// The only one who writes to sled, for as long as the log is open.
 pub(super) struct Writer {
@@ -41,12 +41,12 @@ impl Writer {
     }
 
     /// Whether a row may be written, or removed, before the next sync.
-    fn has_room(&self, bytes: usize) -> bool {
-        self.unsynced == 0 || self.unsynced + cost(bytes) <= UNSYNCED_MAX
+    fn fits_before_sync(&self, bytes: usize) -> bool {
+        self.unsynced == 0 || self.unsynced + cost(bytes) <= MAX_UNSYNCED_BYTES
     }
 
-    fn make_room(&mut self, bytes: usize) -> io::Result<()> {
-        if !self.has_room(bytes) {
+    fn reserve(&mut self, bytes: usize) -> io::Result<()> {
+        if !self.fits_before_sync(bytes) {
             self.sync()?;
         }
         self.unsynced += cost(bytes);
@@ -56,24 +56,24 @@ impl Writer {
     /// Puts an entry.
     pub(super) fn append(&mut self, index: u64, entry: &[u8]) -> io::Result<()> {
         for (key, row) in rows::rows(index, entry) {
-            self.make_room(row.len())?;
+            self.reserve(row.len())?;
             self.db.put_row(key, row)?;
         }
         Ok(())
     }
 
     /// Puts a record with a number in front.
-    pub(super) fn record(&mut self, key: Meta, number: u64, value: &[u8]) -> io::Result<()> {
+    pub(super) fn record(&mut self, key: MetaKey, number: u64, value: &[u8]) -> io::Result<()> {
         let row = rows::record(number, value);
         if row.len() > rows::PIECE_BYTES {
             return Err(io::Error::other(format!("a record of {} bytes is too large", row.len())));
         }
-        self.make_room(row.len())?;
+        self.reserve(row.len())?;
         self.db.put_record(key, row)
     }
 
-    fn remove(&mut self, (key, bytes): RowAt) -> io::Result<()> {
-        self.make_room(bytes)?;
+    fn remove(&mut self, (key, bytes): RowInfo) -> io::Result<()> {
+        self.reserve(bytes)?;
         self.db.remove_row(&key)
     }
 
@@ -89,7 +89,7 @@ impl Writer {
     pub(super) fn remove_some(&mut self, up_to: u64) -> io::Result<bool> {
         loop {
             match self.db.first_row(up_to)? {
-                Some(row) if self.has_room(row.1) => self.remove(row)?,
+                Some(row) if self.fits_before_sync(row.1) => self.remove(row)?,
                 more => return self.sync().map(|()| more.is_none()),
             }
         }
@@ -97,5 +97,5 @@ impl Writer {
 }
 
 fn cost(bytes: usize) -> usize {
-    bytes * COST_OF_BYTE + COST_OF_ROW
+    bytes * COST_PER_BYTE + COST_PER_ROW
 }

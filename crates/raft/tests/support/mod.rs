@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use seal::{KeyStore, Loaded, SealedDisk};
+use seal::{EncryptedDisk, KeyStore, LoadedKeyStore};
 use seams::Disk;
 use seams::real::FileDisk;
 use std::io;
@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use swarmlite_raft::{
-    Applied, ApplyError, Dial, LogStore, Member, MembershipError, Parts, ProposeError, Raft, RaftConfig, Role,
-    SealedLog, SledLog, SnapshotFn, StateMachine,
+    Applied, ApplyError, Dial, EncryptedLog, LogStore, Member, MembershipError, ProposeError, Raft, RaftConfig,
+    RaftParts, Role, SledLog, SnapshotFn, StateMachine,
 };
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -26,25 +26,25 @@ pub const LIMIT: Duration = Duration::from_secs(20);
 
 /// A list of what was applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct State {
+pub struct ListState {
     pub index: u64,
     pub commands: Vec<(u64, Bytes)>,
     pub restored: u64,
 }
 
 #[derive(Debug, Default)]
-pub struct List(pub Mutex<State>);
+pub struct ListMachine(pub Mutex<ListState>);
 
 /// Plaintext channels.
-pub struct Plain;
+pub struct PlainDialer;
 
 pub struct Node {
     pub id: u64,
     pub member: Member,
     pub raft: Raft,
-    pub list: Arc<List>,
+    pub list: Arc<ListMachine>,
     /// When its disk is sealed.
-    pub sealed: Option<Sealed>,
+    pub encrypted: Option<EncryptedStores>,
     runtime: Option<Runtime>,
 }
 
@@ -61,18 +61,18 @@ impl Drop for Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AtRest {
     Plain,
-    Sealed,
+    Encrypted,
 }
 
 /// Keys, log and disk of a sealed member.
-pub type Sealed = (Arc<KeyStore>, Arc<SealedLog>, Arc<SealedDisk>);
+pub type EncryptedStores = (Arc<KeyStore>, Arc<EncryptedLog>, Arc<EncryptedDisk>);
 
 /// What a member keeps on its disk.
 pub struct Stores {
     pub log: Arc<dyn LogStore>,
     pub disk: Arc<dyn Disk>,
     /// When it is sealed.
-    pub sealed: Option<Sealed>,
+    pub encrypted: Option<EncryptedStores>,
 }
 
 pub struct Cluster {
@@ -82,7 +82,7 @@ pub struct Cluster {
     pub nodes: Vec<Option<Node>>,
 }
 
-impl StateMachine for List {
+impl StateMachine for ListMachine {
     fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError> {
         if command == b"poison" {
             return Err(ApplyError { index, reason: "unknown command".into() });
@@ -110,12 +110,12 @@ impl StateMachine for List {
         let (index, commands): (u64, Vec<(u64, Vec<u8>)>) = rmp_serde::from_slice(bytes).map_err(|e| e.to_string())?;
         let commands = commands.into_iter().map(|(i, c)| (i, c.into())).collect();
         let restored = self.0.lock().restored + 1;
-        *self.0.lock() = State { index, commands, restored };
+        *self.0.lock() = ListState { index, commands, restored };
         Ok(())
     }
 }
 
-impl Dial for Plain {
+impl Dial for PlainDialer {
     fn channel(&self, _: u64, member: &Member) -> io::Result<Channel> {
         let endpoint = Endpoint::from_shared(format!("http://{}", member.addr)).map_err(io::Error::other)?;
         Ok(endpoint
@@ -134,18 +134,18 @@ impl Stores {
         let log: Arc<dyn LogStore> = Arc::new(SledLog::open(&dir.join("raft")).await.unwrap());
         let disk: Arc<dyn Disk> = Arc::new(FileDisk);
         if at_rest == AtRest::Plain {
-            return Stores { log, disk, sealed: None };
+            return Stores { log, disk, encrypted: None };
         }
         let rand = Arc::new(seams::real::OsRand);
         let file = dir.join("data-keys");
         let keys = match KeyStore::load(disk.clone(), rand.clone(), file.clone()).await.unwrap() {
-            Some(Loaded::Open(keys)) => keys,
-            Some(Loaded::Locked(locked)) => panic!("{locked:?}"),
+            Some(LoadedKeyStore::Unlocked(keys)) => keys,
+            Some(LoadedKeyStore::Locked(locked)) => panic!("{locked:?}"),
             None => KeyStore::create(disk.clone(), rand, file, None, Duration::ZERO).await.unwrap(),
         };
-        let log = Arc::new(SealedLog::open(log, keys.keyring(), dir).await.unwrap());
-        let disk = Arc::new(SealedDisk::new(disk, dir, &[], keys.keyring()));
-        Stores { log: log.clone(), disk: disk.clone(), sealed: Some((keys, log, disk)) }
+        let log = Arc::new(EncryptedLog::open(log, keys.keyring(), dir).await.unwrap());
+        let disk = Arc::new(EncryptedDisk::new(disk, dir, &[], keys.keyring()));
+        Stores { log: log.clone(), disk: disk.clone(), encrypted: Some((keys, log, disk)) }
     }
 }
 
@@ -153,13 +153,13 @@ impl Node {
     /// Starts a member on what its directory holds.
     pub async fn start(id: u64, dir: PathBuf, addr: SocketAddr, config: RaftConfig, at_rest: AtRest) -> Node {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let list = Arc::new(List::default());
+        let list = Arc::new(ListMachine::default());
         let machine = list.clone();
         let started = runtime.spawn(async move {
-            let Stores { log, disk, sealed } = Stores::open(&dir, at_rest).await;
+            let Stores { log, disk, encrypted } = Stores::open(&dir, at_rest).await;
             let snapshot_dir = dir.join("snapshots");
-            let parts = Parts { raft_id: id, config, log, machine, disk, snapshot_dir };
-            let raft = Raft::start(parts, Arc::new(Plain)).await.unwrap();
+            let parts = RaftParts { raft_id: id, config, log, machine, disk, snapshot_dir };
+            let raft = Raft::start(parts, Arc::new(PlainDialer)).await.unwrap();
             let listener = TcpListener::bind(addr).await.unwrap();
             let addr = listener.local_addr().unwrap();
             let server = Server::builder().add_service(raft.service());
@@ -168,11 +168,11 @@ impl Node {
                 stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
             });
             tokio::spawn(server.serve_with_incoming(incoming));
-            (raft, addr, sealed)
+            (raft, addr, encrypted)
         });
-        let (raft, addr, sealed) = started.await.unwrap();
+        let (raft, addr, encrypted) = started.await.unwrap();
         let member = Member { addr: addr.to_string(), node_id: format!("node{id}") };
-        Node { id, member, raft, list, sealed, runtime: Some(runtime) }
+        Node { id, member, raft, list, encrypted, runtime: Some(runtime) }
     }
 
     /// Everything of it ends at once, connections included.
@@ -180,7 +180,7 @@ impl Node {
         drop(self);
     }
 
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> ListState {
         self.list.0.lock().clone()
     }
 }
@@ -237,9 +237,9 @@ impl Cluster {
 
     pub fn kill(&mut self, at: usize) -> (u64, Member) {
         let node = self.nodes[at].take().expect("it runs");
-        let who = (node.id, node.member.clone());
+        let member_info = (node.id, node.member.clone());
         node.kill();
-        who
+        member_info
     }
 
     pub async fn restart(&mut self, at: usize, (id, member): (u64, Member)) {
@@ -249,10 +249,10 @@ impl Cluster {
 
     /// The place of a leader that can write.
     pub async fn leader(&self) -> usize {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             assert!(
-                begun.elapsed() < LIMIT,
+                started.elapsed() < LIMIT,
                 "no leader: {:#?}",
                 self.alive().map(|n| n.raft.view()).collect::<Vec<_>>()
             );
@@ -271,14 +271,16 @@ impl Cluster {
     /// Writes through whoever leads, and tries again while nobody does. An unknown outcome is tried again too: the tests
     /// that use this do not mind a command that is there twice.
     pub async fn write(&self, command: impl Into<Bytes>) -> Applied {
-        let (command, begun) = (command.into(), Instant::now());
+        let (command, started) = (command.into(), Instant::now());
         loop {
-            assert!(begun.elapsed() < LIMIT, "no write within {LIMIT:?}");
+            assert!(started.elapsed() < LIMIT, "no write within {LIMIT:?}");
             for node in self.alive() {
                 match node.raft.propose(command.clone(), Duration::from_secs(2)).await {
                     Ok(applied) => return applied,
                     Err(
-                        ProposeError::NotLeader { .. } | ProposeError::NotNow { .. } | ProposeError::Unknown { .. },
+                        ProposeError::NotLeader { .. }
+                        | ProposeError::NotAccepting { .. }
+                        | ProposeError::Unknown { .. },
                     ) => {}
                     Err(e) => panic!("{e}"),
                 }
@@ -288,15 +290,15 @@ impl Cluster {
     }
 
     /// Waits until every member has applied an index.
-    pub async fn settled(&self, index: u64) {
+    pub async fn wait_all_applied(&self, index: u64) {
         for node in self.alive() {
             node.raft.wait_applied(index, LIMIT).await.unwrap();
         }
     }
 
-    pub async fn same_everywhere(&self) {
+    pub async fn assert_consistent(&self) {
         let last = self.write("last").await;
-        self.settled(last.index).await;
+        self.wait_all_applied(last.index).await;
         let states: Vec<_> = self.alive().map(|n| n.state().commands).collect();
         assert!(states.windows(2).all(|w| w[0] == w[1]), "members differ");
     }

@@ -1,11 +1,11 @@
 //! A network in memory, a clock that is set by hand, and identities.
 
 use async_trait::async_trait;
-use ca::{Authority, CertificateGrant, Csr, Identity, NodeKey};
+use ca::{CertificateGrant, Csr, Identity, LocalCa, NodeKey};
 use model::{ClusterId, NodeId, Role, RootCa};
 use parking_lot::Mutex;
 use seams::real::{FileDisk, OsRand};
-use seams::{Aside, BoxStream, Clock, Datagrams, Listener, Net, Seams, Tasks};
+use seams::{BoxStream, Clock, DatagramSocket, DedicatedRuntime, Env, Listener, Net, Tasks};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,15 +32,15 @@ where
 
 /// Seconds since the epoch, set by hand.
 #[derive(Clone)]
-pub(crate) struct HandClock(Arc<AtomicU64>);
+pub(crate) struct ManualClock(Arc<AtomicU64>);
 
-impl HandClock {
+impl ManualClock {
     pub(crate) fn set(&self, to: Duration) {
         self.0.store(to.as_secs(), Ordering::SeqCst);
     }
 }
 
-impl Clock for HandClock {
+impl Clock for ManualClock {
     fn unix_now(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::SeqCst))
     }
@@ -52,7 +52,7 @@ type Incoming = (BoxStream, SocketAddr);
 #[derive(Clone, Default)]
 pub(crate) struct MemNet {
     listeners: Arc<Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<Incoming>>>>,
-    pub(crate) cut: Arc<AtomicBool>,
+    pub(crate) partitioned: Arc<AtomicBool>,
     pub(crate) connections: Arc<AtomicU64>,
     /// Where the next connections come from, if not from the usual address.
     pub(crate) source: Arc<Mutex<Option<Ipv4Addr>>>,
@@ -65,12 +65,12 @@ struct MemListener {
 
 struct Wire {
     inner: DuplexStream,
-    cut: Arc<AtomicBool>,
+    partitioned: Arc<AtomicBool>,
 }
 
 impl AsyncRead for Wire {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.cut.load(Ordering::SeqCst) {
+        if self.partitioned.load(Ordering::SeqCst) {
             return Poll::Pending;
         }
         Pin::new(&mut self.inner).poll_read(cx, buf)
@@ -79,7 +79,7 @@ impl AsyncRead for Wire {
 
 impl AsyncWrite for Wire {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        if self.cut.load(Ordering::SeqCst) {
+        if self.partitioned.load(Ordering::SeqCst) {
             return Poll::Ready(Ok(buf.len()));
         }
         Pin::new(&mut self.inner).poll_write(cx, buf)
@@ -101,11 +101,11 @@ impl Net for MemNet {
         let listeners = self.listeners.lock();
         let listener = listeners.get(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
         // One flag for both directions of a connection; later connections get a fresh one.
-        let cut = self.cut.clone();
+        let partitioned = self.partitioned.clone();
         listener
-            .send((Box::new(Wire { inner: far, cut: cut.clone() }), from))
+            .send((Box::new(Wire { inner: far, partitioned: partitioned.clone() }), from))
             .map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(Box::new(Wire { inner: near, cut }))
+        Ok(Box::new(Wire { inner: near, partitioned }))
     }
 
     async fn listen(&self, on: SocketAddr) -> io::Result<Box<dyn Listener>> {
@@ -114,7 +114,7 @@ impl Net for MemNet {
         Ok(Box::new(MemListener { addr: on, incoming: tokio::sync::Mutex::new(rx) }))
     }
 
-    async fn bind_udp(&self, _on: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+    async fn bind_udp(&self, _on: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
@@ -131,10 +131,10 @@ impl Listener for MemListener {
 
 /// What the state says, changed by hand.
 #[derive(Clone, Default)]
-pub(crate) struct State(pub(crate) Arc<Mutex<BTreeMap<NodeId, Role>>>);
+pub(crate) struct FakeAdmission(pub(crate) Arc<Mutex<BTreeMap<NodeId, Role>>>);
 
-impl Admission for State {
-    fn current_role(&self, node: &NodeId, _issued: &ca::Issued) -> Option<Role> {
+impl Admission for FakeAdmission {
+    fn current_role(&self, node: &NodeId, _issued: &ca::IssuanceClaim) -> Option<Role> {
         self.0.lock().get(node).copied()
     }
 
@@ -144,36 +144,36 @@ impl Admission for State {
 }
 
 /// A cluster with one manager `m` that listens, and whoever else is asked for.
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) net: MemNet,
-    pub(crate) clock: HandClock,
-    pub(crate) state: State,
+    pub(crate) clock: ManualClock,
+    pub(crate) state: FakeAdmission,
     pub(crate) root: RootCa,
     pub(crate) tasks: Tasks,
     /// None, unless a test gives it some: most stop the clock of their own runtime.
-    pub(crate) workers: Aside,
+    pub(crate) workers: DedicatedRuntime,
 }
 
 pub(crate) const MANAGER_ADDR: &str = "10.0.0.1:2377";
 
-impl World {
-    pub(crate) fn new() -> World {
-        let clock = HandClock(Arc::default());
+impl TestCluster {
+    pub(crate) fn new() -> TestCluster {
+        let clock = ManualClock(Arc::default());
         clock.set(START);
         let root = ca::generate_root(START, &OsRand).unwrap();
-        World {
+        TestCluster {
             net: MemNet::default(),
             clock,
-            state: State::default(),
+            state: FakeAdmission::default(),
             root,
             tasks: Tasks::new(),
-            workers: Aside::default(),
+            workers: DedicatedRuntime::default(),
         }
     }
 
-    pub(crate) fn seams(&self) -> Seams {
+    pub(crate) fn env(&self) -> Env {
         let (clock, net) = (Arc::new(self.clock.clone()), Arc::new(self.net.clone()));
-        Seams { clock, rand: Arc::new(OsRand), net, disk: Arc::new(FileDisk) }
+        Env { clock, rand: Arc::new(OsRand), net, disk: Arc::new(FileDisk) }
     }
 
     /// An identity, and its node in the state.
@@ -192,7 +192,7 @@ impl World {
     ) -> Arc<Identity> {
         let key = NodeKey::generate().unwrap();
         let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();
-        let authority = Authority::new(root, id::<ClusterId>(cluster)).unwrap();
+        let authority = LocalCa::new(root, id::<ClusterId>(cluster)).unwrap();
         let grant = CertificateGrant { node_id: id(node), role, expiry };
         let chain = authority.issue(&csr, &grant, self.clock.unix_now(), &OsRand).unwrap();
         Arc::new(Identity::new(chain, key.key_pem(), root.cert_pem.clone()).unwrap())
@@ -222,6 +222,6 @@ impl World {
 
     pub(crate) fn channels(&self, identity: Option<Arc<Identity>>) -> Channels {
         let (_, identity) = watch::channel(identity);
-        Channels::new(self.seams(), identity, ChannelTimings::default())
+        Channels::new(self.env(), identity, ChannelTimings::default())
     }
 }

@@ -75,18 +75,18 @@ fn security() -> ClusterSecurity {
             started_at: Timestamp(19),
         }),
         force_rotate: 2,
-        certificates: CertificateRecord {
+        certificates: CertificateHistory {
             promoted_after: [(id('n'), 6)].into(),
             retired_raft_ids: vec![(41, id('r'))],
             longest_until: Timestamp(20),
         },
         unlock_key: Some(UnlockKey { generation: 4, key: [8; 32] }),
         gossip_key_since: Timestamp(21),
-        grants: Some(GrantKey { key: [9; 32], required: true }),
+        attestation: Some(AttestationKey { key: [9; 32], required: true }),
         ..ClusterSecurity::default()
     };
     (security.gossip_rotation.asked, security.gossip_rotation.staged_at) = (true, Timestamp(22));
-    let token = ExtraToken {
+    let token = CustomJoinToken {
         role: Role::Manager,
         digest: [7; 32],
         created_at: Timestamp(23),
@@ -123,7 +123,7 @@ pub(crate) fn node() -> Node {
                 trust_root_pem: "ROOT".into(),
                 issuer_subject_der: vec![1],
                 issuer_public_key_der: vec![2],
-                granted: true,
+                attested: true,
                 valid: None,
             }),
             generic: vec![gpu(), GenericResource::Discrete { kind: "slots".into(), amount: 3 }],
@@ -330,7 +330,7 @@ pub(crate) fn payload(of: PayloadId) -> Payload {
 }
 
 /// A service that uses them.
-pub(crate) fn user() -> Service {
+pub(crate) fn service_with_secrets() -> Service {
     let mut service = service();
     service.id = id('u');
     service.spec.name = "user".parse().expect("a name");
@@ -339,20 +339,20 @@ pub(crate) fn user() -> Service {
         secret_id: id('k'),
         secret_name: "key".parse().expect("a name"),
         target: target("tls/key"),
-        given: Given { version: Some(2), signal: Some(Signal::default()), templating: None },
+        given: DataSelection { version: Some(2), signal: Some(Signal::default()), templating: None },
     }];
     let reference = |target| ConfigReference {
         config_id: id('i'),
         config_name: "conf.ini".parse().expect("a name"),
         target,
-        given: Given::default(),
+        given: DataSelection::default(),
     };
     let file = ConfigTarget::File(target("/etc/conf.ini"));
     container.configs = vec![reference(file), reference(ConfigTarget::Runtime)];
     service
 }
 
-fn beyond_container() -> ContainerSpec {
+fn extended_container() -> ContainerSpec {
     ContainerSpec {
         image: "job:1".into(),
         mounts: vec![
@@ -403,9 +403,9 @@ fn beyond_container() -> ContainerSpec {
     }
 }
 
-fn beyond_spec() -> ServiceSpec {
+fn extended_spec() -> ServiceSpec {
     let task = TaskSpec {
-        runtime: beyond_container().into(),
+        runtime: extended_container().into(),
         resources: Some(ResourceRequirements {
             generic: vec![GenericRequest { kind: "gpu".into(), amount: 2 }],
             swap_bytes: Some(-1),
@@ -450,8 +450,8 @@ fn with_mode(c: char, name: &str, mode: Mode) -> Service {
 fn modes() -> Vec<Object> {
     let nightly = Service {
         id: id('j'),
-        spec: beyond_spec(),
-        progress: Progress {
+        spec: extended_spec(),
+        progress: ServiceProgress {
             job: Some(JobRun { iteration: 7, last_execution: Timestamp(13) }),
             cron: Some(CronState {
                 considered_until: Timestamp(14),
@@ -461,7 +461,7 @@ fn modes() -> Vec<Object> {
                 forced: 2,
                 open: [(6, 2), (7, 0)].into(),
             }),
-            ..Progress::default()
+            ..ServiceProgress::default()
         },
         ..testing::service("nightly")
     };
@@ -470,7 +470,7 @@ fn modes() -> Vec<Object> {
     global.progress.rebalance = Some(Rebalance {
         asked_at: Timestamp(15),
         because_of: Some(id('n')),
-        moving: Some(Move { task: id('v'), from: id('n') }),
+        moving: Some(TaskMove { task: id('v'), from: id('n') }),
         given_up: Some(id('w')),
     });
     let once = with_mode('o', "once", Mode::GlobalJob);
@@ -515,15 +515,15 @@ fn plugins() -> Vec<Object> {
     service.spec.task = spec.clone();
     service.previous_spec = None;
     let service_name = service.spec.name.clone();
-    let place = Task { slot: 0, for_node: Some(id('n')), ..task() };
-    let task = Task { id: id('q'), service_id: id('p'), service_name, spec, ..place };
+    let global_task = Task { slot: 0, for_node: Some(id('n')), ..task() };
+    let task = Task { id: id('q'), service_id: id('p'), service_name, spec, ..global_task };
     vec![service.into(), task.into()]
 }
 
 /// All of them.
 pub(crate) fn objects() -> Vec<Object> {
     let mut objects: Vec<Object> = vec![cluster().into(), node().into(), service().into(), task().into()];
-    objects.extend([secret().into(), config().into(), user().into()]);
+    objects.extend([secret().into(), config().into(), service_with_secrets().into()]);
     objects.extend([secret().payload_id(), config().payload_id()].map(|id| payload(id).into()));
     objects.extend(modes());
     objects.extend(plugins());

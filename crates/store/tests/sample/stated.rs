@@ -7,7 +7,7 @@ use swarmlite_store::{Object, Transaction};
 
 pub(crate) fn objects() -> Vec<Object> {
     let mut service = service();
-    service.meta.stated = 3;
+    service.meta.user_change_index = 3;
     let task = Arc::make_mut(&mut service.spec.task);
     task.resources.get_or_insert_default().named =
         vec![GenericResource::Named { kind: "gpu".into(), value: "GPU-1".into() }];

@@ -7,9 +7,9 @@
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
-use swarmlite_tests::cluster::say;
+use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::programs::python_packages;
-use swarmlite_tests::{Cluster, Options, Outcome};
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome};
 
 const PACKAGES: [&str; 5] = ["ansible==12.3.0", "docker==7.1.0", "jsondiff", "pyyaml", "requests"];
 const PLAYBOOK: &str = include_str!("play.yml");
@@ -27,12 +27,12 @@ const STEPS: [(&str, &[&str], bool); 6] = [
 // Promise: client-ansible
 #[tokio::main]
 async fn main() -> ExitCode {
-    let played = async {
+    let result = async {
         let packages = python_packages("ansible", &PACKAGES)?;
-        let options = Options { managers: 1, workers: 0, machines: true, ..Options::default() };
-        Cluster::start(options).await?.tell(async |cluster| all(cluster, &packages)).await
+        let options = ClusterOptions { managers: 1, workers: 0, private_engines: true, ..ClusterOptions::default() };
+        Cluster::start(options).await?.run_scenario(async |cluster| run_steps(cluster, &packages)).await
     };
-    match played.await {
+    match result.await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -41,27 +41,31 @@ async fn main() -> ExitCode {
     }
 }
 
-fn all(cluster: &Cluster, packages: &Path) -> Outcome<()> {
+fn run_steps(cluster: &Cluster, packages: &Path) -> Outcome<()> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     std::fs::write(dir.path().join("play.yml"), PLAYBOOK).map_err(|error| error.to_string())?;
     let socket = format!("socket={}", cluster.nodes[0].host());
-    for (what, words, changes) in STEPS {
-        say(what);
-        let said = play(packages, dir.path(), &[&["-e", &socket], words].concat())?;
-        if said.contains(" changed=0 ") == changes {
+    for (description, args, changes) in STEPS {
+        log_step(description);
+        let stdout = run_playbook(packages, dir.path(), &[&["-e", &socket], args].concat())?;
+        if stdout.contains(" changed=0 ") == changes {
             let not = if changes { "" } else { "not " };
-            return Err(format!("{what}: it should {not}change something:\n{said}"));
+            return Err(format!("{description}: it should {not}change something:\n{stdout}"));
         }
     }
     Ok(())
 }
 
-fn play(packages: &Path, dir: &Path, words: &[&str]) -> Outcome<String> {
+fn run_playbook(packages: &Path, dir: &Path, args: &[&str]) -> Outcome<String> {
     let mut ansible = Command::new("python3");
-    ansible.arg(packages.join("bin/ansible-playbook")).arg("play.yml").args(words).current_dir(dir);
+    ansible.arg(packages.join("bin/ansible-playbook")).arg("play.yml").args(args).current_dir(dir);
     ansible.env("PYTHONPATH", packages).env("ANSIBLE_HOME", dir).env("ANSIBLE_LOCALHOST_WARNING", "false");
     ansible.env("ANSIBLE_INVENTORY_UNPARSED_WARNING", "false").env("ANSIBLE_PYTHON_INTERPRETER", "auto_silent");
     let output = ansible.env_remove("DOCKER_HOST").output().map_err(|error| format!("cannot run python3: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() { Ok(said) } else { Err(format!("{said}\n{}", String::from_utf8_lossy(&output.stderr))) }
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    if output.status.success() {
+        Ok(stdout)
+    } else {
+        Err(format!("{stdout}\n{}", String::from_utf8_lossy(&output.stderr)))
+    }
 }

@@ -1,12 +1,12 @@
 //! Rows 3, 4 and 5: what needs containers that run.
 
-use crate::hosts::{self, Hosts, LONG, MANAGERS};
-use crate::pause::Loss;
+use crate::failover::LeaderLoss;
+use crate::hosts::{self, BenchCluster, MANAGERS, TIMEOUT};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::Duration;
-use swarmlite_tests::{Api, Outcome, image, wait};
+use swarmlite_tests::{ApiClient, Outcome, image, wait};
 use tokio::process::Command;
 use tokio::time::Instant;
 
@@ -14,37 +14,37 @@ use tokio::time::Instant;
 const SERVICE: &str = "web";
 const REPLICAS: usize = 6;
 /// A replica that died with its node is started elsewhere after this at the latest, and one that is restarted wrongly too.
-const AFTERMATH: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Containers of [`docker_run`] that are removed at the same time on an engine.
-const REMOVALS: usize = 8;
+const CONCURRENT_REMOVALS: usize = 8;
 /// By this label the containers of [`docker_run`] are removed.
 const LABEL: &str = "swarmlite.bench";
 
 /// From the death of workers to all replicas running on the others, so many times.
-pub(crate) async fn workers_lost<H: Hosts>(hosts: &mut H, rounds: usize) -> Outcome<Vec<Duration>> {
+pub(crate) async fn measure_worker_failover<H: BenchCluster>(hosts: &mut H, rounds: usize) -> Outcome<Vec<Duration>> {
     hosts::create(hosts, SERVICE, REPLICAS).await?;
-    hosts::until_running(hosts, SERVICE, REPLICAS, |_| true).await?;
+    hosts::wait_running(hosts, SERVICE, REPLICAS, |_| true).await?;
     let mut times = Vec::new();
     for round in 1..=rounds {
         let victim = worker_with_replicas(hosts).await?;
         let id = hosts.node_id(victim);
         let lost = Instant::now();
-        hosts.kill_machine(victim).await?;
-        hosts::until_running(hosts, SERVICE, REPLICAS, |task| task["NodeID"] != id.as_str()).await?;
+        hosts.kill_host(victim).await?;
+        hosts::wait_running(hosts, SERVICE, REPLICAS, |task| task["NodeID"] != id.as_str()).await?;
         times.push(lost.elapsed());
         eprintln!("  worker killed, {round} of {rounds}: {:.2} s", lost.elapsed().as_secs_f64());
-        hosts.start_again(victim).await?;
-        hosts.whole().await?;
+        hosts.restart(victim).await?;
+        hosts.wait_ready().await?;
     }
     hosts::remove_all(hosts).await?;
     Ok(times)
 }
 
-async fn worker_with_replicas<H: Hosts>(hosts: &H) -> Outcome<usize> {
+async fn worker_with_replicas<H: BenchCluster>(hosts: &H) -> Outcome<usize> {
     for _ in 0..3 {
-        let tasks = hosts::running(hosts, SERVICE).await?;
-        let has_some = |host: &usize| tasks.iter().any(|task| task["NodeID"] == hosts.node_id(*host).as_str());
-        if let Some(host) = (MANAGERS..hosts.len()).rev().find(has_some) {
+        let tasks = hosts::running_tasks(hosts, SERVICE).await?;
+        let has_tasks = |host: &usize| tasks.iter().any(|task| task["NodeID"] == hosts.node_id(*host).as_str());
+        if let Some(host) = (MANAGERS..hosts.len()).rev().find(has_tasks) {
             return Ok(host);
         }
         // Rescheduling has left the workers empty: spread again.
@@ -55,25 +55,25 @@ async fn worker_with_replicas<H: Hosts>(hosts: &H) -> Outcome<usize> {
 }
 
 /// How many tasks that had no reason to are restarted when the leader goes, by turns killed and stopped.
-pub(crate) async fn restarted<H: Hosts>(hosts: &mut H, rounds: usize) -> Outcome<usize> {
+pub(crate) async fn count_restarts<H: BenchCluster>(hosts: &mut H, rounds: usize) -> Outcome<usize> {
     hosts::create(hosts, SERVICE, REPLICAS).await?;
-    hosts::until_running(hosts, SERVICE, REPLICAS, |_| true).await?;
+    hosts::wait_running(hosts, SERVICE, REPLICAS, |_| true).await?;
     let mut restarted = 0;
-    for loss in [Loss::Killed, Loss::Stopped].into_iter().cycle().take(rounds) {
+    for loss in [LeaderLoss::Killed, LeaderLoss::Stopped].into_iter().cycle().take(rounds) {
         let leader = hosts::leader(hosts).await?;
         // Where the leader's machine is gone with its containers, its tasks have a reason.
-        let spared = if hosts.keeps_containers() { String::new() } else { hosts.node_id(leader) };
-        let before = containers(hosts, &spared).await?;
+        let excluded_node = if hosts.keeps_containers() { String::new() } else { hosts.node_id(leader) };
+        let before = running_containers(hosts, &excluded_node).await?;
         match loss {
-            Loss::Killed => hosts.kill(leader).await?,
-            _ => hosts.ask_to_stop(leader)?,
+            LeaderLoss::Killed => hosts.kill(leader).await?,
+            _ => hosts.request_stop(leader)?,
         }
-        hosts.gone(leader).await?;
-        hosts.start_again(leader).await?;
-        hosts.whole().await?;
-        tokio::time::sleep(AFTERMATH).await;
-        hosts::until_running(hosts, SERVICE, REPLICAS, |_| true).await?;
-        let after = containers(hosts, &spared).await?;
+        hosts.wait_stopped(leader).await?;
+        hosts.restart(leader).await?;
+        hosts.wait_ready().await?;
+        tokio::time::sleep(SETTLE_TIME).await;
+        hosts::wait_running(hosts, SERVICE, REPLICAS, |_| true).await?;
+        let after = running_containers(hosts, &excluded_node).await?;
         restarted += before.iter().filter(|(task, container)| after.get(*task) != Some(container)).count();
     }
     hosts::remove_all(hosts).await?;
@@ -81,35 +81,35 @@ pub(crate) async fn restarted<H: Hosts>(hosts: &mut H, rounds: usize) -> Outcome
 }
 
 /// The running tasks that are not on a certain node, and their containers.
-async fn containers<H: Hosts>(hosts: &H, but_not_on: &str) -> Outcome<BTreeMap<String, String>> {
+async fn running_containers<H: BenchCluster>(hosts: &H, excluded_node: &str) -> Outcome<BTreeMap<String, String>> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let tasks = hosts::running(hosts, SERVICE).await?;
+    let tasks = hosts::running_tasks(hosts, SERVICE).await?;
     Ok(tasks
         .iter()
-        .filter(|task| task["NodeID"] != but_not_on)
+        .filter(|task| task["NodeID"] != excluded_node)
         .map(|task| (text(&task["ID"]), text(&task["Status"]["ContainerStatus"]["ContainerID"])))
         .collect())
 }
 
 /// From `service create` to all replicas running; the service is gone afterwards.
-pub(crate) async fn create<H: Hosts>(hosts: &H, replicas: usize) -> Outcome<Duration> {
-    let began = Instant::now();
+pub(crate) async fn measure_create<H: BenchCluster>(hosts: &H, replicas: usize) -> Outcome<Duration> {
+    let started = Instant::now();
     hosts::create(hosts, SERVICE, replicas).await?;
-    hosts::until_running(hosts, SERVICE, replicas, |_| true).await?;
-    let took = began.elapsed();
+    hosts::wait_running(hosts, SERVICE, replicas, |_| true).await?;
+    let elapsed = started.elapsed();
     hosts::remove_all(hosts).await?;
-    Ok(took)
+    Ok(elapsed)
 }
 
 /// So many `docker run -d` at the same time, spread over the engines.
 pub(crate) async fn docker_run(engines: &[String], containers: usize) -> Outcome<Duration> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut runs = tokio::task::JoinSet::new();
     for engine in engines.iter().cycle().take(containers) {
         let mut docker = Command::new("docker");
         docker.args(["-H", engine, "run", "-d", "--label", LABEL, image::WEB_1]).kill_on_drop(true);
         docker.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        runs.spawn(async move { tokio::time::timeout(LONG, docker.output()).await });
+        runs.spawn(async move { tokio::time::timeout(TIMEOUT, docker.output()).await });
     }
     while let Some(run) = runs.join_next().await {
         let output = run.map_err(|error| error.to_string())?.map_err(|_| "`docker run` hangs")?;
@@ -118,15 +118,15 @@ pub(crate) async fn docker_run(engines: &[String], containers: usize) -> Outcome
             return Err(format!("docker run: {}", String::from_utf8_lossy(&output.stderr).trim()));
         }
     }
-    let took = began.elapsed();
-    remove_labelled(engines).await?;
-    Ok(took)
+    let elapsed = started.elapsed();
+    remove_labeled(engines).await?;
+    Ok(elapsed)
 }
 
 /// The same without the command: bare `create` and `start` calls.
-pub(crate) async fn bare_run(engines: &[String], containers: usize) -> Outcome<Duration> {
+pub(crate) async fn api_run(engines: &[String], containers: usize) -> Outcome<Duration> {
     let create = json!({ "Image": image::WEB_1, "Labels": { LABEL: "" } });
-    let began = Instant::now();
+    let started = Instant::now();
     let runs = engines.iter().cycle().take(containers).map(|engine| async {
         let engine = api(engine);
         let created = engine.post("/containers/create", &create).await?;
@@ -135,18 +135,19 @@ pub(crate) async fn bare_run(engines: &[String], containers: usize) -> Outcome<D
         Outcome::Ok(())
     });
     futures::future::try_join_all(runs).await?;
-    let took = began.elapsed();
-    remove_labelled(engines).await?;
-    Ok(took)
+    let elapsed = started.elapsed();
+    remove_labeled(engines).await?;
+    Ok(elapsed)
 }
 
-async fn remove_labelled(engines: &[String]) -> Outcome<()> {
+async fn remove_labeled(engines: &[String]) -> Outcome<()> {
     for engine in engines {
         let engine = swarmlite_tests::Engine { api: api(engine), host: engine.clone() };
         let containers = engine.containers(LABEL).await?;
-        let removals = containers.chunks(containers.len().div_ceil(REMOVALS).max(1)).map(|some| engine.remove(some));
+        let removals =
+            containers.chunks(containers.len().div_ceil(CONCURRENT_REMOVALS).max(1)).map(|batch| engine.remove(batch));
         futures::future::try_join_all(removals).await?;
-        wait::until("no container is left", LONG, || async {
+        wait::until("no container is left", TIMEOUT, || async {
             let left = engine.containers(LABEL).await?.len();
             if left == 0 { Ok(()) } else { Err(format!("{left} are")) }
         })
@@ -155,6 +156,6 @@ async fn remove_labelled(engines: &[String]) -> Outcome<()> {
     Ok(())
 }
 
-fn api(engine: &str) -> Api {
-    Api::new(engine.trim_start_matches("unix://"))
+fn api(engine: &str) -> ApiClient {
+    ApiClient::new(engine.trim_start_matches("unix://"))
 }

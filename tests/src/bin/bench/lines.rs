@@ -4,13 +4,13 @@ use std::fmt;
 
 /// One line.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct Benchmark {
     /// The row of the specification that it belongs to.
     pub(crate) row: u8,
     /// For programs.
     pub(crate) id: &'static str,
     /// For people.
-    pub(crate) what: &'static str,
+    pub(crate) description: &'static str,
     pub(crate) unit: Unit,
     pub(crate) target: Target,
 }
@@ -39,20 +39,20 @@ pub(crate) enum Target {
     None,
 }
 
-const fn line(row: u8, id: &'static str, what: &'static str, unit: Unit, target: Target) -> Line {
-    Line { row, id, what, unit, target }
+const fn line(row: u8, id: &'static str, description: &'static str, unit: Unit, target: Target) -> Benchmark {
+    Benchmark { row, id, description, unit, target }
 }
 
-const fn at_most(row: u8, id: &'static str, what: &'static str, unit: Unit, limit: f64) -> Line {
-    line(row, id, what, unit, Target::AtMost(unit, limit))
+const fn at_most(row: u8, id: &'static str, description: &'static str, unit: Unit, limit: f64) -> Benchmark {
+    line(row, id, description, unit, Target::AtMost(unit, limit))
 }
 
-const fn rate(row: u8, id: &'static str, what: &'static str, times: f64) -> Line {
-    line(row, id, what, Unit::PerSecond, Target::TimesSwarm(times))
+const fn rate(row: u8, id: &'static str, description: &'static str, times: f64) -> Benchmark {
+    line(row, id, description, Unit::PerSecond, Target::TimesSwarm(times))
 }
 
 /// All lines, in order.
-pub(crate) const LINES: &[Line] = &[
+pub(crate) const BENCHMARKS: &[Benchmark] = &[
     at_most(1, "killed", "leader killed → next acknowledged write, median", Unit::Seconds, 1.0),
     at_most(1, "killed-worst", "leader killed → next acknowledged write, worst", Unit::Seconds, 2.0),
     at_most(2, "stopped", "leader stopped gracefully → next write, median", Unit::Seconds, 0.2),
@@ -141,7 +141,7 @@ pub(crate) const LINES: &[Line] = &[
 
 impl Unit {
     /// A figure as people read it.
-    pub(crate) fn show(self, value: f64) -> String {
+    pub(crate) fn format(self, value: f64) -> String {
         match self {
             Self::Seconds if value < 0.001 => format!("{:.0} µs", value * 1e6),
             Self::Seconds if value < 0.01 => format!("{:.2} ms", value * 1e3),
@@ -178,7 +178,7 @@ impl Unit {
 
 impl Target {
     /// Whether a figure, so many times as good as Docker Swarm's, reaches it.
-    pub(crate) fn reached(self, value: f64, advantage: Option<f64>) -> Option<bool> {
+    pub(crate) fn is_met(self, value: f64, advantage: Option<f64>) -> Option<bool> {
         match self {
             Self::AtMost(_, limit) => Some(value <= limit),
             Self::TimesSwarm(times) => advantage.map(|advantage| advantage >= times),
@@ -190,7 +190,7 @@ impl Target {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AtMost(unit, limit) => write!(f, "≤ {}", unit.show(*limit)),
+            Self::AtMost(unit, limit) => write!(f, "≤ {}", unit.format(*limit)),
             Self::TimesSwarm(times) => write!(f, "≥ {times} × Swarm's"),
             Self::None => Ok(()),
         }
@@ -203,27 +203,27 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_row_has_a_line_and_every_line_a_name() {
-        let ids: BTreeSet<&str> = LINES.iter().map(|line| line.id).collect();
-        assert_eq!(ids.len(), LINES.len());
-        let rows: BTreeSet<u8> = LINES.iter().map(|line| line.row).collect();
+    fn ids_are_unique_and_cover_every_row() {
+        let ids: BTreeSet<&str> = BENCHMARKS.iter().map(|line| line.id).collect();
+        assert_eq!(ids.len(), BENCHMARKS.len());
+        let rows: BTreeSet<u8> = BENCHMARKS.iter().map(|line| line.row).collect();
         assert_eq!(rows.into_iter().collect::<Vec<_>>(), (1..=17).collect::<Vec<_>>());
     }
 
     #[test]
-    fn figures_as_people_read_them() {
-        assert_eq!(Unit::Seconds.show(0.1234), "123 ms");
-        assert_eq!(Unit::Seconds.show(12.345), "12.35 s");
-        assert_eq!(Unit::Seconds.show(0.00123), "1.23 ms");
+    fn values_are_formatted_with_units() {
+        assert_eq!(Unit::Seconds.format(0.1234), "123 ms");
+        assert_eq!(Unit::Seconds.format(12.345), "12.35 s");
+        assert_eq!(Unit::Seconds.format(0.00123), "1.23 ms");
         assert_eq!(Target::AtMost(Unit::Seconds, 0.2).to_string(), "≤ 200 ms");
     }
 
     #[test]
-    fn reached_or_not() {
-        assert_eq!(Target::AtMost(Unit::Seconds, 1.0).reached(1.0, None), Some(true));
-        assert_eq!(Target::AtMost(Unit::Count, 0.0).reached(1.0, None), Some(false));
-        assert_eq!(Target::TimesSwarm(2.0).reached(100.0, Some(2.1)), Some(true));
-        assert_eq!(Target::TimesSwarm(2.0).reached(100.0, None), None);
-        assert_eq!(Target::None.reached(1.0, Some(1.0)), None);
+    fn targets_are_evaluated() {
+        assert_eq!(Target::AtMost(Unit::Seconds, 1.0).is_met(1.0, None), Some(true));
+        assert_eq!(Target::AtMost(Unit::Count, 0.0).is_met(1.0, None), Some(false));
+        assert_eq!(Target::TimesSwarm(2.0).is_met(100.0, Some(2.1)), Some(true));
+        assert_eq!(Target::TimesSwarm(2.0).is_met(100.0, None), None);
+        assert_eq!(Target::None.is_met(1.0, Some(1.0)), None);
     }
 }

@@ -1,33 +1,33 @@
-//! Swarmlite as [`Hosts`].
+//! Swarmlite as [`BenchCluster`].
 
-use crate::hosts::Hosts;
-use crate::networks::Machines;
+use crate::hosts::BenchCluster;
+use crate::networks::HostPair;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::time::Duration;
-use swarmlite_tests::engines::PrivateEngine;
-use swarmlite_tests::network::{Kind, Network};
-use swarmlite_tests::{Api, Cluster, Options, Outcome, wait};
+use swarmlite_tests::network::{Network, NetworkKind};
+use swarmlite_tests::private_engine::PrivateEngine;
+use swarmlite_tests::{ApiClient, Cluster, ClusterOptions, Outcome, wait};
 
 /// For a process that was told to stop.
-const STOP_LIMIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster of daemons, in namespaces where that is possible, with at most one engine. It is gone when it is dropped.
-pub(crate) struct Lite {
+pub(crate) struct SwarmliteCluster {
     cluster: Cluster,
     /// The engine's, if it is ours alone.
-    _private: Option<Private>,
+    _private: Option<OwnedEngine>,
 }
 
-struct Private {
+struct OwnedEngine {
     engine: PrivateEngine,
     _network: Network,
     _dir: tempfile::TempDir,
 }
 
-// === impl Lite ===
+// === impl SwarmliteCluster ===
 
-impl Lite {
+impl SwarmliteCluster {
     /// A cluster that pretends to run its containers.
     pub(crate) async fn embedded(workers: usize) -> Outcome<Self> {
         Self::embedded_with(workers, None).await
@@ -35,30 +35,31 @@ impl Lite {
 
     /// The same, of another build of the product.
     pub(crate) async fn embedded_with(workers: usize, binary: Option<PathBuf>) -> Outcome<Self> {
-        let options = Options { workers, network: kind(), embedded: true, binary, ..Options::default() };
+        let options =
+            ClusterOptions { workers, network: network_kind(), embedded: true, binary, ..ClusterOptions::default() };
         Ok(Self { cluster: Cluster::start(options).await?, _private: None })
     }
 
     /// A cluster on an engine of our own; without root on the engine that there is.
     pub(crate) async fn on_docker(workers: usize) -> Outcome<Self> {
-        let private = if kind() == Kind::Namespaces { Some(Private::start().await?) } else { None };
+        let private = if network_kind() == NetworkKind::Namespaces { Some(OwnedEngine::start().await?) } else { None };
         let docker_host = private.as_ref().map(|private| private.engine.address());
-        let options = Options { workers, network: kind(), docker_host, ..Options::default() };
+        let options = ClusterOptions { workers, network: network_kind(), docker_host, ..ClusterOptions::default() };
         Ok(Self { cluster: Cluster::start(options).await?, _private: private })
     }
 }
 
-impl Machines for Cluster {
-    fn manager(&self) -> Api {
+impl HostPair for Cluster {
+    fn manager(&self) -> ApiClient {
         self.nodes[0].api()
     }
 
-    fn lose(&mut self, host: usize) {
+    fn cut_power(&mut self, host: usize) {
         self.cut_power(host);
     }
 
     fn engine(&self, host: usize) -> String {
-        self.machines[host].address()
+        self.private_engines[host].address()
     }
 
     fn network(&self) -> &Network {
@@ -66,10 +67,10 @@ impl Machines for Cluster {
     }
 }
 
-impl Private {
+impl OwnedEngine {
     async fn start() -> Outcome<Self> {
         let dir = tempfile::Builder::new().prefix("de-").tempdir().map_err(|error| error.to_string())?;
-        let network = Network::new(Kind::Namespaces, 1)?;
+        let network = Network::new(NetworkKind::Namespaces, 1)?;
         let mut engine = PrivateEngine::new(0, dir.path().join("e"));
         engine.up(&network).await?;
         Ok(Self { engine, _network: network, _dir: dir })
@@ -77,12 +78,12 @@ impl Private {
 }
 
 /// Namespaces need root.
-fn kind() -> Kind {
-    if rustix::process::geteuid().is_root() { Kind::Namespaces } else { Kind::Loopback }
+fn network_kind() -> NetworkKind {
+    if rustix::process::geteuid().is_root() { NetworkKind::Namespaces } else { NetworkKind::Loopback }
 }
 
-impl Hosts for Lite {
-    fn api(&self, host: usize) -> Api {
+impl BenchCluster for SwarmliteCluster {
+    fn api(&self, host: usize) -> ApiClient {
         self.cluster.nodes[host].api()
     }
 
@@ -94,7 +95,7 @@ impl Hosts for Lite {
         self.cluster.nodes.len()
     }
 
-    fn process(&self, host: usize) -> Outcome<u32> {
+    fn pid(&self, host: usize) -> Outcome<u32> {
         self.cluster.nodes[host].pid().ok_or_else(|| "it does not run".into())
     }
 
@@ -110,29 +111,29 @@ impl Hosts for Lite {
         self.cluster.nodes[host].kill()
     }
 
-    async fn kill_machine(&mut self, host: usize) -> Outcome<()> {
+    async fn kill_host(&mut self, host: usize) -> Outcome<()> {
         self.cluster.nodes[host].kill()?;
         let engine = self.cluster.engine.clone().ok_or("no engine")?;
         engine.kill_containers_of(&self.cluster.nodes[host].id).await.map(drop)
     }
 
-    fn ask_to_stop(&mut self, host: usize) -> Outcome<()> {
+    fn request_stop(&mut self, host: usize) -> Outcome<()> {
         self.cluster.signal(host, Signal::TERM)
     }
 
-    async fn gone(&mut self, host: usize) -> Outcome<()> {
-        wait::until_now("the old process is gone", STOP_LIMIT, || {
+    async fn wait_stopped(&mut self, host: usize) -> Outcome<()> {
+        wait::until_sync("the old process is gone", STOP_TIMEOUT, || {
             if self.cluster.nodes[host].is_running() { Err("it is still there".into()) } else { Ok(()) }
         })
         .await
     }
 
-    async fn start_again(&mut self, host: usize) -> Outcome<()> {
+    async fn restart(&mut self, host: usize) -> Outcome<()> {
         self.cluster.restart(host).await
     }
 
-    async fn whole(&self) -> Outcome<()> {
-        self.cluster.all_ready().await?;
+    async fn wait_ready(&self) -> Outcome<()> {
+        self.cluster.wait_all_ready().await?;
         self.cluster.leader().await.map(drop)
     }
 

@@ -7,32 +7,32 @@
 #![allow(clippy::disallowed_methods)] // the real machine
 
 mod containers;
+mod encryption;
+mod external;
+mod failover;
 mod hosts;
 mod idle;
 mod lines;
 mod lite;
 mod networks;
-mod pause;
 mod plan;
 mod proxies;
 mod rates;
 mod rolling;
-mod sealing;
 mod stack;
-mod still;
 mod swarm;
 mod table;
 
-use hosts::{Hosts, MANAGERS};
-use lite::Lite;
-use pause::Loss;
-use plan::{Format, Plan, Rounds};
-use rates::Role;
+use failover::LeaderLoss;
+use hosts::{BenchCluster, MANAGERS};
+use lite::SwarmliteCluster;
+use plan::{BenchPlan, Format, Rounds};
+use rates::ManagerRole;
 use std::process::ExitCode;
 use std::time::Duration;
 use swarm::DockerSwarm;
 use swarmlite_tests::Outcome;
-use table::{Column, Figure, Table};
+use table::{Measurement, Product, ResultTable};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Rows for which a cluster that pretends to run its containers will do. The idle manager comes first: it should not have
@@ -44,19 +44,19 @@ const DOCKER_ROWS: &[u8] = &[5, 12, 13, 3, 4];
 const SWARM_ROWS: &[u8] = &[5, 9, 12, 13, 6, 7, 3, 4, 1, 2];
 const WORKERS: usize = 2;
 /// How long one row may take: Docker Swarm needs up to half a minute for each of its rounds.
-const ROW_LIMIT: Duration = Duration::from_secs(300);
+const ROW_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if let [word, dir] = &args[..]
-        && word == proxies::HANDSHAKES
+    if let [flag, dir] = &args[..]
+        && flag == proxies::HANDSHAKE_SERVER_FLAG
     {
-        let ended = proxies::shake_hands(dir.as_ref()).await;
-        return ended.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS);
+        let result = proxies::run_handshake_server(dir.as_ref()).await;
+        return result.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS);
     }
-    match Plan::parse(&args) {
-        Ok(plan) => interruptible(plan).await,
+    match BenchPlan::parse(&args) {
+        Ok(plan) => run_until_interrupted(plan).await,
         Err(error) => fail(&error),
     }
 }
@@ -67,8 +67,8 @@ fn fail(error: &str) -> ExitCode {
 }
 
 /// Measures until it is done or told to stop; either way nothing is left behind.
-async fn interruptible(plan: Plan) -> ExitCode {
-    let mut table = Table::new();
+async fn run_until_interrupted(plan: BenchPlan) -> ExitCode {
+    let mut table = ResultTable::new();
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
         eprintln!("cannot wait for signals");
@@ -92,15 +92,21 @@ async fn interruptible(plan: Plan) -> ExitCode {
     }
 }
 
-async fn measure(plan: &Plan, table: &mut Table) {
-    still::measure(plan, table);
+async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
+    external::measure(plan, table);
     if plan.lite {
         let rounds = plan.lite_rounds();
-        rows(Column::Lite, &plan.of(EMBEDDED_ROWS), &rounds, table, || Lite::embedded(WORKERS)).await;
-        rows(Column::Lite, &plan.of(DOCKER_ROWS), &rounds, table, || Lite::on_docker(WORKERS)).await;
+        measure_rows(Product::Lite, &plan.selected(EMBEDDED_ROWS), &rounds, table, || {
+            SwarmliteCluster::embedded(WORKERS)
+        })
+        .await;
+        measure_rows(Product::Lite, &plan.selected(DOCKER_ROWS), &rounds, table, || {
+            SwarmliteCluster::on_docker(WORKERS)
+        })
+        .await;
     }
-    if plan.lite && plan.rows.contains(&sealing::ROW) {
-        sealing::measure(&plan.lite_rounds(), table).await;
+    if plan.lite && plan.rows.contains(&encryption::ROW) {
+        encryption::measure(&plan.lite_rounds(), table).await;
     }
     if plan.lite && plan.rows.contains(&proxies::ROW) {
         proxies::measure(&plan.lite_rounds(), table).await;
@@ -113,16 +119,19 @@ async fn measure(plan: &Plan, table: &mut Table) {
     }
     if plan.swarm {
         let rounds = plan.swarm_rounds();
-        rows(Column::Swarm, &plan.of(SWARM_ROWS), &rounds, table, || DockerSwarm::start(MANAGERS, WORKERS)).await;
+        measure_rows(Product::Swarm, &plan.selected(SWARM_ROWS), &rounds, table, || {
+            DockerSwarm::start(MANAGERS, WORKERS)
+        })
+        .await;
     }
 }
 
 /// Measures rows on one cluster after the other: one that failed is replaced, and its row says so.
-async fn rows<H: Hosts>(
-    column: Column,
+async fn measure_rows<H: BenchCluster>(
+    column: Product,
     rows: &[u8],
     rounds: &Rounds,
-    table: &mut Table,
+    table: &mut ResultTable,
     start: impl AsyncFn() -> Outcome<H>,
 ) {
     let mut cluster: Option<H> = None;
@@ -132,129 +141,144 @@ async fn rows<H: Hosts>(
             None => match start().await {
                 Ok(hosts) => hosts,
                 Err(reason) => {
-                    rows[index..].iter().for_each(|row| table.miss(column, *row, &reason));
+                    rows[index..].iter().for_each(|row| table.mark_missing(column, *row, &reason));
                     return;
                 }
             },
         };
         eprintln!("{column}: row {number} (load average {:.1}) …", table::load_average());
-        let measured = tokio::time::timeout(ROW_LIMIT, row(*number, &mut hosts, column, rounds, table)).await;
-        match measured.unwrap_or_else(|_| Err(format!("not within {} s", ROW_LIMIT.as_secs()))) {
+        let measured = tokio::time::timeout(ROW_TIMEOUT, measure_row(*number, &mut hosts, column, rounds, table)).await;
+        match measured.unwrap_or_else(|_| Err(format!("not within {} s", ROW_TIMEOUT.as_secs()))) {
             Ok(()) => cluster = Some(hosts),
             Err(reason) => {
-                table.miss(column, *number, &reason);
-                end(hosts).await;
+                table.mark_missing(column, *number, &reason);
+                tear_down(hosts).await;
             }
         }
     }
     if let Some(hosts) = cluster {
-        end(hosts).await;
+        tear_down(hosts).await;
     }
 }
 
-async fn end<H: Hosts>(hosts: H) {
+async fn tear_down<H: BenchCluster>(hosts: H) {
     if let Err(error) = hosts.tear_down().await {
         eprintln!("  cannot clean up: {error}");
     }
 }
 
 /// Measures one row.
-async fn row<H: Hosts>(number: u8, hosts: &mut H, column: Column, rounds: &Rounds, table: &mut Table) -> Outcome<()> {
+async fn measure_row<H: BenchCluster>(
+    number: u8,
+    hosts: &mut H,
+    column: Product,
+    rounds: &Rounds,
+    table: &mut ResultTable,
+) -> Outcome<()> {
     let seconds = Duration::from_secs(rounds.seconds);
     match number {
         1 => {
-            let pauses = pause::pauses(hosts, Loss::Killed, rounds.kills).await?;
-            table.put(column, "killed", Figure::median(&pauses));
-            table.put(column, "killed-worst", Figure::worst(&pauses));
+            let pauses = failover::measure_pauses(hosts, LeaderLoss::Killed, rounds.kills).await?;
+            table.put(column, "killed", Measurement::median(&pauses));
+            table.put(column, "killed-worst", Measurement::worst(&pauses));
         }
         2 => {
-            let pauses = pause::pauses(hosts, Loss::Stopped, rounds.stops).await?;
-            table.put(column, "stopped", Figure::median(&pauses));
-            table.put(column, "stopped-worst", Figure::worst(&pauses));
-            let pauses = pause::pauses(hosts, Loss::Demoted, rounds.demotions).await?;
-            table.put(column, "demoted", Figure::median(&pauses));
-            table.put(column, "demoted-worst", Figure::worst(&pauses));
+            let pauses = failover::measure_pauses(hosts, LeaderLoss::Stopped, rounds.stops).await?;
+            table.put(column, "stopped", Measurement::median(&pauses));
+            table.put(column, "stopped-worst", Measurement::worst(&pauses));
+            let pauses = failover::measure_pauses(hosts, LeaderLoss::Demoted, rounds.demotions).await?;
+            table.put(column, "demoted", Measurement::median(&pauses));
+            table.put(column, "demoted-worst", Measurement::worst(&pauses));
         }
         3 => {
-            let times = containers::workers_lost(hosts, rounds.worker_kills).await?;
-            table.put(column, "worker", Figure::median(&times));
+            let times = containers::measure_worker_failover(hosts, rounds.worker_kills).await?;
+            table.put(column, "worker", Measurement::median(&times));
         }
         4 => {
-            let restarted = containers::restarted(hosts, rounds.leader_changes).await?;
+            let restarted = containers::count_restarts(hosts, rounds.leader_changes).await?;
             let detail = format!("in {} leader changes", rounds.leader_changes);
-            table.put(column, "restarted", Figure::with(restarted as f64, detail));
+            table.put(column, "restarted", Measurement::with_detail(restarted as f64, detail));
         }
-        5 => creation(hosts, column, rounds, table).await?,
+        5 => measure_creation(hosts, column, rounds, table).await?,
         6 => {
             for (role, clients, id) in cases(["writes-1", "writes-16", "writes-1-follower", "writes-16-follower"]) {
-                table.put(column, id, Figure::of(rates::writes(hosts, role, clients, seconds).await?));
+                table.put(column, id, Measurement::new(rates::writes(hosts, role, clients, seconds).await?));
             }
         }
         7 => {
-            rates::fill(hosts, 100).await?;
+            rates::create_services(hosts, 100).await?;
             for (role, clients, id) in cases(["reads-1", "reads-16", "reads-1-follower", "reads-16-follower"]) {
-                table.put(column, id, Figure::of(rates::reads(hosts, role, clients, seconds).await?));
+                table.put(column, id, Measurement::new(rates::reads(hosts, role, clients, seconds).await?));
             }
             hosts::remove_all(hosts).await?;
         }
         9 => {
-            let idle = idle::idle(hosts, Duration::from_secs(rounds.idle_seconds)).await?;
-            let own = format!("{:.1} MB without binary and libraries", idle.own_bytes as f64 / 1e6);
-            table.put(column, "memory", Figure::with(idle.bytes as f64 / 1e6, own));
-            table.put(column, "cpu", Figure::of(idle.cpu * 100.0));
+            let idle = idle::measure_idle(hosts, Duration::from_secs(rounds.idle_seconds)).await?;
+            let anonymous = format!("{:.1} MB without binary and libraries", idle.anonymous_bytes as f64 / 1e6);
+            table.put(column, "memory", Measurement::with_detail(idle.bytes as f64 / 1e6, anonymous));
+            table.put(column, "cpu", Measurement::new(idle.cpu * 100.0));
         }
         12 => {
             let mut updates = Vec::new();
             for _ in 0..rounds.creates {
                 updates.push(rolling::update(hosts).await?);
             }
-            let times: Vec<Duration> = updates.iter().map(|update| update.took).collect();
-            table.put(column, "update", Figure::median(&times));
+            let times: Vec<Duration> = updates.iter().map(|update| update.elapsed).collect();
+            table.put(column, "update", Measurement::median(&times));
             let missing = updates.iter().map(|update| update.missing).max().unwrap_or_default();
-            let looks: usize = updates.iter().map(|update| update.looks).sum();
-            table.put(column, "update-missing", Figure::with(missing as f64, format!("at {looks} looks")));
+            let samples: usize = updates.iter().map(|update| update.samples).sum();
+            table.put(
+                column,
+                "update-missing",
+                Measurement::with_detail(missing as f64, format!("at {samples} looks")),
+            );
         }
         13 => {
             let (mut scaled, mut run) = (Vec::new(), Vec::new());
             for _ in 0..rounds.creates {
-                let (one, other) = rolling::grow(hosts).await?;
-                scaled.push(one);
-                run.push(other);
+                let (scale_time, run_time) = rolling::scale_up(hosts).await?;
+                scaled.push(scale_time);
+                run.push(run_time);
             }
-            let (scaled, run) = (Figure::median(&scaled), Figure::median(&run));
+            let (scaled, run) = (Measurement::median(&scaled), Measurement::median(&run));
             let ratio = scaled.value / run.value;
             table.put(column, "scale", scaled);
             table.put(column, "run-50", run);
-            table.put(column, "scale-ratio", Figure::of(ratio));
+            table.put(column, "scale-ratio", Measurement::new(ratio));
         }
-        other => return Err(format!("row {other} needs no cluster")),
+        run_time => return Err(format!("row {run_time} needs no cluster")),
     }
     Ok(())
 }
 
 /// Row 5.
-async fn creation<H: Hosts>(hosts: &H, column: Column, rounds: &Rounds, table: &mut Table) -> Outcome<()> {
+async fn measure_creation<H: BenchCluster>(
+    hosts: &H,
+    column: Product,
+    rounds: &Rounds,
+    table: &mut ResultTable,
+) -> Outcome<()> {
     let engines = hosts.engines();
     // The first container of an engine takes longer than the others.
-    containers::bare_run(&engines, engines.len()).await?;
+    containers::api_run(&engines, engines.len()).await?;
     let mut three = Vec::new();
     for _ in 0..rounds.creates {
-        three.push(containers::create(hosts, 3).await?);
+        three.push(containers::measure_create(hosts, 3).await?);
     }
-    table.put(column, "create-3", Figure::median(&three));
-    let hundred = containers::create(hosts, 100).await?.as_secs_f64();
-    table.put(column, "create-100", Figure::of(hundred));
-    let bare = containers::bare_run(&engines, 100).await?.as_secs_f64();
+    table.put(column, "create-3", Measurement::median(&three));
+    let hundred = containers::measure_create(hosts, 100).await?.as_secs_f64();
+    table.put(column, "create-100", Measurement::new(hundred));
+    let bare = containers::api_run(&engines, 100).await?.as_secs_f64();
     let run = containers::docker_run(&engines, 100).await?.as_secs_f64();
-    table.put(column, "run-100", Figure::with(run, format!("as bare API calls {bare:.1} s")));
+    table.put(column, "run-100", Measurement::with_detail(run, format!("as bare API calls {bare:.1} s")));
     let detail = format!("{:.2} × the bare API calls", hundred / bare);
-    table.put(column, "create-ratio", Figure::with(hundred / run, detail));
+    table.put(column, "create-ratio", Measurement::with_detail(hundred / run, detail));
     Ok(())
 }
 
 /// The four ways to ask, each with the line that it belongs to.
-fn cases(ids: [&str; 4]) -> impl Iterator<Item = (Role, usize, &str)> {
-    [(Role::Leader, 1), (Role::Leader, 16), (Role::Follower, 1), (Role::Follower, 16)]
+fn cases(ids: [&str; 4]) -> impl Iterator<Item = (ManagerRole, usize, &str)> {
+    [(ManagerRole::Leader, 1), (ManagerRole::Leader, 16), (ManagerRole::Follower, 1), (ManagerRole::Follower, 16)]
         .into_iter()
         .zip(ids)
         .map(|((role, clients), id)| (role, clients, id))

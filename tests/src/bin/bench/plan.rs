@@ -12,7 +12,7 @@ pub(crate) enum Format {
 
 /// What was asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct BenchPlan {
     /// Rows of the specification.
     pub(crate) rows: BTreeSet<u8>,
     pub(crate) format: Format,
@@ -39,9 +39,9 @@ pub(crate) struct Rounds {
     pub(crate) idle_seconds: u64,
 }
 
-// === impl Plan ===
+// === impl BenchPlan ===
 
-impl Plan {
+impl BenchPlan {
     /// Reads `--rows 1,2 --format json --quick --no-swarm --no-lite`.
     pub(crate) fn parse(args: &[String]) -> Outcome<Self> {
         let mut plan = Self { rows: (1..=17).collect(), format: Format::Table, quick: false, swarm: true, lite: true };
@@ -54,7 +54,7 @@ impl Plan {
                 "--quick" => plan.quick = true,
                 "--no-swarm" => plan.swarm = false,
                 "--no-lite" => plan.lite = false,
-                "--rows" => plan.rows = rows(&value())?,
+                "--rows" => plan.rows = parse_rows(&value())?,
                 "--format" => {
                     plan.format = match value().as_str() {
                         "table" => Format::Table,
@@ -69,7 +69,7 @@ impl Plan {
     }
 
     /// Those of these rows that were asked for, in the given order.
-    pub(crate) fn of(&self, rows: &[u8]) -> Vec<u8> {
+    pub(crate) fn selected(&self, rows: &[u8]) -> Vec<u8> {
         rows.iter().copied().filter(|row| self.rows.contains(row)).collect()
     }
 
@@ -108,7 +108,7 @@ impl Plan {
     }
 }
 
-fn rows(list: &str) -> Outcome<BTreeSet<u8>> {
+fn parse_rows(list: &str) -> Outcome<BTreeSet<u8>> {
     list.split(',')
         .map(|word| match word.trim().parse() {
             Ok(row @ 1..=17) => Ok(row),
@@ -121,20 +121,20 @@ fn rows(list: &str) -> Outcome<BTreeSet<u8>> {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Outcome<Plan> {
-        Plan::parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>())
+    fn parse(line: &str) -> Outcome<BenchPlan> {
+        BenchPlan::parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>())
     }
 
     #[test]
-    fn arguments() {
+    fn parses_valid_arguments() {
         let plan = parse("--rows 6,1 --format=json --quick --no-swarm").expect("they are good");
-        assert_eq!(plan.of(&[9, 6, 7, 1]), [6, 1]);
+        assert_eq!(plan.selected(&[9, 6, 7, 1]), [6, 1]);
         assert_eq!((plan.format, plan.quick, plan.swarm, plan.lite), (Format::Json, true, false, true));
         assert_eq!(parse("").expect("nothing is good").rows.len(), 17);
     }
 
     #[test]
-    fn bad_arguments() {
+    fn rejects_invalid_arguments() {
         for (line, expected) in [
             ("--rows 0", "--rows takes numbers from 1 to 17 with commas between, not `0`"),
             ("--rows", "--rows takes numbers from 1 to 17 with commas between, not ``"),

@@ -1,27 +1,32 @@
 //! Rows 6 and 7: how much a manager answers per second.
 
-use crate::hosts::{self, Hosts, MANAGERS};
+use crate::hosts::{self, BenchCluster, MANAGERS};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use swarmlite_tests::cluster::service_spec;
-use swarmlite_tests::{Api, Outcome, image};
+use swarmlite_tests::{ApiClient, Outcome, image};
 use tokio::time::Instant;
 
 /// Who is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum ManagerRole {
     Leader,
     Follower,
 }
 
 /// A request: method, path, body.
-type Request = (&'static str, String, String);
+type RawRequest = (&'static str, String, String);
 
 /// Creates and removes services without replicas, by turns, so many clients at a time; returns acknowledged writes per
 /// second.
-pub(crate) async fn writes<H: Hosts>(hosts: &H, role: Role, clients: usize, time: Duration) -> Outcome<f64> {
-    let rate = busy(&one(hosts, role).await?, clients, time, |client| {
+pub(crate) async fn writes<H: BenchCluster>(
+    hosts: &H,
+    role: ManagerRole,
+    clients: usize,
+    time: Duration,
+) -> Outcome<f64> {
+    let rate = run_clients(&api_of(hosts, role).await?, clients, time, |client| {
         let mut turn = 0u64;
         move || {
             turn += 1;
@@ -40,12 +45,18 @@ pub(crate) async fn writes<H: Hosts>(hosts: &H, role: Role, clients: usize, time
 }
 
 /// Lists the services, so many clients at a time; returns answers per second.
-pub(crate) async fn reads<H: Hosts>(hosts: &H, role: Role, clients: usize, time: Duration) -> Outcome<f64> {
-    busy(&one(hosts, role).await?, clients, time, |_| || ("GET", "/services".to_string(), String::new())).await
+pub(crate) async fn reads<H: BenchCluster>(
+    hosts: &H,
+    role: ManagerRole,
+    clients: usize,
+    time: Duration,
+) -> Outcome<f64> {
+    run_clients(&api_of(hosts, role).await?, clients, time, |_| || ("GET", "/services".to_string(), String::new()))
+        .await
 }
 
 /// Creates services without replicas.
-pub(crate) async fn fill<H: Hosts>(hosts: &H, services: usize) -> Outcome<()> {
+pub(crate) async fn create_services<H: BenchCluster>(hosts: &H, services: usize) -> Outcome<()> {
     hosts::remove_all(hosts).await?;
     for number in 0..services {
         hosts::create(hosts, &format!("read-{number}"), 0).await?;
@@ -53,18 +64,18 @@ pub(crate) async fn fill<H: Hosts>(hosts: &H, services: usize) -> Outcome<()> {
     Ok(())
 }
 
-async fn one<H: Hosts>(hosts: &H, role: Role) -> Outcome<Api> {
+async fn api_of<H: BenchCluster>(hosts: &H, role: ManagerRole) -> Outcome<ApiClient> {
     let leader = hosts::leader(hosts).await?;
     Ok(hosts.api(match role {
-        Role::Leader => leader,
-        Role::Follower => (leader + 1) % MANAGERS,
+        ManagerRole::Leader => leader,
+        ManagerRole::Follower => (leader + 1) % MANAGERS,
     }))
 }
 
 /// Keeps clients busy, each on a connection of its own; returns successes per second.
-async fn busy<N>(api: &Api, clients: usize, time: Duration, next: impl Fn(usize) -> N) -> Outcome<f64>
+async fn run_clients<N>(api: &ApiClient, clients: usize, time: Duration, next: impl Fn(usize) -> N) -> Outcome<f64>
 where
-    N: FnMut() -> Request + Send + 'static,
+    N: FnMut() -> RawRequest + Send + 'static,
 {
     let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut workers = tokio::task::JoinSet::new();
@@ -82,9 +93,9 @@ where
     }
     // Not the first moments, in which caches and connections warm up.
     tokio::time::sleep(time / 4).await;
-    let (began, before) = (Instant::now(), count.load(Ordering::Relaxed));
+    let (started, before) = (Instant::now(), count.load(Ordering::Relaxed));
     tokio::time::sleep(time).await;
-    let rate = (count.load(Ordering::Relaxed) - before) as f64 / began.elapsed().as_secs_f64();
+    let rate = (count.load(Ordering::Relaxed) - before) as f64 / started.elapsed().as_secs_f64();
     stop.store(true, Ordering::Relaxed);
     while let Some(worker) = workers.join_next().await {
         worker.map_err(|error| error.to_string())??;

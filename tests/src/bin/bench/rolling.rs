@@ -1,11 +1,11 @@
 //! Rows 12 and 13: a rolling update, and growing.
 
 use crate::containers;
-use crate::hosts::{self, Hosts, LONG};
+use crate::hosts::{self, BenchCluster, TIMEOUT};
 use serde_json::{Value, json};
 use std::time::Duration;
 use swarmlite_tests::cluster::{service_spec, update_service};
-use swarmlite_tests::{Api, Outcome, image};
+use swarmlite_tests::{ApiClient, Outcome, image};
 use tokio::time::Instant;
 
 const SERVICE: &str = "rolling";
@@ -16,49 +16,49 @@ const PARALLELISM: usize = 2;
 const FROM: usize = 10;
 const TO: usize = 60;
 /// How often it is looked how many replicas run.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SECOND: u64 = 1_000_000_000;
 
 /// What a rolling update took.
-pub(crate) struct Update {
+pub(crate) struct UpdateResult {
     /// From the request until the update is completed.
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
     /// How many replicas did not run, at the worst moment that was looked at.
     pub(crate) missing: usize,
     /// How often it was looked.
-    pub(crate) looks: usize,
+    pub(crate) samples: usize,
 }
 
 /// Updates ten replicas to another image, two at a time, with a monitor of one second.
-pub(crate) async fn update<H: Hosts>(hosts: &H) -> Outcome<Update> {
+pub(crate) async fn update<H: BenchCluster>(hosts: &H) -> Outcome<UpdateResult> {
     let api = hosts.api(0);
     let mut spec = service_spec(SERVICE, image::WEB_1, REPLICAS as u64);
     spec["UpdateConfig"] = json!({ "Parallelism": PARALLELISM, "Monitor": SECOND, "FailureAction": "pause" });
     api.post("/services/create", &spec).await?;
-    hosts::until_running(hosts, SERVICE, REPLICAS, |_| true).await?;
-    let began = Instant::now();
+    hosts::wait_running(hosts, SERVICE, REPLICAS, |_| true).await?;
+    let started = Instant::now();
     let new = |spec: &mut Value| spec["TaskTemplate"]["ContainerSpec"]["Image"] = Value::from(image::WEB_2);
     update_service(&api, SERVICE, new).await.map_err(|error| error.to_string())?;
-    let (mut missing, mut looks) = (0, 0);
+    let (mut missing, mut samples) = (0, 0);
     while !completed(&api).await? {
-        let running = hosts::running(hosts, SERVICE).await?.len();
+        let running = hosts::running_tasks(hosts, SERVICE).await?.len();
         missing = missing.max(REPLICAS.saturating_sub(running));
-        looks += 1;
-        if began.elapsed() > LONG {
-            return Err(format!("the update is not completed after {} s", LONG.as_secs()));
+        samples += 1;
+        if started.elapsed() > TIMEOUT {
+            return Err(format!("the update is not completed after {} s", TIMEOUT.as_secs()));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let took = began.elapsed();
-    let old = hosts::running(hosts, SERVICE).await?;
+    let elapsed = started.elapsed();
+    let old = hosts::running_tasks(hosts, SERVICE).await?;
     if old.len() != REPLICAS || old.iter().any(|task| task["Spec"]["ContainerSpec"]["Image"] != image::WEB_2) {
         return Err("the update is completed, but not all replicas run the new image".into());
     }
     hosts::remove_all(hosts).await?;
-    Ok(Update { took, missing, looks })
+    Ok(UpdateResult { elapsed, missing, samples })
 }
 
-async fn completed(api: &Api) -> Outcome<bool> {
+async fn completed(api: &ApiClient) -> Outcome<bool> {
     let service = api.get(&format!("/services/{SERVICE}")).await?;
     match service["UpdateStatus"]["State"].as_str() {
         Some("completed") => Ok(true),
@@ -69,12 +69,12 @@ async fn completed(api: &Api) -> Outcome<bool> {
 
 /// Scales a service from ten to sixty replicas; returns the time until all run, and that of fifty `docker run -d` on the same
 /// engines.
-pub(crate) async fn grow<H: Hosts>(hosts: &H) -> Outcome<(Duration, Duration)> {
+pub(crate) async fn scale_up<H: BenchCluster>(hosts: &H) -> Outcome<(Duration, Duration)> {
     hosts::create(hosts, SERVICE, FROM).await?;
-    hosts::until_running(hosts, SERVICE, FROM, |_| true).await?;
-    let began = Instant::now();
+    hosts::wait_running(hosts, SERVICE, FROM, |_| true).await?;
+    let started = Instant::now();
     hosts::scale(hosts, SERVICE, TO).await?;
-    let scaled = began.elapsed();
+    let scaled = started.elapsed();
     hosts::remove_all(hosts).await?;
     Ok((scaled, containers::docker_run(&hosts.engines(), TO - FROM).await?))
 }

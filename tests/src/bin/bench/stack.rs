@@ -1,13 +1,13 @@
 //! Row 16: a stack of fifty services on a manager and a worker, by the unmodified `docker` command.
 
-use crate::hosts::LONG;
-use crate::networks::{Machines, docker};
-use crate::plan::Plan;
+use crate::hosts::TIMEOUT;
+use crate::networks::{HostPair, docker};
+use crate::plan::BenchPlan;
 use crate::swarm::DockerSwarm;
-use crate::table::{Column, Figure, Table};
+use crate::table::{Measurement, Product, ResultTable};
 use std::fmt::Write as _;
 use std::time::Duration;
-use swarmlite_tests::{Cluster, Options, Outcome, image, wait};
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome, image, wait};
 use tokio::time::Instant;
 
 pub(crate) const ROW: u8 = 16;
@@ -15,38 +15,38 @@ const SERVICES: usize = 50;
 const STACK: &str = "bench";
 
 /// Measures both products, one after the other.
-pub(crate) async fn measure(plan: &Plan, table: &mut Table) {
+pub(crate) async fn measure(plan: &BenchPlan, table: &mut ResultTable) {
     if plan.lite {
-        let options = Options { managers: 1, workers: 1, machines: true, ..Options::default() };
-        one(Column::Lite, Cluster::start(options).await, plan.lite_rounds().creates, table).await;
+        let options = ClusterOptions { managers: 1, workers: 1, private_engines: true, ..ClusterOptions::default() };
+        measure_product(Product::Lite, Cluster::start(options).await, plan.lite_rounds().creates, table).await;
     }
     if plan.swarm {
-        one(Column::Swarm, DockerSwarm::start(1, 1).await, plan.swarm_rounds().creates, table).await;
+        measure_product(Product::Swarm, DockerSwarm::start(1, 1).await, plan.swarm_rounds().creates, table).await;
     }
 }
 
-async fn one<M: Machines>(column: Column, machines: Outcome<M>, rounds: usize, table: &mut Table) {
+async fn measure_product<M: HostPair>(column: Product, hosts: Outcome<M>, rounds: usize, table: &mut ResultTable) {
     let measured = async {
-        let machines = machines?;
+        let hosts = hosts?;
         eprintln!("{column}: row {ROW} …");
         let (mut deployed, mut again) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
-            let (first, second) = deploy(&machines).await?;
+            let (first, second) = deploy(&hosts).await?;
             deployed.push(first);
             again.push(second);
         }
-        table.put(column, "stack-50", Figure::median(&deployed));
-        table.put(column, "stack-50-again", Figure::median(&again));
+        table.put(column, "stack-50", Measurement::median(&deployed));
+        table.put(column, "stack-50-again", Measurement::median(&again));
         Outcome::Ok(())
     };
     if let Err(reason) = measured.await {
-        table.miss(column, ROW, &reason);
+        table.mark_missing(column, ROW, &reason);
     }
 }
 
 /// From `docker stack deploy` until all services run, and how long the same command takes when nothing is to be done.
-async fn deploy<M: Machines>(machines: &M) -> Outcome<(Duration, Duration)> {
-    let manager = machines.manager();
+async fn deploy<M: HostPair>(hosts: &M) -> Outcome<(Duration, Duration)> {
+    let manager = hosts.manager();
     let mut text = "services:\n".to_owned();
     for number in 1..=SERVICES {
         let _ = writeln!(text, "  s{number}: {{image: \"{}\"}}", image::WEB_1);
@@ -56,21 +56,21 @@ async fn deploy<M: Machines>(machines: &M) -> Outcome<(Duration, Duration)> {
     let path = file.path().display().to_string();
     let command = ["stack", "deploy", "--detach=true", "--resolve-image", "never", "-c", &path, STACK];
     let address = manager.address();
-    let began = Instant::now();
+    let started = Instant::now();
     docker(&address, &command).await?;
-    wait::until("all services run", LONG, || async {
+    wait::until("all services run", TIMEOUT, || async {
         let tasks = manager.get("/tasks").await?;
         let running =
             tasks.as_array().into_iter().flatten().filter(|task| task["Status"]["State"] == "running").count();
         if running == SERVICES { Ok(()) } else { Err(format!("{running} of {SERVICES}")) }
     })
     .await?;
-    let deployed = began.elapsed();
-    let began = Instant::now();
+    let deployed = started.elapsed();
+    let started = Instant::now();
     docker(&address, &command).await?;
-    let again = began.elapsed();
+    let again = started.elapsed();
     docker(&address, &["stack", "rm", STACK]).await?;
-    wait::until("nothing of it is left", LONG, || async {
+    wait::until("nothing of it is left", TIMEOUT, || async {
         let tasks = manager.get("/tasks").await?.as_array().map_or(0, Vec::len);
         let network = manager.get(&format!("/networks/{STACK}_default")).await.is_ok();
         if tasks == 0 && !network { Ok(()) } else { Err(format!("{tasks} tasks are")) }

@@ -1,11 +1,11 @@
-//! Docker Swarm as [`Hosts`]: the swarm mode of private engines.
+//! Docker Swarm as [`BenchCluster`]: the swarm mode of private engines.
 
-use crate::hosts::{Hosts, LONG};
-use crate::networks::Machines;
+use crate::hosts::{BenchCluster, TIMEOUT};
+use crate::networks::HostPair;
 use serde_json::{Value, json};
-use swarmlite_tests::engines::PrivateEngine;
-use swarmlite_tests::network::{Kind, Network};
-use swarmlite_tests::{Api, Outcome, wait};
+use swarmlite_tests::network::{Network, NetworkKind};
+use swarmlite_tests::private_engine::PrivateEngine;
+use swarmlite_tests::{ApiClient, Outcome, wait};
 
 const PORT: u16 = 2377;
 
@@ -27,17 +27,17 @@ impl DockerSwarm {
         }
         let dir = tempfile::Builder::new().prefix("ds-").tempdir().map_err(|error| error.to_string())?;
         // One more, who is no node.
-        let network = Network::new(Kind::Namespaces, managers + workers + 1)?;
+        let network = Network::new(NetworkKind::Namespaces, managers + workers + 1)?;
         let engines = (0..managers + workers).map(|host| PrivateEngine::new(host, dir.path().join(format!("h{host}"))));
         let mut swarm = Self { engines: engines.collect(), ids: Vec::new(), network, _dir: dir };
         for engine in &mut swarm.engines {
             engine.up(&swarm.network).await?;
         }
-        swarm.form(managers).await?;
+        swarm.init_and_join(managers).await?;
         Ok(swarm)
     }
 
-    async fn form(&mut self, managers: usize) -> Outcome<()> {
+    async fn init_and_join(&mut self, managers: usize) -> Outcome<()> {
         let remote = format!("{}:{PORT}", self.network.address(0));
         let first = self.engines[0].api();
         first.post("/swarm/init", &json!({ "ListenAddr": format!("0.0.0.0:{PORT}"), "AdvertiseAddr": remote })).await?;
@@ -50,23 +50,23 @@ impl DockerSwarm {
         }
         for engine in &self.engines {
             let api = engine.api();
-            let id = wait::until("a member", LONG, || async {
+            let id = wait::until("a member", TIMEOUT, || async {
                 let info = api.get("/info").await?;
                 let id = info["Swarm"]["NodeID"].as_str().filter(|id| !id.is_empty());
                 id.map(String::from).ok_or_else(|| "none yet".to_string())
             });
             self.ids.push(id.await?);
         }
-        self.whole().await
+        self.wait_ready().await
     }
 }
 
-impl Machines for DockerSwarm {
-    fn manager(&self) -> Api {
+impl HostPair for DockerSwarm {
+    fn manager(&self) -> ApiClient {
         self.engines[0].api()
     }
 
-    fn lose(&mut self, host: usize) {
+    fn cut_power(&mut self, host: usize) {
         self.engines[host].kill();
     }
 
@@ -79,8 +79,8 @@ impl Machines for DockerSwarm {
     }
 }
 
-impl Hosts for DockerSwarm {
-    fn api(&self, host: usize) -> Api {
+impl BenchCluster for DockerSwarm {
+    fn api(&self, host: usize) -> ApiClient {
         self.engines[host].api()
     }
 
@@ -92,8 +92,8 @@ impl Hosts for DockerSwarm {
         self.engines.len()
     }
 
-    fn process(&self, host: usize) -> Outcome<u32> {
-        self.engines[host].dockerd()
+    fn pid(&self, host: usize) -> Outcome<u32> {
+        self.engines[host].dockerd_pid()
     }
 
     fn engines(&self) -> Vec<String> {
@@ -109,32 +109,32 @@ impl Hosts for DockerSwarm {
         Ok(())
     }
 
-    async fn kill_machine(&mut self, host: usize) -> Outcome<()> {
+    async fn kill_host(&mut self, host: usize) -> Outcome<()> {
         self.kill(host).await
     }
 
-    fn ask_to_stop(&mut self, host: usize) -> Outcome<()> {
-        self.engines[host].ask_to_stop()
+    fn request_stop(&mut self, host: usize) -> Outcome<()> {
+        self.engines[host].request_stop()
     }
 
-    async fn gone(&mut self, host: usize) -> Outcome<()> {
-        self.engines[host].gone().await
+    async fn wait_stopped(&mut self, host: usize) -> Outcome<()> {
+        self.engines[host].wait_stopped().await
     }
 
-    async fn start_again(&mut self, host: usize) -> Outcome<()> {
+    async fn restart(&mut self, host: usize) -> Outcome<()> {
         self.engines[host].kill();
         self.engines[host].up(&self.network).await
     }
 
-    async fn whole(&self) -> Outcome<()> {
+    async fn wait_ready(&self) -> Outcome<()> {
         let api = self.engines[0].api();
-        wait::until("all nodes are ready", LONG, || async {
+        wait::until("all nodes are ready", TIMEOUT, || async {
             let nodes = api.get("/nodes").await?;
-            let good = |node: &&Value| {
+            let is_ready = |node: &&Value| {
                 let reachable = node["ManagerStatus"].is_null() || node["ManagerStatus"]["Reachability"] == "reachable";
                 node["Status"]["State"] == "ready" && reachable
             };
-            let ready = nodes.as_array().into_iter().flatten().filter(good).count();
+            let ready = nodes.as_array().into_iter().flatten().filter(is_ready).count();
             if ready == self.engines.len() { Ok(()) } else { Err(format!("{ready} are")) }
         })
         .await

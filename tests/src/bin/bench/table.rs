@@ -1,6 +1,6 @@
 //! The table: a line a figure, with Docker Swarm's beside it and what is to be reached.
 
-use crate::lines::{LINES, Line};
+use crate::lines::{BENCHMARKS, Benchmark};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// One measured figure.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Figure {
+pub(crate) struct Measurement {
     /// In the line's unit.
     pub(crate) value: f64,
     /// What else there is to say: the worst, how many rounds.
@@ -18,25 +18,25 @@ pub(crate) struct Figure {
 /// What stands in a cell.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Cell {
-    Figure(Figure),
+    Measured(Measurement),
     /// Why there is no figure.
     Missing(String),
 }
 
 /// Whose figures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Column {
+pub(crate) enum Product {
     Lite,
     Swarm,
 }
 
 /// All that was measured.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
-    cells: BTreeMap<(Column, &'static str), Cell>,
+pub(crate) struct ResultTable {
+    cells: BTreeMap<(Product, &'static str), Cell>,
     /// The machine's load while a row was measured.
-    loads: BTreeMap<(Column, u8), f64>,
-    began: f64,
+    loads: BTreeMap<(Product, u8), f64>,
+    initial_load: f64,
 }
 
 /// The processes that are running or about to, averaged over the last minute.
@@ -45,16 +45,16 @@ pub(crate) fn load_average() -> f64 {
     text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or_default()
 }
 
-// === impl Figure ===
+// === impl Measurement ===
 
-impl Figure {
+impl Measurement {
     /// A bare one.
-    pub(crate) fn of(value: f64) -> Self {
+    pub(crate) fn new(value: f64) -> Self {
         Self { value, detail: String::new() }
     }
 
     /// With words.
-    pub(crate) fn with(value: f64, detail: impl Into<String>) -> Self {
+    pub(crate) fn with_detail(value: f64, detail: impl Into<String>) -> Self {
         Self { value, detail: detail.into() }
     }
 
@@ -74,53 +74,59 @@ impl Figure {
     }
 }
 
-// === impl Table ===
+// === impl ResultTable ===
 
-impl Table {
+impl ResultTable {
     /// An empty one, which remembers how busy the machine is now.
     pub(crate) fn new() -> Self {
-        Self { began: load_average(), ..Self::default() }
+        Self { initial_load: load_average(), ..Self::default() }
     }
 
     /// Fills a cell.
-    pub(crate) fn put(&mut self, column: Column, id: &str, figure: Figure) {
-        let line = line(id);
-        eprintln!("  {column}: {} {}: {} {}", line.row, line.what, line.unit.show(figure.value), figure.detail);
+    pub(crate) fn put(&mut self, column: Product, id: &str, measurement: Measurement) {
+        let line = find_benchmark(id);
+        eprintln!(
+            "  {column}: {} {}: {} {}",
+            line.row,
+            line.description,
+            line.unit.format(measurement.value),
+            measurement.detail
+        );
         self.loads.insert((column, line.row), load_average());
-        self.cells.insert((column, line.id), Cell::Figure(figure));
+        self.cells.insert((column, line.id), Cell::Measured(measurement));
     }
 
     /// Says why a row has no figures, in every cell of it that has none yet.
-    pub(crate) fn miss(&mut self, column: Column, row: u8, reason: &str) {
+    pub(crate) fn mark_missing(&mut self, column: Product, row: u8, reason: &str) {
         eprintln!("  {column}: {row} NOT MEASURED: {reason}");
         let reason = reason.lines().next().unwrap_or_default();
-        for line in LINES.iter().filter(|line| line.row == row) {
+        for line in BENCHMARKS.iter().filter(|line| line.row == row) {
             self.cells.entry((column, line.id)).or_insert_with(|| Cell::Missing(reason.to_string()));
         }
     }
 
-    fn value(&self, column: Column, id: &'static str) -> Option<f64> {
+    fn value(&self, column: Product, id: &'static str) -> Option<f64> {
         match self.cells.get(&(column, id)) {
-            Some(Cell::Figure(figure)) => Some(figure.value),
+            Some(Cell::Measured(measurement)) => Some(measurement.value),
             _ => None,
         }
     }
 
     /// How many times as good as Docker Swarm.
-    fn advantage(&self, line: &Line) -> Option<f64> {
-        let (ours, theirs) = (self.value(Column::Lite, line.id)?, self.value(Column::Swarm, line.id)?);
+    fn advantage(&self, line: &Benchmark) -> Option<f64> {
+        let (ours, theirs) = (self.value(Product::Lite, line.id)?, self.value(Product::Swarm, line.id)?);
         let (good, bad) = if line.unit.more_is_better() { (ours, theirs) } else { (theirs, ours) };
         (bad > 0.0 && good > 0.0).then_some(good / bad)
     }
 
     /// Whether what is to be reached is; none when nobody can say.
-    fn reached(&self, line: &Line) -> Option<bool> {
-        line.target.reached(self.value(Column::Lite, line.id)?, self.advantage(line))
+    fn meets_target(&self, line: &Benchmark) -> Option<bool> {
+        line.target.is_met(self.value(Product::Lite, line.id)?, self.advantage(line))
     }
 
     /// The lines of which something was asked for.
-    fn shown(&self) -> impl Iterator<Item = &'static Line> {
-        LINES.iter().filter(|line| self.cells.keys().any(|(_, id)| *id == line.id))
+    fn requested(&self) -> impl Iterator<Item = &'static Benchmark> {
+        BENCHMARKS.iter().filter(|line| self.cells.keys().any(|(_, id)| *id == line.id))
     }
 
     /// As Markdown.
@@ -128,37 +134,39 @@ impl Table {
         let mut text = String::from(
             "\n| row | what | Docker Swarm | Swarmlite | × | to reach | reached | load (Swarm · ours) |\n|---|---|---|---|---|---|---|---|\n",
         );
-        for line in self.shown() {
+        for line in self.requested() {
             let times = self.advantage(line).map_or_else(String::new, |times| format!("{times:.1}"));
-            let reached = self.reached(line).map_or("", |reached| if reached { "yes" } else { "NO" });
+            let reached = self.meets_target(line).map_or("", |reached| if reached { "yes" } else { "NO" });
             text.push_str(&format!(
                 "| {} | {} | {} | {} | {times} | {} | {reached} | {} · {} |\n",
                 line.row,
-                line.what,
-                self.cell(Column::Swarm, line),
-                self.cell(Column::Lite, line),
+                line.description,
+                self.cell(Product::Swarm, line),
+                self.cell(Product::Lite, line),
                 line.target,
-                self.load(Column::Swarm, line.row),
-                self.load(Column::Lite, line.row),
+                self.load(Product::Swarm, line.row),
+                self.load(Product::Lite, line.row),
             ));
         }
         text.push_str(&format!(
             "\n× is how many times as good as Docker Swarm in the same run. {} cores; load average {:.1} at the start, {:.1} at the end.\n",
             cores(),
-            self.began,
+            self.initial_load,
             load_average()
         ));
         text
     }
 
-    fn load(&self, column: Column, row: u8) -> String {
+    fn load(&self, column: Product, row: u8) -> String {
         self.loads.get(&(column, row)).map_or_else(|| "–".into(), |load| format!("{load:.1}"))
     }
 
-    fn cell(&self, column: Column, line: &Line) -> String {
+    fn cell(&self, column: Product, line: &Benchmark) -> String {
         match self.cells.get(&(column, line.id)) {
-            Some(Cell::Figure(figure)) if figure.detail.is_empty() => line.unit.show(figure.value),
-            Some(Cell::Figure(figure)) => format!("{} ({})", line.unit.show(figure.value), figure.detail),
+            Some(Cell::Measured(measurement)) if measurement.detail.is_empty() => line.unit.format(measurement.value),
+            Some(Cell::Measured(measurement)) => {
+                format!("{} ({})", line.unit.format(measurement.value), measurement.detail)
+            }
             Some(Cell::Missing(reason)) => format!("not measured: {}", reason.replace('|', "/")),
             None => "–".into(),
         }
@@ -166,38 +174,38 @@ impl Table {
 
     /// For other programs.
     pub(crate) fn json(&self) -> Value {
-        let cell = |column, line: &Line| match self.cells.get(&(column, line.id)) {
-            Some(Cell::Figure(figure)) => {
-                json!({ "value": figure.value, "detail": figure.detail, "load_average": self.loads.get(&(column, line.row)) })
+        let cell = |column, line: &Benchmark| match self.cells.get(&(column, line.id)) {
+            Some(Cell::Measured(measurement)) => {
+                json!({ "value": measurement.value, "detail": measurement.detail, "load_average": self.loads.get(&(column, line.row)) })
             }
             Some(Cell::Missing(reason)) => json!({ "missing": reason }),
             None => Value::Null,
         };
         let rows: Vec<Value> = self
-            .shown()
+            .requested()
             .map(|line| {
                 json!({
                     "row": line.row,
                     "id": line.id,
-                    "what": line.what,
+                    "what": line.description,
                     "unit": line.unit.name(),
-                    "docker_swarm": cell(Column::Swarm, line),
-                    "swarmlite": cell(Column::Lite, line),
+                    "docker_swarm": cell(Product::Swarm, line),
+                    "swarmlite": cell(Product::Lite, line),
                     "times_as_good": self.advantage(line),
                     "target": line.target.to_string(),
-                    "reached": self.reached(line),
+                    "reached": self.meets_target(line),
                 })
             })
             .collect();
         json!({
             "cores": cores(),
-            "load_average": { "start": self.began, "end": load_average() },
+            "load_average": { "start": self.initial_load, "end": load_average() },
             "rows": rows,
         })
     }
 }
 
-impl fmt::Display for Column {
+impl fmt::Display for Product {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Lite => "swarmlite",
@@ -210,8 +218,8 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn line(id: &str) -> &'static Line {
-    LINES.iter().find(|line| line.id == id).expect("a figure belongs to a line of the table")
+fn find_benchmark(id: &str) -> &'static Benchmark {
+    BENCHMARKS.iter().find(|line| line.id == id).expect("a figure belongs to a line of the table")
 }
 
 #[cfg(test)]
@@ -219,27 +227,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spread() {
+    fn median_and_worst_describe_the_samples() {
         let times = [3, 1, 2].map(Duration::from_secs);
-        assert_eq!(Figure::median(&times), Figure::with(2.0, "median of 3, worst 3.00 s"));
-        assert_eq!(Figure::worst(&times), Figure::with(3.0, "of 3"));
+        assert_eq!(Measurement::median(&times), Measurement::with_detail(2.0, "median of 3, worst 3.00 s"));
+        assert_eq!(Measurement::worst(&times), Measurement::with_detail(3.0, "of 3"));
     }
 
     #[test]
-    fn a_figure_beside_docker_swarms() {
-        let mut table = Table::new();
-        table.put(Column::Swarm, "writes-16", Figure::of(400.0));
-        table.put(Column::Lite, "writes-16", Figure::of(3000.0));
+    fn table_compares_with_docker_swarm() {
+        let mut table = ResultTable::new();
+        table.put(Product::Swarm, "writes-16", Measurement::new(400.0));
+        table.put(Product::Lite, "writes-16", Measurement::new(3000.0));
         let text = table.render();
         assert!(text.contains("| 400 /s | 3000 /s | 7.5 | ≥ 10 × Swarm's | NO |"), "{text}");
         assert_eq!(table.json()["rows"][0]["reached"], false);
     }
 
     #[test]
-    fn a_row_that_cannot_be_measured_says_why() {
-        let mut table = Table::new();
-        table.put(Column::Lite, "binary", Figure::of(12.0));
-        table.miss(Column::Swarm, 10, "no dockerd\nmore");
+    fn missing_row_shows_the_reason() {
+        let mut table = ResultTable::new();
+        table.put(Product::Lite, "binary", Measurement::new(12.0));
+        table.mark_missing(Product::Swarm, 10, "no dockerd\nmore");
         let text = table.render();
         assert!(text.contains("| not measured: no dockerd | 12.0 MB |  | ≤ 30.0 MB | yes |"), "{text}");
         assert_eq!(table.json()["rows"][0]["docker_swarm"]["missing"], "no dockerd");

@@ -8,11 +8,11 @@ use swarmlite_tests::Outcome;
 const ABSENT: &str = "absent";
 
 /// Stands for a star that is meant as one.
-const STAR: &str = "\u{2605}";
+const LITERAL_STAR: &str = "\u{2605}";
 
 /// What a command did on one side, masked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct MaskedOutput {
     /// Exit code.
     pub(crate) code: i32,
     /// Standard output.
@@ -38,7 +38,7 @@ pub(crate) struct Rule {
     /// Its name.
     pub(crate) name: String,
     /// Patterns of section, command and part.
-    pub(crate) places: Vec<[String; 3]>,
+    pub(crate) locations: Vec<[String; 3]>,
     /// Pattern of what Docker Swarm says.
     docker: String,
     /// Pattern of what Swarmlite says.
@@ -47,9 +47,9 @@ pub(crate) struct Rule {
     pub(crate) because: String,
 }
 
-// === impl Seen ===
+// === impl MaskedOutput ===
 
-impl Seen {
+impl MaskedOutput {
     /// Of a command that is not recorded.
     pub(crate) fn nothing() -> Self {
         Self { code: 0, stdout: String::new(), stderr: String::new() }
@@ -62,10 +62,10 @@ impl Seen {
             differences.push(Difference::new("exit code", &self.code.to_string(), &lite.code.to_string()));
         }
         match (json(&self.stdout), json(&lite.stdout)) {
-            (Some(docker), Some(lite)) => values(&leaves(&docker), &leaves(&lite), &mut differences),
-            _ => lines("stdout", &self.stdout, &lite.stdout, &mut differences),
+            (Some(docker), Some(lite)) => diff_values(&leaves(&docker), &leaves(&lite), &mut differences),
+            _ => diff_lines("stdout", &self.stdout, &lite.stdout, &mut differences),
         }
-        lines("stderr", &self.stderr, &lite.stderr, &mut differences);
+        diff_lines("stderr", &self.stderr, &lite.stderr, &mut differences);
         differences
     }
 }
@@ -102,11 +102,11 @@ pub(crate) fn leaves(value: &Value) -> BTreeMap<String, String> {
     found
 }
 
-fn values(docker: &BTreeMap<String, String>, lite: &BTreeMap<String, String>, differences: &mut Vec<Difference>) {
+fn diff_values(docker: &BTreeMap<String, String>, lite: &BTreeMap<String, String>, differences: &mut Vec<Difference>) {
     let paths: BTreeSet<&String> = docker.keys().chain(lite.keys()).collect();
     for path in paths {
-        let of = |side: &BTreeMap<String, String>| side.get(path).cloned().unwrap_or_else(|| ABSENT.into());
-        let (docker, lite) = (of(docker), of(lite));
+        let value_in = |side: &BTreeMap<String, String>| side.get(path).cloned().unwrap_or_else(|| ABSENT.into());
+        let (docker, lite) = (value_in(docker), value_in(lite));
         if docker != lite {
             differences.push(Difference::new(path, &docker, &lite));
         }
@@ -114,7 +114,7 @@ fn values(docker: &BTreeMap<String, String>, lite: &BTreeMap<String, String>, di
 }
 
 /// Lines that only one of them has, each run of them as one difference.
-fn lines(at: &str, docker: &str, lite: &str, differences: &mut Vec<Difference>) {
+fn diff_lines(at: &str, docker: &str, lite: &str, differences: &mut Vec<Difference>) {
     let (ours, theirs): (Vec<&str>, Vec<&str>) = (lite.lines().collect(), docker.lines().collect());
     let common = longest_common(&theirs, &ours);
     let (mut from_docker, mut from_lite) = (0, 0);
@@ -137,10 +137,10 @@ fn longest_common(one: &[&str], other: &[&str]) -> Vec<(usize, usize)> {
                 if one[i] == other[j] { lengths[i + 1][j + 1] + 1 } else { lengths[i + 1][j].max(lengths[i][j + 1]) };
         }
     }
-    let (mut i, mut j, mut places) = (0, 0, Vec::new());
+    let (mut i, mut j, mut pairs) = (0, 0, Vec::new());
     while i < one.len() && j < other.len() {
         if one[i] == other[j] {
-            places.push((i, j));
+            pairs.push((i, j));
             (i, j) = (i + 1, j + 1);
         } else if lengths[i + 1][j] >= lengths[i][j + 1] {
             i += 1;
@@ -148,7 +148,7 @@ fn longest_common(one: &[&str], other: &[&str]) -> Vec<(usize, usize)> {
             j += 1;
         }
     }
-    places
+    pairs
 }
 
 // === impl Difference ===
@@ -165,11 +165,11 @@ impl Difference {
 impl Rule {
     /// Whether it explains this difference of this command in this section.
     pub(crate) fn explains(&self, section: &str, command: &str, difference: &Difference) -> bool {
-        let [text, place] = [[&difference.docker, &difference.lite], [&self.docker, &self.lite]];
-        self.places.iter().any(|[in_section, in_command, at]| {
+        let [text, patterns] = [[&difference.docker, &difference.lite], [&self.docker, &self.lite]];
+        self.locations.iter().any(|[in_section, in_command, at]| {
             matches(in_section, section) && matches(in_command, command) && matches(at, &difference.at)
-        }) && matches(place[0], text[0])
-            && matches(place[1], text[1])
+        }) && matches(patterns[0], text[0])
+            && matches(patterns[1], text[1])
     }
 }
 
@@ -197,8 +197,8 @@ pub(crate) fn rules(text: &str) -> Outcome<Vec<Rule>> {
                 return Err(at(&format!("there is a rule {name} already")));
             }
             let anything = || "*".to_string();
-            let (places, because) = (Vec::new(), String::new());
-            rules.push(Rule { name: name.into(), places, docker: anything(), lite: anything(), because });
+            let (locations, because) = (Vec::new(), String::new());
+            rules.push(Rule { name: name.into(), locations, docker: anything(), lite: anything(), because });
             continue;
         }
         let rule = rules.last_mut().ok_or_else(|| at("it is in no rule"))?;
@@ -208,20 +208,22 @@ pub(crate) fn rules(text: &str) -> Outcome<Vec<Rule>> {
         }
         let (key, value) = line.split_once(": ").ok_or_else(|| at("a line has a key and a value"))?;
         match key {
-            "where" => rule.places.push(place(value).ok_or_else(|| at("`where` takes SECTION / COMMAND / PART"))?),
+            "where" => {
+                rule.locations.push(parse_location(value).ok_or_else(|| at("`where` takes SECTION / COMMAND / PART"))?)
+            }
             "docker" => rule.docker = value.replace("\\n", "\n"),
             "swarmlite" => rule.lite = value.replace("\\n", "\n"),
             "because" => rule.because = value.trim().into(),
             _ => return Err(at("its key is none of where, docker, swarmlite, because")),
         }
     }
-    match rules.iter().find(|rule| rule.places.is_empty() || rule.because.is_empty()) {
+    match rules.iter().find(|rule| rule.locations.is_empty() || rule.because.is_empty()) {
         Some(rule) => Err(format!("rule {} says not where, or not why", rule.name)),
         None => Ok(rules),
     }
 }
 
-fn place(text: &str) -> Option<[String; 3]> {
+fn parse_location(text: &str) -> Option<[String; 3]> {
     let parts: Vec<String> = text.split(" / ").map(|part| part.trim().to_string()).collect();
     parts.try_into().ok()
 }
@@ -229,8 +231,8 @@ fn place(text: &str) -> Option<[String; 3]> {
 /// Whether a text is as a pattern says, in which `*` stands for anything.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     // A star that is meant is written with a backslash.
-    let pattern = pattern.replace("\\*", STAR);
-    let text = text.replace('*', STAR);
+    let pattern = pattern.replace("\\*", LITERAL_STAR);
+    let text = text.replace('*', LITERAL_STAR);
     let text = text.as_str();
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let Some(mut text) = text.strip_prefix(first) else { return false };
@@ -251,12 +253,12 @@ pub(crate) fn matches(pattern: &str, text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn seen(code: i32, stdout: &str, stderr: &str) -> Seen {
-        Seen { code, stdout: stdout.into(), stderr: stderr.into() }
+    fn output(code: i32, stdout: &str, stderr: &str) -> MaskedOutput {
+        MaskedOutput { code, stdout: stdout.into(), stderr: stderr.into() }
     }
 
     #[test]
-    fn patterns() {
+    fn wildcard_patterns_match() {
         for (pattern, text, expected) in [
             ("a", "a", true),
             ("a", "ab", false),
@@ -277,9 +279,9 @@ mod tests {
 
     // Promise: cli-compare
     #[test]
-    fn texts_differ_in_runs_of_lines() {
-        let docker = seen(0, "a\nb\nc\nd", "");
-        let lite = seen(1, "a\nx\ny\nc\nd\ne", "no");
+    fn text_differences_are_runs_of_lines() {
+        let docker = output(0, "a\nb\nc\nd", "");
+        let lite = output(1, "a\nx\ny\nc\nd\ne", "no");
         let expected = [
             Difference::new("exit code", "0", "1"),
             Difference::new("stdout", "b", "x\ny"),
@@ -292,9 +294,9 @@ mod tests {
 
     // Promise: cli-compare
     #[test]
-    fn json_differs_in_values() {
-        let docker = seen(0, r#"[{"A": {"B": 1, "C": []}, "Version": {"Index": 4}, "L": ["x", "y"]}]"#, "");
-        let lite = seen(0, r#"[{"A": {"B": 2, "D": null}, "Version": {"Index": 9}, "L": ["x"]}]"#, "");
+    fn json_differences_are_reported_by_path() {
+        let docker = output(0, r#"[{"A": {"B": 1, "C": []}, "Version": {"Index": 4}, "L": ["x", "y"]}]"#, "");
+        let lite = output(0, r#"[{"A": {"B": 2, "D": null}, "Version": {"Index": 9}, "L": ["x"]}]"#, "");
         let expected = [
             Difference::new("[0].A.B", "1", "2"),
             Difference::new("[0].A.C", "[]", ABSENT),
@@ -306,7 +308,7 @@ mod tests {
 
     // Promise: cli-compare
     #[test]
-    fn rules_explain_what_they_name() {
+    fn rules_match_only_their_locations() {
         let text = "# known\nrule vip\nwhere: * / docker service inspect* / *VirtualIPs*\nwhere: x / * / stdout\n\
                     swarmlite: absent\nbecause: There is no\n  network.\n";
         let rules = rules(text).expect("they are good");

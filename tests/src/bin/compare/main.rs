@@ -17,7 +17,7 @@ mod script;
 mod sides;
 
 use futures::StreamExt;
-use judge::{Difference, Rule, Seen};
+use judge::{Difference, MaskedOutput, Rule};
 use script::Section;
 use sides::Sides;
 use std::collections::BTreeSet;
@@ -57,8 +57,8 @@ pub(crate) struct Played {
 /// What came of a command.
 pub(crate) struct Answered {
     pub(crate) line: String,
-    pub(crate) docker: Seen,
-    pub(crate) lite: Seen,
+    pub(crate) docker: MaskedOutput,
+    pub(crate) lite: MaskedOutput,
     /// In what they differ, each with the name of the rule that explains it.
     pub(crate) differences: Vec<(Difference, Option<String>)>,
 }
@@ -164,9 +164,10 @@ async fn play(sides: &Sides, rules: &[Rule], section: Section) -> Played {
                 continue;
             }
             (docker, lite) => {
-                let text = |outcome: Outcome<Option<Seen>>| outcome.err().unwrap_or_else(|| "it comes to that".into());
+                let text =
+                    |outcome: Outcome<Option<MaskedOutput>>| outcome.err().unwrap_or_else(|| "it comes to that".into());
                 let difference = Difference::new("until", &text(docker), &text(lite));
-                (Seen::nothing(), Seen::nothing(), vec![difference])
+                (MaskedOutput::nothing(), MaskedOutput::nothing(), vec![difference])
             }
         };
         let explained = |difference: &Difference| {

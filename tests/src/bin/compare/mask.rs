@@ -3,31 +3,31 @@
 use std::net::Ipv4Addr;
 
 /// Length of an id of the swarm.
-const ID: usize = 25;
+const ID_LEN: usize = 25;
 /// Length to which tables cut it.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LEN: usize = 12;
 /// How the hardware address begins that belongs to an address from the swarm's pool.
-const MAC_FROM_POOL: &str = "02:42:0a:00:";
+const POOL_MAC_PREFIX: &str = "02:42:0a:00:";
 /// Length of a container's id.
-const CONTAINER_ID: usize = 64;
+const CONTAINER_ID_LEN: usize = 64;
 
 /// Masks one output. `known` are this side's own words, such as its host's name, each with what stands for it.
 pub(crate) fn mask(text: &str, known: &[(String, String)]) -> String {
     let mut text = text.replace('\t', "  ");
-    for (word, stand_in) in known.iter().filter(|(word, _)| !word.is_empty()) {
-        text = replace(&text, word, stand_in);
+    for (word, placeholder) in known.iter().filter(|(word, _)| !word.is_empty()) {
+        text = replace_word(&text, word, placeholder);
     }
     let table_of_ids =
         text.lines().next().is_some_and(|head| head.starts_with("ID ") || head.starts_with("NETWORK ID "));
     let lines = text.lines().filter(|line| !is_progress(line));
     let lines = lines.enumerate().map(|(index, line)| {
-        let line = if table_of_ids && index > 0 || line.len() == SHORT_ID && is_id(line) {
-            without_short_id(line)
+        let line = if table_of_ids && index > 0 || line.len() == SHORT_ID_LEN && is_id(line) {
+            mask_short_id(line)
         } else {
             line.to_string()
         };
         let indent: String = line.chars().take_while(|char| *char == ' ').collect();
-        indent + &dates(&ago(&one_gap(&words(line.trim()))))
+        indent + &mask_date(&mask_relative_times(&normalize_gaps(&mask_words(line.trim()))))
     });
     lines.collect::<Vec<_>>().join("\n").trim_end().to_string()
 }
@@ -35,8 +35,8 @@ pub(crate) fn mask(text: &str, known: &[(String, String)]) -> String {
 /// Lines of a progress display, which depend on when somebody looked.
 fn is_progress(line: &str) -> bool {
     let line = line.trim();
-    let counts = line.split_once(':').is_some_and(|(place, _)| {
-        let parts: Vec<&str> = place.split('/').collect();
+    let counts = line.split_once(':').is_some_and(|(prefix, _)| {
+        let parts: Vec<&str> = prefix.split('/').collect();
         parts.len() == 2 && parts.iter().all(|part| part.trim().parse::<u32>().is_ok())
     });
     let node = line.starts_with("HOST: ");
@@ -49,10 +49,10 @@ fn is_progress(line: &str) -> bool {
 }
 
 /// Tables of ids have them in the first column, cut short.
-fn without_short_id(line: &str) -> String {
+fn mask_short_id(line: &str) -> String {
     match line.split_once(' ') {
-        None if line.len() == SHORT_ID => "ID".into(),
-        Some((first, rest)) if first.len() == SHORT_ID => format!("ID  {rest}"),
+        None if line.len() == SHORT_ID_LEN => "ID".into(),
+        Some((first, rest)) if first.len() == SHORT_ID_LEN => format!("ID  {rest}"),
         _ => line.to_string(),
     }
 }
@@ -75,7 +75,7 @@ fn is_id(word: &str) -> bool {
 }
 
 /// Replaces words that are ids or times; a word is letters, digits and what times are made of.
-fn words(line: &str) -> String {
+fn mask_words(line: &str) -> String {
     let mut masked = String::new();
     let mut word = String::new();
     for char in line.chars().chain(['\n']) {
@@ -85,9 +85,9 @@ fn words(line: &str) -> String {
         }
         // Logs name a task as `web.1.SHORTID@node`.
         match word.rsplit_once('.') {
-            Some((name, id)) if char == '@' && id.len() == SHORT_ID => masked.extend([name, ".ID"]),
+            Some((name, id)) if char == '@' && id.len() == SHORT_ID_LEN => masked.extend([name, ".ID"]),
             // A container's name of itself, in a JSON text: otherwise it could be a number.
-            None if char == '"' && word.len() == SHORT_ID && is_hexadecimal(&word) => masked.push_str("CONTAINER"),
+            None if char == '"' && word.len() == SHORT_ID_LEN && is_hexadecimal(&word) => masked.push_str("CONTAINER"),
             _ => masked.push_str(&masked_word(&word)),
         }
         word.clear();
@@ -105,13 +105,13 @@ fn masked_word(word: &str) -> String {
     if is_from_pool(word) {
         return "ADDRESS".into();
     }
-    if word.starts_with(MAC_FROM_POOL) {
+    if word.starts_with(POOL_MAC_PREFIX) {
         return "MAC".into();
     }
     // An id may be part of a name, as in `web.1.ID`.
     let part = |part: &str| match part.len() {
-        ID if is_id(part) => "ID".to_string(),
-        CONTAINER_ID if is_hexadecimal(part) => "CONTAINER".to_string(),
+        ID_LEN if is_id(part) => "ID".to_string(),
+        CONTAINER_ID_LEN if is_hexadecimal(part) => "CONTAINER".to_string(),
         _ => part.to_string(),
     };
     let mut masked = String::new();
@@ -136,13 +136,13 @@ fn is_time(word: &str) -> bool {
 }
 
 /// Columns are as wide as what is in them: one gap is as good as another.
-fn one_gap(line: &str) -> String {
+fn normalize_gaps(line: &str) -> String {
     let columns: Vec<&str> = line.split("  ").map(str::trim).filter(|column| !column.is_empty()).collect();
     columns.join("  ")
 }
 
 /// `3 seconds ago`, `About a minute ago`, `Less than a second ago`: all are a while ago.
-fn ago(line: &str) -> String {
+fn mask_relative_times(line: &str) -> String {
     let units = ["second", "seconds", "minute", "minutes", "hour", "hours"];
     let starts = |word: &&str| word.parse::<u32>().is_ok() || ["About", "about", "Less", "less"].contains(word);
     let mut masked: Vec<&str> = Vec::new();
@@ -158,7 +158,7 @@ fn ago(line: &str) -> String {
 }
 
 /// `2026-01-02 03:04:05.678 +0000 utc`, as people are shown it.
-fn dates(line: &str) -> String {
+fn mask_date(line: &str) -> String {
     match line.strip_suffix(" +0000 utc").and_then(|rest| rest.rsplitn(3, ' ').nth(2)) {
         Some(before) => format!("{before} TIME"),
         None => line.to_string(),
@@ -166,7 +166,7 @@ fn dates(line: &str) -> String {
 }
 
 /// Replaces a word where it stands alone.
-fn replace(text: &str, word: &str, stand_in: &str) -> String {
+fn replace_word(text: &str, word: &str, placeholder: &str) -> String {
     let part = |char: Option<char>| char.is_some_and(|char| char.is_ascii_alphanumeric());
     let mut replaced = String::new();
     let mut rest = text;
@@ -174,7 +174,7 @@ fn replace(text: &str, word: &str, stand_in: &str) -> String {
         let (before, after) = (&rest[..at], &rest[at + word.len()..]);
         let alone = !part(before.chars().next_back()) && !part(after.chars().next());
         replaced.push_str(before);
-        replaced.push_str(if alone { stand_in } else { word });
+        replaced.push_str(if alone { placeholder } else { word });
         rest = after;
     }
     replaced + rest
@@ -186,7 +186,7 @@ mod tests {
 
     // Promise: cli-compare
     #[test]
-    fn what_differs_between_runs_is_masked() {
+    fn run_specific_values_are_masked() {
         let id = "abcdefghijklmnopqrstuvwx1";
         let container = "0123456789abcdef".repeat(4);
         for (text, expected) in [

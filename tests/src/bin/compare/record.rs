@@ -1,6 +1,6 @@
 //! The record: what both sides answered, for people.
 
-use crate::judge::{Seen, json, leaves};
+use crate::judge::{MaskedOutput, json, leaves};
 use crate::sides::Sides;
 use crate::{Answered, Played};
 use std::fmt::Write;
@@ -49,7 +49,7 @@ pub(crate) fn markdown(sides: &Sides, played: &[Played]) -> String {
                 let _ = writeln!(
                     text,
                     "| {}: {} | {docker} | {lite} | {rule} |",
-                    cell(&short(&command.line)),
+                    cell(&command_prefix(&command.line)),
                     difference.at
                 );
             }
@@ -59,29 +59,29 @@ pub(crate) fn markdown(sides: &Sides, played: &[Played]) -> String {
 }
 
 /// What a command answered, as the record has it.
-pub(crate) fn answer(seen: &Seen) -> String {
+pub(crate) fn answer(output: &MaskedOutput) -> String {
     let mut text = String::new();
-    let lines = seen.stdout.lines().count();
-    match json(&seen.stdout) {
-        Some(value) if lines > JSON_LINES_MAX || seen.stdout.len() > 1000 => {
+    let lines = output.stdout.lines().count();
+    match json(&output.stdout) {
+        Some(value) if lines > JSON_LINES_MAX || output.stdout.len() > 1000 => {
             let _ = writeln!(text, "(JSON with {} values)", leaves(&value).len());
         }
         _ if lines > 0 => {
-            let _ = writeln!(text, "{}", seen.stdout);
+            let _ = writeln!(text, "{}", output.stdout);
         }
         _ => {}
     }
-    if !seen.stderr.is_empty() {
-        let _ = writeln!(text, "{}", seen.stderr);
+    if !output.stderr.is_empty() {
+        let _ = writeln!(text, "{}", output.stderr);
     }
-    if seen.code != 0 {
-        let _ = writeln!(text, "(exit code {})", seen.code);
+    if output.code != 0 {
+        let _ = writeln!(text, "(exit code {})", output.code);
     }
     text
 }
 
 /// The beginning of a command.
-fn short(line: &str) -> String {
+fn command_prefix(line: &str) -> String {
     let words: Vec<&str> = line.split(' ').skip(1).take(2).collect();
     words.join(" ")
 }

@@ -16,7 +16,7 @@
 use swarmlite_tests::Outcome;
 
 /// Begins a word that stands for what a command prints.
-pub(crate) const INNER: &str = "$(";
+pub(crate) const SUBSTITUTION_PREFIX: &str = "$(";
 
 /// Some commands that belong together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,12 +28,12 @@ pub(crate) struct Section {
     /// Whether nothing else may run beside it.
     pub(crate) alone: bool,
     /// What is done.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<ScriptStep>,
 }
 
 /// One line of a section.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct ScriptStep {
     /// The line as it is written.
     pub(crate) line: String,
     /// The words after `docker`.
@@ -49,7 +49,7 @@ pub(crate) struct Step {
 /// Reads the file; an error names the line.
 pub(crate) fn parse(text: &str) -> Outcome<Vec<Section>> {
     let mut sections: Vec<Section> = Vec::new();
-    for (number, line) in lines(text) {
+    for (number, line) in logical_lines(text) {
         let at = |error: String| format!("line {number}: {error}");
         if let Some(head) = line.strip_prefix("section ") {
             let (name, about) =
@@ -64,7 +64,7 @@ pub(crate) fn parse(text: &str) -> Outcome<Vec<Section>> {
         if line == "alone" {
             section.alone = true;
         } else {
-            section.steps.push(step(&line).map_err(at)?);
+            section.steps.push(parse_step(&line).map_err(at)?);
         }
     }
     match sections.iter().find(|section| section.steps.is_empty()) {
@@ -75,25 +75,25 @@ pub(crate) fn parse(text: &str) -> Outcome<Vec<Section>> {
 }
 
 /// The lines that mean something, put together where a backslash ends them, each with its number.
-fn lines(text: &str) -> Vec<(usize, String)> {
+fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines: Vec<(usize, String)> = Vec::new();
-    let mut goes_on = false;
+    let mut continued = false;
     for (index, raw) in text.lines().enumerate() {
         let line = raw.trim();
-        if line.is_empty() || (line.starts_with('#') && !goes_on) {
+        if line.is_empty() || (line.starts_with('#') && !continued) {
             continue;
         }
         let (part, more) = line.strip_suffix('\\').map_or((line, false), |part| (part.trim_end(), true));
         match lines.last_mut() {
-            Some((_, last)) if goes_on => last.extend([" ", part]),
+            Some((_, last)) if continued => last.extend([" ", part]),
             _ => lines.push((index + 1, part.to_string())),
         }
-        goes_on = more;
+        continued = more;
     }
     lines
 }
 
-fn step(line: &str) -> Outcome<Step> {
+fn parse_step(line: &str) -> Outcome<ScriptStep> {
     let (until, command) = match line.strip_prefix("until ") {
         Some(rest) => {
             let (text, command) =
@@ -109,21 +109,21 @@ fn step(line: &str) -> Outcome<Step> {
     let (input, command) = match command.strip_prefix("printf ") {
         Some(rest) => {
             let (text, command) = rest.split_once(" | ").ok_or("after `printf TEXT` comes a pipe")?;
-            (words(text)?.join(" "), command.to_string())
+            (split_words(text)?.join(" "), command.to_string())
         }
         None => (String::new(), command),
     };
-    match words(&command)?.as_slice() {
+    match split_words(&command)?.as_slice() {
         [docker, rest @ ..] if docker == "docker" && !rest.is_empty() => {
             let line = line.strip_prefix("sorted ").unwrap_or(line).into();
-            Ok(Step { line, words: rest.to_vec(), input, sorted, until })
+            Ok(ScriptStep { line, words: rest.to_vec(), input, sorted, until })
         }
         _ => Err(format!("`{line}` is no docker command")),
     }
 }
 
-/// Words as a shell reads them, with quotes of both kinds, and `$(docker …)` as one word that begins with [`INNER`].
-pub(crate) fn words(text: &str) -> Outcome<Vec<String>> {
+/// Words as a shell reads them, with quotes of both kinds, and `$(docker …)` as one word that begins with [`SUBSTITUTION_PREFIX`].
+pub(crate) fn split_words(text: &str) -> Outcome<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -131,7 +131,7 @@ pub(crate) fn words(text: &str) -> Outcome<Vec<String>> {
         match (quote, char) {
             (None, '(') if word.as_deref() == Some("$") => {
                 quote = Some(')');
-                word = Some(INNER.into());
+                word = Some(SUBSTITUTION_PREFIX.into());
             }
             (Some(open), _) if open == char => quote = None,
             (Some(_), _) => word.get_or_insert_default().push(char),
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sections_and_commands() {
+    fn parses_sections_and_commands() {
         let text = "# why\n\nsection one: It shows one.\nalone\ndocker service create --name a \\\n  IMAGE \"two words\" ''\n\
                     until 1/1: docker service ls --format '{{.Replicas}} x'\nprintf 'a b' | docker secret create s -\nsorted docker ps\n";
         let sections = parse(text).expect("it is good");
@@ -170,14 +170,14 @@ mod tests {
         assert_eq!((one.steps[2].input.as_str(), &one.steps[0].until), ("a b", &None));
         assert!(one.steps[3].sorted && one.steps[3].line == "docker ps" && !one.steps[0].sorted);
         assert_eq!(
-            super::words("docker inspect $(docker ps -q) x"),
+            super::split_words("docker inspect $(docker ps -q) x"),
             Ok(["docker", "inspect", "$(docker ps -q", "x"].map(String::from).to_vec())
         );
         assert_eq!(one.steps[0].line, "docker service create --name a IMAGE \"two words\" ''");
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
+    fn errors_include_the_line_number() {
         for (text, expected) in [
             ("docker ps", "line 1: it is in no section"),
             ("section a", "line 1: a section has a name and a sentence"),

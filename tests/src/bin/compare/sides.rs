@@ -1,32 +1,32 @@
 //! The two sides: a real Docker Swarm and Swarmlite, each with one node, on engines of the same build in machines of their
 //! own (as far as they can tell), with the same labels and resources.
 
-use crate::judge::Seen;
+use crate::judge::MaskedOutput;
 use crate::mask::mask;
-use crate::script::{self, INNER, Step};
+use crate::script::{self, SUBSTITUTION_PREFIX, ScriptStep};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use swarmlite_tests::cli::Done;
-use swarmlite_tests::engines::PrivateEngine;
-use swarmlite_tests::network::{Kind, Network};
-use swarmlite_tests::{Api, Cli, Node, Outcome, node, wait};
+use swarmlite_tests::cli::CommandOutput;
+use swarmlite_tests::network::{Network, NetworkKind};
+use swarmlite_tests::private_engine::PrivateEngine;
+use swarmlite_tests::{ApiClient, Cli, Node, Outcome, node, wait};
 use tokio::time::Instant;
 
 /// Where Docker's swarm mode listens.
 const PORT: u16 = 2377;
 /// For `until`: a machine that runs other tests as well starts a container in seconds.
-const UNTIL_LIMIT: Duration = Duration::from_secs(40);
+const UNTIL_TIMEOUT: Duration = Duration::from_secs(40);
 /// For `until` once something in the section did not come to pass: what builds on it will not either.
-const DOUBTFUL_LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(2);
 /// The least and the most rest between looks. Each look is a process, and many sections wait at the same time: where looks get slow
 /// they get rare, or they would take the processors from the engines that they wait for.
-const REST: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+const POLL_DELAY_RANGE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// A rest is so many times as long as the look before it.
-const REST_PER_LOOK: u32 = 4;
+const POLL_DELAY_FACTOR: u32 = 4;
 /// For one side to come up.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The newest API that the engine of Debian's `docker.io` speaks. Both sides are asked in it: the command line leaves out
 /// what an older server does not know.
 const API_VERSION: &str = "1.41";
@@ -70,7 +70,7 @@ impl Sides {
             return Err("this needs root, for engines in namespaces of their own".into());
         }
         let dir = tempfile::Builder::new().prefix("cmp-").tempdir().map_err(|error| error.to_string())?;
-        let network = Network::new(Kind::Namespaces, 2)?;
+        let network = Network::new(NetworkKind::Namespaces, 2)?;
         let engine =
             |host: usize| PrivateEngine::new(host, dir.path().join(format!("e{host}"))).with_args(&ENGINE_ARGS);
         let (mut one, mut other) = (engine(0), engine(1));
@@ -93,10 +93,10 @@ async fn docker_swarm(engine: &PrivateEngine, address: &str) -> Outcome<Side> {
 async fn swarmlite(engine: &PrivateEngine, address: &str, dir: &Path) -> Outcome<(Node, Side)> {
     // On the engine's machine: there the files of secrets are where its containers look for them.
     let mut command = Command::new("nsenter");
-    command.args(["-t", &engine.dockerd()?.to_string(), "-m", "-u", "-i", "-n", "-p", "--"]).arg(node::binary());
+    command.args(["-t", &engine.dockerd_pid()?.to_string(), "-m", "-u", "-i", "-n", "-p", "--"]).arg(node::binary());
     let mut node = Node::new(0, true, address.to_string(), dir.join("lite"))?;
     node.start(command, &["--engine".into(), "docker".into(), "--docker-host".into(), engine.address()])?;
-    node.answers().await?;
+    node.wait_responsive().await?;
     node.init().await?;
     let side = Side::new(&node.api(), node.host(), address).await?;
     Ok((node, side))
@@ -105,8 +105,8 @@ async fn swarmlite(engine: &PrivateEngine, address: &str, dir: &Path) -> Outcome
 // === impl Side ===
 
 impl Side {
-    async fn new(api: &Api, host: String, address: &str) -> Outcome<Self> {
-        let node = wait::until("its node is ready", START_LIMIT, || async {
+    async fn new(api: &ApiClient, host: String, address: &str) -> Outcome<Self> {
+        let node = wait::until("its node is ready", START_TIMEOUT, || async {
             let nodes = api.get("/nodes").await?;
             let ready = nodes.as_array().into_iter().flatten().find(|node| node["Status"]["State"] == "ready");
             ready.cloned().ok_or_else(|| nodes.to_string())
@@ -115,9 +115,9 @@ impl Side {
         let hostname = node["Description"]["Hostname"].as_str().unwrap_or_default().to_string();
         let tls = &node["Description"]["TLSInfo"];
         let mut known = vec![(hostname.clone(), HOST.into()), (address.to_string(), "ADDRESS".into())];
-        for (key, stand_in) in [("TrustRoot", "ROOT"), ("CertIssuerPublicKey", "KEY")] {
+        for (key, placeholder) in [("TrustRoot", "ROOT"), ("CertIssuerPublicKey", "KEY")] {
             let text = tls[key].as_str().unwrap_or_default().trim();
-            known.extend([text.to_string(), text.replace('\n', "\\n")].map(|text| (text, stand_in.to_string())));
+            known.extend([text.to_string(), text.replace('\n', "\\n")].map(|text| (text, placeholder.to_string())));
         }
         let version = version(&api.get("/version").await?);
         let cli = Cli::docker().with_env("DOCKER_API_VERSION", API_VERSION);
@@ -125,27 +125,27 @@ impl Side {
     }
 
     /// Runs the commands of a section; nothing comes back from one that waits for something.
-    pub(crate) async fn play(&self, steps: &[Step]) -> Vec<Outcome<Option<Seen>>> {
-        let mut limit = UNTIL_LIMIT;
-        let mut seen = Vec::new();
+    pub(crate) async fn play(&self, steps: &[ScriptStep]) -> Vec<Outcome<Option<MaskedOutput>>> {
+        let mut limit = UNTIL_TIMEOUT;
+        let mut output = Vec::new();
         for step in steps {
             let outcome = self.run(step, limit).await;
             if outcome.is_err() {
-                limit = DOUBTFUL_LIMIT;
+                limit = TIMEOUT_AFTER_FAILURE;
             }
-            seen.push(outcome);
+            output.push(outcome);
         }
-        seen
+        output
     }
 
-    async fn run(&self, step: &Step, limit: Duration) -> Outcome<Option<Seen>> {
-        let Some(expected) = &step.until else { return self.once(step).await.map(Some) };
+    async fn run(&self, step: &ScriptStep, limit: Duration) -> Outcome<Option<MaskedOutput>> {
+        let Some(expected) = &step.until else { return self.run_once(step).await.map(Some) };
         let expected = expected.replace('|', "\n");
         let deadline = Instant::now() + limit;
         loop {
-            let began = Instant::now();
-            let seen = self.once(step).await?;
-            let printed = if seen.code == 0 { seen.stdout } else { seen.stderr };
+            let started = Instant::now();
+            let output = self.run_once(step).await?;
+            let printed = if output.code == 0 { output.stdout } else { output.stderr };
             if expected.split(" or ").any(|expected| crate::judge::matches(expected, &printed)) {
                 return Ok(None);
             }
@@ -153,22 +153,23 @@ impl Side {
                 let line = &step.line;
                 return Err(format!("{line}: not within {} s: it prints `{printed}`", limit.as_secs()));
             }
-            tokio::time::sleep((began.elapsed() * REST_PER_LOOK).clamp(REST.0, REST.1)).await;
+            tokio::time::sleep((started.elapsed() * POLL_DELAY_FACTOR).clamp(POLL_DELAY_RANGE.0, POLL_DELAY_RANGE.1))
+                .await;
         }
     }
 
-    async fn raw(&self, words: &[String], input: &str) -> Outcome<Done> {
+    async fn raw(&self, words: &[String], input: &str) -> Outcome<CommandOutput> {
         let word = |word: &String| if word == HOST { self.hostname.clone() } else { word.clone() };
         let words: Vec<String> = words.iter().map(word).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         self.cli.run_at(&self.host, &words, input).await
     }
 
-    async fn once(&self, step: &Step) -> Outcome<Seen> {
+    async fn run_once(&self, step: &ScriptStep) -> Outcome<MaskedOutput> {
         let mut words = Vec::new();
         for word in &step.words {
-            words.push(match word.strip_prefix(INNER) {
-                Some(inner) => self.raw(&script::words(inner)?[1..], "").await?.stdout.trim().to_string(),
+            words.push(match word.strip_prefix(SUBSTITUTION_PREFIX) {
+                Some(inner) => self.raw(&script::split_words(inner)?[1..], "").await?.stdout.trim().to_string(),
                 None => word.clone(),
             });
         }
@@ -181,13 +182,13 @@ impl Side {
             lines[head..].sort_unstable();
             stdout = lines.join("\n");
         }
-        Ok(Seen { code: done.code, stdout, stderr: masked(&done.stderr) })
+        Ok(MaskedOutput { code: done.code, stdout, stderr: masked(&done.stderr) })
     }
 }
 
 /// What a server calls itself.
-fn version(answer: &Value) -> String {
-    let engine = answer["Components"].as_array().into_iter().flatten().next();
-    let of = |key: &str| engine.and_then(|engine| engine[key].as_str()).unwrap_or_default().to_string();
-    format!("{} {}", of("Name"), of("Version"))
+fn version(response: &Value) -> String {
+    let engine = response["Components"].as_array().into_iter().flatten().next();
+    let field = |key: &str| engine.and_then(|engine| engine[key].as_str()).unwrap_or_default().to_string();
+    format!("{} {}", field("Name"), field("Version"))
 }

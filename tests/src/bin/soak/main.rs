@@ -6,26 +6,26 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::disallowed_methods)] // the real machine
 
-mod day;
-mod held;
+mod usage;
+mod workload;
 
-use held::Held;
 use std::process::ExitCode;
 use std::time::Duration;
-use swarmlite_tests::{Cluster, Options, Outcome, wait};
+use swarmlite_tests::{Cluster, ClusterOptions, Outcome, wait};
 use tokio::time::Instant;
+use usage::ResourceUsage;
 
 const USAGE: &str = "cargo xtask soak [--minutes N]   how long, 120 unless told otherwise";
-const MINUTES: u64 = 120;
+const DEFAULT_MINUTES: u64 = 120;
 /// Until then histories of tasks are full, and each machine has been disturbed that ever is.
 const WARM_UP_ROUNDS: usize = 4;
 /// For what a round leaves behind to be cleared away.
-const REST_LIMIT: Duration = Duration::from_secs(120);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let outcome = match minutes(&args) {
+    let outcome = match parse_minutes(&args) {
         Ok(minutes) => soak(Duration::from_secs(60 * minutes)).await,
         Err(error) => Err(error),
     };
@@ -38,9 +38,9 @@ async fn main() -> ExitCode {
     }
 }
 
-fn minutes(args: &[String]) -> Outcome<u64> {
+fn parse_minutes(args: &[String]) -> Outcome<u64> {
     match args {
-        [] => Ok(MINUTES),
+        [] => Ok(DEFAULT_MINUTES),
         [flag, minutes] if flag == "--minutes" => {
             minutes.parse().map_err(|_| format!("{minutes} is no number\n{USAGE}"))
         }
@@ -50,46 +50,46 @@ fn minutes(args: &[String]) -> Outcome<u64> {
 
 // Promise: chaos-day
 async fn soak(time: Duration) -> Outcome<()> {
-    let options = Options { managers: 3, workers: 2, machines: true, ..Options::default() };
-    Cluster::start(options).await?.tell(async |cluster| rounds(cluster, time).await).await
+    let options = ClusterOptions { managers: 3, workers: 2, private_engines: true, ..ClusterOptions::default() };
+    Cluster::start(options).await?.run_scenario(async |cluster| run_rounds(cluster, time).await).await
 }
 
-async fn rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
-    let began = Instant::now();
-    day::morning(cluster).await?;
-    let mut troubles = Vec::new();
-    let mut first = Held::by(cluster).await?;
+async fn run_rounds(cluster: &mut Cluster, time: Duration) -> Outcome<()> {
+    let started = Instant::now();
+    workload::set_up(cluster).await?;
+    let mut errors = Vec::new();
+    let mut baseline = ResourceUsage::measure(cluster).await?;
     for number in 1..=WARM_UP_ROUNDS {
-        troubles.extend(round(cluster, number).await?);
-        first = first.or_more(Held::by(cluster).await?);
+        errors.extend(round(cluster, number).await?);
+        baseline = baseline.max_with(ResourceUsage::measure(cluster).await?);
     }
     let mut number = WARM_UP_ROUNDS;
     loop {
         number += 1;
-        troubles.extend(round(cluster, number).await?);
-        let cleared = wait::until("nobody holds more than at the beginning", REST_LIMIT, || async {
-            Held::by(cluster).await?.against(&first)
+        errors.extend(round(cluster, number).await?);
+        let cleared = wait::until("nobody holds more than at the beginning", CLEANUP_TIMEOUT, || async {
+            ResourceUsage::measure(cluster).await?.check_growth(&baseline)
         });
-        let more = cleared.await.err();
-        let now = Held::by(cluster).await?;
-        println!("minute {}, round {number}: {}", began.elapsed().as_secs() / 60, now.memory());
-        if let Some(more) = &more {
-            println!("round {number}: {more}");
+        let growth = cleared.await.err();
+        let now = ResourceUsage::measure(cluster).await?;
+        println!("minute {}, round {number}: {}", started.elapsed().as_secs() / 60, now.memory());
+        if let Some(growth) = &growth {
+            println!("round {number}: {growth}");
         }
-        if began.elapsed() >= time {
-            println!("\n{}", now.beside(&first));
-            troubles.extend(more);
-            return if troubles.is_empty() { Ok(()) } else { Err(troubles.join("\n")) };
+        if started.elapsed() >= time {
+            println!("\n{}", now.comparison_table(&baseline));
+            errors.extend(growth);
+            return if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) };
         }
     }
 }
 
 /// Returns what went wrong in it.
 async fn round(cluster: &mut Cluster, number: usize) -> Outcome<Vec<String>> {
-    let troubles = day::round(cluster, number).await;
-    for trouble in &troubles {
-        println!("round {number}: {trouble}");
+    let errors = workload::run_round(cluster, number).await;
+    for error in &errors {
+        println!("round {number}: {error}");
     }
-    day::rest(cluster).await?;
-    Ok(troubles)
+    workload::wait_converged(cluster).await?;
+    Ok(errors)
 }

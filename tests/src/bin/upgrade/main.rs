@@ -11,19 +11,19 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use swarmlite_tests::checks::{Running, running_tasks};
-use swarmlite_tests::cluster::say;
+use swarmlite_tests::checks::{RunningTasks, wait_running_tasks};
+use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::node::binary;
-use swarmlite_tests::{Cli, Cluster, Node, Options, Outcome, history, http, image, wait};
+use swarmlite_tests::{Cli, Cluster, ClusterOptions, Node, Outcome, history, http, image, wait};
 use traffic::Traffic;
 
 /// Where the web service is published, on the nodes themselves: the first release had no mesh.
 const PORT: u16 = 8080;
 /// Where a service is published afterwards.
-const IN_MESH: u16 = 8090;
+const MESH_PORT: u16 = 8090;
 const SECRET: &str = "what the earlier release was told";
 /// For what follows by itself.
-const LIMIT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// Between two runs of the schedule.
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -45,19 +45,19 @@ async fn main() -> ExitCode {
 
 // Promise: upgrade-first, upgrade-traffic
 async fn upgrade(earlier: PathBuf, has_networks: bool) -> Outcome<()> {
-    let options = Options { machines: true, binary: Some(earlier.clone()), ..Options::default() };
+    let options = ClusterOptions { private_engines: true, binary: Some(earlier.clone()), ..ClusterOptions::default() };
     let (earlier, scratch) = (Cli::at(earlier), tempfile::tempdir().map_err(|error| error.to_string())?);
-    let story = async |cluster: &mut Cluster| {
-        let backup = fill(cluster, &earlier, scratch.path()).await?;
+    let scenario = async |cluster: &mut Cluster| {
+        let backup = populate(cluster, &earlier, scratch.path()).await?;
         let traffic = if has_networks { Some(Traffic::start(cluster, &earlier).await?) } else { None };
-        replace(cluster, &earlier).await?;
+        upgrade_nodes(cluster, &earlier).await?;
         if let Some(traffic) = traffic {
             traffic.finish(cluster).await?;
         }
-        use_what_is_new(cluster).await?;
+        check_new_features(cluster).await?;
         restore(cluster, &backup).await
     };
-    Cluster::start(options).await?.tell(story).await
+    Cluster::start(options).await?.run_scenario(scenario).await
 }
 
 /// A backup, and the file with its key.
@@ -67,7 +67,7 @@ struct Backup {
 }
 
 /// Gives the swarm what the earlier release knew.
-async fn fill(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<Backup> {
+async fn populate(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<Backup> {
     let node = &cluster.nodes[0];
     for args in [["secret", "create", "vault", "-"], ["config", "create", "site", "-"]] {
         let done = earlier.run_with(node, &args, SECRET).await?;
@@ -84,8 +84,8 @@ async fn fill(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<Backu
     for service in services {
         earlier.ok(node, &[&["service", "create", "--no-resolve-image", "--detach"], service].concat()).await?;
     }
-    running(node, "web", cluster.nodes.len()).await?;
-    running(node, "app", 2).await?;
+    wait_running(node, "web", cluster.nodes.len()).await?;
+    wait_running(node, "app", 2).await?;
     let path = |name: &str| scratch.join(name).to_string_lossy().into_owned();
     let backup = Backup { file: path("swarm.bak"), key: path("key") };
     let printed = earlier.ok(node, &["backup", "create", &backup.file]).await?;
@@ -96,47 +96,47 @@ async fn fill(cluster: &Cluster, earlier: &Cli, scratch: &Path) -> Outcome<Backu
 }
 
 /// Gives each node this release: managers that do not lead, the leader, the workers.
-async fn replace(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
+async fn upgrade_nodes(cluster: &mut Cluster, earlier: &Cli) -> Outcome<()> {
     let leader = cluster.leader().await?;
     let mut order: Vec<usize> = (0..cluster.nodes.len()).collect();
     order.sort_by_key(|node| (!cluster.nodes[*node].manager, *node == leader));
     // A leader of the first release replaces global services' tasks on a node whose daemon restarts.
     let after_the_leader = &order[order.iter().position(|node| *node == leader).unwrap_or_default()..];
     let undisturbed: BTreeSet<String> = after_the_leader.iter().map(|node| cluster.nodes[*node].id.clone()).collect();
-    let undisturbed = |mut tasks: Running| {
+    let undisturbed = |mut tasks: RunningTasks| {
         tasks.retain(|_, (node, _)| undisturbed.contains(node));
         tasks
     };
-    let before = undisturbed(running(&cluster.nodes[0], "web", cluster.nodes.len()).await?);
-    let writers = history::write(cluster.apis(), 2);
-    let addresses = after_the_leader.iter().map(|node| cluster.nodes[*node].at(PORT)).collect();
-    let visitor = cluster.visitor(addresses)?;
+    let before = undisturbed(wait_running(&cluster.nodes[0], "web", cluster.nodes.len()).await?);
+    let writers = history::start_writers(cluster.apis(), 2);
+    let addresses = after_the_leader.iter().map(|node| cluster.nodes[*node].socket_addr(PORT)).collect();
+    let client = cluster.start_client(addresses)?;
     cluster.use_binary(binary());
     for node in order.iter().copied() {
         cluster.nodes[node].terminate().await?;
         cluster.restart(node).await?;
-        cluster.all_ready().await?;
-        say(&format!("{} has this release", cluster.nodes[node].name()));
+        cluster.wait_all_ready().await?;
+        log_step(&format!("{} has this release", cluster.nodes[node].name()));
         let manager = if cluster.nodes[node].manager { node } else { leader };
-        script(earlier, &cluster.nodes[manager]).await?;
+        run_old_cli(earlier, &cluster.nodes[manager]).await?;
     }
-    let visits = visitor.back().await?;
-    say(&format!("{} requests from outside, {} failed", visits.answered() + visits.failed, visits.failed));
-    visits.all_answered("while all nodes were upgraded")?;
+    let stats = client.stop().await?;
+    log_step(&format!("{} requests from outside, {} failed", stats.succeeded() + stats.failed, stats.failed));
+    stats.check_no_failures("while all nodes were upgraded")?;
     let history = writers.stop().await?;
     for manager in cluster.managers() {
         history.check(&manager.api()).await?;
     }
-    let after = undisturbed(running(&cluster.nodes[0], "web", cluster.nodes.len()).await?);
+    let after = undisturbed(wait_running(&cluster.nodes[0], "web", cluster.nodes.len()).await?);
     if before != after {
         return Err(format!("tasks were restarted:\nbefore {before:#?}\nafter {after:#?}"));
     }
-    say(&format!("{} writes are all there, and the same tasks run", history.acknowledged()));
+    log_step(&format!("{} writes are all there, and the same tasks run", history.acknowledged()));
     Ok(())
 }
 
 /// What a script of the earlier release does, with its own program.
-async fn script(earlier: &Cli, node: &Node) -> Outcome<()> {
+async fn run_old_cli(earlier: &Cli, node: &Node) -> Outcome<()> {
     let steps: [&[&str]; 7] = [
         &["service", "scale", "app=3"],
         &["service", "update", "--no-resolve-image", "--env-add", "A=b", "app"],
@@ -152,43 +152,43 @@ async fn script(earlier: &Cli, node: &Node) -> Outcome<()> {
     Ok(())
 }
 
-async fn use_what_is_new(cluster: &Cluster) -> Outcome<()> {
+async fn check_new_features(cluster: &Cluster) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[1]);
-    has_secret(node).await?;
+    check_secret_and_config(node).await?;
     let runs = || async {
         let tasks = node
             .api()
-            .get(&format!("/tasks?filters={}", http::encoded(&json!({ "service": ["tick"] }).to_string())))
+            .get(&format!("/tasks?filters={}", http::percent_encode(&json!({ "service": ["tick"] }).to_string())))
             .await?;
         let done = tasks.as_array().into_iter().flatten().filter(|task| task["Status"]["State"] == "complete");
         done.filter_map(|task| task["CreatedAt"].as_str().map(String::from)).max().ok_or("none is done".to_string())
     };
-    let last = wait::until("the schedule has begun a run", MINUTE + LIMIT, runs).await?;
-    wait::until("it begins the next", MINUTE + LIMIT, || async {
+    let last = wait::until("the schedule has begun a run", MINUTE + TIMEOUT, runs).await?;
+    wait::until("it begins the next", MINUTE + TIMEOUT, || async {
         let newest = runs().await?;
         if newest > last { Ok(()) } else { Err(format!("the last began at {newest}")) }
     })
     .await?;
-    say("the schedule goes on; networks and the mesh, which the first release did not have");
+    log_step("the schedule goes on; networks and the mesh, which the first release did not have");
     cli.ok(node, &["network", "create", "--driver", "overlay", "inner"]).await?;
-    let port = format!("{IN_MESH}:80");
+    let port = format!("{MESH_PORT}:80");
     let create = ["service", "create", "--no-resolve-image", "--name", "new", "--network", "inner", "--publish", &port];
     cli.ok(node, &[&create[..], &[image::WEB_1]].concat()).await?;
     for node in &cluster.nodes {
-        let address = node.at(IN_MESH);
-        wait::until("every node answers", LIMIT, || cluster.fetch(address, "/")).await?;
+        let address = node.socket_addr(MESH_PORT);
+        wait::until("every node answers", TIMEOUT, || cluster.fetch(address, "/")).await?;
     }
     Ok(())
 }
 
 /// New tasks have what the earlier release kept.
-async fn has_secret(node: &Node) -> Outcome<()> {
+async fn check_secret_and_config(node: &Node) -> Outcome<()> {
     let cli = Cli::swarmlite();
     cli.ok(node, &["service", "update", "--no-resolve-image", "--force", "app"]).await?;
     for file in ["/run/secrets/vault", "/site"] {
-        let seen = cli.ok(node, &["service", "exec", "app", "/web", "look", file]).await?;
-        if !seen.contains(SECRET) {
-            return Err(format!("{file} is {seen:?}"));
+        let content = cli.ok(node, &["service", "exec", "app", "/web", "look", file]).await?;
+        if !content.contains(SECRET) {
+            return Err(format!("{file} is {content:?}"));
         }
     }
     Ok(())
@@ -200,23 +200,23 @@ async fn restore(cluster: &mut Cluster, backup: &Backup) -> Outcome<()> {
         cluster.nodes[manager].kill()?;
         std::fs::remove_dir_all(cluster.nodes[manager].data_dir()).map_err(|error| error.to_string())?;
     }
-    clear(&cluster.machines[0].address()).await?;
+    remove_containers(&cluster.private_engines[0].address()).await?;
     let node = &cluster.nodes[0];
-    let (remote, data) = (node.remote(), node.data_dir().to_string_lossy().into_owned());
+    let (remote, data) = (node.control_addr(), node.data_dir().to_string_lossy().into_owned());
     let at = ["--listen-addr", &remote, "--advertise-addr", &remote, "--data-dir", &data];
     Cli::swarmlite().ok(node, &[&["restore", "--key-file", &backup.key][..], &at, &[&backup.file]].concat()).await?;
     cluster.restart(0).await?;
-    cluster.nodes[0].member().await?;
-    say("the earlier release's backup is restored");
+    cluster.nodes[0].wait_active().await?;
+    log_step("the earlier release's backup is restored");
     let node = &cluster.nodes[0];
     let workers = cluster.nodes.len() - cluster.managers().len();
-    running(node, "web", workers + 1).await?;
-    running(node, "app", 2).await?;
-    has_secret(node).await
+    wait_running(node, "web", workers + 1).await?;
+    wait_running(node, "app", 2).await?;
+    check_secret_and_config(node).await
 }
 
 /// Removes the containers of a node whose data directory is lost, as the manual says.
-async fn clear(engine: &str) -> Outcome<()> {
+async fn remove_containers(engine: &str) -> Outcome<()> {
     let docker = Cli::docker();
     let list = ["ps", "--all", "--quiet", "--filter", "label=com.swarmlite.node"];
     let left = docker.run_at(engine, &list, "").await?;
@@ -226,6 +226,6 @@ async fn clear(engine: &str) -> Outcome<()> {
 }
 
 /// Waits until so many tasks of a service run.
-async fn running(node: &Node, service: &str, count: usize) -> Outcome<Running> {
-    running_tasks(&node.api(), service, count, LIMIT, |_| true).await
+async fn wait_running(node: &Node, service: &str, count: usize) -> Outcome<RunningTasks> {
+    wait_running_tasks(&node.api(), service, count, TIMEOUT, |_| true).await
 }

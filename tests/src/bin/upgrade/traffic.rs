@@ -1,10 +1,10 @@
 //! The workload of a release with networks: a published port, a route, an encrypted network and a volume, all in use during the upgrade.
 
-use crate::{LIMIT, running};
+use crate::{TIMEOUT, wait_running};
 use std::net::SocketAddr;
-use swarmlite_tests::checks::Running;
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::visitor::{self, Visitor};
+use swarmlite_tests::checks::RunningTasks;
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::external_client::{self, ExternalClient};
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
 const MESH_PORT: u16 = 8070;
@@ -13,9 +13,9 @@ const SHOP_REPLICAS: usize = 3;
 
 /// Clients that send requests until [`Traffic::finish`], and the tasks that must survive.
 pub(crate) struct Traffic {
-    mesh: Visitor,
-    route: Visitor,
-    tasks: [Running; 3],
+    mesh: ExternalClient,
+    route: ExternalClient,
+    tasks: [RunningTasks; 3],
 }
 
 impl Traffic {
@@ -32,28 +32,32 @@ impl Traffic {
         let exposed = format!("--publish {MESH_PORT}:80 --route {HOST}");
         create(&format!("--name shop --replicas {SHOP_REPLICAS} --network backend {exposed} {web}")).await?;
         create(&format!("--name db --mount type=volume,source=rows,target=/rows {web} sleep")).await?;
-        running(node, "shop", SHOP_REPLICAS).await?;
+        wait_running(node, "shop", SHOP_REPLICAS).await?;
 
-        let outside = cluster.network().path(cluster.nodes.len());
-        let mesh: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.at(MESH_PORT)).collect();
-        let proxies: Vec<SocketAddr> = cluster.managers().iter().map(|node| node.at(80)).collect();
+        let outside = cluster.network().namespace_path(cluster.nodes.len());
+        let mesh: Vec<SocketAddr> = cluster.nodes.iter().map(|node| node.socket_addr(MESH_PORT)).collect();
+        let proxies: Vec<SocketAddr> = cluster.managers().iter().map(|node| node.socket_addr(80)).collect();
         for address in mesh.iter().chain(&proxies) {
-            let page = || visitor::fetch_for(outside.clone(), *address, Some(HOST), "/");
-            wait::until("the published port and the route respond", LIMIT, page).await?;
+            let page = || external_client::fetch_with_host(outside.clone(), *address, Some(HOST), "/");
+            wait::until("the published port and the route respond", TIMEOUT, page).await?;
         }
         // Each of these tasks exits at its first failed lookup or request, and is not restarted.
         let once = format!("--replicas {} --replicas-max-per-node 1 --restart-condition none", cluster.nodes.len());
         create(&format!("--name client {once} --network backend {web} poll shop")).await?;
         let tasks = tasks(cluster).await?;
-        Ok(Self { mesh: cluster.visitor(mesh)?, route: Visitor::send_for(outside, proxies, Some(HOST.into()))?, tasks })
+        Ok(Self {
+            mesh: cluster.start_client(mesh)?,
+            route: ExternalClient::start_with_host(outside, proxies, Some(HOST.into()))?,
+            tasks,
+        })
     }
 
     /// Checks that no request failed and no task restarted, and that the volume now pins its task.
     pub(crate) async fn finish(self, cluster: &Cluster) -> Outcome<()> {
-        for (name, visitor) in [("published port", self.mesh), ("route", self.route)] {
-            let visits = visitor.back().await?;
-            say(&format!("{name}: {} requests, {} failed", visits.answered() + visits.failed, visits.failed));
-            visits.all_answered(name)?;
+        for (name, client) in [("published port", self.mesh), ("route", self.route)] {
+            let stats = client.stop().await?;
+            log_step(&format!("{name}: {} requests, {} failed", stats.succeeded() + stats.failed, stats.failed));
+            stats.check_no_failures(name)?;
         }
         let after = match tasks(cluster).await {
             Ok(after) => after,
@@ -71,17 +75,17 @@ impl Traffic {
     }
 }
 
-async fn tasks(cluster: &Cluster) -> Outcome<[Running; 3]> {
+async fn tasks(cluster: &Cluster) -> Outcome<[RunningTasks; 3]> {
     let node = &cluster.nodes[0];
     Ok([
-        running(node, "shop", SHOP_REPLICAS).await?,
-        running(node, "client", cluster.nodes.len()).await?,
-        running(node, "db", 1).await?,
+        wait_running(node, "shop", SHOP_REPLICAS).await?,
+        wait_running(node, "client", cluster.nodes.len()).await?,
+        wait_running(node, "db", 1).await?,
     ])
 }
 
 /// The leader has learned the volume's node from the running task. With the `wait` policy, a drain does not move the task.
-async fn check_volume(cluster: &Cluster, db: Running) -> Outcome<()> {
+async fn check_volume(cluster: &Cluster, db: RunningTasks) -> Outcome<()> {
     let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
     let (home, _) = db.into_values().next().ok_or("db has no task")?;
     let info = cli.run(node, &["info"]).await?;
@@ -93,7 +97,7 @@ async fn check_volume(cluster: &Cluster, db: Running) -> Outcome<()> {
     let list = ["service", "ps", "--no-trunc", "db"];
     cli.until(node, &list, "db waits for its volume", |tasks| tasks.contains("volume rows is on node")).await?;
     cli.ok(node, &["node", "update", "--availability", "active", &home]).await?;
-    match running(node, "db", 1).await?.into_values().next() {
+    match wait_running(node, "db", 1).await?.into_values().next() {
         Some((now, _)) if now == home => Ok(()),
         other => Err(format!("db should run on node {home} again, but runs on {other:?}")),
     }

@@ -1,11 +1,11 @@
 //! A stack whose images are in a registry that wants a password, as a company's does.
 
-use super::super::contains;
-use super::stacks::{deploy, same, tasks};
-use super::{SOON, command, runs, two_machines};
+use super::super::check_contains;
+use super::stacks::{check_equal, deploy, tasks};
+use super::{TIMEOUT, command_in, two_hosts, wait_stack_running};
 use std::path::Path;
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::programs::{Running, from_debian};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::programs::{BackgroundProcess, from_debian};
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
 /// Each machine reaches it at its own loopback address, which engines trust without TLS.
@@ -19,51 +19,51 @@ const STACK: &str = "{version: '3.8', services: {web: {image: '127.0.0.1:5000/we
 
 // Promise: client-registry
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stack_follows_its_registry_when_told_to() -> Outcome<()> {
+async fn stack_deploy_resolves_private_registry_images() -> Outcome<()> {
     let program = from_debian("docker-registry")?.join("docker-registry");
-    let cluster = Cluster::start(two_machines()).await?;
-    cluster.tell(async |cluster| story(cluster, &program).await).await
+    let cluster = Cluster::start(two_hosts()).await?;
+    cluster.run_scenario(async |cluster| scenario(cluster, &program).await).await
 }
 
-async fn story(cluster: &Cluster, program: &Path) -> Outcome<()> {
+async fn scenario(cluster: &Cluster, program: &Path) -> Outcome<()> {
     let (dir, manager) = (tempfile::tempdir().map_err(|error| error.to_string())?, &cluster.nodes[0]);
     for (name, text) in [("registry.yml", CONFIG), ("users", USERS), ("app", STACK)] {
         std::fs::write(dir.path().join(name), text).map_err(|error| error.to_string())?;
     }
     let registry = |host: usize| {
-        let mut registry = command(&cluster.network().path(host), program);
-        Running::start(&format!("registry{host}"), dir.path(), registry.args(["serve", "registry.yml"]))
+        let mut registry = command_in(&cluster.network().namespace_path(host), program);
+        BackgroundProcess::start(&format!("registry{host}"), dir.path(), registry.args(["serve", "registry.yml"]))
     };
     let _registries = (registry(0)?, registry(1)?);
     let docker = Cli::docker().with_env("DOCKER_CONFIG", &dir.path().join("docker").to_string_lossy());
-    wait::until("the registry takes the password", SOON, || async {
+    wait::until("the registry takes the password", TIMEOUT, || async {
         docker.ok(manager, &["login", "--username", "u", "--password", "pw", "127.0.0.1:5000"]).await
     })
     .await?;
     let push = async |image: &str| -> Outcome<()> {
-        for words in [&["tag", image, IMAGE][..], &["push", "--quiet", IMAGE], &["rmi", IMAGE]] {
-            docker.ok(manager, words).await?;
+        for args in [&["tag", image, IMAGE][..], &["push", "--quiet", IMAGE], &["rmi", IMAGE]] {
+            docker.ok(manager, args).await?;
         }
         Ok(())
     };
     push(image::WEB_1).await?;
 
-    say("both nodes get the image, with the password");
-    let again = async |resolve: &str| {
+    log_step("both nodes get the image, with the password");
+    let redeploy = async |resolve: &str| {
         deploy(&docker, manager, dir.path(), "app", &["--detach=false", "--resolve-image", resolve]).await?;
-        runs(cluster, "app").await?;
+        wait_stack_running(cluster, "app").await?;
         tasks(&docker, manager, "app").await
     };
-    let before = again("always").await?;
+    let before = redeploy("always").await?;
     let image = ["service", "inspect", "--format", "{{.Spec.TaskTemplate.ContainerSpec.Image}}", "app_web"];
     let pinned = docker.ok(manager, &image).await?;
-    contains(&pinned, "web:1@sha256:")?;
+    check_contains(&pinned, "web:1@sha256:")?;
 
-    say("the image changes under its name: tasks do when somebody asks for that");
-    same(&before, &again("always").await?)?;
+    log_step("the image changes under its name: tasks do when somebody asks for that");
+    check_equal(&before, &redeploy("always").await?)?;
     push(image::WEB_2).await?;
-    same(&before, &again("changed").await?)?;
-    if again("always").await? == before || docker.ok(manager, &image).await? == pinned {
+    check_equal(&before, &redeploy("changed").await?)?;
+    if redeploy("always").await? == before || docker.ok(manager, &image).await? == pinned {
         return Err("the new image should run".into());
     }
     Ok(())

@@ -1,15 +1,15 @@
 //! `docker stack`: the stack files of a blog ("Docker Swarm, Traefik, Let's Encrypt en Portainer", 2019) as they stand there, and one with
 //! what they leave out.
 
-use super::super::contains;
-use super::{name_image, runs, two_machines};
+use super::super::check_contains;
+use super::{tag_test_image, two_hosts, wait_stack_running};
 use std::path::Path;
-use swarmlite_tests::cluster::say;
+use swarmlite_tests::cluster::log_step;
 use swarmlite_tests::{Cli, Cluster, Engine, Node, Outcome, engine::TASK_LABEL, wait};
 
 /// The stacks of the blog. Its `web` begins with two spaces too many, and `traefik` says `replicas` of a global service: `docker` refuses both
 /// by itself.
-const BLOG: [(&str, &str); 3] = [
+const BLOG_STACKS: [(&str, &str); 3] = [
     ("proxy", include_str!("traefik.yml")),
     ("portainer", include_str!("portainer.yml")),
     ("web", include_str!("web.yml")),
@@ -21,80 +21,80 @@ const DEPLOY: [&str; 4] = ["stack", "deploy", "--with-registry-auth", "--prune"]
 
 // Promise: client-stack
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_blogs_stacks_and_one_of_everything() -> Outcome<()> {
-    let cluster = Cluster::start(two_machines()).await?;
-    cluster.tell(async |cluster| story(cluster).await).await
+async fn docker_stack_deploys_updates_and_removes_stacks() -> Outcome<()> {
+    let cluster = Cluster::start(two_hosts()).await?;
+    cluster.run_scenario(async |cluster| scenario(cluster).await).await
 }
 
-async fn story(cluster: &Cluster) -> Outcome<()> {
+async fn scenario(cluster: &Cluster) -> Outcome<()> {
     let docker = Cli::docker().with_env("DOMAIN", "swarm.test").with_env("EMAIL", "ops@swarm.test");
     let manager = &cluster.nodes[0];
-    for machine in &cluster.machines {
+    for host_engine in &cluster.private_engines {
         for image in IMAGES {
-            name_image(&machine.api(), image).await?;
+            tag_test_image(&host_engine.api(), image).await?;
         }
     }
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let put = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).map_err(|error| error.to_string());
     put("htpasswd", "admin:x")?;
-    for (stack, file) in BLOG {
-        say(&format!("docker stack deploy {stack}"));
+    for (stack, file) in BLOG_STACKS {
+        log_step(&format!("docker stack deploy {stack}"));
         put(stack, &file.replace("      replicas: 1\n", "").replace("  version:", "version:"))?;
         deploy(&docker, manager, dir.path(), stack, &[]).await?;
-        runs(cluster, stack).await?;
+        wait_stack_running(cluster, stack).await?;
     }
-    contains(&docker.ok(manager, &["stack", "ls", "--format", "{{.Name}} {{.Services}}"]).await?, "portainer 2")?;
+    check_contains(&docker.ok(manager, &["stack", "ls", "--format", "{{.Name}} {{.Services}}"]).await?, "portainer 2")?;
 
-    say("one of everything; the same file again restarts nothing");
+    log_step("one of everything; the same file again restarts nothing");
     docker.run_with(manager, &["secret", "create", "shared", "-"], "theirs").await?;
     put("app", APP)?;
     put("key", "old")?;
     put("site.conf", "old")?;
     let waiting = ["--detach=false", "--resolve-image", "never"];
     deploy(&docker, manager, dir.path(), "app", &waiting).await?;
-    runs(cluster, "app").await?;
+    wait_stack_running(cluster, "app").await?;
     let before = tasks(&docker, manager, "app").await?;
     for flags in [&waiting[..], &["--detach=false"]] {
         deploy(&docker, manager, dir.path(), "app", flags).await?;
-        same(&before, &tasks(&docker, manager, "app").await?)?;
+        check_equal(&before, &tasks(&docker, manager, "app").await?)?;
     }
 
-    say("a config and a secret with other data: in place, where Docker wants another name");
+    log_step("a config and a secret with other data: in place, where Docker wants another name");
     put("key", "new")?;
     put("site.conf", "new")?;
     deploy(&docker, manager, dir.path(), "app", &waiting).await?;
     let config = ["config", "inspect", "--format", "{{printf \"%s\" .Spec.Data}}", "app_site"];
-    contains(&docker.ok(manager, &config).await?, "new")?;
-    wait::until("all containers have the new data", super::SOON, || in_containers(cluster)).await?;
+    check_contains(&docker.ok(manager, &config).await?, "new")?;
+    wait::until("all containers have the new data", super::TIMEOUT, || check_new_files(cluster)).await?;
     let is_backend = |line: &&str| line.contains("backend");
     let after = tasks(&docker, manager, "app").await?;
     let backend = |tasks: &str| tasks.lines().filter(is_backend).collect::<Vec<_>>().join("\n");
-    same(&backend(&before), &backend(&after))?;
+    check_equal(&backend(&before), &backend(&after))?;
 
-    say("what the file names no more goes");
+    log_step("what the file names no more goes");
     let (head, rest) = APP.split_once("  backend:").ok_or("there is a backend")?;
     let (_, tail) = rest.split_once("\nnetworks:").ok_or("networks follow")?;
     put("app", &format!("{head}\nnetworks:{tail}"))?;
-    let said = deploy(&docker, manager, dir.path(), "app", &waiting).await?;
-    contains(&said, "Removing service app_backend")?;
+    let output = deploy(&docker, manager, dir.path(), "app", &waiting).await?;
+    check_contains(&output, "Removing service app_backend")?;
 
-    say("docker stack rm");
+    log_step("docker stack rm");
     docker.ok(manager, &["stack", "rm", "web", "portainer", "app", "proxy"]).await?;
     for list in [["service", "ls", "-q"], ["config", "ls", "-q"], ["stack", "ls", "--format={{.Name}}"]] {
-        same("", docker.ok(manager, &list).await?.trim())?;
+        check_equal("", docker.ok(manager, &list).await?.trim())?;
     }
     let networks = ["network", "ls", "--filter", "scope=swarm", "--format", "{{.Name}}"];
-    same("ingress", docker.ok(manager, &networks).await?.trim())?;
+    check_equal("ingress", docker.ok(manager, &networks).await?.trim())?;
     // While the old containers stop, whose network had the same subnet.
     docker.ok(manager, &["network", "create", "--driver", "overlay", "--attachable", "next"]).await?;
-    super::beside(cluster, "next").await.map(drop)
+    super::attach_sandbox(cluster, "next").await.map(drop)
 }
 
 /// Deploys the file that is called like the stack.
 pub(super) async fn deploy(docker: &Cli, manager: &Node, dir: &Path, stack: &str, flags: &[&str]) -> Outcome<String> {
     let file = dir.join(stack).display().to_string();
-    let words = [&DEPLOY[..], flags, &["--compose-file", &file, stack]].concat();
-    docker.ok(manager, &words).await
+    let args = [&DEPLOY[..], flags, &["--compose-file", &file, stack]].concat();
+    docker.ok(manager, &args).await
 }
 
 /// The tasks that are to run.
@@ -106,20 +106,20 @@ pub(super) async fn tasks(docker: &Cli, manager: &Node, stack: &str) -> Outcome<
     Ok(lines.join("\n"))
 }
 
-pub(super) fn same(expected: &str, found: &str) -> Outcome<()> {
+pub(super) fn check_equal(expected: &str, found: &str) -> Outcome<()> {
     if expected == found { Ok(()) } else { Err(format!("it should be\n{expected}\nand is\n{found}")) }
 }
 
 /// The new data is in every container of the service.
-async fn in_containers(cluster: &Cluster) -> Outcome<()> {
+async fn check_new_files(cluster: &Cluster) -> Outcome<()> {
     let docker = Cli::docker();
-    for machine in &cluster.machines {
-        let containers = Engine::at(&machine.address()).await?.containers(TASK_LABEL).await?;
+    for host_engine in &cluster.private_engines {
+        let containers = Engine::at(&host_engine.address()).await?.containers(TASK_LABEL).await?;
         for container in containers.iter().filter(|c| c.name.starts_with("app_web") && c.state == "running") {
-            let look = ["exec", &container.id, "/web", "look", "/run/secrets/the-key", "/etc/site.conf"];
-            let seen = docker.run_at(&machine.address(), &look, "").await?;
-            if seen.stdout.matches(" new\n").count() != 2 {
-                return Err(seen.report("it should have new files"));
+            let command = ["exec", &container.id, "/web", "look", "/run/secrets/the-key", "/etc/site.conf"];
+            let result = docker.run_at(&host_engine.address(), &command, "").await?;
+            if result.stdout.matches(" new\n").count() != 2 {
+                return Err(result.report("it should have new files"));
             }
         }
     }

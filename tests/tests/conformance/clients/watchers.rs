@@ -1,18 +1,18 @@
 //! Who watches a swarm: Prometheus, which finds what to measure by the API, and agents that find each other by name, as Portainer's do.
 
-use super::{SOON, beside, command, curl, two_machines};
+use super::{TIMEOUT, attach_sandbox, command_in, curl, two_hosts};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::programs::{Running, from_debian};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::programs::{BackgroundProcess, from_debian};
 use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
 
 /// Prometheus' own words for what it was told of a target.
-const META: &str = "__meta_dockerswarm_";
+const META_PREFIX: &str = "__meta_dockerswarm_";
 /// Portainer's agents have a library in common with this program.
-const SERF: &str = "localhost/swarmlite-serf:1";
-const AGENT: [&str; 6] = [
+const SERF_IMAGE: &str = "localhost/swarmlite-serf:1";
+const AGENT_ARGS: [&str; 6] = [
     "agent",
     "-bind=0.0.0.0:7946",
     "-iface=eth0",
@@ -23,24 +23,25 @@ const AGENT: [&str; 6] = [
 
 // Promise: client-watchers
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prometheus_finds_targets_and_agents_each_other() -> Outcome<()> {
+async fn prometheus_and_serf_discover_tasks() -> Outcome<()> {
     let (prometheus, serf) = (from_debian("prometheus")?, from_debian("serf")?);
-    let cluster = Cluster::start(two_machines()).await?;
+    let cluster = Cluster::start(two_hosts()).await?;
     cluster
-        .tell(async |cluster| {
-            targets(cluster, &prometheus.join("prometheus")).await?;
-            agents(cluster, &serf.join("serf")).await
+        .run_scenario(async |cluster| {
+            check_prometheus(cluster, &prometheus.join("prometheus")).await?;
+            check_agent_discovery(cluster, &serf.join("serf")).await
         })
         .await
 }
 
-async fn targets(cluster: &Cluster, program: &Path) -> Outcome<()> {
-    say("Prometheus finds nodes, services and tasks");
+async fn check_prometheus(cluster: &Cluster, program: &Path) -> Outcome<()> {
+    log_step("Prometheus finds nodes, services and tasks");
     let (docker, manager) = (Cli::docker(), &cluster.nodes[0]);
     docker.ok(manager, &["network", "create", "--driver", "overlay", "--attachable", "front"]).await?;
-    let create = ["service", "create", "--no-resolve-image", super::super::BRIEF, "--network=front", "--name=web"];
+    let create =
+        ["service", "create", "--no-resolve-image", super::super::SHORT_MONITOR, "--network=front", "--name=web"];
     docker.ok(manager, &[&create[..], &["--replicas=2", image::WEB_1]].concat()).await?;
-    let (at, dir) = (beside(cluster, "front").await?, tempfile::tempdir().map_err(|error| error.to_string())?);
+    let (at, dir) = (attach_sandbox(cluster, "front").await?, tempfile::tempdir().map_err(|error| error.to_string())?);
     let job = |role: &str| {
         let host = manager.host();
         format!(
@@ -49,47 +50,47 @@ async fn targets(cluster: &Cluster, program: &Path) -> Outcome<()> {
     };
     let config = format!("scrape_configs:\n{}", ["nodes", "services", "tasks"].map(job).concat());
     std::fs::write(dir.path().join("prometheus.yml"), config).map_err(|error| error.to_string())?;
-    let mut prometheus = command(&at, program);
+    let mut prometheus = command_in(&at, program);
     prometheus.args([
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=data",
         "--web.listen-address=127.0.0.1:9090",
     ]);
-    let running = Running::start("prometheus", dir.path(), &mut prometheus)?;
+    let running = BackgroundProcess::start("prometheus", dir.path(), &mut prometheus)?;
     for replicas in [2, 3] {
         docker.ok(manager, &["service", "scale", "--detach", &format!("web={replicas}")]).await?;
-        let found = wait::until("Prometheus has all targets", SOON, || async {
+        let found = wait::until("Prometheus has all targets", TIMEOUT, || async {
             let listed = curl(&at, dir.path(), &["http://127.0.0.1:9090/api/v1/targets?state=active"])?;
             let listed = serde_json::from_str(&listed).map_err(|error| error.to_string())?;
-            let expected = expected(cluster, replicas).await?;
-            let found = found(&listed);
+            let expected = expected_targets(cluster, replicas).await?;
+            let found = discovered_targets(&listed);
             if found == expected { Ok(()) } else { Err(format!("{found:?}, not {expected:?}")) }
         });
-        found.await.map_err(|error| format!("{error}\n{}", running.said()))?;
+        found.await.map_err(|error| format!("{error}\n{}", running.log_tail()))?;
     }
     Ok(())
 }
 
 /// A line for each target: its role, its address, and whose it is.
-fn found(listed: &Value) -> BTreeSet<String> {
+fn discovered_targets(listed: &Value) -> BTreeSet<String> {
     let targets = listed["data"]["activeTargets"].as_array().into_iter().flatten();
     let line = |target: &Value| {
-        let told = &target["discoveredLabels"];
-        let meta = |name: &str| told[format!("{META}{name}")].as_str().unwrap_or("-").to_owned();
+        let labels = &target["discoveredLabels"];
+        let meta = |name: &str| labels[format!("{META_PREFIX}{name}")].as_str().unwrap_or("-").to_owned();
         let role = target["scrapePool"].as_str().unwrap_or_default();
-        let of = match role {
+        let details = match role {
             "nodes" => [meta("node_hostname"), meta("node_role"), meta("node_manager_leader")],
             "services" => [meta("service_name"), meta("service_mode"), meta("network_name")],
             _ => [meta("task_state"), meta("network_name"), meta("service_name")],
         };
-        let address = told["__address__"].as_str().and_then(|at| at.split(':').next()).unwrap_or_default();
-        format!("{role} {address} {}", of.join(" "))
+        let address = labels["__address__"].as_str().and_then(|at| at.split(':').next()).unwrap_or_default();
+        format!("{role} {address} {}", details.join(" "))
     };
     targets.map(line).collect()
 }
 
 /// The same as the swarm has it.
-async fn expected(cluster: &Cluster, replicas: usize) -> Outcome<BTreeSet<String>> {
+async fn expected_targets(cluster: &Cluster, replicas: usize) -> Outcome<BTreeSet<String>> {
     let api = cluster.nodes[0].api();
     let address = |value: &Value| value.as_str().and_then(|at| at.split('/').next()).unwrap_or_default().to_owned();
     let service = api.get("/services/web").await?;
@@ -112,23 +113,23 @@ async fn expected(cluster: &Cluster, replicas: usize) -> Outcome<BTreeSet<String
     Ok(lines)
 }
 
-async fn agents(cluster: &Cluster, program: &Path) -> Outcome<()> {
-    say("agents on all nodes find each other by the name of their service, and by an alias");
+async fn check_agent_discovery(cluster: &Cluster, program: &Path) -> Outcome<()> {
+    log_step("agents on all nodes find each other by the name of their service, and by an alias");
     let (docker, manager) = (Cli::docker(), &cluster.nodes[0]);
-    for machine in &cluster.machines {
-        image::put_program(&machine.api(), SERF, program).await?;
+    for host_engine in &cluster.private_engines {
+        image::import_program(&host_engine.api(), SERF_IMAGE, program).await?;
     }
     docker.ok(manager, &["network", "create", "--driver", "overlay", "private"]).await?;
     for flags in [
         &["--name=agent", "--mode=global", "--network=private"][..],
         &["--name=other", "--network=name=private,alias=agent"],
     ] {
-        let create = ["service", "create", "--no-resolve-image", super::super::BRIEF];
-        docker.ok(manager, &[&create[..], flags, &[SERF], &AGENT].concat()).await?;
+        let create = ["service", "create", "--no-resolve-image", super::super::SHORT_MONITOR];
+        docker.ok(manager, &[&create[..], flags, &[SERF_IMAGE], &AGENT_ARGS].concat()).await?;
     }
-    let engine = cluster.machines[0].address();
+    let engine = cluster.private_engines[0].address();
     let agent = docker.run_at(&engine, &["ps", "--quiet", "--filter", "name=agent"], "").await?;
-    wait::until("three agents are one group", SOON, || async {
+    wait::until("three agents are one group", TIMEOUT, || async {
         let members = docker.run_at(&engine, &["exec", agent.stdout.trim(), "/program", "members"], "").await?;
         if members.stdout.matches(" alive").count() == 3 { Ok(()) } else { Err(members.report("it should know three")) }
     })

@@ -2,106 +2,106 @@ use super::*;
 use proptest::prelude::*;
 
 const NOW: Timestamp = Timestamp(7);
-const ON: Seen = Seen::Here { enabled: true };
-const OFF: Seen = Seen::Here { enabled: false };
+const ON: ObservedPlugin = ObservedPlugin::Present { enabled: true };
+const OFF: ObservedPlugin = ObservedPlugin::Present { enabled: false };
 
 fn status(state: TaskState) -> TaskStatus {
     TaskStatus { state, message: format!("was {state}"), ..TaskStatus::default() }
 }
 
-fn view(wanted: Wanted, status: &TaskStatus, seen: Seen) -> View<'_> {
-    View { wanted, status, seen, prepared: false, disabled: false }
+fn input(goal: TaskGoal, status: &TaskStatus, observed: ObservedPlugin) -> StepInput<'_> {
+    StepInput { goal, status, observed, prepared: false, disabled: false }
 }
 
 /// `running "started"`, `failed "…" err`, `wait`: one line for a step.
-fn line(step: &Step) -> String {
+fn line(step: &NextStep) -> String {
     match step {
-        Step::Do(action) => format!("{action:?}").to_lowercase(),
-        Step::Move(s) if s.err.is_empty() => format!("{} `{}`", s.state, s.message),
-        Step::Move(s) => format!("{} `{}` err `{}`", s.state, s.message, s.err),
+        NextStep::Do(action) => format!("{action:?}").to_lowercase(),
+        NextStep::SetStatus(s) if s.err.is_empty() => format!("{} `{}`", s.state, s.message),
+        NextStep::SetStatus(s) => format!("{} `{}` err `{}`", s.state, s.message, s.err),
     }
 }
 
 // Promise: plugin-life
 #[test]
-fn the_life_of_a_plugin() {
+fn plugin_lifecycle_transitions() {
+    use TaskGoal::{Deleted, Ready as WReady, Removed, Running as WRunning, Stopped};
     use TaskState::{Accepted, Assigned, Failed, Orphaned, Preparing, Ready, Running, Shutdown, Starting};
-    use Wanted::{Forgotten, Ready as WReady, Removed, Running as WRunning, Stopped};
-    for (wanted, state, seen, expected) in [
+    for (goal, state, observed, expected) in [
         // Nothing is decided without having looked.
-        (WRunning, Running, Seen::Unknown, "look"),
-        (Forgotten, Running, Seen::Unknown, "look"),
+        (WRunning, Running, ObservedPlugin::Unknown, "look"),
+        (Deleted, Running, ObservedPlugin::Unknown, "look"),
         // Up.
-        (WReady, Assigned, Seen::Absent, "accepted `accepted`"),
-        (WReady, Accepted, Seen::Absent, "preparing `preparing`"),
-        (WReady, Preparing, Seen::Absent, "prepare"),
+        (WReady, Assigned, ObservedPlugin::Absent, "accepted `accepted`"),
+        (WReady, Accepted, ObservedPlugin::Absent, "preparing `preparing`"),
+        (WReady, Preparing, ObservedPlugin::Absent, "prepare"),
         (WReady, Preparing, ON, "prepare"),
-        (WReady, Preparing, Seen::Foreign, "prepare"),
+        (WReady, Preparing, ObservedPlugin::Foreign, "prepare"),
         (WReady, Ready, OFF, "wait"),
-        (WReady, Ready, Seen::Absent, "prepare"),
+        (WReady, Ready, ObservedPlugin::Absent, "prepare"),
         (WRunning, Ready, OFF, "starting `starting`"),
         (WRunning, Starting, OFF, "start"),
         (WRunning, Starting, ON, "running `started`"),
         (WRunning, Running, ON, "wait"),
         // Somebody does something by hand.
         (WRunning, Running, OFF, "failed `was running` err `plugin disabled`"),
-        (WRunning, Running, Seen::Absent, "failed `was running` err `plugin removed`"),
-        (WRunning, Running, Seen::Foreign, "failed `was running` err `plugin removed`"),
-        (WRunning, Starting, Seen::Absent, "failed `was starting` err `plugin removed`"),
+        (WRunning, Running, ObservedPlugin::Absent, "failed `was running` err `plugin removed`"),
+        (WRunning, Running, ObservedPlugin::Foreign, "failed `was running` err `plugin removed`"),
+        (WRunning, Starting, ObservedPlugin::Absent, "failed `was starting` err `plugin removed`"),
         (WRunning, Failed, OFF, "wait"),
         (WRunning, Orphaned, ON, "stop"),
         // A newer task has it: this one does nothing of its own any more.
-        (WRunning, Running, Seen::Handed, "wait"),
-        (WRunning, Preparing, Seen::Handed, "wait"),
-        (Stopped, Running, Seen::Handed, "shutdown `shutdown`"),
+        (WRunning, Running, ObservedPlugin::Superseded, "wait"),
+        (WRunning, Preparing, ObservedPlugin::Superseded, "wait"),
+        (Stopped, Running, ObservedPlugin::Superseded, "shutdown `shutdown`"),
         // Down.
         (Stopped, Running, ON, "stop"),
         (Stopped, Running, OFF, "shutdown `shutdown`"),
-        (Stopped, Running, Seen::Foreign, "shutdown `shutdown`"),
-        (Stopped, Assigned, Seen::Absent, "shutdown `shutdown`"),
+        (Stopped, Running, ObservedPlugin::Foreign, "shutdown `shutdown`"),
+        (Stopped, Assigned, ObservedPlugin::Absent, "shutdown `shutdown`"),
         (Stopped, Shutdown, OFF, "wait"),
         (Removed, Shutdown, OFF, "wait"),
-        (Forgotten, Shutdown, OFF, "finish"),
-        (Forgotten, Failed, Seen::Foreign, "finish"),
+        (Deleted, Shutdown, OFF, "finish"),
+        (Deleted, Failed, ObservedPlugin::Foreign, "finish"),
     ] {
         let status = status(state);
-        assert_eq!(line(&step(view(wanted, &status, seen), NOW)), expected, "{wanted:?} {state} {seen:?}");
+        assert_eq!(line(&step(input(goal, &status, observed), NOW)), expected, "{goal:?} {state} {observed:?}");
     }
 }
 
 #[test]
-fn a_plugin_that_is_not_to_be_enabled_runs_when_it_is_not() {
-    let says = |state, seen| {
+fn disabled_plugin_task_runs_while_disabled() {
+    let describe = |state, observed| {
         let status = status(state);
-        line(&step(View { disabled: true, ..view(Wanted::Running, &status, seen) }, NOW))
+        line(&step(StepInput { disabled: true, ..input(TaskGoal::Running, &status, observed) }, NOW))
     };
-    assert_eq!(says(TaskState::Starting, ON), "start");
-    assert_eq!(says(TaskState::Starting, OFF), "running `started`");
-    assert_eq!(says(TaskState::Running, OFF), "wait");
-    assert_eq!(says(TaskState::Running, ON), "failed `was running` err `plugin enabled`");
+    assert_eq!(describe(TaskState::Starting, ON), "start");
+    assert_eq!(describe(TaskState::Starting, OFF), "running `started`");
+    assert_eq!(describe(TaskState::Running, OFF), "wait");
+    assert_eq!(describe(TaskState::Running, ON), "failed `was running` err `plugin enabled`");
 }
 
 #[test]
-fn a_failure_is_retried_or_final() {
-    let says = |action, error: EngineError, attempts| {
+fn errors_are_retried_or_terminal() {
+    let describe = |action, error: EngineError, attempts| {
         let state = if action == Action::Prepare { TaskState::Preparing } else { TaskState::Starting };
         let status = status(state);
-        match on_error(view(Wanted::Running, &status, Seen::Absent), action, &error, attempts, NOW) {
-            Verdict::Move(status) => line(&Step::Move(status)),
-            Verdict::Retry { after, note } => {
+        match on_error(input(TaskGoal::Running, &status, ObservedPlugin::Absent), action, &error, attempts, NOW) {
+            ErrorOutcome::SetStatus(status) => line(&NextStep::SetStatus(status)),
+            ErrorOutcome::Retry { after, note } => {
                 format!("again after {after:?}{}", if note.is_some() { ", noted" } else { "" })
             }
         }
     };
-    let away = || EngineError::Unreachable { endpoint: "e".into(), reason: "r".into() };
+    let unavailable = || EngineError::Unreachable { endpoint: "e".into(), reason: "r".into() };
     let fail = || EngineError::Failed("boom".into());
     let exists = "rejected `was preparing` err `plugin already exists: net:latest`";
-    assert_eq!(says(Action::Prepare, taken("net:latest"), 1), exists);
-    assert_eq!(says(Action::Prepare, fail(), 1), "again after 200ms, noted");
-    assert_eq!(says(Action::Prepare, fail(), PREPARE_ATTEMPTS_MAX), "rejected `was preparing` err `boom`");
-    assert_eq!(says(Action::Prepare, away(), 1000), "again after 5s, noted");
-    assert_eq!(says(Action::Start, fail(), 1), "failed `was starting` err `boom`");
-    assert_eq!(says(Action::Stop, fail(), 100), "again after 5s");
+    assert_eq!(describe(Action::Prepare, name_taken("net:latest"), 1), exists);
+    assert_eq!(describe(Action::Prepare, fail(), 1), "again after 200ms, noted");
+    assert_eq!(describe(Action::Prepare, fail(), MAX_PREPARE_ATTEMPTS), "rejected `was preparing` err `boom`");
+    assert_eq!(describe(Action::Prepare, unavailable(), 1000), "again after 5s, noted");
+    assert_eq!(describe(Action::Start, fail(), 1), "failed `was starting` err `boom`");
+    assert_eq!(describe(Action::Stop, fail(), 100), "again after 5s");
 }
 
 proptest! {
@@ -109,47 +109,47 @@ proptest! {
     /// where it should be in a bounded number of steps.
     // Promise: plugin-life
     #[test]
-    fn every_task_gets_where_it_should(
-        wanted in prop_oneof![
-            Just(Wanted::Ready), Just(Wanted::Running), Just(Wanted::Stopped), Just(Wanted::Removed), Just(Wanted::Forgotten)
+    fn every_task_converges(
+        goal in prop_oneof![
+            Just(TaskGoal::Ready), Just(TaskGoal::Running), Just(TaskGoal::Stopped), Just(TaskGoal::Removed), Just(TaskGoal::Deleted)
         ],
         state in 2usize..14,
-        seen in prop_oneof![
-            Just(Seen::Unknown), Just(Seen::Absent), Just(Seen::Foreign), Just(Seen::Handed), Just(ON), Just(OFF)
+        observed in prop_oneof![
+            Just(ObservedPlugin::Unknown), Just(ObservedPlugin::Absent), Just(ObservedPlugin::Foreign), Just(ObservedPlugin::Superseded), Just(ON), Just(OFF)
         ],
         disabled: bool,
     ) {
         let mut status = status(TaskState::ALL[state]);
         prop_assume!(status.state != TaskState::Remove);
-        let (mut seen, mut prepared) = (seen, false);
+        let (mut observed, mut prepared) = (observed, false);
         for _ in 0..20 {
-            match step(View { disabled, prepared, ..view(wanted, &status, seen) }, NOW) {
-                Step::Move(next) => {
+            match step(StepInput { disabled, prepared, ..input(goal, &status, observed) }, NOW) {
+                NextStep::SetStatus(next) => {
                     prop_assert!(TaskState::agent_may_move(status.state, next.state));
                     status = next;
                 }
-                Step::Do(Action::Look) => seen = Seen::Absent,
-                Step::Do(Action::Prepare) => {
-                    prop_assert!(wanted.is_live() && !status.state.is_terminal());
-                    (seen, prepared) = (OFF, true);
+                NextStep::Do(Action::Inspect) => observed = ObservedPlugin::Absent,
+                NextStep::Do(Action::Prepare) => {
+                    prop_assert!(goal.is_live() && !status.state.is_terminal());
+                    (observed, prepared) = (OFF, true);
                 }
-                Step::Do(Action::Start) => {
-                    prop_assert!(wanted.is_live() && !status.state.is_terminal());
-                    seen = Seen::Here { enabled: !disabled };
+                NextStep::Do(Action::Start) => {
+                    prop_assert!(goal.is_live() && !status.state.is_terminal());
+                    observed = ObservedPlugin::Present { enabled: !disabled };
                 }
-                Step::Do(Action::Stop) => seen = OFF,
-                Step::Do(Action::Finish) => {
-                    prop_assert_eq!(wanted, Wanted::Forgotten);
+                NextStep::Do(Action::Stop) => observed = OFF,
+                NextStep::Do(Action::Finish) => {
+                    prop_assert_eq!(goal, TaskGoal::Deleted);
                     return Ok(());
                 }
-                Step::Do(Action::Wait) => {
-                    prop_assert!(wanted != Wanted::Forgotten);
-                    let settled = status.state.is_terminal() || wanted.is_live();
-                    prop_assert!(settled && (seen != ON || wanted.is_live() && !status.state.is_terminal()));
+                NextStep::Do(Action::Wait) => {
+                    prop_assert!(goal != TaskGoal::Deleted);
+                    let settled = status.state.is_terminal() || goal.is_live();
+                    prop_assert!(settled && (observed != ON || goal.is_live() && !status.state.is_terminal()));
                     return Ok(());
                 }
             }
         }
-        prop_assert!(false, "it goes round in circles: {:?} {:?}", status, seen);
+        prop_assert!(false, "it goes round in circles: {:?} {:?}", status, observed);
     }
 }

@@ -1,8 +1,9 @@
 use super::*;
-use crate::step::Wanted;
-use crate::testing::a_task;
+use crate::step::TaskGoal;
+use crate::testing::test_task;
 use model::{
-    ConfigReference, ConfigTarget, DependencyId, FileMode, FileTarget, Given, Platform, SecretReference, testing,
+    ConfigReference, ConfigTarget, DataSelection, DependencyId, FileMode, FileTarget, Platform, SecretReference,
+    testing,
 };
 use std::sync::Arc;
 
@@ -11,29 +12,29 @@ fn payload(n: u8, version: u64) -> PayloadId {
 }
 
 /// A task with these secrets, numbered from 0.
-fn order(given: &[(u64, Option<&str>)], have: &[PayloadId], complete: bool) -> Order {
-    let mut task = a_task(1);
+fn directive_with(given: &[(u64, Option<&str>)], have: &[PayloadId], complete: bool) -> TaskDirective {
+    let mut task = test_task(1);
     let secret = |(n, (version, signal)): (usize, &(u64, Option<&str>))| SecretReference {
         secret_id: testing::id(n as u64),
         secret_name: format!("s{n}").parse().unwrap(),
         target: FileTarget { path: format!("s{n}").parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT },
-        given: Given { version: Some(*version), signal: signal.and_then(Signal::parse), templating: None },
+        given: DataSelection { version: Some(*version), signal: signal.and_then(Signal::parse), templating: None },
     };
     Arc::make_mut(&mut task.spec).container_mut().unwrap().secrets = given.iter().enumerate().map(secret).collect();
     let data = have.iter().map(|id| (id.clone(), Data::of_secret(b"hunter2".as_slice()).unwrap())).collect();
-    let granted = Granted::of(&task, &data, complete);
-    Order { task: Arc::new(task), wanted: Wanted::Running, granted }
+    let payloads = TaskPayloads::for_task(&task, &data, complete);
+    TaskDirective { task: Arc::new(task), goal: TaskGoal::Running, payloads }
 }
 
-fn node() -> NodeFacts {
+fn node() -> TemplateContext {
     let platform = Platform { architecture: "x86_64".into(), os: "linux".into() };
-    NodeFacts { id: "n1".into(), hostname: "host".into(), platform }
+    TemplateContext { id: "n1".into(), hostname: "host".into(), platform }
 }
 
 /// A task with a config that is this template, a secret at `key`, and an environment.
-fn templated(text: &str) -> Order {
-    let mut order = order(&[(1, None)], &[payload(0, 1)], true);
-    let container = Arc::make_mut(&mut Arc::make_mut(&mut order.task).spec).container_mut().unwrap();
+fn templated(text: &str) -> TaskDirective {
+    let mut directive = directive_with(&[(1, None)], &[payload(0, 1)], true);
+    let container = Arc::make_mut(&mut Arc::make_mut(&mut directive.task).spec).container_mut().unwrap();
     container.env = vec!["A=1".into(), "B=".into(), "A={{.Task.Slot}}+1".into()];
     container.configs = vec![ConfigReference {
         config_id: "c".repeat(25).parse().unwrap(),
@@ -44,55 +45,57 @@ fn templated(text: &str) -> Order {
             gid: 0,
             mode: FileMode::DEFAULT,
         }),
-        given: Given { version: Some(1), signal: None, templating: Some(Templating::Golang) },
+        given: DataSelection { version: Some(1), signal: None, templating: Some(Templating::Golang) },
     }];
     let id = PayloadId { of: container.configs[0].config_id.clone().into(), version: 1 };
-    order.granted.data.insert(id, Data::of_config(text.as_bytes()).unwrap());
-    order
+    directive.payloads.data.insert(id, Data::of_config(text.as_bytes()).unwrap());
+    directive
 }
 
 // Promise: secret-templates
 #[test]
-fn templates_are_filled_in_with_what_the_task_is_and_has() {
-    let filled = |text: &str| {
+fn templates_render_task_values_and_payloads() {
+    let render = |text: &str| {
         let files = host_files(&templated(text), false, &node()).map_err(|e| e.to_string())?.unwrap();
         Ok::<_, String>(String::from_utf8(files[1].data.as_ref().unwrap().expose().to_vec()).unwrap())
     };
-    let task = a_task(1);
+    let task = test_task(1);
     let text = "{{.Service.Name}} {{.Task.Name}} {{.Task.Slot}} {{.Node.ID}} {{.Node.Hostname}} {{.Node.Platform.OS}} \
                 {{.Node.Platform.Architecture}} {{env \"A\"}} {{env \"B\"}}{{env \"C\"}} {{secret \"s0\"}}";
     let expected = format!("{} {} {} n1 host linux x86_64 1+1  hunter2", task.service_name, task.name(), task.slot);
-    assert_eq!(filled(text), Ok(expected));
-    let itself = filled("{{config \"/conf\"}}x").unwrap();
+    assert_eq!(render(text), Ok(expected));
+    let itself = render("{{config \"/conf\"}}x").unwrap();
     assert_eq!(itself, "{{config \"/conf\"}}xx", "data is put in as it is, and never filled in again");
     let none = "config conf: the template uses a target that its task has not: \"s9\"";
-    assert_eq!(filled("{{secret \"s9\"}}"), Err(none.into()));
-    assert!(filled("{{env \"C\"}}").unwrap_err().contains("has 0 bytes"));
-    assert!(filled(&"{{secret \"s0\"}}{{.Task.Name}}".repeat(30_000)).unwrap_err().contains("1024000 bytes or more"));
+    assert_eq!(render("{{secret \"s9\"}}"), Err(none.into()));
+    assert!(render("{{env \"C\"}}").unwrap_err().contains("has 0 bytes"));
+    assert!(render(&"{{secret \"s0\"}}{{.Task.Name}}".repeat(30_000)).unwrap_err().contains("1024000 bytes or more"));
     let bomb = "{{config \"/conf\"}}".repeat(50_000);
-    assert!(filled(&bomb).unwrap_err().contains("1024000 bytes or more"));
+    assert!(render(&bomb).unwrap_err().contains("1024000 bytes or more"));
 }
 
 #[test]
-fn a_task_s_files_are_all_there_or_on_their_way_or_gone() {
+fn files_are_complete_pending_or_deleted() {
     let both = [(1, None), (2, None)];
-    let all = order(&both, &[payload(0, 1), payload(1, 2)], true);
+    let all = directive_with(&both, &[payload(0, 1), payload(1, 2)], true);
     let files = host_files(&all, false, &node()).unwrap().unwrap();
     assert_eq!(files.iter().map(|f| f.path.as_str()).collect::<Vec<_>>(), ["/run/secrets/s0", "/run/secrets/s1"]);
     assert!(!format!("{all:?} {files:?}").contains("hunter2"));
     let other_version = [payload(0, 1), payload(1, 1)];
-    assert_eq!(host_files(&order(&both, &other_version, false), false, &node()), Ok(None));
-    let gone = host_files(&order(&both, &other_version, true), false, &node()).unwrap_err();
+    assert_eq!(host_files(&directive_with(&both, &other_version, false), false, &node()), Ok(None));
+    let gone = host_files(&directive_with(&both, &other_version, true), false, &node()).unwrap_err();
     assert_eq!(gone.to_string(), format!("secret s1 (secret {:025}) is not there any more", 1));
     // What is in place needs no data.
-    assert!(host_files(&order(&both, &[], true), true, &node()).unwrap().unwrap().iter().all(|f| f.data.is_none()));
+    assert!(
+        host_files(&directive_with(&both, &[], true), true, &node()).unwrap().unwrap().iter().all(|f| f.data.is_none())
+    );
 }
 
 #[test]
-fn what_changed_is_what_is_told_and_each_signal_once() {
+fn only_changed_files_signal_and_each_signal_once() {
     let names = |before: &[(u64, Option<&str>)], now: &[(u64, Option<&str>)]| {
-        let before = note(&order(before, &[], true).task);
-        let signals = signals(&before, &order(now, &[], true).task);
+        let before = version_note(&directive_with(before, &[], true).task);
+        let signals = signals(&before, &directive_with(now, &[], true).task);
         signals.iter().map(|s| s.as_str().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(names(&[(1, None), (1, None)], &[(2, Some("HUP")), (1, Some("USR1"))]), ["SIGHUP"]);

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::format::{json, table};
 use clap::Args;
-use docker_api::{CheckedNode, NetworkCheck, NetworkCheckRequest, OpenWays};
+use docker_api::{CheckedNode, NetworkCheck, NetworkCheckRequest, PathCounts};
 
 /// `network check`.
 #[derive(Args, Debug)]
@@ -19,9 +19,9 @@ pub(crate) struct CheckArgs {
 }
 
 /// So many nodes without a fault have a row.
-const ROWS_MAX: usize = 15;
+const MAX_ROWS: usize = 15;
 /// So many faults have a line.
-const FAULTS_MAX: usize = 20;
+const MAX_FAULTS: usize = 20;
 
 /// Has the nodes try. It fails when something is wrong.
 pub(super) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> {
@@ -32,20 +32,20 @@ pub(super) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> 
     };
     let path = "/swarmlite/networks/check";
     let raw = ctx.client.post(path, &[], &NetworkCheckRequest { nodes: args.nodes }).await?;
-    let what = format!("POST {path}");
-    let check: NetworkCheck = decode(&what, &raw)?;
+    let operation = format!("POST {path}");
+    let check: NetworkCheck = decode(&operation, &raw)?;
     if is_json {
-        ctx.line(json::compact(&decode(&what, &raw)?))?;
+        ctx.line(json::compact(&decode(&operation, &raw)?))?;
     } else {
-        ctx.out(&text(&check))?;
+        ctx.out(&format_report(&check))?;
     }
     if check.faults.is_empty() { Ok(()) } else { Err(CliError::Silent(1)) }
 }
 
-fn text(check: &NetworkCheck) -> String {
+fn format_report(check: &NetworkCheck) -> String {
     let at_fault = check.nodes.iter().filter(|n| !n.ok).count();
-    let shown = check.nodes.len().min(at_fault.clamp(ROWS_MAX, 2 * ROWS_MAX));
-    let rows: String = check.nodes[..shown].iter().map(row).collect();
+    let shown = check.nodes.len().min(at_fault.clamp(MAX_ROWS, 2 * MAX_ROWS));
+    let rows: String = check.nodes[..shown].iter().map(format_row).collect();
     let table = format!("NODE\tCONTROL\tGOSSIP\tDATA PATH\tMTU\tCLOCK\n{rows}");
     let mut out = table::align(&table, 0, table::PADDING);
     match check.nodes.len() - shown {
@@ -61,18 +61,18 @@ fn text(check: &NetworkCheck) -> String {
         let alone = check.nodes.len() < 2;
         out.push_str(if alone { "There is no other node to try the way to.\n" } else { "All ways are open.\n" });
     }
-    check.faults.iter().take(FAULTS_MAX).for_each(|fault| out.push_str(&format!("- {fault}\n")));
-    match check.faults.len().saturating_sub(FAULTS_MAX) {
+    check.faults.iter().take(MAX_FAULTS).for_each(|fault| out.push_str(&format!("- {fault}\n")));
+    match check.faults.len().saturating_sub(MAX_FAULTS) {
         0 => {}
         more => out.push_str(&format!("and {more} more faults (--format json has all)\n")),
     }
     out
 }
 
-fn row(node: &CheckedNode) -> String {
+fn format_row(node: &CheckedNode) -> String {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
-    let ways = |ways: &Option<OpenWays>| {
-        or_dash(ways.as_ref().map(|w| match w.open == w.tried {
+    let paths = |paths: &Option<PathCounts>| {
+        or_dash(paths.as_ref().map(|w| match w.open == w.tried {
             true => "ok".into(),
             false => format!("{} of {}", w.open, w.tried),
         }))
@@ -84,9 +84,9 @@ fn row(node: &CheckedNode) -> String {
     format!(
         "{}\t{}\t{}\t{}\t{}\t{}\n",
         node.hostname,
-        ways(&node.control),
-        ways(&node.gossip),
-        ways(&node.data_path),
+        paths(&node.control),
+        paths(&node.gossip),
+        paths(&node.data_path),
         or_dash(node.mtu.map(|mtu| mtu.to_string())),
         or_dash(clock)
     )
@@ -96,11 +96,11 @@ fn row(node: &CheckedNode) -> String {
 mod tests {
     use super::*;
 
-    fn node(name: &str, heard: u64, ok: bool) -> CheckedNode {
+    fn node(name: &str, open: u64, ok: bool) -> CheckedNode {
         CheckedNode {
             hostname: name.into(),
-            control: Some(OpenWays { open: 1, tried: 1 }),
-            gossip: Some(OpenWays { open: heard, tried: 2 }),
+            control: Some(PathCounts { open: 1, tried: 1 }),
+            gossip: Some(PathCounts { open, tried: 2 }),
             mtu: Some(1450),
             clock_ahead_ms: Some(if ok { 3 } else { -2500 }),
             ok,
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_fits_a_screen_and_each_fault_has_its_line() {
+    fn report_limits_rows_and_lists_faults() {
         let check = NetworkCheck {
             nodes: vec![node("h2", 1, false), node("h1", 2, true)],
             faults: vec!["h2 does not hear h1".into()],
@@ -122,14 +122,14 @@ h1     ok        ok       -           1450   ok
 
 - h2 does not hear h1
 ";
-        assert_eq!(text(&check), want);
+        assert_eq!(format_report(&check), want);
         let many = NetworkCheck {
             nodes: (0..100).map(|n| node(&format!("h{n}"), 2, true)).collect(),
             faults: Vec::new(),
             left_out: 300,
         };
-        let shown = text(&many);
-        assert_eq!(shown.lines().count(), 1 + ROWS_MAX + 4, "{shown}");
+        let shown = format_report(&many);
+        assert_eq!(shown.lines().count(), 1 + MAX_ROWS + 4, "{shown}");
         assert!(shown.ends_with(
             "and 85 more nodes, with which nothing is wrong\n300 other nodes were not tried: name those that matter\n\n\
              All ways are open.\n"

@@ -55,16 +55,17 @@ pub(crate) struct DisconnectArgs {
 
 /// Connects a container.
 pub(super) async fn connect(ctx: &Context, args: ConnectArgs) -> Result<(), CliError> {
-    let driver_opts = opts::listed(args.driver_opt).iter().map(|text| driver_option(text)).collect::<Result<_, _>>()?;
+    let driver_opts =
+        opts::non_empty(args.driver_opt).iter().map(|text| driver_option(text)).collect::<Result<_, _>>()?;
     let ipam = EndpointIpamConfig {
         ipv4_address: args.ip,
         ipv6_address: args.ip6,
-        link_local_ips: opts::listed(args.link_local_ip),
+        link_local_ips: opts::non_empty(args.link_local_ip),
     };
     let settings = EndpointSettings {
         ipam_config: Some(ipam),
         links: (!args.link.is_empty()).then_some(args.link),
-        aliases: Some(opts::listed(args.alias)),
+        aliases: Some(opts::non_empty(args.alias)),
         driver_opts: Some(driver_opts),
         gw_priority: args.gw_priority,
         ..EndpointSettings::default()

@@ -31,15 +31,15 @@ struct Cidr {
 /// Gives each subnet what lies in it. As with `docker`, a single subnet goes to the daemon as it was written, which says
 /// what is wrong with it.
 pub(super) fn subnets(flags: SubnetFlags) -> Result<Vec<IpamConfig>, String> {
-    let (subnets, ranges) = (opts::listed(flags.subnet), opts::listed(flags.ip_range));
-    let gateways = opts::listed(flags.gateway);
+    let (subnets, ranges) = (opts::non_empty(flags.subnet), opts::non_empty(flags.ip_range));
+    let gateways = opts::non_empty(flags.gateway);
     if subnets.len() < ranges.len().max(gateways.len()) {
         return Err("every ip-range or gateway must have a corresponding subnet".to_owned());
     }
     let mut configs: Vec<IpamConfig> = Vec::new();
     for subnet in subnets {
         for other in &configs {
-            if holds(&subnet, &other.subnet)? || holds(&other.subnet, &subnet)? {
+            if contains(&subnet, &other.subnet)? || contains(&other.subnet, &subnet)? {
                 return Err("multiple overlapping subnet configuration is not supported".to_owned());
             }
         }
@@ -78,7 +78,7 @@ pub(super) fn subnets(flags: SubnetFlags) -> Result<Vec<IpamConfig>, String> {
 /// The subnet that an address or range lies in. There is only one, as they do not overlap.
 fn find<'a>(configs: &'a mut [IpamConfig], text: &str) -> Result<Option<&'a mut IpamConfig>, String> {
     for config in configs {
-        if holds(&config.subnet, text)? {
+        if contains(&config.subnet, text)? {
             return Ok(Some(config));
         }
     }
@@ -86,10 +86,10 @@ fn find<'a>(configs: &'a mut [IpamConfig], text: &str) -> Result<Option<&'a mut 
 }
 
 /// True when an address, or that of a range, lies in a subnet. What is no address lies in none.
-fn holds(subnet: &str, text: &str) -> Result<bool, String> {
+fn contains(subnet: &str, text: &str) -> Result<bool, String> {
     let subnet = Cidr::parse(subnet).map_err(|e| format!("invalid subnet: {e}"))?;
     let address = if text.contains('/') { Some(Cidr::parse(text)?.address) } else { text.parse().ok() };
-    Ok(address.is_some_and(|address| subnet.holds(address)))
+    Ok(address.is_some_and(|address| subnet.contains(address)))
 }
 
 // === impl Cidr ===
@@ -107,7 +107,7 @@ impl Cidr {
         parts().ok_or_else(|| format!("invalid CIDR address: {text}"))
     }
 
-    fn holds(&self, other: IpAddr) -> bool {
+    fn contains(&self, other: IpAddr) -> bool {
         // All bits may be the host's, and that is one shift too far.
         match (self.address, other) {
             (IpAddr::V4(a), IpAddr::V4(b)) => {
@@ -127,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     /// What the words of a command line give; `-s` for a subnet, `-r` a range, `-g` a gateway, `-a` another address.
-    fn told(line: &str) -> Result<serde_json::Value, String> {
+    fn parse_flags(line: &str) -> Result<serde_json::Value, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let all = |flag: &str| -> Vec<String> {
             let values = words.chunks(2).filter(|pair| pair[0] == flag);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn each_subnet_gets_what_lies_in_it() {
+    fn addresses_are_matched_to_subnets() {
         for (line, want) in [
             ("", json!([])),
             ("-s ,", json!([])),
@@ -159,13 +159,13 @@ mod tests {
             ),
             ("-s 0.0.0.0/0 -g 10.8.0.1", json!([{"Subnet": "0.0.0.0/0", "Gateway": "10.8.0.1"}])),
         ] {
-            assert_eq!(told(line), Ok(want), "{line}");
+            assert_eq!(parse_flags(line), Ok(want), "{line}");
         }
     }
 
     // Promise: cli-words
     #[test]
-    fn what_lies_in_none_is_refused_in_dockers_words() {
+    fn invalid_addresses_give_docker_errors() {
         for (line, want) in [
             ("-g 10.9.0.1", "every ip-range or gateway must have a corresponding subnet"),
             ("-r 10.9.0.0/25", "every ip-range or gateway must have a corresponding subnet"),
@@ -187,15 +187,15 @@ mod tests {
                 "cannot configure multiple gateways (10.9.0.2, 10.9.0.1) for the same subnet (10.9.0.0/24)",
             ),
         ] {
-            assert_eq!(told(line), Err(want.to_owned()), "{line}");
+            assert_eq!(parse_flags(line), Err(want.to_owned()), "{line}");
         }
     }
 
     proptest::proptest! {
         #[test]
-        fn noise_never_panics(subnet in "[0-9a-f.:/]{0,20}", text in "[0-9a-f.:/]{0,20}") {
-            let _ = holds(&subnet, &text);
-            let _ = holds("10.0.0.0/8", &text);
+        fn random_input_never_panics(subnet in "[0-9a-f.:/]{0,20}", text in "[0-9a-f.:/]{0,20}") {
+            let _ = contains(&subnet, &text);
+            let _ = contains("10.0.0.0/8", &text);
         }
     }
 }

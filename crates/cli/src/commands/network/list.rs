@@ -4,7 +4,7 @@ use crate::commands;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::duration::pretty as pretty_time;
-use crate::format::view::{Row, View, row};
+use crate::format::view::{Row, TableView, row};
 use crate::format::{natural_cmp, short_id};
 use crate::opts;
 use clap::Args;
@@ -21,7 +21,7 @@ pub(crate) struct ListArgs {
     no_trunc: bool,
 }
 
-const VIEW: View = View {
+const VIEW: TableView = TableView {
     table: "{{.ID}}\t{{.Name}}\t{{.Driver}}\t{{.Scope}}",
     quiet: "{{.ID}}",
     headers: &[
@@ -42,10 +42,10 @@ pub(super) async fn ls(ctx: &Context, args: &ListArgs) -> Result<(), CliError> {
     let mut networks: Vec<Network> = ctx.client.get("/networks", &opts::filters_query(&args.flags.filter)).await?;
     networks.sort_by(|a, b| natural_cmp(&a.name, &b.name));
     let rows: Vec<Row> = networks.iter().map(|n| to_row(n, args.no_trunc)).collect();
-    ctx.out(&shown(&rows, args.flags.format.as_deref(), args.flags.quiet)?)
+    ctx.out(&render(&rows, args.flags.format.as_deref(), args.flags.quiet)?)
 }
 
-fn shown(rows: &[Row], format: Option<&str>, quiet: bool) -> Result<String, CliError> {
+fn render(rows: &[Row], format: Option<&str>, quiet: bool) -> Result<String, CliError> {
     let format = match (format, quiet) {
         (Some("raw"), true) => Some("network_id: {{.ID}}"),
         (Some("raw"), false) => {
@@ -56,10 +56,10 @@ fn shown(rows: &[Row], format: Option<&str>, quiet: bool) -> Result<String, CliE
     Ok(VIEW.render(rows, format, quiet)?)
 }
 
-fn to_row(network: &Network, whole_id: bool) -> Row {
+fn to_row(network: &Network, full_id: bool) -> Row {
     let labels: Vec<String> = network.labels.iter().flatten().map(|(k, v)| format!("{k}={v}")).collect();
     row! {
-        "ID": if whole_id { &network.id } else { short_id(&network.id) },
+        "ID": if full_id { &network.id } else { short_id(&network.id) },
         "Name": network.name.as_str(),
         "Driver": network.driver.as_str(),
         "Scope": network.scope.as_str(),

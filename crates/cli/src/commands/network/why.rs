@@ -3,10 +3,10 @@
 use crate::client::{decode, escape};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::template::Parsed;
+use crate::format::template::GoTemplate;
 use crate::format::{json, table};
 use clap::Args;
-use docker_api::NetworkWay;
+use docker_api::NetworkPath;
 
 /// `network why`.
 #[derive(Args, Debug)]
@@ -25,37 +25,37 @@ pub(crate) struct WhyArgs {
 /// Follows the way. It fails when there is none.
 pub(super) async fn run(ctx: &Context, args: WhyArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
-    let template = if matches!(format, "" | "json") { None } else { Some(Parsed::new(format)?) };
+    let template = if matches!(format, "" | "json") { None } else { Some(GoTemplate::new(format)?) };
     let path = format!("/swarmlite/services/{}/way", escape(&args.from));
     let raw = ctx.client.get_raw(&path, &[("to", args.to)]).await?;
-    let what = format!("GET {path}");
-    let way: NetworkWay = decode(&what, &raw)?;
+    let operation = format!("GET {path}");
+    let trace: NetworkPath = decode(&operation, &raw)?;
     match template {
-        Some(template) => ctx.line(template.render(&decode(&what, &raw)?)?)?,
-        None if format == "json" => ctx.line(json::compact(&decode(&what, &raw)?))?,
-        None => ctx.out(&text(&way))?,
+        Some(template) => ctx.line(template.render(&decode(&operation, &raw)?)?)?,
+        None if format == "json" => ctx.line(json::compact(&decode(&operation, &raw)?))?,
+        None => ctx.out(&format_trace(&trace))?,
     }
-    if way.open { Ok(()) } else { Err(CliError::Silent(1)) }
+    if trace.open { Ok(()) } else { Err(CliError::Silent(1)) }
 }
 
-fn text(way: &NetworkWay) -> String {
-    let rows = way.steps.iter().map(|step| {
-        let mark = if step.ok { "ok" } else { "no" };
-        format!("{}\t{mark}\t{}\n", step.part, step.line.replace(['\n', '\t'], " "))
+fn format_trace(trace: &NetworkPath) -> String {
+    let rows = trace.steps.iter().map(|step| {
+        let status = if step.ok { "ok" } else { "no" };
+        format!("{}\t{status}\t{}\n", step.part, step.line.replace(['\n', '\t'], " "))
     });
     let rows = table::align(&rows.collect::<String>(), 0, table::PADDING);
-    format!("{} to {}\n{rows}{}\n", way.from, way.to, way.end)
+    format!("{} to {}\n{rows}{}\n", trace.from, trace.to, trace.end)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use docker_api::NetworkWayStep;
+    use docker_api::NetworkPathStep;
 
     #[test]
-    fn each_step_has_a_line() {
-        let step = |part: &str, ok, line: &str| NetworkWayStep { part: part.into(), ok, line: line.into() };
-        let way = NetworkWay {
+    fn each_step_is_printed_on_one_line() {
+        let step = |part: &str, ok, line: &str| NetworkPathStep { part: part.into(), ok, line: line.into() };
+        let trace = NetworkPath {
             from: "shop".into(),
             to: "db".into(),
             steps: vec![
@@ -71,6 +71,6 @@ network   ok   both are on back (10.0.5.0/24)
 name      no   no address left on network back
 a connection does not begin: the name leads nowhere
 ";
-        assert_eq!(text(&way), want);
+        assert_eq!(format_trace(&trace), want);
     }
 }

@@ -2,15 +2,15 @@
 //! something together.
 
 use super::flags::Flags;
-use super::places::{container, endpoint, health, placement, resources};
-use super::removal::{Removals, take};
+use super::removal::{Removals, remove_matching};
+use super::spec_fields::{container, endpoint, health, placement, resources};
 use crate::error::CliError;
-use crate::opts::{self, NamedPorts, Ports, key, to_map};
+use crate::opts::{self, PortSelector, Ports, key, to_map};
 use docker_api::{Driver, GenericResource, HealthConfig, Mount, PlacementPreference, PortConfig, ServiceSpec, Ulimit};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Puts each new entry in the place of the one with the same key, or at the end.
-fn put<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
+fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     for new in add {
         match list.iter_mut().find(|entry| key(entry) == key(&new)) {
             Some(entry) => *entry = new,
@@ -20,31 +20,31 @@ fn put<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
 }
 
 /// `--env`: the last value of each variable, where the first one stood.
-pub(super) fn env(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn env(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let env = &mut container(spec).env;
-    gone.each(flags, "env-rm", |named| take(env, |entry| key(entry) == key(named)));
-    put_env(env, flags.many("env"));
+    removals.remove_each(flags, "env-rm", |named| remove_matching(env, |entry| key(entry) == key(named)));
+    upsert_env(env, flags.many("env"));
     Ok(())
 }
 
-pub(super) fn put_env(env: &mut Vec<String>, add: Vec<String>) {
-    put(env, add, |entry| key(entry).to_owned());
+pub(super) fn upsert_env(env: &mut Vec<String>, add: Vec<String>) {
+    upsert(env, add, |entry| key(entry).to_owned());
 }
 
 /// `--ulimit`
-pub(super) fn ulimits(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn ulimits(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let ulimits = &mut container(spec).ulimits;
-    gone.each(flags, "ulimit-rm", |named| take(ulimits, |u| u.name == key(named)));
-    put(ulimits, flags.many("ulimit"), |u: &Ulimit| u.name.clone());
+    removals.remove_each(flags, "ulimit-rm", |named| remove_matching(ulimits, |u| u.name == key(named)));
+    upsert(ulimits, flags.many("ulimit"), |u: &Ulimit| u.name.clone());
     ulimits.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(())
 }
 
 /// `--mount`: a mount is known by its target. An update sorts them by source and target.
-pub(super) fn mounts(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn mounts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let mounts = &mut container(spec).mounts;
     let add = flags.many::<Mount>("mount");
-    if flags.creates() {
+    if flags.is_create() {
         *mounts = add;
         return Ok(());
     }
@@ -54,17 +54,17 @@ pub(super) fn mounts(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec)
     }
     mounts.retain(|m| !targets.contains(m.target.as_str()));
     mounts.extend(add.iter().cloned());
-    let plain = |path: &str| if path == "/" { path.to_owned() } else { path.trim_end_matches('/').to_owned() };
-    gone.each(flags, "mount-rm", |named| {
+    let normalize = |path: &str| if path == "/" { path.to_owned() } else { path.trim_end_matches('/').to_owned() };
+    removals.remove_each(flags, "mount-rm", |named| {
         let target = opts::mount_target(named);
-        take(mounts, |m| plain(&m.target) == plain(&target))
+        remove_matching(mounts, |m| normalize(&m.target) == normalize(&target))
     });
     mounts.sort_by(|a, b| (&a.source, &a.target).cmp(&(&b.source, &b.target)));
     Ok(())
 }
 
 /// `--host`: the lines of `/etc/hosts`. `--host-rm NAME` takes a name from every address, `--host-rm NAME:IP` from one.
-pub(super) fn hosts(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn hosts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let lines = &mut container(spec).hosts;
     let words = |line: &String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     // An address, and a name that it has.
@@ -72,19 +72,19 @@ pub(super) fn hosts(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) 
     for (n, line) in lines.iter().map(words).enumerate() {
         pairs.extend(line.iter().skip(1).map(|name| (n, line[0].clone(), name.clone())));
     }
-    gone.each(flags, "host-rm", |named| {
+    removals.remove_each(flags, "host-rm", |named| {
         let (name, ip) = named.split_once([':', '=']).unwrap_or((named, ""));
-        let ip = plain_ip(ip.trim_start_matches('[').trim_end_matches(']'));
-        take(&mut pairs, |(_, at, host)| host == name && (ip.is_empty() || plain_ip(at) == ip))
+        let ip = normalize_ip(ip.trim_start_matches('[').trim_end_matches(']'));
+        remove_matching(&mut pairs, |(_, at, host)| host == name && (ip.is_empty() || normalize_ip(at) == ip))
     });
-    let of_a_line = pairs.chunk_by(|a, b| a.0 == b.0);
-    let kept = of_a_line.map(|pairs| {
+    let by_line = pairs.chunk_by(|a, b| a.0 == b.0);
+    let kept = by_line.map(|pairs| {
         let names: Vec<&str> = pairs.iter().map(|(_, _, name)| name.as_str()).collect();
         format!("{} {}", pairs[0].1, names.join(" "))
     });
     *lines = kept.collect();
     for line in flags.many::<String>("host") {
-        if flags.creates() || !lines.contains(&line) {
+        if flags.is_create() || !lines.contains(&line) {
             lines.push(line);
         }
     }
@@ -92,52 +92,52 @@ pub(super) fn hosts(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) 
 }
 
 /// An address in the one form in which it can be compared; another text as it is.
-pub(super) fn plain_ip(text: &str) -> String {
+pub(super) fn normalize_ip(text: &str) -> String {
     opts::ip(text).unwrap_or_else(|_| text.to_owned())
 }
 
 /// A domain in the one form in which it can be compared; another text as it is.
-pub(super) fn plain_domain(text: &str) -> String {
+pub(super) fn normalize_domain(text: &str) -> String {
     opts::dns_search(text).unwrap_or_else(|_| text.to_owned())
 }
 
 /// `--placement-pref`
-pub(super) fn preferences(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn preferences(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let preferences = &mut placement(spec).preferences;
     for named in flags.many::<PlacementPreference>("placement-pref-rm") {
         let spread = named.spread.as_ref().map(|s| format!("spread={}", s.spread_descriptor)).unwrap_or_default();
-        gone.note("placement-pref-rm", &spread, take(preferences, |p| *p == named));
+        removals.record("placement-pref-rm", &spread, remove_matching(preferences, |p| *p == named));
     }
     preferences.extend(flags.many::<PlacementPreference>("placement-pref"));
     Ok(())
 }
 
 /// `--publish`
-pub(super) fn ports(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn ports(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     endpoint(spec);
-    spec.edit_ports(|ports| change_ports(flags, gone, ports))
+    spec.edit_ports(|ports| change_ports(flags, removals, ports))
 }
 
-fn change_ports(flags: &Flags, gone: &mut Removals, ports: &mut Vec<PortConfig>) -> Result<(), CliError> {
+fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConfig>) -> Result<(), CliError> {
     let add: Vec<PortConfig> = flags.many::<Ports>("publish").into_iter().flat_map(|p| p.0).collect();
-    if flags.creates() {
+    if flags.is_create() {
         *ports = add;
         return Ok(());
     }
     let key = |p: &PortConfig| format!("{}:{}/{}/{}", p.published_port, p.target_port, p.protocol, p.publish_mode);
     let added: BTreeSet<String> = add.iter().map(key).collect();
-    let named = flags.many::<NamedPorts>("publish-rm");
-    let in_vain: Vec<&NamedPorts> = named.iter().filter(|named| !named.take(ports)).collect();
-    for named in in_vain {
+    let named = flags.many::<PortSelector>("publish-rm");
+    let unmatched: Vec<&PortSelector> = named.iter().filter(|named| !named.remove_from(ports)).collect();
+    for named in unmatched {
         // What this very command wants published is meant to stay.
-        if let Some(port) = ports.iter().find(|p| named.is_near(p) && !added.contains(&key(p))) {
+        if let Some(port) = ports.iter().find(|p| named.shares_number(p) && !added.contains(&key(p))) {
             return Err(CliError::text(format!(
                 "--publish-rm {}: the service publishes no such port, but it does publish {port}; to remove that one, name it so",
                 named.text(),
                 port = opts::long_form(port)
             )));
         }
-        gone.note("publish-rm", named.text(), false);
+        removals.record("publish-rm", named.text(), false);
     }
     let mut positions: BTreeMap<String, usize> = ports.iter().enumerate().map(|(at, p)| (key(p), at)).collect();
     for new in add {
@@ -168,9 +168,9 @@ fn change_ports(flags: &Flags, gone: &mut Removals, ports: &mut Vec<PortConfig>)
 pub(super) fn generic_resources(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let list = &mut resources(spec).reservations.get_or_insert_default().generic_resources;
     let kind = |r: &GenericResource| r.discrete.as_ref().map(|d| d.kind.clone()).unwrap_or_default();
-    put(list, opts::generic_resources(&flags.many("generic-resource")).map_err(CliError::Text)?, kind);
+    upsert(list, opts::generic_resources(&flags.many("generic-resource")).map_err(CliError::Text)?, kind);
     for named in flags.many::<String>("generic-resource-rm") {
-        if !take(list, |r| kind(r) == key(&named)) {
+        if !remove_matching(list, |r| kind(r) == key(&named)) {
             return Err(CliError::text(format!("could not find generic-resource `{named}` to remove it")));
         }
     }
@@ -191,8 +191,8 @@ pub(super) fn log_driver(flags: &Flags, spec: &mut ServiceSpec) {
 /// `--health-cmd`, `--health-retries`, and `--no-healthcheck`, which contradicts all the others.
 pub(super) fn healthcheck(flags: &Flags, spec: &mut ServiceSpec) -> Result<(), CliError> {
     // To `create`, no command and no retries are as good as not given.
-    let command = flags.one::<String>("health-cmd").filter(|command| !flags.creates() || !command.is_empty());
-    let retries = flags.one::<i64>("health-retries").filter(|retries| !flags.creates() || *retries != 0);
+    let command = flags.one::<String>("health-cmd").filter(|command| !flags.is_create() || !command.is_empty());
+    let retries = flags.one::<i64>("health-retries").filter(|retries| !flags.is_create() || *retries != 0);
     let is_time = |flag: &str| flag.starts_with("health-") && !["health-cmd", "health-retries"].contains(&flag);
     if flags.switch("no-healthcheck") {
         if command.is_some() || retries.is_some() || flags.any_given(is_time) {
@@ -217,8 +217,8 @@ pub(super) fn capabilities(flags: &Flags, spec: &mut ServiceSpec) {
     }
     let c = container(spec);
     let (add, mut drop) = (flags.many::<String>("cap-add"), flags.many::<String>("cap-drop"));
-    if flags.creates() {
-        (c.capability_add, c.capability_drop) = tidy(add, drop);
+    if flags.is_create() {
+        (c.capability_add, c.capability_drop) = normalize_capabilities(add, drop);
         return;
     }
     drop.retain(|c| c == "RESET" || !add.contains(c));
@@ -231,17 +231,17 @@ pub(super) fn capabilities(flags: &Flags, spec: &mut ServiceSpec) {
         drop.into_iter().filter(|c| c != "RESET").partition(|c| was_added.contains(c));
     let added = was_added.into_iter().filter(|c| !unadded.contains(c)).chain(add).collect();
     let dropped = was_dropped.into_iter().filter(|c| !undropped.contains(c)).chain(drop).collect();
-    (c.capability_add, c.capability_drop) = tidy(added, dropped);
+    (c.capability_add, c.capability_drop) = normalize_capabilities(added, dropped);
 }
 
 /// What is added and dropped: to add wins over to drop, `ALL` over the rest, and both are sorted.
-fn tidy(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
-    let tidy = |mut list: Vec<String>| {
+fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
+    let normalize = |mut list: Vec<String>| {
         list.sort();
         list.dedup();
         if list.iter().any(|c| c == "ALL") { vec!["ALL".to_owned()] } else { list }
     };
-    let add = tidy(add);
-    let drop = tidy(drop).into_iter().filter(|c| !add.contains(c)).collect();
+    let add = normalize(add);
+    let drop = normalize(drop).into_iter().filter(|c| !add.contains(c)).collect();
     (add, drop)
 }

@@ -6,7 +6,7 @@ use crate::client::{ClientError, decode, escape};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::opts;
-use crate::terminal::{self, Raw};
+use crate::terminal::{self, RawModeGuard};
 use clap::Args;
 use docker_api::stdcopy::{Decoder, Stream as From};
 use docker_api::{ExecCreateRequest, ExecCreateResponse, ExecInspect, ExecStartRequest, Service, Task};
@@ -16,10 +16,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How often, and after what pause each, the engine is asked for the exit code of a command whose output has ended.
-const EXIT_TRIES: u32 = 20;
-const EXIT_PAUSE: Duration = Duration::from_millis(50);
+const EXIT_POLL_ATTEMPTS: u32 = 20;
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Bytes that are read at once.
-const CHUNK: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// `service exec`.
 #[derive(Args, Debug)]
@@ -60,11 +60,11 @@ pub(crate) async fn run(ctx: &Context, args: ExecArgs) -> Result<(), CliError> {
         return Err(CliError::text("a service or task and a command are required"));
     };
     let attached = !args.detach;
-    if args.tty && args.interactive && attached && !terminal::is_input() {
+    if args.tty && args.interactive && attached && !terminal::stdin_is_terminal() {
         return Err(CliError::text("the input device is not a TTY"));
     }
     let env = environment(ctx, &args).await?;
-    let container = container(ctx, name).await?;
+    let container = find_container(ctx, name).await?;
     let console_size = terminal::size().filter(|_| args.tty && attached).map(Vec::from).unwrap_or_default();
     let create = ExecCreateRequest {
         user: args.user.clone(),
@@ -105,8 +105,8 @@ async fn environment(ctx: &Context, args: &ExecArgs) -> Result<Vec<String>, CliE
 }
 
 /// The container of the task that is meant.
-async fn container(ctx: &Context, name: &str) -> Result<String, CliError> {
-    if let Some(service) = service(ctx, name).await? {
+async fn find_container(ctx: &Context, name: &str) -> Result<String, CliError> {
+    if let Some(service) = find_service(ctx, name).await? {
         let tasks = tasks_of(ctx, &service).await?;
         let running = first_running(&tasks, None);
         return running.ok_or_else(|| {
@@ -118,7 +118,7 @@ async fn container(ctx: &Context, name: &str) -> Result<String, CliError> {
     let not_running = || CliError::text(format!("the task {name} does not run; `swarmlite task why {name}` says why"));
     // `web.2`, as `service ps` shows it; a service may have a dot in its name, so that comes second.
     if let Some((service_name, slot)) = name.rsplit_once('.')
-        && let Some(service) = service(ctx, service_name).await?
+        && let Some(service) = find_service(ctx, service_name).await?
     {
         let tasks = tasks_of(ctx, &service).await?;
         return first_running(&tasks, Some(slot)).ok_or_else(|| {
@@ -133,7 +133,7 @@ async fn container(ctx: &Context, name: &str) -> Result<String, CliError> {
     }
 }
 
-async fn service(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
+async fn find_service(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
     match get(ctx, name).await {
         Ok(service) => Ok(Some(service)),
         Err(CliError::Client(ClientError::Daemon { status: 404, .. })) => Ok(None),
@@ -148,13 +148,13 @@ async fn tasks_of(ctx: &Context, service: &Service) -> Result<Vec<Task>, CliErro
 
 /// The container of the running task with the lowest slot (or node, of a global service); of those of one slot, or of the
 /// node whose id begins so, when `which` says.
-fn first_running(tasks: &[Task], which: Option<&str>) -> Option<String> {
-    let meant = |t: &Task| match which {
+fn first_running(tasks: &[Task], selector: Option<&str>) -> Option<String> {
+    let is_selected = |t: &Task| match selector {
         None => true,
-        Some(which) if t.slot == 0 => t.node_id.starts_with(which),
-        Some(which) => t.slot.to_string() == which,
+        Some(selector) if t.slot == 0 => t.node_id.starts_with(selector),
+        Some(selector) => t.slot.to_string() == selector,
     };
-    let mut running: Vec<&Task> = tasks.iter().filter(|t| meant(t) && container_of(t).is_some()).collect();
+    let mut running: Vec<&Task> = tasks.iter().filter(|t| is_selected(t) && container_of(t).is_some()).collect();
     running.sort_by(|a, b| (a.slot, &a.node_id, &a.id).cmp(&(b.slot, &b.node_id, &b.id)));
     running.first().and_then(|t| container_of(t)).map(str::to_owned)
 }
@@ -166,11 +166,11 @@ fn container_of(task: &Task) -> Option<&str> {
 
 /// Passes on what is typed and what is printed, until the command has ended.
 async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive: bool) -> Result<(), CliError> {
-    let cannot = |e: std::io::Error| CliError::text(format!("cannot prepare the terminal: {e}"));
+    let terminal_error = |e: std::io::Error| CliError::text(format!("cannot prepare the terminal: {e}"));
     // Before the raw mode begins, and so before there is something to miss.
-    let mut resized = signal(SignalKind::window_change()).map_err(cannot)?;
+    let mut resized = signal(SignalKind::window_change()).map_err(terminal_error)?;
     let stream = ctx.client.hijack(&format!("{path}/start"), start).await?;
-    let raw = if start.tty && interactive { Some(Raw::begin().map_err(cannot)?) } else { None };
+    let raw = if start.tty && interactive { Some(RawModeGuard::begin().map_err(terminal_error)?) } else { None };
     let (mut from, mut to) = tokio::io::split(stream);
     let input = async {
         if interactive {
@@ -191,7 +191,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
         std::future::pending::<()>().await;
     };
     let output = async {
-        let (mut decoder, mut chunk) = (Decoder::new(), vec![0; CHUNK]);
+        let (mut decoder, mut chunk) = (Decoder::new(), vec![0; CHUNK_BYTES]);
         loop {
             let n = from.read(&mut chunk).await.map_err(|e| CliError::text(format!("the connection broke: {e}")))?;
             if n == 0 {
@@ -227,12 +227,12 @@ fn print(ctx: &Context, tty: bool, decoder: &mut Decoder, bytes: &[u8]) -> Resul
 
 /// The engine may learn a moment after us that the command has ended.
 async fn exit_code(ctx: &Context, path: &str) -> Result<i64, CliError> {
-    for _ in 0..EXIT_TRIES {
+    for _ in 0..EXIT_POLL_ATTEMPTS {
         let state: ExecInspect = ctx.client.get(&format!("{path}/json"), &[]).await?;
         if let Some(code) = state.exit_code.filter(|_| !state.running) {
             return Ok(code);
         }
-        tokio::time::sleep(EXIT_PAUSE).await;
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
     Err(CliError::text("the output ended, but the command goes on: its exit code is not known"))
 }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_task_that_runs_is_meant_unless_one_is_named() {
+    fn first_running_task_is_the_default() {
         let tasks = [task(3, "a", "running"), task(1, "a", "failed"), task(2, "b", "running")];
         assert_eq!(first_running(&tasks, None).as_deref(), Some("c2b"));
         assert_eq!(first_running(&tasks, Some("3")).as_deref(), Some("c3a"));

@@ -1,10 +1,10 @@
 //! Flags that Docker does not have, beyond those whose text becomes a label as it is.
 
 use super::flags::Flags;
-use super::removal::{Removals, take};
+use super::removal::{Removals, remove_matching};
 use crate::error::CliError;
 use docker_api::ServiceSpec;
-use routes::{OwnRoute, ROUTE_LABEL};
+use routes::{NativeRoute, ROUTE_LABEL};
 
 /// When a job runs by itself.
 pub(super) const SCHEDULE: &str = "swarmlite.cron.schedule";
@@ -14,7 +14,7 @@ const DEVICES: &str = "swarmlite.devices";
 const PRIVILEGED: &str = "swarmlite.privileged";
 
 /// Flags that mean something beside a schedule only.
-const OF_SCHEDULES: [&str; 4] = ["timezone", "missed-run-window", "concurrency-policy", "run-history"];
+const SCHEDULE_FLAGS: [&str; 4] = ["timezone", "missed-run-window", "concurrency-policy", "run-history"];
 
 /// `--privileged`
 pub(super) fn privileged(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
@@ -26,13 +26,13 @@ pub(super) fn privileged(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec
 }
 
 /// `--device`: a list in one label. A device is known by its path on the host.
-pub(super) fn devices(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn devices(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     fn host(device: &str) -> &str {
         device.split(':').next().unwrap_or_default()
     }
     let text = spec.labels.remove(DEVICES).unwrap_or_default();
     let mut devices: Vec<String> = text.split(',').filter(|d| !d.is_empty()).map(str::to_owned).collect();
-    gone.each(flags, "device-rm", |named| take(&mut devices, |d| host(d) == host(named)));
+    removals.remove_each(flags, "device-rm", |named| remove_matching(&mut devices, |d| host(d) == host(named)));
     for new in flags.many::<String>("device") {
         devices.retain(|d| host(d) != host(&new));
         devices.push(new);
@@ -44,15 +44,18 @@ pub(super) fn devices(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec
 }
 
 /// `--route`: a list in one label. A route is known by its host and path.
-pub(super) fn routes(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let text = spec.labels.remove(ROUTE_LABEL).unwrap_or_default();
     // What others have written there, and is none, the swarm refuses with a reason.
-    let place =
-        |route: &str| route.parse::<OwnRoute>().map_or(route.to_owned(), |r| OwnRoute { port: None, ..r }.to_string());
+    let route_key = |route: &str| {
+        route.parse::<NativeRoute>().map_or(route.to_owned(), |r| NativeRoute { port: None, ..r }.to_string())
+    };
     let mut routes: Vec<String> = text.split(',').map(str::trim).filter(|r| !r.is_empty()).map(str::to_owned).collect();
-    gone.each(flags, "route-rm", |named| take(&mut routes, |route| place(route) == place(named)));
+    removals.remove_each(flags, "route-rm", |named| {
+        remove_matching(&mut routes, |route| route_key(route) == route_key(named))
+    });
     for new in flags.many::<String>("route") {
-        routes.retain(|route| place(route) != place(&new));
+        routes.retain(|route| route_key(route) != route_key(&new));
         routes.push(new);
     }
     if !routes.is_empty() {
@@ -70,7 +73,7 @@ pub(super) fn check(flags: &Flags, is_job: bool, spec: &ServiceSpec) -> Result<(
     if scheduled && !is_job && flags.given("schedule") {
         return Err(CliError::text("schedule can only be used with cron-job, replicated-job or global-job mode"));
     }
-    match OF_SCHEDULES.iter().find(|flag| flags.given(flag) && !scheduled) {
+    match SCHEDULE_FLAGS.iter().find(|flag| flags.given(flag) && !scheduled) {
         Some(flag) => Err(CliError::text(format!("{flag} can only be used with a schedule"))),
         None => Ok(()),
     }

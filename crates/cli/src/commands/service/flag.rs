@@ -1,7 +1,7 @@
 //! A flag of `service create` and `service update`: how it is read, and what it changes in a spec.
 
 use super::flags::Flags;
-use super::removal::{Removals, take};
+use super::removal::{Removals, remove_matching};
 use crate::error::CliError;
 use crate::opts;
 use clap::builder::{TypedValueParser, ValueParser};
@@ -10,45 +10,45 @@ use docker_api::ServiceSpec;
 use std::collections::BTreeMap;
 
 /// What a flag changes in a spec. It is asked only when the flag, or its `--…-rm`, was given.
-type Change = dyn Fn(&Flags, &mut Removals, &mut ServiceSpec) -> Result<(), CliError>;
+type ApplyFn = dyn Fn(&Flags, &mut Removals, &mut ServiceSpec) -> Result<(), CliError>;
 
 /// A flag. The functions below make those of a common kind.
 pub(super) struct Flag {
     /// As `create` has it.
     arg: Arg,
     /// For a list, how its `--…-rm` is read: `update` has `--…-add` and `--…-rm` in its place.
-    remover: Option<ValueParser>,
-    change: Box<Change>,
+    rm_parser: Option<ValueParser>,
+    change: Box<ApplyFn>,
 }
 
 /// A flag with one value, which has a place of its own in the spec.
 pub(super) fn value<T: Clone + Send + Sync + 'static>(
     name: &'static str,
     value: &'static str,
-    read: impl TypedValueParser<Value = T>,
-    at: fn(&mut ServiceSpec) -> &mut T,
+    parser: impl TypedValueParser<Value = T>,
+    field: fn(&mut ServiceSpec) -> &mut T,
 ) -> Flag {
-    Flag::new(name, value, read).changes(move |flags, _, spec| {
+    Flag::new(name, value, parser).on_apply(move |flags, _, spec| {
         if let Some(new) = flags.one(name) {
-            *at(spec) = new;
+            *field(spec) = new;
         }
         Ok(())
     })
 }
 
 /// A switch that has a place of its own in the spec.
-pub(super) fn switch(name: &'static str, at: fn(&mut ServiceSpec) -> &mut bool) -> Flag {
-    Flag::switch(name).changes(move |flags, _, spec| {
-        *at(spec) = flags.switch(name);
+pub(super) fn switch(name: &'static str, field: fn(&mut ServiceSpec) -> &mut bool) -> Flag {
+    Flag::switch(name).on_apply(move |flags, _, spec| {
+        *field(spec) = flags.switch(name);
         Ok(())
     })
 }
 
 /// Pairs of a key and a value.
-pub(super) fn map(name: &'static str, at: fn(&mut ServiceSpec) -> &mut BTreeMap<String, String>) -> Flag {
-    Flag::new(name, "list", opts::label).list().changes(move |flags, gone, spec| {
-        let map = at(spec);
-        gone.each(flags, &format!("{name}-rm"), |named| map.remove(opts::key(named)).is_some());
+pub(super) fn map(name: &'static str, field: fn(&mut ServiceSpec) -> &mut BTreeMap<String, String>) -> Flag {
+    Flag::new(name, "list", opts::label).list().on_apply(move |flags, removals, spec| {
+        let map = field(spec);
+        removals.remove_each(flags, &format!("{name}-rm"), |named| map.remove(opts::key(named)).is_some());
         map.extend(flags.many::<(String, String)>(name));
         Ok(())
     })
@@ -58,15 +58,17 @@ pub(super) fn map(name: &'static str, at: fn(&mut ServiceSpec) -> &mut BTreeMap<
 /// `plain` gives entries the form in which they can be compared.
 pub(super) fn sorted(
     name: &'static str,
-    read: impl TypedValueParser<Value = String>,
-    plain: fn(&str) -> String,
-    at: fn(&mut ServiceSpec) -> &mut Vec<String>,
+    parser: impl TypedValueParser<Value = String>,
+    normalize: fn(&str) -> String,
+    field: fn(&mut ServiceSpec) -> &mut Vec<String>,
 ) -> Flag {
-    Flag::new(name, "list", read).list().changes(move |flags, gone, spec| {
-        let list = at(spec);
+    Flag::new(name, "list", parser).list().on_apply(move |flags, removals, spec| {
+        let list = field(spec);
         list.extend(flags.many::<String>(name));
-        gone.each(flags, &format!("{name}-rm"), |named| take(list, |entry| plain(entry) == plain(named)));
-        if !flags.creates() {
+        removals.remove_each(flags, &format!("{name}-rm"), |named| {
+            remove_matching(list, |entry| normalize(entry) == normalize(named))
+        });
+        if !flags.is_create() {
             list.sort();
             list.dedup();
         }
@@ -79,10 +81,10 @@ pub(super) fn sorted(
 pub(super) fn label(
     name: &'static str,
     value: &'static str,
-    read: impl TypedValueParser<Value = String>,
+    parser: impl TypedValueParser<Value = String>,
     label: &'static str,
 ) -> Flag {
-    Flag::new(name, value, read).changes(move |flags, _, spec| {
+    Flag::new(name, value, parser).on_apply(move |flags, _, spec| {
         match flags.text(name).trim() {
             "" => drop(spec.labels.remove(label)),
             text => drop(spec.labels.insert(label.to_owned(), text.to_owned())),
@@ -95,16 +97,16 @@ pub(super) fn label(
 
 impl Flag {
     /// One that changes nothing by itself.
-    pub(super) fn new(name: &'static str, value: &'static str, read: impl TypedValueParser) -> Flag {
-        let arg = Arg::new(name).long(name).value_name(value).value_parser(ValueParser::new(read));
+    pub(super) fn new(name: &'static str, value: &'static str, parser: impl TypedValueParser) -> Flag {
+        let arg = Arg::new(name).long(name).value_name(value).value_parser(ValueParser::new(parser));
         // A number may be negative, and a word may begin with a dash: Docker takes what follows, whatever it is.
-        Flag { arg: arg.allow_hyphen_values(true), remover: None, change: Box::new(|_, _, _| Ok(())) }
+        Flag { arg: arg.allow_hyphen_values(true), rm_parser: None, change: Box::new(|_, _, _| Ok(())) }
     }
 
     /// A switch that changes nothing by itself.
     pub(super) fn switch(name: &'static str) -> Flag {
         let arg = Arg::new(name).long(name).action(ArgAction::SetTrue);
-        Flag { arg, remover: None, change: Box::new(|_, _, _| Ok(())) }
+        Flag { arg, rm_parser: None, change: Box::new(|_, _, _| Ok(())) }
     }
 
     pub(super) fn short(self, short: char) -> Flag {
@@ -122,15 +124,15 @@ impl Flag {
 
     /// It is a list, from which an update can remove.
     pub(super) fn list(self) -> Flag {
-        self.list_without(ValueParser::string())
+        self.list_with_rm_parser(ValueParser::string())
     }
 
     /// The same, where what is removed is read in a way of its own.
-    pub(super) fn list_without(self, remover: impl Into<ValueParser>) -> Flag {
-        Flag { remover: Some(remover.into()), ..self.repeated() }
+    pub(super) fn list_with_rm_parser(self, rm_parser: impl Into<ValueParser>) -> Flag {
+        Flag { rm_parser: Some(rm_parser.into()), ..self.repeated() }
     }
 
-    pub(super) fn changes(
+    pub(super) fn on_apply(
         self,
         change: impl Fn(&Flags, &mut Removals, &mut ServiceSpec) -> Result<(), CliError> + 'static,
     ) -> Flag {
@@ -138,20 +140,20 @@ impl Flag {
     }
 
     /// Changes the spec, if the user gave the flag.
-    pub(super) fn apply(&self, flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+    pub(super) fn apply(&self, flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
         let name = self.arg.get_id().as_str();
         let given = flags.any_given(|given| given == name || given.strip_suffix("-rm") == Some(name));
-        if given { (self.change)(flags, gone, spec) } else { Ok(()) }
+        if given { (self.change)(flags, removals, spec) } else { Ok(()) }
     }
 
     /// What `create`, or `update`, has of it.
-    pub(super) fn args(self, creates: bool) -> Vec<Arg> {
-        let Some(remover) = self.remover.filter(|_| !creates) else { return vec![self.arg] };
+    pub(super) fn args(self, is_create: bool) -> Vec<Arg> {
+        let Some(rm_parser) = self.rm_parser.filter(|_| !is_create) else { return vec![self.arg] };
         let name = self.arg.get_id().to_string();
         let help = self.arg.get_help().map(ToString::to_string).unwrap_or_default().to_lowercase();
         let add = self.arg.long(format!("{name}-add")).short(None).help(format!("Add or update: {help}"));
         let rm = Arg::new(format!("{name}-rm")).long(format!("{name}-rm")).help(format!("Remove: {help}"));
-        let rm = rm.action(ArgAction::Append).value_parser(remover).allow_hyphen_values(true);
+        let rm = rm.action(ArgAction::Append).value_parser(rm_parser).allow_hyphen_values(true);
         vec![add.value_name("list"), rm.value_name("list")]
     }
 }

@@ -6,20 +6,20 @@
 //! of its own.
 
 use super::flag::{Flag, label, map, sorted, switch, value};
-use super::places::{
+use super::spec_fields::{
     container, dns, endpoint, health, limits, placement, reservations, resources, restarts, rollbacks, updates,
 };
 use super::{changes, extensions, references};
-use crate::opts::{self, one_of, or_none, text};
+use crate::opts::{self, one_of, or_empty, text};
 
 /// The flags of `service create` (`creates`) or of `service update`.
-pub(super) fn flags(creates: bool) -> Vec<Flag> {
-    let mut flags = of_both();
-    flags.extend(if creates { of_create() } else { of_update() });
+pub(super) fn flags(is_create: bool) -> Vec<Flag> {
+    let mut flags = common_flags();
+    flags.extend(if is_create { create_flags() } else { update_flags() });
     flags
 }
 
-fn of_create() -> Vec<Flag> {
+fn create_flags() -> Vec<Flag> {
     vec![
         value("name", "string", text, |s| &mut s.name).help("Service name"),
         Flag::new("mode", "string", text).help(
@@ -30,7 +30,7 @@ fn of_create() -> Vec<Flag> {
     ]
 }
 
-fn of_update() -> Vec<Flag> {
+fn update_flags() -> Vec<Flag> {
     vec![
         value("args", "command", opts::words, |s| &mut container(s).args).help("Service command args"),
         Flag::new("image", "string", text).help("Service image tag"),
@@ -39,7 +39,7 @@ fn of_update() -> Vec<Flag> {
     ]
 }
 
-fn of_both() -> Vec<Flag> {
+fn common_flags() -> Vec<Flag> {
     vec![
         // Of the command itself.
         Flag::switch("detach").short('d').help("Exit immediately instead of waiting for the service to converge"),
@@ -53,18 +53,18 @@ fn of_both() -> Vec<Flag> {
         Flag::new("replicas", "uint", opts::uint).help("Number of tasks"),
         Flag::new("max-concurrent", "uint", opts::uint)
             .help("Number of job tasks to run concurrently (default equal to --replicas)"),
-        sorted("constraint", text, opts::plain_constraint, |s| &mut placement(s).constraints)
+        sorted("constraint", text, opts::normalize_constraint, |s| &mut placement(s).constraints)
             .help("Placement constraint"),
         Flag::new("placement-pref", "pref", opts::preference)
-            .list_without(opts::preference)
-            .changes(changes::preferences)
+            .list_with_rm_parser(opts::preference)
+            .on_apply(changes::preferences)
             .help("Placement preference"),
         value("replicas-max-per-node", "uint", opts::uint, |s| &mut placement(s).max_replicas)
             .help("Maximum number of tasks per node (default 0 = unlimited)"),
         // The container.
         value("entrypoint", "command", opts::words, |s| &mut container(s).command)
             .help("Overwrite the default ENTRYPOINT of the image"),
-        Flag::new("env", "list", opts::env).list().changes(changes::env).short('e').help("Environment variable"),
+        Flag::new("env", "list", opts::env).list().on_apply(changes::env).short('e').help("Environment variable"),
         map("container-label", |s| &mut container(s).labels).help("Container label"),
         value("hostname", "string", text, |s| &mut container(s).hostname).help("Container hostname"),
         value("workdir", "string", text, |s| &mut container(s).dir)
@@ -90,49 +90,49 @@ fn of_both() -> Vec<Flag> {
         Flag::new("cap-add", "list", opts::capability).repeated().help("Add Linux capabilities"),
         Flag::new("cap-drop", "list", opts::capability).repeated().help("Drop Linux capabilities"),
         map("sysctl", |s| &mut container(s).sysctls).help("Sysctl option"),
-        Flag::new("ulimit", "ulimit", opts::ulimit).list().changes(changes::ulimits).help("Ulimit option"),
+        Flag::new("ulimit", "ulimit", opts::ulimit).list().on_apply(changes::ulimits).help("Ulimit option"),
         Flag::new("mount", "mount", opts::mount)
             .list()
-            .changes(changes::mounts)
+            .on_apply(changes::mounts)
             .help("Filesystem mount of the service"),
         Flag::new("config", "config", opts::config)
             .list()
-            .changes(references::configs)
+            .on_apply(references::configs)
             .help("Config file to expose to the service"),
         Flag::new("secret", "secret", opts::secret)
             .list()
-            .changes(references::secrets)
+            .on_apply(references::secrets)
             .help("Secret to expose to the service"),
         // After the configs, of which it may need one more.
         Flag::new("credential-spec", "credential-spec", |text: &str| {
             opts::credential_spec(text).map(|spec| (!text.is_empty()).then_some(spec))
         })
-        .changes(references::credentials)
+        .on_apply(references::credentials)
         .help("Credential spec for managed service account (Windows only)"),
         // Names and networks.
         Flag::new("host", "list", opts::host)
             .list()
-            .changes(changes::hosts)
+            .on_apply(changes::hosts)
             .help("Custom host-to-IP mapping (host:ip)"),
-        sorted("dns", opts::ip, changes::plain_ip, |s| &mut dns(s).nameservers).help("Custom DNS server"),
+        sorted("dns", opts::ip, changes::normalize_ip, |s| &mut dns(s).nameservers).help("Custom DNS server"),
         sorted("dns-option", text, str::to_owned, |s| &mut dns(s).options).help("DNS option"),
-        sorted("dns-search", opts::dns_search, changes::plain_domain, |s| &mut dns(s).search)
+        sorted("dns-search", opts::dns_search, changes::normalize_domain, |s| &mut dns(s).search)
             .help("Custom DNS search domain"),
         Flag::new("network", "network", opts::network).list().help("Network attachment"),
         value("endpoint-mode", "string", opts::endpoint_mode, |s| &mut endpoint(s).mode)
             .help("Endpoint mode (vip or dnsrr)"),
         Flag::new("publish", "port", opts::port)
-            .list_without(opts::named_ports)
-            .changes(changes::ports)
+            .list_with_rm_parser(opts::port_selector)
+            .on_apply(changes::ports)
             .short('p')
             .help("Port to publish as a node port"),
         Flag::new("route", "host", opts::route)
             .list()
-            .changes(extensions::routes)
+            .on_apply(extensions::routes)
             .help("HTTP requests for the service, as HOST[/PATH][=PORT], on nodes that take them (swarm update --route-nodes)"),
-        label("route-timeout", "duration", or_none(opts::duration), routes::TIMEOUT_LABEL)
+        label("route-timeout", "duration", or_empty(opts::duration), routes::TIMEOUT_LABEL)
             .help("The longest wait for an answer to such a request (ns|us|ms|s|m|h) (default: no limit)"),
-        label("route-body-max", "bytes", or_none(opts::bytes), routes::BODY_LABEL)
+        label("route-body-max", "bytes", or_empty(opts::bytes), routes::BODY_LABEL)
             .help("The longest body of such a request (default: no limit)"),
         // Health.
         Flag::new("health-cmd", "string", text).help("Command to run to check health"),
@@ -155,7 +155,7 @@ fn of_both() -> Vec<Flag> {
         value("reserve-memory", "bytes", opts::bytes, |s| &mut reservations(s).memory_bytes).help("Reserve Memory"),
         Flag::new("generic-resource", "list", opts::generic_resource)
             .list()
-            .changes(changes::generic_resources)
+            .on_apply(changes::generic_resources)
             .help("User defined resource"),
         value("memory-swap", "bytes", opts::swap_bytes, |s| resources(s).swap_bytes.get_or_insert_default())
             .help("Swap Bytes (-1 for unlimited)"),
@@ -206,33 +206,33 @@ fn of_both() -> Vec<Flag> {
             .help("When a job runs: five fields (\"0 3 * * *\"), or @hourly, @daily, @weekly, @monthly, @yearly"),
         label("timezone", "zone", text, extensions::TIMEZONE)
             .help("Time zone of --schedule, such as Europe/Berlin (default UTC)"),
-        label("missed-run-window", "duration", or_none(opts::duration), "swarmlite.cron.missed-run-window")
+        label("missed-run-window", "duration", or_empty(opts::duration), "swarmlite.cron.missed-run-window")
             .help("How late a scheduled run may still start (ns|us|ms|s|m|h) (default 1m)"),
         label(
             "concurrency-policy",
             "string",
-            or_none(one_of(&["forbid", "allow", "replace"])),
+            or_empty(one_of(&["forbid", "allow", "replace"])),
             "swarmlite.cron.concurrency",
         )
         .help("What to do when the last run still goes on (\"forbid\", \"allow\", \"replace\") (default \"forbid\")"),
         label("run-history", "uint", |text: &str| opts::uint(text).map(|n| n.to_string()), "swarmlite.cron.history")
             .help("Scheduled runs whose tasks are kept (default 3)"),
-        label("restart-backoff", "string", or_none(one_of(&["on", "off"])), "swarmlite.restart.backoff")
+        label("restart-backoff", "string", or_empty(one_of(&["on", "off"])), "swarmlite.restart.backoff")
             .help("Wait longer before each restart of a task that keeps failing (\"on\", \"off\") (default \"on\")"),
-        label("restart-backoff-max", "duration", or_none(opts::duration), "swarmlite.restart.backoff-max")
+        label("restart-backoff-max", "duration", or_empty(opts::duration), "swarmlite.restart.backoff-max")
             .help("The longest wait of --restart-backoff (ns|us|ms|s|m|h) (default 5m)"),
-        label("shutdown-delay", "duration", or_none(opts::duration), "swarmlite.shutdown-delay")
+        label("shutdown-delay", "duration", or_empty(opts::duration), "swarmlite.shutdown-delay")
             .help("How long a task still runs after it has left the balancers (ns|us|ms|s|m|h) (default 500ms)"),
         Flag::switch("privileged")
-            .changes(extensions::privileged)
+            .on_apply(extensions::privileged)
             .help("Give extended privileges to the tasks (if the swarm's policy allows it)"),
-        label("shm-size", "bytes", or_none(opts::bytes), "swarmlite.shm-size")
+        label("shm-size", "bytes", or_empty(opts::bytes), "swarmlite.shm-size")
             .help("Size of /dev/shm (if the swarm's policy allows it)"),
-        label("gpus", "gpu-request", or_none(opts::gpus), "swarmlite.gpus")
+        label("gpus", "gpu-request", or_empty(opts::gpus), "swarmlite.gpus")
             .help("GPUs: \"all\", a number, or \"device=ID,ID\" (if the swarm's policy allows it)"),
         Flag::new("device", "list", opts::device)
             .list()
-            .changes(extensions::devices)
+            .on_apply(extensions::devices)
             .help("Host device (if the swarm's policy allows it)"),
     ]
 }

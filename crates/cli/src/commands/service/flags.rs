@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches};
 #[derive(Debug, Clone)]
 pub(crate) struct Flags {
     matches: ArgMatches,
-    creates: bool,
+    is_create: bool,
 }
 
 /// `service create` (`CREATES`): the flags, then image, command and arguments. Or `service update`: the flags, and the
@@ -46,7 +46,7 @@ impl<const CREATES: bool> clap::Args for ServiceArgs<CREATES> {
 
 impl<const CREATES: bool> clap::FromArgMatches for ServiceArgs<CREATES> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(ServiceArgs(Flags { matches: matches.clone(), creates: CREATES }))
+        Ok(ServiceArgs(Flags { matches: matches.clone(), is_create: CREATES }))
     }
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         *self = Self::from_arg_matches(matches)?;
@@ -58,8 +58,8 @@ impl<const CREATES: bool> clap::FromArgMatches for ServiceArgs<CREATES> {
 
 impl Flags {
     /// True for those of `create`.
-    pub(crate) fn creates(&self) -> bool {
-        self.creates
+    pub(crate) fn is_create(&self) -> bool {
+        self.is_create
     }
 
     /// True when the user gave the flag.
@@ -68,9 +68,9 @@ impl Flags {
     }
 
     /// True when the user gave a flag whose name is such.
-    pub(crate) fn any_given(&self, is_such: impl Fn(&str) -> bool) -> bool {
+    pub(crate) fn any_given(&self, predicate: impl Fn(&str) -> bool) -> bool {
         let mut names = self.matches.ids().map(clap::Id::as_str);
-        names.any(|name| is_such(name) && self.matches.value_source(name) == Some(ValueSource::CommandLine))
+        names.any(|name| predicate(name) && self.matches.value_source(name) == Some(ValueSource::CommandLine))
     }
 
     /// The value of a flag with one, if the command has it and the user gave it. `T` is what the flag is read as.

@@ -4,7 +4,7 @@ use crate::commands::LsArgs;
 use crate::commands::tasks::{self, PsFlags, without_digest};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::format::view::{Row, View, row};
+use crate::format::view::{Row, TableView, row};
 use crate::format::{natural_cmp, short_id};
 use crate::opts;
 use clap::Args;
@@ -20,7 +20,7 @@ pub(crate) struct PsArgs {
     services: Vec<String>,
 }
 
-const VIEW: View = View {
+const VIEW: TableView = TableView {
     table: "{{.ID}}\t{{.Name}}\t{{.Mode}}\t{{.Replicas}}\t{{.Image}}\t{{.Ports}}",
     quiet: "{{.ID}}",
     headers: &[
@@ -45,16 +45,16 @@ pub(crate) async fn ls(ctx: &Context, args: LsArgs) -> Result<(), CliError> {
 
 /// Lists the tasks of services. Those that are there are shown even when another is not.
 pub(crate) async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
-    let (mut wanted, mut missing) = (Vec::new(), Vec::new());
+    let (mut filters, mut missing) = (Vec::new(), Vec::new());
     for name in &args.services {
         match find(ctx, name).await? {
-            Some(service) => wanted.push(("service".to_owned(), service.id)),
+            Some(service) => filters.push(("service".to_owned(), service.id)),
             None => missing.push(format!("no such service: {name}")),
         }
     }
-    if !wanted.is_empty() {
-        wanted.extend(args.flags.filter.iter().cloned());
-        tasks::list(ctx, &args.flags, &opts::filters_query(&wanted)).await?;
+    if !filters.is_empty() {
+        filters.extend(args.flags.filter.iter().cloned());
+        tasks::list(ctx, &args.flags, &opts::filters_query(&filters)).await?;
     }
     if missing.is_empty() { Ok(()) } else { Err(CliError::text(missing.join("\n"))) }
 }
@@ -78,7 +78,7 @@ fn service_row(service: &Service) -> Row {
         "Mode": mode,
         "Replicas": replicas,
         "Image": image,
-        "Ports": ports(&service.endpoint.ports),
+        "Ports": format_ports(&service.endpoint.ports),
     }
 }
 
@@ -102,7 +102,7 @@ fn mode_and_replicas(service: &Service) -> (&'static str, String) {
 }
 
 /// Published ports of the routing mesh; neighbours in one go: `*:8000-8002->80-82/tcp`.
-fn ports(ports: &[PortConfig]) -> String {
+fn format_ports(ports: &[PortConfig]) -> String {
     let mesh = ports.iter().filter(|p| p.publish_mode == "ingress");
     let mut mesh: Vec<(String, &PortConfig)> =
         mesh.flat_map(|port| opts::host_prefixes(port).into_iter().map(move |host| (host, port))).collect();
@@ -145,7 +145,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_service_is_a_line_as_in_docker() {
+    fn service_row_matches_docker() {
         let port = |published: u32, target: u32, mode: &str| json!({"Protocol": "tcp", "TargetPort": target, "PublishedPort": published, "PublishMode": mode});
         let service: Service = serde_json::from_value(json!({
             "ID": "s".repeat(25), "CreatedAt": "2026-01-01T00:00:00Z", "UpdatedAt": "2026-01-01T00:00:00Z",
@@ -164,7 +164,7 @@ ssssssssssss   web       replicated   2/3 (max 2 per node)   nginx:1   *:8000-80
 
     // Promise: cli-words
     #[test]
-    fn modes_and_counts_are_dockers() {
+    fn modes_and_counts_match_docker() {
         for (mode, status, want) in [
             (json!({"Global": {}}), (1, 3, 0), ("global", "1/3")),
             (

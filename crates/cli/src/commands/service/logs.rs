@@ -71,7 +71,7 @@ fn tail(text: &str) -> Result<String, String> {
 
 /// What a line's details say of its origin.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Line<'a> {
+struct LogLine<'a> {
     time: Option<&'a str>,
     node: String,
     service: String,
@@ -80,7 +80,7 @@ struct Line<'a> {
     message: &'a [u8],
 }
 
-struct Printer<'a> {
+struct LogPrinter<'a> {
     ctx: &'a Context,
     args: &'a LogsArgs,
     /// Prefix of each task's lines.
@@ -90,7 +90,7 @@ struct Printer<'a> {
 
 /// Prints the output of a service's tasks, or of one task.
 pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
-    let since = opts::moment("since", &args.since, ctx.now()).map_err(CliError::Text)?;
+    let since = opts::timestamp("since", &args.since, ctx.now()).map_err(CliError::Text)?;
     let (path, tty, replicas) = source(ctx, &args.name).await?;
     let flag = |on: bool| if on { "1" } else { "0" }.to_owned();
     let mut query: Vec<(&str, String)> = vec![
@@ -105,7 +105,7 @@ pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
     if !since.is_empty() {
         query.push(("since", since));
     }
-    let printer = Printer { ctx, args: &args, prefixes: BTreeMap::new(), padding: digits(replicas) };
+    let printer = LogPrinter { ctx, args: &args, prefixes: BTreeMap::new(), padding: digits(replicas) };
     printer.print(&path, &query, tty).await
 }
 
@@ -129,9 +129,9 @@ fn digits(n: u64) -> usize {
     n.to_string().len()
 }
 
-// === impl Printer ===
+// === impl LogPrinter ===
 
-impl Printer<'_> {
+impl LogPrinter<'_> {
     async fn print(mut self, path: &str, query: Query<'_>, tty: bool) -> Result<(), CliError> {
         let mut stream = self.ctx.client.stream(path, query).await?;
         let multiplexed =
@@ -174,7 +174,7 @@ impl Printer<'_> {
     }
 
     /// `web.1.abcdefghijkl@host1`, with room for the longest slot.
-    async fn prefix(&mut self, line: &Line<'_>) -> String {
+    async fn prefix(&mut self, line: &LogLine<'_>) -> String {
         if let Some(prefix) = self.prefixes.get(&line.task) {
             return prefix.clone();
         }
@@ -202,10 +202,10 @@ impl Printer<'_> {
 }
 
 /// Takes a line apart: `[TIME ]KEY=VALUE,KEY=VALUE MESSAGE`. `None` when it has no details, as an old daemon's.
-fn parse(data: &[u8], timestamps: bool) -> Option<Line<'_>> {
+fn parse(data: &[u8], timestamps: bool) -> Option<LogLine<'_>> {
     let cut = |bytes: &'_ [u8]| bytes.iter().position(|b| *b == b' ');
     let mut rest = data;
-    let mut line = Line::default();
+    let mut line = LogLine::default();
     if timestamps {
         let at = cut(rest)?;
         line.time = Some(std::str::from_utf8(&rest[..at]).ok()?);
@@ -253,7 +253,7 @@ mod tests {
         "com.docker.swarm.node.id=n1,com.docker.swarm.service.id=s1,com.docker.swarm.task.id=t1,a%2Cb=c+d";
 
     #[test]
-    fn a_line_says_where_it_is_from() {
+    fn details_identify_the_origin() {
         let text = format!("2026-01-01T00:00:00Z {DETAILS} hello = , world\n");
         let line = parse(text.as_bytes(), true).unwrap();
         assert_eq!(
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_details_is_left_as_it_is() {
+    fn line_without_details_is_not_parsed() {
         for text in ["", "hello", "hello world", "a=b,c message"] {
             assert_eq!(parse(text.as_bytes(), false), None, "{text}");
         }

@@ -13,13 +13,13 @@ mod golden_tests;
 mod host_ip_tests;
 mod list;
 pub(crate) mod logs;
-mod places;
 mod pretty;
 pub(crate) mod progress;
 pub(crate) mod references;
 mod removal;
 pub(crate) mod resolve;
 mod spec;
+mod spec_fields;
 #[cfg(test)]
 mod spec_tests;
 
@@ -138,7 +138,7 @@ pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), Cl
         }),
         ServiceCommand::Rollback(args) => rollback(ctx, &args).await,
         ServiceCommand::Scale(args) => scale(ctx, &args).await,
-        ServiceCommand::Update(args) => change(ctx, &args.0).await,
+        ServiceCommand::Update(args) => run_update(ctx, &args.0).await,
         ServiceCommand::Exec(args) => exec::run(ctx, args).await,
         ServiceCommand::Why(args) => why::run(ctx, "services", args).await,
     }
@@ -165,22 +165,22 @@ async fn registry_auth(
 }
 
 /// An update of a service, ready to be sent or planned.
-pub(crate) struct Update<'a> {
+pub(crate) struct ServiceUpdate<'a> {
     pub(crate) service: &'a Service,
     pub(crate) spec: &'a ServiceSpec,
     /// What the query says beside the version.
-    pub(crate) more: &'a [(&'a str, &'a str)],
+    pub(crate) extra_query: &'a [(&'a str, &'a str)],
     pub(crate) auth: &'a [(&'a str, String)],
 }
 
-impl Update<'_> {
+impl ServiceUpdate<'_> {
     pub(crate) fn path(&self) -> String {
         format!("/services/{}/update", self.service.id)
     }
 
     pub(crate) fn query(&self) -> Vec<(&str, String)> {
-        let more = self.more.iter().map(|(k, v)| (*k, (*v).to_owned()));
-        [("version", self.service.version.index.to_string())].into_iter().chain(more).collect()
+        let extra_query = self.extra_query.iter().map(|(k, v)| (*k, (*v).to_owned()));
+        [("version", self.service.version.index.to_string())].into_iter().chain(extra_query).collect()
     }
 
     /// Sends it, and passes on what the daemon warns of.
@@ -228,7 +228,7 @@ async fn create(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
     if flags.switch("detach") { Ok(()) } else { progress::wait(ctx, &response.id, flags.switch("quiet")).await }
 }
 
-async fn change(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
+async fn run_update(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
     let name = flags.text("service");
     let service = get(ctx, &name).await?;
     let mut spec = service.spec.clone();
@@ -239,11 +239,11 @@ async fn change(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
         }
         query.push(("rollback", "previous"));
     }
-    let mut gone = removal::Removals::default();
-    spec::update(flags, &mut gone, &mut spec)?;
+    let mut removals = removal::Removals::default();
+    spec::update(flags, &mut removals, &mut spec)?;
     check_host_ips(ctx, &spec, Some(&service.spec)).await?;
-    references::resolve(ctx, flags, &mut gone, &mut spec).await?;
-    gone.told(&name).for_each(|line| ctx.note(line));
+    references::resolve(ctx, flags, &mut removals, &mut spec).await?;
+    removals.warnings(&name).for_each(|line| ctx.note(line));
     let auth = registry_auth(ctx, flags, &spec).await?;
     if !auth.is_empty() {
         query.retain(|(name, _)| *name != "registryAuthFrom");
@@ -252,7 +252,7 @@ async fn change(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
         true => resolve::pin(ctx, flags, &auth, &mut spec, Some(&service.spec)).await,
         false => None,
     };
-    let update = Update { service: &service, spec: &spec, more: &query, auth: &auth };
+    let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &query, auth: &auth };
     if flags.switch("plan") {
         return update.plan(ctx).await;
     }
@@ -269,7 +269,8 @@ async fn change(ctx: &Context, flags: &flags::Flags) -> Result<(), CliError> {
 
 async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
     let service = get(ctx, &args.service).await?;
-    let update = Update { service: &service, spec: &service.spec, more: &[("rollback", "previous")], auth: &[] };
+    let update =
+        ServiceUpdate { service: &service, spec: &service.spec, extra_query: &[("rollback", "previous")], auth: &[] };
     if args.plan.plan {
         return update.plan(ctx).await;
     }
@@ -279,7 +280,7 @@ async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
 }
 
 async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
-    let mut wanted = Vec::new();
+    let mut targets = Vec::new();
     for text in &args.services {
         let Some((name, replicas)) = text.split_once('=') else {
             let help = "See 'swarmlite service scale --help'.\n\nUsage:  swarmlite service scale SERVICE=REPLICAS [SERVICE=REPLICAS...]";
@@ -287,10 +288,10 @@ async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
                 "invalid scale specifier '{text}'.\n{help}\n\nScale one or multiple replicated services"
             )));
         };
-        wanted.push((name, replicas));
+        targets.push((name, replicas));
     }
     let mut scaled = Vec::new();
-    let result = each!(ctx, wanted, async |(name, replicas): (&str, &str)| {
+    let result = each!(ctx, targets, async |(name, replicas): (&str, &str)| {
         match scale_one(ctx, name, replicas, args.plan).await {
             Ok(one) => scaled.push(one),
             Err(planned @ CliError::Silent(_)) => return Err(planned),
@@ -317,7 +318,7 @@ async fn scale_one(ctx: &Context, name: &str, replicas: &str, plan: PlanFlag) ->
     let service = get(ctx, name).await?;
     let mut spec = service.spec.clone();
     spec::set_replicas(&mut spec, number)?;
-    let update = Update { service: &service, spec: &spec, more: &[], auth: &[] };
+    let update = ServiceUpdate { service: &service, spec: &spec, extra_query: &[], auth: &[] };
     if plan.plan {
         update.plan(ctx).await?;
     } else {

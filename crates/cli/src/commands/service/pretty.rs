@@ -70,8 +70,8 @@ fn mode(out: &mut String, mode: &ServiceMode) -> fmt::Result {
     match (&mode.global, &mode.replicated_job, &mode.global_job) {
         (Some(_), _, _) => writeln!(out, "Service Mode:\tGlobal"),
         (_, Some(job), _) => {
-            let (at_once, total) = (job.max_concurrent.unwrap_or(1), job.total_completions.unwrap_or(1));
-            writeln!(out, "Service Mode:\tReplicatedJob\n MaxConcurrent:\t{at_once}\n TotalCompletions:\t{total}")
+            let (concurrency, total) = (job.max_concurrent.unwrap_or(1), job.total_completions.unwrap_or(1));
+            writeln!(out, "Service Mode:\tReplicatedJob\n MaxConcurrent:\t{concurrency}\n TotalCompletions:\t{total}")
         }
         (_, _, Some(_)) => writeln!(out, "Service Mode:\tGlobalJob"),
         _ => {
@@ -215,7 +215,7 @@ fn resources(out: &mut String, task: &TaskSpec) -> fmt::Result {
     let limits = resources.limits.clone().unwrap_or_default();
     let reserved = resources.reservations.clone().unwrap_or_default();
     out.push_str("Resources:\n");
-    let generic: Vec<String> = reserved.generic_resources.iter().filter_map(counted).collect();
+    let generic: Vec<String> = reserved.generic_resources.iter().filter_map(format_discrete).collect();
     for (title, cpus, memory, pids, generic) in [
         ("Reservations", reserved.nano_cpus, reserved.memory_bytes, 0, generic),
         ("Limits", limits.nano_cpus, limits.memory_bytes, limits.pids, Vec::new()),
@@ -245,7 +245,7 @@ fn resources(out: &mut String, task: &TaskSpec) -> fmt::Result {
     resources.memory_swappiness.map_or(Ok(()), |swappiness| writeln!(out, " Swappiness:\t{swappiness}"))
 }
 
-fn counted(resource: &GenericResource) -> Option<String> {
+fn format_discrete(resource: &GenericResource) -> Option<String> {
     resource.discrete.as_ref().map(|d| format!("{}={}", d.kind, d.value))
 }
 
@@ -290,7 +290,7 @@ mod tests {
     /// of their own there.
     // Promise: cli-words
     #[test]
-    fn a_service_looks_as_docker_shows_it() {
+    fn pretty_output_matches_docker() {
         for part in include_str!("../../../tests/golden/pretty.txt").split("=== ").skip(1) {
             let (json, want) = part.split_once('\n').unwrap();
             let want = want.replace('␠', " ").replace('␉', "\t");
@@ -300,7 +300,7 @@ mod tests {
 
     // Promise: plugin-api
     #[test]
-    fn plugins_are_shown_where_docker_fails() {
+    fn plugin_services_are_shown() {
         let raw = br#"{"ID": "s", "Spec": {"Name": "p", "Mode": {"Global": {}}, "TaskTemplate": {"Runtime": "plugin",
             "PluginSpec": {"name": "net", "remote": "registry/net:1"}}}}"#;
         let shown = service(raw, &BTreeMap::new(), NOW).unwrap();
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_and_what_they_reserve_are_shown_though_docker_does_not() {
+    fn job_settings_and_reservations_are_shown() {
         let raw = br#"{"ID": "s", "Spec": {"Name": "j", "Mode": {"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 4}},
             "TaskTemplate": {"Resources": {"SwapBytes": -1, "MemorySwappiness": 0,
                 "Reservations": {"GenericResources": [{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 2}}]}}}},

@@ -1,8 +1,8 @@
 //! `--secret`, `--config`, `--credential-spec` and `--network`: the daemon wants ids beside the names.
 
 use super::flags::Flags;
-use super::places::container;
-use super::removal::{Removals, take};
+use super::removal::{Removals, remove_matching};
+use super::spec_fields::container;
 use crate::client::escape;
 use crate::context::Context;
 use crate::error::CliError;
@@ -13,21 +13,21 @@ use docker_api::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// `--secret`. What is removed goes first, so that one flag each can replace a reference.
-pub(super) fn secrets(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn secrets(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let secrets = &mut container(spec).secrets;
-    gone.each(flags, "secret-rm", |named| {
-        take(secrets, |r| opts::names_reference(named, [&r.secret_name, &r.secret_id], r.file.as_ref()))
+    removals.remove_each(flags, "secret-rm", |named| {
+        remove_matching(secrets, |r| opts::matches_reference(named, [&r.secret_name, &r.secret_id], r.file.as_ref()))
     });
     secrets.extend(flags.many("secret"));
     Ok(())
 }
 
 /// `--config`. One for the engine itself goes with what it is for, which is the credentials alone.
-pub(super) fn configs(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(super) fn configs(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let configs = &mut container(spec).configs;
-    gone.each(flags, "config-rm", |named| {
-        take(configs, |r| {
-            r.runtime.is_none() && opts::names_reference(named, [&r.config_name, &r.config_id], r.file.as_ref())
+    removals.remove_each(flags, "config-rm", |named| {
+        remove_matching(configs, |r| {
+            r.runtime.is_none() && opts::matches_reference(named, [&r.config_name, &r.config_id], r.file.as_ref())
         })
     });
     configs.extend(flags.many("config"));
@@ -54,7 +54,7 @@ pub(super) fn credentials(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpe
 pub(crate) async fn resolve(
     ctx: &Context,
     flags: &Flags,
-    gone: &mut Removals,
+    removals: &mut Removals,
     spec: &mut ServiceSpec,
 ) -> Result<(), CliError> {
     let added = flags.many::<NetworkAttachmentConfig>("network").into_iter().map(|n| n.target);
@@ -64,20 +64,20 @@ pub(crate) async fn resolve(
         let id = network_id(ctx, &name).await;
         ids.insert(name, id);
     }
-    networks(flags, gone, &mut spec.task_template.networks, &ids)?;
-    identify_files(ctx, spec).await
+    networks(flags, removals, &mut spec.task_template.networks, &ids)?;
+    resolve_secret_and_config_ids(ctx, spec).await
 }
 
 /// Puts ids beside all names of a spec that has been written by hand.
-pub(crate) async fn identify(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(crate) async fn resolve_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
     for network in &mut spec.task_template.networks {
         network.target = network_id(ctx, &network.target).await;
     }
-    identify_files(ctx, spec).await
+    resolve_secret_and_config_ids(ctx, spec).await
 }
 
 /// Puts ids beside the names of secrets and configs.
-async fn identify_files(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
+async fn resolve_secret_and_config_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let Some(c) = &mut spec.task_template.container_spec else { return Ok(()) };
     let secrets = c.secrets.iter_mut().map(|r| (r.secret_name.as_str(), r.file.as_ref(), &mut r.secret_id));
     find_ids(ctx, "secret", secrets.collect()).await?;
@@ -113,7 +113,7 @@ pub(super) async fn network_names(ctx: &Context) -> BTreeMap<String, String> {
 /// `--network`. `ids` has the networks whose ids are known, by name.
 pub(super) fn networks(
     flags: &Flags,
-    gone: &mut Removals,
+    removals: &mut Removals,
     attached: &mut Vec<NetworkAttachmentConfig>,
     ids: &BTreeMap<String, String>,
 ) -> Result<(), CliError> {
@@ -121,14 +121,14 @@ pub(super) fn networks(
         return Ok(());
     }
     let id = |name: &String| ids.get(name).unwrap_or(name).clone();
-    gone.each(flags, "network-rm", |named| {
+    removals.remove_each(flags, "network-rm", |named| {
         let name = named_network(named);
-        take(attached, |n| n.target == id(&name) || n.target == name)
+        remove_matching(attached, |n| n.target == id(&name) || n.target == name)
     });
     for mut new in flags.many::<NetworkAttachmentConfig>("network") {
         let name = std::mem::take(&mut new.target);
         new.target = id(&name);
-        if !flags.creates() && attached.iter().any(|n| n.target == new.target) {
+        if !flags.is_create() && attached.iter().any(|n| n.target == new.target) {
             return Err(CliError::text(format!("service is already attached to network {name}")));
         }
         attached.push(new);

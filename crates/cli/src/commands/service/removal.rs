@@ -10,35 +10,37 @@ use super::flags::Flags;
 /// What the `--…-rm` flags of an update named in vain.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
-    in_vain: Vec<String>,
+    unmatched: Vec<String>,
 }
 
 // === impl Removals ===
 
 impl Removals {
     /// Has `remove` take away each thing that the flag names; it says whether there was one.
-    pub(super) fn each(&mut self, flags: &Flags, flag: &str, mut remove: impl FnMut(&str) -> bool) {
-        for named in flags.many::<String>(flag) {
-            self.note(flag, &named, remove(&named));
+    pub(super) fn remove_each(&mut self, flags: &Flags, flag: &str, mut remove: impl FnMut(&str) -> bool) {
+        for value in flags.many::<String>(flag) {
+            self.record(flag, &value, remove(&value));
         }
     }
 
     /// Remembers a thing that was not there.
-    pub(super) fn note(&mut self, flag: &str, named: &str, was_there: bool) {
-        if !was_there {
-            self.in_vain.push(format!("--{flag} {named}"));
+    pub(super) fn record(&mut self, flag: &str, value: &str, existed: bool) {
+        if !existed {
+            self.unmatched.push(format!("--{flag} {value}"));
         }
     }
 
     /// A line for each thing that was not there.
-    pub(super) fn told<'a>(&'a self, service: &'a str) -> impl Iterator<Item = String> + 'a {
-        self.in_vain.iter().map(move |flag| format!("{flag}: service {service} has no such thing; nothing was removed"))
+    pub(super) fn warnings<'a>(&'a self, service: &'a str) -> impl Iterator<Item = String> + 'a {
+        self.unmatched
+            .iter()
+            .map(move |flag| format!("{flag}: service {service} has no such thing; nothing was removed"))
     }
 }
 
 /// Takes entries out of a list; true when there were any.
-pub(super) fn take<T>(list: &mut Vec<T>, is_meant: impl Fn(&T) -> bool) -> bool {
+pub(super) fn remove_matching<T>(list: &mut Vec<T>, predicate: impl Fn(&T) -> bool) -> bool {
     let before = list.len();
-    list.retain(|entry| !is_meant(entry));
+    list.retain(|entry| !predicate(entry));
     list.len() < before
 }

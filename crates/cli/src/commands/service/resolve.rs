@@ -9,9 +9,9 @@ use serde::Deserialize;
 use std::time::Duration;
 
 /// How long the registry has: without an answer the service is created all the same.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeouts in a row after which a command stops querying a registry, so that a stack does not wait once for each service.
-const TIMEOUTS_MAX: u32 = 2;
+const MAX_TIMEOUTS: u32 = 2;
 
 /// `GET /distribution/{image}/json`.
 #[derive(Debug, Deserialize)]
@@ -42,10 +42,10 @@ struct ImagePlatform {
     "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} \
      independently,\npossibly leading to different nodes running different\nversions of the image.\n"
 )]
-pub(crate) struct Unpinned {
+pub(crate) struct UnpinnedImage {
     image: String,
     /// The registry has answered, and wants a login, or another one.
-    pub(crate) is_refused: bool,
+    pub(crate) is_unauthorized: bool,
 }
 
 /// Does so unless the user says not to. Returns what the user should know of it. `there` is what the service was so far.
@@ -54,29 +54,33 @@ pub(super) async fn pin(
     flags: &Flags,
     auth: &[(&str, String)],
     spec: &mut ServiceSpec,
-    there: Option<&ServiceSpec>,
+    existing: Option<&ServiceSpec>,
 ) -> Option<String> {
     if flags.switch("no-resolve-image") {
         return None;
     }
     let unpinned = pin_image(ctx, auth, spec).await.err()?;
-    let kept = there.and_then(|there| unpinned.keep_version(auth, spec, there));
+    let kept = existing.and_then(|existing| unpinned.keep_digest(auth, spec, existing));
     Some(kept.unwrap_or_else(|| unpinned.to_string()))
 }
 
 /// Puts the image's digest and platforms into the spec.
-pub(crate) async fn pin_image(ctx: &Context, auth: &[(&str, String)], spec: &mut ServiceSpec) -> Result<(), Unpinned> {
+pub(crate) async fn pin_image(
+    ctx: &Context,
+    auth: &[(&str, String)],
+    spec: &mut ServiceSpec,
+) -> Result<(), UnpinnedImage> {
     let task = &mut spec.task_template;
     let Some(container) = task.container_spec.as_mut().filter(|container| !container.image.contains('@')) else {
         return Ok(());
     };
     let registry = registry_of(&container.image);
     let timeouts = ctx.registry_timeouts.lock().get(&registry).copied().unwrap_or(0);
-    if timeouts >= TIMEOUTS_MAX {
-        return Err(Unpinned { image: container.image.clone(), is_refused: false });
+    if timeouts >= MAX_TIMEOUTS {
+        return Err(UnpinnedImage { image: container.image.clone(), is_unauthorized: false });
     }
     let path = format!("/distribution/{}/json", container.image);
-    let found = ctx.client.get_within::<Distribution>(&path, auth, PATIENCE).await;
+    let found = ctx.client.get_with_timeout::<Distribution>(&path, auth, REGISTRY_TIMEOUT).await;
     let timed_out = matches!(found, Err(ClientError::Timeout { .. }));
     ctx.registry_timeouts.lock().insert(registry, if timed_out { timeouts + 1 } else { 0 });
     match found {
@@ -86,17 +90,20 @@ pub(crate) async fn pin_image(ctx: &Context, auth: &[(&str, String)], spec: &mut
             task.placement.get_or_insert_default().platforms = platforms;
             Ok(())
         }
-        other => Err(Unpinned { image: container.image.clone(), is_refused: other.is_err_and(|e| is_refusal(&e)) }),
+        other => Err(UnpinnedImage {
+            image: container.image.clone(),
+            is_unauthorized: other.is_err_and(|e| is_auth_error(&e)),
+        }),
     }
 }
 
 /// Gives a service the image that it has, with the platforms that a registry has said beside the digest.
-pub(crate) fn keep_image(spec: &mut ServiceSpec, there: &ServiceSpec) {
-    let (task, there) = (&mut spec.task_template, &there.task_template);
-    let (Some(container), Some(kept)) = (&mut task.container_spec, &there.container_spec) else { return };
+pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
+    let (task, existing) = (&mut spec.task_template, &existing.task_template);
+    let (Some(container), Some(kept)) = (&mut task.container_spec, &existing.container_spec) else { return };
     let is_pinned = kept.image.contains('@') && !container.image.contains('@');
     container.image.clone_from(&kept.image);
-    if let (Some(placement), Some(kept)) = (&mut task.placement, &there.placement)
+    if let (Some(placement), Some(kept)) = (&mut task.placement, &existing.placement)
         && is_pinned
         && placement.platforms.is_empty()
     {
@@ -106,11 +113,11 @@ pub(crate) fn keep_image(spec: &mut ServiceSpec, there: &ServiceSpec) {
 
 /// Whether the registry has said no. What moby learns while it logs in comes as a failure of its own (500), with these
 /// words behind an address.
-fn is_refusal(error: &ClientError) -> bool {
-    const WORDS: [&str; 3] = ["unauthorized", "denied", "no basic auth credentials"];
+fn is_auth_error(error: &ClientError) -> bool {
+    const PHRASES: [&str; 3] = ["unauthorized", "denied", "no basic auth credentials"];
     let ClientError::Daemon { status, message } = error else { return false };
-    let says_no = |part: &str| WORDS.iter().any(|word| part.trim().starts_with(*word));
-    matches!(*status, 401 | 403) || message.split([':', '\n']).any(says_no)
+    let is_rejection = |part: &str| PHRASES.iter().any(|word| part.trim().starts_with(*word));
+    matches!(*status, 401 | 403) || message.split([':', '\n']).any(is_rejection)
 }
 
 /// What registries call `arm` says too little of its variant to be matched.
@@ -119,27 +126,27 @@ fn platform(p: ImagePlatform) -> Platform {
     Platform { architecture, os: p.os }
 }
 
-// === impl Unpinned ===
+// === impl UnpinnedImage ===
 
-impl Unpinned {
+impl UnpinnedImage {
     /// Gives a service the version that it has of the same tag, and says so: a registry that does not answer says nothing newer than it has
     /// said before. `None` where there is none to keep.
-    pub(crate) fn keep_version(
+    pub(crate) fn keep_digest(
         &self,
         auth: &[(&str, String)],
         spec: &mut ServiceSpec,
-        there: &ServiceSpec,
+        existing: &ServiceSpec,
     ) -> Option<String> {
         // With the login of an earlier deployment nodes may find a newer version, with one that is refused they find none.
-        if self.is_refused && !auth.iter().any(|(_, header)| is_login(header)) {
+        if self.is_unauthorized && !auth.iter().any(|(_, header)| is_login(header)) {
             return None;
         }
         let image = &self.image;
-        let kept = there.task_template.container_spec.as_ref()?;
+        let kept = existing.task_template.container_spec.as_ref()?;
         kept.image.strip_prefix(image.as_str()).filter(|version| version.starts_with('@'))?;
-        keep_image(spec, there);
+        keep_image(spec, existing);
         let name = &spec.name;
-        Some(match self.is_refused {
+        Some(match self.is_unauthorized {
             true => format!(
                 "the registry wants another login for image {image}: service {name} keeps the version that it has; run \
                  `docker login`, and try again"
@@ -156,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registry_that_wants_a_login_is_not_one_that_is_away() {
+    fn auth_errors_differ_from_unreachable_registry() {
         for (status, message, expected) in [
             (401, "unauthorized: authentication required", true),
             (403, "denied: requested access to the resource is denied", true),
@@ -168,7 +175,7 @@ mod tests {
             (503, "cannot reach the container engine", false),
         ] {
             let error = ClientError::Daemon { status, message: message.into() };
-            assert_eq!(is_refusal(&error), expected, "{message}");
+            assert_eq!(is_auth_error(&error), expected, "{message}");
         }
     }
 }

@@ -2,8 +2,8 @@
 //! there.
 
 use super::flags::Flags;
-use super::places::container;
 use super::removal::Removals;
+use super::spec_fields::container;
 use super::{changes, extensions, flag_table};
 use crate::context::Context;
 use crate::error::CliError;
@@ -32,13 +32,13 @@ pub(crate) fn create(flags: &Flags, env: Vec<String>) -> Result<ServiceSpec, Cli
     let words = flags.many::<String>("words");
     let (image, args) = words.split_first().ok_or_else(|| CliError::text("an image is required"))?;
     let mut container = ContainerSpec {
-        image: tagged(image)?,
+        image: with_default_tag(image)?,
         args: args.to_vec(),
         init: Some(false),
         dns_config: Some(DnsConfig::default()),
         ..ContainerSpec::default()
     };
-    changes::put_env(&mut container.env, env);
+    changes::upsert_env(&mut container.env, env);
     let resources = ResourceRequirements {
         limits: Some(Limit::default()),
         reservations: Some(Resources::default()),
@@ -55,12 +55,12 @@ pub(crate) fn create(flags: &Flags, env: Vec<String>) -> Result<ServiceSpec, Cli
         endpoint_spec: Some(EndpointSpec { mode: "vip".to_owned(), ..EndpointSpec::default() }),
         ..ServiceSpec::default()
     };
-    change(flags, &mut Removals::default(), &mut spec)?;
+    apply_flags(flags, &mut Removals::default(), &mut spec)?;
     Ok(spec)
 }
 
 /// Changes the spec of a service, and notes in `gone` what the flags remove.
-pub(crate) fn update(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     if let Some(replicas) = flags.one::<u64>("replicas") {
         let replicated = spec.mode.replicated.as_mut();
         replicated.ok_or_else(|| CliError::text("replicas can only be used with replicated mode"))?.replicas =
@@ -71,10 +71,10 @@ pub(crate) fn update(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec)
         job.ok_or_else(|| CliError::text(ONLY_JOBS_CONCURRENT))?.max_concurrent = Some(concurrent);
     }
     if let Some(image) = flags.one::<String>("image") {
-        container(spec).image = tagged(&image)?;
+        container(spec).image = with_default_tag(&image)?;
     }
     spec.task_template.force_update += u64::from(flags.switch("force"));
-    change(flags, gone, spec)?;
+    apply_flags(flags, removals, spec)?;
     let task = &mut spec.task_template;
     let Some(plugin) = &task.plugin_spec else { return Ok(()) };
     // What was made on the way to something that is not there.
@@ -88,9 +88,9 @@ pub(crate) fn update(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec)
 }
 
 /// What both commands have in common.
-fn change(flags: &Flags, gone: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
-    for flag in flag_table::flags(flags.creates()) {
-        flag.apply(flags, gone, spec)?;
+fn apply_flags(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
+    for flag in flag_table::flags(flags.is_create()) {
+        flag.apply(flags, removals, spec)?;
     }
     changes::capabilities(flags, spec);
     changes::healthcheck(flags, spec)?;
@@ -110,7 +110,7 @@ pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) -> Result<(), 
 
 /// An image reference with a tag: Docker adds `latest` where there is neither tag nor digest. One that cannot be a
 /// reference is refused here: the daemon would only learn so from every node's engine.
-pub(super) fn tagged(image: &str) -> Result<String, CliError> {
+pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
     let bad = || CliError::text(format!("invalid reference format: {image:?} is not an image reference"));
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:@[]".contains(c);
     let name = image.split('@').next().unwrap_or_default();
@@ -138,40 +138,40 @@ fn mode(flags: &Flags) -> Result<ServiceMode, CliError> {
     let replicas = flags.one::<u64>("replicas");
     let max_concurrent = flags.one::<u64>("max-concurrent");
     let per_node = flags.one::<u64>("replicas-max-per-node").is_some_and(|n| n > 0);
-    let no_numbers = || match () {
+    let reject_counts = || match () {
         () if replicas.is_some() => Some("replicas can only be used with replicated or replicated-job mode"),
         () if per_node => Some("replicas-max-per-node can only be used with replicated or replicated-job mode"),
         () => max_concurrent.map(|_| ONLY_JOBS_CONCURRENT),
     };
-    let mut wanted = ServiceMode::default();
-    let wrong = match mode.as_str() {
+    let mut desired = ServiceMode::default();
+    let error = match mode.as_str() {
         "replicated" => {
-            wanted.replicated = Some(ReplicatedService { replicas });
+            desired.replicated = Some(ReplicatedService { replicas });
             max_concurrent.map(|_| ONLY_JOBS_CONCURRENT)
         }
         "global" => {
-            wanted.global = Some(GlobalService {});
-            no_numbers()
+            desired.global = Some(GlobalService {});
+            reject_counts()
         }
         // The daemon knows what is meant when nothing is said.
         "replicated-job" | "cron-job" => {
             let max_concurrent = max_concurrent.or(replicas);
-            wanted.replicated_job = Some(ReplicatedJob { max_concurrent, total_completions: replicas });
+            desired.replicated_job = Some(ReplicatedJob { max_concurrent, total_completions: replicas });
             None
         }
         "global-job" => {
-            wanted.global_job = Some(GlobalService {});
-            no_numbers()
+            desired.global_job = Some(GlobalService {});
+            reject_counts()
         }
         _ => return Err(CliError::text(format!("Unknown mode: {mode}, only replicated and global supported"))),
     };
     let update_or_rollback = || flags.any_given(|flag| flag.starts_with("update-") || flag.starts_with("rollback-"));
-    match wrong {
-        Some(wrong) => Err(CliError::text(wrong)),
-        None if is_job(&wanted) && update_or_rollback() => {
+    match error {
+        Some(error) => Err(CliError::text(error)),
+        None if is_job(&desired) && update_or_rollback() => {
             Err(CliError::text("update and rollback configuration is not supported for jobs"))
         }
-        None => Ok(wanted),
+        None => Ok(desired),
     }
 }
 

@@ -17,7 +17,7 @@ fn leaf(args: &[&str]) -> Result<clap::ArgMatches, clap::Error> {
 }
 
 /// What is said of a command line that cannot be parsed.
-fn said(error: &clap::Error, args: &[&str]) -> String {
+fn usage_message(error: &clap::Error, args: &[&str]) -> String {
     let args: Vec<std::ffi::OsString> = args.iter().map(Into::into).collect();
     crate::usage::message(error, &mut crate::app::command(), &args)
 }
@@ -25,7 +25,7 @@ fn said(error: &clap::Error, args: &[&str]) -> String {
 /// What `service create` sends, or what is said instead.
 pub(super) fn created(args: &[&str]) -> Result<Value, String> {
     let args = [&["swarmlite", "service", "create"], args].concat();
-    let matches = leaf(&args).map_err(|e| said(&e, &args))?;
+    let matches = leaf(&args).map_err(|e| usage_message(&e, &args))?;
     let flags: Flags = CreateArgs::from_arg_matches(&matches).unwrap().0;
     let mut spec = spec::create(&flags, Vec::new()).map_err(|e| e.to_string())?;
     references::networks(&flags, &mut Removals::default(), &mut spec.task_template.networks, &Default::default())
@@ -36,32 +36,32 @@ pub(super) fn created(args: &[&str]) -> Result<Value, String> {
 /// What `service update` sends of a service, or what is said instead. There is no daemon that knows networks: the names
 /// are the ids.
 pub(super) fn updated(spec: &Value, args: &[&str]) -> Result<Value, String> {
-    updated_and_told(spec, args).map(|(spec, _)| spec)
+    updated_with_warnings(spec, args).map(|(spec, _)| spec)
 }
 
 /// The same, and what is told of removals.
-fn updated_and_told(spec: &Value, args: &[&str]) -> Result<(Value, Vec<String>), String> {
+fn updated_with_warnings(spec: &Value, args: &[&str]) -> Result<(Value, Vec<String>), String> {
     let args = [&["swarmlite", "service", "update"], args, &["web"]].concat();
-    let matches = leaf(&args).map_err(|e| said(&e, &args))?;
+    let matches = leaf(&args).map_err(|e| usage_message(&e, &args))?;
     let flags = UpdateArgs::from_arg_matches(&matches).unwrap().0;
     let mut spec: ServiceSpec = serde_json::from_value(spec.clone()).unwrap();
-    let mut gone = Removals::default();
-    spec::update(&flags, &mut gone, &mut spec).map_err(|e| e.to_string())?;
-    references::networks(&flags, &mut gone, &mut spec.task_template.networks, &Default::default())
+    let mut removals = Removals::default();
+    spec::update(&flags, &mut removals, &mut spec).map_err(|e| e.to_string())?;
+    references::networks(&flags, &mut removals, &mut spec.task_template.networks, &Default::default())
         .map_err(|e| e.to_string())?;
-    Ok((serde_json::to_value(spec).unwrap(), gone.told("web").collect()))
+    Ok((serde_json::to_value(spec).unwrap(), removals.warnings("web").collect()))
 }
 
 /// What `create nginx` sends.
-fn plain() -> Value {
+fn base_spec() -> Value {
     json!({"Labels": {}, "TaskTemplate": {"ContainerSpec": {"Image": "nginx:latest", "Init": false, "DNSConfig": {}},
         "Resources": {"Limits": {}, "Reservations": {}}, "Placement": {}, "ForceUpdate": 0},
         "Mode": {"Replicated": {}}, "EndpointSpec": {"Mode": "vip"}})
 }
 
-/// `plain()` with values put at JSON pointers.
-fn plain_with(changes: &[(&str, Value)]) -> Value {
-    let mut spec = plain();
+/// `base_spec()` with values put at JSON pointers.
+fn base_spec_with(changes: &[(&str, Value)]) -> Value {
+    let mut spec = base_spec();
     for (pointer, value) in changes {
         let (parent, key) = pointer.rsplit_once('/').unwrap();
         spec.pointer_mut(parent).expect(parent)[key] = value.clone();
@@ -73,7 +73,7 @@ fn plain_with(changes: &[(&str, Value)]) -> Value {
 type Case = (&'static [&'static str], Vec<(String, Value)>);
 
 #[test]
-fn a_flag_becomes_the_json_that_docker_sends() {
+fn each_flag_matches_docker_json() {
     let container = |key: &str| format!("/TaskTemplate/ContainerSpec/{key}");
     let update = |delay: i64| json!({"Parallelism": 1, "Delay": delay, "FailureAction": "pause", "Monitor": 5_000_000_000_i64, "MaxFailureRatio": 0, "Order": "stop-first"});
     let cases: Vec<Case> = vec![
@@ -147,7 +147,7 @@ fn a_flag_becomes_the_json_that_docker_sends() {
     ];
     for (args, changes) in cases {
         let changes: Vec<(&str, Value)> = changes.iter().map(|(p, v)| (p.as_str(), v.clone())).collect();
-        assert_eq!(created(&[args, &["nginx"]].concat()), Ok(plain_with(&changes)), "{args:?}");
+        assert_eq!(created(&[args, &["nginx"]].concat()), Ok(base_spec_with(&changes)), "{args:?}");
     }
 }
 
@@ -184,17 +184,17 @@ fn everything() -> Value {
 
 // Promise: cli-json
 #[test]
-fn all_flags_together_become_the_json_that_docker_sends() {
+fn all_flags_together_match_docker_json() {
     let args: Vec<&str> = EVERYTHING.split_whitespace().collect();
     assert_eq!(created(&args), Ok(everything()));
     assert_eq!(
         created(&["--entrypoint", "sh -c 'a b'", "nginx"]),
-        Ok(plain_with(&[("/TaskTemplate/ContainerSpec/Command", json!(["sh", "-c", "a b"]))]))
+        Ok(base_spec_with(&[("/TaskTemplate/ContainerSpec/Command", json!(["sh", "-c", "a b"]))]))
     );
 }
 
 #[test]
-fn what_cannot_be_is_refused_before_it_is_sent() {
+fn invalid_flags_are_rejected_locally() {
     for (args, want) in [
         (
             &["--replicas", "2", "--mode", "global", "nginx"] as &[&str],
@@ -219,7 +219,7 @@ fn what_cannot_be_is_refused_before_it_is_sent() {
 }
 
 #[test]
-fn images_get_a_tag_when_they_have_none() {
+fn untagged_images_default_to_latest() {
     for (image, want) in [
         ("nginx", "nginx:latest"),
         ("nginx:1", "nginx:1"),
@@ -227,15 +227,15 @@ fn images_get_a_tag_when_they_have_none() {
         ("Registry.example:5000/a", "Registry.example:5000/a:latest"),
         ("nginx@sha256:aa", "nginx@sha256:aa"),
     ] {
-        assert_eq!(spec::tagged(image).unwrap(), want);
+        assert_eq!(spec::with_default_tag(image).unwrap(), want);
     }
     for bad in ["", ":", "a:", "/a", "a b", "a/B", "-a", "a/"] {
-        assert!(spec::tagged(bad).is_err() || bad == "a:", "{bad}");
+        assert!(spec::with_default_tag(bad).is_err() || bad == "a:", "{bad}");
     }
 }
 
 #[test]
-fn an_update_changes_what_it_says_and_nothing_else() {
+fn update_changes_only_the_given_fields() {
     let before = everything();
     let changed = |args: &[&str], changes: &[(&str, Value)]| {
         let mut want = before.clone();
@@ -290,7 +290,7 @@ fn an_update_changes_what_it_says_and_nothing_else() {
         &[("/TaskTemplate/Placement/Constraints", json!(["node.role==manager"]))],
     );
     changed(&["--log-opt", "max-size=2m"], &[("/TaskTemplate/LogDriver/Options", json!({"max-size": "2m"}))]);
-    let global = plain_with(&[("/Mode", json!({"Global": {}}))]);
+    let global = base_spec_with(&[("/Mode", json!({"Global": {}}))]);
     assert_eq!(
         updated(&global, &["--replicas", "2"]),
         Err("replicas can only be used with replicated mode".to_owned())
@@ -300,7 +300,7 @@ fn an_update_changes_what_it_says_and_nothing_else() {
 /// Each thing, removed in every form in which it can be added; then once more.
 // Promise: cli-removal
 #[test]
-fn a_removal_takes_what_was_named_in_each_form_or_says_that_it_was_not_there() {
+fn rm_flags_accept_all_forms_and_warn_if_missing() {
     let file = |name: &str| json!({"Name": name, "UID": "0", "GID": "0", "Mode": 292});
     let spec = json!({"Name": "web", "Labels": {"l": "1", "swarmlite.devices": "/dev/a:/dev/b"}, "Mode": {"Replicated": {}},
         "EndpointSpec": {"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]},
@@ -335,22 +335,22 @@ fn a_removal_takes_what_was_named_in_each_form_or_says_that_it_was_not_there() {
     ] {
         for form in forms {
             let flag = format!("--{flag}");
-            let (after, told) = updated_and_told(&spec, &[&flag, form]).unwrap();
-            assert!(after != spec && told.is_empty(), "{flag} {form}: {told:?}");
-            let (again, told) = updated_and_told(&after, &[&flag, form]).unwrap();
+            let (after, warnings) = updated_with_warnings(&spec, &[&flag, form]).unwrap();
+            assert!(after != spec && warnings.is_empty(), "{flag} {form}: {warnings:?}");
+            let (again, warnings) = updated_with_warnings(&after, &[&flag, form]).unwrap();
             assert_eq!(again, after, "{flag} {form}");
-            assert_eq!(told, [format!("{flag} {form}: service web has no such thing; nothing was removed")]);
+            assert_eq!(warnings, [format!("{flag} {form}: service web has no such thing; nothing was removed")]);
         }
     }
-    let generic = |text| updated_and_told(&spec, &["--generic-resource-rm", text]);
+    let generic = |text| updated_with_warnings(&spec, &["--generic-resource-rm", text]);
     assert!(generic("gpu").is_ok() && generic("gpu=2").is_ok() && generic("ssd").is_err());
 }
 
 // Promise: cli-removal
 #[test]
-fn an_open_port_is_not_taken_for_a_closed_one() {
+fn publish_rm_fails_if_port_stays_open() {
     let port = |published: u16| json!({"Protocol": "tcp", "TargetPort": 80, "PublishedPort": published, "PublishMode": "host"});
-    let before = plain_with(&[("/EndpointSpec/Ports", json!([port(8080)]))]);
+    let before = base_spec_with(&[("/EndpointSpec/Ports", json!([port(8080)]))]);
     let still_open = "the service publishes no such port, but it does publish published=8080,target=80,protocol=tcp,mode=host; \
         to remove that one, name it so";
     for other in ["80/udp", "9090:80", "mode=ingress,target=80"] {
@@ -358,14 +358,14 @@ fn an_open_port_is_not_taken_for_a_closed_one() {
     }
     // A command that has been run before changes nothing, and succeeds.
     let moved = ["--publish-rm", "8080:80", "--publish-add", "mode=host,published=9090,target=80"];
-    let (after, told) = updated_and_told(&before, &moved).unwrap();
-    assert_eq!((&after["EndpointSpec"]["Ports"], told.len()), (&json!([port(9090)]), 0));
-    let (again, told) = updated_and_told(&after, &moved).unwrap();
-    assert_eq!((again, told.len()), (after, 1));
+    let (after, warnings) = updated_with_warnings(&before, &moved).unwrap();
+    assert_eq!((&after["EndpointSpec"]["Ports"], warnings.len()), (&json!([port(9090)]), 0));
+    let (again, warnings) = updated_with_warnings(&after, &moved).unwrap();
+    assert_eq!((again, warnings.len()), (after, 1));
 }
 
 #[test]
-fn what_docker_does_not_have_becomes_labels() {
+fn extension_flags_become_labels() {
     let labels = |args: &[&str]| created(&[args, &["nginx"]].concat()).map(|spec| spec["Labels"].clone());
     let cron = ["--mode", "cron-job", "--schedule", "0 3 * * *"];
     assert_eq!(labels(&cron), Ok(json!({"swarmlite.cron.schedule": "0 3 * * *"})));
@@ -422,8 +422,8 @@ fn what_docker_does_not_have_becomes_labels() {
 }
 
 #[test]
-fn an_update_changes_the_labels_of_what_docker_does_not_have() {
-    let job = plain_with(&[
+fn update_changes_extension_labels() {
+    let job = base_spec_with(&[
         ("/Mode", json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 2}})),
         (
             "/Labels",
@@ -473,7 +473,7 @@ fn swap_and_generic_resources_are_sent_and_changed() {
             json!({"Limits": {}, "Reservations": {"GenericResources": [generic("gpu", 1)]}, "SwapBytes": -1, "MemorySwappiness": 0})
         )
     );
-    let before = plain_with(&[("/TaskTemplate/Resources", created.unwrap())]);
+    let before = base_spec_with(&[("/TaskTemplate/Resources", created.unwrap())]);
     assert_eq!(
         resources(updated(
             &before,
@@ -496,13 +496,13 @@ fn swap_and_generic_resources_are_sent_and_changed() {
 /// Docker's own command ends with a panic.
 // Promise: plugin-api
 #[test]
-fn a_service_of_plugins_is_updated_in_what_is_no_containers() {
+fn plugin_service_accepts_non_container_updates() {
     let plugin = json!({"name": "net", "remote": "registry/net:1"});
     let spec = json!({"Name": "web", "Labels": {}, "Mode": {"Global": {}},
         "TaskTemplate": {"PluginSpec": plugin, "ForceUpdate": 1, "Runtime": "plugin"}});
     let new = updated(&spec, &["--force", "--label-add", "a=b"]).unwrap();
     assert_eq!(new["TaskTemplate"], json!({"PluginSpec": plugin, "ForceUpdate": 2, "Runtime": "plugin"}));
     assert_eq!(new["Labels"], json!({"a": "b"}));
-    let refused = updated(&spec, &["--image", "nginx"]).unwrap_err();
-    assert!(refused.starts_with("the tasks of this service are plugins (registry/net:1)"), "{refused}");
+    let error = updated(&spec, &["--image", "nginx"]).unwrap_err();
+    assert!(error.starts_with("the tasks of this service are plugins (registry/net:1)"), "{error}");
 }

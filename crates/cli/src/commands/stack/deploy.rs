@@ -1,12 +1,12 @@
 //! `stack deploy`: makes a swarm's objects those of Compose files.
 
-mod forecast;
+mod dry_run;
 mod undo;
 
+use super::compare::is_equivalent;
 use super::files::{self, FileFlags};
-use super::record::{Deployed, Record};
-use super::same::is_same;
-use super::{find_file, find_network, of_stack, ports, stack_name, validate};
+use super::record::{DeployedSpecs, DeploymentRecord};
+use super::{find_network, find_secret_or_config, list_in_stack, ports, stack_name, validate};
 use crate::client::decode;
 use crate::commands::plan::{self, PlanFlag};
 use crate::commands::service::{self, auth, logs, progress, references, resolve};
@@ -23,13 +23,13 @@ use stack::{IMAGE_LABEL, STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The engine's own networks, which are on every node.
-const OF_ENGINE: [&str; 3] = ["host", "bridge", "none"];
+const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 
 /// How much of its output is shown of a service that is not well.
-const LAST_LINES: usize = 10;
+const LOG_TAIL_LINES: usize = 10;
 
 /// How often a change is sent again because another one came first.
-const OVERTAKEN_MAX: u32 = 10;
+const MAX_CONFLICT_RETRIES: u32 = 10;
 
 /// `stack deploy`.
 #[derive(Args, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct DeployArgs {
     #[command(flatten)]
     files: FileFlags,
     #[command(flatten)]
-    how: HowFlags,
+    flags: DeployFlags,
     /// Prune services that are no longer referenced
     #[arg(long)]
     prune: bool,
@@ -56,7 +56,7 @@ pub(crate) struct DeployArgs {
 #[derive(Args, Debug)]
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
-    how: HowFlags,
+    flags: DeployFlags,
     /// Stack
     #[arg(value_parser = stack_name)]
     stack: String,
@@ -64,7 +64,7 @@ pub(crate) struct RollbackArgs {
 
 /// Whether to do it, and what to wait for.
 #[derive(Args, Debug)]
-struct HowFlags {
+struct DeployFlags {
     #[command(flatten)]
     plan: PlanFlag,
     /// Exit immediately instead of waiting for the stack services to converge
@@ -97,13 +97,13 @@ enum ResolveImage {
 struct Deployment<'a> {
     ctx: &'a Context,
     stack: &'a str,
-    how: &'a HowFlags,
+    flags: &'a DeployFlags,
     /// Names of the services that go.
-    gone: BTreeSet<String>,
+    to_remove: BTreeSet<String>,
     resolve_image: ResolveImage,
     with_registry_auth: bool,
     /// The stack's services as they are, by name.
-    there: BTreeMap<String, Service>,
+    existing: BTreeMap<String, Service>,
     /// Ids of its services.
     ids: BTreeMap<String, String>,
     /// Names of those that were made or changed.
@@ -111,7 +111,7 @@ struct Deployment<'a> {
 }
 
 /// A service as it is sent: with the ids of what it names, and the digest of its image.
-struct Resolved {
+struct ResolvedService {
     spec: ServiceSpec,
     auth: Vec<(&'static str, String)>,
     /// What the user should know of its image.
@@ -121,17 +121,17 @@ struct Resolved {
 }
 
 /// The validated steps of a deployment.
-struct Steps<'s> {
+struct DeploySteps<'s> {
     new_networks: Vec<&'s NetworkCreate>,
     /// The secrets and configs: the kind, the definition, and the existing object if there is one.
     files: Vec<(&'static str, &'s SecretOrConfigSpec, Option<SecretOrConfig>)>,
     /// The services, in the order of the stack.
-    resolved: Vec<Resolved>,
+    resolved: Vec<ResolvedService>,
     /// The order in which they are changed, as indexes into `resolved`.
     order: Vec<usize>,
     /// Updates that free ports before any other service is changed.
-    in_the_way: Vec<ServiceSpec>,
-    deployed: Deployed,
+    port_releases: Vec<ServiceSpec>,
+    deployed: DeployedSpecs,
     /// Whether the stack has neither services nor an earlier deployment.
     is_first: bool,
 }
@@ -141,7 +141,7 @@ type NewObjects<'s> = BTreeSet<(&'static str, &'s str)>;
 
 pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError> {
     let stack = files::read(ctx, &args.stack, &args.files).await?;
-    for name in stack.external_networks.iter().filter(|name| !OF_ENGINE.contains(&name.as_str())) {
+    for name in stack.external_networks.iter().filter(|name| !PREDEFINED_NETWORKS.contains(&name.as_str())) {
         let why = match find_network(ctx, name).await? {
             Some(network) if network.scope == "swarm" => continue,
             Some(network) => format!("it is not in the right scope: \"{}\" instead of \"swarm\"", network.scope),
@@ -149,20 +149,20 @@ pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError
         };
         return Err(CliError::text(format!("network \"{name}\" is declared as external, but {why}")));
     }
-    let new = Deployment::new(ctx, &args.stack, &args.how).await?;
+    let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
     let named = names(stack.services.iter().map(|service| &service.spec));
-    let mut gone: BTreeSet<String> = new.there.keys().filter(|name| !named.contains(*name)).cloned().collect();
-    if !args.prune && !gone.is_empty() {
-        let left: Vec<String> = std::mem::take(&mut gone).into_iter().collect();
+    let mut to_remove: BTreeSet<String> = new.existing.keys().filter(|name| !named.contains(*name)).cloned().collect();
+    if !args.prune && !to_remove.is_empty() {
+        let left: Vec<String> = std::mem::take(&mut to_remove).into_iter().collect();
         ctx.note(format_args!("Note: not in the file any more, and left alone without --prune: {}", left.join(", ")));
     }
     let (resolve_image, with_registry_auth) = (args.resolve_image, args.with_registry_auth);
-    Deployment { gone, resolve_image, with_registry_auth, ..new }.run(stack).await
+    Deployment { to_remove, resolve_image, with_registry_auth, ..new }.run(stack).await
 }
 
 /// Deploys what was deployed before.
 pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
-    let record = Record::read(ctx, &args.stack).await?.unwrap_or_default();
+    let record = DeploymentRecord::read(ctx, &args.stack).await?.unwrap_or_default();
     let none = || {
         CliError::text(format!(
             "it is not known what stack {0} was before: `swarmlite stack deploy` has not changed it",
@@ -171,9 +171,9 @@ pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), C
     };
     let before = record.before.ok_or_else(none)?;
     // Others were there all the time.
-    let gone = &names(&record.now.services) - &names(&before.services);
-    let new = Deployment::new(ctx, &args.stack, &args.how).await?;
-    Deployment { gone, ..new }.run(before.into()).await
+    let to_remove = &names(&record.now.services) - &names(&before.services);
+    let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
+    Deployment { to_remove, ..new }.run(before.into()).await
 }
 
 fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
@@ -202,12 +202,12 @@ fn driver(mount: &Mount) -> MountDriver {
 }
 
 /// An image as Docker's client names it: without the registry that is meant anyway, and with a tag.
-fn familiar(image: &str) -> String {
+fn familiar_name(image: &str) -> String {
     let name = ["docker.io/", "index.docker.io/"].iter().find_map(|registry| image.strip_prefix(registry));
     let name = name.unwrap_or(image);
     let name = name.strip_prefix("library/").unwrap_or(name);
-    let is_whole = name.rsplit('/').next().unwrap_or_default().contains([':', '@']);
-    if is_whole { name.to_owned() } else { format!("{name}:latest") }
+    let has_tag = name.rsplit('/').next().unwrap_or_default().contains([':', '@']);
+    if has_tag { name.to_owned() } else { format!("{name}:latest") }
 }
 
 /// Removes a task's references to objects that do not exist yet, and returns whether it had any.
@@ -228,16 +228,17 @@ fn new_objects<'s>(
     networks: &[&'s NetworkCreate],
     files: &[(&'static str, &'s SecretOrConfigSpec, Option<SecretOrConfig>)],
 ) -> NewObjects<'s> {
-    let files = files.iter().filter(|(.., there)| there.is_none()).map(|(kind, file, _)| (*kind, file.name.as_str()));
+    let files =
+        files.iter().filter(|(.., existing)| existing.is_none()).map(|(kind, file, _)| (*kind, file.name.as_str()));
     networks.iter().map(|network| ("network", network.name.as_str())).chain(files).collect()
 }
 
-// === impl Resolved ===
+// === impl ResolvedService ===
 
-impl Resolved {
+impl ResolvedService {
     /// What was asked for, with the image that it stands for now.
-    fn pinned(&self, asked: &ServiceSpec) -> ServiceSpec {
-        let mut pinned = asked.clone();
+    fn pinned(&self, requested: &ServiceSpec) -> ServiceSpec {
+        let mut pinned = requested.clone();
         let sent = self.spec.task_template.container_spec.as_ref();
         if let (Some(container), Some(sent)) = (&mut pinned.task_template.container_spec, sent) {
             container.image.clone_from(&sent.image);
@@ -253,26 +254,26 @@ impl Resolved {
 
 impl<'a> Deployment<'a> {
     /// Changes what is to be changed, and nothing more.
-    async fn new(ctx: &'a Context, stack: &'a str, how: &'a HowFlags) -> Result<Deployment<'a>, CliError> {
-        let there = of_stack::<Service>(ctx, "/services", stack).await?;
+    async fn new(ctx: &'a Context, stack: &'a str, flags: &'a DeployFlags) -> Result<Deployment<'a>, CliError> {
+        let existing = list_in_stack::<Service>(ctx, "/services", stack).await?;
         Ok(Deployment {
             ctx,
             stack,
-            how,
-            gone: BTreeSet::new(),
+            flags,
+            to_remove: BTreeSet::new(),
             resolve_image: ResolveImage::Never,
             with_registry_auth: false,
-            there: there.into_iter().map(|service| (service.spec.name.clone(), service)).collect(),
+            existing: existing.into_iter().map(|service| (service.spec.name.clone(), service)).collect(),
             ids: BTreeMap::new(),
             changed: BTreeSet::new(),
         })
     }
 
     async fn run(mut self, mut stack: Stack) -> Result<(), CliError> {
-        super::host_ip::adapt(self.ctx, &mut stack, &self.there).await?;
+        super::host_ip::adapt(self.ctx, &mut stack, &self.existing).await?;
         let steps = self.prepare(&stack).await?;
         self.validate(&stack, &steps).await?;
-        if self.how.plan.plan {
+        if self.flags.plan.plan {
             return self.plan(&stack, steps).await;
         }
         let (is_first, mut created) = (steps.is_first, Vec::new());
@@ -283,12 +284,12 @@ impl<'a> Deployment<'a> {
     }
 
     /// Whether an object with these labels is of this stack.
-    fn has(&self, labels: &BTreeMap<String, String>) -> bool {
+    fn owns(&self, labels: &BTreeMap<String, String>) -> bool {
         labels.get(STACK_LABEL).is_some_and(|stack| stack == self.stack)
     }
 
     /// Works out the steps of the deployment without changing anything.
-    async fn prepare<'s>(&self, stack: &'s Stack) -> Result<Steps<'s>, CliError> {
+    async fn prepare<'s>(&self, stack: &'s Stack) -> Result<DeploySteps<'s>, CliError> {
         let mut new_networks = Vec::new();
         for network in &stack.networks {
             if !self.has_network(network).await? {
@@ -299,43 +300,44 @@ impl<'a> Deployment<'a> {
         let mut files = Vec::new();
         for (kind, objects) in [("secret", &stack.secrets), ("config", &stack.configs)] {
             for object in objects {
-                let there = find_file(self.ctx, kind, &object.name).await?;
-                if let Some(there) = there.as_ref().filter(|there| !self.has(&there.spec.labels)) {
+                let existing = find_secret_or_config(self.ctx, kind, &object.name).await?;
+                if let Some(existing) = existing.as_ref().filter(|existing| !self.owns(&existing.spec.labels)) {
                     // Whether the swarm would refuse it is found out before anything is changed that needs it.
-                    self.try_file(kind, object, there).await?;
+                    self.check_secret_or_config_update(kind, object, existing).await?;
                 }
-                files.push((kind, object, there));
+                files.push((kind, object, existing));
             }
         }
         let new = new_objects(&new_networks, &files);
         let mut resolved = Vec::new();
         for service in &stack.services {
-            resolved.push(self.resolved(&service.spec, &new).await?);
+            resolved.push(self.resolve_service(&service.spec, &new).await?);
         }
         let services = stack.services.iter().zip(&resolved).map(|(service, resolved)| resolved.pinned(&service.spec));
-        let deployed = Deployed { networks: stack.networks.clone(), services: services.collect() };
-        let order = ports::order(&deployed.services, &self.there);
-        let order = super::volume_order::order(order, &deployed.services, &self.there);
+        let deployed = DeployedSpecs { networks: stack.networks.clone(), services: services.collect() };
+        let order = ports::order(&deployed.services, &self.existing);
+        let order = super::volume_order::order(order, &deployed.services, &self.existing);
         let ordered: Vec<&ServiceSpec> = order.iter().map(|at| &deployed.services[*at]).collect();
-        let in_the_way = ports::in_the_way(&ports::moving(&ordered, &self.there), &self.there);
-        let is_first = Record::read(self.ctx, self.stack).await?.is_none() && self.there.is_empty();
-        Ok(Steps { new_networks, files, resolved, order, in_the_way, deployed, is_first })
+        let port_releases = ports::early_releases(&ports::with_moving_ports(&ordered, &self.existing), &self.existing);
+        let is_first = DeploymentRecord::read(self.ctx, self.stack).await?.is_none() && self.existing.is_empty();
+        Ok(DeploySteps { new_networks, files, resolved, order, port_releases, deployed, is_first })
     }
 
     /// Fails if the swarm would reject one of the steps.
-    async fn validate(&self, stack: &Stack, steps: &Steps<'_>) -> Result<(), CliError> {
-        let is_unchanged = |spec: &ServiceSpec| self.there.get(&spec.name).is_some_and(|s| is_same(&s.spec, spec));
+    async fn validate(&self, stack: &Stack, steps: &DeploySteps<'_>) -> Result<(), CliError> {
+        let is_unchanged =
+            |spec: &ServiceSpec| self.existing.get(&spec.name).is_some_and(|s| is_equivalent(&s.spec, spec));
         let changed = steps.order.iter().map(|at| &steps.resolved[*at].spec).filter(|spec| !is_unchanged(spec));
         let changes = ValidateRequest {
             networks: steps.new_networks.iter().map(|network| (*network).clone()).collect(),
             secrets: stack.secrets.clone(),
             configs: stack.configs.clone(),
-            removed_services: self.gone.iter().cloned().collect(),
-            services: steps.in_the_way.iter().chain(changed).cloned().collect(),
+            removed_services: self.to_remove.iter().cloned().collect(),
+            services: steps.port_releases.iter().chain(changed).cloned().collect(),
         };
         let new = new_objects(&steps.new_networks, &steps.files);
         let exists = |kind: &str, name: &str| match kind {
-            "service" => self.there.contains_key(name),
+            "service" => self.existing.contains_key(name),
             _ => !new.contains(&(kind, name)),
         };
         validate::against_swarm(self.ctx, stack, changes, exists).await
@@ -345,79 +347,79 @@ impl<'a> Deployment<'a> {
     async fn apply(
         &mut self,
         stack: &Stack,
-        steps: Steps<'_>,
+        steps: DeploySteps<'_>,
         created: &mut Vec<(&'static str, String)>,
     ) -> Result<(), CliError> {
-        let Steps { new_networks, files, mut resolved, order, in_the_way, deployed, .. } = steps;
+        let DeploySteps { new_networks, files, mut resolved, order, port_releases, deployed, .. } = steps;
         for network in new_networks {
-            self.make_network(network).await?;
+            self.create_network(network).await?;
             created.push(("network", network.name.clone()));
         }
-        let mut newer = Vec::new();
-        for (kind, object, there) in files {
-            match there {
-                Some(there) => newer.push((kind, object, there)),
+        let mut to_update = Vec::new();
+        for (kind, object, existing) in files {
+            match existing {
+                Some(existing) => to_update.push((kind, object, existing)),
                 None => {
-                    self.make_file(kind, object).await?;
+                    self.create_secret_or_config(kind, object).await?;
                     created.push((kind, object.name.clone()));
                 }
             }
         }
         for service in resolved.iter_mut().filter(|service| service.needs_new_objects) {
-            references::identify(self.ctx, &mut service.spec).await?;
+            references::resolve_ids(self.ctx, &mut service.spec).await?;
         }
         // From now on the stack is another one, whatever comes of it.
-        Record::add(self.ctx, self.stack, deployed).await?;
-        created.push(("config", Record::name(self.stack)));
+        DeploymentRecord::add(self.ctx, self.stack, deployed).await?;
+        created.push(("config", DeploymentRecord::name(self.stack)));
         self.prune().await?;
-        for spec in in_the_way {
-            self.update_service(&self.there[&spec.name].id, &spec, &[]).await?;
+        for spec in port_releases {
+            self.update_service(&self.existing[&spec.name].id, &spec, &[]).await?;
         }
         for (service, resolved) in order.into_iter().map(|at| (&stack.services[at], &resolved[at])) {
             // Newer data comes with the rest of a change. Where that has to wait, it comes second, and waits as well.
-            let waits = service.after.keys().any(|name| self.changed.contains(name));
-            let own = newer.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
+            let waits = service.depends_on.keys().any(|name| self.changed.contains(name));
+            let own = to_update.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
             if waits {
-                self.put_service(resolved).await?;
-                self.update_files(own).await?;
+                self.apply_service(resolved).await?;
+                self.update_secrets_and_configs(own).await?;
             } else {
-                self.update_files(own).await?;
-                self.put_service(resolved).await?;
+                self.update_secrets_and_configs(own).await?;
+                self.apply_service(resolved).await?;
             }
         }
-        self.update_files(newer).await
+        self.update_secrets_and_configs(to_update).await
     }
 
     /// Waits for the services, if the flags ask for that.
     async fn wait(&self, stack: &Stack) -> Result<(), CliError> {
-        if self.how.detach && !self.how.wait {
+        if self.flags.detach && !self.flags.wait {
             return Ok(());
         }
-        let mut unwell: BTreeSet<String> = BTreeSet::new();
+        let mut failed: BTreeSet<String> = BTreeSet::new();
         each!(self.ctx, &stack.services, async |service: &StackService| {
             let name = &service.spec.name;
             let Some(id) = self.ids.get(name) else { return Ok(()) };
-            let settled = match service.after.keys().find(|before| unwell.contains(*before)) {
+            let settled = match service.depends_on.keys().find(|before| failed.contains(*before)) {
                 Some(before) => {
                     Err(CliError::text(format!("service {name} comes after {before}, and was not looked at")))
                 }
-                None => self.settle(name, id).await,
+                None => self.wait_for_service(name, id).await,
             };
             if settled.is_err() {
-                unwell.insert(name.clone());
+                failed.insert(name.clone());
             }
             settled
         })
     }
 
     /// Waits until a service is well, or says why it is not, with its last lines.
-    async fn settle(&self, name: &str, id: &str) -> Result<(), CliError> {
-        let (ctx, limit) = (self.ctx, self.how.timeout.to_std().unwrap_or_default());
-        if !self.how.quiet {
+    async fn wait_for_service(&self, name: &str, id: &str) -> Result<(), CliError> {
+        let (ctx, limit) = (self.ctx, self.flags.timeout.to_std().unwrap_or_default());
+        if !self.flags.quiet {
             ctx.line(format!("{name}:"))?;
         }
         let wait = async {
-            progress::wait_for_all(ctx, id, self.how.quiet).await?;
+            progress::wait_for_all(ctx, id, self.flags.quiet).await?;
             self.check_not_rolled_back(name, id).await?;
             super::route_check::wait(ctx, name, id).await
         };
@@ -425,13 +427,14 @@ impl<'a> Deployment<'a> {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error,
             Err(_) => {
-                let why =
-                    why::line(&ctx.client, id).await.unwrap_or_else(|| format!("see `swarmlite service ps {name}`"));
-                CliError::text(format!("service {name} is not well after {}: {why}", self.how.timeout))
+                let why = why::request_summary(&ctx.client, id)
+                    .await
+                    .unwrap_or_else(|| format!("see `swarmlite service ps {name}`"));
+                CliError::text(format!("service {name} is not well after {}: {why}", self.flags.timeout))
             }
         };
         ctx.note(format_args!("The last lines of {name}:"));
-        if let Err(error) = logs::run(ctx, logs::LogsArgs::last(name, LAST_LINES)).await {
+        if let Err(error) = logs::run(ctx, logs::LogsArgs::last(name, LOG_TAIL_LINES)).await {
             ctx.note(error);
         }
         Err(error)
@@ -439,7 +442,7 @@ impl<'a> Deployment<'a> {
 
     /// A service that went back during this deployment is well, and is not what the files say.
     async fn check_not_rolled_back(&self, name: &str, id: &str) -> Result<(), CliError> {
-        let Some(before) = self.there.get(name) else { return Ok(()) };
+        let Some(before) = self.existing.get(name) else { return Ok(()) };
         let now: Service = self.ctx.client.get(&format!("/services/{id}"), &[]).await?;
         let is_new =
             |status: &UpdateStatus| before.update_status.as_ref().is_none_or(|s| s.started_at != status.started_at);
@@ -453,34 +456,34 @@ impl<'a> Deployment<'a> {
 
     /// Removes the services that the files do not name any more.
     async fn prune(&self) -> Result<(), CliError> {
-        for service in self.gone() {
+        for service in self.services_to_remove() {
             self.ctx.line(format!("Removing service {}", service.spec.name))?;
             self.ctx.client.delete(&format!("/services/{}", service.id), &[]).await?;
         }
         Ok(())
     }
 
-    fn gone(&self) -> impl Iterator<Item = &Service> {
-        self.there.values().filter(|service| self.gone.contains(&service.spec.name))
+    fn services_to_remove(&self) -> impl Iterator<Item = &Service> {
+        self.existing.values().filter(|service| self.to_remove.contains(&service.spec.name))
     }
 
     /// Whether the stack has this network already. Says so where that is not what the file wants.
     async fn has_network(&self, network: &NetworkCreate) -> Result<bool, CliError> {
-        let Some(there) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
-        if !there.labels.as_ref().is_some_and(|labels| self.has(labels)) {
+        let Some(existing) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
+        if !existing.labels.as_ref().is_some_and(|labels| self.owns(labels)) {
             return Err(CliError::text(format!(
                 "network with name {0} already exists, and is not of stack {1}: declare it as `external: true` to join it, or give \
                      yours another name",
                 network.name, self.stack
             )));
         }
-        let has_options = network.options.iter().all(|(name, value)| there.options.get(name) == Some(value));
+        let has_options = network.options.iter().all(|(name, value)| existing.options.get(name) == Some(value));
         let is_encrypted = |options: &BTreeMap<String, String>| options.contains_key("encrypted");
         let subnets = |ipam: &Ipam| -> Vec<String> { ipam.config.iter().map(|part| part.subnet.clone()).collect() };
-        let (has, wants) = (subnets(&there.ipam), network.ipam.as_ref().map(subnets).unwrap_or_default());
+        let (has, wants) = (subnets(&existing.ipam), network.ipam.as_ref().map(subnets).unwrap_or_default());
         let has_subnets = wants.iter().all(|subnet| has.contains(subnet));
-        if (there.internal, there.attachable) != (network.internal, network.attachable)
-            || is_encrypted(&there.options) != is_encrypted(&network.options)
+        if (existing.internal, existing.attachable) != (network.internal, network.attachable)
+            || is_encrypted(&existing.options) != is_encrypted(&network.options)
             || !has_options
             || !has_subnets
         {
@@ -492,27 +495,27 @@ impl<'a> Deployment<'a> {
         Ok(true)
     }
 
-    async fn make_network(&self, network: &NetworkCreate) -> Result<(), CliError> {
+    async fn create_network(&self, network: &NetworkCreate) -> Result<(), CliError> {
         self.ctx.line(format!("Creating network {}", network.name))?;
-        let made = self.ctx.client.post("/networks/create", &[], network).await;
-        made.map(drop).map_err(|error| CliError::text(format!("failed to create network {}: {error}", network.name)))
+        let created = self.ctx.client.post("/networks/create", &[], network).await;
+        created.map(drop).map_err(|error| CliError::text(format!("failed to create network {}: {error}", network.name)))
     }
 
     /// Says which volumes are to be made otherwise than they were: a node that has one never makes it again.
     fn note_volumes(&self, stack: &Stack) {
-        let mut there: BTreeMap<&String, Vec<MountDriver>> = BTreeMap::new();
-        for mount in self.there.values().flat_map(|service| volumes(&service.spec)) {
-            let drivers = there.entry(&mount.source).or_default();
+        let mut existing: BTreeMap<&String, Vec<MountDriver>> = BTreeMap::new();
+        for mount in self.existing.values().flat_map(|service| volumes(&service.spec)) {
+            let drivers = existing.entry(&mount.source).or_default();
             drivers.push(driver(mount));
             drivers.dedup();
             // Of two that differ, one differs from any other.
             drivers.truncate(2);
         }
-        let is_own = |mount: &Mount| mount.volume_options.as_ref().is_some_and(|options| self.has(&options.labels));
+        let is_own = |mount: &Mount| mount.volume_options.as_ref().is_some_and(|options| self.owns(&options.labels));
         let was_other =
-            |mount: &Mount| there.get(&mount.source).is_some_and(|was| was.iter().any(|was| *was != driver(mount)));
-        let wanted = stack.services.iter().flat_map(|service| volumes(&service.spec));
-        let changed = wanted.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
+            |mount: &Mount| existing.get(&mount.source).is_some_and(|was| was.iter().any(|was| *was != driver(mount)));
+        let desired = stack.services.iter().flat_map(|service| volumes(&service.spec));
+        let changed = desired.filter(|mount| is_own(mount) && was_other(mount)).map(|mount| &mount.source);
         for name in changed.collect::<BTreeSet<_>>() {
             self.ctx.note(format_args!(
                 "Note: volume {name} stays as it is on nodes that have it, and the file wants it otherwise: remove it there first, or give \
@@ -521,44 +524,52 @@ impl<'a> Deployment<'a> {
         }
     }
 
-    async fn try_file(&self, kind: &str, wanted: &SecretOrConfigSpec, there: &SecretOrConfig) -> Result<(), CliError> {
-        let version = [("version", there.version.index.to_string())];
-        let tried = plan::ask(self.ctx, &format!("/{kind}s/{}/update", there.id), &version, wanted, &[]).await;
-        tried.map(drop).map_err(|error| CliError::text(format!("failed to update {kind} {}: {error}", wanted.name)))
+    async fn check_secret_or_config_update(
+        &self,
+        kind: &str,
+        desired: &SecretOrConfigSpec,
+        existing: &SecretOrConfig,
+    ) -> Result<(), CliError> {
+        let version = [("version", existing.version.index.to_string())];
+        let tried = plan::request(self.ctx, &format!("/{kind}s/{}/update", existing.id), &version, desired, &[]).await;
+        tried.map(drop).map_err(|error| CliError::text(format!("failed to update {kind} {}: {error}", desired.name)))
     }
 
-    async fn make_file(&self, kind: &str, wanted: &SecretOrConfigSpec) -> Result<(), CliError> {
-        self.ctx.line(format!("Creating {kind} {}", wanted.name))?;
-        let made = self.ctx.client.post(&format!("/{kind}s/create"), &[], wanted).await;
-        made.map(drop).map_err(|error| CliError::text(format!("failed to create {kind} {}: {error}", wanted.name)))
+    async fn create_secret_or_config(&self, kind: &str, desired: &SecretOrConfigSpec) -> Result<(), CliError> {
+        self.ctx.line(format!("Creating {kind} {}", desired.name))?;
+        let created = self.ctx.client.post(&format!("/{kind}s/create"), &[], desired).await;
+        created.map(drop).map_err(|error| CliError::text(format!("failed to create {kind} {}: {error}", desired.name)))
     }
 
     /// Gives secrets and configs (kind, what is wanted, what is there) their newer data: services that use them follow as they are told to.
-    async fn update_files(&self, files: Vec<(&str, &SecretOrConfigSpec, SecretOrConfig)>) -> Result<(), CliError> {
-        for (kind, wanted, mut there) in files {
-            let path = format!("/{kind}s/{}", there.id);
-            let mut overtaken = 0;
+    async fn update_secrets_and_configs(
+        &self,
+        files: Vec<(&str, &SecretOrConfigSpec, SecretOrConfig)>,
+    ) -> Result<(), CliError> {
+        for (kind, desired, mut existing) in files {
+            let path = format!("/{kind}s/{}", existing.id);
+            let mut conflicts = 0;
             loop {
-                let version = [("version", there.version.index.to_string())];
-                let updated = self.ctx.client.post(&format!("{path}/update"), &version, wanted).await;
+                let version = [("version", existing.version.index.to_string())];
+                let updated = self.ctx.client.post(&format!("{path}/update"), &version, desired).await;
                 match updated.map_err(CliError::from) {
                     Ok(_) => break,
-                    Err(error) if error.was_overtaken() && overtaken < OVERTAKEN_MAX => overtaken += 1,
+                    Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
                     Err(error) => {
-                        return Err(CliError::text(format!("failed to update {kind} {}: {error}", wanted.name)));
+                        return Err(CliError::text(format!("failed to update {kind} {}: {error}", desired.name)));
                     }
                 }
-                there = self.ctx.client.get(&path, &[]).await?;
+                existing = self.ctx.client.get(&path, &[]).await?;
             }
         }
         Ok(())
     }
 
-    async fn put_service(&mut self, resolved: &Resolved) -> Result<(), CliError> {
-        let Resolved { spec, auth, warning, .. } = resolved;
-        let (id, is_changed) = match self.there.get(&spec.name) {
-            Some(there) => (there.id.clone(), self.update_service(&there.id, spec, auth).await?),
-            None => (self.make_service(spec, auth).await?, true),
+    async fn apply_service(&mut self, resolved: &ResolvedService) -> Result<(), CliError> {
+        let ResolvedService { spec, auth, warning, .. } = resolved;
+        let (id, is_changed) = match self.existing.get(&spec.name) {
+            Some(existing) => (existing.id.clone(), self.update_service(&existing.id, spec, auth).await?),
+            None => (self.create_service(spec, auth).await?, true),
         };
         warning.iter().for_each(|warning| self.ctx.note(warning));
         if is_changed {
@@ -568,13 +579,14 @@ impl<'a> Deployment<'a> {
         Ok(())
     }
 
-    async fn make_service(&self, spec: &ServiceSpec, auth: &[(&'static str, String)]) -> Result<String, CliError> {
+    async fn create_service(&self, spec: &ServiceSpec, auth: &[(&'static str, String)]) -> Result<String, CliError> {
         self.ctx.line(format!("Creating service {}", spec.name))?;
-        let made = self.ctx.client.post_with("/services/create", &[], spec, auth).await;
-        let made = made.map_err(|error| CliError::text(format!("failed to create service {}: {error}", spec.name)))?;
-        let made: ServiceCreateResponse = decode("POST /services/create", &made)?;
-        made.warnings.iter().flatten().for_each(|warning| self.ctx.note(warning));
-        Ok(made.id)
+        let created = self.ctx.client.post_with("/services/create", &[], spec, auth).await;
+        let created =
+            created.map_err(|error| CliError::text(format!("failed to create service {}: {error}", spec.name)))?;
+        let created: ServiceCreateResponse = decode("POST /services/create", &created)?;
+        created.warnings.iter().flatten().for_each(|warning| self.ctx.note(warning));
+        Ok(created.id)
     }
 
     /// Returns whether it was anything else: a job would run again.
@@ -584,22 +596,25 @@ impl<'a> Deployment<'a> {
         spec: &ServiceSpec,
         auth: &[(&'static str, String)],
     ) -> Result<bool, CliError> {
-        let mut overtaken = 0;
+        let mut conflicts = 0;
         loop {
             // As it is by now: others, and the swarm itself, may have changed it meanwhile.
-            let there = self.ctx.client.get::<Service>(&format!("/services/{id}"), &[]).await?;
+            let existing = self.ctx.client.get::<Service>(&format!("/services/{id}"), &[]).await?;
             let mut spec = spec.clone();
-            spec.task_template.force_update = there.spec.task_template.force_update;
-            if is_same(&there.spec, &spec) {
+            spec.task_template.force_update = existing.spec.task_template.force_update;
+            if is_equivalent(&existing.spec, &spec) {
                 return Ok(false);
             }
-            if overtaken == 0 {
+            if conflicts == 0 {
                 self.ctx.line(format!("Updating service {} (id: {id})", spec.name))?;
             }
             let query = self.query(auth);
-            match (service::Update { service: &there, spec: &spec, more: &query, auth }).send(self.ctx).await {
+            match (service::ServiceUpdate { service: &existing, spec: &spec, extra_query: &query, auth })
+                .send(self.ctx)
+                .await
+            {
                 Ok(()) => return Ok(true),
-                Err(error) if error.was_overtaken() && overtaken < OVERTAKEN_MAX => overtaken += 1,
+                Err(error) if error.is_version_conflict() && conflicts < MAX_CONFLICT_RETRIES => conflicts += 1,
                 Err(error) => return Err(CliError::text(format!("failed to update service {}: {error}", spec.name))),
             }
         }
@@ -610,11 +625,11 @@ impl<'a> Deployment<'a> {
     }
 
     /// What Docker has no key for in a file stays as it is.
-    async fn resolved(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<Resolved, CliError> {
-        let (mut spec, there) = (spec.clone(), self.there.get(&spec.name));
+    async fn resolve_service(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<ResolvedService, CliError> {
+        let (mut spec, existing) = (spec.clone(), self.existing.get(&spec.name));
         let needs_new_objects = remove_references(&mut spec.task_template.clone(), new);
         if !needs_new_objects {
-            references::identify(self.ctx, &mut spec).await?;
+            references::resolve_ids(self.ctx, &mut spec).await?;
         }
         let image = spec.task_template.container_spec.as_ref().map(|c| c.image.clone()).unwrap_or_default();
         let auth = match self.with_registry_auth {
@@ -622,25 +637,25 @@ impl<'a> Deployment<'a> {
             false => Vec::new(),
         };
         if let Some(container) = &mut spec.task_template.container_spec {
-            container.image = familiar(&image);
+            container.image = familiar_name(&image);
         }
         let warning = self.pin(&mut spec, &image, &auth).await;
-        spec.task_template.force_update = there.map_or(0, |there| there.spec.task_template.force_update);
-        Ok(Resolved { spec, auth, warning, needs_new_objects })
+        spec.task_template.force_update = existing.map_or(0, |existing| existing.spec.task_template.force_update);
+        Ok(ResolvedService { spec, auth, warning, needs_new_objects })
     }
 
     /// Gives a service the version of its image that it is to run. Returns what the user should know of that.
     async fn pin(&self, spec: &mut ServiceSpec, image: &str, auth: &[(&'static str, String)]) -> Option<String> {
-        let there = self.there.get(&spec.name).map(|there| &there.spec);
-        let same = there.filter(|there| there.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));
-        let asks = match self.resolve_image {
+        let existing = self.existing.get(&spec.name).map(|existing| &existing.spec);
+        let same = existing.filter(|existing| existing.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));
+        let should_resolve = match self.resolve_image {
             ResolveImage::Always => true,
             ResolveImage::Changed => same.is_none(),
             ResolveImage::Never => false,
         };
-        if !asks {
-            if let Some(there) = same {
-                resolve::keep_image(spec, there);
+        if !should_resolve {
+            if let Some(existing) = same {
+                resolve::keep_image(spec, existing);
             }
             return None;
         }
@@ -650,10 +665,10 @@ impl<'a> Deployment<'a> {
             spec.task_template.placement.get_or_insert_default().platforms = platforms;
         }
         let unpinned = pinned.err()?;
-        if let Some(kept) = same.and_then(|there| unpinned.keep_version(auth, spec, there)) {
+        if let Some(kept) = same.and_then(|existing| unpinned.keep_digest(auth, spec, existing)) {
             return Some(kept);
         }
-        Some(match unpinned.is_refused {
+        Some(match unpinned.is_unauthorized {
             true => format!(
                 "{unpinned}The registry has refused: for a private image run `docker login`, and deploy with \
                  --with-registry-auth.\n"
@@ -665,10 +680,10 @@ impl<'a> Deployment<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::familiar;
+    use super::familiar_name;
 
     #[test]
-    fn an_image_has_the_name_that_docker_gives_it() {
+    fn familiar_name_matches_docker() {
         for (image, expected) in [
             ("nginx", "nginx:latest"),
             ("docker.io/nginx:1", "nginx:1"),
@@ -676,7 +691,7 @@ mod tests {
             ("localhost:5000/a/b", "localhost:5000/a/b:latest"),
             ("a/b@sha256:0", "a/b@sha256:0"),
         ] {
-            assert_eq!(familiar(image), expected);
+            assert_eq!(familiar_name(image), expected);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Compose files from the disk: the crate `stack` says which files it needs, and they are read for it.
 
 use super::validate;
-use crate::context::{Context, FILE_BYTES_MAX, cannot_read};
+use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
 use crate::error::CliError;
 use clap::Args;
-use stack::{Directory, Fault, LoadOptions, Loaded, Source, Stack, Surroundings};
+use stack::{Diagnostic, FileSource, LoadOptions, LoadedProject, ProjectDirectory, Source, Stack};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};
@@ -31,44 +31,49 @@ pub(crate) struct ConfigArgs {
 
 /// The disk and the environment. Each path is read once, because it may be a pipe.
 #[derive(Default)]
-struct Files(RefCell<BTreeMap<String, io::Result<Vec<u8>>>>);
+struct DiskFiles(RefCell<BTreeMap<String, io::Result<Vec<u8>>>>);
 
 /// Prints what the files say together.
 pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliError> {
-    let files = Files::default();
+    let files = DiskFiles::default();
     let loaded = load(ctx, &args.files, None, &files).await?;
     let directory = directory(&loaded)?;
     // Wherever it is read next, the files are where they are.
-    ctx.out(&stack::to_yaml(&stack::with_whole_paths(&loaded.tree, &directory)))?;
-    let faults = match stack::stack("stack", &loaded, &directory, &files) {
+    ctx.out(&stack::to_yaml(&stack::with_absolute_paths(&loaded.tree, &directory)))?;
+    let errors = match stack::convert("stack", &loaded, &directory, &files) {
         Ok((stack, notes)) => {
-            tell(ctx, &notes);
-            validate::without_swarm(ctx, &stack)
+            print_notes(ctx, &notes);
+            validate::validate_offline(ctx, &stack)
         }
-        Err(faults) => faults,
+        Err(errors) => errors,
     };
-    if faults.is_empty() {
+    if errors.is_empty() {
         return Ok(());
     }
-    ctx.note(format_args!("Note: it cannot be deployed like this:\n{}", error_of(faults)));
+    ctx.note(format_args!("Note: it cannot be deployed like this:\n{}", to_cli_error(errors)));
     Err(CliError::Silent(1))
 }
 
 /// What the files ask of the swarm.
 pub(super) async fn read(ctx: &Context, name: &str, flags: &FileFlags) -> Result<Stack, CliError> {
-    let files = Files::default();
+    let files = DiskFiles::default();
     let loaded = load(ctx, flags, Some(name), &files).await?;
-    let (stack, notes) = stack::stack(name, &loaded, &directory(&loaded)?, &files).map_err(error_of)?;
-    tell(ctx, &notes);
+    let (stack, notes) = stack::convert(name, &loaded, &directory(&loaded)?, &files).map_err(to_cli_error)?;
+    print_notes(ctx, &notes);
     Ok(stack)
 }
 
 /// Loads and merges the files, and prints the notes about them.
-async fn load(ctx: &Context, flags: &FileFlags, stack_name: Option<&str>, files: &Files) -> Result<Loaded, CliError> {
+async fn load(
+    ctx: &Context,
+    flags: &FileFlags,
+    stack_name: Option<&str>,
+    files: &DiskFiles,
+) -> Result<LoadedProject, CliError> {
     let sources = sources(ctx, flags).await?;
     let options = LoadOptions { profiles: &flags.profile, stack_name };
-    let loaded = stack::load_with(&sources, options, files).map_err(error_of)?;
-    tell(ctx, &loaded.notes);
+    let loaded = stack::load_with(&sources, options, files).map_err(to_cli_error)?;
+    print_notes(ctx, &loaded.notes);
     // The loader skips optional files such as `.env`, whatever the reason. A directory named `.env` is usually Python's.
     let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory);
     for (path, result) in files.0.borrow().iter() {
@@ -79,11 +84,11 @@ async fn load(ctx: &Context, flags: &FileFlags, stack_name: Option<&str>, files:
     Ok(loaded)
 }
 
-fn error_of(faults: Vec<Fault>) -> CliError {
-    CliError::text(faults.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
+fn to_cli_error(errors: Vec<Diagnostic>) -> CliError {
+    CliError::text(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
 }
 
-fn tell(ctx: &Context, notes: &[Fault]) {
+fn print_notes(ctx: &Context, notes: &[Diagnostic]) {
     notes.iter().for_each(|note| ctx.note(format_args!("Note: {note}")));
 }
 
@@ -92,7 +97,7 @@ async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliErr
     for name in &flags.compose_file {
         let text = if name == "-" {
             let mut text = Vec::new();
-            let read = tokio::io::stdin().take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text).await;
+            let read = tokio::io::stdin().take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text).await;
             read.map_err(|error| CliError::text(format!("cannot read standard input: {error}")))?;
             text
         } else {
@@ -105,34 +110,34 @@ async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliErr
 }
 
 /// The first file's directory, with its whole path: nodes have no other one to begin at.
-fn directory(loaded: &Loaded) -> Result<Directory, CliError> {
+fn directory(loaded: &LoadedProject) -> Result<ProjectDirectory, CliError> {
     let parent = Path::new(&loaded.first_file).parent().map(Path::to_path_buf).unwrap_or_default();
-    let here =
+    let cwd =
         working_directory().map_err(|error| CliError::text(format!("cannot tell the working directory: {error}")))?;
-    let path = here.join(parent);
-    Ok(Directory { path: path.display().to_string(), home: std::env::var("HOME").unwrap_or_default() })
+    let path = cwd.join(parent);
+    Ok(ProjectDirectory { path: path.display().to_string(), home: std::env::var("HOME").unwrap_or_default() })
 }
 
 /// As the user's shell calls it, where links lead there.
 fn working_directory() -> std::io::Result<PathBuf> {
     let real = std::env::current_dir()?;
-    let called = std::env::var_os("PWD").map(PathBuf::from).filter(|called| called.is_absolute());
-    let is_it = |called: &PathBuf| called.canonicalize().is_ok_and(|path| path == real);
-    Ok(called.filter(is_it).unwrap_or(real))
+    let logical = std::env::var_os("PWD").map(PathBuf::from).filter(|logical| logical.is_absolute());
+    let is_same_dir = |logical: &PathBuf| logical.canonicalize().is_ok_and(|path| path == real);
+    Ok(logical.filter(is_same_dir).unwrap_or(real))
 }
 
-/// Reads at most [`FILE_BYTES_MAX`] bytes, so that a path such as `/dev/zero` cannot exhaust the memory.
-#[allow(clippy::disallowed_methods)] // `Surroundings` is the loader's I/O trait, and this is its implementation.
+/// Reads at most [`MAX_FILE_BYTES`] bytes, so that a path such as `/dev/zero` cannot exhaust the memory.
+#[allow(clippy::disallowed_methods)] // `FileSource` is the loader's I/O trait, and this is its implementation.
 fn read_bounded(path: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20)));
+    std::fs::File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_FILE_BYTES {
+        return Err(io::Error::other(format!("it is longer than {} MiB", MAX_FILE_BYTES >> 20)));
     }
     Ok(bytes)
 }
 
-impl Surroundings for Files {
+impl FileSource for DiskFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
         match self.0.borrow_mut().entry(path.to_owned()).or_insert_with(|| read_bounded(path)) {
             Ok(bytes) => Ok(bytes.clone()),

@@ -1,6 +1,6 @@
 //! Deploys ports with a host IP to a swarm that cannot bind them: Docker's, or one with nodes of an earlier release.
 
-use super::validate::ask_daemon;
+use super::validate::validate_on_daemon;
 use crate::context::Context;
 use crate::error::CliError;
 use docker_api::{ContainerSpec, HOST_IP_LABEL, PortConfig, Service, ServiceSpec, ValidateRequest};
@@ -37,7 +37,7 @@ pub(super) async fn adapt(
     if bound.is_empty() {
         return Ok(());
     }
-    let errors = ask_daemon(ctx, &probe()).await?;
+    let errors = validate_on_daemon(ctx, &probe()).await?;
     if errors.as_ref().is_some_and(Vec::is_empty) {
         return Ok(());
     }

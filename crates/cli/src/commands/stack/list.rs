@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::error::CliError;
 use crate::format::natural_cmp;
-use crate::format::view::{Row, View, row};
+use crate::format::view::{Row, TableView, row};
 use clap::Args;
 use docker_api::Service;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(crate) struct LsArgs {
     format: Option<String>,
 }
 
-const VIEW: View = View {
+const VIEW: TableView = TableView {
     table: "{{.Name}}\t{{.Services}}",
     quiet: "{{.Name}}",
     headers: &[("Name", "NAME"), ("Services", "SERVICES")],

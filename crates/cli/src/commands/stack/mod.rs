@@ -1,5 +1,6 @@
 //! `swarmlite stack`.
 
+mod compare;
 mod deploy;
 mod files;
 mod host_ip;
@@ -8,7 +9,6 @@ mod ports;
 mod record;
 mod remove;
 mod route_check;
-mod same;
 mod validate;
 mod volume_order;
 
@@ -94,8 +94,8 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
 
 /// A stack's name: it begins the names of its services.
 fn stack_name(text: &str) -> Result<String, String> {
-    let is_good = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
-    if text.is_empty() || !text.chars().all(is_good) || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+    if text.is_empty() || !text.chars().all(is_allowed) || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Err(format!(
             "invalid stack name: \"{text}\": it has letters, digits, '_', '-' and '.' alone, such as shop"
         ));
@@ -105,12 +105,12 @@ fn stack_name(text: &str) -> Result<String, String> {
 
 /// The filters that the user gave, and the one for a stack.
 fn with_stack(stack: &str, filters: &[(String, String)]) -> Vec<(String, String)> {
-    let of_stack = ("label".to_owned(), format!("{}={stack}", stack::STACK_LABEL));
-    filters.iter().cloned().chain([of_stack]).collect()
+    let stack_filter = ("label".to_owned(), format!("{}={stack}", stack::STACK_LABEL));
+    filters.iter().cloned().chain([stack_filter]).collect()
 }
 
 /// The objects of a stack.
-async fn of_stack<T: DeserializeOwned>(ctx: &Context, path: &str, stack: &str) -> Result<Vec<T>, ClientError> {
+async fn list_in_stack<T: DeserializeOwned>(ctx: &Context, path: &str, stack: &str) -> Result<Vec<T>, ClientError> {
     ctx.client.get(path, &opts::filters_query(&with_stack(stack, &[]))).await
 }
 
@@ -125,7 +125,7 @@ async fn find_network(ctx: &Context, name: &str) -> Result<Option<Network>, CliE
 }
 
 /// A `secret` or `config` by its name; `None` when there is none.
-async fn find_file(ctx: &Context, kind: &str, name: &str) -> Result<Option<SecretOrConfig>, CliError> {
+async fn find_secret_or_config(ctx: &Context, kind: &str, name: &str) -> Result<Option<SecretOrConfig>, CliError> {
     find(ctx, &format!("{kind}s"), name, |object: &SecretOrConfig| &object.spec.name).await
 }
 

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The order in which services are to be changed, as their places among `wanted`: who gives up a port comes before who gets it, as far
 /// as `depends_on` lets it. Otherwise they stay as they were.
-pub(super) fn order(wanted: &[ServiceSpec], there: &BTreeMap<String, Service>) -> Vec<usize> {
-    let positions: BTreeMap<&str, usize> = wanted.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
-    let holders = PortHolders::of(wanted.iter().filter_map(|spec| there.get(&spec.name)));
+pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
+    let positions: BTreeMap<&str, usize> = desired.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
+    let holders = PortHolders::of(desired.iter().filter_map(|spec| existing.get(&spec.name)));
     // For each service, how many dependencies and port holders are still to come; and the reverse edges.
-    let (mut waits, mut unblocks) = (vec![[0_usize; 2]; wanted.len()], vec![Vec::new(); wanted.len()]);
-    for (at, spec) in wanted.iter().enumerate() {
-        let givers = holders.in_conflict_with(spec).into_iter().map(|giver| (1, giver.spec.name.as_str()));
-        for (kind, name) in dependencies(spec).map(|name| (0, name)).chain(givers) {
+    let (mut waits, mut unblocks) = (vec![[0_usize; 2]; desired.len()], vec![Vec::new(); desired.len()]);
+    for (at, spec) in desired.iter().enumerate() {
+        let conflicting = holders.in_conflict_with(spec).into_iter().map(|holder| (1, holder.spec.name.as_str()));
+        for (kind, name) in dependencies(spec).map(|name| (0, name)).chain(conflicting) {
             if let Some(&first) = positions.get(name).filter(|first| **first != at) {
                 waits[at][kind] += 1;
                 unblocks[first].push((at, kind));
@@ -52,43 +52,46 @@ impl<'a> PortHolders<'a> {
     pub(super) fn in_conflict_with(&self, spec: &ServiceSpec) -> Vec<&'a Service> {
         let sharing = ports(spec).filter_map(|port| self.0.get(&port.published_port)).flatten();
         let by_name: BTreeMap<&String, &Service> = sharing.map(|service| (&service.spec.name, *service)).collect();
-        by_name.into_values().filter(|other| other.spec.name != spec.name && clash(spec, &other.spec)).collect()
+        by_name.into_values().filter(|other| other.spec.name != spec.name && has_conflict(spec, &other.spec)).collect()
     }
 }
 
 /// Returns those of `ordered` that take a port from another one or give one up, which are the only ones that [`in_the_way`] needs.
-pub(super) fn moving<'a>(ordered: &[&'a ServiceSpec], there: &BTreeMap<String, Service>) -> Vec<&'a ServiceSpec> {
-    let holders = PortHolders::of(ordered.iter().filter_map(|spec| there.get(&spec.name)));
+pub(super) fn with_moving_ports<'a>(
+    ordered: &[&'a ServiceSpec],
+    existing: &BTreeMap<String, Service>,
+) -> Vec<&'a ServiceSpec> {
+    let holders = PortHolders::of(ordered.iter().filter_map(|spec| existing.get(&spec.name)));
     let mut involved = BTreeSet::new();
     for spec in ordered {
-        involved.extend(holders.in_conflict_with(spec).into_iter().flat_map(|giver| [&giver.spec.name, &spec.name]));
+        involved.extend(holders.in_conflict_with(spec).into_iter().flat_map(|holder| [&holder.spec.name, &spec.name]));
     }
     ordered.iter().copied().filter(|spec| involved.contains(&spec.name)).collect()
 }
 
 /// Services that have to give up ports before their turn, as they are without these: of two that swap ports, one; and those whose own
 /// change may wait for others. Jobs keep theirs, since every change of them is another run.
-pub(super) fn in_the_way(ordered: &[&ServiceSpec], there: &BTreeMap<String, Service>) -> Vec<ServiceSpec> {
+pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<ServiceSpec> {
     let without = |(at, late): (usize, &&ServiceSpec)| {
-        let mut spec = there.get(&late.name)?.spec.clone();
+        let mut spec = existing.get(&late.name)?.spec.clone();
         let may_wait = late.labels.contains_key(DEPENDS_ON_LABEL);
         let others = ordered.iter().enumerate().filter(|(other, _)| *other < at || may_wait && *other > at);
-        let wanted = PortSet::of(others.flat_map(|(_, other)| ports(other)));
-        let is_less = ports(&spec).any(|port| wanted.conflicts(port));
-        spec.edit_ports(|ports| ports.retain(|port| !wanted.conflicts(port)));
+        let desired = PortSet::of(others.flat_map(|(_, other)| ports(other)));
+        let releases_port = ports(&spec).any(|port| desired.conflicts(port));
+        spec.edit_ports(|ports| ports.retain(|port| !desired.conflicts(port)));
         let is_job = spec.mode.replicated_job.is_some() || spec.mode.global_job.is_some();
-        (is_less && !is_job).then_some(spec)
+        (releases_port && !is_job).then_some(spec)
     };
     ordered.iter().enumerate().filter_map(without).collect()
 }
 
 /// Has the swarm choose in place of the ports that these services give up. A plan is asked about one service at a time, where they still
 /// have them, and a port's number changes nothing in where tasks go.
-pub(super) fn take_as_free<'a>(spec: &mut ServiceSpec, givers: impl Iterator<Item = &'a Service>) {
+pub(super) fn unpin_released_ports<'a>(spec: &mut ServiceSpec, holders: impl Iterator<Item = &'a Service>) {
     let own = spec.name.clone();
-    let given = PortSet::of(givers.filter(|s| s.spec.name != own).flat_map(|s| ports(&s.spec)));
+    let released = PortSet::of(holders.filter(|s| s.spec.name != own).flat_map(|s| ports(&s.spec)));
     spec.edit_ports(|ports| {
-        ports.iter_mut().filter(|port| given.conflicts(port)).for_each(|port| port.published_port = 0);
+        ports.iter_mut().filter(|port| released.conflicts(port)).for_each(|port| port.published_port = 0);
     });
 }
 
@@ -97,7 +100,7 @@ fn dependencies(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
     before.filter_map(|one| one.trim().split(':').next())
 }
 
-fn clash(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+fn has_conflict(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     let other = PortSet::of(ports(b));
     ports(a).any(|port| other.conflicts(port))
 }
@@ -144,22 +147,25 @@ mod tests {
         }
     }
 
-    fn there(specs: &[ServiceSpec]) -> BTreeMap<String, Service> {
+    fn by_name(specs: &[ServiceSpec]) -> BTreeMap<String, Service> {
         let service = |spec: &ServiceSpec| Service { spec: spec.clone(), ..Service::default() };
         specs.iter().map(|spec| (spec.name.clone(), service(spec))).collect()
     }
 
     /// The names in order, and who has to give up ports first, with what is left.
-    fn changed(wanted: &[ServiceSpec], before: &[ServiceSpec]) -> (String, Vec<(String, Vec<u32>)>) {
-        let there = there(before);
-        let ordered: Vec<&ServiceSpec> = order(wanted, &there).into_iter().map(|at| &wanted[at]).collect();
+    fn changed(desired: &[ServiceSpec], before: &[ServiceSpec]) -> (String, Vec<(String, Vec<u32>)>) {
+        let services = by_name(before);
+        let ordered: Vec<&ServiceSpec> = order(desired, &services).into_iter().map(|at| &desired[at]).collect();
         let names: Vec<&str> = ordered.iter().map(|spec| spec.name.as_str()).collect();
         let left = |spec: ServiceSpec| (spec.name.clone(), ports(&spec).map(|p| p.published_port).collect());
-        (names.join(" "), in_the_way(&moving(&ordered, &there), &there).into_iter().map(left).collect())
+        (
+            names.join(" "),
+            early_releases(&with_moving_ports(&ordered, &services), &services).into_iter().map(left).collect(),
+        )
     }
 
     #[test]
-    fn who_gives_up_a_port_comes_before_who_gets_it() {
+    fn port_is_released_before_it_is_taken() {
         let before = [spec("web", &[80, 81], ""), spec("db", &[], "")];
         let none = Vec::new();
         let moved = [spec("proxy", &[80], ""), spec("db", &[], ""), spec("web", &[81], "")];
@@ -174,14 +180,14 @@ mod tests {
     #[test]
     fn long_chain_with_port_ranges_is_ordered() {
         let link = |n: u32| spec(&format!("s{n}"), &[10 * n + 1, 10 * n + 2], &format!("s{}", n + 1));
-        let mut wanted: Vec<ServiceSpec> = (0..5000).map(link).collect();
-        wanted.push(spec("s5000", &(50_001..65_000).collect::<Vec<_>>(), ""));
-        let (names, in_the_way) = changed(&wanted, &wanted);
-        assert!(names.split(' ').eq((0..=5000).rev().map(|n| format!("s{n}"))) && in_the_way.is_empty());
+        let mut desired: Vec<ServiceSpec> = (0..5000).map(link).collect();
+        desired.push(spec("s5000", &(50_001..65_000).collect::<Vec<_>>(), ""));
+        let (names, early_releases) = changed(&desired, &desired);
+        assert!(names.split(' ').eq((0..=5000).rev().map(|n| format!("s{n}"))) && early_releases.is_empty());
     }
 
     #[test]
-    fn where_no_order_helps_one_gives_its_port_up_first() {
+    fn port_is_released_early_if_no_order_works() {
         let before = [spec("a", &[1, 3], ""), spec("b", &[2, 4], "")];
         let first = vec![("b".to_owned(), vec![4])];
         let swapped = [spec("a", &[2, 3], ""), spec("b", &[1, 4], "")];
@@ -193,11 +199,11 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_leaves_the_number_of_a_port_open_that_another_service_gives_up() {
-        let there = there(&[spec("a", &[1], ""), spec("b", &[2], "")]);
-        let mut wanted = spec("b", &[1, 2, 3], "");
-        take_as_free(&mut wanted, there.values());
-        let ports = wanted.endpoint_spec.unwrap().ports;
+    fn plan_unpins_ports_released_by_others() {
+        let services = by_name(&[spec("a", &[1], ""), spec("b", &[2], "")]);
+        let mut desired = spec("b", &[1, 2, 3], "");
+        unpin_released_ports(&mut desired, services.values());
+        let ports = desired.endpoint_spec.unwrap().ports;
         assert_eq!(ports.iter().map(|port| port.published_port).collect::<Vec<_>>(), [0, 2, 3]);
     }
 }

@@ -1,6 +1,6 @@
 //! `stack rm`.
 
-use super::{of_stack, stack_name};
+use super::{list_in_stack, stack_name};
 use crate::context::{Context, each};
 use crate::error::CliError;
 use clap::Args;
@@ -8,7 +8,7 @@ use docker_api::{Network, SecretOrConfig, Service, Task};
 use std::time::Duration;
 
 /// Between two looks for tasks that still run.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// `stack rm`.
 #[derive(Args, Debug)]
@@ -27,15 +27,15 @@ pub(super) async fn run(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
 }
 
 async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError> {
-    let mut services: Vec<Service> = of_stack(ctx, "/services", stack).await?;
+    let mut services: Vec<Service> = list_in_stack(ctx, "/services", stack).await?;
     services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
     let mut objects: Vec<(&str, String, String)> =
         services.into_iter().map(|service| ("service", service.spec.name, service.id)).collect();
     for kind in ["secret", "config"] {
-        let found: Vec<SecretOrConfig> = of_stack(ctx, &format!("/{kind}s"), stack).await?;
+        let found: Vec<SecretOrConfig> = list_in_stack(ctx, &format!("/{kind}s"), stack).await?;
         objects.extend(found.into_iter().map(|object| (kind, object.spec.name, object.id)));
     }
-    let networks: Vec<Network> = of_stack(ctx, "/networks", stack).await?;
+    let networks: Vec<Network> = list_in_stack(ctx, "/networks", stack).await?;
     objects.extend(networks.into_iter().map(|network| ("network", network.name, network.id)));
     if objects.is_empty() {
         // As with Docker, this is no failure.
@@ -47,8 +47,9 @@ async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError
         let failed = |error| CliError::text(format!("failed to remove {kind} {name}: {error}"));
         ctx.client.delete(&format!("/{kind}s/{id}"), &[]).await.map_err(failed)
     });
-    while !detach && of_stack::<Task>(ctx, "/tasks", stack).await?.iter().any(|task| is_alive(&task.status.state)) {
-        tokio::time::sleep(LOOK_EVERY).await;
+    while !detach && list_in_stack::<Task>(ctx, "/tasks", stack).await?.iter().any(|task| is_alive(&task.status.state))
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     removed
 }

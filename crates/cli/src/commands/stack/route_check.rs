@@ -3,7 +3,7 @@
 use crate::client::ClientError;
 use crate::context::Context;
 use crate::error::CliError;
-use docker_api::Why;
+use docker_api::Diagnosis;
 use std::time::Duration;
 
 /// Interval between two checks while a task may still be starting.
@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn wait(ctx: &Context, name: &str, id: &str) -> Result<(), CliError> {
     let mut printed = String::new();
     loop {
-        let faults = match ctx.client.get::<Why>(&format!("/swarmlite/services/{id}/why"), &[]).await {
+        let faults = match ctx.client.get::<Diagnosis>(&format!("/swarmlite/services/{id}/why"), &[]).await {
             Ok(why) => why.route_faults,
             // Docker Swarm has no routes.
             Err(ClientError::Daemon { status: 404, .. }) => Vec::new(),

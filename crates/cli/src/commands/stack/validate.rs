@@ -5,13 +5,13 @@ use crate::context::Context;
 use crate::error::CliError;
 use api::validate::{fits_in_request, offline};
 use docker_api::{Data, SecretOrConfigSpec, ValidateRequest, ValidateResponse, ValidationError};
-use stack::{Fault, Stack};
+use stack::{Diagnostic, Stack};
 use std::collections::BTreeSet;
 
 const PATH: &str = "/swarmlite/validate";
 
 /// Returns the faults for which every swarm would reject the stack.
-pub(super) fn without_swarm(ctx: &Context, stack: &Stack) -> Vec<Fault> {
+pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> {
     let changes = ValidateRequest {
         networks: stack.networks.clone(),
         secrets: stack.secrets.clone(),
@@ -19,7 +19,7 @@ pub(super) fn without_swarm(ctx: &Context, stack: &Stack) -> Vec<Fault> {
         removed_services: Vec::new(),
         services: stack.services.iter().map(|service| service.spec.clone()).collect(),
     };
-    offline(changes, ctx.now()).into_iter().map(|error| fault(stack, "invalid", error)).collect()
+    offline(changes, ctx.now()).into_iter().map(|error| to_diagnostic(stack, "invalid", error)).collect()
 }
 
 /// Fails if the swarm would reject one of `changes`. `exists` tells, by kind and name, whether an object is updated or created.
@@ -37,12 +37,12 @@ pub(super) async fn against_swarm(
     }
     // The daemon decides where it can: it may be newer than this client, and accept more.
     let fits = fits_in_request(&changes);
-    let verdict = if fits { ask_daemon(ctx, &changes).await? } else { None };
-    let mut errors = verdict.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.now()));
+    let daemon_errors = if fits { validate_on_daemon(ctx, &changes).await? } else { None };
+    let mut errors = daemon_errors.unwrap_or_else(|| offline(as_written(stack, &changes), ctx.now()));
     if !fits && errors.is_empty() {
         let changes = without_data(changes, &exists);
         if fits_in_request(&changes) {
-            errors = ask_daemon(ctx, &changes).await?.unwrap_or_default();
+            errors = validate_on_daemon(ctx, &changes).await?.unwrap_or_default();
         } else {
             ctx.note("Note: the stack is too large to be checked against the swarm's state in advance");
         }
@@ -52,13 +52,13 @@ pub(super) async fn against_swarm(
     }
     let line = |error: ValidationError| {
         let action = if exists(&error.kind, &error.name) { "failed to update" } else { "failed to create" };
-        format!("{}\n", fault(stack, action, error))
+        format!("{}\n", to_diagnostic(stack, action, error))
     };
     Err(CliError::text(format!("{}Nothing was changed.", errors.into_iter().map(line).collect::<String>())))
 }
 
 /// Returns the daemon's errors, or `None` if it predates the route.
-pub(super) async fn ask_daemon(
+pub(super) async fn validate_on_daemon(
     ctx: &Context,
     changes: &ValidateRequest,
 ) -> Result<Option<Vec<ValidationError>>, CliError> {
@@ -87,11 +87,11 @@ fn without_data(mut changes: ValidateRequest, exists: impl Fn(&str, &str) -> boo
 }
 
 /// Adds the file, line and key of the object to an error.
-fn fault(stack: &Stack, prefix: &str, ValidationError { kind, name, message }: ValidationError) -> Fault {
+fn to_diagnostic(stack: &Stack, prefix: &str, ValidationError { kind, name, message }: ValidationError) -> Diagnostic {
     let reason = message.strip_prefix("rpc error: ").and_then(|rest| rest.split_once(" desc = "));
     let text = format!("{prefix} {kind} {name}: {}", reason.map_or(&*message, |(_, reason)| reason));
     match stack.origins.get(&(kind, name)) {
-        Some(origin) => Fault { place: Some(origin.place.clone()), key: origin.key.clone(), text },
-        None => Fault { place: None, key: String::new(), text },
+        Some(origin) => Diagnostic { location: Some(origin.location.clone()), key: origin.key.clone(), text },
+        None => Diagnostic { location: None, key: String::new(), text },
     }
 }

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// constrained service, and every later one shares a volume with an earlier one.
 ///
 /// A rearranged group takes the position of its last member, so no service moves ahead of an update that it depends on.
-pub(super) fn order(order: Vec<usize>, wanted: &[ServiceSpec], there: &BTreeMap<String, Service>) -> Vec<usize> {
+pub(super) fn order(order: Vec<usize>, desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
     // Below, a service is identified by its position in `order`.
-    let spec = |at: usize| &wanted[order[at]];
-    let mut new: Vec<usize> = (0..order.len()).filter(|at| !there.contains_key(&spec(*at).name)).collect();
+    let spec = |at: usize| &desired[order[at]];
+    let mut new: Vec<usize> = (0..order.len()).filter(|at| !existing.contains_key(&spec(*at).name)).collect();
     let mut users: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for at in &new {
         volumes(spec(*at)).for_each(|mount| users.entry(&mount.source).or_default().push(*at));
@@ -54,9 +54,9 @@ mod tests {
             let task = json!({"ContainerSpec": {"Mounts": mounts}, "Placement": {"Constraints": constraints}});
             serde_json::from_value(json!({"Name": name, "TaskTemplate": task})).unwrap()
         };
-        let wanted: Vec<ServiceSpec> = services.iter().map(spec).collect();
-        let order = order((0..wanted.len()).collect(), &wanted, &BTreeMap::new());
-        order.into_iter().map(|at| wanted[at].name.as_str()).collect::<Vec<_>>().join(" ")
+        let desired: Vec<ServiceSpec> = services.iter().map(spec).collect();
+        let order = order((0..desired.len()).collect(), &desired, &BTreeMap::new());
+        order.into_iter().map(|at| desired[at].name.as_str()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

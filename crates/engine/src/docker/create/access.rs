@@ -1,6 +1,6 @@
 //! What a container is kept from, and what it is given of its node, in Docker's terms.
 
-use super::some_list;
+use super::non_empty_list;
 use bollard::models::{DeviceMapping, DeviceRequest, HostConfig};
 use model::{AppArmor, Gpus, HostAccess, Privileges, Seccomp};
 
@@ -14,8 +14,8 @@ pub(super) fn security_options(privileges: &Privileges) -> Vec<String> {
         }
         let labels =
             [("user", &selinux.user), ("role", &selinux.role), ("level", &selinux.level), ("type", &selinux.kind)];
-        let given = labels.into_iter().filter(|(_, value)| !value.is_empty());
-        options.extend(given.map(|(key, value)| format!("label={key}:{value}")));
+        let set_labels = labels.into_iter().filter(|(_, value)| !value.is_empty());
+        options.extend(set_labels.map(|(key, value)| format!("label={key}:{value}")));
     }
     match &privileges.seccomp {
         None | Some(Seccomp::Default) => {}
@@ -32,7 +32,7 @@ pub(super) fn security_options(privileges: &Privileges) -> Vec<String> {
 }
 
 /// What `docker run --privileged --device --shm-size --gpus` says.
-pub(super) fn grant(host: &mut HostConfig, access: &HostAccess) {
+pub(super) fn apply_host_access(host: &mut HostConfig, access: &HostAccess) {
     host.privileged = access.privileged.then_some(true);
     let devices: Vec<DeviceMapping> = access
         .devices
@@ -43,7 +43,7 @@ pub(super) fn grant(host: &mut HostConfig, access: &HostAccess) {
             cgroup_permissions: Some(device.permissions.clone()),
         })
         .collect();
-    host.devices = some_list(&devices);
+    host.devices = non_empty_list(&devices);
     host.shm_size = access.shm_size_bytes.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
     host.device_requests = access.gpus.as_ref().map(|gpus| vec![gpu_request(gpus)]);
 }

@@ -1,6 +1,6 @@
 //! A container's file systems in Docker's terms.
 
-use super::{positive, some, some_list, some_map};
+use super::{non_empty, non_empty_list, non_empty_map, positive};
 use crate::{EngineError, NewContainer};
 use bollard::ClientVersion;
 use bollard::models::{
@@ -10,7 +10,7 @@ use bollard::models::{
 use model::MountKind;
 
 /// The first API version in which a mount can make the path that it binds. Compose asks that of every short one.
-const MOUNTS_MAKE_PATHS: ClientVersion = ClientVersion { major_version: 1, minor_version: 42 };
+const CREATE_MOUNTPOINT_MIN_VERSION: ClientVersion = ClientVersion { major_version: 1, minor_version: 42 };
 
 /// What Docker calls binds, and what it calls mounts.
 pub(super) fn mounts(
@@ -18,9 +18,9 @@ pub(super) fn mounts(
     version: ClientVersion,
 ) -> Result<(Vec<String>, Vec<Mount>), EngineError> {
     let (mut binds, mut mounts) = (Vec::new(), Vec::new());
-    for asked in &container.spec.mounts {
-        let mount = mount(asked)?;
-        match bind(asked).filter(|_| version < MOUNTS_MAKE_PATHS) {
+    for requested in &container.spec.mounts {
+        let mount = mount(requested)?;
+        match legacy_bind(requested).filter(|_| version < CREATE_MOUNTPOINT_MIN_VERSION) {
             Some(bind) => binds.push(bind),
             None => mounts.push(mount),
         }
@@ -37,22 +37,22 @@ pub(super) fn mounts(
 
 /// A bind mount that makes its path, in the form in which it does so on every engine. `None` for what that form cannot
 /// say: there the path has to exist on an old one.
-fn bind(mount: &model::Mount) -> Option<String> {
+fn legacy_bind(mount: &model::Mount) -> Option<String> {
     let (source, target) = (&mount.source, &mount.target);
-    let is_said = source.starts_with('/') && ![source, target].iter().any(|path| path.contains(':'));
-    let makes_path = mount.kind == MountKind::Bind && mount.bind_create_mountpoint;
+    let is_expressible = source.starts_with('/') && ![source, target].iter().any(|path| path.contains(':'));
+    let creates_source = mount.kind == MountKind::Bind && mount.bind_create_mountpoint;
     let access = if mount.read_only { "ro" } else { "rw" };
-    let options = [access, mount.bind_propagation.as_str()].into_iter().filter(|word| !word.is_empty());
+    let options = [access, mount.bind_propagation.as_str()].into_iter().filter(|value| !value.is_empty());
     let options = options.collect::<Vec<_>>().join(",");
-    (makes_path && is_said && !mount.bind_non_recursive).then(|| format!("{source}:{target}:{options}"))
+    (creates_source && is_expressible && !mount.bind_non_recursive).then(|| format!("{source}:{target}:{options}"))
 }
 
 fn mount(mount: &model::Mount) -> Result<Mount, EngineError> {
     let mut out = Mount {
         target: Some(mount.target.clone()),
-        source: some(&mount.source),
+        source: non_empty(&mount.source),
         read_only: Some(mount.read_only),
-        consistency: some(&mount.consistency),
+        consistency: non_empty(&mount.consistency),
         ..Mount::default()
     };
     match mount.kind {
@@ -71,9 +71,9 @@ fn mount(mount: &model::Mount) -> Result<Mount, EngineError> {
             out.typ = Some(MountType::VOLUME);
             out.volume_options = Some(MountVolumeOptions {
                 no_copy: mount.volume_no_copy.then_some(true),
-                labels: some_map(&mount.volume_labels).map(|m| m.into_iter().collect()),
+                labels: non_empty_map(&mount.volume_labels).map(|m| m.into_iter().collect()),
                 driver_config: driver(mount),
-                subpath: some(&mount.volume_subpath),
+                subpath: non_empty(&mount.volume_subpath),
             });
         }
         MountKind::Tmpfs => {
@@ -81,25 +81,26 @@ fn mount(mount: &model::Mount) -> Result<Mount, EngineError> {
             out.tmpfs_options = Some(MountTmpfsOptions {
                 size_bytes: positive(mount.tmpfs_size_bytes),
                 mode: positive(i64::from(mount.tmpfs_mode)),
-                options: some_list(&mount.tmpfs_options),
+                options: non_empty_list(&mount.tmpfs_options),
             });
         }
         MountKind::Image => {
             out.typ = Some(MountType::IMAGE);
-            out.image_options = some(&mount.image_subpath).map(|subpath| MountImageOptions { subpath: Some(subpath) });
+            out.image_options =
+                non_empty(&mount.image_subpath).map(|subpath| MountImageOptions { subpath: Some(subpath) });
         }
     }
     Ok(out)
 }
 
 fn driver(mount: &model::Mount) -> Option<MountVolumeOptionsDriverConfig> {
-    let options = some_map(&mount.volume_driver_opts).map(|m| m.into_iter().collect());
-    let name = some(&mount.volume_driver);
+    let options = non_empty_map(&mount.volume_driver_opts).map(|m| m.into_iter().collect());
+    let name = non_empty(&mount.volume_driver);
     (name.is_some() || options.is_some()).then_some(MountVolumeOptionsDriverConfig { name, options })
 }
 
-fn propagation(word: &str) -> Result<Option<Propagation>, EngineError> {
-    Ok(Some(match word {
+fn propagation(value: &str) -> Result<Option<Propagation>, EngineError> {
+    Ok(Some(match value {
         "" => return Ok(None),
         "private" => Propagation::PRIVATE,
         "rprivate" => Propagation::RPRIVATE,
@@ -107,6 +108,6 @@ fn propagation(word: &str) -> Result<Option<Propagation>, EngineError> {
         "rshared" => Propagation::RSHARED,
         "slave" => Propagation::SLAVE,
         "rslave" => Propagation::RSLAVE,
-        other => return Err(EngineError::Refused(format!("invalid propagation mode: {other}"))),
+        other => return Err(EngineError::Rejected(format!("invalid propagation mode: {other}"))),
     }))
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::NetworkPlace;
+use crate::NetworkEndpoint;
 use model::{
     AppArmor, ContainerSpec, Device, DnsConfig, Gpus, HostAccess, Limits, LogDriver, Privileges, PublishMode, SeLinux,
     Seccomp, Ulimit,
@@ -13,16 +13,16 @@ fn text(s: &str) -> String {
     s.to_owned()
 }
 
-fn a_mount(kind: MountKind) -> Mount {
+fn test_mount(kind: MountKind) -> Mount {
     Mount { kind, source: text("src"), target: text("/dst"), read_only: true, ..Mount::default() }
 }
 
 fn json_of(spec: ContainerSpec) -> serde_json::Value {
-    serde_json::to_value(body(&NewContainer { spec, ..NewContainer::default() }, NEW).unwrap()).unwrap()
+    serde_json::to_value(create_body(&NewContainer { spec, ..NewContainer::default() }, NEW).unwrap()).unwrap()
 }
 
 #[test]
-fn a_plain_container_leaves_everything_else_to_the_image_and_the_engine() {
+fn minimal_container_omits_unset_fields() {
     let json = json_of(ContainerSpec { image: text("web:1"), ..ContainerSpec::default() });
     assert_eq!(
         json,
@@ -36,7 +36,7 @@ fn a_plain_container_leaves_everything_else_to_the_image_and_the_engine() {
 
 // Promise: api-fields
 #[test]
-fn every_field_reaches_its_place() {
+fn every_field_maps_to_the_create_body() {
     let container = NewContainer {
         name: text("web.1.x"),
         spec: ContainerSpec {
@@ -114,16 +114,16 @@ fn every_field_reaches_its_place() {
             },
         ],
         networks: vec![
-            NetworkPlace {
+            NetworkEndpoint {
                 network: text("front"),
                 addresses: vec!["10.0.1.5".parse().unwrap(), "fd00::5".parse().unwrap()],
                 options: [(text("o"), text("1"))].into(),
             },
-            NetworkPlace { network: text("back"), ..NetworkPlace::default() },
+            NetworkEndpoint { network: text("back"), ..NetworkEndpoint::default() },
         ],
         files: vec![crate::FileMount { source: text("/run/x/secrets"), target: text("/run/secrets") }],
     };
-    let json = serde_json::to_value(body(&container, OLD).unwrap()).unwrap();
+    let json = serde_json::to_value(create_body(&container, OLD).unwrap()).unwrap();
     let host = json!({
         "NanoCpus": 5, "Memory": 6, "PidsLimit": 7, "MemoryReservation": 8, "Init": true,
         "MemorySwap": 10, "MemorySwappiness": 0, "OomScoreAdj": -5, "Privileged": true, "ShmSize": 9,
@@ -159,28 +159,28 @@ fn every_field_reaches_its_place() {
 
 #[test]
 fn mounts_keep_the_options_of_their_kind() {
-    let bind = Mount { bind_propagation: text("rshared"), bind_non_recursive: true, ..a_mount(MountKind::Bind) };
+    let bind = Mount { bind_propagation: text("rshared"), bind_non_recursive: true, ..test_mount(MountKind::Bind) };
     let read_only = Mount {
         bind_create_mountpoint: true,
         bind_read_only_non_recursive: true,
         bind_read_only_force_recursive: true,
-        ..a_mount(MountKind::Bind)
+        ..test_mount(MountKind::Bind)
     };
-    let image = Mount { image_subpath: text("usr/share"), ..a_mount(MountKind::Image) };
+    let image = Mount { image_subpath: text("usr/share"), ..test_mount(MountKind::Image) };
     let volume = Mount {
         volume_no_copy: true,
         volume_labels: [(text("l"), text("1"))].into(),
         volume_driver: text("local"),
         volume_driver_opts: [(text("type"), text("nfs"))].into(),
         volume_subpath: text("sub"),
-        ..a_mount(MountKind::Volume)
+        ..test_mount(MountKind::Volume)
     };
     let tmpfs = Mount {
         source: String::new(),
         tmpfs_size_bytes: 1 << 20,
         tmpfs_mode: 0o700,
         tmpfs_options: vec![vec![text("exec")], vec![text("uid"), text("7")]],
-        ..a_mount(MountKind::Tmpfs)
+        ..test_mount(MountKind::Tmpfs)
     };
     let json =
         json_of(ContainerSpec { mounts: vec![bind, read_only, volume, tmpfs, image], ..ContainerSpec::default() });
@@ -203,21 +203,21 @@ fn mounts_keep_the_options_of_their_kind() {
 
 // Promise: engine-old
 #[test]
-fn an_old_engine_makes_the_paths_of_binds_alone() {
-    let makes_path = |source: &str| Mount {
+fn old_engine_uses_binds_to_create_source_paths() {
+    let creates_source = |source: &str| Mount {
         kind: MountKind::Bind,
         source: text(source),
         target: text("/dst"),
         bind_create_mountpoint: true,
         ..Mount::default()
     };
-    let shared = Mount { read_only: true, bind_propagation: text("rshared"), ..makes_path("/b") };
-    let flat = Mount { bind_non_recursive: true, ..makes_path("/c") };
-    let is_there = Mount { bind_create_mountpoint: false, ..makes_path("/d") };
-    let mounts = vec![makes_path("/a"), shared, flat, makes_path("/e:1"), is_there];
+    let shared = Mount { read_only: true, bind_propagation: text("rshared"), ..creates_source("/b") };
+    let flat = Mount { bind_non_recursive: true, ..creates_source("/c") };
+    let existing = Mount { bind_create_mountpoint: false, ..creates_source("/d") };
+    let mounts = vec![creates_source("/a"), shared, flat, creates_source("/e:1"), existing];
     let container =
         NewContainer { spec: ContainerSpec { mounts, ..ContainerSpec::default() }, ..NewContainer::default() };
-    let host = |version| serde_json::to_value(body(&container, version).unwrap().host_config).unwrap();
+    let host = |version| serde_json::to_value(create_body(&container, version).unwrap().host_config).unwrap();
     let mounted = |host: &serde_json::Value| {
         let mounts = host["Mounts"].as_array().unwrap().iter();
         mounts.map(|mount| mount["Source"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
@@ -230,29 +230,35 @@ fn an_old_engine_makes_the_paths_of_binds_alone() {
 
 // Promise: engine-old
 #[test]
-fn what_an_old_engine_would_drop_is_refused() {
-    let bind = || a_mount(MountKind::Bind);
+fn options_unsupported_by_old_engine_are_rejected() {
+    let bind = || test_mount(MountKind::Bind);
     let mounts = [
-        (Mount { volume_subpath: text("s"), ..a_mount(MountKind::Volume) }, "a path inside a volume needs", "1.45"),
+        (Mount { volume_subpath: text("s"), ..test_mount(MountKind::Volume) }, "a path inside a volume needs", "1.45"),
         (Mount { bind_read_only_non_recursive: true, ..bind() }, "read-only by itself only needs", "1.44"),
         (Mount { bind_read_only_force_recursive: true, ..bind() }, "read-only with all below it needs", "1.44"),
-        (Mount { tmpfs_options: vec![vec![text("exec")]], ..a_mount(MountKind::Tmpfs) }, "tmpfs with options", "1.46"),
-        (a_mount(MountKind::Image), "a mount of an image needs", "1.48"),
+        (
+            Mount { tmpfs_options: vec![vec![text("exec")]], ..test_mount(MountKind::Tmpfs) },
+            "tmpfs with options",
+            "1.46",
+        ),
+        (test_mount(MountKind::Image), "a mount of an image needs", "1.48"),
     ];
     let with = |mount| ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
     let check = Healthcheck { start_interval: Some(Duration::from_secs(1)), ..Healthcheck::default() };
     let check = ContainerSpec { healthcheck: Some(check), ..ContainerSpec::default() };
-    let cases = mounts.into_iter().map(|(mount, says, needs)| (with(mount), says, needs));
-    for (spec, says, needs) in cases.chain([(check, "start interval needs", "1.44")]) {
+    let cases = mounts.into_iter().map(|(mount, expected, min_version)| (with(mount), expected, min_version));
+    for (spec, expected, min_version) in cases.chain([(check, "start interval needs", "1.44")]) {
         let container = NewContainer { spec, ..NewContainer::default() };
-        let Err(EngineError::Refused(message)) = body(&container, OLD) else { panic!("not refused: {says}") };
-        assert!(message.contains(says) && message.contains(needs) && message.contains("1.41"), "{message}");
-        assert!(body(&container, NEW).is_ok());
+        let Err(EngineError::Rejected(message)) = create_body(&container, OLD) else {
+            panic!("not refused: {expected}")
+        };
+        assert!(message.contains(expected) && message.contains(min_version) && message.contains("1.41"), "{message}");
+        assert!(create_body(&container, NEW).is_ok());
     }
 }
 
 #[test]
-fn privileges_become_the_security_options_of_docker_run() {
+fn privileges_map_to_security_options() {
     let selinux = SeLinux { disable: true, user: text("u"), role: text("r"), kind: text("t"), level: text("l") };
     let seccomp = |seccomp| Privileges { seccomp: Some(seccomp), ..Privileges::default() };
     let apparmor = |apparmor| Privileges { apparmor: Some(apparmor), ..Privileges::default() };
@@ -287,13 +293,13 @@ fn swap_is_added_to_a_memory_limit() {
     ] {
         let limits = Limits { memory_bytes: memory, ..Limits::default() };
         let container = NewContainer { limits, swap_bytes: swap, ..NewContainer::default() };
-        let json = serde_json::to_value(body(&container, NEW).unwrap()).unwrap();
+        let json = serde_json::to_value(create_body(&container, NEW).unwrap()).unwrap();
         assert_eq!(json["HostConfig"]["MemorySwap"], sum, "{memory} {swap:?}");
     }
 }
 
 #[test]
-fn gpus_are_asked_for_as_the_cli_does() {
+fn gpu_requests_match_the_docker_cli() {
     for (gpus, request) in [
         (Gpus::All, json!({"Count": -1, "Capabilities": [["gpu"]]})),
         (Gpus::Count(2), json!({"Count": 2, "Capabilities": [["gpu"]]})),
@@ -306,26 +312,26 @@ fn gpus_are_asked_for_as_the_cli_does() {
 }
 
 #[test]
-fn an_unknown_propagation_is_refused_in_dockers_words() {
-    let bind = Mount { bind_propagation: text("sideways"), ..a_mount(MountKind::Bind) };
+fn unknown_propagation_fails_with_docker_message() {
+    let bind = Mount { bind_propagation: text("sideways"), ..test_mount(MountKind::Bind) };
     let container = NewContainer {
         spec: ContainerSpec { mounts: vec![bind], ..ContainerSpec::default() },
         ..NewContainer::default()
     };
-    assert_eq!(body(&container, NEW).unwrap_err().to_string(), "invalid propagation mode: sideways");
+    assert_eq!(create_body(&container, NEW).unwrap_err().to_string(), "invalid propagation mode: sideways");
 }
 
 #[test]
-fn options_without_a_log_driver_are_for_the_engine_s_own() {
+fn log_options_without_driver_use_the_default() {
     let options = [(text("max-size"), text("1m"))].into();
-    for (driver, shown) in [
+    for (driver, expected) in [
         (LogDriver { name: String::new(), options }, json!({"Config": {"max-size": "1m"}})),
         (LogDriver { name: text("none"), ..LogDriver::default() }, json!({"Type": "none"})),
         (LogDriver::default(), json!(null)),
     ] {
         let container = NewContainer { log_driver: Some(driver), ..NewContainer::default() };
-        let json = serde_json::to_value(body(&container, NEW).unwrap()).unwrap();
-        assert_eq!(json["HostConfig"]["LogConfig"], shown);
+        let json = serde_json::to_value(create_body(&container, NEW).unwrap()).unwrap();
+        assert_eq!(json["HostConfig"]["LogConfig"], expected);
     }
 }
 

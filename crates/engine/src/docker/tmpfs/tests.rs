@@ -5,30 +5,30 @@ use std::os::unix::fs::symlink;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A run directory on the tmpfs that every Linux has, removed with what was mounted in it.
-struct Run {
+struct RunDir {
     base: PathBuf,
     files: TmpfsFiles,
 }
 
-impl Run {
-    fn new() -> Run {
+impl RunDir {
+    fn new() -> RunDir {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let base = PathBuf::from(format!("/dev/shm/swarmlite-test-{}-{number}", std::process::id()));
         let files = TmpfsFiles::new(&base);
-        Run { base, files }
+        RunDir { base, files }
     }
 }
 
-impl Drop for Run {
+impl Drop for RunDir {
     fn drop(&mut self) {
         let _not_mounted = rustix::mount::unmount(self.base.join("n1"), UnmountFlags::DETACH);
         fs::remove_dir_all(&self.base).unwrap_or_else(|e| eprintln!("{} is left: {e}", self.base.display()));
     }
 }
 
-fn place(owner: &str) -> FilePlace {
-    FilePlace::new("n1", owner).unwrap()
+fn file_set(owner: &str) -> FileSetId {
+    FileSetId::new("n1", owner).unwrap()
 }
 
 fn file(path: &str, mode: u32, text: &str) -> HostFile {
@@ -46,14 +46,14 @@ fn inode(path: impl AsRef<Path>) -> u64 {
 
 // Promise: secret-memory
 #[tokio::test]
-async fn attack_24_files_are_in_memory_and_only_as_open_as_they_should_be() {
-    let run = Run::new();
+async fn attack_24_files_are_in_memory_with_strict_modes() {
+    let run = RunDir::new();
     let files = [
         file("/run/secrets/key", 0o400, "one"),
         file("/run/secrets/a/b/c", 0o444, "two"),
         file("/etc/conf", 0o640, "three"),
     ];
-    let mounts = run.files.put(&place("t1"), &files).await.unwrap();
+    let mounts = run.files.put(&file_set("t1"), &files).await.unwrap();
     let dir = run.base.join("n1/t1");
     let at = |p: &str| dir.join(p).display().to_string();
     let mount = |source: &str, target: &str| FileMount { source: at(source), target: target.into() };
@@ -70,26 +70,26 @@ async fn attack_24_files_are_in_memory_and_only_as_open_as_they_should_be() {
     assert!(!dir.join("new").exists());
     if rustix::process::getuid().is_root() {
         let options = rustix::fs::statvfs(run.base.join("n1")).unwrap().f_flag;
-        let wanted = rustix::fs::StatVfsMountFlags::NOSUID
+        let required_flags = rustix::fs::StatVfsMountFlags::NOSUID
             | rustix::fs::StatVfsMountFlags::NODEV
             | rustix::fs::StatVfsMountFlags::NOEXEC;
-        assert!(options.contains(wanted), "{options:?}");
+        assert!(options.contains(required_flags), "{options:?}");
     }
 }
 
 /// The first tasks of a node begin together: what one of them was given must not be under the mount of another.
 // Promise: secret-memory
 #[test]
-fn attack_24_tasks_that_begin_together_share_one_mount() {
+fn attack_24_concurrent_tasks_share_one_mount() {
     for _ in 0..50 {
-        let run = Run::new();
+        let run = RunDir::new();
         let start = std::sync::Barrier::new(4);
         std::thread::scope(|scope| {
             for n in 0..4 {
                 let (files, start) = (&run.files, &start);
                 scope.spawn(move || {
                     start.wait();
-                    files.put_now(&place(&format!("t{n}")), &[file("/run/secrets/key", 0o400, "one")]).unwrap();
+                    files.put_blocking(&file_set(&format!("t{n}")), &[file("/run/secrets/key", 0o400, "one")]).unwrap();
                 });
             }
         });
@@ -104,24 +104,28 @@ fn attack_24_tasks_that_begin_together_share_one_mount() {
 
 // Promise: secret-files
 #[tokio::test]
-async fn owners_count_from_the_root_of_the_containers() {
-    let run = Run::new();
+async fn file_owners_are_offset_by_container_root() {
+    let run = RunDir::new();
     let ours = file("/etc/conf", 0o400, "one");
     // Only root can give files away.
-    let root = if ours.uid == 0 { Root { uid: 1000, gid: 2000 } } else { Root { uid: ours.uid, gid: ours.gid } };
+    let root = if ours.uid == 0 {
+        ContainerRoot { uid: 1000, gid: 2000 }
+    } else {
+        ContainerRoot { uid: ours.uid, gid: ours.gid }
+    };
     let engine = DockerEngine::new(&DockerOptions { host: "/nowhere".into(), ..DockerOptions::default() }).unwrap();
     *engine.root.lock() = Some(root);
     let files = TmpfsFiles { engine: Some(engine), ..run.files.clone() };
-    files.put(&place("t1"), &[HostFile { uid: 0, gid: 0, ..ours }]).await.unwrap();
+    files.put(&file_set("t1"), &[HostFile { uid: 0, gid: 0, ..ours }]).await.unwrap();
     let found = fs::symlink_metadata(run.base.join("n1/t1/files/0")).unwrap();
     assert_eq!((found.uid(), found.gid()), (root.uid, root.gid));
 }
 
 // Promise: secret-signal
 #[tokio::test]
-async fn what_is_equal_stays_and_what_changed_is_seen_through_a_mount() {
-    let run = Run::new();
-    let t1 = place("t1");
+async fn put_keeps_unchanged_files_and_updates_changed() {
+    let run = RunDir::new();
+    let t1 = file_set("t1");
     let first = [file("/run/secrets/key", 0o400, "one"), file("/etc/conf", 0o444, "two, and long")];
     run.files.put(&t1, &first).await.unwrap();
     let (secret, single) = (run.base.join("n1/t1/secrets/key"), run.base.join("n1/t1/files/1"));
@@ -144,22 +148,22 @@ async fn what_is_equal_stays_and_what_changed_is_seen_through_a_mount() {
 }
 
 #[tokio::test]
-async fn places_are_noted_listed_removed_and_cleared() {
-    let run = Run::new();
+async fn file_sets_are_listed_removed_and_cleared() {
+    let run = RunDir::new();
     assert_eq!(run.files.list("n1").await.unwrap(), Vec::<String>::new());
-    assert_eq!(run.files.mark_of(&place("t1")).await.unwrap(), None);
-    run.files.remove(&place("t1")).await.unwrap();
+    assert_eq!(run.files.note(&file_set("t1")).await.unwrap(), None);
+    run.files.remove(&file_set("t1")).await.unwrap();
     for owner in ["t2", "t1"] {
-        run.files.put(&place(owner), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap();
+        run.files.put(&file_set(owner), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap();
     }
-    run.files.mark(&place("t1"), "v1").await.unwrap();
-    assert_eq!(run.files.mark_of(&place("t1")).await.unwrap().as_deref(), Some("v1"));
+    run.files.set_note(&file_set("t1"), "v1").await.unwrap();
+    assert_eq!(run.files.note(&file_set("t1")).await.unwrap().as_deref(), Some("v1"));
     // Another process of this node finds what is there.
     let again = TmpfsFiles::new(&run.base);
     assert_eq!(again.list("n1").await.unwrap(), ["t1", "t2"]);
-    again.put(&place("t1"), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap();
+    again.put(&file_set("t1"), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap();
     assert_eq!(again.list("n1").await.unwrap(), ["t1", "t2"]);
-    again.remove(&place("t1")).await.unwrap();
+    again.remove(&file_set("t1")).await.unwrap();
     assert_eq!(again.list("n1").await.unwrap(), ["t2"]);
     again.clear("n1").await.unwrap();
     assert!(!run.base.join("n1").exists());
@@ -168,9 +172,9 @@ async fn places_are_noted_listed_removed_and_cleared() {
 
 // Promise: secret-target
 #[tokio::test]
-async fn attack_23_links_and_strange_names_lead_nowhere() {
-    let run = Run::new();
-    let t1 = place("t1");
+async fn attack_23_symlinks_and_invalid_names_are_rejected() {
+    let run = RunDir::new();
+    let t1 = file_set("t1");
     run.files.put(&t1, &[file("/etc/conf", 0o444, "one")]).await.unwrap();
     let victim = run.base.join("victim");
     fs::write(&victim, "untouched").unwrap();
@@ -185,16 +189,18 @@ async fn attack_23_links_and_strange_names_lead_nowhere() {
     assert!(error.to_string().contains("it is no directory"), "{error}");
     assert_eq!(fs::read_to_string(&victim).unwrap(), "untouched");
     for bad in ["", "..", ".", "a/b", "A", "/", "a\0", "x".repeat(65).as_str()] {
-        assert!(FilePlace::new(bad, "t1").is_err() && FilePlace::new("n1", bad).is_err(), "{bad:?}");
+        assert!(FileSetId::new(bad, "t1").is_err() && FileSetId::new("n1", bad).is_err(), "{bad:?}");
         assert!(run.files.list(bad).await.is_err() && run.files.clear(bad).await.is_err(), "{bad:?}");
     }
 }
 
 // Promise: secret-engine
 #[tokio::test]
-async fn an_engine_elsewhere_is_refused_in_clear_words() {
-    let none = NoFiles { endpoint: "tcp://10.0.0.9:2375".into() };
-    let error = none.put(&place("t1"), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap_err();
-    assert!(matches!(&error, EngineError::Refused(why) if why.contains("tcp://10.0.0.9:2375 may be another machine")));
+async fn remote_engine_rejects_files_with_clear_error() {
+    let none = RemoteEngineFiles { endpoint: "tcp://10.0.0.9:2375".into() };
+    let error = none.put(&file_set("t1"), &[file("/run/secrets/key", 0o400, "one")]).await.unwrap_err();
+    assert!(
+        matches!(&error, EngineError::Rejected(message) if message.contains("tcp://10.0.0.9:2375 may be another machine"))
+    );
     assert_eq!((none.list("n1").await, none.clear("n1").await), (Ok(Vec::new()), Ok(())));
 }

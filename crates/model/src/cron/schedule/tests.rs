@@ -24,7 +24,7 @@ fn next(schedule: &str, zone: &str, count: usize, after: &str) -> Vec<String> {
 
 // Promise: cron-times
 #[test]
-fn fields_mean_what_cron_says() {
+fn fields_follow_cron_rules() {
     let after = "2024-03-01T10:20:30Z"; // a Friday
     for (schedule, expected) in [
         ("* * * * *", ["2024-03-01T10:21:00Z", "2024-03-01T10:22:00Z"]),
@@ -54,7 +54,7 @@ fn fields_mean_what_cron_says() {
 
 // Promise: cron-times
 #[test]
-fn zones_and_changes_of_the_clocks() {
+fn schedule_handles_zones_and_daylight_saving() {
     // Zurich: on 31 March 2024 02:00 becomes 03:00, on 27 October 03:00 becomes 02:00 again.
     for (schedule, after, expected) in [
         ("0 2 * * *", "2024-01-01T00:00:00Z", ["2024-01-01T01:00:00Z", "2024-01-02T01:00:00Z"]),
@@ -79,7 +79,7 @@ fn zones_and_changes_of_the_clocks() {
 }
 
 #[test]
-fn zones_have_one_spelling_and_unknown_ones_are_refused() {
+fn zone_names_are_normalized_and_validated() {
     assert_eq!("europe/zurich".parse::<TimeZoneName>().unwrap().as_str(), "Europe/Zurich");
     assert_eq!("UTC".parse::<TimeZoneName>().unwrap(), TimeZoneName::default());
     for bad in ["", "Mars/Olympus", "/etc/passwd", "../UTC", "CET-1", &"x".repeat(10_000)] {
@@ -89,7 +89,7 @@ fn zones_have_one_spelling_and_unknown_ones_are_refused() {
 }
 
 #[test]
-fn what_is_no_schedule_says_why() {
+fn invalid_schedule_reports_reason() {
     for (text, error) in [
         ("", "a schedule has five fields (minute, hour, day of the month, month, day of the week), '' has not"),
         (
@@ -124,7 +124,7 @@ fn what_is_no_schedule_says_why() {
 }
 
 #[test]
-fn the_persisted_form_is_its_text() {
+fn schedule_is_persisted_as_text() {
     let schedule: Schedule = " 0 3 * * MON ".parse().unwrap();
     let bytes = rmp_serde::to_vec_named(&schedule).unwrap();
     assert_eq!(crate::persisted::decode::<String>(&bytes).unwrap(), "0 3 * * MON");
@@ -140,7 +140,7 @@ proptest! {
     /// Nothing comes twice, out of order, or is passed over: going from time to time meets the same as going from anywhere.
     // Promise: cron-times
     #[test]
-    fn times_come_in_order(
+    fn times_are_ordered_and_complete(
         text in prop::sample::select(vec!["* * * * *", "*/7 */3 * * *", "30 2 * * *", "15,45 1-3 * * 0", "0 0 13 * 5"]),
         zone in prop::sample::select(vec!["UTC", "Europe/Zurich", "America/St_Johns", "Australia/Lord_Howe",
             "Antarctica/Troll", "Africa/Casablanca"]),
@@ -159,7 +159,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_it_panic(text in "[0-9*/,@a-z -]{0,40}") {
-        let _fine_or_refused = text.parse::<Schedule>();
+    fn parsing_never_panics(text in "[0-9*/,@a-z -]{0,40}") {
+        let _result = text.parse::<Schedule>();
     }
 }

@@ -1,10 +1,10 @@
 //! The TCP half of the IPv6 relay.
 
 use super::BackendSelector;
-use crate::linux::to_containers::{ToContainers, keep_alive};
-use seams::{Net as _, Tasks, accepted};
+use crate::linux::ingress_net::{IngressNet, keep_alive};
+use seams::{Net as _, Tasks, accept_with_retry};
 use socket2::{SockRef, Socket};
-use sources::Slots;
+use sources::ConnectionLimiter;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,11 +14,16 @@ use tokio::time::timeout;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts connections until it is cancelled. Connections beyond the limit are closed.
-pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: Slots, tasks: Tasks) -> io::Result<()> {
+pub(super) async fn serve(
+    socket: Socket,
+    mut backends: BackendSelector,
+    slots: ConnectionLimiter,
+    tasks: Tasks,
+) -> io::Result<()> {
     let listener = TcpListener::from_std(socket.into())?;
     loop {
-        let (client, from) = accepted("a connection to a published port", || listener.accept()).await;
-        let Some((slot, backend)) = slots.take(from.ip()).zip(backends.select()) else { continue };
+        let (client, from) = accept_with_retry("a connection to a published port", || listener.accept()).await;
+        let Some((slot, backend)) = slots.try_acquire(from.ip()).zip(backends.select()) else { continue };
         tasks.spawn("connection over IPv6", async move {
             if let Err(error) = relay(client, backend.into()).await {
                 tracing::debug!(%error, "a relayed connection to {backend} ended");
@@ -32,6 +37,6 @@ pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: 
 async fn relay(mut client: TcpStream, backend: SocketAddr) -> io::Result<()> {
     client.set_nodelay(true)?;
     SockRef::from(&client).set_tcp_keepalive(&keep_alive())?;
-    let mut container = timeout(CONNECT_TIMEOUT, ToContainers.connect(backend)).await??;
+    let mut container = timeout(CONNECT_TIMEOUT, IngressNet.connect(backend)).await??;
     tokio::io::copy_bidirectional(&mut client, &mut container).await.map(drop)
 }

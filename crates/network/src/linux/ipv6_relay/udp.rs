@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 use nix::libc::{in6_addr, in6_pktinfo};
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn6, recvmsg, sendmsg};
 use socket2::{Domain, SockRef, Socket, Type};
-use sources::{Slot, Slots};
+use sources::{ConnectionLimiter, ConnectionSlot};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -39,7 +39,7 @@ struct Flow {
 }
 
 /// Relays datagrams until it is cancelled. A datagram that cannot be sent immediately is dropped.
-pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: Slots) -> io::Result<()> {
+pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: ConnectionLimiter) -> io::Result<()> {
     let listener = UdpSocket::from_std(socket.into())?;
     let mut flows: BTreeMap<FlowKey, Flow> = BTreeMap::new();
     let mut replies = FuturesUnordered::new();
@@ -49,7 +49,7 @@ pub(super) async fn serve(socket: Socket, mut backends: BackendSelector, slots: 
                 let (length, key) = receive(&listener, buffer)?;
                 let mut started = None;
                 if !flows.get(&key).is_some_and(|flow| backends.contains(flow.backend)) {
-                    let Some((slot, backend)) = slots.take((*key.0.ip()).into()).zip(backends.select()) else {
+                    let Some((slot, backend)) = slots.try_acquire((*key.0.ip()).into()).zip(backends.select()) else {
                         return Ok(None);
                     };
                     let (socket, (activity, receiver)) = (Arc::new(connect(backend)?), watch::channel(()));
@@ -89,9 +89,9 @@ async fn relay_replies(
     key: FlowKey,
     socket: Arc<UdpSocket>,
     mut activity: watch::Receiver<()>,
-    slot: Slot,
+    slot: ConnectionSlot,
 ) -> FlowKey {
-    let mut evicted = std::pin::pin!(slot.gives_way());
+    let mut evicted = std::pin::pin!(slot.wait_for_eviction());
     loop {
         let reply_one = || {
             BUFFER.with_borrow_mut(|buffer| {

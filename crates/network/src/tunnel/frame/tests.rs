@@ -3,7 +3,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 /// A TCP segment as it goes over a wire: its sequence number, whether it has the flags of the last one, and its data.
-type Sent = (u32, bool, Vec<u8>);
+type TcpSegment = (u32, bool, Vec<u8>);
 
 /// What the kernel hands over of so much data, to be cut into segments of this size.
 fn tcp(is_v6: bool, size: u16, data: &[u8]) -> Vec<u8> {
@@ -20,7 +20,7 @@ fn tcp(is_v6: bool, size: u16, data: &[u8]) -> Vec<u8> {
         frame.extend([0x45, 0]);
         frame.extend((20 + length as u16).to_be_bytes());
         frame.extend([0, 1, 0x40, 0, 64, 6, 0, 0, 10, 0, 1, 5, 10, 0, 1, 6]);
-        let sum = !folded(sum(&frame[14..34]));
+        let sum = !fold_checksum(sum(&frame[14..34]));
         frame[24..26].copy_from_slice(&sum.to_be_bytes());
     }
     let transport = frame.len();
@@ -30,20 +30,25 @@ fn tcp(is_v6: bool, size: u16, data: &[u8]) -> Vec<u8> {
     let pseudo = pseudo(&frame, transport, length);
     frame[transport + 16..transport + 18].copy_from_slice(&pseudo.to_be_bytes());
     frame.extend(data);
-    let offload = Offload { needs_checksum: true, cut: Cut::Tcp(size), transport: transport as u16, checksum: 16 };
-    let mut handed = offload.describe(&frame).to_vec();
-    handed.extend(frame);
-    handed
+    let offload = Offload {
+        needs_checksum: true,
+        segmentation: Segmentation::Tcp(size),
+        transport: transport as u16,
+        checksum: 16,
+    };
+    let mut raw = offload.to_virtio_header(&frame).to_vec();
+    raw.extend(frame);
+    raw
 }
 
 fn pseudo(frame: &[u8], transport: usize, length: usize) -> u16 {
     let addresses = if transport == 54 { &frame[22..54] } else { &frame[26..34] };
-    folded(sum(addresses) + 6 + length as u32)
+    fold_checksum(sum(addresses) + 6 + length as u32)
 }
 
 /// What the kernel makes of a frame that it is given.
-fn wire(handed: &[u8]) -> Vec<Sent> {
-    let (offload, frame) = handed.split_first_chunk().unwrap();
+fn segment_like_kernel(raw: &[u8]) -> Vec<TcpSegment> {
+    let (offload, frame) = raw.split_first_chunk().unwrap();
     let offload = Offload::parse(offload).unwrap();
     assert!(offload.needs_checksum);
     let transport = usize::from(offload.transport);
@@ -52,15 +57,15 @@ fn wire(handed: &[u8]) -> Vec<Sent> {
         assert_eq!(ip[4..6], (length as u16).to_be_bytes());
     } else {
         assert_eq!(ip[2..4], (ip.len() as u16 + length as u16).to_be_bytes());
-        assert_eq!(folded(sum(ip)), u16::MAX, "the header's own checksum");
+        assert_eq!(fold_checksum(sum(ip)), u16::MAX, "the header's own checksum");
     }
     assert_eq!(frame[transport + 16..transport + 18], pseudo(frame, transport, length).to_be_bytes());
     let first = u32::from_be_bytes(frame[transport + 4..transport + 8].try_into().unwrap());
     let data = &frame[transport + 24..];
-    let size = match offload.cut {
-        Cut::Not => data.len().max(1),
-        Cut::Tcp(size) => size.into(),
-        Cut::Udp(_) => panic!("the kernel may not know it"),
+    let size = match offload.segmentation {
+        Segmentation::Unsegmented => data.len().max(1),
+        Segmentation::Tcp(size) => size.into(),
+        Segmentation::Udp(_) => panic!("the kernel may not know it"),
     };
     let has_flags = frame[transport + 13] & FIN_AND_PUSH != 0;
     let count = data.len().div_ceil(size);
@@ -71,90 +76,90 @@ fn wire(handed: &[u8]) -> Vec<Sent> {
 }
 
 /// What arrives of a frame whose segments all go but for these.
-fn arrives(handed: &[u8], lost: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
-    let (mut joiner, mut out) = (Joiner::default(), Vec::new());
-    for (n, segment) in Segment::of(handed).enumerate().filter(|(n, _)| !lost(*n)) {
+fn transmit(raw: &[u8], lost: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
+    let (mut reassembler, mut out) = (Reassembler::default(), Vec::new());
+    for (n, segment) in Segment::split(raw).enumerate().filter(|(n, _)| !lost(*n)) {
         let mut bytes = Vec::new();
         segment.write(&mut bytes);
         assert_eq!(bytes.len(), segment.len());
         let read = Segment::read(&bytes).expect("what was written can be read");
         assert_eq!(read, segment);
-        joiner.add(&read, (n, n + 1), |frame| out.push(frame.to_vec()));
+        reassembler.add(&read, (n, n + 1), |frame| out.push(frame.to_vec()));
     }
-    joiner.end(|frame| out.push(frame.to_vec()));
+    reassembler.flush(|frame| out.push(frame.to_vec()));
     out
 }
 
 #[test]
-fn a_frame_arrives_as_it_went() {
+fn frame_round_trips_unchanged() {
     for is_v6 in [false, true] {
-        let handed = tcp(is_v6, 1000, &[7; 64_000]);
-        assert_eq!(Segment::of(&handed).count(), 64);
-        assert_eq!(arrives(&handed, |_| false), [handed]);
+        let raw = tcp(is_v6, 1000, &[7; 64_000]);
+        assert_eq!(Segment::split(&raw).count(), 64);
+        assert_eq!(transmit(&raw, |_| false), [raw]);
     }
     let mut whole = vec![0; OFFLOAD_BYTES];
     whole.extend([9; 60]);
-    assert_eq!(arrives(&whole, |_| false), [whole]);
+    assert_eq!(transmit(&whole, |_| false), [whole]);
 }
 
 #[test]
-fn a_datagram_is_never_left_to_be_cut() {
+fn udp_is_delivered_as_single_datagrams() {
     let mut frame = tcp(false, 1000, &[]);
     frame.truncate(OFFLOAD_BYTES + 34);
     frame.extend([0, 1, 0, 2, 0, 0, 0, 0]);
     frame.extend([5; 2500]);
-    let offload = Offload { needs_checksum: true, cut: Cut::Udp(1000), transport: 34, checksum: 6 };
-    let description = offload.describe(&frame[OFFLOAD_BYTES..]);
+    let offload = Offload { needs_checksum: true, segmentation: Segmentation::Udp(1000), transport: 34, checksum: 6 };
+    let description = offload.to_virtio_header(&frame[OFFLOAD_BYTES..]);
     frame[..OFFLOAD_BYTES].copy_from_slice(&description);
-    let arrived = arrives(&frame, |_| false);
+    let arrived = transmit(&frame, |_| false);
     let lengths: Vec<_> = arrived.iter().map(|f| (f[1], u16::from_be_bytes([f[48], f[49]]), f.len())).collect();
     assert_eq!(lengths, [(0, 1008, 1052), (0, 1008, 1052), (0, 508, 552)]);
 }
 
 #[test]
-fn a_frame_without_end_is_no_memory_without_end() {
-    let handed = tcp(false, 60_000, &[7; 60_000]);
-    let mut segment = Segment::of(&handed).next().unwrap();
+fn endless_frame_uses_bounded_memory() {
+    let raw = tcp(false, 60_000, &[7; 60_000]);
+    let mut segment = Segment::split(&raw).next().unwrap();
     segment.is_last = false;
-    let mut joiner = Joiner::default();
+    let mut reassembler = Reassembler::default();
     for n in 0..1000 {
         segment.index = n;
-        joiner.add(&segment, (n, n + 1), |frame| assert!(frame.len() <= FRAME_BYTES_MAX));
+        reassembler.add(&segment, (n, n + 1), |frame| assert!(frame.len() <= MAX_FRAME_BYTES));
     }
-    assert!(joiner.frame.capacity() < 4 * FRAME_BYTES_MAX);
+    assert!(reassembler.frame.capacity() < 4 * MAX_FRAME_BYTES);
 }
 
 proptest! {
     /// Whatever is lost, the rest arrives as TCP sent it.
     #[test]
-    fn what_is_not_lost_arrives(
+    fn remaining_segments_survive_loss(
         is_v6 in any::<bool>(),
         size in 1_u16..3000,
         data in vec(any::<u8>(), 1..9000),
         lost in vec(any::<bool>(), 1..50),
     ) {
-        let handed = tcp(is_v6, size, &data);
+        let raw = tcp(is_v6, size, &data);
         let is_lost = |n: usize| lost[n % lost.len()];
-        let expected: Vec<Sent> =
-            wire(&handed).into_iter().enumerate().filter(|(n, _)| !is_lost(*n)).map(|(_, sent)| sent).collect();
-        let arrived: Vec<Sent> = arrives(&handed, is_lost).iter().flat_map(|frame| wire(frame)).collect();
+        let expected: Vec<TcpSegment> =
+            segment_like_kernel(&raw).into_iter().enumerate().filter(|(n, _)| !is_lost(*n)).map(|(_, sent)| sent).collect();
+        let arrived: Vec<TcpSegment> = transmit(&raw, is_lost).iter().flat_map(|frame| segment_like_kernel(frame)).collect();
         prop_assert_eq!(arrived, expected);
     }
 
     #[test]
-    fn nonsense_is_no_panic(mut bytes in vec(any::<u8>(), 0..200), kind in 0_u8..6, transport in 0_u8..90) {
+    fn malformed_input_does_not_panic(mut bytes in vec(any::<u8>(), 0..200), kind in 0_u8..6, transport in 0_u8..90) {
         // Often enough something that is nearly a frame.
         if let Some(offload) = bytes.first_chunk_mut::<OFFLOAD_BYTES>() {
             (offload[1], offload[6], offload[7]) = (kind, transport, 0);
         }
-        let mut joiner = Joiner::default();
-        for (n, segment) in Segment::of(&bytes).enumerate() {
-            joiner.add(&segment, (n, n + 1), |_| {});
+        let mut reassembler = Reassembler::default();
+        for (n, segment) in Segment::split(&bytes).enumerate() {
+            reassembler.add(&segment, (n, n + 1), |_| {});
         }
         if let Some(segment) = Segment::read(&bytes) {
-            joiner.add(&segment, (0, 1), |_| {});
-            segment.ends();
+            reassembler.add(&segment, (0, 1), |_| {});
+            segment.mac_addresses();
         }
-        joiner.end(|_| {});
+        reassembler.flush(|_| {});
     }
 }

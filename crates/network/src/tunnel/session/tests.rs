@@ -16,88 +16,88 @@ fn frame(text: &str) -> Vec<u8> {
     [&[0; OFFLOAD_BYTES], text.as_bytes()].concat()
 }
 
-fn seal(sealer: &mut Sealer, text: &str, to: u8) -> Vec<u8> {
+fn encrypt(encryptor: &mut Encryptor, text: &str, to: u8) -> Vec<u8> {
     let (frame, mut datagram) = (frame(text), Vec::new());
-    let segment = Segment::of(&frame).next().unwrap();
-    assert!(sealer.seal(&segment, address(to), &mut datagram));
-    assert_eq!(datagram.len(), SEAL_BYTES + segment.len());
+    let segment = Segment::split(&frame).next().unwrap();
+    assert!(encryptor.encrypt(&segment, address(to), &mut datagram));
+    assert_eq!(datagram.len(), ENCRYPTION_OVERHEAD + segment.len());
     datagram
 }
 
 /// Opens a datagram: whether it is this text.
-fn open(opener: &mut Opener, datagram: &[u8], text: &str) -> Result<bool, Bad> {
-    let (clear, mut datagram) = (Clear::read(datagram).ok_or(Bad::Malformed)?, datagram.to_vec());
-    let opened = opener.open(&clear, &mut datagram, |_| true)?;
-    Ok(opened == Segment::of(&frame(text)).next().unwrap())
+fn decrypt(decryptor: &mut Decryptor, datagram: &[u8], text: &str) -> Result<bool, DropReason> {
+    let (header, mut datagram) = (PacketHeader::read(datagram).ok_or(DropReason::Malformed)?, datagram.to_vec());
+    let segment = decryptor.decrypt(&header, &mut datagram, |_| true)?;
+    Ok(segment == Segment::split(&frame(text)).next().unwrap())
 }
 
-fn opener(here: u8, keys: &[u32]) -> Opener {
-    let mut opener = Opener::new(address(here), SessionHistory::new());
+fn decryptor_at(receiver: u8, keys: &[u32]) -> Decryptor {
+    let mut opener = Decryptor::new(address(receiver), SessionHistory::new());
     opener.set_keys(keys.iter().map(|id| key(*id)).collect());
     opener
 }
 
 #[test]
-fn opens_once_at_whom_it_is_for() {
-    let mut sealer = Sealer::new(NETWORK, &key(1), [1; 12]);
-    let [first, second] = ["first", "second"].map(|text| seal(&mut sealer, text, 2));
+fn datagram_decrypts_once_at_its_receiver() {
+    let mut encryptor = Encryptor::new(NETWORK, &key(1), [1; 12]);
+    let [first, second] = ["first", "second"].map(|text| encrypt(&mut encryptor, text, 2));
     assert!(!first.windows(5).any(|part| part == b"first"));
-    assert_eq!(Clear::read(&first).unwrap().network, NETWORK);
-    let mut here = opener(2, &[1]);
-    assert_eq!(open(&mut here, &second, "second"), Ok(true), "the second overtakes");
-    assert_eq!(open(&mut here, &first, "first"), Ok(true));
+    assert_eq!(PacketHeader::read(&first).unwrap().network, NETWORK);
+    let mut receiver = decryptor_at(2, &[1]);
+    assert_eq!(decrypt(&mut receiver, &second, "second"), Ok(true), "the second overtakes");
+    assert_eq!(decrypt(&mut receiver, &first, "first"), Ok(true));
     for again in [&first, &second] {
-        assert_eq!(open(&mut here, again, ""), Err(Bad::Replayed));
+        assert_eq!(decrypt(&mut receiver, again, ""), Err(DropReason::Replayed));
     }
-    assert_eq!(open(&mut opener(3, &[1]), &first, ""), Err(Bad::Forged), "it was for another node");
-    assert_eq!(open(&mut opener(2, &[2]), &first, ""), Err(Bad::UnknownKey));
-    let mut wrong = opener(2, &[]);
+    assert_eq!(decrypt(&mut decryptor_at(3, &[1]), &first, ""), Err(DropReason::Forged), "it was for another node");
+    assert_eq!(decrypt(&mut decryptor_at(2, &[2]), &first, ""), Err(DropReason::UnknownKey));
+    let mut wrong = decryptor_at(2, &[]);
     wrong.set_keys(vec![SharedKey { id: 1, ..key(2) }]);
-    assert_eq!(open(&mut wrong, &first, ""), Err(Bad::Forged));
+    assert_eq!(decrypt(&mut wrong, &first, ""), Err(DropReason::Forged));
 }
 
 #[test]
-fn a_changed_byte_opens_nothing() {
-    let datagram = seal(&mut Sealer::new(NETWORK, &key(1), [1; 12]), "some text", 2);
+fn modified_datagram_is_rejected() {
+    let datagram = encrypt(&mut Encryptor::new(NETWORK, &key(1), [1; 12]), "some text", 2);
     // The network's number finds the opener, and is sealed with the rest.
     for at in 0..datagram.len() {
         let mut changed = datagram.clone();
         changed[at] ^= 1;
-        let mut opener = opener(2, &[1]);
-        assert!(open(&mut opener, &changed, "").is_err(), "{at}");
-        assert!(opener.active.is_empty(), "{at}: nothing is kept of what did not open");
-        assert!(open(&mut opener, &datagram[..at], "").is_err(), "{at}");
+        let mut decryptor = decryptor_at(2, &[1]);
+        assert!(decrypt(&mut decryptor, &changed, "").is_err(), "{at}");
+        assert!(decryptor.active.is_empty(), "{at}: nothing is kept of what did not open");
+        assert!(decrypt(&mut decryptor, &datagram[..at], "").is_err(), "{at}");
     }
 }
 
 #[test]
-fn a_session_ends_before_a_number_comes_again() {
-    let mut sealer = Sealer::new(NETWORK, &key(1), [1; 12]);
-    sealer.next = sealer.next.map(|next| Clear { number: u32::MAX, ..next });
-    let last = seal(&mut sealer, "last", 2);
-    assert_eq!(open(&mut opener(2, &[1]), &last, "last"), Ok(true));
-    assert!(!sealer.goes_on(&key(1)));
+fn session_ends_before_nonce_reuse() {
+    let mut encryptor = Encryptor::new(NETWORK, &key(1), [1; 12]);
+    encryptor.next = encryptor.next.map(|next| PacketHeader { number: u32::MAX, ..next });
+    let last = encrypt(&mut encryptor, "last", 2);
+    assert_eq!(decrypt(&mut decryptor_at(2, &[1]), &last, "last"), Ok(true));
+    assert!(!encryptor.can_continue(&key(1)));
     let frame = frame("one more");
-    assert!(!sealer.seal(&Segment::of(&frame).next().unwrap(), address(2), &mut Vec::new()));
+    assert!(!encryptor.encrypt(&Segment::split(&frame).next().unwrap(), address(2), &mut Vec::new()));
 }
 
 #[test]
-fn keys_change_without_loss() {
-    let mut here = opener(2, &[1]);
-    let (mut old, mut new) = (Sealer::new(NETWORK, &key(1), [1; 12]), Sealer::new(NETWORK, &key(2), [2; 12]));
-    let before = seal(&mut old, "before", 2);
-    assert_eq!(open(&mut here, &before, "before"), Ok(true));
+fn key_rotation_loses_no_datagram() {
+    let mut receiver = decryptor_at(2, &[1]);
+    let (mut old, mut new) = (Encryptor::new(NETWORK, &key(1), [1; 12]), Encryptor::new(NETWORK, &key(2), [2; 12]));
+    let before = encrypt(&mut old, "before", 2);
+    assert_eq!(decrypt(&mut receiver, &before, "before"), Ok(true));
     for keys in [&[1, 2], &[2, 1]] {
-        here.set_keys(keys.iter().map(|id| key(*id)).collect());
-        assert_eq!(open(&mut here, &before, ""), Err(Bad::Replayed), "what came is remembered");
-        for (sealer, text) in [(&mut old, "old"), (&mut new, "new")] {
-            assert_eq!(open(&mut here, &seal(sealer, text, 2), text), Ok(true));
+        receiver.set_keys(keys.iter().map(|id| key(*id)).collect());
+        assert_eq!(decrypt(&mut receiver, &before, ""), Err(DropReason::Replayed), "what came is remembered");
+        for (encryptor, text) in [(&mut old, "old"), (&mut new, "new")] {
+            assert_eq!(decrypt(&mut receiver, &encrypt(encryptor, text, 2), text), Ok(true));
         }
     }
-    assert!(old.goes_on(&key(1)) && !old.goes_on(&key(2)), "whoever seals begins another session");
-    here.set_keys(vec![key(2)]);
-    assert_eq!(open(&mut here, &seal(&mut old, "late", 2), ""), Err(Bad::UnknownKey));
-    assert_eq!(open(&mut here, &seal(&mut new, "new", 2), "new"), Ok(true));
+    assert!(old.can_continue(&key(1)) && !old.can_continue(&key(2)), "whoever seals begins another session");
+    receiver.set_keys(vec![key(2)]);
+    assert_eq!(decrypt(&mut receiver, &encrypt(&mut old, "late", 2), ""), Err(DropReason::UnknownKey));
+    assert_eq!(decrypt(&mut receiver, &encrypt(&mut new, "new", 2), "new"), Ok(true));
 }
 
 fn numbered_session(number: usize) -> SessionId {
@@ -108,53 +108,53 @@ fn numbered_session(number: usize) -> SessionId {
 
 #[test]
 fn replay_is_rejected_after_many_other_sessions() {
-    let mut here = opener(2, &[1]);
-    let mut first = Sealer::new(NETWORK, &key(1), [1; 12]);
-    let recorded = seal(&mut first, "first", 2);
-    assert_eq!(open(&mut here, &recorded, "first"), Ok(true));
-    for number in 0..ACTIVE_MAX + 10 {
-        let datagram = seal(&mut Sealer::new(NETWORK, &key(1), numbered_session(number)), "hello", 2);
-        assert_eq!(open(&mut here, &datagram, "hello"), Ok(true));
+    let mut receiver = decryptor_at(2, &[1]);
+    let mut first = Encryptor::new(NETWORK, &key(1), [1; 12]);
+    let recorded = encrypt(&mut first, "first", 2);
+    assert_eq!(decrypt(&mut receiver, &recorded, "first"), Ok(true));
+    for number in 0..MAX_ACTIVE_SESSIONS + 10 {
+        let datagram = encrypt(&mut Encryptor::new(NETWORK, &key(1), numbered_session(number)), "hello", 2);
+        assert_eq!(decrypt(&mut receiver, &datagram, "hello"), Ok(true));
     }
-    assert_eq!(here.active.len(), ACTIVE_MAX);
-    assert_eq!(open(&mut here, &recorded, ""), Err(Bad::Replayed));
-    assert_eq!(open(&mut here, &seal(&mut first, "next", 2), "next"), Ok(true), "the session resumes");
-    assert_eq!(open(&mut here, &recorded, ""), Err(Bad::Replayed));
+    assert_eq!(receiver.active.len(), MAX_ACTIVE_SESSIONS);
+    assert_eq!(decrypt(&mut receiver, &recorded, ""), Err(DropReason::Replayed));
+    assert_eq!(decrypt(&mut receiver, &encrypt(&mut first, "next", 2), "next"), Ok(true), "the session resumes");
+    assert_eq!(decrypt(&mut receiver, &recorded, ""), Err(DropReason::Replayed));
 }
 
 #[test]
 fn copy_from_another_node_changes_no_state() {
-    let mut here = opener(2, &[1]);
-    let mut sealer = Sealer::new(NETWORK, &key(1), [1; 12]);
+    let mut receiver = decryptor_at(2, &[1]);
+    let mut encryptor = Encryptor::new(NETWORK, &key(1), [1; 12]);
     // The first datagram starts a session, and the second belongs to a known one.
     for sessions in [0, 1] {
-        let datagram = seal(&mut sealer, "text", 2);
-        let clear = Clear::read(&datagram).unwrap();
-        assert_eq!(here.open(&clear, &mut datagram.clone(), |_| false).err(), Some(Bad::WrongSender));
-        assert_eq!(here.active.len(), sessions);
-        assert_eq!(open(&mut here, &datagram, "text"), Ok(true));
+        let datagram = encrypt(&mut encryptor, "text", 2);
+        let header = PacketHeader::read(&datagram).unwrap();
+        assert_eq!(receiver.decrypt(&header, &mut datagram.clone(), |_| false).err(), Some(DropReason::WrongSender));
+        assert_eq!(receiver.active.len(), sessions);
+        assert_eq!(decrypt(&mut receiver, &datagram, "text"), Ok(true));
     }
 }
 
 #[test]
 fn replay_is_rejected_after_the_tunnel_is_recreated() {
-    let mut here = opener(2, &[1]);
-    let mut sealer = Sealer::new(NETWORK, &key(1), [1; 12]);
-    let recorded = seal(&mut sealer, "first", 2);
-    assert_eq!(open(&mut here, &recorded, "first"), Ok(true));
-    let mut next = Opener::new(address(2), here.close());
+    let mut receiver = decryptor_at(2, &[1]);
+    let mut encryptor = Encryptor::new(NETWORK, &key(1), [1; 12]);
+    let recorded = encrypt(&mut encryptor, "first", 2);
+    assert_eq!(decrypt(&mut receiver, &recorded, "first"), Ok(true));
+    let mut next = Decryptor::new(address(2), receiver.close());
     next.set_keys(vec![key(1)]);
-    assert_eq!(open(&mut next, &recorded, ""), Err(Bad::Replayed));
-    assert_eq!(open(&mut next, &seal(&mut sealer, "next", 2), "next"), Ok(true));
+    assert_eq!(decrypt(&mut next, &recorded, ""), Err(DropReason::Replayed));
+    assert_eq!(decrypt(&mut next, &encrypt(&mut encryptor, "next", 2), "next"), Ok(true));
 }
 
 #[test]
 fn session_limit_rejects_new_sessions_until_rotation() {
-    let history = (0..SESSIONS_MAX).map(|number| ((1, numbered_session(number)), 0)).collect();
-    let mut here = Opener::new(address(2), history);
-    here.set_keys(vec![key(1), key(2)]);
-    let datagram = seal(&mut Sealer::new(NETWORK, &key(2), [1; 12]), "new", 2);
-    assert_eq!(open(&mut here, &datagram, ""), Err(Bad::TooManySessions));
-    here.set_keys(vec![key(2)]);
-    assert_eq!(open(&mut here, &datagram, "new"), Ok(true));
+    let history = (0..MAX_SESSIONS).map(|number| ((1, numbered_session(number)), 0)).collect();
+    let mut receiver = Decryptor::new(address(2), history);
+    receiver.set_keys(vec![key(1), key(2)]);
+    let datagram = encrypt(&mut Encryptor::new(NETWORK, &key(2), [1; 12]), "new", 2);
+    assert_eq!(decrypt(&mut receiver, &datagram, ""), Err(DropReason::TooManySessions));
+    receiver.set_keys(vec![key(2)]);
+    assert_eq!(decrypt(&mut receiver, &datagram, "new"), Ok(true));
 }

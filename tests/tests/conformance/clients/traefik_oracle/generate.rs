@@ -111,7 +111,7 @@ impl Generator {
         all[self.below(all.len())]
     }
 
-    fn errs(&mut self, one_in: usize) -> bool {
+    fn injects_error(&mut self, one_in: usize) -> bool {
         self.has_errors && self.below(one_in) == 0
     }
 
@@ -146,12 +146,12 @@ impl Generator {
         } else {
             ""
         };
-        if self.errs(8) {
+        if self.injects_error(8) {
             entry_points = "office";
         }
         let mut names: Vec<&str> = (0..self.pick(&[0, 0, 1, 1, 2, 3])).map(|_| self.pick(&SUPPORTED_NAMES)).collect();
         names.dedup();
-        if self.errs(10) {
+        if self.injects_error(10) {
             names.push(self.pick(&["digest", "zip@file", "missing"]));
         }
         // Beside a router with `tls`, one without entry points is meant for port 80, unless it restricts access. Traefik would need
@@ -159,11 +159,11 @@ impl Generator {
         if has_tls && tls.is_empty() && entry_points.is_empty() {
             names.push("login");
         }
-        let service = match self.errs(10) {
+        let service = match self.injects_error(10) {
             true => self.pick(&["api@internal", "ping@internal", "gate", "missing"]),
             false => self.pick(&["", "", "", "", "", "", "", "noop@internal"]),
         };
-        let misspelled = if self.errs(40) { "login" } else { "" };
+        let misspelled = if self.injects_error(40) { "login" } else { "" };
         let names = names.join(",");
         let rest = [
             ("entrypoints", entry_points),
@@ -193,15 +193,15 @@ impl Generator {
             _ => format!("Host(`{one}`)"),
         };
         let condition = match self.below(6) {
-            _ if self.errs(5) => self.pick(&UNSUPPORTED).to_owned(),
+            _ if self.injects_error(5) => self.pick(&UNSUPPORTED).to_owned(),
             0 => format!("Path(`{path}`)"),
             1 => format!("!PathPrefix(`{path}`)"),
             2 => "Method(`POST`)".to_owned(),
             _ => format!("PathPrefix(`{path}`)"),
         };
         match self.below(3) {
-            _ if self.errs(8) => condition,
-            _ if self.errs(16) => format!("{host} || {condition} // comment"),
+            _ if self.injects_error(8) => condition,
+            _ if self.injects_error(16) => format!("{host} || {condition} // comment"),
             0 => host,
             _ => format!("{host} && {condition}"),
         }

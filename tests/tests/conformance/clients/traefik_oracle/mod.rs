@@ -8,17 +8,17 @@ mod mocks;
 
 use generate::{Generator, Probe, port_label};
 use mocks::{Client, Fallible, Reply};
-use proxy::{Config, Door, Proxy, Service, TaskAddress};
-use routes::{AUTHENTICATOR_PREFIX, Asked, Labels, Table};
+use proxy::{Config, EntryPoint, Proxy, Service, TaskAddress};
+use routes::{AUTHENTICATOR_PREFIX, Labels, RouteRequest, RouteTable};
 use seams::real::{OsRand, SystemClock, TokioNet};
-use seams::{Clock as _, Net as _, Threads};
+use seams::{Clock as _, Net as _, ThreadPerCore};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use swarmlite_tests::cluster::say;
-use swarmlite_tests::programs::{Running, from_python};
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::programs::{BackgroundProcess, from_python};
 use swarmlite_tests::wait;
 use tokio::sync::watch;
 
@@ -28,7 +28,7 @@ const SERVICES: [&str; 3] = ["one", "two", "three"];
 
 /// A running Traefik.
 struct Traefik {
-    process: Running,
+    process: BackgroundProcess,
     /// Without TLS, and with it.
     ports: [u16; 2],
 }
@@ -52,11 +52,11 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
         let mut services: Vec<_> = tasks.iter().map(|(name, port)| (*name, generator.service(name, *port))).collect();
         services.push(("gate", generate::authenticator(gate)));
         labels.send_replace([&services[..], &[marker(seed)]].concat());
-        proxy.tell(config(&services));
-        let readings = routes::read(services.iter().map(|(_, labels)| labels));
-        let has_troubles = readings.iter().take(SERVICES.len()).any(|reading| !reading.troubles.is_empty());
-        let (table, _) = Table::new(readings);
-        let has_warnings = has_troubles || (0..SERVICES.len()).any(|at| !table.overrides(at).is_empty());
+        proxy.configure(config(&services));
+        let parsed = routes::read(services.iter().map(|(_, labels)| labels));
+        let has_errors = parsed.iter().take(SERVICES.len()).any(|service_labels| !service_labels.errors.is_empty());
+        let (table, _) = RouteTable::new(parsed);
+        let has_warnings = has_errors || (0..SERVICES.len()).any(|at| !table.overrides(at).is_empty());
         let probes: Vec<Probe> = (0..PROBES_PER_SEED).map(|_| generator.probe()).collect();
         let mut first_failure = None;
         for with_tls in [false, true] {
@@ -81,7 +81,7 @@ async fn proxy_never_blocks_less_than_traefik() -> Fallible<()> {
             .filter_map(|(label, value)| Some(format!("  {}={value}\n", label.strip_prefix("traefik.http.routers.")?)));
         failures.extend(first_failure.map(|failure| format!("{failure}\n{}", routers.collect::<String>())));
     }
-    say(&format!("{total} requests: the proxy served {served}, and Traefik denied {denied}"));
+    log_step(&format!("{total} requests: the proxy served {served}, and Traefik denied {denied}"));
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures[..failures.len().min(10)].join("\n"));
     assert!(served * 20 > total && denied * 20 > total, "too few requests are served or denied to compare the proxies");
     Ok(())
@@ -98,13 +98,13 @@ fn compare(own: &Reply, traefik: &Reply, may_block: bool) -> Option<&'static str
 }
 
 /// Returns true for the two responses that need no warning: 400 for an ambiguous path, and the redirect of a router without entry points.
-fn is_documented(table: &Table, probe: &Probe, own: &Reply) -> bool {
+fn is_documented(table: &RouteTable, probe: &Probe, own: &Reply) -> bool {
     let (host, path) =
         (probe.host.split(':').next().unwrap_or_default(), probe.target.split('?').next().unwrap_or_default());
     let path = routes::normal_path(path).unwrap_or_default();
-    let route = table.find(false, &Asked { host, path: &path, method: probe.method });
+    let route = table.find(false, &RouteRequest { host, path: &path, method: probe.method });
     own.status == 400 && path.contains("%2F")
-        || own.status == 307 && route.is_some_and(|(_, route)| route.on_the_way.to_https.is_some())
+        || own.status == 307 && route.is_some_and(|(_, route)| route.middlewares.to_https.is_some())
 }
 
 fn seeds() -> Fallible<Range<u64>> {
@@ -115,12 +115,12 @@ fn seeds() -> Fallible<Range<u64>> {
 
 async fn start_proxy() -> Fallible<(Arc<Proxy>, [u16; 2])> {
     let proxy =
-        Arc::new(Proxy::new(Arc::new(TokioNet), 443, Threads::start("proxy")?, Arc::new(SystemClock), &OsRand)?);
+        Arc::new(Proxy::new(Arc::new(TokioNet), 443, ThreadPerCore::start("proxy")?, Arc::new(SystemClock), &OsRand)?);
     let mut ports = [0; 2];
     for (port, with_tls) in [(80, false), (443, true)] {
         let (listener, proxy) = (TokioNet.listen((Ipv4Addr::LOCALHOST, 0).into()).await?, Arc::clone(&proxy));
         ports[usize::from(with_tls)] = listener.local_addr()?.port();
-        tokio::spawn(async move { proxy.serve(Door { listener, port, with_tls }).await });
+        tokio::spawn(async move { proxy.serve(EntryPoint { listener, port, with_tls }).await });
     }
     Ok((proxy, ports))
 }
@@ -129,7 +129,7 @@ fn config(services: &[(&str, Labels)]) -> Config {
     let service = |(name, labels): &(&str, Labels)| {
         let mut labels = labels.clone();
         labels.insert(format!("{AUTHENTICATOR_PREFIX}gate"), "gate".into());
-        let tasks = vec![TaskAddress { address: Ipv4Addr::LOCALHOST.into(), is_here: true }];
+        let tasks = vec![TaskAddress { address: Ipv4Addr::LOCALHOST.into(), is_local: true }];
         Service { name: (*name).to_owned(), labels, port: 80, tasks }
     };
     Config { services: services.iter().map(service).collect(), ..Config::default() }
@@ -168,7 +168,7 @@ impl Traefik {
         let store = serde_json::json!({"defaultCertificate": {"certFile": pem, "keyFile": pem}});
         std::fs::write(&file, serde_json::json!({"tls": {"stores": {"default": store}}}).to_string())?;
         command.arg(format!("--providers.file.filename={}", file.display()));
-        let process = Running::start("traefik", dir, &mut command)?;
+        let process = BackgroundProcess::start("traefik", dir, &mut command)?;
         Ok(Traefik { process, ports: [ports[0], ports[1]] })
     }
 
@@ -180,9 +180,9 @@ impl Traefik {
             let reply = client.send(&probe).await?;
             if reply.served == Some(seed.to_string()) { Ok(client) } else { Err(format!("{reply:?}").into()) }
         };
-        let loaded = wait::until("Traefik loads the labels", super::SOON, || async {
+        let loaded = wait::until("Traefik loads the labels", super::TIMEOUT, || async {
             attempt().await.map_err(|error| error.to_string())
         });
-        Ok(loaded.await.map_err(|error| format!("{error}\n{}", self.process.said()))?)
+        Ok(loaded.await.map_err(|error| format!("{error}\n{}", self.process.log_tail()))?)
     }
 }

@@ -1,12 +1,12 @@
 //! What the tasks of a service have come to, mode by mode.
 
-use super::{CHARS_MAX, Lines, shortened};
+use super::{MAX_ERROR_CHARS, ProgressLines, truncate};
 use crate::format::short_id;
 use docker_api::{Node, Service, Task};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With more tasks than this there is only the overall line.
-const BARS_MAX: u64 = 20;
+const MAX_BARS: u64 = 20;
 /// Steps of a task that fill a bar.
 const STATES: [&str; 9] =
     ["new", "allocated", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running"];
@@ -16,16 +16,16 @@ const TERMINAL_STATES: [&str; 6] = [COMPLETE, "shutdown", "failed", "rejected", 
 
 /// The places (slots, or nodes) whose last task has ended and is followed by none: its restart policy, or its being a job, says so.
 #[derive(Debug, Default)]
-pub(super) struct Endings<'a> {
+pub(super) struct FinishedTasks<'a> {
     /// Where it ended well.
-    well: BTreeSet<String>,
+    succeeded: BTreeSet<String>,
     /// One that did not.
-    pub(super) lost: Option<&'a Task>,
+    pub(super) failed: Option<&'a Task>,
 }
 
 /// What is remembered from look to look.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct ProgressTracker {
     /// False of a global service, or job, as long as it has had no task.
     pub(super) started: bool,
     done: bool,
@@ -33,30 +33,30 @@ pub(super) struct Tally {
     /// Of a global job: the nodes it began with. It will run on those that join later too, and they are not waited for.
     nodes: BTreeSet<String>,
     /// Of a job: a task is at its work, however long that takes.
-    pub(super) at_work: bool,
+    pub(super) job_running: bool,
     /// Of a service that is no job: every task has ended well, and none is started again.
     pub(super) ended: bool,
 }
 
 /// What all tasks of a look have in common.
-struct Look<'a> {
+struct PollState<'a> {
     tasks: Vec<&'a Task>,
     active: BTreeSet<&'a str>,
     rolling_back: bool,
-    ended_well: &'a BTreeSet<String>,
+    succeeded: &'a BTreeSet<String>,
 }
 
 /// Looks for the places that get no other task. The swarm asks for the end of a task that ended and makes the one that follows
 /// in a single change, so that there is no moment at which a place only seems to be given up.
-pub(super) fn endings<'a>(service: &Service, tasks: &'a [Task], nodes: &[Node]) -> Endings<'a> {
+pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[Node]) -> FinishedTasks<'a> {
     let mode = &service.spec.mode;
     let is_job = super::super::spec::is_job(mode);
     let is_numbered = mode.replicated.is_some() || mode.replicated_job.is_some();
-    let run = run_of(service);
+    let iteration = current_iteration(service);
     let mut last: BTreeMap<String, &Task> = BTreeMap::new();
-    let age = |t: &Task| (is_wanted(t), t.created_at);
-    for task in tasks.iter().filter(|t| t.desired_state != "remove" && (!is_job || is_of_run(t, run))) {
-        let key = if is_numbered { task.slot.to_string() } else { place(task) };
+    let age = |t: &Task| (is_desired(t), t.created_at);
+    for task in tasks.iter().filter(|t| t.desired_state != "remove" && (!is_job || is_in_iteration(t, iteration))) {
+        let key = if is_numbered { task.slot.to_string() } else { node_key(task) };
         if last.get(&key).is_none_or(|known| age(known) < age(task)) {
             last.insert(key, task);
         }
@@ -65,202 +65,212 @@ pub(super) fn endings<'a>(service: &Service, tasks: &'a [Task], nodes: &[Node]) 
     let takes_tasks =
         |id: &str| nodes.iter().any(|n| n.id == id && n.status.state == "ready" && n.spec.availability == "active");
     let counts = |t: &Task| is_numbered || is_job || t.status.state != "shutdown" && takes_tasks(&t.node_id);
-    last.retain(|_, t| !is_wanted(t) && is_terminal(&t.status.state) && counts(t));
-    let lost = last.values().find(|t| t.status.state != COMPLETE).copied();
-    let well = last.into_iter().filter(|(_, t)| t.status.state == COMPLETE).map(|(key, _)| key).collect();
-    Endings { well, lost }
+    last.retain(|_, t| !is_desired(t) && is_terminal(&t.status.state) && counts(t));
+    let failed = last.values().find(|t| t.status.state != COMPLETE).copied();
+    let succeeded = last.into_iter().filter(|(_, t)| t.status.state == COMPLETE).map(|(key, _)| key).collect();
+    FinishedTasks { succeeded, failed }
 }
 
-impl Tally {
+impl ProgressTracker {
     /// Takes a look's tasks in; true when all is as it shall be.
-    pub(super) fn take(
+    pub(super) fn update(
         &mut self,
-        lines: &mut Lines,
+        lines: &mut ProgressLines,
         service: &Service,
         tasks: &[Task],
         nodes: &[Node],
-        endings: &Endings<'_>,
+        finished_tasks: &FinishedTasks<'_>,
         rolling_back: bool,
     ) -> bool {
-        let ended_well = &endings.well;
+        let succeeded = &finished_tasks.succeeded;
         let active = nodes.iter().filter(|n| n.status.state != "down").map(|n| n.id.as_str()).collect();
         let known = tasks.iter().filter(|t| rank(&t.desired_state) > 0 && rank(&t.status.state) > 0);
         let mode = &service.spec.mode;
-        let run = run_of(service);
-        let of_run = |t: &&Task| is_of_run(t, run);
+        let iteration = current_iteration(service);
+        let in_iteration = |t: &&Task| is_in_iteration(t, iteration);
         match (&mode.replicated, &mode.global, &mode.replicated_job, &mode.global_job) {
             (Some(replicated), ..) => {
-                let look = Look { tasks: known.collect(), active, rolling_back, ended_well };
-                self.replicated(lines, replicated.replicas.unwrap_or(1), &look)
+                let poll = PollState { tasks: known.collect(), active, rolling_back, succeeded };
+                self.replicated(lines, replicated.replicas.unwrap_or(1), &poll)
             }
-            (_, Some(_), ..) => self.global(lines, &Look { tasks: known.collect(), active, rolling_back, ended_well }),
+            (_, Some(_), ..) => {
+                self.global(lines, &PollState { tasks: known.collect(), active, rolling_back, succeeded })
+            }
             (_, _, Some(job), _) => {
-                let look = Look { tasks: known.filter(of_run).collect(), active, rolling_back, ended_well };
+                let poll = PollState { tasks: known.filter(in_iteration).collect(), active, rolling_back, succeeded };
                 let total = job.total_completions.unwrap_or(1);
-                self.replicated_job(lines, total, job.max_concurrent.unwrap_or(total), &look)
+                self.replicated_job(lines, total, job.max_concurrent.unwrap_or(total), &poll)
             }
-            (_, _, _, Some(_)) => self
-                .global_job(lines, &Look { tasks: known.filter(of_run).collect(), active, rolling_back, ended_well }),
+            (_, _, _, Some(_)) => self.global_job(
+                lines,
+                &PollState { tasks: known.filter(in_iteration).collect(), active, rolling_back, succeeded },
+            ),
             // Nothing is known of it, and so there is nothing to wait for.
             (None, None, None, None) => true,
         }
     }
 
-    fn replicated(&mut self, lines: &mut Lines, replicas: u64, look: &Look<'_>) -> bool {
+    fn replicated(&mut self, lines: &mut ProgressLines, replicas: u64, poll: &PollState<'_>) -> bool {
         if !self.started {
             self.started = true;
-            overall(lines, 0, replicas, look.rolling_back);
-            if replicas <= BARS_MAX {
-                (1..=replicas).for_each(|slot| lines.say(&format!("{slot}/{replicas}"), String::new(), None));
+            show_overall(lines, 0, replicas, poll.rolling_back);
+            if replicas <= MAX_BARS {
+                (1..=replicas).for_each(|slot| lines.set(&format!("{slot}/{replicas}"), String::new(), None));
             }
         }
-        let on_active = look.tasks.iter().filter(|t| t.node_id.is_empty() || look.active.contains(t.node_id.as_str()));
-        let current = current_of_each(on_active.copied(), |t| t.slot);
+        let on_active = poll.tasks.iter().filter(|t| t.node_id.is_empty() || poll.active.contains(t.node_id.as_str()));
+        let current = current_by_key(on_active.copied(), |t| t.slot);
         self.done &= current.values().all(|t| t.status.state == "running");
-        let running = current.values().filter(|t| runs(t)).count() as u64;
-        let ended = current.keys().filter(|slot| look.ended_well.contains(&slot.to_string())).count() as u64;
+        let running = current.values().filter(|t| is_running(t)).count() as u64;
+        let ended = current.keys().filter(|slot| poll.succeeded.contains(&slot.to_string())).count() as u64;
         self.ended = ended > 0 && ended == replicas;
         for task in current.values() {
             let next = self.bar_of_slot.len() as u64 + 1;
             let bar = *self.bar_of_slot.entry(task.slot).or_insert(next);
-            if !self.done && replicas <= BARS_MAX && bar <= replicas {
-                state(lines, &format!("{bar}/{replicas}"), task);
+            if !self.done && replicas <= MAX_BARS && bar <= replicas {
+                show_task_state(lines, &format!("{bar}/{replicas}"), task);
             }
         }
-        self.overall_until_done(lines, running + ended, replicas, look.rolling_back)
+        self.overall_until_done(lines, running + ended, replicas, poll.rolling_back)
     }
 
     /// It is not known here how many nodes may have a task; but all tasks are made at once, so those that are there are all.
-    fn global(&mut self, lines: &mut Lines, look: &Look<'_>) -> bool {
-        let on_active = look.tasks.iter().filter(|t| t.node_id.is_empty() || look.active.contains(t.node_id.as_str()));
-        let current = current_of_each(on_active.copied(), place);
+    fn global(&mut self, lines: &mut ProgressLines, poll: &PollState<'_>) -> bool {
+        let on_active = poll.tasks.iter().filter(|t| t.node_id.is_empty() || poll.active.contains(t.node_id.as_str()));
+        let current = current_by_key(on_active.copied(), node_key);
         let count = current.len() as u64;
         if !self.started {
             if count == 0 {
-                lines.say("overall progress", "waiting for new tasks".to_owned(), None);
+                lines.set("overall progress", "waiting for new tasks".to_owned(), None);
                 return false;
             }
             self.started = true;
-            overall(lines, 0, count, look.rolling_back);
+            show_overall(lines, 0, count, poll.rolling_back);
         }
         self.done &= current.values().all(|t| t.status.state == "running");
-        let running = current.values().filter(|t| runs(t)).count() as u64;
-        let ended = current.keys().filter(|node| look.ended_well.contains(*node)).count() as u64;
+        let running = current.values().filter(|t| is_running(t)).count() as u64;
+        let ended = current.keys().filter(|node| poll.succeeded.contains(*node)).count() as u64;
         self.ended = ended > 0 && ended == count;
-        if !self.done && count <= BARS_MAX {
-            current.iter().for_each(|(place, task)| state(lines, short_id(place), task));
+        if !self.done && count <= MAX_BARS {
+            current.iter().for_each(|(key, task)| show_task_state(lines, short_id(key), task));
         }
-        self.overall_until_done(lines, running + ended, count, look.rolling_back)
+        self.overall_until_done(lines, running + ended, count, poll.rolling_back)
     }
 
-    fn overall_until_done(&mut self, lines: &mut Lines, running: u64, wanted: u64, rolling_back: bool) -> bool {
+    fn overall_until_done(
+        &mut self,
+        lines: &mut ProgressLines,
+        running: u64,
+        desired: u64,
+        rolling_back: bool,
+    ) -> bool {
         if !self.done {
-            overall(lines, running, wanted, rolling_back);
-            self.done = running == wanted;
+            show_overall(lines, running, desired, rolling_back);
+            self.done = running == desired;
         }
-        running == wanted
+        running == desired
     }
 
-    fn replicated_job(&mut self, lines: &mut Lines, total: u64, concurrent: u64, look: &Look<'_>) -> bool {
+    fn replicated_job(&mut self, lines: &mut ProgressLines, total: u64, concurrent: u64, poll: &PollState<'_>) -> bool {
         if !self.started {
             self.started = true;
-            job_overall(lines, 0, total);
-            job_active(lines, 0, concurrent.min(total), concurrent);
-            if total <= BARS_MAX {
-                (1..=total).for_each(|slot| lines.say(&format!("{slot}/{total}"), String::new(), None));
+            show_job_overall(lines, 0, total);
+            show_job_active(lines, 0, concurrent.min(total), concurrent);
+            if total <= MAX_BARS {
+                (1..=total).for_each(|slot| lines.set(&format!("{slot}/{total}"), String::new(), None));
             }
         }
-        let current = behind_of_each(&look.tasks, |t| t.slot);
-        self.at_work = current.values().any(|t| t.status.state == "running");
+        let current = least_advanced_by_key(&poll.tasks, |t| t.slot);
+        self.job_running = current.values().any(|t| t.status.state == "running");
         // Slots of jobs begin at 0.
-        if total <= BARS_MAX {
-            current.values().for_each(|t| job_state(lines, &format!("{}/{total}", t.slot + 1), t));
+        if total <= MAX_BARS {
+            current.values().for_each(|t| show_job_task_state(lines, &format!("{}/{total}", t.slot + 1), t));
         }
         let complete = current.values().filter(|t| t.status.state == COMPLETE).count() as u64;
         let active = current.values().filter(|t| !is_terminal(&t.status.state)).count() as u64;
-        job_overall(lines, complete, total);
-        job_active(lines, active, concurrent.min(total.saturating_sub(complete)), concurrent);
+        show_job_overall(lines, complete, total);
+        show_job_active(lines, active, concurrent.min(total.saturating_sub(complete)), concurrent);
         complete >= total
     }
 
-    fn global_job(&mut self, lines: &mut Lines, look: &Look<'_>) -> bool {
+    fn global_job(&mut self, lines: &mut ProgressLines, poll: &PollState<'_>) -> bool {
         if !self.started {
-            if look.tasks.is_empty() && !look.active.is_empty() {
-                lines.say("job progress", "waiting for tasks".to_owned(), None);
+            if poll.tasks.is_empty() && !poll.active.is_empty() {
+                lines.set("job progress", "waiting for tasks".to_owned(), None);
                 return false;
             }
             self.started = true;
-            self.nodes = look.tasks.iter().map(|t| place(t)).collect();
-            job_overall(lines, 0, self.nodes.len() as u64);
+            self.nodes = poll.tasks.iter().map(|t| node_key(t)).collect();
+            show_job_overall(lines, 0, self.nodes.len() as u64);
         }
         let total = self.nodes.len() as u64;
-        let mut current = behind_of_each(&look.tasks, place);
-        current.retain(|place, _| self.nodes.contains(place));
-        self.at_work = current.values().any(|t| t.status.state == "running");
-        if total <= BARS_MAX {
-            current.iter().for_each(|(place, task)| job_state(lines, place, task));
+        let mut current = least_advanced_by_key(&poll.tasks, node_key);
+        current.retain(|key, _| self.nodes.contains(key));
+        self.job_running = current.values().any(|t| t.status.state == "running");
+        if total <= MAX_BARS {
+            current.iter().for_each(|(key, task)| show_job_task_state(lines, key, task));
         }
         let complete = current.values().filter(|t| t.status.state == COMPLETE).count() as u64;
-        job_overall(lines, complete, total);
+        show_job_overall(lines, complete, total);
         complete == total
     }
 }
 
-fn overall(lines: &mut Lines, running: u64, wanted: u64, rolling_back: bool) {
+fn show_overall(lines: &mut ProgressLines, running: u64, desired: u64, rolling_back: bool) {
     let rollback = if rolling_back { "rolling back update: " } else { "" };
-    lines.say("overall progress", format!("{rollback}{running} out of {wanted} tasks"), None);
+    lines.set("overall progress", format!("{rollback}{running} out of {desired} tasks"), None);
 }
 
-fn job_overall(lines: &mut Lines, complete: u64, total: u64) {
+fn show_job_overall(lines: &mut ProgressLines, complete: u64, total: u64) {
     let width = total.to_string().len();
-    lines.say("job progress", format!("{complete:width$} out of {total} complete"), Some((complete, total)));
+    lines.set("job progress", format!("{complete:width$} out of {total} complete"), Some((complete, total)));
 }
 
 /// Both numbers are padded: towards the end fewer tasks are wanted at once.
-fn job_active(lines: &mut Lines, active: u64, wanted: u64, most: u64) {
-    let width = most.to_string().len();
-    lines.say("active tasks", format!("{active:width$} out of {wanted:width$} tasks"), None);
+fn show_job_active(lines: &mut ProgressLines, active: u64, desired: u64, max_concurrent: u64) {
+    let width = max_concurrent.to_string().len();
+    lines.set("active tasks", format!("{active:width$} out of {desired:width$} tasks"), None);
 }
 
-fn state(lines: &mut Lines, name: &str, task: &Task) {
+fn show_task_state(lines: &mut ProgressLines, name: &str, task: &Task) {
     if !task.status.err.is_empty() {
-        lines.say(name, shortened(&task.status.err, CHARS_MAX), None);
+        lines.set(name, truncate(&task.status.err, MAX_ERROR_CHARS), None);
     } else if !is_terminal(&task.desired_state) && !is_terminal(&task.status.state) {
         let step = rank(&task.status.state) as u64;
-        lines.say(name, task.status.state.clone(), Some((step, STATES.len() as u64)));
+        lines.set(name, task.status.state.clone(), Some((step, STATES.len() as u64)));
     }
 }
 
-fn job_state(lines: &mut Lines, name: &str, task: &Task) {
+fn show_job_task_state(lines: &mut ProgressLines, name: &str, task: &Task) {
     if task.status.err.is_empty() {
         let of = STATES.len() as u64 + 1;
-        lines.say(name, task.status.state.clone(), Some(((rank(&task.status.state) as u64).min(of), of)));
+        lines.set(name, task.status.state.clone(), Some(((rank(&task.status.state) as u64).min(of), of)));
     } else {
-        lines.say(name, shortened(&task.status.err, CHARS_MAX), None);
+        lines.set(name, truncate(&task.status.err, MAX_ERROR_CHARS), None);
     }
 }
 
 /// What tells the tasks of a global service apart: the node. One that has none yet is told by its own id.
-fn place(task: &Task) -> String {
+fn node_key(task: &Task) -> String {
     if task.node_id.is_empty() { task.id.clone() } else { task.node_id.clone() }
 }
 
-fn runs(task: &Task) -> bool {
+fn is_running(task: &Task) -> bool {
     !is_terminal(&task.desired_state) && task.status.state == "running"
 }
 
 /// It shall run, or has done what a job wanted of it.
-fn is_wanted(task: &Task) -> bool {
+fn is_desired(task: &Task) -> bool {
     task.desired_state == COMPLETE || !is_terminal(&task.desired_state)
 }
 
 /// The run that a job is in.
-fn run_of(service: &Service) -> u64 {
+fn current_iteration(service: &Service) -> u64 {
     service.job_status.as_ref().map(|s| s.job_iteration.index).unwrap_or_default()
 }
 
-fn is_of_run(task: &Task, run: u64) -> bool {
-    task.job_iteration.as_ref().is_some_and(|i| i.index == run)
+fn is_in_iteration(task: &Task, iteration: u64) -> bool {
+    task.job_iteration.as_ref().is_some_and(|i| i.index == iteration)
 }
 
 fn is_terminal(state: &str) -> bool {
@@ -274,20 +284,20 @@ fn rank(state: &str) -> usize {
 }
 
 /// Of several tasks of a slot, the one that shall run; of several of those (start-first updates), the one behind.
-fn current_of_each<'a, K: Ord>(
+fn current_by_key<'a, K: Ord>(
     tasks: impl Iterator<Item = &'a Task>,
     key: impl Fn(&Task) -> K,
 ) -> BTreeMap<K, &'a Task> {
     let order = |t: &Task| (rank(&t.desired_state), rank(&t.status.state));
-    first_of_each(tasks, key, order)
+    min_per_key(tasks, key, order)
 }
 
 /// Of several tasks of a job's slot, the one that is least far: the others failed.
-fn behind_of_each<'a, K: Ord>(tasks: &[&'a Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &'a Task> {
-    first_of_each(tasks.iter().copied(), key, |t: &Task| rank(&t.status.state))
+fn least_advanced_by_key<'a, K: Ord>(tasks: &[&'a Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &'a Task> {
+    min_per_key(tasks.iter().copied(), key, |t: &Task| rank(&t.status.state))
 }
 
-fn first_of_each<'a, K: Ord, O: Ord>(
+fn min_per_key<'a, K: Ord, O: Ord>(
     tasks: impl Iterator<Item = &'a Task>,
     key: impl Fn(&Task) -> K,
     order: impl Fn(&Task) -> O,

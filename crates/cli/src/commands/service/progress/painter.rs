@@ -1,6 +1,6 @@
 //! Writes the lines of a watcher: in place on a terminal, one after the other elsewhere.
 
-use super::Lines;
+use super::ProgressLines;
 
 /// Width of a bar between its brackets.
 const BAR_WIDTH: u64 = 50;
@@ -20,22 +20,22 @@ impl Painter {
     }
 
     /// What is to be written now.
-    pub(super) fn paint(&mut self, lines: &mut Lines) -> String {
+    pub(super) fn paint(&mut self, lines: &mut ProgressLines) -> String {
         let changed = std::mem::take(&mut lines.changed);
         if changed.is_empty() {
             return String::new();
         }
         if !self.in_place {
-            let told = lines.names.iter().filter(|n| changed.contains(*n)).filter_map(|n| {
+            let output = lines.names.iter().filter(|n| changed.contains(*n)).filter_map(|n| {
                 let text = lines.lines[n].text.trim_end();
                 (!text.is_empty()).then(|| format!("{}{text}\n", prefix(n)))
             });
-            return told.collect();
+            return output.collect();
         }
         let mut out = if self.painted > 0 { format!("\x1b[{}A", self.painted) } else { String::new() };
         for name in &lines.names {
             let line = &lines.lines[name];
-            let bar = line.step.map(|(done, of)| bar(done, of)).unwrap_or_default();
+            let bar = line.step.map(|(done, total)| bar(done, total)).unwrap_or_default();
             let width = if line.step.is_some() { STATE_WIDTH } else { 0 };
             out.push_str(&format!("\x1b[2K\r{}{:width$}{bar}\n", prefix(name), line.text));
         }
@@ -51,8 +51,8 @@ fn prefix(name: &str) -> String {
 }
 
 /// `[=====>     ]`.
-fn bar(done: u64, of: u64) -> String {
-    let filled = (BAR_WIDTH * done).checked_div(of).map_or(BAR_WIDTH, |filled| filled.min(BAR_WIDTH));
+fn bar(done: u64, total: u64) -> String {
+    let filled = (BAR_WIDTH * done).checked_div(total).map_or(BAR_WIDTH, |filled| filled.min(BAR_WIDTH));
     let arrow = if filled < BAR_WIDTH { ">" } else { "" };
     let width = BAR_WIDTH as usize;
     format!(" [{:width$}]", format!("{}{arrow}", "=".repeat(filled as usize)))

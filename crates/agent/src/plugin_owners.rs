@@ -1,0 +1,209 @@
+//! Which plugins of the node's engine are whose. Plugins have no labels: that one was installed for a service is known here
+//! only, and is on disk before it is installed. Pure.
+
+use engine::PluginState;
+use model::{ServiceId, Task, TaskId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A plugin that was installed for a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OwnedPlugin {
+    /// Its service.
+    pub(crate) service: ServiceId,
+    /// The last of the service's tasks that installed or upgraded it.
+    pub(crate) task: TaskId,
+    /// The engine's id; `None` while nobody knows whether it was installed.
+    pub(crate) id: Option<String>,
+    /// From where it was wanted when it was claimed last.
+    pub(crate) remote: String,
+    /// It is being removed.
+    #[serde(skip)]
+    pub(crate) removing: bool,
+}
+
+/// All of them, by their names.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct OwnedPlugins(pub(crate) BTreeMap<String, OwnedPlugin>);
+
+/// A task that wants to install or upgrade a plugin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PluginClaim {
+    pub(crate) name: String,
+    pub(crate) service: ServiceId,
+    pub(crate) task: TaskId,
+    /// From where it wants it.
+    pub(crate) remote: String,
+    /// The plugin that has the name.
+    pub(crate) found: Option<PluginState>,
+}
+
+/// What becomes of a claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClaimOutcome {
+    /// It is the task's.
+    Granted,
+    /// A newer task of the service has it.
+    Superseded,
+    /// The name is somebody else's.
+    Taken,
+    /// It is just being removed: ask again.
+    Removing,
+}
+
+// === impl OwnedPlugins ===
+
+impl OwnedPlugins {
+    /// Gives the plugin to a task, if it may have it. `outlives` says whether a task is active and newer than the one that asks.
+    pub(crate) fn claim(&mut self, claim: PluginClaim, supersedes: impl Fn(&TaskId) -> bool) -> ClaimOutcome {
+        let PluginClaim { name, service, task, remote, found } = claim;
+        match self.0.get(&name) {
+            Some(owned) if owned.removing => return ClaimOutcome::Removing,
+            Some(owned) if owned.service != service => return ClaimOutcome::Taken,
+            Some(owned) if owned.task != task && supersedes(&owned.task) => return ClaimOutcome::Superseded,
+            // Somebody removed ours and installed another by hand.
+            Some(owned) if !owned.matches(found.as_ref()) => return ClaimOutcome::Taken,
+            None if found.is_some() => return ClaimOutcome::Taken,
+            _ => {}
+        }
+        let id = found.map(|plugin| plugin.id);
+        self.0.insert(name, OwnedPlugin { service, task, id, remote, removing: false });
+        ClaimOutcome::Granted
+    }
+
+    /// What a task that has claimed it found in the engine afterwards: it was installed with this id, or was not.
+    pub(crate) fn record_install(&mut self, name: &str, task: &TaskId, id: Option<String>) {
+        let Some(owned) = self.0.get_mut(name).filter(|o| o.task == *task) else { return };
+        if id.is_some() || owned.id.is_some() {
+            owned.id = id;
+        } else {
+            self.0.remove(name);
+        }
+    }
+
+    /// Those that none of these tasks needs any more.
+    pub(crate) fn unneeded<'a>(&self, needing: impl Iterator<Item = &'a Task> + Clone) -> Vec<String> {
+        let needed = |name: &str, owned: &OwnedPlugin| {
+            let provides =
+                |t: &Task| t.service_id == owned.service && t.spec.plugin().is_some_and(|p| p.local_name() == name);
+            needing.clone().any(provides)
+        };
+        let idle = self.0.iter().filter(|(name, owned)| !owned.removing && !needed(name, owned));
+        idle.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+// === impl OwnedPlugin ===
+
+impl OwnedPlugin {
+    /// True when this plugin can be it; `None`: there is none of its name.
+    pub(crate) fn matches(&self, found: Option<&PluginState>) -> bool {
+        match (&self.id, found) {
+            (Some(own), Some(found)) => *own == found.id,
+            // Installed by a call whose answer was lost; what came from elsewhere was not.
+            (None, Some(found)) => found.is_from(&self.remote),
+            (_, None) => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{task_id, test_plugin_task};
+
+    fn service(c: char) -> ServiceId {
+        c.to_string().repeat(25).parse().unwrap()
+    }
+
+    fn claim(owned: &mut OwnedPlugins, service_name: char, task: u8, found: Option<&str>) -> ClaimOutcome {
+        let claim = PluginClaim {
+            name: "net:latest".into(),
+            service: service(service_name),
+            task: task_id(task),
+            remote: "registry/net:1".into(),
+            found: found.map(|id| installed(id, "registry/net:1")),
+        };
+        // A task with a higher number is newer, and those above 100 are over.
+        owned.claim(claim, |other| *other > task_id(task) && *other < task_id(100))
+    }
+
+    fn installed(id: &str, remote: &str) -> PluginState {
+        PluginState { id: id.into(), remote: remote.into(), ..PluginState::default() }
+    }
+
+    // Promise: plugin-others
+    #[test]
+    fn unconfirmed_install_matches_only_its_remote() {
+        let mut owned = OwnedPlugins::default();
+        assert_eq!(claim(&mut owned, 'a', 1, None), ClaimOutcome::Granted);
+        let plugin = &owned.0["net:latest"];
+        assert!(plugin.matches(Some(&installed("x", "registry/net:1"))) && plugin.matches(None));
+        assert!(!plugin.matches(Some(&installed("x", "registry/net:2"))));
+        owned.record_install("net:latest", &task_id(1), Some("x".into()));
+        assert!(owned.0["net:latest"].matches(Some(&installed("x", "registry/net:2"))), "an upgrade of it");
+    }
+
+    // Promise: plugin-others
+    #[test]
+    fn only_the_owning_service_can_claim_a_plugin() {
+        let mut owned = OwnedPlugins::default();
+        assert_eq!(claim(&mut owned, 'a', 1, Some("hand")), ClaimOutcome::Taken, "somebody installed it by hand");
+        assert_eq!(claim(&mut owned, 'a', 1, None), ClaimOutcome::Granted);
+        assert_eq!(
+            claim(&mut owned, 'b', 2, None),
+            ClaimOutcome::Taken,
+            "of another service, which is about to install it"
+        );
+        owned.record_install("net:latest", &task_id(1), Some("x".into()));
+        assert_eq!(claim(&mut owned, 'a', 3, Some("x")), ClaimOutcome::Granted, "a newer task takes it over");
+        assert_eq!(
+            claim(&mut owned, 'a', 1, Some("x")),
+            ClaimOutcome::Superseded,
+            "and the older does not get it back"
+        );
+        assert_eq!(
+            claim(&mut owned, 'a', 3, Some("y")),
+            ClaimOutcome::Taken,
+            "another was installed by hand in its place"
+        );
+        assert_eq!(claim(&mut owned, 'a', 3, None), ClaimOutcome::Granted, "it was removed by hand");
+        owned.0.get_mut("net:latest").unwrap().removing = true;
+        assert_eq!(claim(&mut owned, 'a', 3, None), ClaimOutcome::Removing);
+    }
+
+    #[test]
+    fn ended_task_loses_its_claim() {
+        let mut owned = OwnedPlugins::default();
+        assert_eq!(claim(&mut owned, 'a', 101, None), ClaimOutcome::Granted);
+        assert_eq!(claim(&mut owned, 'a', 1, Some("x")), ClaimOutcome::Granted);
+    }
+
+    // Promise: plugin-others
+    #[test]
+    fn failed_install_releases_the_claim() {
+        let mut owned = OwnedPlugins::default();
+        claim(&mut owned, 'a', 1, None);
+        owned.record_install("net:latest", &task_id(2), None);
+        assert_eq!(owned.0.len(), 1, "that was not the task that has it");
+        owned.record_install("net:latest", &task_id(1), None);
+        assert_eq!(owned, OwnedPlugins::default());
+        assert_eq!(claim(&mut owned, 'a', 1, Some("hand")), ClaimOutcome::Taken);
+    }
+
+    #[test]
+    fn plugin_without_tasks_is_unneeded() {
+        let mut owned = OwnedPlugins::default();
+        let task = test_plugin_task(1, "net", "registry/net:1");
+        let id = task.service_id.clone();
+        let (name, remote) = ("net:latest".into(), "registry/net:1".into());
+        owned.claim(PluginClaim { name, service: id, task: task.id.clone(), remote, found: None }, |_| false);
+        assert_eq!(owned.unneeded([&task].into_iter()), Vec::<String>::new());
+        let other = Task { service_id: service('z'), ..task.clone() };
+        let renamed = Task { spec: test_plugin_task(1, "other", "registry/net:1").spec, ..task };
+        assert_eq!(owned.unneeded([&other, &renamed].into_iter()), ["net:latest"]);
+        owned.0.get_mut("net:latest").unwrap().removing = true;
+        assert_eq!(owned.unneeded(std::iter::empty()), Vec::<String>::new(), "once is enough");
+    }
+}

@@ -1,0 +1,168 @@
+use super::*;
+use crate::testing::task_id;
+use model::testing::{self, id};
+use network::driver::{DriverNetwork, Endpoint};
+
+/// What managers have told a node of an attachable network: a task here, and a container elsewhere.
+fn desired_networks() -> DesiredNetworks {
+    let mut network = testing::network("front");
+    network.spec.attachable = true;
+    let mut desired = DesiredNetworks::empty("192.0.2.1".parse().unwrap(), 4789);
+    desired.networks.insert(network.id.clone(), Arc::new(network));
+    add_endpoint(&mut desired, 1, "10.0.1.5", "192.0.2.1", false);
+    add_endpoint(&mut desired, 2, "10.0.1.200", "192.0.2.2", true);
+    desired
+}
+
+fn add_endpoint(desired: &mut DesiredNetworks, n: u8, at: &str, node: &str, is_standalone: bool) {
+    let network = testing::network("front").id;
+    let record = EndpointRecord {
+        network: network.clone(),
+        task: task_id(n),
+        service: id(100),
+        is_standalone,
+        default_route_port: None,
+        name: format!("c{n}"),
+        aliases: Vec::new(),
+        addresses: vec![at.parse().unwrap()],
+        node: id(200),
+        data_path: node.parse().unwrap(),
+        is_ready: true,
+        is_yet_to_start: false,
+        is_starting: false,
+        network_order: 0,
+    };
+    desired.endpoints.insert((network, task_id(n)), Arc::new(record));
+}
+
+/// What the driver knows when containers with these addresses are on the network.
+fn driver(addresses: &[&str]) -> DriverState {
+    let front = testing::network("front");
+    let known = DriverNetwork::from(&front);
+    let end = |address: &&str| {
+        let addresses = vec![format!("{address}/24").parse().unwrap()];
+        let mac = network::Mac::derive([address.parse().unwrap()]).unwrap();
+        let end = Endpoint {
+            network: "n".into(),
+            addresses,
+            mac,
+            sandbox: None,
+            has_resolvers: false,
+            host_ports: Vec::new(),
+        };
+        (format!("end of {address}"), end)
+    };
+    DriverState {
+        networks: [("n".into(), known)].into(),
+        endpoints: addresses.iter().map(end).collect(),
+        own_address: None,
+    }
+}
+
+fn member(address: &str, labels: &[&str]) -> (String, NetworkMember) {
+    let endpoint = format!("end of {address}");
+    let labels = labels.iter().map(|label| ((*label).to_owned(), String::new())).collect();
+    let member = NetworkMember {
+        endpoint: endpoint.clone(),
+        container: "c".into(),
+        name: "db".into(),
+        labels,
+        ..Default::default()
+    };
+    (endpoint, member)
+}
+
+/// An address, and the name of whoever has it.
+type Reported = (String, Option<String>);
+
+fn reported(
+    desired: &DesiredNetworks,
+    driver: &DriverState,
+    members: &[(String, NetworkMember)],
+) -> Option<(Vec<Reported>, bool)> {
+    let (attachments, is_complete) =
+        build_report(desired, driver, &members.iter().cloned().collect(), &BTreeSet::new(), &BTreeSet::new())?;
+    let attachment =
+        |attachment: ReportedAttachment| (attachment.addresses[0].to_string(), attachment.container.map(|c| c.name));
+    Some((attachments.into_iter().map(attachment).collect(), is_complete))
+}
+
+#[test]
+fn report_lists_only_standalone_containers() {
+    let desired = desired_networks();
+    let driver = driver(&["10.0.1.5", "10.0.1.6", "10.0.1.7"]);
+    let at = |address: &str, name: Option<&str>| (address.to_owned(), name.map(str::to_owned));
+    // The second is a task's that managers have forgotten. Nobody knows the third yet.
+    let members = [member("10.0.1.6", &[TASK_LABEL])];
+    assert_eq!(reported(&desired, &driver, &members), Some((vec![at("10.0.1.7", None)], false)));
+    let members = [member("10.0.1.6", &[TASK_LABEL]), member("10.0.1.7", &[])];
+    assert_eq!(reported(&desired, &driver, &members), Some((vec![at("10.0.1.7", Some("db"))], true)));
+}
+
+#[test]
+fn report_waits_for_names_of_known_containers() {
+    let mut desired = desired_networks();
+    add_endpoint(&mut desired, 3, "10.0.1.7", "192.0.2.1", true);
+    let driver = driver(&["10.0.1.7"]);
+    assert_eq!(reported(&desired, &driver, &[]), None);
+    assert!(reported(&desired, &driver, &[member("10.0.1.7", &[])]).is_some_and(|(_, is_complete)| is_complete));
+}
+
+#[test]
+fn external_engine_network_makes_container_outward() {
+    let mut desired = desired_networks();
+    let driver = driver(&["10.0.1.5", "10.0.1.6", "10.0.1.7", "10.0.1.8", "10.0.1.9"]);
+    let on = |address: &str, networks: &[&str]| {
+        let (end, member) = member(address, &[]);
+        (end, NetworkMember { networks: networks.iter().map(|n| (*n).to_owned()).collect(), ..member })
+    };
+    // The first is a task's, and nobody knows the last yet.
+    let members = [
+        on("10.0.1.5", &["n", "own"]),
+        on("10.0.1.6", &["n"]),
+        on("10.0.1.7", &["n", "closed"]),
+        on("10.0.1.8", &["n", "closed", "own"]),
+    ];
+    let network = |id: &str, internal| NetworkState { id: id.into(), internal, ..NetworkState::default() };
+    let networks = [network("n", true), network("closed", true), network("own", false)];
+    let outward = |desired: &DesiredNetworks| outward(desired, &driver, &members.iter().cloned().collect(), &networks);
+    assert_eq!(outward(&desired), OutwardAddresses::new(), "who is on a network that leads out is free anyway");
+    let front = desired.networks.values_mut().next().unwrap();
+    Arc::make_mut(front).spec.internal = true;
+    let id = front.id.clone();
+    assert_eq!(outward(&desired), [((id, "10.0.1.8".parse().unwrap()), "end of 10.0.1.8".to_owned())].into());
+}
+
+fn standalone_containers(desired: &DesiredNetworks, driver: DriverState) -> StandaloneContainers {
+    let standalone = StandaloneContainers::default();
+    standalone.follow(watch::channel(Some(Arc::new(desired.clone()))).1, watch::channel(Arc::new(driver)).1);
+    standalone
+}
+
+fn request(address: Option<&str>) -> AddressRequest {
+    AddressRequest {
+        network: testing::network("front").id,
+        address: address.map(|a| a.parse().unwrap()),
+        is_ipv6: false,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn addresses_are_reused_without_managers() {
+    let mut desired = desired_networks();
+    let result = standalone_containers(&desired, driver(&[])).allocate(request(None)).await;
+    assert!(result.is_err_and(|reason| reason.contains("none of them answers")));
+    for (n, address) in [(3, "10.0.1.7"), (4, "10.0.1.8"), (5, "10.0.1.9")] {
+        add_endpoint(&mut desired, n, address, "192.0.2.1", true);
+    }
+    // One runs still.
+    let standalone = standalone_containers(&desired, driver(&["10.0.1.8"]));
+    assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
+    assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.9/24".parse().unwrap()));
+    // The first has ended before the third has waited for managers.
+    assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
+    // A task's container needs nobody's leave.
+    let before = Instant::now();
+    assert_eq!(standalone.allocate(request(Some("10.0.1.5"))).await, Ok("10.0.1.5/24".parse().unwrap()));
+    assert_eq!(before.elapsed(), Duration::ZERO);
+}

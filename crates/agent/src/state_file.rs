@@ -1,0 +1,105 @@
+//! What an agent keeps on disk: its assignments with the status that each has reached, and which plugins it installed.
+
+use crate::assignment_set::Position;
+use crate::plugin_owners::OwnedPlugins;
+use bytes::Bytes;
+use model::Task;
+use seams::Disk;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+
+/// Version of the file's form. Fields are only ever added; a higher one was written by a newer release.
+const VERSION: u32 = 1;
+
+/// The file: MessagePack with field names, written whole.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub(crate) struct SavedState {
+    pub(crate) version: u32,
+    pub(crate) position: Option<Position>,
+    /// With the agent's own status in place of the managers'.
+    pub(crate) tasks: Vec<Task>,
+    /// What it installed in the engine.
+    pub(crate) plugins: OwnedPlugins,
+}
+
+/// The state file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum StateFileError {
+    /// It cannot be read.
+    #[error("cannot read the agent's state file {}: {source}", path.display())]
+    Unreadable {
+        /// Which file.
+        path: PathBuf,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// It cannot be decoded.
+    #[error(
+        "the agent's state file {} is damaged ({reason}); remove it and start again: the managers will send the node's \
+         assignments anew, and its containers keep running meanwhile",
+        path.display()
+    )]
+    Damaged {
+        /// Which file.
+        path: PathBuf,
+        /// What is wrong.
+        reason: String,
+    },
+    /// A newer release wrote it.
+    #[error("the agent's state file {} has version {found}, this release knows {VERSION}: start the newer release", path.display())]
+    Newer {
+        /// Which file.
+        path: PathBuf,
+        /// Its version.
+        found: u32,
+    },
+}
+
+pub(crate) async fn read(disk: &dyn Disk, path: &Path) -> Result<SavedState, StateFileError> {
+    let path = path.to_owned();
+    let bytes = match disk.read(&path).await {
+        Ok(None) => return Ok(SavedState::default()),
+        Ok(Some(bytes)) => bytes,
+        Err(source) => return Err(StateFileError::Unreadable { path, source }),
+    };
+    let saved: SavedState = match model::persisted::decode(&bytes) {
+        Ok(saved) => saved,
+        Err(e) => return Err(StateFileError::Damaged { path, reason: e.to_string() }),
+    };
+    if saved.version > VERSION {
+        return Err(StateFileError::Newer { path, found: saved.version });
+    }
+    Ok(saved)
+}
+
+pub(crate) async fn write(
+    disk: &dyn Disk,
+    path: &Path,
+    position: Option<Position>,
+    tasks: Vec<Task>,
+    plugins: OwnedPlugins,
+) -> std::io::Result<()> {
+    let saved = SavedState { version: VERSION, position, tasks, plugins };
+    let bytes = rmp_serde::to_vec_named(&saved).map_err(std::io::Error::other)?;
+    // Environment variables of containers often hold passwords.
+    disk.write_atomic(path, Bytes::from(bytes), 0o600).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plugin_owners::{ClaimOutcome, PluginClaim};
+    use crate::testing::test_plugin_task;
+
+    // Promise: plugin-restart
+    #[test]
+    fn plugin_ownership_survives_serialization() {
+        let task = test_plugin_task(1, "net", "registry/net:1");
+        let mut saved = SavedState { version: VERSION, tasks: vec![task.clone()], ..SavedState::default() };
+        let (name, remote) = ("net:latest".into(), "registry/net:1".into());
+        let claim = PluginClaim { name, service: task.service_id, task: task.id, remote, found: None };
+        assert_eq!(saved.plugins.claim(claim, |_| false), ClaimOutcome::Granted);
+        let bytes = rmp_serde::to_vec_named(&saved).unwrap();
+        assert_eq!(model::persisted::decode::<SavedState>(&bytes).unwrap(), saved);
+    }
+}

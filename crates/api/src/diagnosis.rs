@@ -1,0 +1,57 @@
+//! `GET /swarmlite/services/{id}/why`, `GET /swarmlite/tasks/{id}/why`: why a task is not where it should be; and
+//! `GET /swarmlite/services/{id}/way`: where a connection to another service ends.
+
+use crate::reply::{Reply, json};
+use crate::request::Request;
+use crate::{Api, convert, lookup};
+use control::why;
+use docker_api::{DiagnosedService, Diagnosis, Failure};
+
+/// `GET /swarmlite/services/{id}/why`
+pub(crate) async fn service(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let service = lookup::service(&snapshot, target)?.clone();
+    let now = api.now();
+    let why = api.compute(move || why::explain_service(&snapshot, &service, now)).await?;
+    Ok(json(&convert::diagnosis(why)))
+}
+
+/// `GET /swarmlite/tasks/{id}/why`
+pub(crate) async fn task(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
+    let snapshot = api.read(request).await?;
+    let task = lookup::task(&snapshot, target)?.clone();
+    let now = api.now();
+    let orphaned = Diagnosis {
+        service: DiagnosedService { id: task.service_id.to_string(), name: task.service_name.to_string() },
+        lines: vec!["its service is gone: it is stopped and forgotten".into()],
+        ..Diagnosis::default()
+    };
+    let why = api.compute(move || why::explain_task(&snapshot, &task, now)).await?;
+    Ok(json(&why.map_or(orphaned, convert::diagnosis)))
+}
+
+/// `GET /swarmlite/services/{id}/way?to=NAME`
+pub(crate) async fn network_path(api: &Api, request: &Request, target: &str) -> Result<Reply, Failure> {
+    let name = request.query.get("to").to_owned();
+    if name.is_empty() {
+        return Err(Failure::bad_request("name the service that is connected to, as in ?to=db"));
+    }
+    let snapshot = api.read(request).await?;
+    let from = lookup::service(&snapshot, target)?.clone();
+    // What its containers call a service comes before what users call one: an alias, say.
+    let known = why::resolve_service(&snapshot, &from, &name).cloned();
+    let (to, name) = match known {
+        Some(to) => (to, name),
+        None => {
+            if let Some(way) = why::trace_to_container(&snapshot, &from, &name) {
+                return Ok(json(&convert::network_path(way)));
+            }
+            let to = lookup::service(&snapshot, &name)?.clone();
+            let name = to.spec.name.to_string();
+            (to, name)
+        }
+    };
+    let now = api.now();
+    let way = api.compute(move || why::trace_to_service(&snapshot, &from, &to, &name, now)).await?;
+    Ok(json(&convert::network_path(way)))
+}

@@ -1,0 +1,129 @@
+//! `?plan=1` on a route that changes something: the same handler judges the same request, but what it would propose is kept
+//! instead, and the answer is what would come of it. Nothing is changed.
+
+use crate::reply::{Reply, json};
+use crate::request::{Request, WriteFn};
+use crate::{Api, convert, store_access};
+use control::dry_run::{DryRunOptions, simulate};
+use docker_api::Failure;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use store::{Snapshot, Transaction};
+use tokio::sync::Semaphore;
+
+/// Forecasts and the like at once on one manager. Each is as much work as the control loops have with the change, and a look at
+/// every task.
+pub(crate) const COMPUTATIONS_MAX: usize = 2;
+
+/// A change in the making: judged on a state, and never proposed.
+pub(crate) struct ChangeRecorder {
+    state: Snapshot,
+    changes: Mutex<Vec<Transaction>>,
+}
+
+// === impl ChangeRecorder ===
+
+impl ChangeRecorder {
+    /// The state that it is judged on.
+    pub(crate) fn state(&self) -> Snapshot {
+        self.state.clone()
+    }
+
+    /// Keeps what would be proposed, if anything.
+    pub(crate) fn record(&self, change: Transaction) -> Result<(), Failure> {
+        if change.is_empty() {
+            return Ok(());
+        }
+        // What does not fit the log would be refused there.
+        change.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
+        self.changes.lock().push(change);
+        Ok(())
+    }
+}
+
+/// Answers a request with what would come of it.
+pub(crate) async fn respond(api: &Api, write: WriteFn, request: Request, name: &str) -> Result<Reply, Failure> {
+    let (_, before) = api.read_for_write().await?;
+    let recorder = Arc::new(ChangeRecorder { state: before.clone(), changes: Mutex::default() });
+    write(&api.with_dry_run(recorder.clone()), request, name).await?;
+    let changes = std::mem::take(&mut *recorder.changes.lock());
+    respond_with(api, before, changes, DryRunOptions::default()).await
+}
+
+/// For a request that has no plan.
+pub(crate) fn not_plannable() -> Failure {
+    Failure::bad_request(
+        "this request cannot be planned: plan=1 works on changes of services, nodes, secrets, configs and the swarm's settings; \
+         leave it out to make the change",
+    )
+}
+
+/// The forecast of these changes.
+pub(crate) async fn respond_with(
+    api: &Api,
+    before: Snapshot,
+    changes: Vec<Transaction>,
+    options: DryRunOptions,
+) -> Result<Reply, Failure> {
+    let now = api.now();
+    let found = api.compute(move || simulate(&before, &changes, now, &options)).await?;
+    Ok(json(&convert::dry_run_report(found.map_err(|conflict| store_access::propose_failure(conflict.into()))?)))
+}
+
+// === impl Api ===
+
+impl Api {
+    /// What a function of a state gives, which may take seconds on a large swarm: not on a thread that serves others, and not
+    /// many at once.
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        run_bounded(self.0.computations.clone(), work).await
+    }
+}
+
+/// The work keeps its place until it is done: whoever asks and does not wait for the answer must not have more of it than others.
+pub(crate) async fn run_bounded<T: Send + 'static>(
+    permits: Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    let stopping = |_| Failure::new(503, "the daemon is stopping");
+    let permit = permits.acquire_owned().await.map_err(stopping)?;
+    #[allow(clippy::disallowed_methods)] // A pure function: nothing of the world that a simulation would have to know.
+    let done = tokio::task::spawn_blocking(move || {
+        let done = work();
+        drop(permit);
+        done
+    });
+    done.await.map_err(|e| Failure::new(500, format_args!("the computation failed: {e}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+
+    #[tokio::test]
+    async fn abandoned_work_holds_permit_until_done() {
+        let permits = Arc::new(Semaphore::new(1));
+        let (end, ended) = mpsc::channel::<()>();
+        let (begin, mut begun) = tokio::sync::oneshot::channel::<()>();
+        let first = run_bounded(permits.clone(), move || {
+            let _ = begin.send(());
+            ended.recv()
+        });
+        tokio::select! {
+            biased;
+            _ = first => panic!("it cannot end yet"),
+            begun = &mut begun => begun.expect("it has begun"),
+        }
+        // Its caller has gone with the request.
+        assert_eq!(permits.available_permits(), 0);
+        end.send(()).expect("it is still at work");
+        assert_eq!(run_bounded(permits.clone(), || 7).await, Ok(7));
+        let panicked = run_bounded(permits.clone(), || panic!("on purpose")).await;
+        assert!(panicked.map_err(|f| f.status) == Err::<(), _>(500));
+        assert_eq!(permits.available_permits(), 1);
+    }
+}

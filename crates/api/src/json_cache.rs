@@ -1,0 +1,140 @@
+//! Objects as JSON, each written once for each version: a list of a hundred services is put together from bytes.
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use model::{ClusterId, Service, ServiceId, Task, TaskId};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// Rendered bytes that are kept. Enough for some thousands of objects; beyond it the cache starts over.
+const CACHED_BYTES_MAX: usize = 8 << 20;
+
+/// What was rendered before.
+#[derive(Default)]
+pub(crate) struct JsonCache {
+    services: Mutex<Cache<ServiceId>>,
+    tasks: Mutex<Cache<TaskId>>,
+    all_services: Mutex<Option<(ClusterId, u64, Bytes)>>,
+}
+
+struct Cache<K> {
+    objects: BTreeMap<K, (u64, Bytes)>,
+    bytes: usize,
+    /// So many there were when those were last forgotten that are gone.
+    len_after_eviction: usize,
+}
+
+// === impl JsonCache ===
+
+impl JsonCache {
+    /// A service of the snapshot.
+    pub(crate) fn service(&self, snapshot: &Snapshot, s: &Service) -> Bytes {
+        let exists = |id: &ServiceId| snapshot.service(id).is_some();
+        self.services.lock().get(&s.id, s.meta.version, exists, || encode(&crate::convert::service(s)))
+    }
+
+    /// A task of the snapshot. The networks that it is on never change.
+    pub(crate) fn task(&self, snapshot: &Snapshot, t: &Task) -> Bytes {
+        let exists = |id: &TaskId| snapshot.task(id).is_some();
+        self.tasks.lock().get(&t.id, t.meta.version, exists, || encode(&crate::convert::task(snapshot, t)))
+    }
+
+    /// All services of a snapshot as a list: those that Docker shows to who asks for no runtime.
+    pub(crate) fn all_services(&self, snapshot: &Snapshot) -> Bytes {
+        let Some(cluster) = snapshot.cluster().map(|c| c.id.clone()) else {
+            return list(container_services(snapshot).map(|s| self.service(snapshot, s)));
+        };
+        let index = snapshot.index();
+        if let Some((_, _, bytes)) = self.all_services.lock().as_ref().filter(|(c, i, _)| *c == cluster && *i == index)
+        {
+            return bytes.clone();
+        }
+        let bytes = list(container_services(snapshot).map(|s| self.service(snapshot, s)));
+        if bytes.len() <= CACHED_BYTES_MAX {
+            *self.all_services.lock() = Some((cluster, index, bytes.clone()));
+        }
+        bytes
+    }
+}
+
+// === impl Cache ===
+
+impl<K> Default for Cache<K> {
+    fn default() -> Self {
+        Cache { objects: BTreeMap::new(), bytes: 0, len_after_eviction: 0 }
+    }
+}
+
+impl<K: Ord + Clone> Cache<K> {
+    fn get(&mut self, key: &K, version: u64, exists: impl Fn(&K) -> bool, render: impl FnOnce() -> Bytes) -> Bytes {
+        if let Some((_, bytes)) = self.objects.get(key).filter(|(v, _)| *v == version) {
+            return bytes.clone();
+        }
+        let bytes = render();
+        if self.objects.len() > 2 * self.len_after_eviction {
+            self.objects.retain(|key, _| exists(key));
+            (self.len_after_eviction, self.bytes) =
+                (self.objects.len(), self.objects.values().map(|(_, bytes)| bytes.len()).sum());
+        }
+        if self.bytes + bytes.len() > CACHED_BYTES_MAX {
+            *self = Cache::default();
+        }
+        self.bytes += bytes.len();
+        if let Some((_, old)) = self.objects.insert(key.clone(), (version, bytes.clone())) {
+            self.bytes -= old.len();
+        }
+        bytes
+    }
+}
+
+fn container_services(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Service>> {
+    snapshot.services().filter(|s| s.spec.task.container().is_some())
+}
+
+fn encode(value: &impl serde::Serialize) -> Bytes {
+    let json = serde_json::to_vec(value).expect("bodies are maps with string keys, which always encode");
+    // Without the room that it grew in.
+    json.into_boxed_slice().into()
+}
+
+/// A JSON list of rendered objects, with the line end that Docker's encoder writes.
+pub(crate) fn list(objects: impl Iterator<Item = Bytes>) -> Bytes {
+    let mut out = BytesMut::from(&b"["[..]);
+    for (n, object) in objects.enumerate() {
+        if n > 0 {
+            out.put_u8(b',');
+        }
+        out.extend_from_slice(&object);
+    }
+    out.extend_from_slice(b"]\n");
+    out.freeze()
+}
+
+/// A rendered object with one more field.
+pub(crate) fn with_field(object: &Bytes, name: &str, value: &impl serde::Serialize) -> Bytes {
+    let mut out = BytesMut::from(object.strip_suffix(b"}").unwrap_or(object));
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":");
+    out.extend_from_slice(&encode(value));
+    out.put_u8(b'}');
+    out.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn evicts_removed_objects_and_keeps_live_ones() {
+        let mut cache = Cache::default();
+        let live = 0..10;
+        for key in 0..10_000 {
+            cache.get(&key, 1, |key| live.contains(key), || Bytes::from_static(b"{}"));
+            assert!(cache.objects.len() <= 2 * live.len() + 1, "{} after {key}", cache.objects.len());
+            assert_eq!(cache.bytes, 2 * cache.objects.len());
+        }
+        live.for_each(|key| _ = cache.get(&key, 1, |_| true, || panic!("{key} is rendered again")));
+    }
+}

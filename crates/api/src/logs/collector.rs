@@ -1,0 +1,357 @@
+//! Gathers the output of many tasks into one stream.
+
+use super::format::LogFormat;
+use super::tail_buffer::{self, TailBuffer, TaskCursor};
+use crate::Api;
+use crate::swarm::{LogError, LogLine, LogRequest};
+use bytes::Bytes;
+use engine::LogOptions;
+use futures::StreamExt as _;
+use futures::stream::{BoxStream, FuturesUnordered};
+use model::{ServiceId, Task, TaskId};
+use parking_lot::Mutex;
+use seams::Tasks;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use store::{Changes, Event, Object, Snapshot, StoreClient};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinHandle;
+
+/// Tasks whose output one request may ask for.
+const TASKS_MAX: usize = 1000;
+/// Tasks whose output is read to its end at once: a node serves 64 readers.
+const MAX_CONCURRENT_READS: usize = 50;
+/// How soon a stream that broke off while its task goes on is asked for again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a node may be silent while the newest lines of all tasks are looked for.
+const TAIL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the readers have to end once the request is over.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+type LineResult = Result<LogLine, LogError>;
+
+/// Whose output.
+#[derive(Debug, Clone)]
+pub(super) enum LogSource {
+    Service(ServiceId),
+    Task(TaskId),
+}
+
+/// One log request.
+pub(super) struct LogCollector {
+    shared: Arc<Shared>,
+    source: LogSource,
+    /// The tasks that are read, or were.
+    opened: BTreeSet<TaskId>,
+    readers: Tasks,
+    reading: FuturesUnordered<JoinHandle<()>>,
+}
+
+/// What the readers of a request share.
+struct Shared {
+    api: Api,
+    options: LogOptions,
+    format: LogFormat,
+    out: mpsc::Sender<Bytes>,
+    /// Each of those who do not follow waits for its turn.
+    permits: Semaphore,
+    /// What could not be had, and why.
+    missing: Mutex<BTreeSet<String>>,
+}
+
+// === impl LogCollector ===
+
+impl LogCollector {
+    pub(super) fn new(
+        api: Api,
+        source: LogSource,
+        options: LogOptions,
+        format: LogFormat,
+        out: mpsc::Sender<Bytes>,
+    ) -> LogCollector {
+        let readers = api.deps().tasks.child();
+        let shared = Arc::new(Shared {
+            api,
+            options,
+            format,
+            out,
+            permits: Semaphore::new(MAX_CONCURRENT_READS),
+            missing: Mutex::default(),
+        });
+        LogCollector { shared, source, opened: BTreeSet::new(), readers, reading: FuturesUnordered::new() }
+    }
+
+    /// Reads until all output was read; with `follow`, until no more can come or the client has had enough.
+    pub(super) async fn run(mut self, store: Arc<dyn StoreClient>, snapshot: Snapshot, changes: Changes) {
+        let shared = self.shared.clone();
+        let work = async {
+            match shared.options.tail {
+                Some(limit @ 1..=tail_buffer::LINES_MAX) => self.send_tail(&store, &snapshot, limit).await,
+                _ => self.open_all(&store, &snapshot, shared.options),
+            }
+            drop(snapshot);
+            if shared.options.follow {
+                self.follow_new_tasks(&store, changes).await;
+            }
+            self.finish().await;
+        };
+        tokio::select! {
+            biased;
+            () = shared.out.closed() => {}
+            () = work => {}
+        }
+        self.readers.shutdown(SHUTDOWN_TIMEOUT).await;
+    }
+
+    fn concerns(&self, task: &Task) -> bool {
+        match &self.source {
+            LogSource::Service(id) => task.service_id == *id,
+            LogSource::Task(id) => task.id == *id,
+        }
+    }
+
+    fn tasks(&self, snapshot: &Snapshot) -> Vec<Arc<Task>> {
+        match &self.source {
+            LogSource::Service(id) => snapshot.tasks_of_service(id).cloned().collect(),
+            LogSource::Task(id) => snapshot.task(id).cloned().into_iter().collect(),
+        }
+    }
+
+    /// The newest lines of all tasks together, the newest last. With `follow`, what comes after them is read from then on.
+    async fn send_tail(&mut self, store: &Arc<dyn StoreClient>, snapshot: &Snapshot, limit: u64) {
+        let history = LogOptions { follow: false, ..self.shared.options };
+        let tasks = self.tasks(snapshot);
+        let selected: Vec<_> = tasks.iter().filter(|task| self.admit(task, history)).collect();
+        let buffer = Mutex::new(TailBuffer::new(limit));
+        let reading = selected.iter().enumerate().map(|(number, task)| {
+            self.shared.read_tail(task, history, TaskCursor::new(Arc::clone(*task), number), &buffer)
+        });
+        let last_times = futures::future::join_all(reading).await;
+        let buffer = buffer.into_inner();
+        if buffer.is_truncated {
+            self.shared
+                .record_missing("the lines are too long for so many of them: ask for fewer, or for one task".into());
+        }
+        for (task, line) in buffer.into_lines() {
+            if self.shared.out.send(self.shared.format.line(&task, &line)).await.is_err() {
+                return;
+            }
+        }
+        if !self.shared.options.follow {
+            return;
+        }
+        let last_times: BTreeMap<&TaskId, Option<u64>> = selected.iter().map(|task| &task.id).zip(last_times).collect();
+        for task in &tasks {
+            let options = LogOptions { tail: None, ..self.shared.options };
+            match last_times.get(&task.id) {
+                None => self.open(store, task, options),
+                Some(_) if task.status.state.is_terminal() => {}
+                Some(Some(last)) => self.read(store, task, LogOptions { since_unix_ns: *last, ..options }),
+                // Its node may answer later.
+                Some(None) => self.read(store, task, self.shared.options),
+            }
+        }
+    }
+
+    fn open_all(&mut self, store: &Arc<dyn StoreClient>, snapshot: &Snapshot, options: LogOptions) {
+        for task in self.tasks(snapshot) {
+            self.open(store, &task, options);
+        }
+    }
+
+    /// Starts reading a task's output, once.
+    fn open(&mut self, store: &Arc<dyn StoreClient>, task: &Arc<Task>, options: LogOptions) {
+        if self.admit(task, options) {
+            self.read(store, task, options);
+        }
+    }
+
+    fn read(&mut self, store: &Arc<dyn StoreClient>, task: &Arc<Task>, options: LogOptions) {
+        let (shared, store, task) = (self.shared.clone(), store.clone(), task.clone());
+        let reading = self.readers.spawn("task log", async move { shared.read_task(&*store, &task, options).await });
+        self.reading.push(reading);
+    }
+
+    /// Whether there is output to be had of a task that has not been asked yet.
+    fn admit(&mut self, task: &Task, options: LogOptions) -> bool {
+        if self.opened.contains(&task.id) {
+            return false;
+        }
+        if task.node_id.is_none() {
+            if !self.shared.options.follow && task.should_run() {
+                self.shared.record_missing(format!("task {} has not been scheduled", task.id));
+            }
+            return false;
+        }
+        // Without a container there is no output; with `follow` there may come to be one.
+        let is_final = task.status.state.is_terminal() || !options.follow;
+        if is_final && task.status.container.as_ref().is_none_or(|c| c.id.is_empty()) {
+            return false;
+        }
+        if self.opened.len() >= TASKS_MAX {
+            self.shared.record_missing(format!("there are more than {TASKS_MAX} tasks: ask for one task"));
+            return false;
+        }
+        self.opened.insert(task.id.clone());
+        true
+    }
+
+    /// With `follow`: tasks that come later, from their beginning. Returns when nothing more can come.
+    async fn follow_new_tasks(&mut self, store: &Arc<dyn StoreClient>, mut changes: Changes) {
+        let options = LogOptions { tail: None, ..self.shared.options };
+        while !self.reading.is_empty() || self.may_continue(&store.local()) {
+            let event = tokio::select! {
+                biased;
+                event = changes.next() => event,
+                Some(_) = self.reading.next() => continue,
+            };
+            match event {
+                Event::Commit(commit) => {
+                    for delta in &commit.deltas {
+                        if let Some(Object::Task(task)) = &delta.after
+                            && self.concerns(task)
+                        {
+                            self.open(store, task, options);
+                        }
+                    }
+                }
+                Event::Resync => self.open_all(store, &store.local(), options),
+                Event::Closed => return self.reading.clear(),
+            }
+        }
+    }
+
+    /// Whether there may still be output: of a task that has not ended, of a service that there is.
+    fn may_continue(&self, snapshot: &Snapshot) -> bool {
+        match &self.source {
+            LogSource::Service(id) => snapshot.service(id).is_some(),
+            LogSource::Task(id) => snapshot.task(id).is_some_and(|t| !t.status.state.is_terminal()),
+        }
+    }
+
+    /// Waits for all readers, and says what is missing.
+    async fn finish(&mut self) {
+        while self.reading.next().await.is_some() {}
+        let missing = std::mem::take(&mut *self.shared.missing.lock());
+        if !missing.is_empty() {
+            let text = incomplete(&missing.into_iter().collect::<Vec<_>>().join(", "));
+            let _client_is_gone = self.shared.out.send(self.shared.format.error(&text)).await;
+        }
+    }
+}
+
+// === impl Shared ===
+
+impl Shared {
+    fn record_missing(&self, reason: String) {
+        self.missing.lock().insert(reason);
+    }
+
+    async fn request_logs(&self, task: &Task, options: LogOptions) -> Result<BoxStream<'static, LineResult>, LogError> {
+        let Some(node) = task.node_id.clone() else { return Ok(futures::stream::empty().boxed()) };
+        let request = LogRequest { task: task.id.clone(), node, options, details: self.format.details };
+        self.api.deps().swarm.logs(request).await
+    }
+
+    /// Reads what a task has written so far; up to which time, or `None` when its node did not say.
+    async fn read_tail(
+        &self,
+        task: &Task,
+        options: LogOptions,
+        mut cursor: TaskCursor,
+        buffer: &Mutex<TailBuffer>,
+    ) -> Option<u64> {
+        let _permit = self.permits.acquire().await;
+        let (mut last, mut failed) = (None, false);
+        let mut lines = match self.request_logs(task, options).await {
+            Ok(lines) => lines,
+            Err(e) => {
+                self.record_failure(task, &e);
+                return None;
+            }
+        };
+        loop {
+            match tokio::time::timeout(TAIL_IDLE_TIMEOUT, lines.next()).await {
+                Ok(None) => return last.or((!failed).then_some(options.since_unix_ns)),
+                Ok(Some(Ok(line))) => {
+                    last = last.max(Some(line.at_unix_ns));
+                    buffer.lock().push(&mut cursor, line);
+                }
+                Ok(Some(Err(e))) => {
+                    failed = true;
+                    self.record_failure(task, &e);
+                }
+                Err(_) => {
+                    self.record_missing(format!(
+                        "task {}: its node has sent nothing for {TAIL_IDLE_TIMEOUT:?}",
+                        task.id
+                    ));
+                    return last;
+                }
+            }
+        }
+    }
+
+    /// Passes on a task's output. With `follow` it asks again when the stream broke off while the task goes on (its node
+    /// lost its manager, say), and says so when that does not help.
+    async fn read_task(&self, store: &dyn StoreClient, task: &Task, mut options: LogOptions) {
+        let _permit = if options.follow { None } else { self.permits.acquire().await.ok() };
+        let mut failures = 0_u32;
+        loop {
+            let mut failure = None;
+            match self.request_logs(task, options).await {
+                Ok(mut lines) => {
+                    while let Some(line) = lines.next().await {
+                        match line {
+                            Ok(line) => {
+                                // Only what comes after it, should we have to ask again.
+                                options.since_unix_ns = options.since_unix_ns.max(line.at_unix_ns);
+                                options.tail = None;
+                                failures = 0;
+                                if self.out.send(self.format.line(task, &line)).await.is_err() {
+                                    return;
+                                }
+                            }
+                            Err(e) => failure = Some(e),
+                        }
+                    }
+                }
+                Err(e) => failure = Some(e),
+            }
+            let is_running = store.local().task(&task.id).is_some_and(|t| !t.status.state.is_terminal());
+            if !options.follow || !is_running {
+                failure.iter().for_each(|e| self.record_failure(task, e));
+                return;
+            }
+            failures = if failure.is_some() { failures + 1 } else { 0 };
+            if let Some(e) = failure.filter(|_| failures == 2) {
+                self.send_warning(task, &e).await;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn record_failure(&self, task: &Task, e: &LogError) {
+        self.record_missing(reason(task, e));
+    }
+
+    /// Says, while the rest goes on, why a task is silent. It is a line like the task's: clients stop at a word of the server's own.
+    async fn send_warning(&self, task: &Task, e: &LogError) {
+        let data = incomplete(&reason(task, e)).into();
+        let line = LogLine { stderr: true, at_unix_ns: self.api.now().0, data, ..LogLine::default() };
+        let _client_is_gone = self.out.send(self.format.line(task, &line)).await;
+    }
+}
+
+fn reason(task: &Task, e: &LogError) -> String {
+    match e {
+        LogError::NodeUnavailable(_) => e.to_string(),
+        LogError::Failed(text) => format!("task {}: {text}", task.id),
+    }
+}
+
+/// SwarmKit's words.
+fn incomplete(reasons: &str) -> String {
+    format!("warning: incomplete log stream. some logs could not be retrieved for the following reasons: {reasons}\n")
+}

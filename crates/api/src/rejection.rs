@@ -1,0 +1,145 @@
+//! What [`control::change`] refuses, in Docker's words.
+
+use control::change::Rejection;
+use docker_api::Failure;
+use docker_api::errors::{self, Code};
+use model::limits::{JOIN_TOKENS_MAX, LOGINS_MAX};
+use store::Kind;
+
+/// Why a change is not made.
+pub(crate) enum ChangeError {
+    /// The request is wrong whatever the state is.
+    Request(Failure),
+    /// The state that was looked at is against it.
+    State(Rejection),
+}
+
+// === impl ChangeError ===
+
+impl From<Failure> for ChangeError {
+    fn from(reason: Failure) -> ChangeError {
+        ChangeError::Request(reason)
+    }
+}
+
+impl From<Rejection> for ChangeError {
+    fn from(reason: Rejection) -> ChangeError {
+        ChangeError::State(reason)
+    }
+}
+
+impl From<ChangeError> for Failure {
+    fn from(reason: ChangeError) -> Failure {
+        match reason {
+            ChangeError::Request(reason) => reason,
+            ChangeError::State(reason) => to_docker_error(reason),
+        }
+    }
+}
+
+fn to_docker_error(reason: Rejection) -> Failure {
+    match reason {
+        Rejection::OutOfSequence => Failure::out_of_sequence(),
+        Rejection::NoCluster => no_cluster(),
+        Rejection::NameTaken { kind, name } => name_taken(kind, &name),
+        Rejection::NotFound { kind: Kind::Network, names } => Failure::not_found("network", &names.join(", ")),
+        Rejection::NotFound { kind, names } => Failure::references_not_found(&kind.to_string(), &names),
+        Rejection::HostAccess(denied) => Failure::denied(denied),
+        Rejection::HostReserved(reserved) => Failure::denied(reserved),
+        Rejection::ModeChange => Failure::mode_change(),
+        Rejection::Rename => Failure::rename(),
+        Rejection::NoPreviousSpec(service) => Failure::no_previous_spec(service.as_str()),
+        Rejection::NoPreviousAuth => Failure::bad_request("service does not have a previous spec"),
+        Rejection::NotReplicated { service, mode } => Failure::bad_request(format_args!(
+            "service {service} cannot be rebalanced: its mode is {mode}; only replicated services can"
+        )),
+        Rejection::LastManager => Failure::last_manager(),
+        Rejection::QuorumLoss => Failure::quorum_loss(),
+        Rejection::IsManager(node) => Failure::node_is_manager(node.as_str()),
+        Rejection::NotDown(node) => Failure::node_not_down(node.as_str()),
+        Rejection::InUse(reason) => Failure::invalid(reason),
+        Rejection::TooManyVersions(reason) => Failure::rpc(Code::FailedPrecondition, reason),
+        Rejection::OwnedByAnotherStack { kind, name, stack } => {
+            let owner = stack.map_or("no stack".to_owned(), |stack| format!("stack {stack}"));
+            Failure::invalid(format_args!(
+                "only updates to Labels are allowed: {kind} {name} belongs to {owner}, and would get other data; give yours another \
+                 name, or declare it as external"
+            ))
+        }
+        Rejection::DataQuotaExceeded(reason) => Failure::rpc(Code::FailedPrecondition, reason),
+        Rejection::NoSubnet(reason) => Failure::new(403, reason),
+        Rejection::IngressExists(id) => {
+            Failure::rpc(Code::AlreadyExists, format_args!("ingress network ({id}) is already present"))
+        }
+        Rejection::IngressInUse(service) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!("ingress network cannot be removed because service {service} depends on it"),
+        ),
+        Rejection::NoIngress => {
+            Failure::rpc(Code::FailedPrecondition, "service needs ingress network, but no ingress network is present")
+        }
+        Rejection::ExplicitIngress(name) => Failure::invalid(format_args!(
+            "Service cannot be explicitly attached to the ingress network {:?}",
+            name.as_str()
+        )),
+        Rejection::PortTaken(reason) => Failure::invalid(reason),
+        Rejection::PortReserved(port) => Failure::invalid(format_args!(
+            "port '{port}' cannot be published on every node: the nodes of the swarm speak to each other there"
+        )),
+        Rejection::NetworkInUse { network, by, container } => {
+            let name = container.map(|(name, node)| format!(" (container {name} on node {node})")).unwrap_or_default();
+            Failure::rpc(Code::FailedPrecondition, format_args!("network {network} is in use by {by}{name}"))
+        }
+        Rejection::OldManager(node) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!("manager {node} runs an older release that knows no networks; upgrade it first"),
+        ),
+        Rejection::HostIpUnsupported(node) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "cannot bind a published port to a host IP: node {node} runs an older release; upgrade or remove that node first"
+            ),
+        ),
+        Rejection::TooOldToManage(node) => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "cannot promote node {node}: its release cannot read the swarm's volume records; upgrade it first"
+            ),
+        ),
+        Rejection::TooManyTokens => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "there are {JOIN_TOKENS_MAX} join tokens already, the most there can be; revoke one that is not needed any more"
+            ),
+        ),
+        Rejection::LoginExists(name) => {
+            Failure::new(409, format_args!("there is a login {name}: revoke it first, or name this one otherwise"))
+        }
+        Rejection::TooManyLogins => Failure::rpc(
+            Code::FailedPrecondition,
+            format_args!(
+                "there are {LOGINS_MAX} logins already, the most there can be; revoke one that is not needed any more"
+            ),
+        ),
+        Rejection::RootKeyWithoutCert => {
+            Failure::invalid("if a signing CA key is provided, the signing CA cert must also be provided")
+        }
+        Rejection::RootTooLong { max } => {
+            Failure::invalid(format_args!("a CA certificate or key has at most {max} bytes"))
+        }
+    }
+}
+
+/// An object of the kind has the name.
+pub(crate) fn name_taken(kind: Kind, name: &str) -> Failure {
+    match kind {
+        Kind::Service => Failure::service_exists(name),
+        Kind::Network => Failure::new(409, format_args!("network with name {name} already exists")),
+        kind => Failure::secret_or_config_exists(&kind.to_string(), name),
+    }
+}
+
+/// There is no cluster object (yet).
+pub(crate) fn no_cluster() -> Failure {
+    Failure::new(503, errors::MANAGER_NOT_READY)
+}

@@ -1,0 +1,113 @@
+//! A connection that breaks when its reader does not read (what is written for it would otherwise wait here for ever), and
+//! when the certificate that opened it ends, whatever it has become meanwhile: an event stream, a tunnel.
+
+use seams::BoxStream;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+
+/// How long a reader may take to take anything at all.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whether a connection waits for its reader without end: for output that a person may have paused. Set for each request.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StallPolicy(Arc<AtomicBool>);
+
+/// The connection.
+pub(crate) struct TimeoutStream {
+    stream: BoxStream,
+    stall_policy: StallPolicy,
+    /// Armed while a write waits.
+    timeout: Option<Pin<Box<Sleep>>>,
+    /// When the certificate at its other end ends.
+    expiry: Option<Pin<Box<Sleep>>>,
+}
+
+// === impl StallPolicy ===
+
+impl StallPolicy {
+    /// From now on, or until the next request.
+    pub(crate) fn allow_pause(&self, allowed: bool) {
+        self.0.store(allowed, Ordering::Relaxed);
+    }
+}
+
+// === impl TimeoutStream ===
+
+impl TimeoutStream {
+    /// The connection, which breaks after `life` if there is one.
+    pub(crate) fn new(stream: BoxStream, stall_policy: StallPolicy, lifetime: Option<Duration>) -> TimeoutStream {
+        let expiry = lifetime.map(|lifetime| Box::pin(tokio::time::sleep(lifetime)));
+        TimeoutStream { stream, stall_policy, timeout: None, expiry }
+    }
+
+    /// Fails from the moment on at which the certificate has ended.
+    pub(crate) fn check_expiry(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        match self.expiry.as_mut().map(|expiry| expiry.as_mut().poll(cx)) {
+            Some(Poll::Ready(())) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "the client's certificate has expired"))
+            }
+            Some(Poll::Pending) | None => Ok(()),
+        }
+    }
+
+    /// What a write came to, or the end of patience.
+    fn apply_stall_timeout<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if written.is_ready() || self.stall_policy.0.load(Ordering::Relaxed) {
+            self.timeout = None;
+            return written;
+        }
+        let timeout = self.timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL_TIMEOUT)));
+        match timeout.as_mut().poll(cx) {
+            Poll::Pending => Poll::Pending,
+            Poll::Ready(()) => {
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client has stopped reading")))
+            }
+        }
+    }
+}
+
+impl AsyncRead for TimeoutStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.check_expiry(cx)?;
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for TimeoutStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.check_expiry(cx)?;
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.apply_stall_timeout(cx, written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check_expiry(cx)?;
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.apply_stall_timeout(cx, written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_expiry(cx)?;
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+        self.apply_stall_timeout(cx, flushed)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let closed = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.apply_stall_timeout(cx, closed)
+    }
+}

@@ -1,0 +1,263 @@
+//! The mark that managers put into certificates which they grant (docs/internals/adr/0009).
+//!
+//! Where an authority elsewhere signs, a chain to the root says only that *it* signed. A mark says that a manager asked for
+//! this certificate, for this key, node and role, and from which state: a name among the certificate's names, with a code that
+//! only managers can make. An authority that signs what nobody asked for cannot make one.
+
+use crate::peer::{InvalidPeer, Peer, parse, role_ou};
+use model::{AttestationKey, ClusterId, NodeId, Role};
+use ring::hmac;
+use rustls_pki_types::CertificateDer;
+use seams::Rand;
+use std::fmt;
+use subtle::ConstantTimeEq as _;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::X509Certificate;
+
+/// What the name begins with; then 16 digits of the index, a hyphen, and 32 of the code. One label of a DNS name.
+const PREFIX: &str = "swarm-grant-";
+/// Bytes of the code: half of an HMAC-SHA-256, since a label has room for no more than 63 characters.
+const MAC_BYTES: usize = 16;
+/// No other use of the key, should there ever be one, gives the same codes.
+const PURPOSE: &[u8] = b"swarmlite certificate grant 1";
+
+/// What a manager grants: everything that the code is about.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AttestedClaims<'a> {
+    pub(crate) cluster_id: &'a ClusterId,
+    pub(crate) node_id: &'a NodeId,
+    pub(crate) role: Role,
+    /// The certificate's public key (SubjectPublicKeyInfo), DER.
+    pub(crate) public_key_der: &'a [u8],
+    /// Log index of the state that grants it.
+    pub(crate) state_index: u64,
+}
+
+/// Which state a certificate was granted from, as the certificate itself says. [`IssuanceClaim::verified_index`] judges it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct IssuanceClaim {
+    index: u64,
+    attestation: Option<Attestation>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Attestation {
+    /// What the code is about.
+    message: Vec<u8>,
+    code: [u8; MAC_BYTES],
+}
+
+/// A new key for marks.
+pub fn generate_attestation_key(rand: &dyn Rand) -> AttestationKey {
+    let mut key = [0; 32];
+    rand.fill(&mut key);
+    AttestationKey { key, required: false }
+}
+
+/// The name that marks a certificate.
+pub(crate) fn attestation_name(key: &AttestationKey, claims: &AttestedClaims<'_>) -> String {
+    let code = compute_mac(key, &claims.message());
+    format!("{PREFIX}{:016x}-{}", claims.state_index, hex(&code))
+}
+
+fn compute_mac(key: &AttestationKey, message: &[u8]) -> [u8; MAC_BYTES] {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.key), message);
+    let mut code = [0; MAC_BYTES];
+    code.copy_from_slice(&tag.as_ref()[..MAC_BYTES]);
+    code
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|b| format!("{b:02x}")).collect()
+}
+
+/// Index and code of a mark's name.
+fn parse_attestation_name(name: &str) -> Option<(u64, [u8; MAC_BYTES])> {
+    let (index, digits) = name.strip_prefix(PREFIX)?.split_once('-')?;
+    let is_hex = |text: &str| text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+    if index.len() != 16 || digits.len() != 2 * MAC_BYTES || !is_hex(index) || !is_hex(digits) {
+        return None;
+    }
+    let mut code = [0; MAC_BYTES];
+    for (at, byte) in code.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok()?;
+    }
+    Some((u64::from_str_radix(index, 16).ok()?, code))
+}
+
+/// The names of a certificate, beside its subject.
+pub(crate) fn alt_names<'a>(cert: &'a X509Certificate<'a>) -> Result<&'a [GeneralName<'a>], InvalidPeer> {
+    let names = cert.subject_alternative_name().map_err(|_| InvalidPeer::new("its names cannot be read"))?;
+    Ok(names.map(|names| names.value.general_names.as_slice()).unwrap_or_default())
+}
+
+/// Those of them that are DNS names.
+pub(crate) fn dns_names<'a>(cert: &'a X509Certificate<'a>) -> Result<Vec<&'a str>, InvalidPeer> {
+    let dns = |name: &'a GeneralName<'a>| if let GeneralName::DNSName(name) = name { Some(*name) } else { None };
+    Ok(alt_names(cert)?.iter().filter_map(dns).collect())
+}
+
+// === impl AttestedClaims ===
+
+impl AttestedClaims<'_> {
+    /// Each part with its length before it, so that no two grants have the same bytes.
+    fn message(&self) -> Vec<u8> {
+        let index = self.state_index.to_be_bytes();
+        let parts: [&[u8]; 6] = [
+            PURPOSE,
+            self.cluster_id.as_str().as_bytes(),
+            self.node_id.as_str().as_bytes(),
+            role_ou(self.role).as_bytes(),
+            &index,
+            self.public_key_der,
+        ];
+        parts
+            .iter()
+            .flat_map(|part| (part.len() as u64).to_be_bytes().into_iter().chain(part.iter().copied()))
+            .collect()
+    }
+}
+
+// === impl IssuanceClaim ===
+
+impl IssuanceClaim {
+    /// Reads what a certificate says. The caller has verified its chain.
+    ///
+    /// # Errors
+    /// [`InvalidPeer`] when it is not a node's certificate, or has more than one mark, or one that is none.
+    pub fn from_certificate(leaf: &CertificateDer<'_>) -> Result<IssuanceClaim, InvalidPeer> {
+        let peer = Peer::from_certificate(leaf)?;
+        let cert = parse(leaf)?;
+        let names = dns_names(&cert)?;
+        let mut attestations = names.iter().filter(|name| name.starts_with(PREFIX));
+        let Some(attestation) = attestations.next() else {
+            return Ok(IssuanceClaim::unattested(crate::authority::index_from_serial(cert.raw_serial())));
+        };
+        let (state_index, code) = parse_attestation_name(attestation)
+            .filter(|_| attestations.next().is_none())
+            .ok_or_else(|| InvalidPeer::new("its mark cannot be read"))?;
+        let claims = AttestedClaims {
+            cluster_id: &peer.cluster_id,
+            node_id: &peer.node_id,
+            role: peer.role,
+            public_key_der: cert.public_key().raw,
+            state_index,
+        };
+        Ok(IssuanceClaim { index: state_index, attestation: Some(Attestation { message: claims.message(), code }) })
+    }
+
+    /// A certificate without a mark, whose serial number names this state.
+    pub fn unattested(index: u64) -> IssuanceClaim {
+        IssuanceClaim { index, attestation: None }
+    }
+
+    /// The log index that it claims.
+    pub fn claimed_index(&self) -> u64 {
+        self.index
+    }
+
+    /// Whether it has a mark, right or wrong.
+    pub fn is_attested(&self) -> bool {
+        self.attestation.is_some()
+    }
+
+    /// The log index of the state that granted the certificate; `None` when none did, by the key that the judging manager
+    /// knows. A manager that knows none has never seen an authority elsewhere, or is behind the state that made the key: then
+    /// what the certificate says is newer than what this manager knows.
+    pub fn verified_index(&self, key: Option<&AttestationKey>) -> Option<u64> {
+        let is_valid = match (key, &self.attestation) {
+            (None, _) => true,
+            (Some(key), Some(attestation)) => compute_mac(key, &attestation.message).ct_eq(&attestation.code).into(),
+            (Some(key), None) => !key.required,
+        };
+        is_valid.then_some(self.index)
+    }
+}
+
+impl fmt::Debug for IssuanceClaim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Issued").field("index", &self.index).field("marked", &self.attestation.is_some()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn key(first: u8) -> AttestationKey {
+        let mut key = AttestationKey { key: [7; 32], required: false };
+        key.key[0] = first;
+        key
+    }
+
+    // Promise: ca-marks
+    #[test]
+    fn attestation_is_one_dns_label_with_the_index() {
+        let (cluster_id, node_id) = ("c".repeat(25).parse().unwrap(), "n".repeat(25).parse().unwrap());
+        let claims = AttestedClaims {
+            cluster_id: &cluster_id,
+            node_id: &node_id,
+            role: Role::Manager,
+            public_key_der: b"key",
+            state_index: u64::MAX - 1,
+        };
+        let attestation = attestation_name(&key(1), &claims);
+        assert!(attestation.len() <= 63 && !attestation.contains('.'), "{attestation}");
+        assert_eq!(
+            parse_attestation_name(&attestation).unwrap(),
+            (u64::MAX - 1, compute_mac(&key(1), &claims.message()))
+        );
+        // Whatever is another grant has another code.
+        let other_node = "m".repeat(25).parse().unwrap();
+        for (case, other, by) in [
+            ("another node", AttestedClaims { node_id: &other_node, ..claims }, key(1)),
+            ("another role", AttestedClaims { role: Role::Worker, ..claims }, key(1)),
+            ("another key", AttestedClaims { public_key_der: b"kez", ..claims }, key(1)),
+            ("another state", AttestedClaims { state_index: u64::MAX, ..claims }, key(1)),
+            ("another swarm's", claims, key(2)),
+        ] {
+            assert_ne!(attestation_name(&by, &other), attestation, "{case}");
+        }
+        for junk in [
+            "",
+            "swarm-grant-",
+            "swarm-grant-1-2",
+            &attestation.to_uppercase(),
+            &format!("{attestation}0"),
+            &attestation[1..],
+        ] {
+            assert_eq!(parse_attestation_name(junk), None, "{junk}");
+        }
+    }
+
+    // Promise: ca-marks
+    #[test]
+    fn unattested_certificate_is_valid_until_required() {
+        let unattested = IssuanceClaim::unattested(5);
+        let attested = |key: &AttestationKey| {
+            let message = b"about".to_vec();
+            IssuanceClaim { index: 9, attestation: Some(Attestation { code: compute_mac(key, &message), message }) }
+        };
+        let required = |key: AttestationKey| AttestationKey { required: true, ..key };
+        for (case, issued, known, index) in [
+            ("no marks yet", &unattested, None, Some(5)),
+            ("marks, and not everybody has one", &unattested, Some(key(1)), Some(5)),
+            ("everybody has one", &unattested, Some(required(key(1))), None),
+            ("newer than this manager", &attested(&key(1)), None, Some(9)),
+            ("right", &attested(&key(1)), Some(key(1)), Some(9)),
+            ("right, and needed", &attested(&key(1)), Some(required(key(1))), Some(9)),
+            ("wrong", &attested(&key(2)), Some(key(1)), None),
+        ] {
+            assert_eq!(issued.verified_index(known.as_ref()), index, "{case}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn random_input_parses_canonically_or_not_at_all(text in "(swarm-grant-)?\\PC{0,80}") {
+            let again = parse_attestation_name(&text).map(|(index, code)| format!("{PREFIX}{index:016x}-{}", hex(&code)));
+            prop_assert!(again.is_none_or(|again| again == text));
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! How often a wrong join token may be tried.
+//!
+//! A token's secret has 128 bits, so nobody finds one by trying. What the bound saves is the managers' time, and their log: each
+//! try costs a linearizable read.
+
+use sources::network_of;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// One more wrong token from a source is forgiven after this time ...
+const SOURCE_PERIOD: Duration = Duration::from_secs(6);
+/// ... and this many may come at once: somebody who copies a token by hand has a few tries.
+const SOURCE_BURST: u32 = 10;
+/// The same for all sources together.
+const TOTAL_PERIOD: Duration = Duration::from_millis(20);
+/// The same for all sources together.
+const TOTAL_BURST: u32 = 500;
+/// Sources remembered at once. With more, the one that is forgiven next is forgotten; the bound for all still holds.
+const SOURCES_MAX: usize = 4096;
+
+/// Counts wrong tokens, in all and by source, and says when it is enough. One for each manager; it forgets with time.
+#[derive(Debug, Default)]
+pub struct JoinTokenLimiter {
+    /// When each source will be forgiven everything. A source that is forgiven everything need not be remembered.
+    by_source: BTreeMap<IpAddr, Duration>,
+    total: Duration,
+    failures: u64,
+    rejected: u64,
+}
+
+/// Too many wrong tokens came from a source, or in all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "too many wrong join tokens came {}; try again in {} s",
+    match .source_addr { Some(_) => "from this address", None => "from many addresses" },
+    .retry_after.as_secs().max(1)
+)]
+pub struct TooManyInvalidTokens {
+    /// Whose; `None` when it is the sum of all.
+    pub source_addr: Option<IpAddr>,
+    /// When one more is forgiven.
+    pub retry_after: Duration,
+}
+
+// === impl JoinTokenLimiter ===
+
+impl JoinTokenLimiter {
+    /// Whether a source may show a token now. Times are those of one clock that never goes back, from any point on.
+    ///
+    /// # Errors
+    /// [`TooManyInvalidTokens`]: it is to be refused unseen, right or wrong.
+    pub fn check(&mut self, source: IpAddr, now: Duration) -> Result<(), TooManyInvalidTokens> {
+        let source = network_of(source);
+        let source_until = self.by_source.get(&source).copied().unwrap_or_default();
+        let over_limit = |until: Duration, period: Duration, burst: u32, source_addr| {
+            let ahead = until.saturating_sub(now);
+            let allowance = period * (burst - 1);
+            (ahead > allowance).then(|| TooManyInvalidTokens { source_addr, retry_after: ahead - allowance })
+        };
+        let rejected = over_limit(source_until, SOURCE_PERIOD, SOURCE_BURST, Some(source))
+            .or_else(|| over_limit(self.total, TOTAL_PERIOD, TOTAL_BURST, None));
+        match rejected {
+            Some(rejected) => {
+                self.rejected += 1;
+                Err(rejected)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Takes note of a wrong token.
+    pub fn record_failure(&mut self, source: IpAddr, now: Duration) {
+        let source = network_of(source);
+        self.failures += 1;
+        self.total = self.total.max(now) + TOTAL_PERIOD;
+        if self.by_source.len() >= SOURCES_MAX && !self.by_source.contains_key(&source) {
+            self.by_source.retain(|_, until| *until > now);
+            if self.by_source.len() >= SOURCES_MAX
+                && let Some(next) = self.by_source.iter().min_by_key(|(_, until)| **until).map(|(ip, _)| *ip)
+            {
+                self.by_source.remove(&next);
+            }
+        }
+        let until = self.by_source.entry(source).or_default();
+        *until = (*until).max(now) + SOURCE_PERIOD;
+    }
+
+    /// How many wrong tokens there were, and how many were refused unseen, since the manager's start.
+    pub fn counts(&self) -> (u64, u64) {
+        (self.failures, self.rejected)
+    }
+
+    /// How many sources are remembered.
+    pub fn sources(&self) -> usize {
+        self.by_source.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn at(s: u64) -> Duration {
+        Duration::from_secs(1_000 + s)
+    }
+
+    fn ip(n: u32) -> IpAddr {
+        IpAddr::V4((0x0a00_0000 + n).into())
+    }
+
+    #[test]
+    fn allows_burst_of_ten_then_one_per_six_seconds() {
+        let mut limiter = JoinTokenLimiter::default();
+        for n in 0..10 {
+            assert_eq!(limiter.check(ip(1), at(0)), Ok(()), "{n}");
+            limiter.record_failure(ip(1), at(0));
+        }
+        let rejected = limiter.check(ip(1), at(0)).unwrap_err();
+        assert_eq!((rejected.source_addr, rejected.retry_after), (Some(ip(1)), Duration::from_secs(6)));
+        assert_eq!(rejected.to_string(), "too many wrong join tokens came from this address; try again in 6 s");
+        assert_eq!(limiter.check(ip(2), at(0)), Ok(()), "others are not held up");
+        assert_eq!(limiter.check(ip(1), at(6)), Ok(()));
+        limiter.record_failure(ip(1), at(6));
+        assert!(limiter.check(ip(1), at(6)).is_err());
+        assert_eq!(limiter.check(ip(1), at(1000)), Ok(()), "it is forgotten with time");
+        assert_eq!(limiter.counts(), (11, 2));
+    }
+
+    #[test]
+    fn ipv6_networks_and_mapped_addresses_are_grouped() {
+        let mut limiter = JoinTokenLimiter::default();
+        for n in 0..10_u16 {
+            limiter.record_failure(format!("2001:db8::{n}").parse().unwrap(), at(0));
+        }
+        assert!(limiter.check("2001:db8::ffff".parse().unwrap(), at(0)).is_err());
+        assert!(limiter.check("2001:db8:0:1::1".parse().unwrap(), at(0)).is_ok());
+        for _ in 0..10 {
+            limiter.record_failure("::ffff:10.0.0.1".parse().unwrap(), at(0));
+        }
+        assert!(limiter.check(ip(1), at(0)).is_err());
+    }
+
+    #[test]
+    fn many_sources_hit_global_limit_in_bounded_memory() {
+        let mut limiter = JoinTokenLimiter::default();
+        let mut allowed = 0;
+        for n in 0..20_000 {
+            if limiter.check(ip(n), at(0)).is_ok() {
+                allowed += 1;
+                limiter.record_failure(ip(n), at(0));
+            }
+        }
+        assert_eq!(allowed, 500);
+        let rejected = limiter.check(ip(99_999), at(0)).unwrap_err();
+        assert!(rejected.to_string().contains("from many addresses; try again in 1 s"), "{rejected}");
+        assert_eq!(limiter.check(ip(99_999), at(1)), Ok(()));
+        for n in 0..20_000 {
+            limiter.record_failure(ip(n), at(0));
+        }
+        assert_eq!(limiter.sources(), SOURCES_MAX);
+    }
+
+    proptest! {
+        // Promise: join-guess
+        #[test]
+        fn source_never_exceeds_burst_plus_rate(gaps in proptest::collection::vec(0_u64..20, 1..400)) {
+            let mut limiter = JoinTokenLimiter::default();
+            let (mut now, mut failures) = (0, Vec::new());
+            for gap in gaps {
+                now += gap;
+                if limiter.check(ip(1), at(now)).is_ok() {
+                    limiter.record_failure(ip(1), at(now));
+                    failures.push(now);
+                }
+            }
+            for (i, from) in failures.iter().enumerate() {
+                for (j, to) in failures.iter().enumerate().skip(i) {
+                    prop_assert!((j - i) as u64 <= 10 + (to - from) / 6, "{} in {} s", j - i + 1, to - from);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! `stack deploy --plan`: the forecasts of a deployment's steps, as one.
+
+use super::{DeploySteps, Deployment, ResolvedService, is_equivalent, names, new_objects, ports, remove_references};
+use crate::commands::plan;
+use crate::commands::service::{self, references};
+use crate::error::CliError;
+use docker_api::DryRunReport;
+use stack::{DEPENDS_ON_LABEL, Stack};
+use std::collections::BTreeSet;
+
+impl Deployment<'_> {
+    /// Shows what a deployment would do.
+    pub(super) async fn plan(&self, stack: &Stack, steps: DeploySteps<'_>) -> Result<(), CliError> {
+        let mut merged = DryRunReport::default();
+        let new = new_objects(&steps.new_networks, &steps.files);
+        merged.objects.extend(steps.new_networks.iter().map(|network| format!("network {}: new", network.name)));
+        for (kind, object, existing) in steps.files {
+            let Some(existing) = existing else {
+                merged.objects.push(format!("{kind} {}: new", object.name));
+                continue;
+            };
+            let (path, version) = (format!("/{kind}s/{}/update", existing.id), existing.version.index.to_string());
+            plan::merge(&mut merged, plan::request(self.ctx, &path, &[("version", version)], object, &[]).await?);
+        }
+        let mut changed = BTreeSet::new();
+        // The others are left alone.
+        let affected = &names(stack.services.iter().map(|service| &service.spec)) | &self.to_remove;
+        let holders = ports::PortHolders::of(self.existing.values().filter(|s| affected.contains(&s.spec.name)));
+        for (service, ResolvedService { mut spec, auth, warning, .. }) in stack.services.iter().zip(steps.resolved) {
+            // What is still to be made cannot be referred to yet, and changes nothing in where tasks go.
+            if remove_references(&mut spec.task_template, &new) {
+                references::resolve_ids(self.ctx, &mut spec).await?;
+                if self.existing.contains_key(&spec.name) {
+                    merged
+                        .objects
+                        .push(format!("service {}: gets what is new, so all its tasks are replaced", spec.name));
+                }
+            }
+            // Each is asked about alone, and would wait for what is to come before it.
+            if service.depends_on.keys().any(|name| !self.existing.contains_key(name)) {
+                spec.labels.remove(DEPENDS_ON_LABEL);
+            }
+            if let Some(first) = service.depends_on.keys().find(|name| changed.contains(*name)) {
+                merged.notes.push(format!("{} begins only when {first} has come far enough", spec.name));
+            }
+            warning.iter().for_each(|warning| self.ctx.note(warning));
+            let conflicting = holders.in_conflict_with(&spec);
+            ports::unpin_released_ports(&mut spec, conflicting.into_iter());
+            let dry_run = match self.existing.get(&spec.name) {
+                Some(existing) if is_equivalent(&existing.spec, &spec) => continue,
+                None => plan::request(self.ctx, "/services/create", &[], &spec, &auth).await?,
+                Some(existing) => {
+                    let query = self.query(&auth);
+                    let update =
+                        service::ServiceUpdate { service: existing, spec: &spec, extra_query: &query, auth: &auth };
+                    plan::request(self.ctx, &update.path(), &update.query(), &spec, &auth).await?
+                }
+            };
+            changed.insert(service.spec.name.clone());
+            plan::merge(&mut merged, dry_run);
+        }
+        for service in self.services_to_remove() {
+            plan::merge(&mut merged, plan::request_delete(self.ctx, &format!("/services/{}", service.id), &[]).await?);
+        }
+        merged.changes |= !merged.objects.is_empty();
+        plan::show(self.ctx, &merged)
+    }
+}

@@ -1,0 +1,73 @@
+//! Moments, as `--since` and `--until` take them.
+
+use chrono::{DateTime, Local};
+use docker_api::parse_time_arg;
+use jiff::tz::Offset;
+use std::time::Duration;
+
+/// A moment as the API takes it (`SECONDS.NANOSECONDS`), from a time, seconds since the epoch, or how long ago; empty for an
+/// empty text.
+pub(crate) fn timestamp(flag: &str, text: &str, now: Duration) -> Result<String, String> {
+    parse_time_arg(text, now, local_offset(now)).ok_or_else(|| {
+        format!(
+            "invalid value for --{flag}: {text:?} is no time: give one like 2013-01-02T13:23:37Z (without the Z: of this \
+             machine's zone), or how long ago, like 42m"
+        )
+    })
+}
+
+/// How far this machine's zone is from UTC now. As in Docker, that counts for times of another season too.
+fn local_offset(now: Duration) -> Offset {
+    let now = DateTime::from_timestamp(i64::try_from(now.as_secs()).unwrap_or_default(), 0).unwrap_or_default();
+    Offset::from_seconds(now.with_timezone(&Local).offset().local_minus_utc()).unwrap_or(Offset::UTC)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What Docker 28.2.2 was recorded to send, in a zone two hours ahead of UTC.
+    // Promise: cli-time
+    #[test]
+    fn all_time_formats_match_docker() {
+        let (now, local) = (Duration::from_secs(1_000_000), Offset::constant(2));
+        for (text, want) in [
+            ("", ""),
+            ("0", "0"),
+            ("1700000000", "1700000000"),
+            ("1700000000.5", "1700000000.5"),
+            ("10m", "999400.000000000"),
+            ("1.5h", "994600.000000000"),
+            ("-5m", "1000300.000000000"),
+            ("2026-01-02", "1767304800.000000000"),
+            ("2026-01-02T03", "1767315600.000000000"),
+            ("2026-01-02T03:04", "1767315840.000000000"),
+            ("2026-01-02T3:04", "1767315840.000000000"),
+            ("2026-01-02T03:04:05", "1767315845.000000000"),
+            ("2026-01-02T03:04:05.6", "1767315845.600000000"),
+            ("2026-01-02Z", "1767312000.000000000"),
+            ("2026-01-02+01:00", "1767308400.000000000"),
+            ("2026-01-02-01:00", "1767315600.000000000"),
+            ("2026-01-02T03Z", "1767322800.000000000"),
+            ("2026-01-02T03+02:00", "1767315600.000000000"),
+            ("2026-01-02T03:04Z", "1767323040.000000000"),
+            ("2026-01-02T03:04-05:00", "1767341040.000000000"),
+            ("2026-01-02T03:04:05.123456789+02:00", "1767315845.123456789"),
+            ("1970-01-01", "-7200.000000000"),
+            // Docker takes no space; people do.
+            ("2026-01-02 03:04", "1767315840.000000000"),
+        ] {
+            assert_eq!(parse_time_arg(text, now, local).as_deref(), Some(want), "{text}");
+        }
+        for bad in ["-5", "12:30", "yesterday", "1e9", ".5", "1700000000.", "2026-02-30", "2026-01-02T25", "T", "é"] {
+            assert_eq!(parse_time_arg(bad, now, local), None, "{bad}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn random_input_never_panics(text in "\\PC{0,30}", near in "[0-9]{0,4}-[0-9]{1,2}-[0-9]{1,2}[T ]?[0-9:.+Zé-]{0,12}") {
+            let _ = (timestamp("since", &text, Duration::ZERO), timestamp("since", &near, Duration::MAX));
+        }
+    }
+}

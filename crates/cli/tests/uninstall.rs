@@ -1,0 +1,45 @@
+//! Which engine `docker` asks where a node ends, by the package's scripts or by the manual: this machine's, however the shell is set.
+
+use tokio::process::Command;
+
+const PRERM: &str = include_str!("../contrib/debian/prerm");
+const POSTRM: &str = include_str!("../contrib/debian/postrm");
+const MANUAL: &str = include_str!("../../../docs/guides/recovery.md");
+
+/// What a script does before anything else: it sets its own shell.
+fn preamble(script: &str) -> &str {
+    script.split_once("\nif ").expect("it goes on").0
+}
+
+/// The first line that root types to start over.
+fn first_step() -> &'static str {
+    let example = MANUAL.split_once("\n## Starting over\n").expect("the heading").1.split("```console\n").nth(1);
+    let line = example.and_then(|example| example.lines().next()).expect("an example");
+    line.strip_prefix("# ").expect("root types it")
+}
+
+/// Host, TLS and context of `docker` after these lines, in a shell that leads to another machine.
+async fn docker_env_after(lines: &str, host: &str) -> String {
+    let script = format!("{lines}\necho \"$DOCKER_HOST,$DOCKER_TLS_VERIFY,$DOCKER_CONTEXT\"");
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-ec", &script]).env_clear().env("DOCKER_TLS_VERIFY", "1").env("DOCKER_CONTEXT", "other");
+    let output = shell.env("DOCKER_HOST", host).output().await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test]
+async fn node_removal_targets_only_the_local_engine() {
+    let own = "unix:///run/user/1000/docker.sock";
+    for (host, kept) in [
+        ("", ""),
+        (own, own),
+        ("unix:///run/swarmlite.sock", ""),
+        ("tcp://192.0.2.9:2376", ""),
+        ("ssh://root@192.0.2.9", ""),
+    ] {
+        for (lines, kept) in [(preamble(PRERM), kept), (preamble(POSTRM), kept), (first_step(), "")] {
+            assert_eq!(docker_env_after(lines, host).await, format!("{kept},,default\n"), "{host}: {lines}");
+        }
+    }
+}

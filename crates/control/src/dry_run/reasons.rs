@@ -1,0 +1,125 @@
+//! Why a step happens, from the task that it concerns, the one before it, and the state.
+
+use super::{StepAction, describe};
+use crate::rebalance;
+use model::{Availability, Mode, NodeId, NodeState, Service, Task, TaskState, UpdateState};
+use std::collections::BTreeMap;
+use store::Snapshot;
+
+type NodeNames = BTreeMap<NodeId, String>;
+
+/// What giving a node to a task is called, and why it happens. `follows` is the task before it in its slot.
+pub(super) fn placed(
+    base: &Snapshot,
+    after: &Snapshot,
+    predecessor: Option<&Task>,
+    task: &Task,
+    names: &NodeNames,
+) -> (StepAction, String) {
+    let service = after.service(&task.service_id);
+    let before = predecessor.filter(|f| f.desired != TaskState::Remove && f.job_iteration == task.job_iteration);
+    let Some(before) = before else { return (StepAction::Create, created(base, service.map(AsRef::as_ref), task)) };
+    if let Some(reason) = node_unavailable(after, before, names) {
+        return (StepAction::Move, reason);
+    }
+    if let Some(reason) = ended(before) {
+        return (StepAction::Restart, reason);
+    }
+    let moves = before.node_id != task.node_id;
+    match service {
+        Some(s) if is_outdated(s, before) => (StepAction::Restart, updated(s, before)),
+        Some(s) if rebalance::is_requested(&s.progress) && moves => (StepAction::Move, REBALANCED.into()),
+        _ if moves => (StepAction::Move, unsuited(before, names)),
+        _ => (StepAction::Restart, "it is replaced".into()),
+    }
+}
+
+/// Why a task is stopped that nothing takes the place of at that moment.
+pub(super) fn stopped(after: &Snapshot, task: &Task, names: &NodeNames) -> String {
+    let service = after.service(&task.service_id);
+    node_unavailable(after, task, names).unwrap_or_else(|| match service {
+        None => SERVICE_REMOVED.into(),
+        Some(s) if is_outdated(s, task) => updated(s, task),
+        Some(s) if rebalance::is_requested(&s.progress) => REBALANCED.into(),
+        Some(_) => unsuited(task, names),
+    })
+}
+
+/// Why a task is stopped and forgotten.
+pub(super) fn removed(base: &Snapshot, after: &Snapshot, task: &Task, names: &NodeNames) -> String {
+    let Some(service) = after.service(&task.service_id) else { return SERVICE_REMOVED.into() };
+    if let Some(scaled) = scaled(base, service) {
+        return scaled;
+    }
+    let run = service.progress.job.map(|j| j.iteration);
+    if task.job_iteration.is_some() && task.job_iteration != run {
+        return "it belongs to an earlier run of the job".into();
+    }
+    node_unavailable(after, task, names).unwrap_or_else(|| unsuited(task, names))
+}
+
+const SERVICE_REMOVED: &str = "the service is removed";
+const REBALANCED: &str = "the tasks are spread anew";
+
+fn created(base: &Snapshot, service: Option<&Service>, task: &Task) -> String {
+    let Some(service) = service else { return String::new() };
+    if let Some(run) = task.job_iteration {
+        return format!("run {} of the job", run.saturating_add(1));
+    }
+    if base.service(&service.id).is_none() {
+        return "the service is new".into();
+    }
+    scaled(base, service).unwrap_or_else(|| match service.spec.mode {
+        Mode::Global | Mode::GlobalJob => "the node may have it now".into(),
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => "it is missing".into(),
+    })
+}
+
+fn scaled(base: &Snapshot, service: &Service) -> Option<String> {
+    let before = base.service(&service.id)?.spec.replicas()?;
+    let now = service.spec.replicas()?;
+    (before != now).then(|| format!("replicas {before} -> {now}"))
+}
+
+fn node_unavailable(after: &Snapshot, task: &Task, names: &NodeNames) -> Option<String> {
+    let id = task.node_id.as_ref()?;
+    let name = names.get(id).map_or(id.as_str(), String::as_str);
+    let Some(node) = after.node(id) else { return Some(format!("node {name} is gone")) };
+    match (node.status.state, node.spec.availability) {
+        (NodeState::Down, _) => Some(format!("node {name} is down")),
+        (_, Availability::Drain) => Some(format!("node {name} is drained")),
+        _ => None,
+    }
+}
+
+fn ended(task: &Task) -> Option<String> {
+    let how = match task.status.state {
+        TaskState::Failed => "failed",
+        TaskState::Rejected => "was rejected",
+        TaskState::Complete => "ended",
+        _ => return None,
+    };
+    let err = if task.status.err.is_empty() { String::new() } else { format!(": {}", task.status.err) };
+    Some(format!("the one before it {how}{err}"))
+}
+
+/// The task is not what the service says; how little matters to a task, the loops decide.
+fn is_outdated(service: &Service, task: &Task) -> bool {
+    task.spec_version != service.spec_version
+        && (task.spec != service.spec.task || task.host_ports != service.host_ports())
+}
+
+fn updated(service: &Service, old: &Task) -> String {
+    let is_rollback = service.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted);
+    let mut changes = describe::task(&old.spec, &service.spec.task);
+    if old.host_ports != service.host_ports() {
+        changes.push("published ports".into());
+    }
+    let changes = if changes.is_empty() { String::new() } else { format!(": {}", changes.join(", ")) };
+    format!("{}{changes}", if is_rollback { "rollback" } else { "update" })
+}
+
+fn unsuited(task: &Task, names: &NodeNames) -> String {
+    let name = task.node_id.as_ref().and_then(|id| names.get(id));
+    name.map_or_else(String::new, |name| format!("node {name} does not suit it any more"))
+}

@@ -1,0 +1,71 @@
+//! The managers as a group that decides by majority, and what it can lose.
+
+use model::NodeId;
+use std::collections::BTreeSet;
+
+/// The Raft group, as a manager sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RaftGroup {
+    /// The nodes that vote.
+    pub voters: BTreeSet<NodeId>,
+    /// Those of them that can be reached, this manager among them.
+    pub reachable: BTreeSet<NodeId>,
+}
+
+// === impl RaftGroup ===
+
+impl RaftGroup {
+    /// How many more managers may fail before the cluster can decide nothing; `None` when it cannot already.
+    pub fn fault_tolerance(&self) -> Option<usize> {
+        self.reachable.len().checked_sub(majority(self.voters.len()))
+    }
+
+    /// True when the group without this manager still has a majority that can be reached, and somebody is left (SwarmKit
+    /// `CanRemoveMember`).
+    pub fn can_lose(&self, node: &NodeId) -> bool {
+        let remains = |of: &&NodeId| *of != node;
+        let (voters, reachable) = (self.voters.iter().filter(remains), self.reachable.iter().filter(remains));
+        reachable.count() >= majority(voters.count())
+    }
+
+    /// True when who can be reached, with a newcomer, is enough for a group that is larger by one.
+    pub(crate) fn can_grow(&self) -> bool {
+        self.reachable.len() + 1 >= majority(self.voters.len() + 1)
+    }
+}
+
+/// How many of so many managers must agree.
+pub(crate) fn majority(of: usize) -> usize {
+    of / 2 + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(n: usize) -> NodeId {
+        model::testing::id(n as u64)
+    }
+
+    // Promise: cli-quorum
+    #[test]
+    fn fault_tolerance_follows_reachable_voters() {
+        const R: bool = true;
+        const U: bool = false;
+        for (reach, fault_tolerance, can_lose_last) in [
+            (vec![R], Some(0), false),
+            (vec![R, R], Some(0), true),
+            (vec![R, U], None, true),
+            (vec![R, R, R], Some(1), true),
+            (vec![R, R, U], Some(0), true),
+            (vec![R, U, R], Some(0), false),
+            (vec![R, R, R, R, R], Some(2), true),
+            (vec![R, R, U, U, R], Some(0), false),
+        ] {
+            let reachable = reach.iter().enumerate().filter(|(_, is)| **is).map(|(n, _)| id(n)).collect();
+            let group = RaftGroup { voters: (0..reach.len()).map(id).collect(), reachable };
+            assert_eq!(group.fault_tolerance(), fault_tolerance, "{reach:?}");
+            assert_eq!(group.can_lose(&id(reach.len() - 1)), can_lose_last, "{reach:?}");
+        }
+    }
+}

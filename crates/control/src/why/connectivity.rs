@@ -1,0 +1,408 @@
+//! Which ways between nodes are blocked: who is asked, and what their answers mean.
+
+use super::format::{DisplayNames, format_duration, join_list};
+use model::{DataPathReport, Node, NodeId, NodeState, ProbePeer, ProbeReport, ProbeRequest};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use store::Snapshot;
+
+/// Whom a check is about.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ProbePlan {
+    /// What each node is asked.
+    pub requests: BTreeMap<NodeId, ProbeRequest>,
+    /// Nodes that are not asked, as nobody would answer, and why.
+    pub unavailable: BTreeMap<NodeId, String>,
+    /// Nodes that are left out, as there are so many.
+    pub skipped: usize,
+}
+
+/// A node's answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProbeResponse {
+    /// What it found out, or why it does not say.
+    pub report: Result<ProbeReport, String>,
+    /// How far its clock is ahead of this manager's, in milliseconds.
+    pub ahead_ms: i64,
+}
+
+/// What a check found out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConnectivityReport {
+    /// The nodes; those with a fault first.
+    pub nodes: Vec<NodeConnectivity>,
+    /// What is wrong, and what to do about it: a line for each.
+    pub faults: Vec<String>,
+}
+
+/// What a check found out of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeConnectivity {
+    /// Which.
+    pub node: NodeId,
+    /// Its host name.
+    pub name: String,
+    /// The managers that it reaches on their control port.
+    pub control: Option<PathCount>,
+    /// The nodes whose gossip it hears.
+    pub gossip: Option<PathCount>,
+    /// The nodes whose packets of the swarm's networks it hears.
+    pub data_path: Option<PathCount>,
+    /// The longest packet of a container, in bytes, that arrives whole from each node that it hears, and at each that hears it.
+    pub mtu: Option<u32>,
+    /// How far its clock is ahead of most others', in milliseconds.
+    pub ahead_ms: Option<i64>,
+    /// One of the faults is about it.
+    pub is_at_fault: bool,
+}
+
+/// How many of the ways that were tried are open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PathCount {
+    /// Open.
+    pub open: usize,
+    /// Tried.
+    pub tried: usize,
+}
+
+/// Clocks that differ by less are as good as equal: the answers themselves take time.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
+/// What a packet of a container grows by on its way to another node, with IPv4 and with IPv6 between them.
+const TUNNEL_OVERHEAD: [u32; 2] = [50, 70];
+/// Nodes that are named in a line, at most.
+const MAX_NAMED: usize = 4;
+
+/// Something that nodes send each other without an answer.
+struct UdpPaths {
+    /// What people call it.
+    traffic: &'static str,
+    port: String,
+    /// The ways that were tried: who sent, and to whom.
+    tried: BTreeSet<(NodeId, NodeId)>,
+    /// Those that are blocked.
+    blocked: BTreeSet<(NodeId, NodeId)>,
+}
+
+struct Diagnosis<'a> {
+    state: &'a Snapshot,
+    names: DisplayNames<'a>,
+    plan: &'a ProbePlan,
+    reports: BTreeMap<&'a NodeId, &'a ProbeReport>,
+    faults: Vec<(String, BTreeSet<NodeId>)>,
+}
+
+/// Whom to ask so that the ways between these nodes are tried; of one node, the ways between it and all others; of none, all ways.
+pub fn plan_probes(state: &Snapshot, about: &BTreeSet<NodeId>, id: &str) -> ProbePlan {
+    let is_named = |node: &Node| about.contains(&node.id);
+    let mut nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).filter(|n| about.len() < 2 || is_named(n)).collect();
+    // In a swarm of many: those that were named, then managers, which every node must reach.
+    nodes.sort_by_key(|n| (!is_named(n), n.manager.is_none()));
+    let skipped = nodes.len().saturating_sub(ProbeRequest::PEERS_MAX);
+    nodes.truncate(ProbeRequest::PEERS_MAX);
+    let (available, unavailable): (Vec<&Node>, Vec<&Node>) =
+        nodes.iter().partition(|n| n.status.state == NodeState::Ready);
+    let data_path_port = state.cluster().map_or(0, |c| c.data_path_port);
+    let encrypted = state.networks().any(|network| network.spec.is_encrypted());
+    let request_for = |node: &&Node| {
+        let others =
+            available.iter().filter(|n| n.id != node.id && (about.len() != 1 || is_named(n) || is_named(node)));
+        let (id, peers) = (id.to_owned(), others.map(|n| peer(n)).collect());
+        let request = ProbeRequest { id, data_path_port, encrypted, peers };
+        (node.id.clone(), request)
+    };
+    ProbePlan {
+        requests: available.iter().map(request_for).collect(),
+        unavailable: unavailable.iter().map(|n| (n.id.clone(), crate::scheduler::unavailable(n))).collect(),
+        skipped,
+    }
+}
+
+fn peer(node: &Node) -> ProbePeer {
+    ProbePeer {
+        node: node.id.clone(),
+        addr: node.status.addr.parse().ok(),
+        control: node.manager.as_ref().and_then(|m| m.addr.parse().ok()),
+        data_path: node.data_path(),
+    }
+}
+
+/// What the answers mean.
+pub fn diagnose(state: &Snapshot, plan: &ProbePlan, responses: &BTreeMap<NodeId, ProbeResponse>) -> ConnectivityReport {
+    let reports = responses.iter().filter_map(|(id, a)| Some((id, a.report.as_ref().ok()?))).collect();
+    let mut diagnosis = Diagnosis { state, names: DisplayNames(state), plan, reports, faults: Vec::new() };
+    diagnosis.check_unresponsive(responses);
+    diagnosis.check_control_port();
+    let (gossip, data_path) = (diagnosis.gossip(), diagnosis.data_path());
+    diagnosis.check_paths(&gossip);
+    diagnosis.check_paths(&data_path);
+    diagnosis.check_paths(&diagnosis.encrypted());
+    let mtus = diagnosis.mtus();
+    let clocks = diagnosis.clocks(responses);
+    let at_fault: BTreeSet<&NodeId> = diagnosis.faults.iter().flat_map(|(_, nodes)| nodes).collect();
+    let row = |node: &NodeId| {
+        let report = diagnosis.reports.get(node);
+        let control = report.map(|r| &r.control).filter(|c| !c.is_empty());
+        NodeConnectivity {
+            name: diagnosis.names.node(node),
+            control: control
+                .map(|c| PathCount { open: c.values().filter(|reason| reason.is_none()).count(), tried: c.len() }),
+            gossip: gossip.paths_to(node),
+            data_path: data_path.paths_to(node),
+            mtu: mtus.get(node).copied(),
+            ahead_ms: clocks.get(node).copied(),
+            is_at_fault: at_fault.contains(node),
+            node: node.clone(),
+        }
+    };
+    let mut nodes: Vec<NodeConnectivity> = plan.requests.keys().chain(plan.unavailable.keys()).map(row).collect();
+    nodes.sort_by(|a, b| (!a.is_at_fault, &a.name, &a.node).cmp(&(!b.is_at_fault, &b.name, &b.node)));
+    ConnectivityReport { nodes, faults: diagnosis.faults.into_iter().map(|(line, _)| line).collect() }
+}
+
+// === impl UdpPaths ===
+
+impl UdpPaths {
+    fn paths_to(&self, node: &NodeId) -> Option<PathCount> {
+        let count_incoming = |paths: &BTreeSet<(NodeId, NodeId)>| paths.iter().filter(|(_, to)| to == node).count();
+        let tried = count_incoming(&self.tried);
+        (tried > 0).then(|| PathCount { open: tried - count_incoming(&self.blocked), tried })
+    }
+}
+
+// === impl Diagnosis ===
+
+impl Diagnosis<'_> {
+    fn fault<'n>(&mut self, nodes: impl IntoIterator<Item = &'n NodeId>, line: String) {
+        self.faults.push((line, nodes.into_iter().cloned().collect()));
+    }
+
+    fn named<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeId>, word: &str) -> String {
+        let names: Vec<String> = nodes.into_iter().map(|id| self.names.node(id)).collect();
+        join_list(&names, word, MAX_NAMED)
+    }
+
+    /// Nodes that say nothing.
+    fn check_unresponsive(&mut self, responses: &BTreeMap<NodeId, ProbeResponse>) {
+        let managers = self.state.managers().map(|(_, m)| format!("{}/tcp", m.addr));
+        let managers = join_list(&managers.collect::<Vec<_>>(), "or", MAX_NAMED);
+        for (node, reason) in &self.plan.unavailable {
+            let line = format!(
+                "{} is not there ({reason}): see whether its daemon runs, and whether it reaches a manager at {managers}",
+                self.names.node(node)
+            );
+            self.fault([node], line);
+        }
+        for (node, response) in responses {
+            if let Err(reason) = &response.report {
+                let line = format!(
+                    "{} does not answer ({reason}): see whether its daemon runs, and whether it reaches a manager at {managers}",
+                    self.names.node(node)
+                );
+                self.fault([node], line);
+            }
+        }
+    }
+
+    /// Managers that nodes do not reach.
+    fn check_control_port(&mut self) {
+        let mut failed: BTreeMap<&NodeId, Vec<(&NodeId, &str)>> = BTreeMap::new();
+        let mut tried: BTreeMap<&NodeId, usize> = BTreeMap::new();
+        for (from, report) in &self.reports {
+            for (manager, reason) in &report.control {
+                *tried.entry(manager).or_default() += 1;
+                if let Some(reason) = reason {
+                    failed.entry(manager).or_default().push((from, reason));
+                }
+            }
+        }
+        for (manager, failures) in failed {
+            let all = failures.len() > 1 && tried.get(manager) == Some(&failures.len());
+            let addr = self.state.node(manager).and_then(|n| n.manager.as_ref()).map_or("", |m| m.addr.as_str());
+            let subject =
+                if all { "no node".to_owned() } else { self.named(failures.iter().map(|(from, _)| *from), "and") };
+            let verb = match (all, failures.len()) {
+                (true, _) => "reaches",
+                (false, 1) => "does not reach",
+                (false, _) => "do not reach",
+            };
+            let (name, reason) = (self.names.node(manager), failures[0].1);
+            let line = format!(
+                "{subject} {verb} the control port of {name}, {addr}/tcp ({reason}): open it there for all nodes"
+            );
+            let nodes: Vec<&NodeId> =
+                if all { vec![manager] } else { failures.iter().map(|(from, _)| *from).chain([manager]).collect() };
+            self.fault(nodes, line);
+        }
+    }
+
+    /// The ways on which a node listened while another sent.
+    fn collect_paths(
+        &self,
+        (traffic, port): (&'static str, String),
+        received: impl Fn(&ProbeReport, &NodeId) -> Option<bool>,
+        sends: impl Fn(&ProbeReport) -> bool,
+    ) -> UdpPaths {
+        let mut packets = UdpPaths { traffic, port, tried: BTreeSet::new(), blocked: BTreeSet::new() };
+        for (to, report) in &self.reports {
+            let peers = self.plan.requests.get(*to).map_or(&[][..], |q| &q.peers);
+            for from in peers.iter().map(|p| &p.node).filter(|from| self.reports.get(from).is_some_and(|r| sends(r))) {
+                let Some(received) = received(report, from) else { continue };
+                let path = (from.clone(), (*to).clone());
+                packets.tried.insert(path.clone());
+                if !received {
+                    packets.blocked.insert(path);
+                }
+            }
+        }
+        packets
+    }
+
+    fn gossip(&self) -> UdpPaths {
+        let received =
+            |report: &ProbeReport, from: &NodeId| report.gossip.as_ref().map(|received| received.contains(from));
+        let port = self.reports.values().next().map_or(0, |r| r.gossip_port);
+        self.collect_paths(("gossip", format!("{port}/udp")), received, |r| r.gossip.is_some())
+    }
+
+    fn data_path(&self) -> UdpPaths {
+        let port = self.state.cluster().map_or(0, |c| c.data_path_port);
+        let received = |report: &ProbeReport, from: &NodeId| match &report.data_path {
+            DataPathReport::Probed { from: received, .. } => Some(received.contains_key(from)),
+            _ => None,
+        };
+        let sends = |r: &ProbeReport| matches!(r.data_path, DataPathReport::Probed { .. });
+        self.collect_paths(("packets of the swarm's networks", format!("{port}/udp")), received, sends)
+    }
+
+    fn encrypted(&self) -> UdpPaths {
+        let port = self.state.cluster().map_or(0, |c| model::encrypted_port(c.data_path_port));
+        let received =
+            |report: &ProbeReport, from: &NodeId| report.encrypted.as_ref().map(|received| received.contains(from));
+        self.collect_paths(("packets of encrypted networks", format!("{port}/udp")), received, |r| {
+            r.encrypted.is_some()
+        })
+    }
+
+    /// A line for each firewall, as far as that can be told: one that stands around a node blocks all of its ways.
+    fn check_paths(&mut self, packets: &UdpPaths) {
+        let UdpPaths { traffic, port, tried, blocked } = packets;
+        if blocked.is_empty() {
+            return;
+        }
+        let nodes: BTreeSet<&NodeId> = tried.iter().flat_map(|(from, to)| [from, to]).collect();
+        if blocked == tried && nodes.len() > 2 {
+            let line = format!(
+                "no node hears another's {traffic}: open {port} between all nodes. Some platforms keep such a port for themselves; then a \
+                 swarm needs another one from its `init`"
+            );
+            return self.fault(nodes, line);
+        }
+        let all_of = |is_its: &dyn Fn(&(NodeId, NodeId)) -> bool| {
+            let its: Vec<_> = tried.iter().filter(|path| is_its(path)).collect();
+            its.len() > 1 && its.iter().all(|path| blocked.contains(*path))
+        };
+        let no_inbound: BTreeSet<&NodeId> = nodes.iter().copied().filter(|n| all_of(&|(_, to)| to == *n)).collect();
+        let no_outbound: BTreeSet<&NodeId> =
+            nodes.iter().copied().filter(|n| all_of(&|(from, _)| from == *n)).collect();
+        for node in &no_inbound {
+            let name = self.names.node(node);
+            self.fault([*node], format!("{name} hears no other node's {traffic}: open {port} on {name} for all nodes"));
+        }
+        for node in no_outbound.difference(&no_inbound) {
+            let name = self.names.node(node);
+            let line = format!("no other node hears {name}'s {traffic}: let {name} send to {port} of all nodes");
+            self.fault([*node], line);
+        }
+        let mut rest: BTreeMap<&NodeId, Vec<&NodeId>> = BTreeMap::new();
+        for (from, to) in blocked.iter().filter(|(from, to)| !no_inbound.contains(to) && !no_outbound.contains(from)) {
+            rest.entry(to).or_default().push(from);
+        }
+        for (to, from) in rest {
+            let (name, others) = (self.names.node(to), self.named(from.iter().copied(), "or"));
+            let line = format!("{name} does not hear {others}: {traffic} must pass from there to {port} on {name}");
+            self.fault(from.into_iter().chain([to]), line);
+        }
+    }
+
+    /// The longest packet of a container that fits between each node and the others; and who sends longer ones than arrive.
+    fn mtus(&mut self) -> BTreeMap<NodeId, u32> {
+        let mut own: Vec<(String, Vec<NodeId>)> = Vec::new();
+        let mut fits: BTreeMap<NodeId, u32> = BTreeMap::new();
+        let mut short: BTreeMap<(u32, u32), BTreeSet<(&NodeId, &NodeId)>> = BTreeMap::new();
+        for (to, report) in &self.reports {
+            let name = self.names.node(to);
+            let received = match &report.data_path {
+                DataPathReport::Probed { from, error: trouble, .. } => {
+                    let line =
+                        |reason| format!("the kernel of {name} does not have its networks as they should be: {reason}");
+                    own.extend(trouble.as_ref().map(|reason| (line(reason), vec![(*to).clone()])));
+                    from
+                }
+                DataPathReport::Unavailable(reason) => {
+                    let line = format!("{name} cannot have networks of the swarm: {reason}");
+                    own.push((line, vec![(*to).clone()]));
+                    continue;
+                }
+                DataPathReport::Simulated => continue,
+            };
+            for (from, length) in received {
+                let Some(DataPathReport::Probed { mtu, .. }) = self.reports.get(from).map(|r| &r.data_path) else {
+                    continue;
+                };
+                let inner = length.saturating_sub(self.overhead(to));
+                for node in [*to, from] {
+                    let known = fits.entry(node.clone()).or_insert(inner);
+                    *known = inner.min(*known);
+                }
+                if length < mtu {
+                    short.entry((*length, *mtu)).or_default().insert((from, to));
+                }
+            }
+        }
+        let lines: Vec<(String, Vec<NodeId>)> = short.into_iter().map(|((length, mtu), paths)| {
+            let (from, to): (BTreeSet<&NodeId>, BTreeSet<&NodeId>) = paths.iter().copied().unzip();
+            let inner = length.saturating_sub(to.iter().next().map_or(0, |to| self.overhead(to)));
+            let line = format!(
+                "packets of {mtu} bytes from {} do not arrive whole at {}, those of {length} do: give the links between them one MTU, \
+                 or make networks with --opt com.docker.network.driver.mtu={inner}",
+                self.named(from.iter().copied(), "and"),
+                self.named(to.iter().copied(), "and"),
+            );
+            (line, from.union(&to).map(|n| (*n).clone()).collect())
+        }).collect();
+        for (line, nodes) in own.into_iter().chain(lines) {
+            self.fault(&nodes, line);
+        }
+        fits
+    }
+
+    fn overhead(&self, node: &NodeId) -> u32 {
+        let is_ipv6 = self.state.node(node).and_then(|n| n.data_path()).is_some_and(|addr| addr.is_ipv6());
+        TUNNEL_OVERHEAD[usize::from(is_ipv6)]
+    }
+
+    /// How far each clock is ahead of the one in the middle: that of the manager that asks may be the wrong one.
+    fn clocks(&mut self, responses: &BTreeMap<NodeId, ProbeResponse>) -> BTreeMap<NodeId, i64> {
+        let responded = responses.iter().filter(|(_, a)| a.report.is_ok());
+        let mut ahead: BTreeMap<NodeId, i64> = responded.map(|(id, a)| (id.clone(), a.ahead_ms)).collect();
+        let mut sorted: Vec<i64> = ahead.values().copied().collect();
+        sorted.sort_unstable();
+        let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or_default();
+        ahead.values_mut().for_each(|ms| *ms = ms.saturating_sub(median));
+        for (node, ms) in &ahead {
+            let offset = Duration::from_millis(ms.unsigned_abs());
+            if offset > MAX_CLOCK_OFFSET {
+                let (name, offset) = (self.names.node(node), format_duration(offset));
+                let side = if *ms > 0 { "ahead of" } else { "behind" };
+                let line = format!(
+                    "the clock of {name} is {offset} {side} the others': have it set by NTP; certificates and logs depend on it"
+                );
+                self.fault([node], line);
+            }
+        }
+        ahead
+    }
+}
+
+#[cfg(test)]
+mod tests;

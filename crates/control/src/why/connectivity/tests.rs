@@ -1,0 +1,220 @@
+use super::*;
+use model::testing::{cluster, node};
+use model::{Cluster, ManagerStatus, NodeStatus};
+use store::{Object, Store, Transaction};
+
+/// Three nodes; the first is a manager.
+struct Fixture {
+    state: Snapshot,
+    ids: [NodeId; 3],
+    check: ProbePlan,
+    responses: BTreeMap<NodeId, ProbeResponse>,
+}
+
+fn state(objects: impl IntoIterator<Item = Object>) -> Snapshot {
+    let store = Store::new();
+    let mut tx = Transaction::new(model::Timestamp(1));
+    objects.into_iter().for_each(|o| _ = tx.create(o));
+    store.apply(1, &tx).expect("new objects");
+    store.snapshot()
+}
+
+fn member(name: &str, addr: &str, manager: bool) -> Node {
+    let mut node = node(name);
+    node.status.addr = addr.into();
+    node.manager = manager.then(|| ManagerStatus { raft_id: 1, addr: format!("{addr}:2377") });
+    node
+}
+
+impl Fixture {
+    /// Where everybody hears everybody.
+    fn new() -> Fixture {
+        let nodes = [member("h1", "10.0.0.1", true), member("h2", "10.0.0.2", false), member("h3", "10.0.0.3", false)];
+        let ids = nodes.each_ref().map(|n| n.id.clone());
+        let state = state([Object::from(cluster())].into_iter().chain(nodes.map(Object::from)));
+        let check = plan_probes(&state, &BTreeSet::new(), "x");
+        let response = |(node, request): (&NodeId, &ProbeRequest)| {
+            let others: BTreeSet<NodeId> = request.peers.iter().map(|p| p.node.clone()).collect();
+            let managers = request.peers.iter().filter(|p| p.control.is_some());
+            let report = ProbeReport {
+                unix_ms: 0,
+                control: managers.map(|p| (p.node.clone(), None)).collect(),
+                gossip: Some(others.clone()),
+                gossip_port: 7946,
+                data_path: DataPathReport::Probed {
+                    mtu: 1500,
+                    from: others.into_iter().map(|n| (n, 1500)).collect(),
+                    error: None,
+                },
+                encrypted: Some(request.peers.iter().map(|p| p.node.clone()).collect()),
+            };
+            (node.clone(), ProbeResponse { report: Ok(report), ahead_ms: 0 })
+        };
+        let responses = check.requests.iter().map(response).collect();
+        Fixture { state, ids, check, responses }
+    }
+
+    fn report(&mut self, n: usize) -> &mut ProbeReport {
+        let response = self.responses.get_mut(&self.ids[n - 1]).expect("an answer");
+        response.report.as_mut().expect("a report")
+    }
+
+    /// Packets of the networks from one node do not reach another.
+    fn block(&mut self, from: usize, to: usize) {
+        let from = self.ids[from - 1].clone();
+        if let DataPathReport::Probed { from: received, .. } = &mut self.report(to).data_path {
+            received.remove(&from);
+        }
+    }
+
+    fn faults(&self) -> Vec<String> {
+        diagnose(&self.state, &self.check, &self.responses).faults
+    }
+}
+
+#[test]
+fn open_paths_report_no_faults() {
+    let fixture = Fixture::new();
+    let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
+    assert_eq!(found.faults, Vec::<String>::new());
+    let all = Some(PathCount { open: 2, tried: 2 });
+    let h2 = found.nodes.iter().find(|n| n.name == "h2").expect("a row");
+    assert_eq!((h2.control, h2.gossip, h2.data_path), (Some(PathCount { open: 1, tried: 1 }), all, all));
+    assert_eq!((h2.mtu, h2.ahead_ms, h2.is_at_fault), (Some(1450), Some(0), false));
+}
+
+// Promise: network-check
+#[test]
+fn each_firewall_is_reported_once() {
+    let mut fixture = Fixture::new();
+    fixture.block(1, 2);
+    fixture.block(3, 2);
+    let no_inbound = "h2 hears no other node's packets of the swarm's networks: open 4789/udp on h2 for all nodes";
+    assert_eq!(fixture.faults(), [no_inbound]);
+    let mut fixture = Fixture::new();
+    fixture.block(2, 1);
+    fixture.block(2, 3);
+    let no_outbound = "no other node hears h2's packets of the swarm's networks: let h2 send to 4789/udp of all nodes";
+    assert_eq!(fixture.faults(), [no_outbound]);
+    let mut fixture = Fixture::new();
+    fixture.block(3, 1);
+    let one = "h1 does not hear h3: packets of the swarm's networks must pass from there to 4789/udp on h1";
+    assert_eq!(fixture.faults(), [one]);
+    let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
+    let at_fault: Vec<&str> = found.nodes.iter().filter(|n| n.is_at_fault).map(|n| n.name.as_str()).collect();
+    assert_eq!(at_fault, ["h1", "h3"]);
+    assert_eq!(found.nodes[0].data_path, Some(PathCount { open: 1, tried: 2 }));
+    for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        fixture.block(from, to);
+    }
+    assert_eq!(fixture.faults().len(), 1);
+    assert!(fixture.faults()[0].starts_with("no node hears another's packets of the swarm's networks: open 4789/udp"));
+}
+
+#[test]
+fn encrypted_port_is_checked_separately() {
+    let mut fixture = Fixture::new();
+    fixture.report(2).encrypted = Some(BTreeSet::new());
+    assert_eq!(
+        fixture.faults(),
+        ["h2 hears no other node's packets of encrypted networks: open 4790/udp on h2 for all nodes"]
+    );
+    // Nodes of an earlier release, and those without the kernel's help, do not try it.
+    for n in 1..=3 {
+        fixture.report(n).encrypted = None;
+    }
+    assert_eq!(fixture.faults(), Vec::<String>::new());
+}
+
+#[test]
+fn gossip_control_and_clock_faults_are_reported() {
+    let mut fixture = Fixture::new();
+    let manager = fixture.ids[0].clone();
+    fixture.report(2).gossip.as_mut().expect("it takes part").clear();
+    for n in [2, 3] {
+        fixture.report(n).control.insert(manager.clone(), Some("no answer".into()));
+    }
+    fixture.responses.get_mut(&fixture.ids[2]).expect("an answer").ahead_ms = -90_000;
+    assert_eq!(
+        fixture.faults(),
+        [
+            "no node reaches the control port of h1, 10.0.0.1:2377/tcp (no answer): open it there for all nodes",
+            "h2 hears no other node's gossip: open 7946/udp on h2 for all nodes",
+            "the clock of h3 is 90 s behind the others': have it set by NTP; certificates and logs depend on it",
+        ]
+    );
+    // A node that takes no part in gossip neither hears nor is heard, and that is well.
+    let mut fixture = Fixture::new();
+    fixture.report(2).gossip = None;
+    let others = fixture.ids[1].clone();
+    for n in [1, 3] {
+        fixture.report(n).gossip.as_mut().expect("it takes part").remove(&others);
+    }
+    assert_eq!(fixture.faults(), Vec::<String>::new());
+}
+
+#[test]
+fn mtu_mismatch_is_reported() {
+    let mut fixture = Fixture::new();
+    let h2 = fixture.ids[1].clone();
+    for n in [1, 3] {
+        let DataPathReport::Probed { from, .. } = &mut fixture.report(n).data_path else { panic!("it listened") };
+        from.insert(h2.clone(), 1400);
+    }
+    let DataPathReport::Probed { mtu, from, .. } = &mut fixture.report(2).data_path else { panic!("it listened") };
+    *mtu = 1400;
+    from.values_mut().for_each(|length| *length = 1400);
+    let line = "packets of 1500 bytes from h1 and h3 do not arrive whole at h2, those of 1400 do: give the links between them one MTU, \
+                or make networks with --opt com.docker.network.driver.mtu=1350";
+    assert_eq!(fixture.faults(), [line]);
+    let found = diagnose(&fixture.state, &fixture.check, &fixture.responses);
+    assert!(found.nodes.iter().all(|n| n.mtu == Some(1350)));
+}
+
+#[test]
+fn failed_probes_report_their_cause() {
+    let mut fixture = Fixture::new();
+    fixture.responses.insert(fixture.ids[2].clone(), ProbeResponse { report: Err("upgrade it".into()), ahead_ms: 0 });
+    fixture.report(2).data_path = DataPathReport::Unavailable("no nft".into());
+    assert_eq!(
+        fixture.faults(),
+        [
+            "h3 does not answer (upgrade it): see whether its daemon runs, and whether it reaches a manager at 10.0.0.1:2377/tcp",
+            "h2 cannot have networks of the swarm: no nft",
+        ],
+        "and nobody is blamed for not hearing them"
+    );
+    let mut fixture = Fixture::new();
+    let DataPathReport::Probed { error: trouble, .. } = &mut fixture.report(3).data_path else { panic!("it listened") };
+    *trouble = Some("cannot make a tunnel: file exists".into());
+    let line = "the kernel of h3 does not have its networks as they should be: cannot make a tunnel: file exists";
+    assert_eq!(fixture.faults(), [line]);
+}
+
+// Promise: network-check
+#[test]
+fn probe_plan_depends_on_named_nodes() {
+    let nodes: Vec<Node> = (1..=150).map(|n| member(&format!("n{n}"), "10.0.0.9", n > 147)).collect();
+    let named = |n: usize| nodes[n - 1].id.clone();
+    let mut down = member("down", "10.0.0.8", false);
+    down.status = NodeStatus { state: NodeState::Down, message: "heartbeat failure".into(), ..down.status };
+    let objects = nodes.iter().cloned().chain([down.clone()]).map(Object::from);
+    let state = state(objects.chain([Object::from(Cluster { data_path_port: 4790, ..cluster() })]));
+    let plan = |about: &[NodeId]| plan_probes(&state, &about.iter().cloned().collect(), "x");
+
+    let all = plan(&[]);
+    assert_eq!((all.requests.len() + all.unavailable.len(), all.skipped), (ProbeRequest::PEERS_MAX, 51));
+    assert!([148, 149, 150].iter().all(|n| all.requests.contains_key(&named(*n))), "managers come first");
+
+    let one = plan(&[named(1)]);
+    assert_eq!(one.requests[&named(1)].peers.len(), one.requests.len() - 1);
+    let other = &one.requests[&named(150)];
+    assert_eq!((other.peers.len(), &other.peers[0].node, other.data_path_port), (1, &named(1), 4790));
+
+    let some = plan(&[named(1), named(2), down.id.clone()]);
+    assert_eq!((some.requests.len(), some.skipped), (2, 0));
+    assert_eq!(some.unavailable, BTreeMap::from([(down.id.clone(), "down (heartbeat failure)".to_owned())]));
+    let peer =
+        ProbePeer { node: named(2), addr: "10.0.0.9".parse().ok(), control: None, data_path: "10.0.0.9".parse().ok() };
+    assert_eq!(some.requests[&named(1)].peers, [peer]);
+}

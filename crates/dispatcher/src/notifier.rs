@@ -1,0 +1,195 @@
+//! One reader of the store's changes for all streams of a manager: wakes the nodes that a change concerns, and remembers
+//! which tasks left which node, and who is on which network, so that a stream can go on from where an agent was.
+
+use crate::DispatcherBugs;
+use crate::history::ChangeHistory;
+use crate::needs::{self, task_node};
+use crate::networks::NetworkMembership;
+use crate::session_update;
+use model::{NodeId, TaskId};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use store::{Changes, Commit, Event, Snapshot, StoreClient};
+use tokio::sync::{Notify, watch};
+
+pub(crate) struct ChangeNotifier {
+    store: Arc<dyn StoreClient>,
+    state: Mutex<NotifierState>,
+    networks: RwLock<NetworkMembership>,
+    processed_index: watch::Sender<u64>,
+    wakeup: Notify,
+}
+
+#[derive(Default)]
+struct NotifierState {
+    /// An agent that was away for longer gets the whole set.
+    removals: ChangeHistory<(NodeId, TaskId)>,
+    sessions: Subscribers,
+    assignments: Subscribers,
+}
+
+/// The streams of one kind that wait for changes, by node.
+#[derive(Default)]
+struct Subscribers {
+    by_node: BTreeMap<NodeId, watch::Sender<()>>,
+    /// So many there were when those were last forgotten that have ended.
+    len_after_eviction: usize,
+}
+
+/// What left a node after a log index.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Removals {
+    Known(Vec<TaskId>),
+    /// Too long ago.
+    Discarded,
+}
+
+// === impl ChangeNotifier ===
+
+impl ChangeNotifier {
+    /// A hub and the reader that it needs; run it with [`ChangeNotifier::run`].
+    pub(crate) fn new(store: Arc<dyn StoreClient>, injected_bugs: DispatcherBugs) -> (Arc<ChangeNotifier>, Changes) {
+        // First the stream, then the snapshot: nothing falls between.
+        let changes = store.changes();
+        let snapshot = store.local();
+        let mut state = NotifierState::default();
+        state.removals.clear(snapshot.index());
+        let mut networks = NetworkMembership::new(injected_bugs);
+        networks.resync(&snapshot);
+        let notifier = ChangeNotifier {
+            networks: RwLock::new(networks),
+            state: Mutex::new(state),
+            processed_index: watch::Sender::new(snapshot.index()),
+            wakeup: Notify::new(),
+            store,
+        };
+        (Arc::new(notifier), changes)
+    }
+
+    /// Reads the changes until the store closes.
+    pub(crate) async fn run(self: Arc<Self>, mut changes: Changes) {
+        loop {
+            tokio::select! {
+                biased;
+                event = changes.next() => if !self.handle_event(event) { return },
+                () = self.wakeup.notified() => {}
+            }
+            while let Some(event) = changes.try_next() {
+                if !self.handle_event(event) {
+                    return;
+                }
+            }
+            // A commit is in the snapshot a moment before it is in the stream; subscribing waits for that moment to pass.
+            let index = self.store.local().index();
+            drop(self.store.changes());
+            while let Some(event) = changes.try_next() {
+                if !self.handle_event(event) {
+                    return;
+                }
+            }
+            self.advance_index(index);
+        }
+    }
+
+    /// Up to which log index everything is in [`ChangeNotifier::removals`] and [`ChangeNotifier::networks`].
+    pub(crate) fn processed_index(&self) -> watch::Receiver<u64> {
+        self.processed_index.subscribe()
+    }
+
+    /// Asks for `seen` to catch up with entries that changed nothing.
+    pub(crate) fn request_catch_up(&self) {
+        self.wakeup.notify_one();
+    }
+
+    /// Woken when something changed that this node may be told in its session.
+    pub(crate) fn session(&self, node: &NodeId) -> watch::Receiver<()> {
+        self.state.lock().sessions.subscribe(node)
+    }
+
+    /// Woken when something changed that this node may need.
+    pub(crate) fn assignments(&self, node: &NodeId) -> watch::Receiver<()> {
+        self.state.lock().assignments.subscribe(node)
+    }
+
+    /// The tasks that left the node after `index`.
+    pub(crate) fn removals(&self, node: &NodeId, index: u64) -> Removals {
+        let state = self.state.lock();
+        let Some(removals) = state.removals.after(index) else { return Removals::Discarded };
+        Removals::Known(removals.filter(|(from, _)| from == node).map(|(_, task)| task.clone()).collect())
+    }
+
+    /// Who is on which network. Not to be kept while somebody waits for something else.
+    pub(crate) fn networks(&self) -> RwLockReadGuard<'_, NetworkMembership> {
+        self.networks.read()
+    }
+
+    fn handle_event(&self, event: Event) -> bool {
+        match event {
+            Event::Commit(commit) => self.commit(&commit),
+            Event::Resync => self.resync(&self.store.local()),
+            Event::Closed => return false,
+        }
+        true
+    }
+
+    fn commit(&self, commit: &Commit) {
+        let snapshot = self.store.local();
+        let on_networks = self.networks.write().commit(commit, &snapshot);
+        let mut state = self.state.lock();
+        for delta in &commit.deltas {
+            let (before, after) = (task_node(delta.before.as_ref()), task_node(delta.after.as_ref()));
+            if let (Some((node, task)), true) = (before, before.map(|b| b.0) != after.map(|a| a.0)) {
+                state.removals.record(commit.index, (node.clone(), task.clone()), snapshot.tasks().len());
+            }
+        }
+        // Before anybody is woken, so that whoever looks can say how far it has seen.
+        self.advance_index(commit.index);
+        let deltas = || commit.deltas.iter();
+        match deltas().any(needs::affects_all) {
+            true => state.assignments.wake_all(),
+            false => state.assignments.wake(deltas().flat_map(needs::affected_nodes).chain(&on_networks)),
+        }
+        match deltas().any(session_update::affects_all) {
+            true => state.sessions.wake_all(),
+            false => state.sessions.wake(deltas().filter_map(session_update::affected_node)),
+        }
+    }
+
+    fn advance_index(&self, index: u64) {
+        self.processed_index.send_if_modified(|processed_index| {
+            std::mem::replace(processed_index, index.max(*processed_index)) < index
+        });
+    }
+
+    /// Some commits were missed: nothing that was remembered is whole.
+    fn resync(&self, snapshot: &Snapshot) {
+        self.networks.write().resync(snapshot);
+        let mut state = self.state.lock();
+        state.removals.clear(snapshot.index());
+        self.advance_index(snapshot.index());
+        state.assignments.wake_all();
+        state.sessions.wake_all();
+    }
+}
+
+// === impl Subscribers ===
+
+impl Subscribers {
+    fn subscribe(&mut self, node: &NodeId) -> watch::Receiver<()> {
+        // Not each time: when a manager is lost, thousands come at once.
+        if self.by_node.len() > 2 * self.len_after_eviction {
+            self.by_node.retain(|_, sender| sender.receiver_count() > 0);
+            self.len_after_eviction = self.by_node.len();
+        }
+        self.by_node.entry(node.clone()).or_default().subscribe()
+    }
+
+    fn wake<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) {
+        nodes.filter_map(|node| self.by_node.get(node)).for_each(|sender| sender.send_replace(()));
+    }
+
+    fn wake_all(&self) {
+        self.by_node.values().for_each(|sender| sender.send_replace(()));
+    }
+}

@@ -1,0 +1,167 @@
+//! What a node is told of the swarm in its session, and which changes may alter that. Pure.
+//!
+//! Each of thousands of sessions asks, so nothing here goes through all nodes.
+
+use crate::liveness::gossips;
+use crate::needs;
+use control::routing;
+use model::{NodeId, RoutePolicy};
+use rpc::proto::dispatcher::{GossipKey, Manager, RoutedService, Routing, SessionMessage};
+use std::time::Duration;
+use store::{Delta, Object, Snapshot};
+
+/// What a node should know; `None` when it is no member.
+pub(crate) fn for_member(snapshot: &Snapshot, node: &NodeId, id: &str) -> Option<SessionMessage> {
+    let spec = &snapshot.node(node)?.spec;
+    let promoted = snapshot.cluster().and_then(|c| c.security.certificates.promoted_after.get(node).copied());
+    Some(SessionMessage {
+        desired_role: spec.role.as_str().to_owned(),
+        availability: spec.availability.as_str().to_owned(),
+        certificate_after: promoted.unwrap_or_default(),
+        routing: needs::serves_routes(snapshot, node).then(|| routing(snapshot, node)),
+        ..common_message(snapshot, node, id)
+    })
+}
+
+/// What a node should know that takes HTTP requests for services' routes.
+fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
+    let challenges = snapshot.cluster().into_iter().flat_map(|cluster| cluster.acme.challenge_responses());
+    let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy.routes);
+    let services = routing::labeled_services(snapshot).into_iter().map(|(service, labels)| RoutedService {
+        service_id: service.id.to_string(),
+        name: service.spec.name.to_string(),
+        labels: labels.into_iter().collect(),
+    });
+    Routing {
+        certificates: needs::certificates(snapshot, node).map(|secret| secret.id.to_string()).collect(),
+        answers: challenges.map(|(token, response)| (token.clone(), response.clone())).collect(),
+        services: services.collect(),
+        is_logged: policy.is_some_and(|policy| policy.is_logged),
+        balancers: policy.into_iter().flat_map(|policy| &policy.balancers).map(ToString::to_string).collect(),
+        trusted_proxies: policy
+            .into_iter()
+            .flat_map(|policy| &policy.trusted_proxies)
+            .map(ToString::to_string)
+            .collect(),
+    }
+}
+
+/// What any member should know.
+pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> SessionMessage {
+    let managers = snapshot.managers().map(|(n, m)| Manager { node_id: n.id.to_string(), addr: m.addr.clone() });
+    let cluster = snapshot.cluster();
+    let ticks = cluster.map(|c| c.spec.raft.ticks);
+    let keys = cluster.map(|c| c.gossip_keys.iter().map(|k| GossipKey { id: k.id, key: k.key.to_vec() }).collect());
+    SessionMessage {
+        session_id: id.to_owned(),
+        managers: managers.collect(),
+        heartbeat_period_ms: u64::try_from(heartbeat_period(snapshot).as_millis()).unwrap_or(u64::MAX),
+        desired_role: String::new(),
+        gossip_keys: keys.unwrap_or_default(),
+        root_certificate_pem: cluster.map(|c| c.trusted_roots_pem()).unwrap_or_default(),
+        // What an authority elsewhere gives is right, whatever it is.
+        node_cert_expiry_s: cluster.filter(|c| !c.uses_external_ca()).map_or(0, |c| c.spec.node_cert_expiry.as_secs()),
+        certificate_after: 0,
+        cluster_version: cluster.map_or(0, |c| c.meta.version),
+        certificate_marked: cluster.is_some_and(|c| c.security.attestation.is_some()),
+        raft_heartbeat_tick: ticks.map_or(0, |t| t.heartbeat),
+        raft_election_tick: ticks.map_or(0, |t| t.election),
+        gossip_off: !gossips(snapshot, node),
+        availability: String::new(),
+        routing: None,
+    }
+}
+
+pub(crate) fn heartbeat_period(snapshot: &Snapshot) -> Duration {
+    // A zero would make every loop spin; the API refuses it, an old store might still have it.
+    snapshot.cluster().map_or(Duration::from_secs(1), |c| c.spec.heartbeat_period.max(Duration::from_millis(10)))
+}
+
+/// Whether a change may alter what any node is told.
+pub(crate) fn affects_all(delta: &Delta) -> bool {
+    match (&delta.before, &delta.after) {
+        (Some(Object::Node(before)), Some(Object::Node(after))) => before.manager != after.manager,
+        // How many nodes there are decides which of them gossip.
+        (Some(Object::Node(_) | Object::Cluster(_)), _) | (_, Some(Object::Node(_) | Object::Cluster(_))) => true,
+        _ => needs::affects_all(delta) || affects_routes(delta),
+    }
+}
+
+/// The node that a change may concern where it does not concern all.
+pub(crate) fn affected_node(delta: &Delta) -> Option<&NodeId> {
+    if let Some(Object::Node(node)) = &delta.after { Some(&node.id) } else { None }
+}
+
+/// Whether a change touches what nodes that take HTTP requests are told of them.
+fn affects_routes(delta: &Delta) -> bool {
+    let routing_inputs = |object: &Option<Object>| match object {
+        Some(Object::Service(service)) => {
+            // Its names on networks decide what the address of a `forwardauth` middleware resolves to.
+            let networks = service.effective_spec().task.networks.clone();
+            Some((routing::labels(service, &RoutePolicy::default()), networks, service.progress.is_authenticator))
+        }
+        _ => None,
+    };
+    routing_inputs(&delta.before).unwrap_or_default() != routing_inputs(&delta.after).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use model::testing::{self, id};
+    use model::{Availability, ManagerStatus, Node, NodeState, Service, Timestamp};
+    use store::{Change, Event, Store, Transaction};
+
+    fn node(n: u64, change: impl FnOnce(&mut Node)) -> Change {
+        let mut node = Node { id: id(n), ..testing::node("h1") };
+        change(&mut node);
+        Change::Put(node.into())
+    }
+
+    fn service(change: impl FnOnce(&mut Service)) -> Change {
+        let mut service = testing::service("web");
+        change(&mut service);
+        Change::Put(service.into())
+    }
+
+    // Promise: agent-many
+    #[test]
+    fn change_wakes_only_the_affected_sessions() {
+        let store = Store::new();
+        let mut changes = store.changes();
+        let mut cluster = testing::cluster();
+        cluster.spec.policy.route_nodes = Some(Vec::new());
+        let manages = |addr: &str| Some(ManagerStatus { raft_id: 1, addr: addr.into() });
+        let routed = |host: &str| vec![host.parse().unwrap()];
+        let mut certificate = testing::secret("a.org");
+        certificate.spec.labels.insert(model::DependencySpec::CERTIFICATE.into(), "a.org".into());
+        let steps: [(&str, Change, &[u64]); 15] = [
+            ("a node joins", node(1, |_| {}), &[1, 2]),
+            ("another one", node(2, |_| {}), &[1, 2]),
+            ("the cluster changes", Change::Put(cluster.into()), &[1, 2]),
+            ("a node is down", node(2, |n| n.status.state = NodeState::Down), &[2]),
+            ("it is drained", node(2, |n| n.spec.availability = Availability::Drain), &[2]),
+            ("it is a manager", node(2, |n| n.manager = manages("10.0.0.2:2377")), &[1, 2]),
+            ("it moves", node(2, |n| n.manager = manages("10.0.0.3:2377")), &[1, 2]),
+            ("a service without routes", service(|_| {}), &[]),
+            ("its task", Change::Put(testing::task().into()), &[]),
+            ("it is an authenticator", service(|s| s.progress.is_authenticator = true), &[1, 2]),
+            ("it gets a route", service(|s| s.spec.routes = routed("a.org")), &[1, 2]),
+            ("and another one", service(|s| s.spec.routes = routed("b.org")), &[1, 2]),
+            ("a certificate", Change::Put(certificate.into()), &[1, 2]),
+            ("the service is removed", Change::Remove(testing::service("web").id.into()), &[1, 2]),
+            ("the manager is removed", Change::Remove(id::<NodeId>(2).into()), &[1, 2]),
+        ];
+        for (index, (step, change, expected)) in (1..).zip(steps) {
+            let before = store.snapshot();
+            store.apply(index, &Transaction { changes: vec![change], ..Transaction::new(Timestamp(index)) }).unwrap();
+            let Some(Event::Commit(commit)) = changes.try_next() else { panic!("{step}: a commit is told") };
+            for n in [1, 2] {
+                let is_woken = commit.deltas.iter().any(|d| affects_all(d) || affected_node(d) == Some(&id(n)));
+                let is_same = for_member(&before, &id(n), "s") == for_member(&store.snapshot(), &id(n), "s");
+                assert!(is_woken || is_same, "{step}: node {n} is not told");
+                assert_eq!(is_woken, expected.contains(&n), "{step}: node {n}");
+            }
+        }
+    }
+}

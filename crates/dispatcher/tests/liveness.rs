@@ -1,0 +1,356 @@
+//! Who is ready and who is down, as tables.
+
+use crate::common::{cluster, id, node};
+use model::{BugSwitch, EngineDescription, Node, NodeDescription, NodeId, NodeState, NodeTls, Role, Timestamp};
+use rpc::proto::cluster::SessionReport;
+use seams::RandExt as _;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use store::{Change, Object, Snapshot, Store, Transaction};
+use swarmlite_dispatcher::{
+    DispatcherBugs, LivenessInputs, MAX_GOSSIP_NODES, MassFailureGuard, SessionRecords, evaluate_liveness, gossips,
+};
+use tokio::time::Instant;
+
+/// One node's circumstances: its state, how long its session is silent (`None`: never heard), goodbye said, suspected.
+#[derive(Clone, Copy)]
+struct Case {
+    state: NodeState,
+    silent_ms: Option<u64>,
+    closed: bool,
+    suspect: bool,
+}
+
+fn snapshot(cases: &[Case], created_at: Timestamp) -> Snapshot {
+    let store = Store::new();
+    let mut tx = Transaction::new(created_at);
+    tx.create(cluster());
+    for (n, case) in cases.iter().enumerate() {
+        tx.create(node(n as u64 + 1, case.state));
+    }
+    store.apply(1, &tx).expect("an empty store takes it");
+    store.snapshot()
+}
+
+/// The states written, by node number, the brake, and when to look again (from now).
+fn evaluate(
+    cases: &[Case],
+    led_for: Duration,
+    injected_bugs: DispatcherBugs,
+) -> (Vec<(u64, NodeState)>, Option<MassFailureGuard>, Option<Duration>) {
+    let snapshot = snapshot(cases, Timestamp(0));
+    let leader_since = Instant::now();
+    let now = leader_since + led_for;
+    let mut sessions = SessionRecords::default();
+    let mut suspects = BTreeSet::new();
+    for (n, case) in (1..).zip(cases) {
+        if case.suspect {
+            suspects.insert(id::<NodeId>(n));
+        }
+        if let Some(silent_ms) = case.silent_ms {
+            let report = SessionReport {
+                node_id: id::<NodeId>(n).to_string(),
+                silent_ms,
+                closed: case.closed,
+                ..Default::default()
+            };
+            sessions.record(&id(n), &report, None, now);
+        }
+    }
+    let wall = Timestamp::from_unix(Duration::from_secs(60));
+    let decision = evaluate_liveness(
+        &snapshot,
+        LivenessInputs { sessions: &sessions, suspects: &suspects, leader_since, now, wall, injected_bugs },
+    );
+    let written = decision.transaction.changes.iter().map(|change| match change {
+        Change::Put(Object::Node(n)) => (n.id.as_str().parse().expect("digits"), n.status.state),
+        other => panic!("unexpected {other:?}"),
+    });
+    (written.collect(), decision.mass_failure_guard, decision.wake_at.map(|at| at - now))
+}
+
+const fn case(state: NodeState, silent_ms: Option<u64>, closed: bool, suspect: bool) -> Case {
+    Case { state, silent_ms, closed, suspect }
+}
+
+const GOOD: Case = case(NodeState::Ready, Some(200), false, false);
+
+#[tokio::test(start_paused = true)]
+async fn cloned_node_warning_is_rate_limited() {
+    let (started_at, second) = (Instant::now(), Duration::from_secs(1));
+    let warnings = |addresses: &[&str], seconds: u32| {
+        let mut sessions = SessionRecords::default();
+        let reports = (0..seconds).zip(addresses.iter().cycle()).filter_map(|(n, addr)| {
+            let (now, addr) = (started_at + second * n, (*addr).to_owned());
+            sessions.record(&id(1), &SessionReport { addr, ..SessionReport::default() }, None, now);
+            sessions.detect_clone(&id(1), now)
+        });
+        reports.collect::<Vec<_>>()
+    };
+    let cloned = warnings(&["10.0.0.1", "10.0.0.2"], 1500);
+    assert_eq!(cloned.len(), 3, "every ten minutes");
+    assert!(cloned.iter().all(|both| both.contains(&"10.0.0.1".into()) && both.contains(&"10.0.0.2".into())));
+    let left = [["10.0.0.1", "10.0.0.2"].repeat(10), vec!["10.0.0.1"; 1500]].concat();
+    assert_eq!(warnings(&left, 1500).len(), 1, "the copy has left");
+    assert!(warnings(&["10.0.0.1"], 1500).is_empty(), "it is restarted again and again");
+    let moved = [vec!["10.0.0.1", "10.0.0.2", "10.0.0.1"], vec!["10.0.0.2"; 100]].concat();
+    assert!(warnings(&moved, 100).is_empty(), "a late report of where it was before");
+}
+
+// Promise: node-down
+#[tokio::test(start_paused = true)]
+async fn single_node_state_transitions() {
+    use NodeState::{Disconnected, Down, Ready, Unknown};
+    let s = Duration::from_secs;
+    // (circumstances, how long the leader leads, what is written, when to look again)
+    let table = [
+        ("a session makes it ready", case(Unknown, Some(0), false, false), 10, Some(Ready), None),
+        ("a session brings it back", case(Down, Some(900), false, false), 10, Some(Ready), None),
+        ("suspicion alone is nothing", case(Ready, Some(1000), false, true), 10, None, Some(s(2))),
+        (
+            "a short silence is nothing",
+            case(Ready, Some(2500), false, false),
+            10,
+            None,
+            Some(Duration::from_millis(500)),
+        ),
+        ("silent and suspected", case(Ready, Some(3000), false, true), 10, Some(Down), None),
+        ("silent but still gossiping", case(Ready, Some(3000), false, false), 10, None, Some(s(3))),
+        ("silent for long", case(Ready, Some(6000), false, false), 10, Some(Down), None),
+        ("down stays down", case(Down, Some(6000), false, true), 10, None, None),
+        ("goodbye", case(Ready, Some(0), true, false), 10, Some(Disconnected), None),
+        ("goodbye is not yet down", case(Disconnected, Some(4000), true, true), 10, None, Some(s(2))),
+        ("goodbye for good", case(Disconnected, Some(6000), true, true), 10, Some(Down), None),
+        ("back after goodbye", case(Disconnected, Some(0), false, false), 10, Some(Ready), None),
+        ("new leader, not heard", case(Ready, None, false, false), 3, None, Some(s(9))),
+        ("new leader, lapsed", case(Ready, Some(7000), false, true), 2, None, Some(s(1))),
+        ("new leader, suspected", case(Ready, None, false, true), 1, None, Some(s(2))),
+        ("new leader, suspected, later", case(Ready, None, false, true), 4, None, Some(s(2))),
+        ("new leader, suspected for long", case(Ready, None, false, true), 6, Some(Down), None),
+        ("new leader, never heard", case(Ready, None, false, false), 12, Some(Down), None),
+        ("never had a session", case(Unknown, None, false, false), 20, None, Some(s(10))),
+        ("never had one for long", case(Unknown, None, false, false), 30, Some(Down), None),
+    ];
+    for (name, case, led_for, expected, wake) in table {
+        let (written, guard, wake_at) = evaluate(&[GOOD, GOOD, case], s(led_for), DispatcherBugs::default());
+        assert_eq!(written, expected.map(|state| (3, state)).into_iter().collect::<Vec<_>>(), "{name}");
+        assert_eq!(guard, None, "{name}");
+        // The good nodes are looked at again when they would lapse.
+        let good = Duration::from_millis(2800);
+        assert_eq!(wake_at, Some(wake.map_or(good, |w| w.min(good))), "{name}");
+    }
+}
+
+// Promise: node-down
+#[tokio::test(start_paused = true)]
+async fn node_without_session_goes_down_despite_skew() {
+    let s = Duration::from_secs;
+    let (leader_since, wall) = (Instant::now(), Timestamp::from_unix(s(100_000)));
+    let now = leader_since + s(3600);
+    let (sessions, suspects) = (SessionRecords::default(), BTreeSet::new());
+    // (when it was created, how long it is waited for)
+    for (created_at, waits) in [
+        (wall, Some(s(30))),
+        (Timestamp::from_unix(s(99_980)), Some(s(10))),
+        (Timestamp::from_unix(s(99_970)), None),
+        (wall.plus(s(5)), Some(s(25))),
+        (wall.plus(s(3600)), None),
+    ] {
+        let snapshot = snapshot(&[case(NodeState::Unknown, None, false, false)], created_at);
+        let injected_bugs = DispatcherBugs::default();
+        let inputs =
+            LivenessInputs { sessions: &sessions, suspects: &suspects, leader_since, now, wall, injected_bugs };
+        let decision = evaluate_liveness(&snapshot, inputs);
+        let waited = decision.wake_at.map(|at| at - now);
+        assert_eq!((waited, decision.transaction.is_empty()), (waits, waits.is_some()), "{created_at:?}");
+    }
+}
+
+// Promise: brake
+#[tokio::test(start_paused = true)]
+async fn guard_holds_while_majority_is_unresponsive() {
+    let led = Duration::from_secs(60);
+    let gone = |silent| case(NodeState::Ready, Some(silent), false, true);
+    // Three of five vanish: the first to lapse is not alone, the others have just not lapsed yet.
+    let (written, guard, _) =
+        evaluate(&[GOOD, GOOD, gone(3000), gone(2400), gone(2001)], led, DispatcherBugs::default());
+    assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
+    // Two of five do not brake.
+    let (written, guard, _) = evaluate(&[GOOD, GOOD, GOOD, gone(3000), gone(2400)], led, DispatcherBugs::default());
+    assert_eq!((written, guard), (vec![(4, NodeState::Down)], None));
+    // Exactly half does not brake: a worker beside its only manager must be able to go down.
+    let (written, guard, _) = evaluate(&[GOOD, gone(3000)], led, DispatcherBugs::default());
+    assert_eq!((written, guard), (vec![(2, NodeState::Down)], None));
+    // Those that stay away are down in the end, and the verdict wakes for it.
+    let (written, guard, wake) = evaluate(&[GOOD, gone(29_000), gone(29_000)], led, DispatcherBugs::default());
+    assert_eq!((written, guard.is_some(), wake), (vec![], true, Some(Duration::from_secs(1))));
+    let (written, ..) = evaluate(&[GOOD, gone(30_000), gone(30_000)], led, DispatcherBugs::default());
+    assert_eq!(written, vec![(2, NodeState::Down), (3, NodeState::Down)]);
+    // Behind a new leader: two were never heard, and count as silent long before they would be put down themselves.
+    let unheard = case(NodeState::Ready, None, false, true);
+    let after = Duration::from_secs(3);
+    let (written, guard, _) = evaluate(&[GOOD, GOOD, gone(3000), unheard, unheard], after, DispatcherBugs::default());
+    assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
+    // From its first moment: what it has not heard it cannot tell from what is gone.
+    let early = Duration::from_millis(900);
+    let (written, guard, _) = evaluate(&[GOOD, GOOD, gone(3000), unheard, unheard], early, DispatcherBugs::default());
+    assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
+    // A goodbye is no vanishing.
+    let bye = case(NodeState::Disconnected, Some(7000), true, true);
+    let (written, guard, _) = evaluate(&[GOOD, bye, bye], led, DispatcherBugs::default());
+    assert_eq!((written.len(), guard), (2, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn injected_bugs_change_the_decision() {
+    let led = Duration::from_secs(60);
+    let gone = case(NodeState::Ready, Some(60_000), false, true);
+    let blind = DispatcherBugs { count_down_as_ready: BugSwitch::ON, ..Default::default() };
+    assert_eq!(evaluate(&[GOOD, GOOD, gone], led, blind).0, vec![]);
+    let unguarded = DispatcherBugs { disable_mass_failure_guard: BugSwitch::ON, ..Default::default() };
+    let soon = case(NodeState::Ready, Some(3000), false, true);
+    assert_eq!(evaluate(&[GOOD, soon, soon], led, unguarded).0.len(), 2);
+    assert_eq!(evaluate(&[GOOD, soon, soon], led, DispatcherBugs::default()).0.len(), 0);
+}
+
+// Promise: agent-described
+#[tokio::test(start_paused = true)]
+async fn overwritten_description_is_requested_again() {
+    let now = Instant::now() + Duration::from_secs(60);
+    let named = |hostname: &str| Some(NodeDescription { hostname: hostname.into(), ..Default::default() });
+    let report = |description_mark| SessionReport { description_mark, ..Default::default() };
+    let mut sessions = SessionRecords::default();
+    assert!(sessions.record(&id(1), &report(2), named("new"), now));
+    // It was under way for longer than anybody can tell.
+    let later = now + Duration::from_secs(1);
+    assert!(sessions.record(&id(1), &report(1), named("old"), later));
+    let later = later + Duration::from_secs(1);
+    assert!(!sessions.record(&id(1), &report(2), None, later));
+    assert!(sessions.record(&id(1), &report(2), named("new"), later));
+    assert!(sessions.record(&id(1), &report(2), None, later));
+    assert_eq!(sessions.get(&id(1)).and_then(|s| s.description.clone()), named("new"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_info_is_written_once_and_late_ignored() {
+    let snapshot = snapshot(&[GOOD], Timestamp(0));
+    let now = Instant::now() + Duration::from_secs(60);
+    let report = |silent_ms, addr: &str, closed| SessionReport {
+        node_id: id::<NodeId>(1).to_string(),
+        silent_ms,
+        addr: addr.into(),
+        closed,
+        ..Default::default()
+    };
+    let described = NodeDescription { hostname: "h".into(), ..Default::default() };
+    let mut sessions = SessionRecords::default();
+    sessions.record(&id(1), &report(100, "10.0.0.1", false), Some(described.clone()), now);
+    // From the manager that it left before: older than what is known.
+    sessions.record(&id(1), &report(5000, "10.9.9.9", true), None, now);
+    let suspects = BTreeSet::new();
+    let inputs = LivenessInputs {
+        sessions: &sessions,
+        suspects: &suspects,
+        leader_since: now,
+        now,
+        wall: Timestamp(5),
+        injected_bugs: DispatcherBugs::default(),
+    };
+    let first = evaluate_liveness(&snapshot, inputs).transaction;
+    let Some(Change::Put(Object::Node(node))) = first.changes.first() else { panic!("{first:?}") };
+    assert_eq!((node.status.addr.as_str(), node.description.as_ref()), ("10.0.0.1", Some(&described)));
+    let store = Store::new();
+    store.restore(&Store::encode(&snapshot)).expect("it was just written");
+    store.apply(2, &first).expect("nothing changed meanwhile");
+    assert!(evaluate_liveness(&store.snapshot(), inputs).transaction.is_empty());
+}
+
+// Promise: agent-described
+#[tokio::test(start_paused = true)]
+async fn session_without_engine_keeps_known_engine_info() {
+    let engine = EngineDescription { version: "29.0".into(), ..Default::default() };
+    let known = node(1, NodeState::Ready).description.map(|d| NodeDescription { engine, ..d }).expect("it has one");
+    let store = Store::new();
+    let mut tx = Transaction::new(Timestamp(0));
+    tx.create(cluster());
+    tx.create(Node { description: Some(known.clone()), ..node(1, NodeState::Ready) });
+    store.apply(1, &tx).expect("an empty store takes it");
+    let now = Instant::now() + Duration::from_secs(60);
+    let mut sessions = SessionRecords::default();
+    let suspects = BTreeSet::new();
+    let mut description_after = |index, reported: &NodeDescription| {
+        sessions.record(&id(1), &SessionReport::default(), Some(reported.clone()), now);
+        let (wall, injected_bugs) = (Timestamp(5), DispatcherBugs::default());
+        let inputs =
+            LivenessInputs { sessions: &sessions, suspects: &suspects, leader_since: now, now, wall, injected_bugs };
+        store
+            .apply(index, &evaluate_liveness(&store.snapshot(), inputs).transaction)
+            .expect("nothing changed meanwhile");
+        assert!(evaluate_liveness(&store.snapshot(), inputs).transaction.is_empty(), "it is written once");
+        store.snapshot().node(&id(1)).and_then(|n| n.description.clone())
+    };
+    // What the node knows without its engine is news all the same.
+    let tls = Some(NodeTls { attested: true, ..Default::default() });
+    let without = NodeDescription { tls: tls.clone(), ..Default::default() };
+    assert_eq!(description_after(2, &without), Some(NodeDescription { tls, ..known.clone() }));
+    let smaller = NodeDescription { resources: Default::default(), ..known };
+    assert_eq!(description_after(3, &smaller), Some(smaller.clone()), "an engine's own word counts");
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_stall_extends_heartbeat_deadlines() {
+    let snapshot = snapshot(&[GOOD, GOOD], Timestamp(0));
+    let mut sessions = SessionRecords::default();
+    let last_heartbeat = Instant::now();
+    for n in 1..=2 {
+        sessions.record(
+            &id(n),
+            &SessionReport { node_id: id::<NodeId>(n).to_string(), ..Default::default() },
+            None,
+            last_heartbeat,
+        );
+    }
+    let stall = Duration::from_secs(7);
+    tokio::time::advance(stall).await;
+    let suspects = BTreeSet::new();
+    let evaluate_at = |sessions: &SessionRecords, now| {
+        let injected_bugs = DispatcherBugs { disable_mass_failure_guard: BugSwitch::ON, ..Default::default() };
+        let inputs = LivenessInputs {
+            sessions,
+            suspects: &suspects,
+            leader_since: last_heartbeat,
+            now,
+            wall: Timestamp(5),
+            injected_bugs,
+        };
+        evaluate_liveness(&snapshot, inputs).transaction.changes.len()
+    };
+    assert_eq!(evaluate_at(&sessions, Instant::now()), 2);
+    sessions.extend_deadlines(stall);
+    assert_eq!(evaluate_at(&sessions, Instant::now() + Duration::from_secs(2)), 0);
+    assert_eq!(evaluate_at(&sessions, Instant::now() + stall), 2);
+}
+
+// Promise: gossip-large
+#[test]
+fn large_swarm_gossips_with_managers_and_a_subset() {
+    let ids: Vec<NodeId> = (0..10_000).map(|_| seams::real::OsRand.id25().parse().expect("an id")).collect();
+    let gossiping = |count: usize| {
+        let store = Store::new();
+        let mut tx = Transaction::new(Timestamp(0));
+        for (n, id) in ids[..count].iter().enumerate() {
+            let mut node = Node { id: id.clone(), ..node(1, NodeState::Ready) };
+            node.spec.role = if n < 7 { Role::Manager } else { Role::Worker };
+            tx.create(node);
+        }
+        store.apply(1, &tx).expect("an empty store takes it");
+        let state = store.snapshot();
+        ids[..count].iter().filter(|id| gossips(&state, id)).cloned().collect::<BTreeSet<_>>()
+    };
+    assert_eq!(gossiping(MAX_GOSSIP_NODES).len(), MAX_GOSSIP_NODES);
+    let (some, of_one_less) = (gossiping(10_000), gossiping(9_999));
+    // Twenty is what chance makes of it, usually.
+    assert!(some.len().abs_diff(MAX_GOSSIP_NODES) < 150, "{}", some.len());
+    assert!(ids[..7].iter().all(|manager| some.contains(manager)));
+    assert!(some.symmetric_difference(&of_one_less).count() < 10, "a newcomer changes little");
+}

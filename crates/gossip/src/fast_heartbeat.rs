@@ -1,0 +1,166 @@
+//! The pulse: small datagrams by which a node hears within a second that another one is gone. They come straight from it, and more
+//! often than gossip's rounds, which tell much more and take longer.
+
+use crate::config::GossipConfig;
+use crate::counters::SharedCounters;
+use crate::frame::{Fragment, NONCE_BYTES, unix_ms};
+use crate::replay::SKEW_MS_MAX;
+use model::NodeId;
+use parking_lot::Mutex;
+use seams::{DatagramSocket, Env, RandExt as _};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Weak;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Between two datagrams to the same node.
+const PERIOD: Duration = Duration::from_millis(250);
+/// In a large swarm it is longer, so that a node sends no more than a thousand of them a second.
+const PERIOD_PER_LISTENER: Duration = Duration::from_millis(1);
+/// Who is not heard for so many periods is silent.
+const MISSED_HEARTBEATS_MAX: u32 = 4;
+/// After so long the managers have said what has become of a node, or it has only ceased to gossip.
+const UNRESPONSIVE_TTL: Duration = Duration::from_secs(60);
+/// Nodes remembered: as many as chitchat knows.
+const TRACKED_MAX: usize = crate::member_limit::KNOWN_MAX;
+
+/// Who has a pulse, and what is needed to have one.
+#[derive(Default)]
+pub(crate) struct FastHeartbeat {
+    last_seen: Mutex<BTreeMap<NodeId, LastHeartbeat>>,
+    /// Gossip's own socket, while there is one.
+    socket: Mutex<Option<Weak<dyn DatagramSocket>>>,
+    /// Where the nodes are that listen to it.
+    pub(crate) listeners: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
+    pub(crate) unresponsive: watch::Sender<BTreeSet<NodeId>>,
+}
+
+/// The last that was heard of a node.
+#[derive(Debug, Clone, Copy)]
+struct LastHeartbeat {
+    at: Instant,
+    /// By its own clock.
+    sent_unix_ms: u64,
+}
+
+// === impl FastHeartbeat ===
+
+impl FastHeartbeat {
+    pub(crate) fn set_socket(&self, socket: Weak<dyn DatagramSocket>) {
+        *self.socket.lock() = Some(socket);
+    }
+
+    /// Takes note of an authentic pulse; false when it is none of now. What was recorded cannot be played again, as time only rises.
+    pub(crate) fn record(&self, fragment: &Fragment, now_ms: u64, now: Instant) -> bool {
+        let mut last_seen = self.last_seen.lock();
+        let last = last_seen.get(&fragment.sender).map_or(0, |heartbeat| heartbeat.sent_unix_ms);
+        let is_fresh = fragment.sent_unix_ms > last && fragment.sent_unix_ms.abs_diff(now_ms) <= SKEW_MS_MAX;
+        if is_fresh && (last > 0 || last_seen.len() < TRACKED_MAX) {
+            last_seen.insert(fragment.sender.clone(), LastHeartbeat { at: now, sent_unix_ms: fragment.sent_unix_ms });
+        }
+        is_fresh
+    }
+
+    /// Sends a pulse for as long as it is polled, and tells who has none any more.
+    pub(crate) async fn run(
+        &self,
+        config: &GossipConfig,
+        seams: &Env,
+        counters: &SharedCounters,
+        should_send: impl Fn() -> bool,
+    ) {
+        let mut sent_unix_ms = 0;
+        loop {
+            let listeners = self.listeners.borrow().clone();
+            let period = PERIOD.max(PERIOD_PER_LISTENER * u32::try_from(listeners.len()).unwrap_or(u32::MAX));
+            if should_send() {
+                sent_unix_ms = next_timestamp(sent_unix_ms, unix_ms(&*seams.clock));
+                self.send(listeners.values(), sent_unix_ms, config, seams, counters).await;
+            }
+            let due = Instant::now() + period;
+            tokio::time::sleep_until(due).await;
+            let now = Instant::now();
+            self.update_unresponsive(now, now - due, period);
+        }
+    }
+
+    async fn send(
+        &self,
+        listeners: impl Iterator<Item = &SocketAddr>,
+        sent_unix_ms: u64,
+        config: &GossipConfig,
+        seams: &Env,
+        counters: &SharedCounters,
+    ) {
+        let socket = self.socket.lock().as_ref().and_then(Weak::upgrade);
+        let (Some(socket), Some(key)) = (socket, config.keys.borrow().first().cloned()) else { return };
+        let fragment = Fragment {
+            sender: config.node_id.clone(),
+            sent_unix_ms,
+            message_id: seams.rand.next_u64(),
+            index: 0,
+            count: 1,
+            payload: Vec::new(),
+        };
+        let mut nonce = [0; NONCE_BYTES];
+        seams.rand.fill(&mut nonce);
+        let Some(datagram) = fragment.seal(&config.cluster_id, &key, &nonce) else { return };
+        counters.record_encrypted(key.id, datagram.len());
+        for listener in listeners {
+            match socket.send_to(&datagram, *listener).await {
+                Ok(()) => counters.add(|c| c.sent += 1),
+                Err(_) => counters.add(|c| c.send_errors += 1),
+            }
+        }
+    }
+
+    /// Tells who is silent. What this node itself has slept through is nobody's silence.
+    fn update_unresponsive(&self, now: Instant, stalled: Duration, period: Duration) {
+        let mut last_seen = self.last_seen.lock();
+        last_seen.retain(|_, heartbeat| now.saturating_duration_since(heartbeat.at) < UNRESPONSIVE_TTL);
+        if stalled > period / 2 {
+            last_seen.values_mut().for_each(|heartbeat| heartbeat.at = (heartbeat.at + stalled).min(now));
+        }
+        let is_unresponsive =
+            |heartbeat: &LastHeartbeat| now.saturating_duration_since(heartbeat.at) >= period * MISSED_HEARTBEATS_MAX;
+        let unresponsive = last_seen
+            .iter()
+            .filter(|(_, heartbeat)| is_unresponsive(heartbeat))
+            .map(|(node, _)| node.clone())
+            .collect();
+        drop(last_seen);
+        self.unresponsive.send_if_modified(|old| {
+            let changed = *old != unresponsive;
+            *old = unresponsive;
+            changed
+        });
+    }
+}
+
+/// The time that a pulse says after one that said `last`. Others take one that is not later for a recording, so a clock
+/// that was set back would silence this node for as long: until it has caught up, each pulse says a millisecond more.
+fn next_timestamp(last: u64, now: u64) -> u64 {
+    // What was further ahead nobody has heard.
+    if last.saturating_sub(now) > SKEW_MS_MAX { now } else { now.max(last.saturating_add(1)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Promise: gossip-clocks
+    #[test]
+    fn timestamps_increase_when_clock_is_set_back() {
+        let noon = 1_800_000_000_000;
+        let mut last = 0;
+        let clock = [noon, noon + 250, noon - 9_750, noon - 9_500, noon + 100, noon + 350];
+        let sent = clock.map(|now| {
+            last = next_timestamp(last, now);
+            last - noon
+        });
+        assert_eq!(sent, [0, 250, 251, 252, 253, 350]);
+        assert_eq!(next_timestamp(noon + SKEW_MS_MAX + 1, noon), noon, "it was too far ahead to be heard");
+    }
+}

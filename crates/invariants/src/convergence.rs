@@ -1,0 +1,250 @@
+//! L4, L5, L9 and S30: what is true once the cluster has come to rest.
+
+use crate::Violation;
+use crate::addresses::waits_despite_free_address;
+use crate::placement::tasks_on_unsuitable_nodes;
+use model::{
+    Availability, Mode, Node, NodeState, RestartCondition, Service, ServiceId, SlotId, SlotKey, Task, TaskState,
+    UpdateState, are_same_ports, limits,
+};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use store::Snapshot;
+
+/// Something that is not as it is wanted.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Divergence {
+    /// Of which service.
+    pub service: ServiceId,
+    /// In which slot; `None`: of the whole service.
+    pub slot: Option<SlotKey>,
+    /// What is not as wanted.
+    pub message: String,
+    /// The user can see why it cannot be otherwise (L9): the task has found no node, and says so.
+    pub explained: bool,
+}
+
+impl fmt::Display for Divergence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let number = if self.slot.is_some() { "L4" } else { "L5" };
+        write!(f, "{number}: service {}", self.service)?;
+        self.slot.iter().try_for_each(|s| write!(f, ", {s}"))?;
+        write!(f, ": {}", self.message)
+    }
+}
+
+/// L4: every service has as many running, up-to-date tasks as it wants, and nothing else, and no run of a job goes on; L5:
+/// nothing is left of services that are gone. S18: nothing is wanted on a node that is not what it needs. Slots that have ended for good by their restart policy count as settled, and so does what a paused
+/// update left. Tasks on nodes that are down are not counted.
+// Promise: L4, L5, L9
+pub fn check_converged(snapshot: &Snapshot) -> Result<(), Vec<Divergence>> {
+    let mut divergences = Vec::new();
+    for service in snapshot.services() {
+        check_service(snapshot, service, &mut divergences);
+    }
+    for removed in snapshot.services_with_tasks().filter(|s| snapshot.service(s).is_none()) {
+        divergences.push(Divergence {
+            service: removed.clone(),
+            slot: None,
+            message: "it is gone and has tasks".into(),
+            explained: false,
+        });
+    }
+    for (task, node, message) in tasks_on_unsuitable_nodes(snapshot) {
+        divergences.push(Divergence {
+            service: task.service_id.clone(),
+            slot: Some(task.slot_key()),
+            message: format!("task {} is wanted on node {}, {message}", task.id, node.id),
+            explained: false,
+        });
+    }
+    if divergences.is_empty() { Ok(()) } else { Err(divergences) }
+}
+
+fn check_service(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>) {
+    let before = out.len();
+    check_slots(snapshot, service, out);
+    let of_service = &mut out[before..];
+    if service.progress.waits.is_some() {
+        of_service.iter_mut().for_each(|u| u.explained = true);
+    }
+    // An update waits for a new task that waits for a node; everything else about it follows from that.
+    let updating = service.current_update().is_some_and(|u| u.state.is_in_progress());
+    if updating && of_service.iter().any(|u| u.explained) {
+        let follows = |u: &&mut Divergence| u.message.ends_with("is outdated") || u.message == UPDATE_IN_PROGRESS;
+        of_service.iter_mut().filter(follows).for_each(|u| u.explained = true);
+    }
+    // So does a job that runs no more at once than those that wait.
+    if service.spec.mode.is_job() && of_service.iter().any(|u| u.explained) {
+        of_service.iter_mut().filter(|u| u.slot.is_none()).for_each(|u| u.explained = true);
+    }
+}
+
+const UPDATE_IN_PROGRESS: &str = "its update goes on";
+
+fn check_slots(snapshot: &Snapshot, service: &Service, out: &mut Vec<Divergence>) {
+    let mut slots: BTreeMap<SlotKey, Vec<&Arc<Task>>> = BTreeMap::new();
+    for task in snapshot.tasks_of_service(&service.id) {
+        slots.entry(task.slot_key()).or_default().push(task);
+    }
+    let update = service.current_update().map(|u| u.state);
+    let paused = matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+    let mut filled = Vec::new();
+    for (slot, tasks) in &slots {
+        let mut report = |message: String, explained| {
+            out.push(Divergence { service: service.id.clone(), slot: Some(slot.clone()), message, explained });
+        };
+        let stopping = tasks.iter().find(|t| !t.should_run() && runs_somewhere(snapshot, t));
+        if let Some(task) = stopping {
+            report(format!("task {} is {} and should stop", task.id, task.status.state), false);
+        }
+        let desired: Vec<_> = tasks.iter().filter(|t| t.should_run()).collect();
+        match desired[..] {
+            [] if tasks.iter().all(|t| t.desired == TaskState::Remove) => continue,
+            // Of a run before the present one only history is left.
+            [] if slot.run.is_some_and(|run| service.progress.job.is_some_and(|j| run < j.iteration)) => {}
+            // A job's task may have ended well though it had been told to stop.
+            [] if slot.run.is_some() && tasks.iter().any(|t| t.status.state == TaskState::Complete) => {}
+            [] if may_end(tasks) || !is_fillable(snapshot, service, slot) => {}
+            [] => report("no task is wanted".into(), false),
+            [task] if slot.run.is_some() => {
+                if task.status.state != TaskState::Complete {
+                    report(
+                        format!("task {} is {}, of a job ({})", task.id, task.status.state, task.status.err),
+                        is_explained(snapshot, task),
+                    );
+                }
+            }
+            [task] => {
+                let paused = paused || !is_fillable(snapshot, service, slot);
+                if let Some(message) = task_divergence(snapshot, service, task, paused) {
+                    report(message, is_explained(snapshot, task));
+                }
+            }
+            // A start-first update goes no further when there is no room for two.
+            _ => {
+                report(format!("{} tasks are wanted", desired.len()), desired.iter().any(|t| is_explained(snapshot, t)))
+            }
+        }
+        filled.push(slot);
+    }
+    let message = match (slot_count_mismatch(snapshot, service, &filled), update) {
+        (Some(missing), _) => missing,
+        (None, Some(u)) if u.is_in_progress() => UPDATE_IN_PROGRESS.into(),
+        _ => return,
+    };
+    out.push(Divergence { service: service.id.clone(), slot: None, message, explained: false });
+}
+
+/// What the service's slots lack, or have too much of.
+fn slot_count_mismatch(snapshot: &Snapshot, service: &Service, filled: &[&SlotKey]) -> Option<String> {
+    // Of a job with a schedule, no run but one that began lacks anything.
+    let run = match (&service.spec.cron, service.spec.mode.is_job()) {
+        (_, false) => None,
+        (None, true) => Some(service.progress.job.map_or(0, |j| j.iteration)),
+        (Some(_), true) => Some(service.progress.cron.as_ref().and_then(|c| c.started)?),
+    };
+    let of_run = filled.iter().filter(|s| s.run == run);
+    match service.spec.mode {
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => {
+            let desired = match service.spec.mode {
+                Mode::Replicated { replicas } => replicas,
+                _ => service.completions_of(run.unwrap_or_default()),
+            };
+            let filled = of_run.count() as u64;
+            (filled != desired).then(|| format!("{filled} slots are filled of {desired}"))
+        }
+        // Later nodes wait for the next time.
+        Mode::GlobalJob if service.spec.cron.is_some() => None,
+        Mode::Global | Mode::GlobalJob => {
+            let mut eligible = snapshot.nodes().filter(|n| is_eligible(service, n));
+            let unfilled =
+                eligible.find(|n| !filled.iter().any(|s| s.run == run && s.slot == SlotId::Node(n.id.clone())));
+            unfilled.map(|n| format!("node {} has no task", n.id))
+        }
+    }
+}
+
+/// Another task may come to the slot: it is not that of a node which gets none.
+fn is_fillable(snapshot: &Snapshot, service: &Service, slot: &SlotKey) -> bool {
+    slot.node().is_none_or(|id| snapshot.node(id).is_some_and(|n| is_eligible(service, n)))
+}
+
+/// The node is to run a task of the global service.
+fn is_eligible(service: &Service, node: &Node) -> bool {
+    let ready = node.status.state == NodeState::Ready && node.spec.availability == Availability::Active;
+    ready && service.spec.task.is_allowed_on(node)
+}
+
+/// It waits for a node, and says why it finds none.
+fn is_explained(snapshot: &Snapshot, task: &Task) -> bool {
+    task.node_id.is_none() && !task.status.err.is_empty() && !waits_despite_free_address(snapshot, task)
+}
+
+fn task_divergence(snapshot: &Snapshot, service: &Service, task: &Task, paused: bool) -> Option<String> {
+    let mut spec = task.spec.as_ref().clone();
+    let target = &service.spec.task;
+    spec.set_registry_auth(target.registry_auth().cloned()); // no reason to replace what runs
+    let node = task.node_id.as_ref().and_then(|n| snapshot.node(n));
+    if node.is_some_and(|n| target.is_allowed_on(n)) {
+        spec.placement.clone_from(&target.placement); // nor is placement, where it is well placed
+    }
+    let current = spec.is_equivalent_to(target) && are_same_ports(&task.host_ports, &service.host_ports());
+    let (state, desired) = (task.status.state, task.desired);
+    if (state, desired) != (TaskState::Running, TaskState::Running) {
+        Some(format!("task {} is {state}, and wanted {desired} ({})", task.id, task.status.err))
+    } else if !current && !paused {
+        Some(format!("task {} is outdated", task.id))
+    } else {
+        None
+    }
+}
+
+fn runs_somewhere(snapshot: &Snapshot, task: &Task) -> bool {
+    let node = task.node_id.as_ref().and_then(|n| snapshot.node(n));
+    let up = node.is_some_and(|n| n.status.state != NodeState::Down);
+    up && !task.status.state.is_terminal()
+}
+
+/// The restart policy of some task of the slot allows that none follows.
+fn may_end(tasks: &[&Arc<Task>]) -> bool {
+    tasks.iter().any(|t| {
+        let policy = t.spec.restart_policy();
+        let done = t.status.state == TaskState::Complete;
+        match policy.condition() {
+            RestartCondition::None => true,
+            RestartCondition::OnFailure => done || policy.max_attempts.unwrap_or(0) > 0,
+            RestartCondition::Any => policy.max_attempts.unwrap_or(0) > 0,
+        }
+    })
+}
+
+/// What an update that goes on is judged by, in one slot: what was there before, the first and the last that failed, and the last one
+/// by its time and by the log, which differ after a clock was set back.
+const UPDATE_HISTORY_MAX: u64 = 5;
+
+/// S30: no slot keeps more dead tasks than the cluster's history limit, or what its restart policy needs to count, or what an update is
+/// judged by. Holds once the reaper had its turn, not at every commit.
+// Promise: S30
+pub fn check_history(snapshot: &Snapshot) -> Vec<Violation> {
+    let limit = snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);
+    let Ok(limit) = u64::try_from(limit) else { return Vec::new() };
+    let mut violations = Vec::new();
+    for service in snapshot.services() {
+        let attempts = service.spec.task.restart_policy().max_attempts.unwrap_or(0);
+        let updating = service.current_update().is_some_and(|update| update.state.is_in_progress());
+        let keep = limit.max(if attempts == 0 { 0 } else { attempts.saturating_add(1) });
+        let keep = keep.max(if updating { UPDATE_HISTORY_MAX } else { 1 });
+        let mut dead: BTreeMap<SlotKey, u64> = BTreeMap::new();
+        for task in snapshot.tasks_of_service(&service.id) {
+            *dead.entry(task.slot_key()).or_default() +=
+                u64::from(!task.should_run() && task.status.state.is_terminal());
+        }
+        for (slot, dead) in dead.into_iter().filter(|(_, d)| *d > keep) {
+            let message = format!("{slot} of service {} keeps {dead} dead tasks, of {keep} allowed", service.id);
+            violations.push(Violation::new("S30", message));
+        }
+    }
+    violations
+}

@@ -1,0 +1,39 @@
+//! S22 and S23: secrets and configs.
+
+use crate::Violation;
+use model::PayloadId;
+use store::{ObjectId, Snapshot};
+
+/// S23: what a service names is there; and its current data with it.
+// Promise: S23
+pub(crate) fn check_state(snapshot: &Snapshot, out: &mut Vec<Violation>) {
+    for service in snapshot.services() {
+        for dependency in service.spec.task.dependencies() {
+            if snapshot.get(&ObjectId::from(&dependency)).is_none() {
+                let name = &service.spec.name;
+                out.push(Violation::new("S23", format!("service {name} uses {dependency}, which is not there")));
+            }
+        }
+    }
+    let secrets = snapshot.secrets().map(|s| s.payload_id());
+    for id in secrets.chain(snapshot.configs().map(|c| c.payload_id())) {
+        if snapshot.payload(&id).is_none() {
+            out.push(Violation::new("S23", format!("{id} is current, and its data is not there")));
+        }
+    }
+}
+
+/// S22: a version of some data is kept only while it is current, or somebody has it: a service that names what it is of, or a
+/// task that may run. Holds once the control loops had their turn, not at every commit.
+// Promise: S22
+pub fn check_pruned(snapshot: &Snapshot) -> Vec<Violation> {
+    let is_current = |id: &PayloadId| snapshot.dependency(&id.of).is_some_and(|d| d.data_version == id.version);
+    let by_task = |id: &PayloadId| snapshot.tasks().any(|t| t.is_active() && t.spec.payloads().any(|p| p == *id));
+    let by_service = |id: &PayloadId| {
+        let referencing = snapshot.services().filter(|s| s.spec.task.dependencies().any(|d| d == id.of));
+        referencing.flat_map(|s| s.specs()).flat_map(|spec| spec.task.payloads()).any(|p| p == *id)
+    };
+    let ids = snapshot.payloads().map(|p| &p.id);
+    let unused = ids.filter(|id| !is_current(id) && !by_task(id) && !by_service(id));
+    unused.map(|id| Violation::new("S22", format!("{id} is kept, and nobody has it"))).collect()
+}

@@ -1,0 +1,273 @@
+//! What virtual addresses stand for, and the rules that say so.
+
+use super::script::{NftScript, nat_chains, write_random_choice};
+use super::{Flow, Rules, protocol_number};
+use crate::DesiredNetworks;
+use model::{EndpointRecord, NetworkId, Protocol};
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+/// The virtual addresses that a container can connect to, and who shares the connections to each; and whom it asks for names.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct VipRules {
+    services: BTreeMap<IpAddr, Arc<Backends>>,
+    dns: Option<DnsRedirect>,
+}
+
+/// Where a container's questions for names go before its engine answers them: to these ports of a server of ours in the container.
+/// Tasks' engines are told of the network's name server; whoever starts a container by hand knows nothing of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DnsRedirect {
+    /// For datagrams.
+    pub udp: u16,
+    /// For connections.
+    pub tcp: u16,
+}
+
+/// The containers behind a virtual address, by their addresses of its family, sorted.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Backends {
+    /// Those that new connections go to. When there is none they are refused.
+    ready: Vec<IpAddr>,
+    /// Those that keep the connections that they have.
+    draining: Vec<IpAddr>,
+}
+
+/// An address family's words.
+#[derive(Debug, Clone, Copy)]
+struct Family {
+    table: &'static str,
+    address: &'static str,
+    contains: fn(&IpAddr) -> bool,
+}
+
+const FAMILIES: [Family; 2] = [
+    Family { table: "ip", address: "ipv4_addr", contains: IpAddr::is_ipv4 },
+    Family { table: "ip6", address: "ipv6_addr", contains: IpAddr::is_ipv6 },
+];
+
+/// The rules for whoever is on these networks.
+pub fn vip_rules<'a>(desired: &DesiredNetworks, networks: impl IntoIterator<Item = &'a NetworkId>) -> VipRules {
+    let mut found = VipRules::default();
+    for network in networks {
+        let services = desired.services_on(network).filter(|service| !service.addresses.is_empty());
+        let mut by_service: BTreeMap<_, (_, Vec<_>)> =
+            services.map(|service| (&service.service, (&service.addresses, Vec::new()))).collect();
+        for endpoint in desired.endpoints_on(network) {
+            if let Some((_, endpoints)) = by_service.get_mut(&endpoint.service) {
+                endpoints.push(&**endpoint);
+            }
+        }
+        for (addresses, endpoints) in by_service.values() {
+            found
+                .services
+                .extend(addresses.iter().map(|address| (*address, Arc::new(Backends::of(*address, endpoints)))));
+        }
+    }
+    found
+}
+
+// === impl VipRules ===
+
+impl VipRules {
+    /// Adds the rules of another network.
+    pub fn extend(&mut self, other: &VipRules) {
+        self.services.extend(other.services.iter().map(|(address, backends)| (*address, backends.clone())));
+    }
+
+    /// Has the container ask this server for names, or its engine again.
+    pub fn set_dns_redirect(&mut self, dns: Option<DnsRedirect>) {
+        self.dns = dns;
+    }
+}
+
+impl DnsRedirect {
+    /// Where engines answer in containers.
+    pub const ENGINE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+    /// Questions from here are for the engine.
+    pub const ENGINE_QUERY_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
+
+    /// Returns true for a UDP flow that an earlier server answered. A resolver that reuses its socket would stay on that closed port.
+    /// An unanswered flow is kept, because its answer may still arrive.
+    fn supersedes(self, flow: &Flow) -> bool {
+        flow.protocol == protocol_number(Protocol::Udp)
+            && flow.has_reply
+            && flow.destination == (Self::ENGINE, 53).into()
+            && flow.source.ip() != Self::ENGINE_QUERY_SOURCE
+            && flow.backend.port() != self.udp
+    }
+
+    fn write(self, text: &mut String) {
+        let (engine, ours) = (Self::ENGINE, Self::ENGINE_QUERY_SOURCE);
+        let rule = |(protocol, port): (&str, u16)| {
+            format!("ip saddr != {ours} ip daddr {engine} {protocol} dport 53 dnat to {engine}:{port}")
+        };
+        let chains = nat_chains("ask", "output", -105, &[("udp", self.udp), ("tcp", self.tcp)].map(rule).join("\n  "));
+        let _ = writeln!(text, "table ip swarmlite_names {{\n{chains}}}");
+    }
+}
+
+impl Rules for VipRules {
+    fn full_script(&self) -> NftScript {
+        let mut text = String::from("table ip swarmlite_names\ndelete table ip swarmlite_names\n");
+        self.dns.iter().for_each(|dns| dns.write(&mut text));
+        for family in FAMILIES {
+            let Family { table, address, .. } = family;
+            // To delete what is not there would be an error.
+            let _ = writeln!(text, "table {table} swarmlite\ndelete table {table} swarmlite");
+            if !self.services.keys().any(family.contains) {
+                continue;
+            }
+            let rule = format!("{table} daddr vmap @services");
+            let balance = nat_chains("balance", "output", -105, &rule);
+            // What passes through is a VPN's, say, or of containers within this one.
+            let passing = nat_chains("balance_passing", "prerouting", -105, &rule);
+            let _ = write!(
+                text,
+                "table {table} swarmlite {{
+ set virtual {{
+  type {address}
+ }}
+ map services {{
+  type {address} : verdict
+ }}
+{balance}{passing} chain refuse {{
+  {table} daddr @virtual meta l4proto tcp reject with tcp reset
+  {table} daddr @virtual reject
+ }}
+ chain refuse_own {{
+  type filter hook output priority 0; policy accept;
+  jump refuse
+ }}
+ chain refuse_passing {{
+  type filter hook forward priority 0; policy accept;
+  jump refuse
+ }}
+}}
+"
+            );
+            for (address, backends) in self.services.iter().filter(|(address, _)| (family.contains)(address)) {
+                write_vip(&mut text, family, *address, backends);
+            }
+        }
+        NftScript::new(text)
+    }
+
+    fn changes_from(&self, previous: &VipRules) -> Option<NftScript> {
+        if self.dns != previous.dns {
+            return Some(self.full_script());
+        }
+        let mut text = String::new();
+        for family in FAMILIES {
+            let has_any = |rules: &VipRules| rules.services.keys().any(family.contains);
+            if has_any(self) != has_any(previous) {
+                return Some(self.full_script());
+            }
+            let table = family.table;
+            for address in previous
+                .services
+                .keys()
+                .filter(|address| (family.contains)(address) && !self.services.contains_key(address))
+            {
+                let chain = chain_name(*address);
+                let _ = write!(
+                    text,
+                    "delete element {table} swarmlite services {{ {address} }}
+delete element {table} swarmlite virtual {{ {address} }}
+flush chain {table} swarmlite {chain}
+delete chain {table} swarmlite {chain}
+"
+                );
+            }
+            for (address, backends) in self.services.iter().filter(|(address, _)| (family.contains)(address)) {
+                match previous.services.get(address) {
+                    None => write_vip(&mut text, family, *address, backends),
+                    Some(before) if before.ready != backends.ready => {
+                        let _ = writeln!(text, "flush chain {table} swarmlite {}", chain_name(*address));
+                        write_dnat_rule(&mut text, family, *address, backends);
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+        (!text.is_empty()).then_some(NftScript::new(text))
+    }
+
+    fn forbids_more_than(&self, previous: &VipRules) -> bool {
+        if self.dns.is_some() && self.dns != previous.dns {
+            return true;
+        }
+        previous.services.iter().any(|(address, before)| match self.services.get(address) {
+            Some(now) if Arc::ptr_eq(now, before) => false,
+            Some(now) => {
+                before.ready.iter().any(|backend| now.ready.binary_search(backend).is_err())
+                    || before.draining.iter().any(|backend| !now.has(backend))
+            }
+            None => true,
+        })
+    }
+
+    /// A connection may go on while its container is behind the virtual address. What needs none, such as questions over UDP, goes
+    /// to whoever is ready. All that is not to a virtual address is no business of ours.
+    fn allows(&self, before: Option<&VipRules>, flow: &Flow) -> bool {
+        if self.dns.is_some_and(|dns| dns.supersedes(flow)) {
+            return false;
+        }
+        match self.services.get(&flow.destination.ip()) {
+            Some(backends) if flow.is_established() => backends.has(&flow.backend.ip()),
+            Some(backends) => backends.ready.binary_search(&flow.backend.ip()).is_ok(),
+            None => before.is_none_or(|before| !before.services.contains_key(&flow.destination.ip())),
+        }
+    }
+}
+
+/// A virtual address that was not there.
+fn write_vip(text: &mut String, family: Family, address: IpAddr, backends: &Backends) {
+    let (table, chain) = (family.table, chain_name(address));
+    let _ = writeln!(text, "add chain {table} swarmlite {chain}");
+    write_dnat_rule(text, family, address, backends);
+    let _ = writeln!(text, "add element {table} swarmlite virtual {{ {address} }}");
+    let _ = writeln!(text, "add element {table} swarmlite services {{ {address} : goto {chain} }}");
+}
+
+/// The rule in an address's chain. Without one, packets keep the virtual address and are refused.
+fn write_dnat_rule(text: &mut String, family: Family, address: IpAddr, backends: &Backends) {
+    if backends.ready.is_empty() {
+        return;
+    }
+    let _ = write!(text, "add rule {} swarmlite {} dnat to ", family.table, chain_name(address));
+    write_random_choice(text, &backends.ready);
+    text.push('\n');
+}
+
+/// The chain of a virtual address: `to_` and the address in hexadecimal digits.
+fn chain_name(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(v4) => format!("to_{:08x}", v4.to_bits()),
+        IpAddr::V6(v6) => format!("to_{:032x}", v6.to_bits()),
+    }
+}
+
+// === impl Backends ===
+
+impl Backends {
+    fn of(address: IpAddr, endpoints: &[&EndpointRecord]) -> Backends {
+        let (mut ready, mut others) = (Vec::new(), Vec::new());
+        // Cluster members often become healthy only after they reach each other, so starting tasks stand in while none is healthy.
+        let has_ready = endpoints.iter().any(|endpoint| endpoint.is_ready);
+        for endpoint in endpoints {
+            let is_target = if has_ready { endpoint.is_ready } else { endpoint.is_starting };
+            let of_family = endpoint.addresses.iter().filter(|other| other.is_ipv4() == address.is_ipv4());
+            if is_target { &mut ready } else { &mut others }.extend(of_family.copied());
+        }
+        ready.sort_unstable();
+        others.sort_unstable();
+        Backends { ready, draining: others }
+    }
+
+    fn has(&self, address: &IpAddr) -> bool {
+        self.ready.binary_search(address).is_ok() || self.draining.binary_search(address).is_ok()
+    }
+}

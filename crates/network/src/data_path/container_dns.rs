@@ -1,0 +1,138 @@
+//! Name servers inside containers. An engine has one there, too, which asks others for what it does not know: three times the way, and
+//! newer engines go it from outside the container, where nobody knows who wants to know. So ours answers in its place. It asks the engine
+//! where that knows something of its own: of containers that are no tasks, and of those with name servers of their own.
+
+use crate::DesiredNetworks;
+use crate::balance::DnsRedirect;
+use crate::dns::{DnsServer, DnsState, Resolvers};
+use crate::driver::DriverState;
+use crate::fabric::{DNS_PORT, DnsSockets, Fabric, FabricError};
+use model::NetworkId;
+use seams::{Env, Net, Tasks};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+pub(super) struct ContainerDns {
+    dns: Arc<DnsState>,
+    /// Who knows the names that are not the swarm's.
+    resolvers: Arc<Resolvers>,
+    env: Env,
+    tasks: Tasks,
+    /// Which ends of containers are tasks', by the engine's id of each. It is looked for once: a network may have many.
+    is_task_cache: parking_lot::Mutex<BTreeMap<String, bool>>,
+    /// By sandbox.
+    running: Mutex<BTreeMap<String, RunningServer>>,
+}
+
+/// Whose questions are answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct DnsClient {
+    /// One of its networks, and its address there: in the container it has none.
+    endpoint: (NetworkId, IpAddr),
+    /// The engine knows more than the node's resolvers.
+    forwards_to_engine: bool,
+}
+
+/// The server sockets in a container, and its network for queries to the engine.
+type Opened = (DnsSockets, Arc<dyn Net>);
+
+struct RunningServer {
+    client: DnsClient,
+    redirect: DnsRedirect,
+    tasks: Tasks,
+}
+
+// === impl ContainerDns ===
+
+impl ContainerDns {
+    pub(super) fn new(dns: Arc<DnsState>, resolvers: Arc<Resolvers>, env: Env, tasks: Tasks) -> ContainerDns {
+        ContainerDns { dns, resolvers, env, tasks, is_task_cache: Default::default(), running: Mutex::default() }
+    }
+
+    /// Where the questions of the container in a sandbox are to go, if anywhere; `None` when the container is not there (yet). One that
+    /// cannot have a server of ours runs without.
+    pub(super) async fn redirect(
+        &self,
+        fabric: &dyn Fabric,
+        sandbox: &str,
+        desired: &DesiredNetworks,
+        state: &DriverState,
+    ) -> Option<Option<DnsRedirect>> {
+        let client = self.client_of(sandbox, desired, state);
+        let mut running = self.running.lock().await;
+        if let Some(here) = running.get(sandbox).filter(|here| Some(&here.client) == client.as_ref()) {
+            return Some(Some(here.redirect));
+        }
+        if let Some(before) = running.remove(sandbox) {
+            before.tasks.stop();
+        }
+        let Some(client) = client else { return Some(None) };
+        match self.start(fabric, sandbox, client).await {
+            Ok(started) => {
+                let started = started?;
+                let redirect = started.redirect;
+                running.insert(sandbox.to_owned(), started);
+                Some(Some(redirect))
+            }
+            Err(error) => {
+                tracing::debug!(%error, "a container does not find the swarm's names");
+                Some(None)
+            }
+        }
+    }
+
+    async fn start(
+        &self,
+        fabric: &dyn Fabric,
+        sandbox: &str,
+        client: DnsClient,
+    ) -> Result<Option<RunningServer>, FabricError> {
+        let Some((sockets, net)) = fabric.open_container_dns(sandbox).await? else { return Ok(None) };
+        let failed = |error: io::Error| FabricError::new(format!("answer to names in {sandbox}"), error);
+        let udp = sockets.0.local_addr().map_err(failed)?.port();
+        let tcp = sockets.1.local_addr().map_err(failed)?.port();
+        let tasks = self.tasks.child();
+        self.serve(&client, (sockets, net), &tasks);
+        Ok(Some(RunningServer { client, redirect: DnsRedirect { udp, tcp }, tasks }))
+    }
+
+    /// Answers a container on another process's sockets, to which its queries are already redirected.
+    pub(super) fn serve_shared(&self, sandbox: &str, opened: Opened, desired: &DesiredNetworks, state: &DriverState) {
+        if let Some(client) = self.client_of(sandbox, desired, state) {
+            self.serve(&client, opened, &self.tasks);
+        }
+    }
+
+    fn serve(&self, client: &DnsClient, (sockets, net): Opened, tasks: &Tasks) {
+        let engine = (DnsRedirect::ENGINE, DNS_PORT).into();
+        let resolvers = match client.forwards_to_engine {
+            true => Arc::new(Resolvers::single(Env { net, ..self.env.clone() }, engine)),
+            false => Arc::clone(&self.resolvers),
+        };
+        let (dns, rand) = (self.dns.clone(), self.env.rand.clone());
+        DnsServer::start_in_container(client.endpoint.clone(), dns, resolvers, rand, sockets, tasks);
+    }
+
+    /// The container in a sandbox; `None` when it is on no network where it reaches others.
+    fn client_of(&self, sandbox: &str, desired: &DesiredNetworks, state: &DriverState) -> Option<DnsClient> {
+        let mut is_task_cache = self.is_task_cache.lock();
+        is_task_cache.retain(|id, _| state.endpoints.contains_key(id));
+        let endpoints = state.endpoints.iter().filter(|(_, endpoint)| endpoint.sandbox.as_deref() == Some(sandbox));
+        let with_network =
+            endpoints.filter_map(|(id, endpoint)| Some((id, endpoint, state.networks.get(&endpoint.network)?)));
+        let endpoints: Vec<_> = with_network.filter(|(.., network)| !network.ingress).collect();
+        let task_endpoint = endpoints.iter().find(|(id, endpoint, network)| {
+            let has = |address: &IpAddr| endpoint.addresses.iter().any(|a| a.addr() == *address);
+            let is_match =
+                || desired.endpoints_on(&network.id).any(|e| !e.is_standalone && e.addresses.iter().any(has));
+            *is_task_cache.entry((*id).clone()).or_insert_with(is_match)
+        });
+        // By an address that managers know, the container's other networks are found, too.
+        let (_, endpoint, network) = task_endpoint.or(endpoints.first())?;
+        let at = (network.id.clone(), endpoint.addresses.first()?.addr());
+        Some(DnsClient { endpoint: at, forwards_to_engine: task_endpoint.is_none() || endpoint.has_resolvers })
+    }
+}

@@ -1,0 +1,34 @@
+//! The virtual addresses that each container can connect to.
+
+use crate::DesiredNetworks;
+use crate::balance::{VipRules, vip_rules};
+use crate::driver::DriverState;
+use model::NetworkId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The rules of each network, found once for all containers on it.
+#[derive(Default)]
+pub(super) struct VipRuleCache(Mutex<Option<CachedRules>>);
+
+/// What the rules were found from, and they.
+type CachedRules = (Arc<DesiredNetworks>, BTreeMap<NetworkId, VipRules>);
+
+// === impl VipRuleCache ===
+
+impl VipRuleCache {
+    /// The rules of the container in a sandbox.
+    pub(super) fn rules_for(&self, sandbox: &str, desired: &Arc<DesiredNetworks>, state: &DriverState) -> VipRules {
+        let mut cached = self.0.lock();
+        let (_, by_network) = match &mut *cached {
+            Some(cached) if Arc::ptr_eq(&cached.0, desired) => cached,
+            cached => cached.insert((Arc::clone(desired), BTreeMap::new())),
+        };
+        let mut found = VipRules::default();
+        for network in state.sandboxes().remove(sandbox).into_iter().flatten() {
+            found.extend(by_network.entry(network.clone()).or_insert_with(|| vip_rules(desired, [network])));
+        }
+        found
+    }
+}

@@ -1,0 +1,172 @@
+//! A network's name server: loops over sockets that somebody bound on its gateway's address.
+
+use super::resolvers::{read_message, write_message};
+use super::response::error_response;
+use super::{DnsState, QueryOutcome, Resolvers, Transport, respond};
+use crate::fabric::DnsSockets;
+use model::NetworkId;
+use seams::{Backoff, BoxStream, DatagramSocket, Listener, Rand, Tasks};
+use simple_dns::RCODE;
+use sources::ConnectionLimiter;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The longest question over UDP. A name has 255 bytes at most.
+const MAX_QUERY_BYTES: usize = 4096;
+/// Questions over UDP that wait, for the node's resolvers as a rule; in all and from one container.
+const MAX_PENDING_QUERIES: (usize, usize) = (1024, 256);
+/// Open connections, in all and from one container.
+const MAX_CONNECTIONS: (usize, usize) = (256, 32);
+/// How long a connection may be idle, or take for a message.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const ERROR_BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(1) };
+
+/// Answers the containers of one network.
+#[derive(Clone)]
+pub struct DnsServer {
+    network: NetworkId,
+    /// The only one who asks, where that does not show.
+    client: Option<IpAddr>,
+    dns: Arc<DnsState>,
+    resolvers: Arc<Resolvers>,
+    rand: Arc<dyn Rand>,
+    pending: ConnectionLimiter,
+    tasks: Tasks,
+}
+
+// === impl DnsServer ===
+
+impl DnsServer {
+    /// Starts to answer on sockets that were bound in the network's namespace, until `tasks` stop.
+    pub fn start(
+        network: NetworkId,
+        dns: Arc<DnsState>,
+        resolvers: Arc<Resolvers>,
+        rand: Arc<dyn Rand>,
+        sockets: DnsSockets,
+        tasks: &Tasks,
+    ) {
+        let pending = ConnectionLimiter::new(MAX_PENDING_QUERIES.0, MAX_PENDING_QUERIES.1);
+        let server = DnsServer { network, client: None, dns, resolvers, rand, pending, tasks: tasks.clone() };
+        server.serve(sockets, tasks);
+    }
+
+    /// Starts to answer the container with this address on sockets that were bound inside it.
+    pub(crate) fn start_in_container(
+        (network, client): (NetworkId, IpAddr),
+        dns: Arc<DnsState>,
+        resolvers: Arc<Resolvers>,
+        rand: Arc<dyn Rand>,
+        sockets: DnsSockets,
+        tasks: &Tasks,
+    ) {
+        let pending = ConnectionLimiter::new(MAX_PENDING_QUERIES.1, MAX_PENDING_QUERIES.1);
+        let client = Some(client);
+        let server = DnsServer { network, client, dns, resolvers, rand, pending, tasks: tasks.clone() };
+        server.serve(sockets, tasks);
+    }
+
+    fn serve(self, (datagrams, connections): DnsSockets, tasks: &Tasks) {
+        tasks.spawn("names over UDP", self.clone().serve_udp(datagrams.into()));
+        tasks.spawn("names over TCP", self.serve_tcp(connections));
+    }
+
+    async fn serve_udp(self, socket: Arc<dyn DatagramSocket>) {
+        let mut buffer = vec![0; MAX_QUERY_BYTES];
+        let mut failures = 0;
+        loop {
+            let (length, from) = match socket.recv_from(&mut buffer).await {
+                Ok(received) => received,
+                Err(error) => {
+                    failures += 1;
+                    tracing::debug!(network = %self.network, %error, "no question could be received");
+                    sleep(ERROR_BACKOFF.delay(failures)).await;
+                    continue;
+                }
+            };
+            failures = 0;
+            let message = &buffer[..length];
+            let is_held = self.dns.is_held(&self.network, self.client.unwrap_or(from.ip()));
+            let outcome =
+                if is_held { QueryOutcome::Forward } else { self.respond_locally(from.ip(), Transport::Udp, message) };
+            match outcome {
+                // Whoever does not get an answer asks again.
+                QueryOutcome::Reply(bytes) => drop(socket.send_to(&bytes, from).await),
+                QueryOutcome::Ignore => {}
+                QueryOutcome::Forward => {
+                    let (server, socket, message) = (self.clone(), socket.clone(), message.to_vec());
+                    let Some(slot) = self.pending.try_acquire(from.ip()) else {
+                        if let QueryOutcome::Reply(bytes) = error_response(&message, RCODE::ServerFailure) {
+                            drop(socket.send_to(&bytes, from).await);
+                        }
+                        continue;
+                    };
+                    self.tasks.spawn("a name that takes time", async move {
+                        if let Some(bytes) = server.resolve(from.ip(), Transport::Udp, &message).await {
+                            drop(socket.send_to(&bytes, from).await);
+                        }
+                        drop(slot);
+                    });
+                }
+            }
+        }
+    }
+
+    async fn serve_tcp(self, listener: Box<dyn Listener>) {
+        let slots = ConnectionLimiter::new(MAX_CONNECTIONS.0, MAX_CONNECTIONS.1);
+        let mut failures = 0;
+        loop {
+            match listener.accept().await {
+                Ok((stream, from)) => {
+                    failures = 0;
+                    // One connection too many is closed at once, and its question asked again.
+                    let Some(slot) = slots.try_acquire(from.ip()) else { continue };
+                    let server = self.clone();
+                    self.tasks.spawn("names over a connection", async move {
+                        server.serve_connection(stream, from).await;
+                        drop(slot);
+                    });
+                }
+                Err(error) => {
+                    failures += 1;
+                    tracing::debug!(network = %self.network, %error, "no connection could be accepted");
+                    sleep(ERROR_BACKOFF.delay(failures)).await;
+                }
+            }
+        }
+    }
+
+    async fn serve_connection(&self, mut stream: BoxStream, from: SocketAddr) {
+        while let Ok(Ok(message)) = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await {
+            let Some(reply) = self.resolve(from.ip(), Transport::Tcp, &message).await else { return };
+            if !matches!(timeout(IDLE_TIMEOUT, write_message(&mut stream, &reply)).await, Ok(Ok(()))) {
+                return;
+            }
+        }
+    }
+
+    fn respond_locally(&self, from: IpAddr, transport: Transport, message: &[u8]) -> QueryOutcome {
+        let from = self.client.unwrap_or(from);
+        respond(&self.dns.zones(), &self.network, from, transport, message, &*self.rand)
+    }
+
+    /// What goes back, however long it takes; `None` when nothing does.
+    async fn resolve(&self, from: IpAddr, transport: Transport, message: &[u8]) -> Option<Vec<u8>> {
+        let from = self.client.unwrap_or(from);
+        self.dns.wait_for_release(&self.network, from).await;
+        let outcome = match self.respond_locally(from, transport, message) {
+            // The engine goes on with the next one then, unless it is asked itself.
+            QueryOutcome::Forward if self.client.is_none() && self.dns.has_custom_dns(&self.network, from) => {
+                error_response(message, RCODE::ServerFailure)
+            }
+            QueryOutcome::Forward => match self.resolvers.forward(message, transport).await {
+                Some(bytes) => QueryOutcome::Reply(bytes),
+                None => error_response(message, RCODE::ServerFailure),
+            },
+            outcome => outcome,
+        };
+        if let QueryOutcome::Reply(bytes) = outcome { Some(bytes) } else { None }
+    }
+}

@@ -1,0 +1,408 @@
+//! Who answers to which name on each network: an index that costs what has changed, not what there is.
+
+use crate::DesiredNetworks;
+use crate::desired::{Difference, differences};
+use model::{
+    EndpointMode, EndpointRecord, NameKind, NameTable, Network, NetworkId, ServiceId, ServiceRecord, TaskId,
+    resolve_name,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The names on all networks of this node.
+#[derive(Debug, Default, PartialEq)]
+pub struct Zones {
+    zones: BTreeMap<NetworkId, Zone>,
+    /// Who is on networks that are not the swarm's, and lead out.
+    has_egress: BTreeSet<(NetworkId, IpAddr)>,
+}
+
+/// The names on one network, all in lower case, as DNS tells no other apart.
+#[derive(Debug, PartialEq)]
+struct Zone {
+    network: Arc<Network>,
+    /// The network's name, which may stand behind each of the others.
+    suffix: String,
+    services: BTreeMap<ServiceId, Service>,
+    /// Whose name or alias it is. Several services may share an alias, and then share its callers.
+    by_name: BTreeMap<String, BTreeSet<ServiceId>>,
+    /// By name and alias; mostly one each.
+    containers: BTreeMap<String, Vec<Arc<EndpointRecord>>>,
+    by_address: BTreeMap<IpAddr, Owner>,
+}
+
+/// A service on a network, or containers that came before word of their service.
+#[derive(Debug, Default, PartialEq)]
+struct Service {
+    record: Option<Arc<ServiceRecord>>,
+    endpoints: BTreeMap<TaskId, Arc<EndpointRecord>>,
+    /// The addresses of those that whoever asks for them may connect to.
+    task_addresses: Vec<IpAddr>,
+}
+
+#[derive(Debug, PartialEq)]
+enum Owner {
+    Service(Arc<ServiceRecord>),
+    Container(Arc<EndpointRecord>),
+}
+
+/// What differs between what was told last and what is told now.
+#[derive(Debug)]
+pub(super) struct ZoneChanges {
+    networks: Vec<Change<Network>>,
+    services: Vec<Change<ServiceRecord>>,
+    endpoints: Vec<Change<EndpointRecord>>,
+}
+
+#[derive(Debug)]
+struct Change<T> {
+    old: Option<Arc<T>>,
+    new: Option<Arc<T>>,
+}
+
+/// Who wants to know. A container sees the names on all networks that it is on, whichever it asks through: the engine asks
+/// only the first of several name servers.
+#[derive(Debug)]
+pub(super) struct DnsClient<'a> {
+    /// Its networks, in lookup order. The ingress network has no names and is not among them.
+    zones: Vec<&'a Zone>,
+    /// The ingress network, if the container is on it.
+    ingress: Option<&'a Zone>,
+    /// The stack of its service.
+    stack: Option<&'a str>,
+    /// It is on a network that leads out.
+    has_egress: bool,
+}
+
+/// A service or container that has a name.
+#[derive(Debug)]
+enum Target<'a> {
+    Service(&'a Service),
+    Container(&'a Arc<EndpointRecord>),
+}
+
+/// What there is for a name or an address.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum LookupResult<T> {
+    /// This.
+    Known(T),
+    /// Nothing, and nobody else is to be asked.
+    NotFound,
+    /// Nothing on the asker's networks: the node's resolvers may know.
+    External,
+}
+
+// === impl ZoneChanges ===
+
+impl ZoneChanges {
+    pub(super) fn between(old: Option<&DesiredNetworks>, new: &DesiredNetworks) -> ZoneChanges {
+        ZoneChanges {
+            networks: changes(old.map(|old| &old.networks), &new.networks),
+            services: changes(old.map(|old| &old.services), &new.services),
+            endpoints: changes(old.map(|old| &old.endpoints), &new.endpoints),
+        }
+    }
+}
+
+fn changes<K: Ord, T: Eq>(old: Option<&BTreeMap<K, Arc<T>>>, new: &BTreeMap<K, Arc<T>>) -> Vec<Change<T>> {
+    let found = differences(old, new).into_iter();
+    found.map(|Difference { old, new, .. }| Change { old: old.cloned(), new: new.cloned() }).collect()
+}
+
+// === impl Zones ===
+
+impl Zones {
+    /// Makes the names match what is told now. `changes` are those since the last time.
+    pub(super) fn apply(&mut self, changes: &ZoneChanges, now: &DesiredNetworks) {
+        self.has_egress.clone_from(&now.has_egress);
+        for Change { old, new } in &changes.networks {
+            match (old, new) {
+                (Some(old), None) => drop(self.zones.remove(&old.id)),
+                (_, Some(new)) => self.put_network(new, now),
+                (None, None) => {}
+            }
+        }
+        let mut touched = BTreeSet::new();
+        for change in &changes.services {
+            for (record, is_new) in change.each() {
+                let Some(zone) = self.zones.get_mut(&record.network) else { continue };
+                if is_new {
+                    zone.put_service(record)
+                } else {
+                    zone.remove_service(record)
+                }
+                touched.insert((record.network.clone(), record.service.clone()));
+            }
+        }
+        for change in &changes.endpoints {
+            for (record, is_new) in change.each() {
+                let Some(zone) = self.zones.get_mut(&record.network) else { continue };
+                if is_new {
+                    zone.put_endpoint(record)
+                } else {
+                    zone.remove_endpoint(record)
+                }
+                touched.insert((record.network.clone(), record.service.clone()));
+            }
+        }
+        for (network, service) in &touched {
+            if let Some(zone) = self.zones.get_mut(network) {
+                zone.refresh_service(service);
+            }
+        }
+    }
+
+    /// A network that is new may have been talked about before.
+    fn put_network(&mut self, network: &Arc<Network>, now: &DesiredNetworks) {
+        if let Some(zone) = self.zones.get_mut(&network.id) {
+            zone.network = network.clone();
+            return;
+        }
+        let mut zone = Zone {
+            network: network.clone(),
+            suffix: format!(".{}", lower(network.spec.name.as_str())),
+            services: BTreeMap::new(),
+            by_name: BTreeMap::new(),
+            containers: BTreeMap::new(),
+            by_address: BTreeMap::new(),
+        };
+        now.services_on(&network.id).for_each(|service| zone.put_service(service));
+        now.endpoints_on(&network.id).for_each(|endpoint| zone.put_endpoint(endpoint));
+        let services: Vec<ServiceId> = zone.services.keys().cloned().collect();
+        services.iter().for_each(|service| zone.refresh_service(service));
+        self.zones.insert(network.id.clone(), zone);
+    }
+
+    /// The container that asks from an address, through a network's name server; `None` when this node has no such network.
+    pub(super) fn client(&self, network: &NetworkId, from: IpAddr) -> Option<DnsClient<'_>> {
+        let queried = self.zones.get(network)?;
+        let mut zones = vec![queried];
+        let mut stack = None;
+        if let Some(Owner::Container(client)) = queried.by_address.get(&from) {
+            zones.extend(
+                self.zones.iter().filter(|(id, zone)| *id != network && zone.has(client)).map(|(_, zone)| zone),
+            );
+            if client.is_standalone {
+                // It has no spec that orders its networks.
+                zones.sort_by_key(|zone| zone.network.spec.name.as_str());
+            } else {
+                // Managers of earlier releases send no order. The stable sort then keeps the queried network first.
+                zones.sort_by_key(|zone| zone.order_for(client));
+            }
+            stack = zones.iter().find_map(|zone| zone.stack_of(&client.service));
+        }
+        let is_external = |zone: &&Zone| !zone.network.spec.internal;
+        let has_egress = zones.iter().any(is_external) || self.has_egress.contains(&(network.clone(), from));
+        let ingress = zones.iter().position(|zone| zone.network.spec.ingress).map(|at| zones.remove(at));
+        Some(DnsClient { zones, ingress, stack, has_egress })
+    }
+}
+
+// === impl Change ===
+
+impl<T> Change<T> {
+    /// What is to be taken out, then what is to be put in.
+    fn each(&self) -> impl Iterator<Item = (&Arc<T>, bool)> {
+        self.old.iter().map(|old| (old, false)).chain(self.new.iter().map(|new| (new, true)))
+    }
+}
+
+// === impl Zone ===
+
+impl Zone {
+    fn put_service(&mut self, record: &Arc<ServiceRecord>) {
+        for name in names_of(record) {
+            self.by_name.entry(name).or_default().insert(record.service.clone());
+        }
+        for address in &record.addresses {
+            self.by_address.insert(*address, Owner::Service(record.clone()));
+        }
+        self.services.entry(record.service.clone()).or_default().record = Some(record.clone());
+    }
+
+    fn remove_service(&mut self, record: &ServiceRecord) {
+        for name in names_of(record) {
+            if let Some(ids) = self.by_name.get_mut(&name) {
+                ids.remove(&record.service);
+                if ids.is_empty() {
+                    self.by_name.remove(&name);
+                }
+            }
+        }
+        self.free(&record.addresses, |owner| matches!(owner, Owner::Service(o) if o.service == record.service));
+        if let Some(service) = self.services.get_mut(&record.service) {
+            service.record = None;
+        }
+    }
+
+    fn put_endpoint(&mut self, record: &Arc<EndpointRecord>) {
+        for name in names_of_container(record) {
+            let same_name = self.containers.entry(name).or_default();
+            same_name.retain(|other| other.task != record.task);
+            same_name.push(record.clone());
+            same_name.sort_unstable_by(|a, b| a.task.cmp(&b.task));
+        }
+        for address in &record.addresses {
+            self.by_address.insert(*address, Owner::Container(record.clone()));
+        }
+        let service = self.services.entry(record.service.clone()).or_default();
+        service.endpoints.insert(record.task.clone(), record.clone());
+    }
+
+    fn remove_endpoint(&mut self, record: &EndpointRecord) {
+        for name in names_of_container(record) {
+            let Some(same_name) = self.containers.get_mut(&name) else { continue };
+            same_name.retain(|other| other.task != record.task);
+            if same_name.is_empty() {
+                self.containers.remove(&name);
+            }
+        }
+        self.free(&record.addresses, |owner| matches!(owner, Owner::Container(o) if o.task == record.task));
+        if let Some(service) = self.services.get_mut(&record.service) {
+            service.endpoints.remove(&record.task);
+        }
+    }
+
+    /// Forgets whose the addresses were, unless they are somebody else's by now.
+    fn free(&mut self, addresses: &[IpAddr], is_owner: impl Fn(&Owner) -> bool) {
+        for address in addresses {
+            if self.by_address.get(address).is_some_and(&is_owner) {
+                self.by_address.remove(address);
+            }
+        }
+    }
+
+    /// After changes to a service or its containers.
+    fn refresh_service(&mut self, id: &ServiceId) {
+        let Some(service) = self.services.get_mut(id) else { return };
+        if service.record.is_none() && service.endpoints.is_empty() {
+            self.services.remove(id);
+            return;
+        }
+        service.task_addresses = resolvable_addresses(service.endpoints.values()).flatten().copied().collect();
+    }
+
+    fn has(&self, container: &EndpointRecord) -> bool {
+        // A container that is no task has a place of another id on each network.
+        let is_match = |service: &Service| container.is_standalone || service.endpoints.contains_key(&container.task);
+        self.services.get(&container.service).is_some_and(is_match)
+    }
+
+    /// The position of this network among those of a container.
+    fn order_for(&self, container: &EndpointRecord) -> usize {
+        let here = self.services.get(&container.service).and_then(|service| service.endpoints.get(&container.task));
+        here.map_or(0, |here| here.network_order)
+    }
+
+    fn stack_of(&self, service: &ServiceId) -> Option<&str> {
+        self.services.get(service)?.stack()
+    }
+
+    /// The full name of whoever has an address.
+    fn name_of(&self, address: IpAddr) -> Option<String> {
+        let name = match self.by_address.get(&address)? {
+            Owner::Service(record) => record.name.as_str(),
+            Owner::Container(record) => &record.name,
+        };
+        Some(format!("{name}{}", self.suffix))
+    }
+}
+
+impl<'a> NameTable for &'a Zone {
+    type Target = Target<'a>;
+
+    fn network_name(&self) -> &str {
+        self.network.spec.name.as_str()
+    }
+
+    fn lookup(&self, kind: NameKind, name: &str) -> Vec<(Option<&str>, Target<'a>)> {
+        let zone: &'a Zone = self;
+        match kind {
+            NameKind::Service | NameKind::Tasks => {
+                let services = zone.by_name.get(name).into_iter().flatten().filter_map(|id| zone.services.get(id));
+                services.map(|service| (service.stack(), Target::Service(service))).collect()
+            }
+            NameKind::Container => {
+                let containers = zone.containers.get(name).into_iter().flatten();
+                containers.map(|container| (zone.stack_of(&container.service), Target::Container(container))).collect()
+            }
+        }
+    }
+}
+
+// === impl Service ===
+
+impl Service {
+    fn stack(&self) -> Option<&str> {
+        self.record.as_ref()?.stack.as_deref()
+    }
+
+    /// What its name resolves to.
+    fn addresses(&self) -> &[IpAddr] {
+        match &self.record {
+            Some(record) if record.mode == EndpointMode::Vip && !record.addresses.is_empty() => &record.addresses,
+            _ => &self.task_addresses,
+        }
+    }
+}
+
+// === impl DnsClient ===
+
+impl<'a> DnsClient<'a> {
+    /// Resolves a lowercase name with [`resolve_name`]. The list is empty if the name exists but has no address yet.
+    pub(super) fn addresses(&self, name: &str) -> LookupResult<Vec<&'a [IpAddr]>> {
+        let Some(found) = resolve_name(name, self.stack, &self.zones) else { return self.not_in_swarm() };
+        let (mut addresses, mut containers) = (Vec::new(), Vec::new());
+        for target in found.targets {
+            match target {
+                Target::Service(service) if found.kind == NameKind::Tasks => {
+                    addresses.push(service.task_addresses.as_slice())
+                }
+                Target::Service(service) => addresses.push(service.addresses()),
+                Target::Container(container) => containers.push(container),
+            }
+        }
+        addresses.extend(resolvable_addresses(containers.iter().copied()));
+        LookupResult::Known(addresses)
+    }
+
+    /// The full name of whoever has an address.
+    pub(super) fn name_of(&self, address: IpAddr) -> LookupResult<String> {
+        let zones = || self.zones.iter().chain(&self.ingress);
+        if let Some(name) = zones().find_map(|zone| zone.name_of(address)) {
+            return LookupResult::Known(name);
+        }
+        let is_ours = |zone: &&Zone| zone.network.subnets.iter().any(|subnet| subnet.subnet.contains(&address));
+        if zones().any(is_ours) { LookupResult::NotFound } else { self.not_in_swarm() }
+    }
+
+    /// Whoever is on internal networks alone hears nothing from outside, and cannot speak to it by asking for names.
+    fn not_in_swarm<T>(&self) -> LookupResult<T> {
+        if self.has_egress { LookupResult::External } else { LookupResult::NotFound }
+    }
+}
+
+/// The addresses of those that take new connections. When none does, of those that run: members of a cluster have to
+/// find each other before they are healthy.
+fn resolvable_addresses<'a>(
+    containers: impl Iterator<Item = &'a Arc<EndpointRecord>> + Clone,
+) -> impl Iterator<Item = &'a [IpAddr]> {
+    let has_ready = containers.clone().any(|container| container.is_ready);
+    let is_resolvable = move |c: &&Arc<EndpointRecord>| if has_ready { c.is_ready } else { !c.is_yet_to_start };
+    containers.filter(is_resolvable).map(|container| container.addresses.as_slice())
+}
+
+fn lower(name: &str) -> String {
+    name.to_ascii_lowercase()
+}
+
+/// A service's name and aliases.
+fn names_of(record: &ServiceRecord) -> impl Iterator<Item = String> {
+    std::iter::once(record.name.as_str()).chain(record.aliases.iter().map(String::as_str)).map(lower)
+}
+
+/// A container's name and aliases.
+fn names_of_container(record: &EndpointRecord) -> impl Iterator<Item = String> {
+    std::iter::once(&record.name).chain(&record.aliases).map(|name| lower(name))
+}

@@ -1,0 +1,326 @@
+//! The daemons that a data path works for.
+
+use super::build_id;
+use super::client::empty_state;
+use super::wire::{FromDaemon, FromDataPath, Welcome};
+use crate::driver::{AddressAllocator, DriverState, NO_DAEMON};
+use crate::{DesiredNetworks, FabricError, frames};
+use async_trait::async_trait;
+use ipnet::IpNet;
+use model::AddressRequest;
+use parking_lot::Mutex;
+use seams::Tasks;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout_at};
+
+/// For an address: a daemon that is started again has that long. The engine waits for half a minute.
+const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(25);
+/// Wishes that wait for a daemon to read them.
+const MAX_QUEUED_REQUESTS: usize = 64;
+
+/// A wish, and who waits for the answer.
+type PendingRequest = (AddressRequest, oneshot::Sender<Result<IpNet, String>>);
+
+/// The daemons of this machine's nodes, as far as they are there.
+pub struct DaemonSessions {
+    /// The program of this data path, as it was when it started.
+    build: String,
+    /// In the order in which they came.
+    sessions: Mutex<BTreeMap<u64, Session>>,
+    /// The one that has been there longest: what the engine has beside tasks' containers is its business.
+    primary: watch::Sender<Option<u64>>,
+    /// What they were told, all in one; `None` until one of them was told something.
+    desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
+    /// One of them has another program take over.
+    replaced: watch::Sender<bool>,
+    /// When the last of them went.
+    last_disconnect: Mutex<Option<Instant>>,
+}
+
+struct Session {
+    desired: Option<Arc<DesiredNetworks>>,
+    requests: mpsc::Sender<PendingRequest>,
+}
+
+/// What daemons are told of a data path.
+#[derive(Clone)]
+pub struct DataPathStatus {
+    /// Why there is none for them.
+    pub unavailable: Option<String>,
+    /// A service manager starts it again when it ends.
+    pub is_supervised: bool,
+    /// What the engine has.
+    pub state: watch::Receiver<Arc<DriverState>>,
+    /// Why the kernel is not as it should be.
+    pub last_error: watch::Receiver<Option<FabricError>>,
+}
+
+impl Default for DataPathStatus {
+    /// Nothing, for good.
+    fn default() -> DataPathStatus {
+        let (state, last_error) = (watch::Sender::default(), watch::Sender::default());
+        DataPathStatus {
+            unavailable: None,
+            is_supervised: false,
+            state: state.subscribe(),
+            last_error: last_error.subscribe(),
+        }
+    }
+}
+
+/// A session's part of a connection.
+struct SessionHandle<'a> {
+    daemons: &'a DaemonSessions,
+    number: u64,
+}
+
+// === impl DaemonSessions ===
+
+impl Default for DaemonSessions {
+    fn default() -> DaemonSessions {
+        DaemonSessions {
+            build: build_id(),
+            sessions: Mutex::default(),
+            primary: watch::Sender::new(None),
+            desired: watch::Sender::new(None),
+            replaced: watch::Sender::new(false),
+            last_disconnect: Mutex::default(),
+        }
+    }
+}
+
+impl DaemonSessions {
+    /// What the data path is to make so.
+    pub fn desired(&self) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
+        self.desired.subscribe()
+    }
+
+    /// Serves daemons for as long as it is polled.
+    pub async fn serve(self: Arc<Self>, listener: UnixListener, status: DataPathStatus, tasks: Tasks) {
+        loop {
+            let (stream, _) = seams::accept_with_retry("a daemon's connection", || listener.accept()).await;
+            let (daemons, status) = (Arc::clone(&self), status.clone());
+            tasks.spawn("a daemon followed", async move {
+                if let Err(error) = daemons.serve_session(stream, status).await {
+                    tracing::debug!(%error, "a daemon is gone");
+                }
+            });
+        }
+    }
+
+    /// Resolves when the last daemon is gone and has left nothing to look after, or, with `true`, when another program is to take over.
+    pub async fn wait_until_unneeded(&self, mut state: watch::Receiver<Arc<DriverState>>) -> bool {
+        let (mut primary, mut replaced) = (self.primary.subscribe(), self.replaced.subscribe());
+        loop {
+            let is_needed = primary.borrow_and_update().is_some();
+            let was_needed = self.last_disconnect.lock().is_some();
+            let has_networks = !state.borrow_and_update().networks.is_empty()
+                || self.desired.borrow().as_ref().is_some_and(|desired| !desired.networks.is_empty());
+            let is_replaced = *replaced.borrow_and_update();
+            if is_replaced || was_needed && !is_needed && !has_networks {
+                return is_replaced;
+            }
+            // All senders are there for as long as this is.
+            tokio::select! {
+                biased;
+                _ = replaced.changed() => {}
+                _ = primary.changed() => {}
+                Ok(()) = state.changed() => {}
+            }
+        }
+    }
+
+    async fn serve_session(&self, stream: UnixStream, follow: DataPathStatus) -> io::Result<()> {
+        let (reader, mut writer) = stream.into_split();
+        let welcome = Welcome {
+            build: self.build.clone(),
+            unavailable: follow.unavailable.clone(),
+            has_state: self.desired.borrow().is_some(),
+            is_supervised: follow.is_supervised,
+        };
+        frames::write(&mut writer, &FromDataPath::Welcome(welcome)).await?;
+        let (requests, waiting) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let session = self.open(requests);
+        let pending = Mutex::default();
+        tokio::select! {
+            biased;
+            result = session.receive(reader, &pending) => result,
+            result = session.send(writer, follow, waiting, &pending) => result,
+        }
+    }
+
+    /// Asks a daemon for an address; `None` when it is gone.
+    async fn request_address(
+        &self,
+        number: Option<u64>,
+        address_request: &AddressRequest,
+        until: Instant,
+    ) -> Option<Result<IpNet, String>> {
+        let requests = self.sessions.lock().get(&number?)?.requests.clone();
+        let (reply, reply_receiver) = oneshot::channel();
+        requests.send((address_request.clone(), reply)).await.ok()?;
+        timeout_at(until, reply_receiver).await.ok()?.ok()
+    }
+
+    fn open(&self, requests: mpsc::Sender<PendingRequest>) -> SessionHandle<'_> {
+        let mut sessions = self.sessions.lock();
+        let number = sessions.last_key_value().map_or(0, |(last, _)| last + 1);
+        sessions.insert(number, Session { desired: None, requests });
+        self.primary.send_if_modified(|first| first.is_none() && first.replace(number).is_none());
+        SessionHandle { daemons: self, number }
+    }
+
+    /// Says anew what all of them want. While none is there, all goes on as it is.
+    fn merge_desired(&self, sessions: &BTreeMap<u64, Session>) {
+        let state = || sessions.values().filter_map(|session| session.desired.as_ref());
+        // A node in no swarm wants nothing, and does not keep others from anything.
+        let mut members = state().filter(|state| !state.data_path.is_unspecified());
+        let desired = match members.next() {
+            Some(first) => Some(merge_shared_host(first, members)),
+            None => state().next().cloned(),
+        };
+        if desired.is_some() {
+            self.desired.send_replace(desired);
+        }
+    }
+}
+
+#[async_trait]
+impl AddressAllocator for DaemonSessions {
+    async fn allocate(&self, address_request: AddressRequest) -> Result<IpNet, String> {
+        let no_daemon = || Err(NO_DAEMON.into());
+        if self.desired.borrow().is_none() {
+            // The machine was started a moment ago, and the engine comes before the daemon.
+            return no_daemon();
+        }
+        let mut primary = self.primary.subscribe();
+        // Where many wait one after the other, they wait for the same daemon.
+        let last_disconnect = self.last_disconnect.lock().filter(|_| primary.borrow().is_none());
+        let until = last_disconnect.unwrap_or_else(Instant::now) + ALLOCATION_TIMEOUT;
+        loop {
+            let number = *primary.borrow_and_update();
+            if let Some(result) = self.request_address(number, &address_request, until).await {
+                return result;
+            }
+            // One that goes before it has answered is followed by another, or by itself.
+            if timeout_at(until, primary.changed()).await.is_err() {
+                return no_daemon();
+            }
+        }
+    }
+}
+
+/// What several nodes were told, for the one data path that they share. On a loopback address a node reaches nobody but its own machine,
+/// so whoever has one is here.
+fn merge_shared_host<'a>(
+    first: &Arc<DesiredNetworks>,
+    others: impl Iterator<Item = &'a Arc<DesiredNetworks>>,
+) -> Arc<DesiredNetworks> {
+    if !first.data_path.is_loopback() {
+        return Arc::clone(first);
+    }
+    let mut all = DesiredNetworks::clone(first);
+    for other in others {
+        all.networks.extend(other.networks.clone());
+        all.services.extend(other.services.clone());
+        all.endpoints.extend(other.endpoints.clone());
+        all.keys.extend(other.keys.clone());
+        all.has_egress.extend(other.has_egress.clone());
+    }
+    all.nodes.retain(|_, node| node.data_path == all.data_path);
+    for endpoint in all.endpoints.values_mut().filter(|endpoint| endpoint.data_path != all.data_path) {
+        Arc::make_mut(endpoint).data_path = all.data_path;
+    }
+    Arc::new(all)
+}
+
+// === impl SessionHandle ===
+
+impl SessionHandle<'_> {
+    async fn receive(
+        &self,
+        mut reader: OwnedReadHalf,
+        pending: &Mutex<BTreeMap<u64, oneshot::Sender<Result<IpNet, String>>>>,
+    ) -> io::Result<()> {
+        let mut state = empty_state();
+        loop {
+            match frames::read(&mut reader).await? {
+                FromDaemon::Update(update) => {
+                    update.apply(&mut state);
+                    let mut sessions = self.daemons.sessions.lock();
+                    if let Some(session) = sessions.get_mut(&self.number) {
+                        session.desired = Some(Arc::new(state.clone()));
+                    }
+                    self.daemons.merge_desired(&sessions);
+                }
+                FromDaemon::AddressReply(number, result) => {
+                    if let Some(reply) = pending.lock().remove(&number) {
+                        // Whoever does not wait any more needs none.
+                        let _closed = reply.send(result);
+                    }
+                }
+                FromDaemon::Exit => {
+                    self.daemons.replaced.send_replace(true);
+                }
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        mut writer: OwnedWriteHalf,
+        mut status: DataPathStatus,
+        mut requests: mpsc::Receiver<PendingRequest>,
+        pending: &Mutex<BTreeMap<u64, oneshot::Sender<Result<IpNet, String>>>>,
+    ) -> io::Result<()> {
+        let mut primary = self.daemons.primary.subscribe();
+        primary.mark_changed();
+        status.last_error.mark_changed();
+        for number in 0.. {
+            let message = tokio::select! {
+                biased;
+                Some((address_request, reply)) = requests.recv() => {
+                    pending.lock().insert(number, reply);
+                    FromDataPath::AddressRequest(number, address_request)
+                }
+                Ok(()) = status.last_error.changed() => FromDataPath::LastError(status.last_error.borrow_and_update().clone()),
+                Ok(()) = primary.changed() => {
+                    status.state.mark_changed();
+                    continue;
+                }
+                Ok(()) = status.state.changed() => {
+                    let state = Arc::clone(&status.state.borrow_and_update());
+                    if *primary.borrow() != Some(self.number) {
+                        continue;
+                    }
+                    FromDataPath::State(state)
+                }
+                else => return Ok(()),
+            };
+            frames::write(&mut writer, &message).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for SessionHandle<'_> {
+    fn drop(&mut self) {
+        let mut sessions = self.daemons.sessions.lock();
+        sessions.remove(&self.number);
+        self.daemons.merge_desired(&sessions);
+        let next = sessions.first_key_value().map(|(number, _)| *number);
+        if next.is_none() {
+            *self.daemons.last_disconnect.lock() = Some(Instant::now());
+        }
+        self.daemons.primary.send_if_modified(|first| std::mem::replace(first, next) != next);
+    }
+}
+
+#[cfg(test)]
+mod tests;

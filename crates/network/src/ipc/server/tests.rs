@@ -1,0 +1,175 @@
+use super::*;
+use crate::driver::DriverNetwork;
+use crate::ipc::{DataPathConnection, DataPathLauncher, StandIn};
+use crate::testing::{id, network, no_networks, put_container_on, put_network};
+use std::path::PathBuf;
+use tempfile::TempDir;
+
+/// A data path without a kernel, as daemons see it.
+struct FakeDataPath {
+    dir: TempDir,
+    daemons: Arc<DaemonSessions>,
+    state: watch::Sender<Arc<DriverState>>,
+    last_error: watch::Sender<Option<FabricError>>,
+    tasks: Tasks,
+}
+
+/// Gives this address, whatever is wished for.
+struct FixedAllocator(&'static str);
+
+#[async_trait]
+impl AddressAllocator for FixedAllocator {
+    async fn allocate(&self, _: AddressRequest) -> Result<IpNet, String> {
+        Ok(self.0.parse().unwrap())
+    }
+}
+
+/// A daemon that follows the machine's data path.
+struct Daemon {
+    desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
+    is_synced: watch::Sender<bool>,
+    connection: DataPathConnection,
+    tasks: Tasks,
+}
+
+impl FakeDataPath {
+    fn start(unavailable: Option<&str>) -> FakeDataPath {
+        let (dir, daemons, tasks) = (TempDir::new().unwrap(), Arc::<DaemonSessions>::default(), Tasks::new());
+        let (state, last_error) = (watch::Sender::default(), watch::Sender::default());
+        let listener = UnixListener::bind(dir.path().join("s")).unwrap();
+        let follow = DataPathStatus {
+            unavailable: unavailable.map(str::to_owned),
+            is_supervised: false,
+            state: state.subscribe(),
+            last_error: last_error.subscribe(),
+        };
+        tasks.spawn("daemons", Arc::clone(&daemons).serve(listener, follow, tasks.clone()));
+        FakeDataPath { dir, daemons, state, last_error, tasks }
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.dir.path().join("s")
+    }
+
+    async fn connect(&self, address: &'static str) -> Result<Daemon, String> {
+        let (desired, is_synced, tasks) = (watch::Sender::new(None), watch::Sender::new(false), Tasks::new());
+        let stand_in: StandIn = Box::new(|_| Box::pin(async { Ok(()) }));
+        let launcher = DataPathLauncher { socket: self.socket(), start: Box::new(|| Ok(())), stand_in };
+        let follow = (desired.subscribe(), is_synced.subscribe());
+        let connection = launcher.connect(follow.0, follow.1, Arc::new(FixedAllocator(address)), &tasks).await?;
+        Ok(Daemon { desired, is_synced, connection, tasks })
+    }
+
+    /// Waits until this is wanted of the data path.
+    async fn wait_for_desired(&self, is_match: impl Fn(&DesiredNetworks) -> bool) {
+        let mut desired = self.daemons.desired();
+        desired.wait_for(|desired| desired.as_ref().is_some_and(|desired| is_match(desired))).await.unwrap();
+    }
+}
+
+impl Drop for FakeDataPath {
+    fn drop(&mut self) {
+        self.tasks.stop();
+    }
+}
+
+impl Daemon {
+    /// What managers say.
+    fn send_desired(&self, desired: &DesiredNetworks) {
+        self.desired.send_replace(Some(Arc::new(desired.clone())));
+        self.is_synced.send_replace(true);
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        self.tasks.stop();
+    }
+}
+
+fn address_request() -> AddressRequest {
+    AddressRequest { network: id(1), address: None, is_ipv6: false }
+}
+
+fn with_network() -> DriverState {
+    let known = DriverNetwork::from(&network(1, "front", "10.0.1.0/24"));
+    DriverState { networks: [("n".to_owned(), known)].into(), ..DriverState::default() }
+}
+
+#[tokio::test]
+async fn data_path_outlives_daemon_until_unused() {
+    let data_path = FakeDataPath::start(None);
+    assert!(
+        data_path.daemons.allocate(address_request()).await.unwrap_err().contains("is not running"),
+        "nobody was there yet"
+    );
+
+    let first = data_path.connect("10.0.1.5/24").await.unwrap();
+    let mut desired = no_networks();
+    put_network(&mut desired, 1, "front", "10.0.1.0/24");
+    first.send_desired(&desired);
+    data_path.wait_for_desired(|now| *now == desired).await;
+    assert_eq!(data_path.daemons.allocate(address_request()).await, Ok("10.0.1.5/24".parse().unwrap()));
+    data_path.state.send_replace(Arc::new(with_network()));
+    let (mut state, mut last_error) = (first.connection.state.clone(), first.connection.last_error.clone());
+    state.wait_for(|state| **state == with_network()).await.unwrap();
+    data_path.last_error.send_replace(Some(FabricError::new("do it", "no")));
+    last_error.wait_for(Option::is_some).await.unwrap();
+
+    let (daemons, state) = (Arc::clone(&data_path.daemons), data_path.state.subscribe());
+    let unneeded = data_path.tasks.spawn("unneeded", async move { assert!(!daemons.wait_until_unneeded(state).await) });
+    drop(first);
+    // Whoever wants an address meanwhile has it from the next one.
+    let daemons = Arc::clone(&data_path.daemons);
+    let allocation = async move { daemons.allocate(address_request()).await };
+    let (allocation, next) = tokio::join!(allocation, data_path.connect("10.0.1.6/24"));
+    assert!(allocation.is_ok());
+    assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired), "all goes on as it was");
+
+    let next = next.unwrap();
+    // What it remembers is older than what the data path knows.
+    next.desired.send_replace(Some(Arc::new(DesiredNetworks::empty("192.0.2.9".parse().unwrap(), 1))));
+    assert!(data_path.daemons.allocate(address_request()).await.is_ok(), "it is heard");
+    assert_eq!(data_path.daemons.desired().borrow().as_deref(), Some(&desired));
+    next.send_desired(&no_networks());
+    data_path.wait_for_desired(|desired| desired.networks.is_empty()).await;
+    drop(next);
+    data_path.daemons.primary.subscribe().wait_for(Option::is_none).await.unwrap();
+    assert!(!unneeded.is_finished(), "the engine still has a network");
+    data_path.state.send_replace(Arc::default());
+    unneeded.await.unwrap();
+}
+
+#[tokio::test]
+async fn nodes_on_one_host_share_the_data_path() {
+    let data_path = FakeDataPath::start(None);
+    let one = data_path.connect("10.0.1.5/24").await.unwrap();
+    let two = data_path.connect("10.0.1.6/24").await.unwrap();
+    let state_for = |at: &str, number| {
+        let mut desired = DesiredNetworks::empty(at.parse().unwrap(), 4789);
+        let network = put_network(&mut desired, number, "front", "10.0.1.0/24");
+        put_container_on(&mut desired, &network, "127.0.77.3", (1, number), "c", "10.0.1.9", true);
+        desired
+    };
+    one.send_desired(&state_for("127.0.77.1", 1));
+    two.send_desired(&state_for("127.0.77.2", 2));
+    data_path.wait_for_desired(|desired| desired.networks.len() == 2).await;
+    let desired = data_path.daemons.desired().borrow().clone().unwrap();
+    let nodes = desired.endpoints.values().map(|endpoint| endpoint.data_path);
+    assert_eq!(nodes.collect::<Vec<_>>(), [desired.data_path; 2], "whoever is on a loopback address is here");
+
+    // What the engine has beside tasks is one node's business.
+    data_path.state.send_replace(Arc::new(with_network()));
+    let (mut first, mut second) = (one.connection.state.clone(), two.connection.state.clone());
+    first.wait_for(|state| **state == with_network()).await.unwrap();
+    assert_eq!(*second.borrow_and_update(), Arc::default());
+    drop(one);
+    second.wait_for(|state| **state == with_network()).await.unwrap();
+    assert_eq!(data_path.daemons.allocate(address_request()).await, Ok("10.0.1.6/24".parse().unwrap()));
+}
+
+#[tokio::test]
+async fn connect_reports_why_data_path_is_unavailable() {
+    let data_path = FakeDataPath::start(Some("no nft"));
+    assert_eq!(data_path.connect("10.0.1.5/24").await.err().as_deref(), Some("no nft"));
+}

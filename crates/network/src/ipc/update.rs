@@ -1,0 +1,120 @@
+//! What managers have told a node, as the difference from what was said before: of a large network, one container comes or goes.
+
+use crate::DesiredNetworks;
+use crate::desired::{Difference, differences};
+use model::{EndpointRecord, KeysRecord, Network, NetworkId, NodeId, NodeRecord, ServiceId, ServiceRecord, TaskId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct DesiredUpdate {
+    data_path: IpAddr,
+    port: u16,
+    networks: MapDelta<NetworkId, Network>,
+    services: MapDelta<(NetworkId, ServiceId), ServiceRecord>,
+    endpoints: MapDelta<(NetworkId, TaskId), EndpointRecord>,
+    keys: MapDelta<NetworkId, KeysRecord>,
+    nodes: MapDelta<(NetworkId, NodeId), NodeRecord>,
+    /// All of them: most nodes have none.
+    #[serde(default)]
+    outward: BTreeSet<(NetworkId, IpAddr)>,
+    #[serde(default)]
+    mapped_hosts_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct MapDelta<K, V> {
+    put: Vec<(K, Arc<V>)>,
+    gone: Vec<K>,
+}
+
+// === impl DesiredUpdate ===
+
+impl DesiredUpdate {
+    pub(super) fn between(before: &DesiredNetworks, now: &DesiredNetworks) -> DesiredUpdate {
+        DesiredUpdate {
+            data_path: now.data_path,
+            port: now.port,
+            networks: MapDelta::between(&before.networks, &now.networks),
+            services: MapDelta::between(&before.services, &now.services),
+            endpoints: MapDelta::between(&before.endpoints, &now.endpoints),
+            keys: MapDelta::between(&before.keys, &now.keys),
+            nodes: MapDelta::between(&before.nodes, &now.nodes),
+            outward: now.has_egress.clone(),
+            mapped_hosts_dir: now.mapped_hosts_dir.clone(),
+        }
+    }
+
+    pub(super) fn apply(self, desired: &mut DesiredNetworks) {
+        (desired.data_path, desired.port) = (self.data_path, self.port);
+        self.networks.apply(&mut desired.networks);
+        self.services.apply(&mut desired.services);
+        self.endpoints.apply(&mut desired.endpoints);
+        self.keys.apply(&mut desired.keys);
+        self.nodes.apply(&mut desired.nodes);
+        desired.has_egress = self.outward;
+        desired.mapped_hosts_dir = self.mapped_hosts_dir;
+    }
+}
+
+// === impl MapDelta ===
+
+impl<K: Ord + Clone, V: Eq> MapDelta<K, V> {
+    fn between(before: &BTreeMap<K, Arc<V>>, now: &BTreeMap<K, Arc<V>>) -> MapDelta<K, V> {
+        let (mut put, mut gone) = (Vec::new(), Vec::new());
+        for Difference { key, new, .. } in differences(Some(before), now) {
+            match new {
+                Some(value) => put.push((key.clone(), Arc::clone(value))),
+                None => gone.push(key.clone()),
+            }
+        }
+        MapDelta { put, gone }
+    }
+
+    fn apply(self, to: &mut BTreeMap<K, Arc<V>>) {
+        for key in &self.gone {
+            to.remove(key);
+        }
+        to.extend(self.put);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{no_networks, put_container, put_network, put_service};
+
+    #[test]
+    fn update_reproduces_the_new_state() {
+        let mut before = no_networks();
+        let front = put_network(&mut before, 1, "front", "10.0.1.0/24");
+        put_service(&mut before, &front, 1, "web", "10.0.1.2");
+        for number in [11, 12, 14] {
+            put_container(&mut before, &front, (1, number), "c", "10.0.1.9", true);
+        }
+        let mut now = before.clone();
+        let back = put_network(&mut now, 2, "back", "10.0.2.0/24");
+        put_container(&mut now, &front, (1, 13), "c", "10.0.1.10", true);
+        put_container(&mut now, &front, (1, 12), "c", "10.0.1.11", true);
+        put_container(&mut now, &back, (1, 15), "c", "10.0.2.9", true);
+        now.endpoints.retain(|(_, task), _| *task != crate::testing::id(11));
+        now.port = 4000;
+        now.mapped_hosts_dir = Some("/var/lib/docker/containers".into());
+        now.has_egress.insert((back, "10.0.2.9".parse().unwrap()));
+
+        let size = |update: &DesiredUpdate| {
+            (update.endpoints.put.len(), update.endpoints.gone.len(), update.networks.put.len())
+        };
+        for (from, to, expected) in [(&before, &now, (3, 1, 1)), (&now, &before, (2, 2, 0)), (&now, &now, (0, 0, 0))] {
+            let update = DesiredUpdate::between(from, to);
+            assert_eq!(size(&update), expected);
+            let bytes = rmp_serde::to_vec_named(&update).unwrap();
+            let mut applied = from.clone();
+            rmp_serde::from_slice::<DesiredUpdate>(&bytes).unwrap().apply(&mut applied);
+            assert_eq!(applied, *to);
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Steps, carried out by the kernel.
+
+use super::namespace::Namespaces;
+use super::netlink::Netlink;
+use super::observe::BRIDGE_NF_SYSCTLS;
+use super::{BRIDGE, TUNNEL, sysctl};
+use crate::Mac;
+use crate::fabric::FabricError;
+use crate::namespace::inside;
+use crate::overlay::{Bridge, OverlayChange, OverlayStep, Tunnel, Veth, VethName};
+use crate::tunnel::EncryptedTunnels;
+use ipnet::IpNet;
+use model::Vni;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkMessage};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState};
+use rtnetlink::{AddressMessageBuilder, LinkBridge, LinkBridgePort, LinkUnspec, LinkVeth, LinkVxlan};
+use rustix::io::Errno;
+use seams::Tasks;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The kernel removes a tunnel a moment after its namespace, and until then there cannot be another one.
+const MAX_TUNNEL_ATTEMPTS: u32 = 40;
+const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// A network's namespace, open for changes.
+struct OpenNetwork<'a> {
+    /// Of encrypted tunnels.
+    tunnels: &'a EncryptedTunnels,
+    namespace: Arc<OwnedFd>,
+    netlink: Netlink,
+    /// The index of the tunnel, where it has been looked up.
+    tunnel: Option<u32>,
+}
+
+/// Carries out steps for one network.
+pub(super) async fn apply(
+    namespaces: &Namespaces,
+    tunnels: &EncryptedTunnels,
+    tasks: &Tasks,
+    steps: &[OverlayStep],
+) -> Result<(), FabricError> {
+    let mut open: Option<OpenNetwork<'_>> = None;
+    for step in steps {
+        let failed = |error: io::Error| FabricError::new(describe(step), error);
+        if step.change == OverlayChange::Remove {
+            open = None;
+            remove(namespaces, tasks, step.network).await.map_err(failed)?;
+            tunnels.remove(step.network);
+            continue;
+        }
+        let open = match &mut open {
+            Some(open) => open,
+            None => {
+                let namespace = namespaces.create(step.network).await.map_err(failed)?;
+                let netlink = Netlink::inside(tasks, &namespace).await.map_err(failed)?;
+                open.insert(OpenNetwork { tunnels, namespace, netlink, tunnel: None })
+            }
+        };
+        open.change(tasks, step).await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+fn describe(step: &OverlayStep) -> String {
+    let network = step.network;
+    match &step.change {
+        OverlayChange::Remove => format!("remove network {network}"),
+        OverlayChange::ConfigureBridge(_) => format!("make the bridge of network {network}"),
+        OverlayChange::CreateTunnel(tunnel) => {
+            format!("make the tunnel of network {network} on UDP port {}", tunnel.port)
+        }
+        OverlayChange::SetKeys(_) => format!("change the keys of network {network}"),
+        OverlayChange::RemoveNeighbor(address) => format!("forget {address} on network {network}"),
+        OverlayChange::RemoveFdbEntry(mac) => format!("forget the way to {mac} on network {network}"),
+        OverlayChange::AddNeighbor(address, _) => format!("add {address} to network {network}"),
+        OverlayChange::AddFdbEntry(mac, node) => format!("add the way to {mac} through {node} to network {network}"),
+        OverlayChange::AddVeth(_) => format!("plug a container into network {network}"),
+        OverlayChange::RemoveVeth(_) => format!("unplug a container from network {network}"),
+    }
+}
+
+async fn remove(namespaces: &Namespaces, tasks: &Tasks, network: Vni) -> io::Result<()> {
+    if let Some(namespace) = namespaces.open(network).await? {
+        // At once, where the namespace's end would take a moment.
+        Netlink::inside(tasks, &namespace).await?.remove_link(TUNNEL).await?;
+    }
+    namespaces.remove(network).await
+}
+
+/// Why there can be no VXLAN device.
+fn explain_vxlan_error(error: io::Error) -> io::Error {
+    if error.raw_os_error() != Some(Errno::OPNOTSUPP.raw_os_error()) {
+        return error;
+    }
+    io::Error::other(
+        "the kernel does not find its module `vxlan`: reboot if the kernel was upgraded since the machine started; Ubuntu \
+         22.04 on a Raspberry Pi has it in the package `linux-modules-extra-raspi`",
+    )
+}
+
+/// Makes a VXLAN device.
+pub(super) async fn add_tunnel(host: &Netlink, message: impl Fn() -> LinkMessage) -> io::Result<()> {
+    let mut attempts = 1;
+    while let Err(error) = host.add_link(message()).await {
+        if error.raw_os_error() != Some(Errno::EXIST.raw_os_error()) {
+            return Err(explain_vxlan_error(error));
+        }
+        if attempts == MAX_TUNNEL_ATTEMPTS {
+            return Err(io::Error::other(
+                "this machine has another VXLAN device with that number and port: is it in a swarm of Docker's, too?",
+            ));
+        }
+        attempts += 1;
+        tokio::time::sleep(TUNNEL_RETRY_DELAY).await;
+    }
+    Ok(())
+}
+
+// === impl OpenNetwork ===
+
+impl OpenNetwork<'_> {
+    async fn change(&mut self, tasks: &Tasks, step: &OverlayStep) -> io::Result<()> {
+        match &step.change {
+            OverlayChange::Remove => Ok(()),
+            OverlayChange::ConfigureBridge(bridge) => self.create_bridge(bridge).await,
+            OverlayChange::CreateTunnel(tunnel) => self.create_tunnel(tasks, step.network, tunnel).await,
+            OverlayChange::SetKeys(keys) => {
+                self.tunnels.set_keys(step.network, keys);
+                Ok(())
+            }
+            OverlayChange::AddNeighbor(address, mac) => {
+                let link = self.neighbor_link(step.network).await?;
+                self.netlink.put_neighbor(neighbor_entry(link, *address, Some(*mac))).await
+            }
+            OverlayChange::RemoveNeighbor(address) => {
+                let link = self.neighbor_link(step.network).await?;
+                self.netlink.remove_neighbor(neighbor_entry(link, *address, None)).await
+            }
+            OverlayChange::AddFdbEntry(mac, node) => {
+                let tunnel = self.tunnel().await?;
+                if !self.tunnels.set_node(step.network, *mac, Some(*node)) {
+                    self.netlink.put_neighbor(vxlan_fdb_entry(tunnel, *mac, Some(*node))).await?;
+                }
+                self.netlink.put_neighbor(bridge_fdb_entry(tunnel, *mac)).await
+            }
+            OverlayChange::RemoveFdbEntry(mac) => {
+                let tunnel = self.tunnel().await?;
+                self.netlink.remove_neighbor(bridge_fdb_entry(tunnel, *mac)).await?;
+                if self.tunnels.set_node(step.network, *mac, None) {
+                    return Ok(());
+                }
+                self.netlink.remove_neighbor(vxlan_fdb_entry(tunnel, *mac, None)).await
+            }
+            OverlayChange::AddVeth(veth) => {
+                self.tunnels.check(step.network)?;
+                self.add_veth(tasks, veth).await
+            }
+            OverlayChange::RemoveVeth(name) => self.remove_veth(name).await,
+        }
+    }
+
+    async fn index(&self, name: &str) -> io::Result<u32> {
+        let missing = || io::Error::other(format!("its link {name} is gone"));
+        Ok(self.netlink.link(name).await?.ok_or_else(missing)?.index)
+    }
+
+    async fn tunnel(&mut self) -> io::Result<u32> {
+        match self.tunnel {
+            Some(index) => Ok(index),
+            None => {
+                let index = self.index(TUNNEL).await?;
+                self.tunnel = Some(index);
+                Ok(index)
+            }
+        }
+    }
+
+    /// The link that answers for containers on other nodes: the tunnel, or the bridge where the tunnel is encrypted.
+    async fn neighbor_link(&mut self, network: Vni) -> io::Result<u32> {
+        if self.tunnels.tunnel(network).is_some() { self.index(BRIDGE).await } else { self.tunnel().await }
+    }
+
+    async fn create_bridge(&self, bridge: &Bridge) -> io::Result<()> {
+        inside(&self.namespace, || BRIDGE_NF_SYSCTLS.iter().try_for_each(|path| switch_off(path))).await?;
+        let loopback = self.index("lo").await?;
+        self.netlink.set_link(LinkUnspec::new_with_index(loopback).up().build()).await?;
+        if self.netlink.link(BRIDGE).await?.is_none() {
+            sysctl::raise_neighbor_limits().await;
+            // No other bridge can be behind it, so there is nothing to wait for before it forwards.
+            let message = LinkBridge::new(BRIDGE).forward_delay(0).mcast_snooping(false).build();
+            self.netlink.add_link(message).await?;
+        }
+        let index = self.index(BRIDGE).await?;
+        let message = LinkUnspec::new_with_index(index).address(bridge.mac.0.to_vec()).mtu(bridge.mtu).up().build();
+        self.netlink.set_link(message).await?;
+        for (link, address) in self.netlink.addresses().await? {
+            if link == index && !bridge.addresses.contains(&address) && !super::observe::is_link_local(address.addr()) {
+                self.netlink.remove_address(address_message(index, address)).await?;
+            }
+        }
+        for address in &bridge.addresses {
+            self.netlink.add_address(address_message(index, *address)).await?;
+        }
+        // Containers that were plugged into one that somebody removed.
+        for link in self.netlink.links().await?.iter().filter(|link| VethName::from_bridge_end(&link.name).is_some()) {
+            self.netlink.set_link(LinkUnspec::new_with_index(link.index).controller(index).up().build()).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_tunnel(&mut self, tasks: &Tasks, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
+        self.tunnel = None;
+        self.netlink.remove_link(TUNNEL).await?;
+        if tunnel.encrypted_for.is_some() {
+            self.tunnels.create(network, tunnel, &self.namespace, TUNNEL).await?;
+        } else {
+            self.create_vxlan(tasks, network, tunnel).await?;
+        }
+        let (bridge, index) = (self.index(BRIDGE).await?, self.index(TUNNEL).await?);
+        self.netlink
+            .set_link(LinkUnspec::new_with_index(index).controller(bridge).mtu(tunnel.mtu).up().build())
+            .await?;
+        self.netlink.set_link(LinkBridgePort::new(index).learning(false).neigh_suppress(true).build()).await?;
+        self.tunnel = Some(index);
+        Ok(())
+    }
+
+    async fn create_vxlan(&self, tasks: &Tasks, network: Vni, tunnel: &Tunnel) -> io::Result<()> {
+        // Asked from here, its packets go through this namespace, while the link is in the network's.
+        let host = Netlink::host(tasks)?;
+        let message = || {
+            let message =
+                LinkVxlan::new(TUNNEL, network.0).port(tunnel.port).learning(false).proxy(true).udp_csum(true);
+            let message = match tunnel.local {
+                IpAddr::V4(local) => message.local(local),
+                IpAddr::V6(local) => message.local6(local),
+            };
+            message.mtu(tunnel.mtu).setns_by_fd(self.namespace.as_raw_fd()).build()
+        };
+        add_tunnel(&host, message).await?;
+        Ok(())
+    }
+
+    async fn add_veth(&self, tasks: &Tasks, veth: &Veth) -> io::Result<()> {
+        self.remove_veth(&veth.name).await?;
+        let host = Netlink::host(tasks)?;
+        let missing = || io::Error::other("its bridge is gone");
+        let bridge = self.netlink.link(BRIDGE).await?.ok_or_else(missing)?;
+        let (inner, outer) = (veth.name.bridge_end(), veth.name.container_end());
+        let peer = LinkUnspec::new_with_name(&inner).mtu(bridge.mtu).setns_by_fd(self.namespace.as_raw_fd()).build();
+        let pair = LinkVeth::new(&outer, &inner).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+        host.add_link(pair.mtu(bridge.mtu).address(veth.mac.0.to_vec()).build()).await?;
+        let index = self.index(&inner).await?;
+        self.netlink.set_link(LinkUnspec::new_with_index(index).controller(bridge.index).up().build()).await
+    }
+
+    /// Both ends go together, wherever the other one is.
+    async fn remove_veth(&self, name: &VethName) -> io::Result<()> {
+        self.netlink.remove_link(&name.bridge_end()).await
+    }
+}
+
+#[allow(clippy::disallowed_methods)] // the kernel's own file, in the namespace that this thread is in
+fn switch_off(path: &str) -> io::Result<()> {
+    match std::fs::write(path, "0") {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn address_message(link: u32, address: IpNet) -> AddressMessage {
+    match address {
+        IpNet::V4(v4) => {
+            AddressMessageBuilder::<Ipv4Addr>::new().index(link).address(v4.addr(), v4.prefix_len()).build()
+        }
+        IpNet::V6(v6) => {
+            let message = AddressMessageBuilder::<Ipv6Addr>::new().index(link).address(v6.addr(), v6.prefix_len());
+            let mut message = message.build();
+            // Every node has it, so nobody may ask whether another one does.
+            message.header.flags = AddressHeaderFlags::Nodad;
+            message
+        }
+    }
+}
+
+/// Who has an address.
+pub(super) fn neighbor_entry(link: u32, address: IpAddr, mac: Option<Mac>) -> NeighbourMessage {
+    let family = if address.is_ipv6() { AddressFamily::Inet6 } else { AddressFamily::Inet };
+    entry(link, family, NeighbourState::Permanent, mac, Some(address))
+}
+
+/// The tunnel's entry: the node that frames go to.
+pub(super) fn vxlan_fdb_entry(tunnel: u32, mac: Mac, node: Option<IpAddr>) -> NeighbourMessage {
+    let mut entry = entry(tunnel, AddressFamily::Bridge, NeighbourState::Permanent, Some(mac), node);
+    entry.header.flags = NeighbourFlags::Own;
+    entry
+}
+
+/// The bridge's entry: frames go to the tunnel.
+fn bridge_fdb_entry(tunnel: u32, mac: Mac) -> NeighbourMessage {
+    let mut entry = entry(tunnel, AddressFamily::Bridge, NeighbourState::Noarp, Some(mac), None);
+    entry.header.flags = NeighbourFlags::Controller;
+    entry
+}
+
+fn entry(
+    link: u32,
+    family: AddressFamily,
+    state: NeighbourState,
+    mac: Option<Mac>,
+    address: Option<IpAddr>,
+) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    (message.header.ifindex, message.header.family, message.header.state) = (link, family, state);
+    message.attributes.extend(mac.map(|mac| NeighbourAttribute::LinkLayerAddress(mac.0.to_vec())));
+    message.attributes.extend(address.map(|address| NeighbourAttribute::Destination(address.into())));
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_vxlan_module_is_explained() {
+        let message = |errno: Errno| explain_vxlan_error(errno.into()).to_string();
+        assert!(message(Errno::OPNOTSUPP).contains("`vxlan`"));
+        assert!(!message(Errno::PERM).contains("vxlan"));
+    }
+}

@@ -1,0 +1,83 @@
+//! What the kernel has of one network.
+
+use super::namespace::Namespaces;
+use super::netlink::{Link, Netlink, entry_address, entry_mac};
+use super::{BRIDGE, TUNNEL};
+use crate::VethName;
+use crate::namespace::inside;
+use crate::overlay::{Bridge, Overlay, Tunnel};
+use crate::tunnel::EncryptedTunnels;
+use model::Vni;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
+use seams::Tasks;
+use std::io;
+use std::net::IpAddr;
+
+/// What hands frames between containers to the machine's firewall, where the module for it is loaded: a fifth of the
+/// throughput, for rules that are about something else. It comes on by itself in every namespace.
+pub(super) const BRIDGE_NF_SYSCTLS: [&str; 3] = [
+    "/proc/sys/net/bridge/bridge-nf-call-iptables",
+    "/proc/sys/net/bridge/bridge-nf-call-ip6tables",
+    "/proc/sys/net/bridge/bridge-nf-call-arptables",
+];
+
+pub(super) async fn read_overlay(
+    namespaces: &Namespaces,
+    tunnels: &EncryptedTunnels,
+    tasks: &Tasks,
+    network: Vni,
+) -> io::Result<Overlay> {
+    let mut overlay = Overlay::default();
+    let Some(namespace) = namespaces.open(network).await? else { return Ok(overlay) };
+    let netlink = Netlink::inside(tasks, &namespace).await?;
+    let links = netlink.links().await?;
+    overlay.veths = links.iter().filter_map(|link| VethName::from_bridge_end(&link.name)).collect();
+    let Some(bridge) = links.iter().find(|link| link.name == BRIDGE) else { return Ok(overlay) };
+    let is_port = |link: &&Link| link.bridge == Some(bridge.index) && link.is_up;
+    let is_complete =
+        links.iter().filter(is_port).filter(|link| VethName::from_bridge_end(&link.name).is_some()).count()
+            == overlay.veths.len();
+    let is_filtered = inside(&namespace, || Ok(BRIDGE_NF_SYSCTLS.iter().any(|path| is_on(path)))).await?;
+    if let Some(mac) = bridge.mac.filter(|_| bridge.is_up && is_complete && !is_filtered) {
+        let addresses = netlink.addresses().await?.into_iter();
+        let own = addresses.filter(|(link, address)| *link == bridge.index && !is_link_local(address.addr()));
+        overlay.bridge = Some(Bridge { mac, addresses: own.map(|(_, address)| address).collect(), mtu: bridge.mtu });
+    }
+    let Some(tunnel) = links.iter().filter(is_port).find(|link| link.name == TUNNEL) else { return Ok(overlay) };
+    let mtu = tunnel.mtu;
+    let vxlan = tunnel.tunnel.map(|(_, local, port)| Tunnel { local, port, mtu, encrypted_for: None });
+    overlay.tunnel = vxlan.or_else(|| Some(Tunnel { mtu, ..tunnels.tunnel(network)? }));
+    overlay.keys = tunnels.keys(network);
+    // Whoever answers for containers on other nodes.
+    let neighbor_link =
+        if overlay.tunnel.as_ref().is_some_and(|t| t.encrypted_for.is_some()) { bridge.index } else { tunnel.index };
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let entries = netlink.neighbors_of(neighbor_link, family).await?;
+        let entries = entries.iter().filter(|entry| entry.header.state == NeighbourState::Permanent);
+        overlay.neighbors.extend(entries.filter_map(|entry| entry_address(entry).zip(entry_mac(entry))));
+    }
+    // An address has two entries: the bridge's, that it is behind the tunnel, and the tunnel's, behind which node.
+    let entries = netlink.neighbors_of(tunnel.index, AddressFamily::Bridge).await?;
+    let vxlan_fdb = entries.iter().filter(|entry| entry.header.flags.contains(NeighbourFlags::Own));
+    let bridge_fdb = entries.iter().filter(|entry| entry.header.state == NeighbourState::Noarp);
+    let nodes: std::collections::BTreeMap<_, _> =
+        vxlan_fdb.filter_map(|entry| entry_mac(entry).zip(entry_address(entry))).collect();
+    for mac in bridge_fdb.filter_map(entry_mac) {
+        overlay.fdb.insert(mac, nodes.get(&mac).copied().or_else(|| tunnels.node(network, mac)));
+    }
+    for mac in nodes.keys() {
+        overlay.fdb.entry(*mac).or_insert(None);
+    }
+    Ok(overlay)
+}
+
+#[allow(clippy::disallowed_methods)] // the kernel's own file, in the namespace that this thread is in
+fn is_on(path: &str) -> bool {
+    std::fs::read_to_string(path).is_ok_and(|text| text.trim() != "0")
+}
+
+/// Whether the kernel gave the address by itself.
+pub(super) fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
+}

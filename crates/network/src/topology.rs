@@ -1,0 +1,129 @@
+//! What the kernel should have: from what the managers told this node, and from what its engine asked for.
+
+mod ingress;
+
+pub(crate) use ingress::desired_ingress;
+
+use crate::driver::{DriverNetwork, DriverState, DriverSubnet, MTU, parse_mtu};
+use crate::overlay::{Bridge, Overlay, Overlays, Tunnel};
+use crate::{DesiredNetworks, Mac, Uplink, tunnel};
+use ipnet::IpNet;
+use model::{EndpointRecord, Network, Vni};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// What a packet grows by on its way to another node: outer Ethernet, IP and UDP headers, and VXLAN's.
+const OVERHEAD_V4: u32 = 50;
+const OVERHEAD_V6: u32 = 70;
+
+/// This node's part of all networks that its containers are on, but for the ingress network.
+///
+/// A container stays on its network when the managers have not told of it (yet): without them it reaches this node's others.
+pub(crate) fn desired_overlays(desired: &DesiredNetworks, state: &DriverState, uplink: Uplink) -> Overlays {
+    let mut overlays = Overlays::new();
+    let is_attached = |known: &&DriverNetwork| !known.ingress && state.attached(known.vni).next().is_some();
+    for known in state.networks.values().filter(is_attached) {
+        overlays.insert(known.vni, base_overlay(desired, known, uplink));
+    }
+    for network in desired.networks.values().filter(|network| !network.spec.ingress) {
+        let mut overlay = base_overlay(desired, &DriverNetwork::from(network.as_ref()), uplink);
+        add_remote_endpoints(&mut overlay, desired, state, network);
+        overlays.insert(network.vni, overlay);
+    }
+    for (network, overlay) in &mut overlays {
+        overlay.veths = state.attached(*network).map(|(name, _)| name).collect();
+    }
+    overlays
+}
+
+fn base_overlay(desired: &DesiredNetworks, known: &DriverNetwork, uplink: Uplink) -> Overlay {
+    let is_encrypted = known.is_encrypted;
+    let port = if is_encrypted { model::encrypted_port(desired.port) } else { desired.port };
+    let keys = desired.keys.get(&known.id).filter(|_| is_encrypted);
+    let mtu = overlay_mtu(known, uplink);
+    let addresses: BTreeSet<IpNet> = known.subnets.iter().filter_map(DriverSubnet::gateway).collect();
+    let mac = Mac::derive(addresses.iter().map(IpNet::addr));
+    Overlay {
+        bridge: mac.map(|mac| Bridge { mac, addresses, mtu }),
+        tunnel: Some(Tunnel {
+            local: uplink.local,
+            port,
+            mtu,
+            encrypted_for: is_encrypted.then_some(desired.data_path),
+        }),
+        keys: keys.map(|record| record.keys.clone()).unwrap_or_default(),
+        ..Overlay::default()
+    }
+}
+
+/// What fits into a packet between nodes, unless somebody said otherwise.
+fn overlay_mtu(known: &DriverNetwork, uplink: Uplink) -> u32 {
+    let overhead = match (known.is_encrypted, uplink.local.is_ipv6()) {
+        (false, false) => OVERHEAD_V4,
+        (false, true) => OVERHEAD_V6,
+        (true, false) => 20 + tunnel::OVERHEAD,
+        (true, true) => 40 + tunnel::OVERHEAD,
+    };
+    known.mtu.unwrap_or(uplink.mtu.saturating_sub(overhead))
+}
+
+/// Writes down where the containers of other nodes are.
+fn add_remote_endpoints(overlay: &mut Overlay, desired: &DesiredNetworks, state: &DriverState, network: &Network) {
+    for (address, endpoint) in remote_addresses(desired, state, network) {
+        let Some(mac) = Mac::derive(endpoint.addresses.iter().copied()) else { continue };
+        overlay.neighbors.insert(address, mac);
+        overlay.fdb.insert(mac, Some(endpoint.data_path));
+    }
+}
+
+/// The addresses that containers of other nodes have on a network.
+fn remote_addresses<'a>(
+    desired: &'a DesiredNetworks,
+    state: &DriverState,
+    network: &Network,
+) -> BTreeMap<IpAddr, &'a EndpointRecord> {
+    let here: BTreeSet<IpAddr> = local_addresses(state, network.vni).collect();
+    let is_remote = |endpoint: &&Arc<EndpointRecord>| endpoint.data_path != desired.data_path;
+    let mut nodes: BTreeMap<IpAddr, &EndpointRecord> = BTreeMap::new();
+    for endpoint in desired.endpoints_on(&network.id).filter(is_remote) {
+        for address in endpoint.addresses.iter().filter(|address| !here.contains(address)) {
+            // An address that was given again belongs to the container that runs, not to the one that ends.
+            let known = nodes.entry(*address).or_insert(endpoint);
+            if endpoint.is_ready && !known.is_ready {
+                *known = endpoint;
+            }
+        }
+    }
+    nodes
+}
+
+fn local_addresses(state: &DriverState, network: Vni) -> impl Iterator<Item = IpAddr> {
+    state.attached(network).flat_map(|(_, endpoint)| endpoint.addresses.iter().map(IpNet::addr))
+}
+
+// === impl DriverSubnet, DriverNetwork ===
+
+impl DriverSubnet {
+    fn gateway(&self) -> Option<IpNet> {
+        IpNet::new(self.gateway?, self.subnet.prefix_len()).ok()
+    }
+}
+
+impl From<&Network> for DriverNetwork {
+    fn from(network: &Network) -> DriverNetwork {
+        let subnets = network.subnets.iter();
+        DriverNetwork {
+            id: network.id.clone(),
+            vni: network.vni,
+            subnets: subnets.map(|s| DriverSubnet { subnet: s.subnet, gateway: Some(s.gateway) }).collect(),
+            internal: network.spec.internal,
+            ingress: network.spec.ingress,
+            mtu: network.spec.options.get(MTU).and_then(|text| parse_mtu(text)),
+            is_encrypted: network.spec.is_encrypted(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

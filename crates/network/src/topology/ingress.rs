@@ -1,0 +1,67 @@
+//! This node's part of the ingress network: containers whose ports are published, and the ways to those on other nodes.
+
+use super::{overlay_mtu, remote_addresses};
+use crate::balance::peers;
+use crate::driver::{DriverNetwork, DriverState};
+use crate::ingress::{FirewallState, Ingress, IngressPeer, IngressRoute, IngressTunnel, RoutingPolicy, TO_CONTAINERS};
+use crate::{DesiredNetworks, Mac, Uplink};
+use model::Network;
+use std::net::IpAddr;
+
+/// What this node needs for published ports, its own containers' and others'.
+pub(crate) fn desired_ingress(desired: &DesiredNetworks, state: &DriverState, uplink: Uplink) -> Ingress {
+    let mut result = Ingress::default();
+    for known in state.networks.values().filter(|known| known.ingress) {
+        let containers = state.attached(known.vni);
+        result.containers.extend(containers.map(|(name, endpoint)| (name, endpoint.ingress_container())));
+    }
+    let network = desired.networks.values().find(|network| network.spec.ingress);
+    // A swarm that publishes nothing leaves the machine as it is.
+    let is_used =
+        |network: &&std::sync::Arc<Network>| !result.containers.is_empty() || desired.uses_ingress(&network.id);
+    if let Some(network) = network.filter(is_used).filter(|n| !n.spec.is_encrypted()) {
+        add_peers(&mut result, desired, state, network, uplink);
+    }
+    if result != Ingress::default() {
+        result.firewall = FirewallState::Open;
+        let own = [
+            RoutingPolicy::SkipUnmarked,
+            RoutingPolicy::Marked(TO_CONTAINERS),
+            RoutingPolicy::Unreachable,
+            RoutingPolicy::End,
+            RoutingPolicy::Gateway,
+            RoutingPolicy::Fallback,
+        ];
+        result.policies.extend(own);
+    }
+    result
+}
+
+fn add_peers(result: &mut Ingress, desired: &DesiredNetworks, state: &DriverState, network: &Network, uplink: Uplink) {
+    let mut peers = peers(desired, &network.id);
+    let Some(own) = peers.remove(&desired.data_path) else { return };
+    result.tunnel = Some(IngressTunnel {
+        vni: network.vni,
+        local: uplink.local,
+        port: desired.port,
+        mtu: overlay_mtu(&DriverNetwork::from(network), uplink),
+        mac: Mac(own.mac),
+        // An address that is on no link of this machine's may be another machine's.
+        address: if uplink.local == desired.data_path { own.address } else { own.alias() },
+    });
+    result.peers =
+        peers.iter().map(|(node, peer)| (peer.address, IngressPeer { mac: Mac(peer.mac), node: *node })).collect();
+    for (address, endpoint) in remote_addresses(desired, state, network) {
+        if let (IpAddr::V4(container), Some(peer)) = (address, peers.get(&endpoint.data_path)) {
+            result.routes.insert(IngressRoute::to(container), peer.address);
+        }
+    }
+    // Nobody answers from a node without containers.
+    for peer in peers.values().filter(|_| !result.containers.is_empty()) {
+        result.routes.insert(IngressRoute::return_path(peer.mark), peer.address);
+        result.policies.insert(RoutingPolicy::Marked(peer.mark));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,100 @@
+//! Which numbers of a sender have come already. Pure.
+
+const WORD: u32 = u64::BITS;
+const WORDS: usize = 64;
+/// Datagrams that may overtake one: what is further behind the newest is taken for one that has come already.
+const MAX_REORDER_DISTANCE: u32 = WORD * (WORDS as u32 - 1);
+
+/// A window over the newest numbers, which moves with them.
+#[derive(Debug)]
+pub(super) struct ReplayWindow {
+    newest: u32,
+    /// A bit for each number; each word is used again by later ones.
+    bitmap: [u64; WORDS],
+}
+
+// === impl ReplayWindow ===
+
+impl ReplayWindow {
+    pub(super) fn new() -> ReplayWindow {
+        ReplayWindow { newest: 0, bitmap: [0; WORDS] }
+    }
+
+    /// Creates a window that rejects every number up to and including `newest`.
+    pub(super) fn after(newest: u32) -> ReplayWindow {
+        let mut bitmap = [u64::MAX; WORDS];
+        bitmap[index(newest / WORD)] = u64::MAX >> (WORD - 1 - newest % WORD);
+        ReplayWindow { newest, bitmap }
+    }
+
+    /// Returns the highest number taken so far.
+    pub(super) fn newest(&self) -> u32 {
+        self.newest
+    }
+
+    /// Takes a number: `false` when it has come already, or may have.
+    pub(super) fn accept(&mut self, number: u32) -> bool {
+        let word = |number: u32| number / WORD;
+        if number > self.newest {
+            let passed = word(number) - word(self.newest);
+            for step in 1..=passed.min(WORDS as u32) {
+                self.bitmap[index(word(self.newest).wrapping_add(step))] = 0;
+            }
+            self.newest = number;
+        } else if self.newest - number > MAX_REORDER_DISTANCE {
+            return false;
+        }
+        let (bits, bit) = (&mut self.bitmap[index(word(number))], 1 << (number % WORD));
+        let is_new = *bits & bit == 0;
+        *bits |= bit;
+        is_new
+    }
+}
+
+fn index(word: u32) -> usize {
+    word as usize % WORDS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn each_number_is_accepted_once() {
+        let mut window = ReplayWindow::new();
+        let taken: Vec<bool> =
+            [0, 0, 2, 1, 2, 1, 5000, 5000, 1, 4999, 5000 - MAX_REORDER_DISTANCE, u32::MAX, 5001, u32::MAX]
+                .map(|number| window.accept(number))
+                .into();
+        let expected =
+            [true, false, true, true, false, false, true, false, false, true, true, true, false, false].to_vec();
+        assert_eq!(taken, expected);
+    }
+
+    #[test]
+    fn resumed_window_accepts_only_higher_numbers() {
+        for newest in [0, 1, 63, 64, 5000] {
+            let mut window = ReplayWindow::after(newest);
+            assert!(window.accept(newest + 100));
+            assert!((0..=newest).all(|number| !window.accept(number)), "{newest}");
+            assert!((newest + 1..newest + 100).all(|number| window.accept(number)), "{newest}");
+        }
+    }
+
+    proptest::proptest! {
+        /// What it takes it never takes again, and it takes everything new that is not too late.
+        #[test]
+        fn window_behaves_like_a_set(steps in proptest::collection::vec((0_u32..9000, proptest::bool::ANY), 1..400)) {
+            let (mut window, mut taken, mut newest) = (ReplayWindow::new(), BTreeSet::from([10_000]), 10_000_u32);
+            window.accept(newest);
+            for (step, is_ahead) in steps {
+                let number = if is_ahead { newest + step } else { newest.saturating_sub(step) };
+                newest = newest.max(number);
+                let expected = newest - number <= MAX_REORDER_DISTANCE && !taken.contains(&number);
+                proptest::prop_assert_eq!(window.accept(number), expected, "{} of {}", number, newest);
+                taken.insert(number);
+            }
+        }
+    }
+}

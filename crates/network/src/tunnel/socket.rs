@@ -1,0 +1,116 @@
+//! The datagrams between nodes. The kernel takes and gives many of one size at once.
+
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt};
+use nix::sys::socket::{cmsg_space, sockopt};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::time::Duration;
+
+/// Bytes that go, or come, at once.
+pub(super) const MAX_BATCH_BYTES: usize = 65_507;
+/// Datagrams that older kernels take at once.
+pub(super) const MAX_BATCH_DATAGRAMS: usize = 64;
+/// What waits to be read, where the kernel's own limits allow less.
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+
+/// The socket that encrypted datagrams go and come through.
+pub(super) struct TunnelSocket {
+    socket: UdpSocket,
+}
+
+/// What came from a node: datagrams of so many bytes each, the last of which may be shorter.
+pub(super) struct ReceivedBatch {
+    pub(super) from: IpAddr,
+    pub(super) bytes: usize,
+    pub(super) datagram_size: usize,
+}
+
+// === impl TunnelSocket ===
+
+impl TunnelSocket {
+    #[allow(clippy::disallowed_methods)] // the other end of the kernel's own devices, which are not simulated either
+    pub(super) fn open(at: SocketAddr) -> io::Result<TunnelSocket> {
+        let socket = UdpSocket::bind(at)?;
+        socket.set_nonblocking(true)?;
+        // It works without these, too: older kernels give each datagram by itself, and less may wait.
+        let _ = setsockopt(&socket, sockopt::UdpGroSegment, &true);
+        let _ = setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES);
+        let _ = setsockopt(&socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES);
+        Ok(TunnelSocket { socket })
+    }
+
+    /// Sends datagrams of so many bytes each, the last of which may be shorter. What does not go is lost, as on any wire.
+    pub(super) fn send(&self, datagrams: &[u8], datagram_size: usize, to: SocketAddr) {
+        let Ok(size) = u16::try_from(datagram_size) else { return };
+        if datagrams.len() > datagram_size {
+            let (address, gso) = (SockaddrStorage::from(to), [ControlMessage::UdpGsoSegments(&size)]);
+            let content = [IoSlice::new(datagrams)];
+            let sent = self.send_blocking(|| {
+                Ok(sendmsg(self.socket.as_raw_fd(), &content, &gso, MsgFlags::empty(), Some(&address))?)
+            });
+            if sent.is_ok() {
+                return;
+            }
+            // The way there takes no datagrams of this size at once, or none that are still to be cut.
+        }
+        for datagram in datagrams.chunks(datagram_size) {
+            if let Err(error) = self.send_blocking(|| self.socket.send_to(datagram, to)) {
+                tracing::trace!(%to, %error, "an encrypted datagram does not go");
+            }
+        }
+    }
+
+    /// Waits while too much is under way already.
+    fn send_blocking(&self, send: impl Fn() -> io::Result<usize>) -> io::Result<usize> {
+        loop {
+            match send() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    if !wait_ready(&self.socket, PollFlags::OUT)? {
+                        return Err(error);
+                    }
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// What has come; `None` when nothing has.
+    pub(super) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<ReceivedBatch>> {
+        let mut control = [0; cmsg_space::<i32>()];
+        let mut buffer = [IoSliceMut::new(buffer)];
+        let socket = self.socket.as_raw_fd();
+        let message = match recvmsg::<SockaddrStorage>(socket, &mut buffer, Some(&mut control), MsgFlags::empty()) {
+            Ok(message) => message,
+            Err(nix::errno::Errno::EAGAIN) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let size = message.cmsgs()?.find_map(|control| match control {
+            ControlMessageOwned::UdpGroSegments(size) => usize::try_from(size).ok().filter(|size| *size > 0),
+            _ => None,
+        });
+        let address = message.address.as_ref();
+        let v4 = address.and_then(SockaddrStorage::as_sockaddr_in).map(|address| address.ip().into());
+        let v6 = || address.and_then(SockaddrStorage::as_sockaddr_in6).map(|address| address.ip().into());
+        let from = v4.or_else(v6).ok_or_else(|| io::Error::other("a datagram comes from nowhere"))?;
+        Ok(Some(ReceivedBatch { from, bytes: message.bytes, datagram_size: size.unwrap_or(message.bytes).max(1) }))
+    }
+
+    /// Waits until something has come, or a moment.
+    pub(super) fn wait(&self) {
+        if let Err(error) = wait_ready(&self.socket, PollFlags::IN) {
+            tracing::debug!(%error, "cannot wait for encrypted datagrams");
+        }
+    }
+}
+
+/// Waits until something can be read or written, or a moment, after which it is time to see whether that is still wanted.
+pub(super) fn wait_ready(fd: &impl AsFd, events: PollFlags) -> io::Result<bool> {
+    let timeout = Timespec::try_from(Duration::from_secs(1)).expect("a second is no long time");
+    match poll(&mut [PollFd::new(fd, events)], Some(&timeout)) {
+        Ok(count) => Ok(count > 0),
+        Err(rustix::io::Errno::INTR) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,238 @@
+//! `init --force-new-cluster`: one manager of a lost majority becomes a cluster of its own, with the state that it has.
+
+use super::{Node, OpenError, State};
+use crate::addr;
+use crate::disk_keys::DiskKeys;
+use crate::force_new::ForceNewIntent;
+use crate::join::{self, internal};
+use crate::member::Member;
+use api::{InitOptions, SwarmError};
+use model::NodeId;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use store::StoreClient as _;
+
+/// How long a majority may take to show itself. It would be two clusters with the same nodes otherwise.
+const QUORUM_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the only manager waits to lead itself.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+// === impl Node (force new cluster) ===
+
+impl Node {
+    /// With `changing` held by the caller.
+    pub(super) async fn force_new_cluster(
+        &self,
+        member: Arc<Member>,
+        options: &InitOptions,
+    ) -> Result<NodeId, SwarmError> {
+        ensure_quorum_is_lost(&member).await?;
+        let intent = self.intent(&member, options)?;
+        self.check_listen_addr(intent.listen_addr).await?;
+        let (keys, layout) = (member.disk_keys(), &self.inner.layout);
+        let disk = keys.encrypted_context(&self.inner.context).env.disk;
+        intent.save(layout, &*disk).await.map_err(internal)?;
+        self.set_state(State::Pending(intent.advertise_addr.ip().to_string()));
+        member.stop().await;
+        drop(member);
+        // Carries out what it finds.
+        let failed = match self.resume_with(keys.clone()).await {
+            Ok(member) => {
+                self.set_state(State::Active(member.clone()));
+                return wait_for_leadership(&member).await;
+            }
+            Err(e) => e,
+        };
+        if !left_disk_unchanged(&failed) {
+            return self.finish(keys, &failed).await;
+        }
+        // Back to what it was.
+        let removed = ForceNewIntent::remove(layout, &*disk).await;
+        let resumed = match removed {
+            Ok(()) => self.resume_with(keys).await.map_err(|e| e.to_string()),
+            Err(e) => Err(e.to_string()),
+        };
+        let text = match resumed {
+            Ok(member) => {
+                self.set_state(State::Active(member));
+                format!("no new cluster could be made: {failed}; this manager is what it was")
+            }
+            Err(reason) => self.mark_broken(format!(
+                "no new cluster could be made: {failed}; and this manager could not be started again ({reason}): restart its daemon"
+            )),
+        };
+        Err(SwarmError::Internal(text))
+    }
+
+    /// The new group is on the disk, or may be, and with it this node has another Raft id: there is no way back, only on. The
+    /// intent is still there, or was carried out; either way the next start makes a running cluster of it.
+    async fn finish(&self, keys: DiskKeys, failed: &OpenError) -> Result<NodeId, SwarmError> {
+        match self.resume_with(keys).await {
+            Ok(member) => {
+                self.set_state(State::Active(member.clone()));
+                wait_for_leadership(&member).await
+            }
+            Err(_) => Err(SwarmError::Internal(self.mark_broken(format!(
+                "the new cluster was begun, and could not be brought to its end: {failed}. Mend that, and restart this daemon: it goes on from there"
+            )))),
+        }
+    }
+
+    fn mark_broken(&self, text: String) -> String {
+        self.set_state(State::Broken(text.clone()));
+        text
+    }
+
+    /// An address that this machine does not have would be remembered, and no later start could listen on it. One that is taken
+    /// may be taken by this very manager, which is about to let go of it.
+    async fn check_listen_addr(&self, listen_addr: SocketAddr) -> Result<(), SwarmError> {
+        match self.inner.context.env.net.listen(listen_addr).await {
+            Err(e) if e.kind() != io::ErrorKind::AddrInUse => {
+                Err(SwarmError::Invalid(format!("cannot listen on {listen_addr}: {e}; choose another --listen-addr")))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    fn intent(&self, member: &Member, options: &InitOptions) -> Result<ForceNewIntent, SwarmError> {
+        let now = member.membership();
+        let (old_listen, old_advertise) = (now.listen_addr.to_string(), now.advertise_addr.to_string());
+        // What is not said stays as it is. Docker's client always says its default to listen on.
+        let listen = if addr::is_default_listen(&options.listen_addr) { &old_listen } else { &options.listen_addr };
+        let advertise = if options.advertise_addr.is_empty() { &old_advertise } else { &options.advertise_addr };
+        let (config, context) = (&self.inner.config, &self.inner.context);
+        let (listen_addr, advertise_addr) = join::addresses(config, context, listen, advertise)?;
+        let raft_id = join::new_raft_id(&*self.inner.context.env.rand);
+        Ok(ForceNewIntent { raft_id, listen_addr, advertise_addr })
+    }
+}
+
+fn left_disk_unchanged(error: &OpenError) -> bool {
+    matches!(error, OpenError::ForceNew(e) if e.left_disk_unchanged())
+}
+
+/// A worker has nothing to make a cluster of, and a majority that is alive needs none.
+async fn ensure_quorum_is_lost(member: &Member) -> Result<(), SwarmError> {
+    let Some(manager) = member.manager() else {
+        return Err(SwarmError::Invalid(
+            "this node is not a manager, so it has no state to make a new cluster of: run this command on a manager that is left".into(),
+        ));
+    };
+    if manager.raft.view().voters.len() < 2 {
+        return Ok(());
+    }
+    match tokio::time::timeout(QUORUM_CHECK_TIMEOUT, manager.client.current()).await {
+        Ok(Ok(_)) => Err(SwarmError::Invalid(
+            "the swarm has a leader and a majority of its managers: a new cluster would be a second one with the same nodes. --force-new-cluster is for a lost majority; a manager that is gone is taken out with `node demote` and `node rm`".into(),
+        )),
+        Ok(Err(_)) | Err(_) => Ok(()),
+    }
+}
+
+async fn wait_for_leadership(member: &Member) -> Result<NodeId, SwarmError> {
+    let manager = member.manager().ok_or_else(|| internal("the manager's part did not start"))?;
+    let leads = manager.raft.wait_view("to lead", ELECTION_TIMEOUT, |v| v.role == raft::Role::Leader);
+    leads.await.map_err(internal)?;
+    Ok(member.identity().node_id.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::{NodeConfig, NodeContext};
+    use crate::disk_keys::FoundKeys;
+    use crate::force_new::{NewManager, open_offline, write_new_group};
+    use crate::state::{Layout, Membership};
+    use crate::store_machine::{StoreBugs, StoreMachine};
+    use crate::testing::{FaultyDisk, test_context};
+    use api::{LocalState, Swarm as _};
+    use seams::Env;
+    use std::sync::atomic::Ordering;
+    use store::Store;
+
+    /// When the new group is on the disk and the rest of it cannot be written, there is no way back to the old one.
+    // Promise: force-new-crash
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn partial_force_new_completes_after_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = NodeConfig { listen_addr: "127.65.0.2:2377".into(), ..NodeConfig::new(dir.path()) };
+        let plain = test_context();
+        let disk = FaultyDisk::new(plain.env.disk.clone(), Duration::ZERO);
+        let unencrypted = NodeContext { env: Env { disk: disk.clone(), ..plain.env.clone() }, ..plain };
+        let mut node = Node::open(config.clone(), unencrypted.clone()).await.unwrap();
+        let id = node.init(InitOptions::default()).await.unwrap();
+        let force = || InitOptions { force_new_cluster: true, ..Default::default() };
+
+        let elsewhere = InitOptions { listen_addr: "192.0.2.1:2377".into(), ..force() };
+        let message = node.init(elsewhere).await.unwrap_err().to_string();
+        assert!(message.contains("cannot listen on 192.0.2.1:2377"), "{message}");
+        assert_eq!(node.local().state, LocalState::Manager, "nothing has begun");
+
+        // It goes on by itself when that helps.
+        disk.failures.store(1, Ordering::SeqCst);
+        assert_eq!(node.init(force()).await, Ok(id.clone()));
+
+        disk.failures.store(u32::MAX, Ordering::SeqCst);
+        let message = node.init(force()).await.unwrap_err().to_string();
+        assert!(
+            message.contains("could not be brought to its end") && message.contains("restart this daemon"),
+            "{message}"
+        );
+        // Nobody can make or join another swarm over what is left of this one, and its state says what is the matter.
+        assert_eq!(node.local().state, LocalState::Error(message.clone()));
+        assert_eq!(node.init(InitOptions::default()).await, Err(SwarmError::AlreadyInSwarm));
+        assert_eq!(node.leave(true).await, Err(SwarmError::Unavailable(message)));
+        node.shutdown().await;
+
+        disk.failures.store(0, Ordering::SeqCst);
+        node = Node::open(config, unencrypted).await.unwrap();
+        let member = node.member().unwrap();
+        assert_eq!(wait_for_leadership(&member).await.unwrap(), id);
+        drop(member);
+        node.shutdown().await;
+    }
+
+    /// Wherever the daemon dies on the way, its next start makes the new cluster.
+    // Promise: force-new-crash
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn next_start_completes_a_crashed_force_new() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = NodeConfig { listen_addr: "127.65.0.1:2377".into(), ..NodeConfig::new(dir.path()) };
+        let (layout, unencrypted) = (Layout::new(dir.path()), test_context());
+        let node = Node::open(config.clone(), unencrypted.clone()).await.unwrap();
+        let id = node.init(InitOptions::default()).await.unwrap();
+        node.shutdown().await;
+        for written in ["nothing but the intent", "the new group too"] {
+            let Ok(FoundKeys::Open(keys)) = DiskKeys::find(&layout, &unencrypted).await else { panic!("no keys") };
+            let encrypted = keys.encrypted_context(&unencrypted);
+            let disk = &*encrypted.env.disk;
+            let old = Membership::load(&layout, disk).await.unwrap().unwrap();
+            let raft_id = join::new_raft_id(&*encrypted.env.rand);
+            let (listen_addr, advertise_addr) = (old.listen_addr, old.advertise_addr);
+            ForceNewIntent { raft_id, listen_addr, advertise_addr }.save(&layout, disk).await.unwrap();
+            if written == "the new group too" {
+                let raft = open_offline(&layout, &encrypted).await.unwrap();
+                let store = Arc::new(Store::new());
+                let last = raft.replay(&StoreMachine::new(store.clone(), StoreBugs::default())).await.unwrap();
+                let founder = NewManager { node_id: id.clone(), raft_id, addr: advertise_addr.to_string() };
+                write_new_group(&raft, &store, last, &founder, &encrypted.env).await.unwrap();
+            }
+            drop((encrypted, keys));
+            let node = Node::open(config.clone(), unencrypted.clone()).await.unwrap();
+            let member = node.member().unwrap();
+            assert_eq!(wait_for_leadership(&member).await.unwrap(), id, "{written}");
+            let view = member.manager().unwrap().raft.view();
+            assert_eq!((view.raft_id, view.voters), (raft_id, [raft_id].into()), "{written}");
+            assert_eq!(member.membership().raft_id, raft_id);
+            assert!(ForceNewIntent::load(&layout, &*encrypted_disk(&member)).await.unwrap().is_none(), "{written}");
+            drop(member);
+            node.shutdown().await;
+        }
+    }
+
+    fn encrypted_disk(member: &Member) -> Arc<dyn seams::Disk> {
+        member.disk_keys().encrypted_context(&test_context()).env.disk
+    }
+}

@@ -1,0 +1,154 @@
+//! Clients that do not get through a route, or not this way: what they are told.
+
+use crate::basic_auth::AuthResult;
+use crate::forward::Forwarder;
+use crate::headers::Client;
+use crate::middleware::{add_cors_headers, change_headers, change_response, normal_target};
+use crate::response::{Body, payload_too_large, redirect, text_response, unauthorized};
+use crate::snapshot::{RouteMatch, RoutingSnapshot};
+use crate::target::{InvalidTarget, RequestTarget};
+use http::header::{ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION, ORIGIN};
+use http::{Method, Request, Response, StatusCode};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use routes::{Cors, MiddlewareStep, Redirect, Rewrite, Route, RouteRequest, is_allowed};
+use sources::ConnectionSlot;
+use std::sync::Arc;
+
+// === impl Forwarder ===
+
+impl Forwarder {
+    /// Returns the response for a request that must not reach the middlewares of its route.
+    pub(crate) fn check_access(
+        &self,
+        snapshot: &RoutingSnapshot,
+        route: &Route,
+        target: &RequestTarget,
+        client: Client,
+        route_request: &RouteRequest<'_>,
+    ) -> Option<Response<Body>> {
+        if route.is_blocked() {
+            // `service why` says what is not understood.
+            let text = match route.is_active {
+                true => "nobody gets through this route: its service's labels are not understood",
+                false => "this route is not active",
+            };
+            return Some(text_response(StatusCode::FORBIDDEN, text));
+        }
+        if client.with_tls {
+            return None;
+        }
+        // A host is served with TLS alone once it has a certificate. An explicit redirect runs in its place among the middlewares.
+        let has_tls = || {
+            snapshot.certificates.is_trusted(target.host(), self.clock.unix_now())
+                && snapshot.find(true, route_request).is_some()
+        };
+        let middlewares = &route.middlewares;
+        let by_default =
+            (!middlewares.requires_https() && has_tls()).then(|| middlewares.to_https.unwrap_or(Redirect::Temporary));
+        // Port 80 must not lead around a restriction on port 443, however the task reads the path.
+        let is_stricter = |path: &str| snapshot.is_stricter_with_tls(route, &RouteRequest { path, ..*route_request });
+        let is_bypass = || is_stricter(route_request.path) || !target.is_unambiguous(is_stricter);
+        let kind = by_default.or_else(|| is_bypass().then_some(Redirect::Temporary))?;
+        Some(self.redirect_to_https(target, kind))
+    }
+
+    /// Runs the middlewares of a route in declared order. Returns the response if the request must not reach a task.
+    pub(crate) async fn run_middlewares(
+        &self,
+        RouteMatch { route, service, .. }: &RouteMatch<'_>,
+        target: &mut RequestTarget,
+        request: &mut Request<Incoming>,
+        client: Client,
+        slot: &Arc<ConnectionSlot>,
+    ) -> Option<Response<Body>> {
+        let (steps, limits) = (&route.middlewares.steps, route.middlewares.limits);
+        for (at, step) in steps.iter().enumerate() {
+            let response = match step {
+                MiddlewareStep::RedirectToHttps(kind) => {
+                    (!client.with_tls).then(|| self.redirect_to_https(target, *kind))
+                }
+                MiddlewareStep::Redirect(rewrite, kind) => redirect_by_pattern(rewrite, *kind, target, client),
+                MiddlewareStep::AllowList(networks) => (!is_allowed(networks, client.address))
+                    .then(|| text_response(StatusCode::FORBIDDEN, "this route is not for clients from your network")),
+                MiddlewareStep::RateLimit(rate) => {
+                    (!self.rate_limiter.try_acquire(format!("{service} {} {at}", route.name), client.address, *rate))
+                        .then(|| {
+                            text_response(StatusCode::TOO_MANY_REQUESTS, "you ask more often than this route allows")
+                        })
+                }
+                MiddlewareStep::BasicAuth(users) => {
+                    match self
+                        .basic_auth
+                        .authenticate(users, request.headers().get(AUTHORIZATION), client.address)
+                        .await
+                    {
+                        AuthResult::Accepted => None,
+                        AuthResult::Rejected => Some(unauthorized()),
+                        AuthResult::Busy => Some(text_response(
+                            StatusCode::TOO_MANY_REQUESTS,
+                            "too many passwords are looked at: ask again",
+                        )),
+                    }
+                }
+                MiddlewareStep::ForwardAuth(auth) => self.forward_auth(auth, target, request, slot).await,
+                MiddlewareStep::Preflight(cors) => preflight(cors, request),
+                MiddlewareStep::Path(change) => {
+                    let changed = target.change(std::slice::from_ref(change), request.headers_mut());
+                    changed.err().map(|error| text_response(StatusCode::BAD_REQUEST, error.as_str()))
+                }
+                MiddlewareStep::RequestHeaders(desired) => {
+                    change_headers(request.headers_mut(), desired);
+                    None
+                }
+                MiddlewareStep::ResponseHeaders(_) => None,
+            };
+            if let Some(mut response) = response {
+                change_response(response.headers_mut(), &steps[..at]);
+                return Some(response);
+            }
+        }
+        if route.is_noop {
+            let mut response = text_response(StatusCode::IM_A_TEAPOT, "this route leads to no service");
+            change_response(response.headers_mut(), steps);
+            return Some(response);
+        }
+        limits.body_bytes.is_some_and(|limit| request.body().size_hint().lower() > limit).then(payload_too_large)
+    }
+
+    /// Sends a client to the same page with TLS.
+    pub(crate) fn redirect_to_https(&self, target: &RequestTarget, kind: Redirect) -> Response<Body> {
+        let port = if self.https_port == 443 { String::new() } else { format!(":{}", self.https_port) };
+        let response =
+            target.origin_uri().and_then(|page| redirect(&format!("https://{}{port}{page}", target.host()), kind));
+        response.unwrap_or_else(|| text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str()))
+    }
+}
+
+/// Redirects a request whose URL matches the pattern, as it was sent or in normal form.
+fn redirect_by_pattern(
+    rewrite: &Rewrite,
+    kind: Redirect,
+    request_target: &RequestTarget,
+    client: Client,
+) -> Option<Response<Body>> {
+    let scheme = if client.with_tls { "https" } else { "http" };
+    let origin = format!("{scheme}://{}", request_target.host_header()?.to_str().ok()?);
+    let rewritten = |target: String| rewrite.apply(&format!("{origin}{target}"));
+    let location =
+        rewritten(request_target.origin_uri()?.to_string()).or_else(|| rewritten(normal_target(request_target)?))?;
+    Some(
+        redirect(&location, kind)
+            .unwrap_or_else(|| text_response(StatusCode::BAD_REQUEST, InvalidTarget::Path.as_str())),
+    )
+}
+
+/// Responds to a CORS preflight request.
+fn preflight(cors: &Cors, request: &Request<Incoming>) -> Option<Response<Body>> {
+    let is_preflight =
+        request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
+    let origin = request.headers().get(ORIGIN).filter(|_| is_preflight)?;
+    let mut response = text_response(StatusCode::OK, "");
+    add_cors_headers(response.headers_mut(), cors, Some(origin), Cors::preflight_headers);
+    Some(response)
+}

@@ -1,0 +1,428 @@
+//! A port of a task, and the connections to it.
+
+use crate::affinity::{ClientContext, authenticates_connection};
+use crate::backend_connection::{BackendSender, Http1Connection};
+use crate::backend_stream::BackendStream;
+use crate::executor::StreamExecutor;
+use crate::http2_pool::{Http2Lease, Http2Pool, MAX_STREAMS, STREAM_WINDOW, connection_window};
+use crate::upload::Upload;
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, Version};
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use ring::digest;
+use seams::Net;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::runtime::{self, Handle};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// For a task to take a connection; then another one is asked.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection is used again after an answer. Many servers close theirs after 2 s or 5 s, and a request that meets that is
+/// lost; where there are many requests, they follow each other faster.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// For the rest of a request that was answered already. A task that reads on is done with it by then; one that does not would hold the
+/// connection, and a client that sends all before it reads the answer. nginx closes it at once, Go's `ReverseProxy` after 50 ms.
+const UPLOAD_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Connections that wait for the next request.
+const MAX_IDLE_CONNECTIONS: usize = 1024;
+/// Of what stands for a task in a cookie.
+const STICKY_ID_BYTES: usize = 8;
+/// The longest head of an answer.
+const MAX_HEAD_BYTES: usize = 256 << 10;
+/// Header lines of one HTTP/1 request or response.
+pub(crate) const MAX_HEADERS: usize = 1024;
+
+/// A port of a task.
+pub(crate) struct Backend {
+    /// Unique in this process, even if a later task gets the same address.
+    pub(crate) id: usize,
+    pub(crate) address: SocketAddr,
+    /// It runs on this node.
+    pub(crate) is_local: bool,
+    /// Requests that it has not answered to the end.
+    in_flight: AtomicUsize,
+    /// The number of its last request, of all that there were.
+    last_request: AtomicUsize,
+    /// Since when its container is gone, as far as the proxy was told.
+    pub(crate) missing_since: watch::Sender<Option<Instant>>,
+    idle: Mutex<IdlePool>,
+    /// Those for HTTP/2, which take many requests at once.
+    http2_pool: Http2Pool,
+}
+
+/// Counts requests.
+static REQUEST_COUNTER: AtomicUsize = AtomicUsize::new(0);
+
+/// Connections that wait for the next request, the oldest first.
+#[derive(Default)]
+struct IdlePool {
+    connections: Vec<IdleConnection>,
+    /// Somebody closes them when none comes.
+    reaper_running: bool,
+}
+
+struct IdleConnection {
+    since: Instant,
+    /// The runtime that its events arrive in.
+    runtime: runtime::Id,
+    connection: Http1Connection,
+}
+
+/// The requests that may use a connection after the current one.
+enum ConnectionReuse {
+    AnyClient,
+    /// The connection is authenticated as this client.
+    OnlyClient(ClientContext),
+    /// The connection is authenticated, and the client is unknown.
+    Never,
+}
+
+/// Counts as a request that a task has not answered to the end, until dropped.
+pub(crate) struct LoadGuard(Arc<Backend>);
+
+/// A request that a task has, until its answer has ended.
+struct InFlightRequest {
+    task: LoadGuard,
+    sender: Option<BackendSender>,
+    reuse: ConnectionReuse,
+    /// For a connection that is not free yet.
+    connections: seams::Tasks,
+}
+
+/// What a task answers.
+pub(crate) struct BackendBody {
+    body: Incoming,
+    in_flight: Option<InFlightRequest>,
+}
+
+/// Why a task gave no answer.
+pub(crate) enum SendError {
+    /// Nothing of the request has left: another task may have it.
+    NotSent(Box<Request<Upload>>, io::Error),
+    /// It may have been carried out.
+    ConnectionLost(hyper::Error),
+}
+
+// === impl Backend ===
+
+impl Backend {
+    pub(crate) fn new(address: SocketAddr, is_local: bool) -> Backend {
+        static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
+        Backend {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            address,
+            is_local,
+            in_flight: AtomicUsize::new(0),
+            last_request: AtomicUsize::new(0),
+            missing_since: watch::Sender::new(None),
+            idle: Mutex::default(),
+            http2_pool: Http2Pool::default(),
+        }
+    }
+
+    /// What stands for it in a cookie, on every node the same. It tells nobody its address.
+    pub(crate) fn sticky_id(&self) -> String {
+        let digest = digest::digest(&digest::SHA256, self.address.to_string().as_bytes());
+        digest.as_ref().iter().take(STICKY_ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Says whether its container is there. What is under way with one that is gone ends.
+    pub(crate) fn set_container_exists(&self, exists: bool) {
+        self.missing_since.send_if_modified(|missing| {
+            let changed = missing.is_none() != exists;
+            if changed {
+                *missing = (!exists).then(Instant::now);
+            }
+            changed
+        });
+    }
+
+    /// Has it count as busy with something more.
+    pub(crate) fn track_request(self: &Arc<Self>) -> LoadGuard {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        LoadGuard(Arc::clone(self))
+    }
+
+    /// How many requests it has not answered to the end.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Rises with each request: the task with the lowest was asked longest ago.
+    pub(crate) fn last_used(&self) -> usize {
+        self.last_request.load(Ordering::Relaxed)
+    }
+
+    /// Sends a request by the protocol that it is for, and returns what comes back once its head is there.
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        mut request: Request<Upload>,
+        net: &dyn Net,
+        connections: &seams::Tasks,
+    ) -> Result<Response<BackendBody>, SendError> {
+        let mut in_flight = InFlightRequest::begin(self, connections);
+        let client = request.extensions().get::<ClientContext>().cloned();
+        let (is_http2, has_credentials) =
+            (request.version() == Version::HTTP_2, authenticates_connection(request.headers()));
+        let uploader = client.as_ref().filter(|_| !request.body().is_end_stream()).map(ClientContext::id);
+        loop {
+            let pinned = match client.as_ref().and_then(|client| client.take(self.id, &request)) {
+                Some(pinned) => pinned.await.ok().and_then(|mut sender| sender.is_ready().then_some(sender)),
+                None => None,
+            };
+            let is_private = has_credentials || pinned.is_some();
+            let existing = pinned.or_else(|| match (is_http2, is_private) {
+                (false, _) => self.take_idle().map(BackendSender::Http1),
+                (true, false) => self.http2_pool.lease(uploader).map(BackendSender::Http2),
+                (true, true) => None,
+            });
+            let (mut sender, is_new) = match existing {
+                Some(sender) => (sender, false),
+                None => match self.connect(is_http2, net, connections).await {
+                    Ok(BackendSender::Http2(new)) if !is_private => {
+                        (BackendSender::Http2(self.http2_pool.add(new, uploader, connections)), true)
+                    }
+                    Ok(sender) => (sender, true),
+                    Err(error) => return Err(SendError::NotSent(Box::new(request), error)),
+                },
+            };
+            let retry = if is_new { None } else { clone_for_retry(&request) };
+            let upload = request.body().pending_handle();
+            match sender.send(request).await {
+                Ok(response) => {
+                    if let BackendSender::Http1(connection) = &mut sender {
+                        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                            connection.spawn_driver(connections);
+                        } else if upload.strong_count() > 0 {
+                            connection.run_concurrently(connections);
+                        }
+                    }
+                    in_flight.sender = Some(sender);
+                    in_flight.reuse = match is_private {
+                        true => client.map_or(ConnectionReuse::Never, ConnectionReuse::OnlyClient),
+                        false => ConnectionReuse::AnyClient,
+                    };
+                    return Ok(response.map(|body| BackendBody::new(body, in_flight)));
+                }
+                Err(mut error) => match error.take_message() {
+                    // The task had closed the connection.
+                    Some(unsent) if !is_new => request = unsent,
+                    Some(unsent) => {
+                        return Err(SendError::NotSent(Box::new(unsent), io::Error::other(error.into_error())));
+                    }
+                    // It had closed the connection while the request was on its way: to ask twice does no harm here (RFC 9110, 9.2.2).
+                    None if retry.is_some() => request = retry.unwrap_or_default(),
+                    None => return Err(SendError::ConnectionLost(error.into_error())),
+                },
+            }
+        }
+    }
+
+    /// A connection of this runtime that had a request before.
+    fn take_idle(&self) -> Option<Http1Connection> {
+        let current_runtime = Handle::current().id();
+        loop {
+            let IdleConnection { since, mut connection, .. } = {
+                let all = &mut self.idle.lock().connections;
+                let newest = all.iter().rposition(|entry| entry.runtime == current_runtime)?;
+                all.remove(newest)
+            };
+            if since.elapsed() > IDLE_TIMEOUT {
+                // All others are older.
+                return None;
+            }
+            if connection.is_ready() {
+                return Some(connection);
+            }
+        }
+    }
+
+    async fn connect(&self, is_http2: bool, net: &dyn Net, connections: &seams::Tasks) -> io::Result<BackendSender> {
+        let stream = timeout(CONNECT_TIMEOUT, net.connect(self.address)).await??;
+        let stream = BackendStream::new(stream, self.missing_since.subscribe());
+        if is_http2 {
+            let mut builder = http2::Builder::new(StreamExecutor(connections.clone()));
+            builder.timer(TokioTimer::new()).max_header_list_size(MAX_HEAD_BYTES as u32);
+            builder.initial_stream_window_size(STREAM_WINDOW);
+            builder.initial_connection_window_size(connection_window(MAX_STREAMS));
+            let (sender, mut connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+            let lease = Http2Lease::exclusive(sender);
+            let stream_limit = Arc::clone(&lease.stream_limit);
+            connections.spawn("connection of HTTP/2 to a task", async move {
+                // Each request polls the connection, so the limit follows the task's settings.
+                let serving = poll_fn(|cx| {
+                    stream_limit.store(connection.current_max_send_streams(), Ordering::Relaxed);
+                    Pin::new(&mut connection).poll(cx)
+                });
+                if let Err(error) = serving.await {
+                    tracing::debug!(%error, "a connection to a task ended");
+                }
+            });
+            return Ok(BackendSender::Http2(lease));
+        }
+        let mut builder = http1::Builder::new();
+        builder.max_buf_size(MAX_HEAD_BYTES).max_headers(MAX_HEADERS);
+        // Names without an original case, as from an HTTP/2 client, get the one that is usual in HTTP/1.
+        builder.preserve_header_case(true).title_case_headers(true);
+        // Browsers accept all of this. The client never sees it, because the proxy encodes each response anew.
+        builder.allow_spaces_after_header_name_in_responses(true);
+        builder.allow_obsolete_multiline_headers_in_responses(true).ignore_invalid_headers_in_responses(true);
+        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        let driver = async move {
+            if let Err(error) = connection.with_upgrades().await {
+                tracing::debug!(%error, "a connection to a task ended");
+            }
+        };
+        Ok(BackendSender::Http1(Http1Connection::new(sender, driver)))
+    }
+
+    /// For the next request.
+    fn return_to_pool(self: &Arc<Self>, connection: Http1Connection, connections: &seams::Tasks) {
+        let mut idle = self.idle.lock();
+        if idle.connections.len() < MAX_IDLE_CONNECTIONS {
+            idle.connections.push(IdleConnection {
+                since: Instant::now(),
+                runtime: Handle::current().id(),
+                connection,
+            });
+        }
+        if !std::mem::replace(&mut idle.reaper_running, true) {
+            connections.spawn("connections without requests", Arc::clone(self).close_idle());
+        }
+    }
+
+    /// Closes connections that no request comes for, until there is none.
+    async fn close_idle(self: Arc<Self>) {
+        loop {
+            sleep(IDLE_TIMEOUT).await;
+            let mut idle = self.idle.lock();
+            idle.connections.retain(|entry| entry.since.elapsed() <= IDLE_TIMEOUT);
+            if idle.connections.is_empty() {
+                idle.reaper_running = false;
+                return;
+            }
+        }
+    }
+}
+
+/// The same request once more, where it only looks at something and has no body.
+fn clone_for_retry(request: &Request<Upload>) -> Option<Request<Upload>> {
+    let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    if !is_safe || !request.body().is_end_stream() {
+        return None;
+    }
+    let mut retry = Request::new(Upload::default());
+    (*retry.method_mut(), *retry.uri_mut()) = (request.method().clone(), request.uri().clone());
+    (*retry.version_mut(), *retry.headers_mut()) = (request.version(), request.headers().clone());
+    *retry.extensions_mut() = request.extensions().clone();
+    Some(retry)
+}
+
+// === impl LoadGuard ===
+
+impl Drop for LoadGuard {
+    fn drop(&mut self) {
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+// === impl InFlightRequest ===
+
+impl InFlightRequest {
+    fn begin(task: &Arc<Backend>, connections: &seams::Tasks) -> InFlightRequest {
+        task.last_request.store(REQUEST_COUNTER.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        InFlightRequest {
+            task: task.track_request(),
+            sender: None,
+            reuse: ConnectionReuse::Never,
+            connections: connections.clone(),
+        }
+    }
+
+    /// The answer has ended as it should. The request may not have: a task can refuse an upload before it has come.
+    fn finish(self) {
+        let (LoadGuard(task), connections) = (&self.task, &self.connections);
+        let Some(mut sender) = self.sender else { return };
+        let pin = match (&self.reuse, &sender) {
+            (ConnectionReuse::OnlyClient(client), _) => {
+                Some(client.pin(task.id, matches!(sender, BackendSender::Http2(_))))
+            }
+            (ConnectionReuse::AnyClient, BackendSender::Http1(_)) => None,
+            (ConnectionReuse::AnyClient, BackendSender::Http2(_)) | (ConnectionReuse::Never, _) => return,
+        };
+        let release = |sender, task: &Arc<Backend>, connections: &seams::Tasks| match (pin, sender) {
+            (Some(pin), sender) => drop(pin.send(sender)),
+            (None, BackendSender::Http1(connection)) => task.return_to_pool(connection, connections),
+            (None, BackendSender::Http2(_)) => {}
+        };
+        if sender.is_ready() {
+            return release(sender, task, connections);
+        }
+        let BackendSender::Http1(mut connection) = sender else { return };
+        let (task, tasks) = (Arc::clone(task), connections.clone());
+        connections.spawn("a connection that is not free yet", async move {
+            if timeout(UPLOAD_DRAIN_TIMEOUT, connection.ready()).await == Ok(true) {
+                release(BackendSender::Http1(connection), &task, &tasks);
+            }
+        });
+    }
+}
+
+// === impl BackendBody ===
+
+impl BackendBody {
+    fn new(body: Incoming, in_flight: InFlightRequest) -> BackendBody {
+        let mut response_body = BackendBody { body, in_flight: Some(in_flight) };
+        response_body.finish_if_complete();
+        response_body
+    }
+
+    fn finish_if_complete(&mut self) {
+        if self.body.is_end_stream() {
+            self.in_flight.take().into_iter().for_each(InFlightRequest::finish);
+        }
+    }
+}
+
+impl Body for BackendBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let mut frame = Pin::new(&mut self.body).poll_frame(cx);
+        if frame.is_pending()
+            && let Some(InFlightRequest { sender: Some(BackendSender::Http1(connection)), .. }) = &mut self.in_flight
+        {
+            connection.poll(cx);
+            frame = Pin::new(&mut self.body).poll_frame(cx);
+        }
+        match &frame {
+            Poll::Ready(None) => self.in_flight.take().into_iter().for_each(InFlightRequest::finish),
+            Poll::Ready(Some(Ok(_))) => self.finish_if_complete(),
+            // The connection is of no use any more.
+            Poll::Ready(Some(Err(_))) => drop(self.in_flight.take()),
+            Poll::Pending => {}
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

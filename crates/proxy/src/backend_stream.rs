@@ -1,0 +1,114 @@
+//! Connections to tasks, which end when the task's container is gone. Where it is lost with its node, nothing says so on
+//! the connection itself, and the kernel would go on for a quarter of an hour to send what nobody takes.
+
+use seams::BoxStream;
+use std::future::pending;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// How long a container has to be missing: a daemon that was started again may yet have to hear that its own node is
+/// back, and one of several that share this proxy what the others know.
+const MISSING_GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// A connection. What has come is read first, however slow its reader is: only who would wait for more hears of its end.
+pub(crate) struct BackendStream {
+    stream: BoxStream,
+    /// Resolves once the container counts as gone; `None` from then on.
+    gone: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+// === impl BackendStream ===
+
+impl BackendStream {
+    /// `missing` says since when the container is gone, as far as that is known.
+    pub(crate) fn new(stream: BoxStream, missing: watch::Receiver<Option<Instant>>) -> BackendStream {
+        BackendStream { stream, gone: Some(Box::pin(wait_until_gone(missing))) }
+    }
+
+    fn has_ended(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.gone.as_mut().is_some_and(|gone| gone.as_mut().poll(cx).is_ready()) {
+            self.gone = None;
+        }
+        self.gone.is_none()
+    }
+}
+
+async fn wait_until_gone(mut missing: watch::Receiver<Option<Instant>>) {
+    loop {
+        let since = missing.wait_for(Option::is_some).await.map(|since| *since);
+        // Nothing is under way with a task that nobody speaks of any more.
+        let Ok(Some(since)) = since else { return pending().await };
+        let back = timeout_at(since + MISSING_GRACE_PERIOD, missing.wait_for(Option::is_none)).await;
+        if !matches!(back, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+impl AsyncRead for BackendStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if read.is_pending() && self.has_ended(cx) {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the task's container is gone")));
+        }
+        read
+    }
+}
+
+impl AsyncWrite for BackendStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::time::timeout;
+
+    // Promise: rollout-lost
+    #[tokio::test(start_paused = true)]
+    async fn blocked_read_fails_when_container_is_gone() {
+        let (missing, (near, mut far)) = (watch::Sender::new(None), duplex(64));
+        let mut stream = BackendStream::new(Box::new(near), missing.subscribe());
+        missing.send_replace(Some(Instant::now()));
+        assert!(timeout(MISSING_GRACE_PERIOD / 2, stream.read_u8()).await.is_err(), "it may be a mistake");
+        missing.send_replace(None);
+        assert!(timeout(2 * MISSING_GRACE_PERIOD, stream.read_u8()).await.is_err(), "it was one");
+        far.write_all(b"hi").await.unwrap();
+        missing.send_replace(Some(Instant::now()));
+        tokio::time::advance(2 * MISSING_GRACE_PERIOD).await;
+        let mut received = [0; 2];
+        stream.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"hi", "what has come is read");
+        for _ in 0..2 {
+            assert_eq!(stream.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Services that are asked of each request whether it may pass, as Traefik's `forwardauth` does.
+
+use crate::forward::{ForwardError, Forwarder};
+use crate::headers::{FORWARDING_HEADERS, remove_with_aliases, strip_hop_by_hop};
+use crate::middleware::normal_target;
+use crate::response::{Body, text_response};
+use crate::target::RequestTarget;
+use crate::upload::Upload;
+use http::header::{CONTENT_LENGTH, HOST};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt as _, Either, Full, Limited};
+use hyper::body::Incoming;
+use routes::{AuthService, ForwardAuth, Protocol};
+use sources::ConnectionSlot;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// For an answer, as in Traefik.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// What is read of an answer that only says yes, so that its connection can be used again.
+const MAX_DRAIN_BYTES: usize = 64 << 10;
+/// What is asked for.
+const FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
+const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
+
+// === impl Forwarder ===
+
+impl Forwarder {
+    /// Asks whether a request may pass that says already who its client is. Returns what the client is told if not; else the request says
+    /// what the task has to know.
+    pub(crate) async fn forward_auth(
+        &self,
+        auth: &ForwardAuth,
+        target: &RequestTarget,
+        request: &mut Request<Incoming>,
+        slot: &Arc<ConnectionSlot>,
+    ) -> Option<Response<Body>> {
+        let not_found = || {
+            let text = "the authentication service of this route was not found";
+            text_response(StatusCode::SERVICE_UNAVAILABLE, text)
+        };
+        let Some(auth_request) = build_auth_request(auth, target, request) else { return Some(not_found()) };
+        if self.snapshot.borrow().auth_backends(&auth.service).is_none() {
+            return Some(not_found());
+        }
+        let result = self.send_to_backend(auth_request, auth.service.protocol, None, |snapshot| {
+            snapshot.auth_backends(&auth.service)
+        });
+        let (response, task) = match timeout(AUTH_TIMEOUT, result).await.unwrap_or(Err(ForwardError::TimedOut)) {
+            Ok(result) => result,
+            Err(error) => return Some(error.into_response()),
+        };
+        if !response.status().is_success() {
+            let response = self.relay_response(response, None, &task, slot);
+            let wants_head = request.method() == Method::HEAD;
+            return Some(if wants_head { response.map(|_| Either::Right(Full::default())) } else { response });
+        }
+        let (head, body) = response.into_parts();
+        for name in auth.response_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok()) {
+            // A client's own word for it would count as the service's.
+            remove_with_aliases(request.headers_mut(), &[name.as_str()]);
+            for value in head.headers.get_all(&name) {
+                request.headers_mut().append(name.clone(), value.clone());
+            }
+        }
+        let _drained = timeout(AUTH_TIMEOUT, Limited::new(body, MAX_DRAIN_BYTES).collect()).await;
+        None
+    }
+}
+
+/// The request that asks about another one.
+fn build_auth_request(
+    auth: &ForwardAuth,
+    target: &RequestTarget,
+    original: &Request<Incoming>,
+) -> Option<Request<Upload>> {
+    let mut headers = original.headers().clone();
+    strip_hop_by_hop(&mut headers);
+    headers.remove(CONTENT_LENGTH);
+    if !auth.request_headers.is_empty() {
+        let is_named = |name: &HeaderName| auth.request_headers.iter().any(|desired| name.as_str() == desired);
+        let is_kept = |name: &HeaderName| FORWARDING_HEADERS.contains(name) || is_named(name);
+        let others: Vec<HeaderName> = headers.keys().filter(|name| !is_kept(name)).cloned().collect();
+        others.iter().for_each(|name| drop(headers.remove(name)));
+    }
+    headers.insert(FORWARDED_METHOD, HeaderValue::from_str(original.method().as_str()).ok()?);
+    headers.insert(FORWARDED_URI, HeaderValue::from_str(&normal_target(target)?).ok()?);
+    headers.insert(HOST, host(&auth.service)?);
+    let mut request = Request::new(Upload::default());
+    (*request.uri_mut(), *request.headers_mut()) = (auth.path_and_query.parse::<Uri>().ok()?, headers);
+    if let Some(client) = original.extensions().get::<crate::affinity::ClientContext>() {
+        request.extensions_mut().insert(client.clone());
+    }
+    Some(request)
+}
+
+fn host(AuthService { host, port, protocol, .. }: &AuthService) -> Option<HeaderValue> {
+    let is_default_port = matches!((protocol, port), (Protocol::Http, 80) | (Protocol::Https, 443));
+    HeaderValue::from_str(&if is_default_port { host.clone() } else { format!("{host}:{port}") }).ok()
+}

@@ -1,0 +1,54 @@
+//! What a route does to requests and answers on the way.
+
+use crate::target::RequestTarget;
+use http::header::{ORIGIN, VARY};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use routes::{Cors, MiddlewareStep};
+use std::collections::BTreeMap;
+
+/// Gives headers these values; an empty one takes a header away.
+pub(crate) fn change_headers(headers: &mut HeaderMap, desired: &BTreeMap<String, String>) {
+    for (name, value) in desired {
+        // What is none has closed the route already.
+        let (Ok(name), Ok(header)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes())) else {
+            continue;
+        };
+        if value.is_empty() { drop(headers.remove(name)) } else { drop(headers.insert(name, header)) }
+    }
+}
+
+/// Applies the response headers of the steps that a request has passed. The response passes them in reverse order.
+pub(crate) fn change_response(headers: &mut HeaderMap, passed: &[MiddlewareStep]) {
+    for step in passed.iter().rev() {
+        if let MiddlewareStep::ResponseHeaders(desired) = step {
+            change_headers(headers, desired);
+        }
+    }
+}
+
+/// Returns the current path in normal form, with the query. Traefik's middlewares see this form, so that `//admin` and `/%61dmin`
+/// cannot evade a rule for `/admin`.
+pub(crate) fn normal_target(request_target: &RequestTarget) -> Option<String> {
+    let target = request_target.origin_uri()?;
+    let path = routes::normal_path(target.path())?;
+    Some(target.query().map_or_else(|| path.clone(), |query| format!("{path}?{query}")))
+}
+
+/// Says what a page of this site may do, in the words of [`Cors::before`] or [`Cors::after`].
+pub(crate) fn add_cors_headers(
+    headers: &mut HeaderMap,
+    cors: &Cors,
+    origin: Option<&HeaderValue>,
+    headers_for: fn(&Cors, &str) -> Vec<(&'static str, String)>,
+) {
+    if cors.varies_by_origin() && !headers.get_all(VARY).iter().any(|known| known == ORIGIN.as_str()) {
+        headers.append(VARY, HeaderValue::from_name(ORIGIN));
+    }
+    let Some(origin) = origin.and_then(|origin| origin.to_str().ok()) else { return };
+    for (name, value) in headers_for(cors, origin) {
+        // What is none has been written in a label.
+        if let Ok(value) = HeaderValue::from_str(&value) {
+            headers.insert(HeaderName::from_static(name), value);
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! What a proxy was told last, in the form in which requests find their task.
+
+use crate::backend::Backend;
+use crate::certificates::Certificates;
+use crate::config::{Config, TaskAddress};
+use crate::headers::Client;
+use ipnet::IpNet;
+use routes::{AuthService, Labels, ParsedLabels, Protocol, Resolution, Route, RouteConflict, RouteRequest, RouteTable};
+use rustls::sign::CertifiedKey;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
+
+/// What tells tasks apart: their port, what they speak there, and whether they are on this node.
+type BackendKey = (SocketAddr, Protocol, bool);
+
+/// One state of the routes, and of who is behind them. It never changes: another one takes its place.
+#[derive(Default)]
+pub(crate) struct RoutingSnapshot {
+    routes: Arc<Routes>,
+    /// By their positions in the table.
+    services: Vec<RoutedService>,
+    /// All tasks, which keep their connections from one state to the next.
+    backends: BTreeMap<BackendKey, Arc<Backend>>,
+    /// Those of states before, which get no new requests, as long as something is under way with them. They may come
+    /// back.
+    draining: BTreeMap<BackendKey, Weak<Backend>>,
+    /// Who decides on requests: a service's name, and its tasks.
+    auth_services: BTreeMap<AuthService, (String, Vec<Arc<Backend>>)>,
+    pub(crate) certificates: Certificates,
+    /// What authorities want to hear.
+    pub(crate) acme_responses: BTreeMap<String, String>,
+    /// What they want to be shown over TLS, by host.
+    pub(crate) challenge_certs: BTreeMap<String, Arc<CertifiedKey>>,
+    /// Each request has a line in the log.
+    pub(crate) access_log: bool,
+    /// Who says by the PROXY protocol who the client is.
+    pub(crate) balancers: Vec<IpNet>,
+    /// Who says the same in headers.
+    pub(crate) trusted_proxies: Vec<IpNet>,
+}
+
+/// What the labels of all services ask for.
+#[derive(Default)]
+struct Routes {
+    /// Those of each service.
+    labels: Vec<Labels>,
+    table: RouteTable,
+    /// Where the routes of each service end.
+    destinations: Vec<Vec<Destination>>,
+    /// Who decides on requests.
+    auth_services: BTreeSet<AuthService>,
+    /// Those that several services have.
+    conflicts: Vec<RouteConflict>,
+}
+
+/// A service that has routes.
+struct RoutedService {
+    /// Its name.
+    name: String,
+    /// The port for routes that name none.
+    port: u16,
+    /// Its tasks that take requests, by the port that a route names, and what they speak there.
+    tasks: BTreeMap<(u16, Protocol), Vec<Arc<Backend>>>,
+    /// Its tasks and those of other services, by the routes that they share.
+    shared: BTreeMap<String, Vec<Arc<Backend>>>,
+}
+
+/// Whom a request is for.
+pub(crate) struct RouteMatch<'a> {
+    pub(crate) route: &'a Route,
+    /// The service's name.
+    pub(crate) service: &'a str,
+    /// Its tasks that take requests.
+    pub(crate) backends: &'a [Arc<Backend>],
+}
+
+/// Tasks by their addresses, and those of the state before.
+struct BackendSetBuilder<'a> {
+    previous: &'a RoutingSnapshot,
+    all: BTreeMap<BackendKey, Arc<Backend>>,
+}
+
+/// Where a route's requests end.
+struct Destination {
+    route: String,
+    port: Option<u16>,
+    protocol: Protocol,
+}
+
+/// Has services take the requests of a route together that they share.
+fn merge_shared_routes(services: &mut [RoutedService], Routes { destinations, conflicts, .. }: &Routes) {
+    for RouteConflict { service, route, by_service, by_route, .. } in
+        conflicts.iter().filter(|conflicts| conflicts.is_shared)
+    {
+        let tasks = |at: usize, route: &str| {
+            let destination = destinations.get(at)?.iter().find(|destination| destination.route == route)?;
+            Some(services.get(at)?.tasks(destination.port, destination.protocol).to_vec())
+        };
+        let (Some(own), Some(more)) = (tasks(*by_service, by_route), tasks(*service, route)) else { continue };
+        if let Some(owner) = services.get_mut(*by_service) {
+            owner.shared.entry(by_route.clone()).or_insert(own).extend(more);
+        }
+    }
+}
+
+// === impl BackendSetBuilder ===
+
+impl BackendSetBuilder<'_> {
+    /// Those that there were, and are no more.
+    fn draining(&self) -> BTreeMap<BackendKey, Weak<Backend>> {
+        let previous = self.previous.backends.iter().map(|(key, task)| (*key, Arc::downgrade(task)));
+        let earlier = self.previous.draining.iter().map(|(key, task)| (*key, Weak::clone(task)));
+        let known = previous.chain(earlier.filter(|(_, task)| task.strong_count() > 0));
+        known.filter(|(key, _)| !self.all.contains_key(key)).collect()
+    }
+
+    /// This port of these tasks.
+    fn backends_at(&mut self, port: u16, protocol: Protocol, tasks: &[TaskAddress]) -> Vec<Arc<Backend>> {
+        let mut one = |at: &TaskAddress| {
+            let address = SocketAddr::new(at.address, port);
+            let key = (address, protocol, at.is_local);
+            let known = self.previous.backends.get(&key).cloned();
+            // Its node may have missed a few pulses: what is under way with it still counts.
+            let known = known.or_else(|| self.previous.draining.get(&key)?.upgrade());
+            let task = known.unwrap_or_else(|| Arc::new(Backend::new(address, at.is_local)));
+            Arc::clone(self.all.entry(key).or_insert(task))
+        };
+        tasks.iter().map(&mut one).collect()
+    }
+}
+
+// === impl Routes ===
+
+impl Routes {
+    /// Those that these labels ask for. They are the same as `before` where only tasks have come and gone.
+    fn update(previous: &Arc<Routes>, labels: Vec<Labels>) -> Arc<Routes> {
+        if labels == previous.labels {
+            return Arc::clone(previous);
+        }
+        // What is wrong with labels, managers tell users.
+        let parsed_labels = routes::read(&labels);
+        let destinations = |parsed: &ParsedLabels| parsed.routes.iter().map(Destination::from_route).collect();
+        let destinations: Vec<Vec<Destination>> = parsed_labels.iter().map(destinations).collect();
+        let routes = parsed_labels.iter().flat_map(|parsed| &parsed.routes);
+        let auth_services: BTreeSet<AuthService> =
+            routes.flat_map(|route| route.middlewares.authenticators()).cloned().collect();
+        // Which routes are an older service's alone, managers tell users.
+        let (table, conflicts) = RouteTable::new(parsed_labels);
+        Arc::new(Routes { labels, table, destinations, auth_services, conflicts })
+    }
+}
+
+// === impl Destination ===
+
+impl Destination {
+    fn from_route(route: &Route) -> Destination {
+        Destination { route: route.name.clone(), port: route.port, protocol: route.protocol }
+    }
+}
+
+// === impl RoutedService ===
+
+impl RoutedService {
+    /// Its tasks, as a route wants to have them.
+    fn tasks(&self, port: Option<u16>, protocol: Protocol) -> &[Arc<Backend>] {
+        self.tasks.get(&(port.unwrap_or(self.port), protocol)).map_or(&[], Vec::as_slice)
+    }
+}
+
+// === impl RoutingSnapshot ===
+
+impl RoutingSnapshot {
+    /// What follows `before`.
+    pub(crate) fn update(previous: &RoutingSnapshot, mut config: Config) -> RoutingSnapshot {
+        let labels = config.services.iter_mut().map(|service| std::mem::take(&mut service.labels));
+        let routes = Routes::update(&previous.routes, labels.collect());
+        let (mut services, mut tasks) = (Vec::new(), BackendSetBuilder { previous, all: BTreeMap::new() });
+        let mut auth_services = BTreeMap::new();
+        for auth_service in &routes.auth_services {
+            let found = match &auth_service.resolution {
+                Resolution::Service(name) => config.services.iter().find(|service| service.name == *name),
+                Resolution::Failed => None,
+                Resolution::Unavailable => {
+                    // Under an older manager, only tasks of services that have routes can be reached.
+                    let candidates = config
+                        .services
+                        .iter()
+                        .zip(&routes.destinations)
+                        .filter(|(_, destinations)| !destinations.is_empty());
+                    auth_service.find(candidates.map(|(service, _)| (service, service.name.as_str())))
+                }
+            };
+            if let Some(service) = found {
+                let tasks = tasks.backends_at(auth_service.port, auth_service.protocol, &service.tasks);
+                auth_services.insert(auth_service.clone(), (service.name.clone(), tasks));
+            }
+        }
+        for (service, destinations) in std::mem::take(&mut config.services).into_iter().zip(&routes.destinations) {
+            let mut by_port = BTreeMap::new();
+            for Destination { port, protocol, .. } in destinations {
+                let (port, protocol) = (port.unwrap_or(service.port), *protocol);
+                by_port.entry((port, protocol)).or_insert_with(|| tasks.backends_at(port, protocol, &service.tasks));
+            }
+            services.push(RoutedService {
+                name: service.name,
+                port: service.port,
+                tasks: by_port,
+                shared: BTreeMap::new(),
+            });
+        }
+        merge_shared_routes(&mut services, &routes);
+        let certificates = Certificates::update(&previous.certificates, &config.certificates);
+        let Config { containers, acme_responses, access_log: is_logged, balancers, trusted_proxies, .. } = config;
+        let challenges = acme_responses.iter().filter_map(|(key, response)| {
+            let host = key.strip_suffix(ca::ACME_PORT_SUFFIX)?;
+            let certificate = ca::challenge_certificate(host, response);
+            let certificate =
+                certificate.inspect_err(|error| tracing::warn!(host, %error, "an authority cannot be answered"));
+            Some((host.to_owned(), certificate.ok()?))
+        });
+        let challenges = challenges.collect();
+        let (draining, tasks) = (tasks.draining(), tasks.all);
+        let snapshot = RoutingSnapshot {
+            routes,
+            services,
+            backends: tasks,
+            draining,
+            auth_services,
+            certificates,
+            acme_responses,
+            challenge_certs: challenges,
+            access_log: is_logged,
+            balancers,
+            trusted_proxies,
+        };
+        snapshot.set_containers(containers.as_ref());
+        snapshot
+    }
+
+    /// Tells each task whether its container is there: what is under way with others ends.
+    pub(crate) fn set_containers(&self, containers: Option<&BTreeSet<IpAddr>>) {
+        let draining = self.draining.values().filter_map(Weak::upgrade);
+        for task in self.backends.values().cloned().chain(draining) {
+            task.set_container_exists(containers.is_none_or(|present| present.contains(&task.address.ip())));
+        }
+    }
+
+    /// The service that a request is for, and its tasks; `None` when no route means the request.
+    pub(crate) fn find(&self, with_tls: bool, route_request: &RouteRequest<'_>) -> Option<RouteMatch<'_>> {
+        let (at, route) = self.routes.table.find(with_tls, route_request)?;
+        let service = self.services.get(at)?;
+        let shared = service.shared.get(&route.name).map(Vec::as_slice);
+        let tasks = shared.unwrap_or_else(|| service.tasks(route.port, route.protocol));
+        Some(RouteMatch { route, service: &service.name, backends: tasks })
+    }
+
+    /// The same for a client. Where a proxy in front has passed its request on, routes without TLS are meant as well: it may have ended there.
+    pub(crate) fn find_for(&self, client: Client, route_request: &RouteRequest<'_>) -> Option<RouteMatch<'_>> {
+        let found = self.find(client.with_tls, route_request);
+        let plain = client.is_behind_proxy.then(|| self.find(false, route_request)).flatten();
+        // Traefik applies the routers of the port that the request arrives at, so their restrictions still hold.
+        let restricts =
+            |plain: &Route, secure: &Route| plain.is_stricter_than(secure) && !plain.middlewares.requires_https();
+        match (found, plain) {
+            (Some(secure), Some(plain)) if client.is_offloaded && restricts(plain.route, secure.route) => Some(plain),
+            (found, plain) => found.or(plain),
+        }
+    }
+
+    /// Returns true if the route on port 443 for a request is stricter than its route on port 80.
+    pub(crate) fn is_stricter_with_tls(&self, plain: &Route, route_request: &RouteRequest<'_>) -> bool {
+        self.routes.table.stricter_with_tls(plain, route_request).is_some()
+    }
+
+    /// Who decides on requests: the service's name, and its tasks.
+    pub(crate) fn auth_backends(&self, auth_service: &AuthService) -> Option<(&str, &[Arc<Backend>])> {
+        self.auth_services.get(auth_service).map(|(service, tasks)| (service.as_str(), tasks.as_slice()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config;
+
+    /// A service with these tasks, and who is there at all.
+    fn config_with(tasks: &[IpAddr], containers: Option<&[IpAddr]>) -> Config {
+        let service = config::Service {
+            name: "web".into(),
+            labels: [("swarmlite.route".to_owned(), "a.org".to_owned())].into(),
+            port: 80,
+            tasks: tasks.iter().map(|address| TaskAddress { address: *address, is_local: true }).collect(),
+        };
+        let containers = containers.map(|all| all.iter().copied().collect());
+        Config { services: vec![service], containers, ..Config::default() }
+    }
+
+    // Promise: rollout-lost
+    #[test]
+    fn removed_task_drains_while_container_exists() {
+        let (present, none): (&[IpAddr], &[IpAddr]) = (&[IpAddr::from([10, 0, 0, 2])], &[]);
+        let mut snapshot = RoutingSnapshot::update(&RoutingSnapshot::default(), config_with(present, Some(present)));
+        let task = snapshot.backends.values().next().cloned().unwrap();
+        for (containers, is_present) in [
+            (None, true),
+            (Some(present), true),
+            (Some(none), false),
+            (Some(none), false),
+            (Some(present), true),
+            (Some(none), false),
+        ] {
+            snapshot = RoutingSnapshot::update(&snapshot, config_with(none, containers));
+            assert_eq!(task.missing_since.borrow().is_none(), is_present, "{containers:?}");
+        }
+        drop(task);
+        assert!(
+            RoutingSnapshot::update(&snapshot, config_with(none, None)).draining.is_empty(),
+            "nothing is under way with it"
+        );
+    }
+
+    #[test]
+    fn labels_are_reparsed_only_on_change() {
+        let previous =
+            RoutingSnapshot::update(&RoutingSnapshot::default(), config_with(&[IpAddr::from([10, 0, 0, 2])], None));
+        let mut config = config_with(&[], None);
+        assert!(Arc::ptr_eq(&previous.routes, &RoutingSnapshot::update(&previous, config.clone()).routes));
+        config.services[0].labels = [("swarmlite.route".to_owned(), "b.org".to_owned())].into();
+        let after = RoutingSnapshot::update(&previous, config);
+        for (host, is_present) in [("a.org", false), ("b.org", true)] {
+            let found = after.find(true, &RouteRequest { host, path: "/", method: "GET" });
+            assert_eq!(found.is_some(), is_present, "{host}");
+        }
+    }
+
+    // Promise: proxy-tasks
+    #[test]
+    fn returning_task_keeps_in_flight_count() {
+        let (present, none): (&[IpAddr], &[IpAddr]) = (&[IpAddr::from([10, 0, 0, 2])], &[]);
+        let mut snapshot = RoutingSnapshot::update(&RoutingSnapshot::default(), config_with(present, Some(present)));
+        let busy = snapshot.backends.values().next().unwrap().track_request();
+        for (tasks, containers) in [(none, present), (none, none), (present, present)] {
+            snapshot = RoutingSnapshot::update(&snapshot, config_with(tasks, Some(containers)));
+        }
+        let task = snapshot.backends.values().next().unwrap();
+        assert_eq!((task.in_flight(), task.missing_since.borrow().is_none()), (1, true));
+        assert!(snapshot.draining.is_empty());
+        drop(busy);
+        assert_eq!(task.in_flight(), 0);
+    }
+}

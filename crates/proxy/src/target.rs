@@ -1,0 +1,293 @@
+//! What a request asks for, in the one form in which it is compared with routes and in which tasks get it.
+//!
+//! Whoever is in front of the proxy, or behind it, must not read a request in another way than the proxy does: what can be read in two
+//! ways is refused.
+
+use http::header::HOST;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
+use percent_encoding::percent_decode_str;
+use routes::{PathChange, Protocol};
+
+/// What a task is told of the path that the client has asked for.
+const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+const REPLACED_PATH: HeaderName = HeaderName::from_static("x-replaced-path");
+
+/// What is asked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RequestTarget {
+    /// The host as the client wrote it, perhaps with a port.
+    authority: Authority,
+    /// The path in its normal form, by which a route is found.
+    pub(crate) path: String,
+    /// The path as somebody reads it who takes apart more than he should; `None` when that is the same.
+    lenient_path: Option<String>,
+    /// The path as a task gets it: as it came (RFC 9110, 7.7), unless it climbs, which would lead around the route.
+    backend_path: String,
+    query: Option<String>,
+}
+
+/// Why a request cannot be answered by anybody.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InvalidTarget {
+    /// There is no host, or more than one.
+    Host,
+    /// The path is none.
+    Path,
+    /// It wants a tunnel.
+    Tunnel,
+}
+
+// === impl RequestTarget ===
+
+impl RequestTarget {
+    pub(crate) fn parse<B>(request: &Request<B>) -> Result<RequestTarget, InvalidTarget> {
+        // `CONNECT host:port` asks for a way to anywhere; with `:protocol`, over HTTP/2, for a WebSocket, which no client does unasked.
+        if request.method() == Method::CONNECT {
+            return Err(InvalidTarget::Tunnel);
+        }
+        let mut values =
+            request.headers().get_all(HOST).iter().map(|host| host.to_str().ok()?.parse::<Authority>().ok());
+        let (named, second) = (values.next(), values.next());
+        // RFC 9112, 3.2: exactly one. With an address in full that one counts, and here both have to say the same.
+        let authority = match (request.uri().authority(), named, second) {
+            (None, Some(Some(named)), None) => named,
+            (Some(uri_authority), None, None) if request.version() == Version::HTTP_2 => uri_authority.clone(),
+            (Some(uri_authority), Some(Some(named)), None) if *uri_authority == named => named,
+            _ => return Err(InvalidTarget::Host),
+        };
+        if authority.as_str().contains('@') || authority.host().is_empty() {
+            return Err(InvalidTarget::Host);
+        }
+        let uri = request.uri();
+        // `OPTIONS *` is about the server as a whole.
+        let raw_path = if uri.path() == "*" { "/" } else { uri.path() };
+        let path = routes::normal_path(raw_path).filter(|path| !path.contains("%00")).ok_or(InvalidTarget::Path)?;
+        let backend_path = if has_dot_segment(raw_path) { path.clone() } else { raw_path.to_owned() };
+        let may_differ = path.contains(['%', ';']);
+        let lenient_path = if may_differ { decode_leniently(&path).filter(|other| *other != path) } else { None };
+        Ok(RequestTarget { authority, path, lenient_path, backend_path, query: uri.query().map(str::to_owned) })
+    }
+
+    /// The host, without its port.
+    pub(crate) fn host(&self) -> &str {
+        self.authority.host()
+    }
+
+    /// What the `Host` header says.
+    pub(crate) fn host_header(&self) -> Option<HeaderValue> {
+        HeaderValue::from_str(self.authority.as_str()).ok()
+    }
+
+    /// Whether a route for the request is the same one for whoever reads its path in another way.
+    pub(crate) fn is_unambiguous<T: PartialEq>(&self, found: impl Fn(&str) -> T) -> bool {
+        self.lenient_path.as_ref().is_none_or(|other| found(other) == found(&self.path))
+    }
+
+    /// Changes the path that a task is asked for, and says in `headers` what it was.
+    pub(crate) fn change(&mut self, changes: &[PathChange], headers: &mut HeaderMap) -> Result<(), InvalidTarget> {
+        for change in changes {
+            match change {
+                PathChange::Strip(prefixes) => {
+                    if let Some(prefix) = self.strip(prefixes).and_then(|prefix| HeaderValue::from_str(prefix).ok()) {
+                        headers.append(FORWARDED_PREFIX, prefix);
+                    }
+                }
+                PathChange::Add(prefix) => self.backend_path.insert_str(0, prefix),
+                PathChange::Replace(rewrite) => {
+                    // Traefik normalizes the path first, so `//admin` must not evade a rewrite of `/admin`.
+                    let normalized = || rewrite.apply(&routes::normal_path(&self.backend_path)?);
+                    let Some(path) = rewrite.apply(&self.backend_path).or_else(normalized) else { continue };
+                    // Parts of it could come together to lead elsewhere.
+                    let path = if has_dot_segment(&path) { None } else { routes::normal_path(&path) }
+                        .ok_or(InvalidTarget::Path)?;
+                    let before = std::mem::replace(&mut self.backend_path, path);
+                    headers.insert(REPLACED_PATH, HeaderValue::try_from(before).map_err(|_| InvalidTarget::Path)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the first of these that fits from the beginning of the path, and returns it.
+    fn strip<'a>(&mut self, prefixes: &'a [String]) -> Option<&'a str> {
+        let path = routes::normal_path(&self.backend_path)?;
+        // Whole parts alone: `/api../x` without `/api` would climb.
+        let without = |path: &str, prefix: &str| {
+            let rest = path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
+            Some(if rest.is_empty() { "/".to_owned() } else { rest.to_owned() })
+        };
+        let mut trimmed =
+            prefixes.iter().map(|prefix| prefix.trim_end_matches('/')).filter(|prefix| !prefix.is_empty());
+        let prefix = trimmed.find(|prefix| without(&path, prefix).is_some())?;
+        // As it came, where that begins like its normal form.
+        self.backend_path = without(&self.backend_path, prefix).or_else(|| without(&path, prefix))?;
+        Some(prefix)
+    }
+
+    /// The same for a task that speaks HTTP/2, where the host is a part of the address, and how the task is spoken to.
+    pub(crate) fn absolute_uri(&self, protocol: Protocol) -> Option<Uri> {
+        let mut parts = self.origin_uri()?.into_parts();
+        // Some servers refuse a call that says otherwise than its connection.
+        let scheme = if protocol == Protocol::Https { Scheme::HTTPS } else { Scheme::HTTP };
+        (parts.scheme, parts.authority) = (Some(scheme), Some(self.authority.clone()));
+        Uri::from_parts(parts).ok()
+    }
+
+    /// The address as a task is asked for it.
+    pub(crate) fn origin_uri(&self) -> Option<Uri> {
+        let text = match &self.query {
+            Some(query) => format!("{}?{query}", self.backend_path),
+            None => self.backend_path.clone(),
+        };
+        text.parse::<PathAndQuery>().ok().map(Uri::from)
+    }
+}
+
+/// Whether a part of it leads upwards, or nowhere.
+fn has_dot_segment(path: &str) -> bool {
+    let has_dots = |path: &str| path.split('/').any(|part| matches!(part, "." | ".."));
+    has_dots(path) || path.contains('%') && has_dots(&path.replace("%2e", ".").replace("%2E", "."))
+}
+
+/// A path as some servers read it: what stands for a slash or a percent sign is one, a backslash is a slash, and `;` ends a part.
+fn decode_leniently(path: &str) -> Option<String> {
+    let plain = percent_decode_str(path).decode_utf8_lossy().replace('\\', "/");
+    let parts: Vec<&str> = plain.split('/').map(|part| part.split_once(';').map_or(part, |(part, _)| part)).collect();
+    routes::normal_path(&parts.join("/").replace('%', "%25"))
+}
+
+// === impl InvalidTarget ===
+
+impl InvalidTarget {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            InvalidTarget::Host => "the request names no host, or more than one",
+            InvalidTarget::Path => "the request's path is none",
+            InvalidTarget::Tunnel => "there are no tunnels here",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_target(version: Version, uri: &str, hosts: &[&str]) -> Result<(String, String), InvalidTarget> {
+        let mut request = Request::builder().version(version).uri(uri);
+        for host in hosts {
+            request = request.header(HOST, *host);
+        }
+        let target = RequestTarget::parse(&request.body(()).unwrap())?;
+        Ok((target.host().to_owned(), target.origin_uri().unwrap().to_string()))
+    }
+
+    // Promise: proxy-unclear
+    #[test]
+    fn ambiguous_paths_are_detected() {
+        for (path, is_same) in [
+            ("/admin/x", true),
+            ("/admin%2Fx", false),
+            ("/x%2F..%2Fadmin/x", false),
+            ("/x/..;/admin/x", false),
+            ("/x%5C..%5Cadmin%5Cx", false),
+            ("/queues/%2F/x", true),
+            ("/a%20b;c", true),
+            ("/100%25", true),
+        ] {
+            let request = Request::builder().uri(path).header(HOST, "a.org").body(()).unwrap();
+            let target = RequestTarget::parse(&request).unwrap();
+            assert_eq!(target.is_unambiguous(|path| path.starts_with("/admin/")), is_same, "{path}");
+        }
+    }
+
+    #[test]
+    fn strips_whole_segment_prefixes() {
+        let prefixes = ["/api/v1".to_owned(), "/api".to_owned()];
+        for (path, expected) in [
+            ("/api/v1/x?y", "/x?y"),
+            ("/api", "/"),
+            ("/apis", "/apis"),
+            ("/api../x", "/api../x"),
+            ("/%61pi/a%20b", "/a%20b"),
+            ("/x/api", "/x/api"),
+            ("/api//x", "//x"),
+        ] {
+            let request = Request::builder().uri(path).header(HOST, "a.org").body(()).unwrap();
+            let mut target = RequestTarget::parse(&request).unwrap();
+            let taken = target.strip(&prefixes).is_some();
+            assert_eq!(
+                (target.origin_uri().unwrap().to_string().as_str(), taken),
+                (expected, path != expected),
+                "{path}"
+            );
+            assert_eq!(target.absolute_uri(Protocol::H2c).unwrap().host(), Some("a.org"));
+        }
+    }
+
+    // Promise: proxy-labels
+    #[test]
+    fn middlewares_rewrite_the_backend_path() {
+        let changed = |middlewares: &str, path: &str| {
+            let labels = [
+                ("routers.a.rule", "Host(`a.org`)"),
+                ("routers.a.middlewares", middlewares),
+                ("middlewares.cut.stripprefix.prefixes", "/api"),
+                ("middlewares.add.addprefix.prefix", "/v1"),
+                ("middlewares.dav.replacepathregex.regex", "^/.well-known/ca(l|rd)dav"),
+                ("middlewares.dav.replacepathregex.replacement", "/remote.php/dav"),
+                ("middlewares.files.replacepathregex.regex", "^/files(.*)"),
+                ("middlewares.files.replacepathregex.replacement", "/public/$1"),
+            ];
+            let labels = labels.map(|(name, value)| (format!("traefik.http.{name}"), value.to_owned())).into();
+            let route = routes::read([&labels]).remove(0).routes.remove(0);
+            let request = Request::builder().uri(path).header(HOST, "a.org").body(()).unwrap();
+            let (mut target, mut headers) = (RequestTarget::parse(&request).unwrap(), HeaderMap::new());
+            for step in route.middlewares.steps {
+                let routes::MiddlewareStep::Path(change) = step else { panic!("{step:?}") };
+                target.change(&[change], &mut headers)?;
+            }
+            let values: Vec<_> =
+                headers.iter().map(|(name, value)| format!(" {name}={}", value.to_str().unwrap())).collect();
+            Ok(format!("{}{}", target.origin_uri().unwrap(), values.concat()))
+        };
+        for (middlewares, path, expected) in [
+            ("cut,add", "/api/x?y", Ok("/v1/x?y x-forwarded-prefix=/api")),
+            ("add,cut", "/api/x", Ok("/v1/api/x")),
+            ("dav", "/.well-known/carddav?y", Ok("/remote.php/dav?y x-replaced-path=/.well-known/carddav")),
+            ("dav", "/index.php", Ok("/index.php")),
+            ("files", "/files/a%2Fb", Ok("/public/a%2Fb x-replaced-path=/files/a%2Fb")),
+            ("files", "/files../secret", Err(InvalidTarget::Path)),
+            ("files", "/files%2E%2E/secret", Err(InvalidTarget::Path)),
+        ] {
+            assert_eq!(changed(middlewares, path), expected.map(str::to_owned), "{middlewares} {path}");
+        }
+    }
+
+    // Promise: proxy-unclear
+    #[test]
+    fn ambiguous_targets_are_rejected() {
+        let found = |host: &str, target: &str| Ok((host.to_owned(), target.to_owned()));
+        for (version, uri, hosts, expected) in [
+            (Version::HTTP_11, "/a?b=/../c", &["a.org:8080"][..], found("a.org", "/a?b=/../c")),
+            (Version::HTTP_11, "/x/../%61", &["a.org"], found("a.org", "/a")),
+            (Version::HTTP_11, "/x/%2E%2e/a", &["a.org"], found("a.org", "/a")),
+            (Version::HTTP_11, "/a%2Fb//c%20", &["a.org"], found("a.org", "/a%2Fb//c%20")),
+            (Version::HTTP_11, "/", &[], Err(InvalidTarget::Host)),
+            (Version::HTTP_11, "/", &[""], Err(InvalidTarget::Host)),
+            (Version::HTTP_11, "/", &["a.org", "a.org"], Err(InvalidTarget::Host)),
+            (Version::HTTP_11, "/", &["a.org/b"], Err(InvalidTarget::Host)),
+            (Version::HTTP_11, "/", &["me@a.org"], Err(InvalidTarget::Host)),
+            (Version::HTTP_11, "http://a.org/b", &["a.org"], found("a.org", "/b")),
+            (Version::HTTP_11, "http://a.org/b", &["b.org"], Err(InvalidTarget::Host)),
+            (Version::HTTP_11, "http://a.org/b", &[], Err(InvalidTarget::Host)),
+            (Version::HTTP_2, "https://a.org/b", &[], found("a.org", "/b")),
+            (Version::HTTP_2, "https://a.org/b", &["b.org"], Err(InvalidTarget::Host)),
+            (Version::HTTP_11, "/%zz", &["a.org"], Err(InvalidTarget::Path)),
+            (Version::HTTP_11, "/a%00", &["a.org"], Err(InvalidTarget::Path)),
+            (Version::HTTP_11, "*", &["a.org"], found("a.org", "/")),
+        ] {
+            assert_eq!(parse_target(version, uri, hosts), expected, "{version:?} {uri} {hosts:?}");
+        }
+    }
+}

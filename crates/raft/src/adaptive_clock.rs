@@ -1,0 +1,383 @@
+//! How patient a member is: the time that it lives in.
+//!
+//! openraft's waits (for a leader's heartbeat, for an answer, for votes) are fixed when it starts. On machines that are short of
+//! CPU no fixed ones are right: short ones depose every leader, long ones let a dead one stand. So the waits stay as they are, and
+//! the clock that they are measured with follows what is seen:
+//!
+//! * It stands still while the process does. A process that was stopped, or not given the processor, knows nothing of what the
+//!   others did meanwhile: what they sent lies in its sockets, and is read before any wait is over.
+//! * It goes slower, up to [`MAX_SLOWDOWN`] times, after signs that the others are alive and late. In calm it comes back to life's
+//!   own pace.
+//!
+//! Nothing that must be right depends on it: a leader is one because a majority voted, and confirms each linearizable read with a
+//! majority. Time decides only when somebody asks for votes, and when he gives up waiting.
+
+use crate::config::RaftConfig;
+use std::time::Duration;
+
+/// The most patient that a member gets.
+const MAX_SLOWDOWN: f64 = 8.0;
+/// The most patient that silence, or a standstill of its own, makes it: who does not answer may be late, but is more often gone.
+const MAX_SILENCE_SLOWDOWN: f64 = 4.0;
+/// So much of a life in calm takes one from the factor.
+const DECAY_TIME: Duration = Duration::from_secs(4);
+/// After a silence of so many usual leases a leader was gone, not late.
+const MAX_LATE_LEASES: u32 = 5;
+
+/// A moment of a member's life. openraft measures with its first clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) struct AdaptiveInstant {
+    /// What has passed of its patience.
+    pub(crate) adaptive: Duration,
+    /// How long it has lived.
+    pub(crate) running: Duration,
+}
+
+/// What a member looks like when its patience is looked after.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemberStatus {
+    /// Its term.
+    pub(crate) term: u64,
+    /// Whether the term has a leader, as far as it knows.
+    pub(crate) has_leader: bool,
+    /// Whether its group needs others for a majority, and it has a vote.
+    pub(crate) needs_others: bool,
+    /// When it sent what a majority has answered, if it leads.
+    pub(crate) confirmed: Option<AdaptiveInstant>,
+}
+
+/// The clock, and what was seen.
+#[derive(Debug, Clone)]
+pub(crate) struct AdaptiveClock {
+    /// As long as this may pass between two looks at the clock; more is time in which the process stood still.
+    max_step: Duration,
+    /// The usual lease.
+    lease: Duration,
+    /// A silence of the leader that is well within the usual wait for it.
+    punctual: Duration,
+    /// How many times as slowly as life its patience passes.
+    factor: f64,
+    /// Before this, as lived, no wait is over: what arrived during a standstill is read first.
+    grace_until: Duration,
+    /// The machine's clock at the last look.
+    last_reading: Duration,
+    now: AdaptiveInstant,
+    term: u64,
+    has_leader: bool,
+    /// When it last had a sign that there is a leader, as lived.
+    last_leader_contact: Duration,
+}
+
+// === impl AdaptiveInstant ===
+
+impl AdaptiveInstant {
+    /// How much was lived since an earlier one.
+    pub(crate) fn running_since(&self, earlier: &AdaptiveInstant) -> Duration {
+        self.running.saturating_sub(earlier.running)
+    }
+}
+
+// === impl AdaptiveClock ===
+
+impl AdaptiveClock {
+    /// For a member that is born now.
+    pub(crate) fn new(config: &RaftConfig) -> AdaptiveClock {
+        // Later than anything that is subtracted from a moment.
+        let now = Duration::from_secs(86_400);
+        AdaptiveClock {
+            // openraft looks at the clock with each of its ticks, of which there are five for each heartbeat.
+            max_step: config.heartbeat * 2 / 5,
+            lease: config.election_max,
+            punctual: (config.election_max + config.election_min) / 2,
+            factor: 1.0,
+            grace_until: now,
+            last_reading: Duration::ZERO,
+            now: AdaptiveInstant { adaptive: now, running: now },
+            term: 0,
+            has_leader: false,
+            last_leader_contact: now,
+        }
+    }
+
+    /// The time that may pass until the clock must be looked at again.
+    pub(crate) fn max_step(&self) -> Duration {
+        self.max_step.mul_f64(self.factor)
+    }
+
+    /// The moment, when the machine's clock shows `clock`.
+    pub(crate) fn advance(&mut self, clock: Duration) -> AdaptiveInstant {
+        let passed = clock.saturating_sub(self.last_reading);
+        let running = passed.min(self.max_step());
+        let grace_over = self.grace_until <= self.now.running;
+        self.last_reading = self.last_reading.max(clock);
+        self.now.running += running;
+        self.now.adaptive += if self.factor > 1.0 { running.div_f64(self.factor) } else { running };
+        self.factor = (self.factor - running.as_secs_f64() / DECAY_TIME.as_secs_f64()).max(1.0);
+        let stalled = passed - running;
+        if stalled >= self.lease {
+            // Where one is short of CPU the others probably are, too.
+            self.raise(stalled.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
+            // Who is stopped again and again before it has read everything has to go on all the same.
+            if grace_over {
+                self.grace_until = self.now.running + self.max_step();
+            }
+        }
+        self.now
+    }
+
+    /// What is left to live of a wait until `end`, when the machine's clock shows `clock`.
+    pub(crate) fn remaining(&mut self, clock: Duration, end: AdaptiveInstant) -> Duration {
+        let now = self.advance(clock);
+        (end - now).mul_f64(self.factor).max(self.grace_until.saturating_sub(now.running))
+    }
+
+    /// The leader of a term was heard.
+    pub(crate) fn on_leader_message(&mut self, clock: Duration, term: u64) {
+        self.advance(clock);
+        self.enter_term(term);
+        if term < self.term {
+            return;
+        }
+        let silence = self.now.running - self.last_leader_contact;
+        if self.has_leader && silence <= self.lease * MAX_LATE_LEASES {
+            // It was alive all the while.
+            self.raise(silence.as_secs_f64() / self.punctual.as_secs_f64(), MAX_SLOWDOWN);
+        }
+        (self.has_leader, self.last_leader_contact) = (true, self.now.running);
+    }
+
+    /// Somebody answered who was asked at `since`, and would not have been waited for longer than `limit`.
+    pub(crate) fn on_response(&mut self, clock: Duration, since: AdaptiveInstant, limit: Duration) {
+        let waited = self.advance(clock) - since;
+        // What lasted over a standstill of this process tells nothing of others.
+        if !limit.is_zero() && self.grace_until <= since.running {
+            self.raise(self.factor * 1.25 * waited.as_secs_f64() / limit.as_secs_f64(), MAX_SLOWDOWN);
+        }
+    }
+
+    /// Looks after it, once in a while. True when this member leads and must send heartbeats by itself: openraft's own come by its
+    /// patience, and the followers may have less.
+    pub(crate) fn update(&mut self, clock: Duration, status: MemberStatus) -> bool {
+        self.advance(clock);
+        self.enter_term(status.term);
+        self.has_leader |= status.has_leader;
+        if let Some(confirmed) = status.confirmed {
+            self.last_leader_contact = self.last_leader_contact.max(confirmed.running);
+        }
+        if !status.needs_others {
+            self.last_leader_contact = self.now.running;
+        }
+        let silence = self.now.running - self.last_leader_contact;
+        let beyond = silence.saturating_sub(self.lease * 2);
+        self.raise(beyond.as_secs_f64() / self.lease.as_secs_f64(), MAX_SILENCE_SLOWDOWN);
+        status.confirmed.is_some() && status.needs_others && self.factor > 1.2
+    }
+
+    /// A term that had no leader is an election that a majority took part in, and too slowly.
+    fn enter_term(&mut self, term: u64) {
+        if term > self.term {
+            if !self.has_leader && self.term > 0 {
+                self.raise(self.factor * 1.5, MAX_SLOWDOWN);
+            }
+            (self.term, self.has_leader) = (term, false);
+        }
+    }
+
+    fn raise(&mut self, factor: f64, max: f64) {
+        self.factor = self.factor.max(factor.min(max));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const fn ms(n: u64) -> Duration {
+        Duration::from_millis(n)
+    }
+
+    /// A member whose machine gives it the processor in time.
+    struct TestMember {
+        adaptive: AdaptiveClock,
+        clock: Duration,
+    }
+
+    impl TestMember {
+        fn new() -> TestMember {
+            TestMember { adaptive: AdaptiveClock::new(&RaftConfig::default()), clock: Duration::ZERO }
+        }
+
+        fn run_for(&mut self, how_long: Duration) {
+            let until = self.clock + how_long;
+            while self.clock < until {
+                self.clock = until.min(self.clock + ms(30));
+                self.adaptive.advance(self.clock);
+            }
+        }
+
+        /// Hears the leader after a silence.
+        fn heartbeat_after(&mut self, silence: Duration) -> f64 {
+            self.run_for(silence);
+            self.adaptive.on_leader_message(self.clock, 1);
+            self.adaptive.factor
+        }
+
+        fn update(&mut self, term: u64, has_leader: bool) -> f64 {
+            self.adaptive.update(self.clock, MemberStatus { term, has_leader, needs_others: true, confirmed: None });
+            self.adaptive.factor
+        }
+    }
+
+    // Promise: raft-patience
+    #[test]
+    fn stall_advances_the_clock_by_one_step() {
+        let mut member = TestMember::new();
+        member.run_for(ms(1000));
+        let before = member.adaptive.advance(member.clock);
+        let after = member.adaptive.advance(member.clock + Duration::from_secs(3600));
+        assert_eq!(after - before, ms(60));
+        assert!(after - before < RaftConfig::default().election_min, "nobody campaigns at once");
+        let (clock, over) = (member.clock + Duration::from_secs(3600), before + ms(1));
+        assert_eq!(member.adaptive.remaining(clock, over), ms(240), "what was sent meanwhile is read first");
+        assert_eq!(member.adaptive.remaining(clock + ms(500), over), Duration::ZERO);
+    }
+
+    #[test]
+    fn repeated_stalls_still_make_progress() {
+        let mut member = TestMember::new();
+        let end = member.adaptive.advance(member.clock) + ms(400);
+        let mut ran = Duration::ZERO;
+        while !member.adaptive.remaining(member.clock, end).is_zero() {
+            member.run_for(ms(30));
+            member.clock += ms(600);
+            ran += ms(30);
+            assert!(ran < ms(1000), "{:?} are left", member.adaptive.remaining(member.clock, end));
+        }
+    }
+
+    #[test]
+    fn slow_responses_lengthen_timeouts() {
+        let mut member = TestMember::new();
+        for _ in 0..20 {
+            let since = member.adaptive.advance(member.clock);
+            member.run_for(ms(140));
+            member.adaptive.on_response(member.clock, since, ms(150));
+        }
+        let factor = member.adaptive.factor;
+        assert!((1.1..1.3).contains(&factor), "{factor}");
+    }
+
+    // Promise: raft-patience
+    #[test]
+    fn late_heartbeats_lengthen_timeouts_temporarily() {
+        let mut member = TestMember::new();
+        member.heartbeat_after(ms(10));
+        for _ in 0..100 {
+            assert_eq!(member.heartbeat_after(ms(180)), 1.0, "these are punctual");
+        }
+        let factor = member.heartbeat_after(ms(1000));
+        let config = RaftConfig::default();
+        let wait = (config.election_max + config.election_min).mul_f64(factor);
+        assert!(wait >= ms(1950), "twice the silence: {wait:?}");
+        for _ in 0..60 {
+            member.heartbeat_after(ms(180));
+        }
+        assert!(member.adaptive.factor < 1.1, "{}", member.adaptive.factor);
+    }
+
+    // Promise: raft-patience
+    #[test]
+    fn only_failed_elections_lengthen_timeouts() {
+        let mut member = TestMember::new();
+        member.heartbeat_after(ms(10));
+        member.run_for(ms(800));
+        assert_eq!(member.update(2, false), 1.0, "the one of term 1 is gone");
+        member.run_for(ms(50));
+        member.adaptive.on_leader_message(member.clock, 2);
+        assert_eq!(member.adaptive.factor, 1.0);
+        let factors: Vec<f64> = (3..12).map(|term| member.update(term, false)).collect();
+        assert!(factors.is_sorted() && factors[0] == 1.0 && factors.ends_with(&[MAX_SLOWDOWN]), "{factors:?}");
+    }
+
+    #[test]
+    fn long_leader_outage_is_not_lateness() {
+        let mut member = TestMember::new();
+        member.heartbeat_after(ms(10));
+        assert_eq!(member.heartbeat_after(Duration::from_secs(30)), 1.0);
+    }
+
+    #[test]
+    fn silence_slowdown_is_bounded_and_needs_peers() {
+        let mut member = TestMember::new();
+        for _ in 0..100 {
+            member.run_for(ms(400));
+            assert!(member.update(0, false) <= MAX_SILENCE_SLOWDOWN);
+        }
+        assert!(member.adaptive.factor > 3.0);
+        let mut alone = TestMember::new();
+        for _ in 0..100 {
+            alone.run_for(ms(400));
+            let status = MemberStatus {
+                term: 1,
+                has_leader: true,
+                needs_others: false,
+                confirmed: Some(AdaptiveInstant::default()),
+            };
+            assert!(!alone.adaptive.update(alone.clock, status));
+            assert_eq!(alone.adaptive.factor, 1.0);
+        }
+    }
+
+    #[derive(Debug, Clone)]
+    enum Event {
+        LeaderMessage(u64),
+        Response(AdaptiveInstant, Duration),
+        Update(MemberStatus),
+    }
+
+    fn event() -> impl Strategy<Value = Event> {
+        let duration = || (0_u64..10_000).prop_map(ms);
+        let status = (0_u64..20, any::<bool>(), any::<bool>(), any::<bool>()).prop_map(
+            |(term, has_leader, needs_others, leads)| {
+                Event::Update(MemberStatus {
+                    term,
+                    has_leader,
+                    needs_others,
+                    confirmed: leads.then(AdaptiveInstant::default),
+                })
+            },
+        );
+        let responded = (duration(), duration()).prop_map(|(running, limit)| {
+            Event::Response(AdaptiveInstant::default() + Duration::from_secs(86_400) + running, limit)
+        });
+        prop_oneof![(0_u64..20).prop_map(Event::LeaderMessage), responded, status]
+    }
+
+    proptest! {
+        // Promise: raft-patience
+        #[test]
+        fn clock_is_monotonic_bounded_and_recovers(
+            events in prop::collection::vec((0_u64..5_000, event()), 0..100)
+        ) {
+            let mut member = TestMember::new();
+            let mut last = member.adaptive.advance(member.clock);
+            let first = last;
+            for (pause, event) in events {
+                member.clock += ms(pause);
+                match event {
+                    Event::LeaderMessage(term) => member.adaptive.on_leader_message(member.clock, term),
+                    Event::Response(since, limit) => member.adaptive.on_response(member.clock, since, limit),
+                    Event::Update(status) => drop(member.adaptive.update(member.clock, status)),
+                }
+                let now = member.adaptive.advance(member.clock);
+                prop_assert!(now >= last && now - first <= now.running_since(&first) + ms(1));
+                prop_assert!(now.running_since(&first) <= member.clock);
+                prop_assert!((1.0..=MAX_SLOWDOWN).contains(&member.adaptive.factor));
+                last = now;
+            }
+            member.run_for(DECAY_TIME * 8);
+            prop_assert_eq!(member.adaptive.factor, 1.0);
+        }
+    }
+}

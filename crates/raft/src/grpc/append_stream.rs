@@ -1,0 +1,218 @@
+//! One stream of appends with its answers.
+//!
+//! openraft counts a log entry as sent when the stream of requests has taken it. A stream that outlived its answers would go on taking
+//! entries, and nobody would ever hear of them. So one value owns both ends: what drops the answers, for whatever reason, drops the
+//! requests with them, and openraft hands what was not acknowledged to the next stream.
+//!
+//! A peer that gives receipts gets large appends in pieces, as its link carries them ([`SendWindow`]), and loses the leader's patience only when
+//! nothing arrives any more. One that gives none gets whole messages, and time for their size.
+
+use super::RECEIPTS_HEADER;
+use super::client::{C, RpcError, network_error, status_error, timeout_error};
+use super::send_window::SendWindow;
+use crate::types::{decode, encode};
+use bytes::Bytes;
+use futures::channel::mpsc;
+use futures::stream::{self, Peekable};
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use openraft::alias::InstantOf;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::type_config::TypeConfigExt as _;
+use rpc::proto::raft as proto;
+use rpc::proto::raft::raft_client::RaftClient;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+use tonic::{Request, Status, Streaming};
+
+type Requests = mpsc::Receiver<proto::AppendRequest>;
+type AppendResult = Result<StreamAppendResult<C>, RpcError>;
+
+/// Bytes of a first append that is sent before it is known whether the peer gives receipts.
+const MAX_EARLY_BYTES: usize = 16 << 10;
+/// Bytes a second that a link carries at least, for who gives no receipts.
+const MIN_BYTES_PER_SECOND: u32 = 16 << 10;
+
+/// A stream of appends that a peer has accepted.
+pub(super) struct AppendStream<S: Stream> {
+    /// openraft's requests; `None` when it has no more for this stream.
+    input: Option<Peekable<S>>,
+    /// To the transport, which takes one message at a time; `None` when all are sent.
+    out: Option<mpsc::Sender<proto::AppendRequest>>,
+    /// What is left to send of the append taken last.
+    rest: Option<Bytes>,
+    responses: Streaming<proto::AppendResponse>,
+    /// Sizes of the appends that were taken from openraft and are not answered.
+    in_flight_sizes: VecDeque<usize>,
+    /// For a peer that gives receipts.
+    window: Option<SendWindow>,
+    /// Since when the peer owes a sign of life, by this member's own time.
+    waiting_since: InstantOf<C>,
+    /// How long it may.
+    timeout: Duration,
+}
+
+// === impl AppendStream ===
+
+impl<S> AppendStream<S>
+where
+    S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
+{
+    /// Opens a stream whose first request is `first`.
+    pub(super) async fn open(
+        mut client: RaftClient<Channel>,
+        request: impl FnOnce(Requests) -> Request<Requests>,
+        first: AppendEntriesRequest<C>,
+        input: S,
+        timeout: Duration,
+    ) -> Result<AppendStream<S>, RpcError> {
+        let (mut out, requests) = mpsc::channel(0);
+        let (mut rest, mut window) = (Some(encode_request(&first)?), SendWindow::new());
+        let bytes = rest.as_ref().map_or(0, Bytes::len);
+        if let Some(body) = rest.take_if(|body| body.len() <= MAX_EARLY_BYTES) {
+            window.on_sent(bytes, Instant::now());
+            let message = proto::AppendRequest { body: body.into(), more: false };
+            // It has room for one.
+            out.start_send(message).map_err(|e| network_error(&std::io::Error::other(e)))?;
+        }
+        // A heartbeat has no second request. To say so with the first saves a round trip: openraft waits for the end of the answers.
+        let mut input = input.peekable();
+        let ended = rest.is_none() && matches!(Pin::new(&mut input).peek().now_or_never(), Some(None));
+        // Dropped here and not at the end of this function: that tells the transport.
+        let (input, out) = ((!ended).then_some(input), (!ended).then_some(out));
+        let call = client.stream_append(request(requests));
+        let response = C::timeout(timeout, call).await.map_err(|_| timeout_error(timeout))?.map_err(status_error)?;
+        let window = response.metadata().contains_key(RECEIPTS_HEADER).then_some(window);
+        Ok(AppendStream {
+            input,
+            out,
+            rest,
+            responses: response.into_inner(),
+            in_flight_sizes: [bytes].into(),
+            window,
+            waiting_since: C::now(),
+            timeout,
+        })
+    }
+
+    /// The answers. Requests are taken and sent while they are asked for.
+    pub(super) fn responses(self) -> impl Stream<Item = AppendResult> + Send {
+        stream::unfold(Some(self), async |appends| {
+            let mut appends = appends?;
+            let response = appends.next().await?;
+            let appends = response.is_ok().then_some(appends);
+            Some((response, appends))
+        })
+    }
+
+    async fn next(&mut self) -> Option<AppendResult> {
+        loop {
+            // With nothing under way, silence is what there should be.
+            let expects_response = !self.in_flight_sizes.is_empty() || self.out.is_none();
+            let timeout = self.current_timeout();
+            let can_send = self.rest.is_some() && self.window.as_ref().is_none_or(SendWindow::is_open);
+            tokio::select! {
+                biased;
+                response = self.responses.message() => match self.on_response(response) {
+                    PeerEvent::Receipt => {}
+                    PeerEvent::Response(response) => return Some(response),
+                    PeerEvent::End => return None,
+                },
+                is_ready = sender_ready(&mut self.out), if can_send => self.send(is_ready),
+                append = next_of(&mut self.input), if self.rest.is_none() && self.input.is_some() => {
+                    if let Err(e) = self.enqueue(append) {
+                        return Some(Err(e));
+                    }
+                }
+                () = C::sleep_until(self.waiting_since + timeout), if expects_response => return Some(Err(timeout_error(timeout))),
+            }
+        }
+    }
+
+    fn current_timeout(&self) -> Duration {
+        let unconfirmed_bytes = if self.window.is_some() { 0 } else { self.in_flight_sizes.iter().sum::<usize>() };
+        self.timeout + Duration::from_secs(unconfirmed_bytes as u64) / MIN_BYTES_PER_SECOND
+    }
+
+    fn on_response(&mut self, response: Result<Option<proto::AppendResponse>, Status>) -> PeerEvent {
+        self.waiting_since = C::now();
+        let response = match response {
+            Ok(Some(response)) => response,
+            Ok(None) => return PeerEvent::End,
+            Err(status) => return PeerEvent::Response(Err(status_error(status))),
+        };
+        if let Some(window) = &mut self.window {
+            window.on_ack(response.received, Instant::now());
+            if response.body.is_empty() {
+                return PeerEvent::Receipt;
+            }
+        }
+        self.in_flight_sizes.pop_front();
+        PeerEvent::Response(decode("a peer's answer", &response.body).map_err(|e| network_error(&e)))
+    }
+
+    /// Takes openraft's next request, or notes that there is none.
+    fn enqueue(&mut self, append: Option<AppendEntriesRequest<C>>) -> Result<(), RpcError> {
+        if self.in_flight_sizes.is_empty() {
+            self.waiting_since = C::now();
+        }
+        match append {
+            Some(append) => {
+                let body = encode_request(&append)?;
+                self.in_flight_sizes.push_back(body.len());
+                self.rest = Some(body);
+            }
+            None => (self.input, self.out) = (None, None),
+        }
+        Ok(())
+    }
+
+    /// Sends the next piece. Without a transport, which the peer or the connection has ended, the answers will say why.
+    fn send(&mut self, is_ready: bool) {
+        let (Some(out), Some(mut rest), true) = (&mut self.out, self.rest.take(), is_ready) else {
+            (self.input, self.out) = (None, None);
+            return;
+        };
+        let chunk = match &mut self.window {
+            Some(window) => {
+                let chunk = rest.split_to(rest.len().min(window.chunk_size()));
+                window.on_sent(chunk.len(), Instant::now());
+                chunk
+            }
+            None => std::mem::take(&mut rest),
+        };
+        let more = !rest.is_empty();
+        self.rest = more.then_some(rest);
+        if out.start_send(proto::AppendRequest { body: chunk.into(), more }).is_err() {
+            (self.input, self.out, self.rest) = (None, None, None);
+        }
+    }
+}
+
+enum PeerEvent {
+    Receipt,
+    Response(AppendResult),
+    End,
+}
+
+fn encode_request(append: &AppendEntriesRequest<C>) -> Result<Bytes, RpcError> {
+    encode(append).map(Bytes::from).map_err(|e| network_error(&e))
+}
+
+/// Waits until the transport takes a message; false when it takes no more.
+pub(super) async fn sender_ready<M>(out: &mut Option<mpsc::Sender<M>>) -> bool {
+    match out {
+        Some(out) => poll_fn(|cx| out.poll_ready(cx)).await.is_ok(),
+        None => false,
+    }
+}
+
+async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
+    match input {
+        Some(input) => input.next().await,
+        None => None,
+    }
+}

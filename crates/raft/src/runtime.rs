@@ -1,0 +1,279 @@
+//! The runtime that openraft is given: the one below it, with a member's own time ([`AdaptiveClock`]).
+
+use crate::adaptive_clock::{AdaptiveClock, AdaptiveInstant, MemberStatus};
+use crate::config::RaftConfig;
+use openraft_rt::task_local::TaskLocalFuture;
+use openraft_rt::{AsyncRuntime, BoxFuture, Instant, OptionalSend, Select2, Select3, Select4, task_local};
+use parking_lot::Mutex;
+use std::future::Future;
+use std::io;
+use std::ops::{Add, AddAssign, Sub, SubAssign};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+task_local! {
+    /// The life that a task belongs to; what it spawns inherits it.
+    static CLOCK: Arc<ClockHandle>;
+}
+
+/// A member's time, from the start of its process.
+pub(crate) struct ClockHandle {
+    /// What the machine's clock shows since then.
+    elapsed: Box<dyn Fn() -> Duration + Send + Sync>,
+    clock: Mutex<AdaptiveClock>,
+}
+
+/// A runtime whose clock and waits are those of the life that a task belongs to. Pauses (between two tries, say) are as long as they
+/// are said to be; and so is everything in a task that belongs to none.
+#[derive(Debug)]
+pub(crate) struct AdaptiveRuntime<RT>(RT);
+
+/// A wait that was in vain.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("it took too long")]
+pub(crate) struct Elapsed;
+
+/// See [`AsyncRuntime::timeout`].
+pub(crate) struct Timeout<F> {
+    future: Pin<Box<F>>,
+    end: BoxFuture<'static, ()>,
+    /// Whose patience it is, since when, and how much.
+    wait: Option<(Arc<ClockHandle>, AdaptiveInstant, Duration)>,
+}
+
+// === impl ClockHandle ===
+
+impl ClockHandle {
+    pub(crate) fn start<RT: AsyncRuntime>(config: &RaftConfig) -> Arc<ClockHandle> {
+        let started = <RT::Instant as Instant>::now();
+        Arc::new(ClockHandle {
+            elapsed: Box::new(move || started.elapsed()),
+            clock: Mutex::new(AdaptiveClock::new(config)),
+        })
+    }
+
+    /// What the future does, it does in this life.
+    pub(crate) fn scope<F: Future>(self: &Arc<Self>, future: F) -> TaskLocalFuture<Arc<ClockHandle>, F> {
+        CLOCK.scope(self.clone(), future)
+    }
+
+    pub(crate) fn now(&self) -> AdaptiveInstant {
+        self.clock.lock().advance((self.elapsed)())
+    }
+
+    /// The leader of a term was heard.
+    pub(crate) fn on_leader_message(&self, term: u64) {
+        self.clock.lock().on_leader_message((self.elapsed)(), term);
+    }
+
+    /// See [`AdaptiveClock::look`].
+    pub(crate) fn update(&self, look: MemberStatus) -> bool {
+        self.clock.lock().update((self.elapsed)(), look)
+    }
+
+    /// The future's output, unless `limit` of this life's patience passes first.
+    pub(crate) async fn timeout<RT: AsyncRuntime, F: Future>(
+        self: &Arc<Self>,
+        limit: Duration,
+        future: F,
+    ) -> Option<F::Output> {
+        let end = Box::pin(self.clone().sleep_until::<RT>(self.now() + limit));
+        Timeout { future: Box::pin(future), end, wait: None }.await.ok()
+    }
+
+    /// Waits until what arrived during a standstill has been read; not at all when there was none.
+    pub(crate) async fn wait_after_stall<RT: AsyncRuntime>(self: &Arc<Self>) {
+        self.clone().sleep_until::<RT>(self.now()).await;
+    }
+
+    /// Waits until a moment. It looks at the clock often enough, so that time that passes is not taken for a standstill.
+    async fn sleep_until<RT: AsyncRuntime>(self: Arc<Self>, at: AdaptiveInstant) {
+        loop {
+            let delay = {
+                let mut clock = self.clock.lock();
+                let left = clock.remaining((self.elapsed)(), at);
+                if left.is_zero() {
+                    return;
+                }
+                left.min(clock.max_step() / 2)
+            };
+            RT::sleep(delay.max(Duration::from_micros(1))).await;
+        }
+    }
+}
+
+// === impl AdaptiveInstant ===
+
+impl Instant for AdaptiveInstant {
+    /// Outside of a life time stands still.
+    fn now() -> AdaptiveInstant {
+        CLOCK.try_with(|clock| clock.now()).unwrap_or_default()
+    }
+}
+
+impl Add<Duration> for AdaptiveInstant {
+    type Output = AdaptiveInstant;
+    fn add(self, d: Duration) -> AdaptiveInstant {
+        AdaptiveInstant { adaptive: self.adaptive + d, running: self.running + d }
+    }
+}
+
+impl AddAssign<Duration> for AdaptiveInstant {
+    fn add_assign(&mut self, d: Duration) {
+        *self = *self + d;
+    }
+}
+
+impl Sub<Duration> for AdaptiveInstant {
+    type Output = AdaptiveInstant;
+    fn sub(self, d: Duration) -> AdaptiveInstant {
+        AdaptiveInstant { adaptive: self.adaptive.saturating_sub(d), running: self.running.saturating_sub(d) }
+    }
+}
+
+impl SubAssign<Duration> for AdaptiveInstant {
+    fn sub_assign(&mut self, d: Duration) {
+        *self = *self - d;
+    }
+}
+
+impl Sub for AdaptiveInstant {
+    type Output = Duration;
+    fn sub(self, earlier: AdaptiveInstant) -> Duration {
+        self.adaptive.saturating_sub(earlier.adaptive)
+    }
+}
+
+// === impl Timeout ===
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, Elapsed>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Poll::Ready(output) = self.future.as_mut().poll(cx) {
+            if let Some((clock, since, limit)) = self.wait.take() {
+                clock.clock.lock().on_response((clock.elapsed)(), since, limit);
+            }
+            return Poll::Ready(Ok(output));
+        }
+        self.end.as_mut().poll(cx).map(|()| Err(Elapsed))
+    }
+}
+
+// === impl AdaptiveRuntime ===
+
+impl<RT: AsyncRuntime> AsyncRuntime for AdaptiveRuntime<RT> {
+    type JoinError = RT::JoinError;
+    type JoinHandle<T: OptionalSend + 'static> = RT::JoinHandle<T>;
+    type Sleep = BoxFuture<'static, ()>;
+    type Instant = AdaptiveInstant;
+    type TimeoutError = Elapsed;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type ThreadLocalRng = RT::ThreadLocalRng;
+    type Mpsc = RT::Mpsc;
+    type Watch = RT::Watch;
+    type Oneshot = RT::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = RT::Mutex<T>;
+
+    fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
+    where
+        T: Future + OptionalSend + 'static,
+        T::Output: OptionalSend + 'static,
+    {
+        match CLOCK.try_get() {
+            Ok(clock) => RT::spawn(CLOCK.scope(clock, future)),
+            Err(_) => RT::spawn(future),
+        }
+    }
+
+    fn sleep(duration: Duration) -> Self::Sleep {
+        Box::pin(RT::sleep(duration))
+    }
+
+    fn sleep_until(deadline: AdaptiveInstant) -> Self::Sleep {
+        match CLOCK.try_get() {
+            Ok(clock) => Box::pin(clock.sleep_until::<RT>(deadline)),
+            Err(_) => Self::sleep(deadline.adaptive),
+        }
+    }
+
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
+        Self::timeout_at(AdaptiveInstant::now() + duration, future)
+    }
+
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: AdaptiveInstant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        let wait = CLOCK.try_get().ok().map(|clock| {
+            let now = clock.now();
+            (clock, now, deadline - now)
+        });
+        Timeout { future: Box::pin(future), end: Self::sleep_until(deadline), wait }
+    }
+
+    fn select2<A, B>(a: A, b: B) -> impl Future<Output = Select2<A::Output, B::Output>> + OptionalSend
+    where
+        A: Future + OptionalSend,
+        B: Future + OptionalSend,
+    {
+        RT::select2(a, b)
+    }
+
+    fn select3<A, B, C>(
+        a: A,
+        b: B,
+        c: C,
+    ) -> impl Future<Output = Select3<A::Output, B::Output, C::Output>> + OptionalSend
+    where
+        A: Future + OptionalSend,
+        B: Future + OptionalSend,
+        C: Future + OptionalSend,
+    {
+        RT::select3(a, b, c)
+    }
+
+    fn select4<A, B, C, D>(
+        a: A,
+        b: B,
+        c: C,
+        d: D,
+    ) -> impl Future<Output = Select4<A::Output, B::Output, C::Output, D::Output>> + OptionalSend
+    where
+        A: Future + OptionalSend,
+        B: Future + OptionalSend,
+        C: Future + OptionalSend,
+        D: Future + OptionalSend,
+    {
+        RT::select4(a, b, c, d)
+    }
+
+    fn is_panic(join_error: &Self::JoinError) -> bool {
+        RT::is_panic(join_error)
+    }
+
+    fn thread_rng() -> Self::ThreadLocalRng {
+        RT::thread_rng()
+    }
+
+    fn new(threads: usize) -> Self {
+        AdaptiveRuntime(RT::new(threads))
+    }
+
+    fn block_on<F, T>(&mut self, future: F) -> T
+    where
+        F: Future<Output = T>,
+    {
+        self.0.block_on(future)
+    }
+
+    fn spawn_blocking<F, T>(f: F) -> impl Future<Output = Result<T, io::Error>> + Send
+    where
+        F: FnOnce() -> T + Send + 'static,
+        T: Send + 'static,
+    {
+        RT::spawn_blocking(f)
+    }
+}

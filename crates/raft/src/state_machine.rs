@@ -1,0 +1,223 @@
+//! What commands are applied to, and openraft's state machine on top of it.
+
+use crate::error::ApplyError;
+use crate::panics::catch_panic;
+use crate::peer::PeerAddresses;
+use crate::snapshot_file::SnapshotFiles;
+use crate::types::{LogId, Response, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
+use seams::DedicatedRuntime;
+use std::io;
+use std::sync::Arc;
+
+/// Encodes a state that was captured earlier.
+pub type SnapshotFn = Box<dyn FnOnce() -> Vec<u8> + Send>;
+
+/// What committed commands are applied to, in the order of the log, one at a time. It starts empty; a restart restores the
+/// last snapshot and applies the entries after it again.
+pub trait StateMachine: Send + Sync + 'static {
+    /// Applies the command of a log entry and gives the proposer's answer. It must be deterministic. A rejected command is an
+    /// answer, not an error: an error stops this member.
+    fn apply(&self, index: u64, command: &[u8]) -> Result<Bytes, ApplyError>;
+    /// The log went past an entry without a command (a new leader's first entry, a change of membership).
+    fn advance(&self, index: u64);
+    /// Captures the state now, cheaply; the closure encodes it later, on another task.
+    fn snapshot(&self) -> SnapshotFn;
+    /// Replaces the state by an encoded one. On an error nothing is changed; the text says why.
+    fn restore(&self, bytes: &[u8]) -> Result<(), String>;
+    /// How many snapshots are kept beside the newest, as the state has it.
+    fn old_snapshots_kept(&self) -> usize {
+        0
+    }
+    /// Where snapshots are made, read and restored. That of a large state takes longer than followers wait for a heartbeat.
+    fn snapshot_threads(&self) -> DedicatedRuntime {
+        DedicatedRuntime::default()
+    }
+}
+
+/// openraft's state machine: ours, its position in the log, and the snapshot files.
+pub(crate) struct StateMachineAdapter<RT: AsyncRuntime> {
+    machine: Arc<dyn StateMachine>,
+    files: SnapshotFiles,
+    /// Kept up to date with every membership.
+    addresses: PeerAddresses,
+    applied: Option<LogId<RT>>,
+    membership: StoredMembership<RT>,
+}
+
+/// A captured state on its way to a file.
+pub(crate) struct SnapshotBuilder<RT: AsyncRuntime> {
+    meta: SnapshotMeta<RT>,
+    /// In a lock only because openraft wants to share the builder.
+    encode: Mutex<Option<SnapshotFn>>,
+    files: SnapshotFiles,
+    keep_old: usize,
+    threads: DedicatedRuntime,
+}
+
+// === impl StateMachineAdapter ===
+
+impl<RT: AsyncRuntime> StateMachineAdapter<RT> {
+    pub(crate) fn new(
+        machine: Arc<dyn StateMachine>,
+        files: SnapshotFiles,
+        addresses: PeerAddresses,
+    ) -> StateMachineAdapter<RT> {
+        StateMachineAdapter { machine, files, addresses, applied: None, membership: StoredMembership::<RT>::default() }
+    }
+
+    fn apply_one(&mut self, (entry, responder): EntryResponder<TypeConfig<RT>>) -> io::Result<()> {
+        let index = entry.log_id.index;
+        let response = match entry.payload {
+            EntryPayload::Normal(command) => {
+                let applied = catch_panic(|| self.machine.apply(index, &command.0));
+                let applied =
+                    applied.unwrap_or_else(|message| Err(ApplyError { index, reason: panic_message(&message) }));
+                applied.map_err(|e| {
+                    tracing::error!(index, error = %e, "Raft stops");
+                    io::Error::other(e)
+                })?
+            }
+            EntryPayload::Membership(membership) => {
+                self.addresses.insert_all(membership.nodes());
+                self.membership = StoredMembership::<RT>::new(Some(entry.log_id), membership);
+                self.machine.advance(index);
+                Bytes::new()
+            }
+            EntryPayload::Blank => {
+                self.machine.advance(index);
+                Bytes::new()
+            }
+        };
+        self.applied = Some(entry.log_id);
+        if let Some(responder) = responder {
+            responder.send(Response(response));
+        }
+        Ok(())
+    }
+}
+
+impl<RT: AsyncRuntime> RaftStateMachine<TypeConfig<RT>> for StateMachineAdapter<RT> {
+    type SnapshotData = Bytes;
+    type SnapshotBuilder = SnapshotBuilder<RT>;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId<RT>>, StoredMembership<RT>), io::Error> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig<RT>>, io::Error>> + Unpin + OptionalSend,
+    {
+        while let Some(entry) = entries.next().await {
+            self.apply_one(entry?)?;
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<RT> {
+        SnapshotBuilder {
+            meta: SnapshotMeta::<RT> { last_log_id: self.applied, last_membership: self.membership.clone() },
+            encode: Mutex::new(Some(self.machine.snapshot())),
+            files: self.files.clone(),
+            keep_old: self.machine.old_snapshots_kept(),
+            threads: self.machine.snapshot_threads(),
+        }
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta<RT>, snapshot: Bytes) -> Result<(), io::Error> {
+        let (machine, files, file_meta) = (Arc::clone(&self.machine), self.files.clone(), meta.clone());
+        let install = async move {
+            // On the disk first: what is applied must not be newer than what a restart finds.
+            files.write::<RT>(&file_meta, &snapshot, machine.old_snapshots_kept()).await?;
+            io::Result::Ok(
+                catch_panic(|| machine.restore(&snapshot)).unwrap_or_else(|message| Err(panic_message(&message))),
+            )
+        };
+        let restored = self.machine.snapshot_threads().run(install).await?;
+        restored.map_err(|reason| {
+            let at = meta.last_log_id.map_or(0, |id| id.index);
+            io::Error::other(format!("cannot restore the snapshot at log index {at}: {reason}"))
+        })?;
+        self.addresses.insert_all(meta.last_membership.nodes());
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RT>>, io::Error> {
+        let files = self.files.clone();
+        self.machine.snapshot_threads().run(async move { files.newest::<RT>().await }).await
+    }
+}
+
+fn panic_message(message: &str) -> String {
+    format!("the state machine panicked: {message}")
+}
+
+// === impl SnapshotBuilder ===
+
+impl<RT: AsyncRuntime> RaftSnapshotBuilder<TypeConfig<RT>> for SnapshotBuilder<RT> {
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot<RT>, io::Error> {
+        let encode = self.encode.get_mut().take();
+        let encode = encode.ok_or_else(|| io::Error::other("a captured state is encoded once"))?;
+        let (meta, files, keep_old) = (self.meta.clone(), self.files.clone(), self.keep_old);
+        let build = async move {
+            // Nobody awaits the task that this is in: without an answer there would never be a snapshot again.
+            let bytes = Bytes::from(catch_panic(encode).map_err(|message| io::Error::other(panic_message(&message)))?);
+            files.write::<RT>(&meta, &bytes, keep_old).await?;
+            tracing::debug!(bytes = bytes.len(), last = ?meta.last_log_id, "snapshot written");
+            Ok(Snapshot::<RT> { meta, snapshot: bytes })
+        };
+        self.threads.run(build).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft_rt_tokio::TokioRuntime;
+    use seams::MemoryDisk;
+    use std::thread;
+
+    /// Its state is the name of the thread that encodes it.
+    struct ThreadNameMachine(DedicatedRuntime);
+
+    fn this_thread() -> Vec<u8> {
+        thread::current().name().unwrap_or_default().into()
+    }
+
+    impl StateMachine for ThreadNameMachine {
+        fn apply(&self, _: u64, _: &[u8]) -> Result<Bytes, ApplyError> {
+            Ok(Bytes::new())
+        }
+        fn advance(&self, _: u64) {}
+        fn snapshot(&self) -> SnapshotFn {
+            Box::new(this_thread)
+        }
+        fn restore(&self, bytes: &[u8]) -> Result<(), String> {
+            if bytes == this_thread() { Ok(()) } else { Err("on another thread".into()) }
+        }
+        fn snapshot_threads(&self) -> DedicatedRuntime {
+            self.0.clone()
+        }
+    }
+
+    // Promise: raft-first
+    #[tokio::test]
+    async fn snapshots_use_the_dedicated_runtime() {
+        let files = SnapshotFiles::new(Arc::new(MemoryDisk::default()), "/snapshots".into());
+        let inner = Arc::new(ThreadNameMachine(DedicatedRuntime::new("snapshots", 1)));
+        let mut machine = StateMachineAdapter::<TokioRuntime>::new(inner, files, PeerAddresses::default());
+        let made = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        assert_eq!(made.snapshot, "snapshots");
+        machine.install_snapshot(&made.meta, made.snapshot.clone()).await.unwrap();
+    }
+}

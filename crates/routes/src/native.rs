@@ -1,0 +1,156 @@
+//! `HOST[/PATH][=PORT]`, as `--route` and the label `swarmlite.route` have it.
+
+use crate::host::{Host, HostError};
+use crate::path::normal_path;
+use crate::rule::Rule;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// The label with a service's routes, several with commas between them.
+pub const ROUTE_LABEL: &str = "swarmlite.route";
+
+/// A host, what its paths begin with, and the port of the tasks.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct NativeRoute {
+    /// The host.
+    pub host: Host,
+    /// Empty for all paths; never with a slash at its end.
+    pub path: String,
+    /// The tasks' port.
+    pub port: Option<u16>,
+}
+
+/// Why a text is no route.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NativeRouteError {
+    /// Its host.
+    #[error(transparent)]
+    Host(#[from] HostError),
+    /// It is an address, with `http://` before it.
+    #[error("`{0}` begins with a scheme: leave it out, a route is for both http and https")]
+    Scheme(String),
+    /// Its port.
+    #[error("`{0}` is no port of a task: write a number from 1 to 65535 after `=`, such as `app.example.org=8080`")]
+    Port(String),
+    /// A port after the host.
+    #[error(
+        "`{0}` names a port after its host: requests come to 80 and 443; the tasks' port stands after `=`, at the end"
+    )]
+    Colon(String),
+    /// Its path.
+    #[error("`{0}` is no path: it has no `?` and no `#`, and two digits follow each `%`")]
+    Path(String),
+}
+
+impl FromStr for NativeRoute {
+    type Err = NativeRouteError;
+
+    fn from_str(text: &str) -> Result<NativeRoute, NativeRouteError> {
+        if text.contains("://") {
+            return Err(NativeRouteError::Scheme(text.to_owned()));
+        }
+        let (host_and_path, port) = match text.rsplit_once('=') {
+            None => (text, None),
+            Some((host_and_path, port)) => match port.parse::<u16>() {
+                Ok(number) if number > 0 => (host_and_path, Some(number)),
+                _ => return Err(NativeRouteError::Port(port.to_owned())),
+            },
+        };
+        let (host, path) = host_and_path.find('/').map_or((host_and_path, ""), |at| host_and_path.split_at(at));
+        if host.contains(':') {
+            return Err(NativeRouteError::Colon(host_and_path.to_owned()));
+        }
+        let normal = if path.is_empty() { Some(String::new()) } else { normal_path(path) };
+        let Some(normal) = normal.filter(|_| !path.contains(['?', '#'])) else {
+            return Err(NativeRouteError::Path(path.to_owned()));
+        };
+        Ok(NativeRoute { host: host.parse()?, path: normal.trim_end_matches('/').to_owned(), port })
+    }
+}
+
+impl fmt::Display for NativeRoute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.host, self.path)?;
+        self.port.map_or(Ok(()), |port| write!(f, "={port}"))
+    }
+}
+
+impl TryFrom<String> for NativeRoute {
+    type Error = NativeRouteError;
+
+    fn try_from(text: String) -> Result<NativeRoute, NativeRouteError> {
+        text.parse()
+    }
+}
+
+impl From<NativeRoute> for String {
+    fn from(route: NativeRoute) -> String {
+        route.to_string()
+    }
+}
+
+impl NativeRoute {
+    /// As much as Traefik gives the same rule, so that both kinds find their order; and a host comes before a wildcard.
+    pub fn priority(&self) -> i64 {
+        let host = "Host(``)".len() + self.host.to_string().trim_start_matches('*').len();
+        let path = if self.path.is_empty() { 0 } else { " && PathPrefix(``)".len() + self.path.len() };
+        (host + path) as i64
+    }
+
+    /// Which requests it means: `/api` is the page and all below it, and not `/apis`.
+    pub fn rule(&self) -> Rule {
+        let host = Rule::Host(self.host.clone());
+        if self.path.is_empty() {
+            return host;
+        }
+        let below = Rule::PathPrefix(format!("{}/", self.path));
+        Rule::All(vec![host, Rule::Any(vec![Rule::Path(self.path.clone()), below])])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NativeRoute;
+    use crate::rule::RouteRequest;
+
+    #[test]
+    fn parses_host_path_and_port() {
+        for (text, expected) in [
+            ("App.example.org", "app.example.org"),
+            ("a.org=8080", "a.org=8080"),
+            ("a.org/", "a.org"),
+            ("a.org/api/=8080", "a.org/api=8080"),
+            ("a.org/x=y=80", "a.org/x=y=80"),
+            ("*.a.org", "*.a.org"),
+        ] {
+            let route: NativeRoute = text.parse().unwrap();
+            assert_eq!(route.to_string(), expected, "{text}");
+            assert_eq!(route.to_string().parse::<NativeRoute>().unwrap(), route);
+        }
+    }
+
+    #[test]
+    fn errors_explain_the_syntax() {
+        for (text, expected_text) in [
+            ("https://a.org", "leave it out"),
+            ("a.org:8080", "after `=`"),
+            ("a.org=0", "1 to 65535"),
+            ("a.org=web", "`web` is no port"),
+            ("a.org/a?b", "no `?`"),
+            ("", "is no name of a host"),
+        ] {
+            let error = text.parse::<NativeRoute>().unwrap_err().to_string();
+            assert!(error.contains(expected_text), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn path_matches_whole_segments() {
+        let rule = "a.org/api".parse::<NativeRoute>().unwrap().rule();
+        for (path, expected) in [("/api", true), ("/api/", true), ("/api/x", true), ("/apis", false), ("/", false)] {
+            assert_eq!(rule.matches(&RouteRequest { host: "a.org", path, method: "GET" }), expected, "{path}");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The sealed form.
+//!
+//! ```text
+//! clear:   version u8 | key id u32 | nonce 24
+//! sealed:  the piece (+ tag 16)
+//! AAD:     "swarmlite-seal" | version | key id | context
+//! ```
+//! Numbers are big-endian. Nonces are random: 192 bits never repeat in practice.
+
+use crate::KeyId;
+use bytes::{Buf as _, Bytes, BytesMut};
+use chacha20poly1305::aead::{AeadInPlace as _, KeyInit as _};
+use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
+use seams::Rand;
+
+pub(crate) type Cipher = XChaCha20Poly1305;
+
+const VERSION: u8 = 1;
+const NONCE_BYTES: usize = 24;
+const TAG_BYTES: usize = 16;
+const HEADER_BYTES: usize = 1 + 4 + NONCE_BYTES;
+/// How much longer a sealed piece is.
+pub const OVERHEAD_BYTES: usize = HEADER_BYTES + TAG_BYTES;
+
+/// Why a sealed piece cannot be opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DecryptError {
+    /// It is too short to be one.
+    #[error("it is cut off")]
+    Truncated,
+    /// Its first byte says that another release wrote it, or that it is no sealed piece at all.
+    #[error("it is not sealed in a form that this release reads (form {0}, not {VERSION})")]
+    Version(u8),
+    /// It needs a key that is not here.
+    #[error("it is sealed with data key {0}, which this node does not have")]
+    UnknownKey(KeyId),
+    /// Its tag is wrong.
+    #[error("its seal is broken: it was changed, moved here from another place, or sealed with another key")]
+    AuthenticationFailed,
+}
+
+pub(crate) fn cipher(key: &[u8; 32]) -> Cipher {
+    XChaCha20Poly1305::new(key.into())
+}
+
+fn associated_data(key: KeyId, context: &[u8]) -> Vec<u8> {
+    let mut aad = Vec::with_capacity(14 + 1 + 4 + context.len());
+    aad.extend_from_slice(b"swarmlite-seal");
+    aad.push(VERSION);
+    aad.extend_from_slice(&key.0.to_be_bytes());
+    aad.extend_from_slice(context);
+    aad
+}
+
+/// What comes in clear before the sealed piece, and what authenticates its place.
+pub(crate) struct Framing<'a> {
+    pub(crate) prefix: &'a [u8],
+    pub(crate) context: &'a [u8],
+}
+
+/// One buffer of the right size, encrypted in place.
+pub(crate) fn seal(cipher: &Cipher, key: KeyId, rand: &dyn Rand, framing: Framing<'_>, plaintext: &[u8]) -> Vec<u8> {
+    let Framing { prefix, context } = framing;
+    let mut nonce = [0; NONCE_BYTES];
+    rand.fill(&mut nonce);
+    let mut out = Vec::with_capacity(prefix.len() + OVERHEAD_BYTES + plaintext.len());
+    out.extend_from_slice(prefix);
+    out.push(VERSION);
+    out.extend_from_slice(&key.0.to_be_bytes());
+    out.extend_from_slice(&nonce);
+    out.extend_from_slice(plaintext);
+    let aad = associated_data(key, context);
+    let tag = cipher
+        .encrypt_in_place_detached(XNonce::from_slice(&nonce), &aad, &mut out[prefix.len() + HEADER_BYTES..])
+        .expect("the cipher refuses only pieces beyond 256 GiB, which do not fit memory");
+    out.extend_from_slice(&tag);
+    out
+}
+
+/// Which key a sealed piece needs; `None` when it is no sealed piece.
+pub fn key_id_of(ciphertext: &[u8]) -> Option<KeyId> {
+    key_id(ciphertext).ok()
+}
+
+pub(crate) fn key_id(ciphertext: &[u8]) -> Result<KeyId, DecryptError> {
+    if ciphertext.len() < OVERHEAD_BYTES {
+        return Err(DecryptError::Truncated);
+    }
+    let (version, rest) = ciphertext.split_first().ok_or(DecryptError::Truncated)?;
+    if *version != VERSION {
+        return Err(DecryptError::Version(*version));
+    }
+    let id = rest.first_chunk().ok_or(DecryptError::Truncated)?;
+    Ok(KeyId(u32::from_be_bytes(*id)))
+}
+
+/// Opens in place when nobody else holds the bytes.
+pub(crate) fn open(cipher: &Cipher, context: &[u8], ciphertext: Bytes) -> Result<Bytes, DecryptError> {
+    let key = key_id(&ciphertext)?;
+    let mut buffer = ciphertext.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+    let header = buffer.split_to(HEADER_BYTES);
+    let tag = buffer.split_off(buffer.len() - TAG_BYTES);
+    let aad = associated_data(key, context);
+    let nonce = XNonce::from_slice(&header[HEADER_BYTES - NONCE_BYTES..]);
+    cipher
+        .decrypt_in_place_detached(nonce, &aad, &mut buffer, Tag::from_slice(tag.chunk()))
+        .map_err(|_| DecryptError::AuthenticationFailed)?;
+    Ok(buffer.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Key;
+    use proptest::prelude::*;
+    use seams::real::OsRand;
+
+    proptest! {
+        #[test]
+        fn encryption_round_trips(plaintext in prop::collection::vec(any::<u8>(), 0..2000), context in prop::collection::vec(any::<u8>(), 0..40)) {
+            let key = Key::generate(&OsRand);
+            let ciphertext = Bytes::from(key.seal(&OsRand, &context, &plaintext));
+            prop_assert_eq!(ciphertext.len(), plaintext.len() + OVERHEAD_BYTES);
+            // With the bytes held elsewhere, and in place.
+            prop_assert_eq!(&key.open(&context, ciphertext.clone()).unwrap(), &plaintext);
+            prop_assert_eq!(&key.open(&context, ciphertext).unwrap(), &plaintext);
+        }
+
+        // Promise: rest-moved
+        #[test]
+        fn attack_25_tampering_or_wrong_key_is_detected(
+            plaintext in prop::collection::vec(any::<u8>(), 0..300), at: prop::sample::Index, bit in 0..8_u8
+        ) {
+            let key = Key::generate(&OsRand);
+            let ciphertext = key.seal(&OsRand, b"here", &plaintext);
+            let mut corrupted = ciphertext.clone();
+            corrupted[at.index(ciphertext.len())] ^= 1 << bit;
+            prop_assert!(key.open(b"here", corrupted.into()).is_err());
+            prop_assert_eq!(key.open(b"there", ciphertext.clone().into()), Err(DecryptError::AuthenticationFailed));
+            prop_assert_eq!(Key::generate(&OsRand).open(b"here", ciphertext.clone().into()), Err(DecryptError::AuthenticationFailed));
+            let cut = at.index(ciphertext.len());
+            prop_assert!(key.open(b"here", Bytes::copy_from_slice(&ciphertext[..cut])).is_err());
+        }
+
+        #[test]
+        fn random_input_is_rejected_without_panic(input in prop::collection::vec(any::<u8>(), 0..200)) {
+            prop_assert!(Key::generate(&OsRand).open(b"", input.into()).is_err());
+        }
+    }
+
+    #[test]
+    fn encryption_is_randomized() {
+        let key = Key::generate(&OsRand);
+        assert_ne!(key.seal(&OsRand, b"", b"piece"), key.seal(&OsRand, b"", b"piece"));
+    }
+}

@@ -1,0 +1,108 @@
+//! Threads for work that must not keep other work waiting.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, OnceLock};
+use tokio::runtime::{Builder, Runtime};
+use tokio_util::task::AbortOnDropHandle;
+
+/// Threads with one runtime, beside the caller's. A runtime runs its tasks in turn, each until it waits: one that has thousands of them,
+/// or one that computes for long, is late with all the others. The system is fairer to threads.
+///
+/// They are started when they are first needed, and end with the last clone. The default has none: all runs where it is given.
+#[derive(Debug, Clone, Default)]
+pub struct DedicatedRuntime(Option<Arc<Pool>>);
+
+#[derive(Debug)]
+struct Pool {
+    name: &'static str,
+    threads: usize,
+    /// `None` in it when the system gave no threads.
+    runtime: OnceLock<Option<Runtime>>,
+}
+
+// === impl DedicatedRuntime ===
+
+impl DedicatedRuntime {
+    /// So many threads of this name; one at least.
+    pub fn new(name: &'static str, threads: usize) -> DedicatedRuntime {
+        DedicatedRuntime(Some(Arc::new(Pool { name, threads: threads.max(1), runtime: OnceLock::new() })))
+    }
+
+    /// Does the work there, and so all tasks that it starts. When this is dropped the work ends at its next await point, which may be
+    /// a moment later.
+    pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        let Some(runtime) = self.0.as_ref().and_then(|pool| pool.runtime()) else { return work.await };
+        // Nothing else cancels it, as the runtime lives as long as `self`.
+        AbortOnDropHandle::new(runtime.spawn(work)).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+    }
+}
+
+// === impl Pool ===
+
+impl Pool {
+    fn runtime(&self) -> Option<&Runtime> {
+        let start = || {
+            let mut builder = Builder::new_multi_thread();
+            builder.worker_threads(self.threads).thread_name(self.name).enable_all();
+            // Without files tokio fails, and without threads it panics.
+            let built = catch_unwind(AssertUnwindSafe(|| builder.build())).ok().and_then(Result::ok);
+            if built.is_none() {
+                tracing::warn!("the system gives no threads or files for `{}`: other threads do its work", self.name);
+            }
+            built
+        };
+        self.runtime.get_or_init(start).as_ref()
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // To wait for the threads is not allowed in a task, and this may be one of theirs.
+        self.runtime.take().flatten().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::thread;
+    use tokio::sync::oneshot;
+
+    /// This test's runtime has one thread, which the work would never give back.
+    #[tokio::test]
+    async fn blocking_work_does_not_stall_the_caller() {
+        let runtime = DedicatedRuntime::new("test", 1);
+        let ((started_tx, started_rx), (resume_tx, resume_rx)) = (oneshot::channel(), std::sync::mpsc::channel());
+        let work = runtime.run(async move {
+            started_tx.send(()).unwrap();
+            resume_rx.recv().unwrap()
+        });
+        let meanwhile = async {
+            started_rx.await.unwrap();
+            resume_tx.send(7).unwrap();
+        };
+        assert_eq!(tokio::join!(work, meanwhile).0, 7);
+    }
+
+    #[tokio::test]
+    async fn dropping_the_future_cancels_the_work() {
+        let runtime = DedicatedRuntime::new("test", 1);
+        let ((started_tx, started_rx), (kept, is_dropped)) = (oneshot::channel(), oneshot::channel::<()>());
+        let endless = runtime.run(async move {
+            let _kept = kept;
+            started_tx.send(()).unwrap();
+            std::future::pending::<()>().await;
+        });
+        tokio::select! {
+            biased;
+            () = endless => unreachable!(),
+            _ = started_rx => {}
+        }
+        assert!(is_dropped.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn default_runs_work_on_the_calling_thread() {
+        assert_eq!(DedicatedRuntime::default().run(async { thread::current().id() }).await, thread::current().id());
+    }
+}

@@ -1,0 +1,206 @@
+//! `deploy`: how many tasks, where, with what, and how they are replaced.
+
+use super::reader::{Field, Section};
+use docker_api::{
+    DiscreteGenericResource, GenericResource, GlobalService, Limit, Placement, PlacementPreference, Ratio,
+    ReplicatedJob, ReplicatedService, ResourceRequirements, Resources, RestartPolicy, ServiceMode, SpreadOver,
+    UpdateConfig,
+};
+
+/// How many tasks there are of what kind. `scale` is what others say beside `deploy`.
+pub(super) fn mode(deploy: &mut Section<'_>, field: &Field<'_>, scale: Option<u64>) -> ServiceMode {
+    let mode = deploy.text("mode");
+    let replicas = deploy.take("replicas").and_then(|replicas| replicas.number()).or(scale);
+    if scale.is_some() && scale != replicas {
+        field.note("`scale` is ignored: `deploy.replicas` takes precedence");
+    }
+    match mode.as_str() {
+        "" | "replicated" => ServiceMode { replicated: Some(ReplicatedService { replicas }), ..ServiceMode::default() },
+        "replicated-job" => {
+            let job = ReplicatedJob { max_concurrent: replicas, total_completions: replicas };
+            ServiceMode { replicated_job: Some(job), ..ServiceMode::default() }
+        }
+        "global" | "global-job" if replicas.is_some_and(|replicas| replicas > 1) => {
+            field.error("`replicas` belongs to the mode `replicated`: a global service has a task on each node");
+            ServiceMode::default()
+        }
+        "global" => ServiceMode { global: Some(GlobalService {}), ..ServiceMode::default() },
+        "global-job" => ServiceMode { global_job: Some(GlobalService {}), ..ServiceMode::default() },
+        other => {
+            field.error(format_args!(
+                "there is no mode `{other}`: it is `replicated`, `global`, `replicated-job` or `global-job`"
+            ));
+            ServiceMode::default()
+        }
+    }
+}
+
+pub(super) fn update(config: Option<Section<'_>>) -> Option<UpdateConfig> {
+    let mut config = config?;
+    let ratio = config.take("max_failure_ratio").and_then(|ratio| ratio.number::<f32>()).unwrap_or_default();
+    let update = UpdateConfig {
+        parallelism: config.take("parallelism").and_then(|number| number.number()).unwrap_or(1),
+        delay: config.duration("delay").unwrap_or_default(),
+        failure_action: config.one_of("failure_action", &["pause", "continue", "rollback"]),
+        monitor: config.duration("monitor").unwrap_or_default(),
+        max_failure_ratio: Ratio(ratio),
+        order: config.one_of("order", &["stop-first", "start-first"]),
+    };
+    config.end();
+    Some(update)
+}
+
+/// When a task is followed by another. `restart` is what others say beside `deploy`.
+pub(super) fn restart(policy: Option<Section<'_>>, restart: Option<Field<'_>>) -> Option<RestartPolicy> {
+    let Some(mut policy) = policy else {
+        let field = restart?;
+        let found = field.parse(short_restart).flatten();
+        if found.as_ref().is_some_and(|policy| policy.condition == "none") {
+            field.note(
+                "no task follows one that has ended; with `docker stack` one does, unless `deploy.restart_policy.condition` is `none`",
+            );
+        }
+        return found;
+    };
+    let found = RestartPolicy {
+        condition: policy.one_of("condition", &["none", "on-failure", "any"]),
+        delay: policy.duration("delay"),
+        max_attempts: policy.take("max_attempts").and_then(|number| number.number()),
+        window: policy.duration("window"),
+    };
+    policy.end();
+    Some(found)
+}
+
+/// `no`, `always`, `unless-stopped` or `on-failure[:TIMES]`.
+fn short_restart(text: &str) -> Result<Option<RestartPolicy>, String> {
+    let (word, times) = text.split_once(':').map_or((text, None), |(word, times)| (word, Some(times)));
+    let policy = |condition: &str, max_attempts| {
+        Ok(Some(RestartPolicy { condition: condition.to_owned(), max_attempts, ..RestartPolicy::default() }))
+    };
+    match (word, times.map(str::parse)) {
+        // YAML 1.1 has `no` for false.
+        ("no" | "false", None) => policy("none", None),
+        ("", None) => Ok(None),
+        ("always" | "unless-stopped", None) => policy("any", None),
+        ("on-failure", None) => policy("on-failure", None),
+        ("on-failure", Some(Ok(times))) => policy("on-failure", Some(times)),
+        _ => Err(format!("`{text}` is none of `no`, `always`, `unless-stopped` and `on-failure:TIMES`")),
+    }
+}
+
+pub(super) fn placement(placement: Option<Section<'_>>) -> Placement {
+    let Some(mut placement) = placement else { return Placement::default() };
+    let preference = |field: &Field<'_>| {
+        let mut preference = field.section();
+        let spread = SpreadOver { spread_descriptor: preference.text("spread") };
+        preference.end();
+        PlacementPreference { spread: Some(spread) }
+    };
+    let preferences = placement.take("preferences").map(|field| field.items()).unwrap_or_default();
+    let found = Placement {
+        constraints: placement.texts("constraints"),
+        preferences: preferences.iter().map(preference).collect(),
+        max_replicas: placement.take("max_replicas_per_node").and_then(|number| number.number()).unwrap_or_default(),
+        platforms: Vec::new(),
+    };
+    placement.end();
+    found
+}
+
+/// What is said of resources beside `deploy`, as for Compose on one machine.
+pub(super) struct LegacyResources {
+    pub(super) limits: Limit,
+    pub(super) reserved_bytes: i64,
+    pub(super) swappiness: Option<i64>,
+    pub(super) memory_and_swap: Option<i64>,
+}
+
+/// Resources, and the GPUs that a task wants: `all`, a number, or `device=` and ids.
+pub(super) fn resources(
+    resources: Option<Section<'_>>,
+    legacy: LegacyResources,
+) -> (ResourceRequirements, Option<String>) {
+    let (mut limits, mut reservations, mut gpus) = (legacy.limits, Resources::default(), None);
+    reservations.memory_bytes = legacy.reserved_bytes;
+    if let Some(mut resources) = resources {
+        if let Some(mut section) = resources.section("limits") {
+            limits.nano_cpus = section.take("cpus").and_then(|cpus| cpus.parse(nano_cpus)).unwrap_or(limits.nano_cpus);
+            limits.memory_bytes = section.take("memory").and_then(|m| m.bytes()).unwrap_or(limits.memory_bytes);
+            limits.pids = section.take("pids").and_then(|limit| pids(&limit)).unwrap_or(limits.pids);
+            section.end();
+        }
+        if let Some(mut section) = resources.section("reservations") {
+            reservations.nano_cpus = section.take("cpus").and_then(|cpus| cpus.parse(nano_cpus)).unwrap_or_default();
+            reservations.memory_bytes =
+                section.take("memory").and_then(|memory| memory.bytes()).unwrap_or(reservations.memory_bytes);
+            let generic = section.take("generic_resources").map(|field| field.items()).unwrap_or_default();
+            reservations.generic_resources = generic.iter().map(generic_resource).collect();
+            gpus = section.take("devices").and_then(|field| first_gpu(&field, false));
+            section.end();
+        }
+        resources.end();
+    }
+    let swap_bytes = legacy.memory_and_swap.map(|both| if both < 0 { both } else { both - limits.memory_bytes });
+    let found = ResourceRequirements {
+        limits: (limits != Limit::default()).then_some(limits),
+        reservations: (reservations != Resources::default()).then_some(reservations),
+        swap_bytes,
+        memory_swappiness: legacy.swappiness,
+    };
+    (found, gpus)
+}
+
+/// How many processes there may be: Compose has -1 for any number, and the API 0.
+pub(super) fn pids(field: &Field<'_>) -> Option<i64> {
+    field.number::<i64>().map(|pids| if pids == -1 { 0 } else { pids })
+}
+
+/// Billionths of what is written as `0.5`.
+pub(super) fn nano_cpus(text: &str) -> Result<i64, String> {
+    let cpus: Option<f64> = text.trim().parse().ok().filter(|cpus: &f64| (0.0..1e9).contains(cpus));
+    let cpus = cpus.ok_or_else(|| format!("`{text}` is no number of CPUs; write one such as `0.5`"))?;
+    Ok((cpus * 1e9).round() as i64)
+}
+
+fn generic_resource(field: &Field<'_>) -> GenericResource {
+    let mut resource = field.section();
+    let discrete = resource.section("discrete_resource_spec").map(|mut spec| {
+        let found = DiscreteGenericResource {
+            kind: spec.text("kind"),
+            value: spec.take("value").and_then(|value| value.number()).unwrap_or_default(),
+        };
+        spec.end();
+        found
+    });
+    resource.end();
+    GenericResource { discrete, ..GenericResource::default() }
+}
+
+/// Reads a list of device requests, of which a service supports one. Under `gpus`, the `gpu` capability is implied.
+pub(super) fn first_gpu(list: &Field<'_>, is_implied: bool) -> Option<String> {
+    let requests = list.items();
+    let (first, others) = requests.split_first()?;
+    others.iter().for_each(|other| {
+        other.note("is ignored: a service supports one GPU request; list all `device_ids` in the first")
+    });
+    gpu(first, is_implied)
+}
+
+/// A reserved device, where it is a GPU.
+fn gpu(field: &Field<'_>, is_implied: bool) -> Option<String> {
+    let mut device = field.section();
+    let capabilities = device.texts("capabilities");
+    let (ids, count) = (device.texts("device_ids"), device.text("count"));
+    device.ignore(&[("driver", "it is the engine's"), ("options", "they are the driver's")]);
+    device.end();
+    if !is_implied && !capabilities.iter().any(|capability| capability == "gpu") {
+        field.error("only GPUs can be reserved: write `capabilities: [gpu]`, or name a device under `devices`");
+        return None;
+    }
+    match (ids.is_empty(), count.is_empty() || count == "-1") {
+        (false, _) => Some(format!("device={}", ids.join(","))),
+        (true, false) => Some(count),
+        (true, true) => Some("all".to_owned()),
+    }
+}

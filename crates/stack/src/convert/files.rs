@@ -1,0 +1,132 @@
+//! Secrets and configs: what they hold, and as which files services have them.
+
+use super::networks::resolve_name;
+use super::reader::{Field, Section, last_per_target};
+use super::{Definitions, StackScope};
+use crate::file_source::Variables;
+use docker_api::{ConfigReference, Data, Driver, FileTarget, SecretOrConfigSpec, SecretReference};
+use std::collections::BTreeMap;
+
+/// Permission bits of a file where nobody says others.
+const DEFAULT_MODE: u32 = 0o444;
+
+/// Reads the objects of a kind: how the swarm calls each. Those that the stack makes go to `made`.
+pub(super) fn objects(
+    scope: StackScope<'_>,
+    kind: &str,
+    field: Option<Field<'_>>,
+    variables: &Variables<'_>,
+    to_create: &mut Vec<SecretOrConfigSpec>,
+) -> BTreeMap<String, String> {
+    let (mut names, mut positions) = (BTreeMap::new(), BTreeMap::new());
+    for (key, field) in field.map(|field| field.entries()).unwrap_or_default() {
+        let mut object = field.section();
+        let (name, is_external) = resolve_name(scope, &mut object, key);
+        if is_external {
+            object.end_external();
+        } else {
+            field.defines(kind, &name);
+            let driver = object.take("driver").and_then(|driver| driver.text());
+            let driver = driver.map(|name| Driver { name, options: object.labels("driver_opts") });
+            object.ignore(&[("driver_opts", "there is no `driver`")]);
+            let spec = SecretOrConfigSpec {
+                name: name.clone(),
+                labels: scope.label(object.labels("labels")),
+                data: Data(field.load_data(|| data(kind, &field, &mut object, driver.is_some(), (scope, variables)))),
+                driver,
+                templating: object
+                    .take("template_driver")
+                    .and_then(|driver| driver.text())
+                    .map(|name| Driver { name, options: BTreeMap::new() }),
+            };
+            // Two keys may have the same `name`. They are one object, and the last definition applies.
+            let at = *positions.entry(name.clone()).or_insert(to_create.len());
+            match to_create.get_mut(at) {
+                None => to_create.push(spec),
+                Some(earlier) if *earlier == spec => {}
+                Some(earlier) => {
+                    field.note(format_args!("replaces an earlier definition of the {kind} `{name}`"));
+                    *earlier = spec;
+                }
+            }
+            // They remain only if the data was not loaded because of the size limit.
+            let _ = ["file", "content", "environment"].map(|key| object.take(key));
+            object.end();
+        }
+        names.insert(key.to_owned(), name);
+    }
+    names
+}
+
+/// What an object holds, from the one place that it names.
+fn data(
+    kind: &str,
+    field: &Field<'_>,
+    object: &mut Section<'_>,
+    has_driver: bool,
+    (scope, variables): (StackScope<'_>, &Variables<'_>),
+) -> Vec<u8> {
+    let data = match (object.take("file"), object.take("content"), object.take("environment")) {
+        (Some(file), None, None) => file.parse(|path| variables.file_source.read(&scope.directory.absolute(path))),
+        (None, Some(content), None) => content.text().map(String::into_bytes),
+        (None, None, Some(variable)) => variable.parse(|name| {
+            let unset = || format!("the variable {name}, which holds the {kind}, is not set");
+            variables.get(name).map(String::into_bytes).ok_or_else(unset)
+        }),
+        (None, None, None) if has_driver => None,
+        _ => {
+            field.error(format_args!(
+                "a {kind} needs one of `file`, `content` and `environment`, or `external: true` where it is there already"
+            ));
+            None
+        }
+    };
+    data.unwrap_or_default()
+}
+
+/// The name of an object, and as which file a service has it.
+type FileReference = (String, FileTarget);
+
+/// What a service is granted: each by its key, or with more words.
+fn file_references(kind: &str, known: &BTreeMap<String, String>, field: Option<Field<'_>>) -> Vec<FileReference> {
+    let one = |field: &Field<'_>| {
+        let (source, file) = match field.scalar() {
+            Some(key) => (key.clone(), FileTarget { name: key, uid: "0".into(), gid: "0".into(), mode: DEFAULT_MODE }),
+            None => {
+                let mut object = field.section();
+                let source = object.text("source");
+                let file = FileTarget {
+                    name: object.text_or("target", &source),
+                    uid: object.text_or("uid", "0"),
+                    gid: object.text_or("gid", "0"),
+                    mode: object.take("mode").and_then(|mode| mode.mode()).unwrap_or(DEFAULT_MODE),
+                };
+                object.end();
+                (source, file)
+            }
+        };
+        let name = known.get(&source);
+        if name.is_none() {
+            field.error(format_args!("there is no {kind} `{source}` under the key `{kind}s` at the top: add it there"));
+        }
+        Some((name.filter(|name| field.spend(|| name.len()))?.clone(), file))
+    };
+    let items = field.map(|field| field.items()).unwrap_or_default();
+    let references = items.into_iter().filter_map(|field| one(&field).map(|references| (field, references))).collect();
+    let mut references: Vec<FileReference> = last_per_target(references, |(_, file): &FileReference| &file.name);
+    // Another order in the file is no reason to replace tasks.
+    references.sort_by(|(one, _), (other, _)| one.cmp(other));
+    references
+}
+
+pub(super) fn secrets(definitions: &Definitions, field: Option<Field<'_>>) -> Vec<SecretReference> {
+    let reference =
+        |(secret_name, file)| SecretReference { secret_name, file: Some(file), ..SecretReference::default() };
+    file_references("secret", &definitions.secrets, field).into_iter().map(reference).collect()
+}
+
+pub(super) fn configs(definitions: &Definitions, field: Option<Field<'_>>) -> Vec<ConfigReference> {
+    let reference =
+        |(config_name, file)| ConfigReference { config_name, file: Some(file), ..ConfigReference::default() };
+    file_references("config", &definitions.configs, field).into_iter().map(reference).collect()
+}

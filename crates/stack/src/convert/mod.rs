@@ -1,0 +1,259 @@
+//! What a Compose file means to a swarm: the objects that the API is asked for, as `docker stack deploy` asks.
+
+mod container;
+mod deploy;
+mod files;
+mod mounts;
+mod networks;
+mod ports;
+mod reader;
+mod service;
+#[cfg(test)]
+mod tests;
+mod words;
+
+use crate::file_source::Variables;
+use crate::{Diagnostic, FileSource, LoadedProject, Location};
+use docker_api::{NetworkCreate, SecretOrConfigSpec, ServiceSpec};
+use reader::{Field, Report};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Whose stack an object is.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// The image of a service as its file has it, without the digest that it was resolved to.
+pub const IMAGE_LABEL: &str = "com.docker.stack.image";
+
+/// The services that come before one: the swarm waits for them.
+pub const DEPENDS_ON_LABEL: &str = "swarmlite.depends-on";
+
+/// The objects of a stack.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Stack {
+    /// Networks to make, unless they are there.
+    pub networks: Vec<NetworkCreate>,
+    /// Networks that have to be there.
+    pub external_networks: Vec<String>,
+    /// Secrets, with their data.
+    pub secrets: Vec<SecretOrConfigSpec>,
+    /// Configs, with their data.
+    pub configs: Vec<SecretOrConfigSpec>,
+    /// Services, each after those that it waits for. What they refer to, they have by name.
+    pub services: Vec<StackService>,
+    /// Where the files define each object, by kind (`service`, `network`, `secret` or `config`) and name in the swarm.
+    pub origins: BTreeMap<(String, String), Origin>,
+}
+
+/// The location of an object's definition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// The file and line.
+    pub location: Location,
+    /// The path to the key, such as `services.web`.
+    pub key: String,
+}
+
+/// A service of a stack.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct StackService {
+    /// What the API is asked for.
+    pub spec: ServiceSpec,
+    /// What has to be before it starts: other services by their whole names.
+    pub depends_on: BTreeMap<String, DependencyCondition>,
+    /// Those of them that may be missing.
+    pub optional: BTreeSet<String>,
+}
+
+/// What a service waits for in another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DependencyCondition {
+    /// Its tasks run; with a health check they are healthy then.
+    Running,
+    /// It is a job, and done.
+    Completed,
+}
+
+/// How the objects of a stack are called, and where its files are.
+#[derive(Debug, Clone, Copy)]
+struct StackScope<'a> {
+    name: &'a str,
+    directory: &'a ProjectDirectory,
+}
+
+/// Where relative paths of a Compose file begin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProjectDirectory {
+    /// The whole path of the first file's directory.
+    pub path: String,
+    /// What `~` stands for.
+    pub home: String,
+}
+
+/// What stands at the top of a file and is referred to by name.
+struct Definitions {
+    networks: BTreeMap<String, networks::NetworkDefinition>,
+    volumes: BTreeMap<String, mounts::VolumeDefinition>,
+    secrets: BTreeMap<String, String>,
+    configs: BTreeMap<String, String>,
+}
+
+/// What files mean as the stack of this name, and what the user should know; or all that is wrong with them.
+pub fn convert(
+    name: &str,
+    loaded: &LoadedProject,
+    directory: &ProjectDirectory,
+    file_source: &dyn FileSource,
+) -> Result<(Stack, Vec<Diagnostic>), Vec<Diagnostic>> {
+    let (report, scope) = (Report::new(), StackScope { name, directory });
+    let variables = Variables { file_source, defaults: loaded.defaults.clone() };
+    let tree = &loaded.tree;
+    let mut top = report.root(tree).section();
+    // The loader has seen to both.
+    let _ = (top.take("version"), top.take("name"));
+    let mut stack = Stack::default();
+    let definitions = Definitions {
+        networks: networks::definitions(scope, top.take("networks")),
+        volumes: mounts::volumes(scope, top.take("volumes")),
+        secrets: files::objects(scope, "secret", top.take("secrets"), &variables, &mut stack.secrets),
+        configs: files::objects(scope, "config", top.take("configs"), &variables, &mut stack.configs),
+    };
+    match top.take("services").map(|services| (services.entries(), services)) {
+        Some((entries, services)) if !entries.is_empty() => {
+            let all = entries.iter().map(|(name, field)| service::service(scope, name, field, &definitions));
+            let mut all: Vec<StackService> = all.collect();
+            check_dependencies(&mut all, &services);
+            check_ports(&all, &services);
+            stack.services = sort_by_dependencies(all, |cycle| services.error(cycle));
+            label_dependencies(&mut stack.services);
+        }
+        _ => report.root(tree).error("there are no services in it: they belong under the key `services`"),
+    }
+    networks::add_used(definitions.networks, &mut stack);
+    top.ignore(&[("models", service::NO_MODELS)]);
+    top.end();
+    stack.origins = report.origins.take();
+    report.end(stack)
+}
+
+/// Whether what services wait for can come. What may be missing, and is, is waited for no more.
+fn check_dependencies(all: &mut [StackService], field: &Field<'_>) {
+    let is_job = |spec: &ServiceSpec| spec.mode.replicated_job.is_some() || spec.mode.global_job.is_some();
+    let jobs: BTreeMap<String, bool> = all.iter().map(|s| (s.spec.name.clone(), is_job(&s.spec))).collect();
+    for StackService { spec, depends_on, optional } in all {
+        let own = &spec.name;
+        depends_on.retain(|name, _| jobs.contains_key(name) || !optional.contains(name));
+        for (name, condition) in depends_on {
+            match jobs.get(name) {
+                None => field.error(format_args!(
+                    "{own} depends on {name}, which is not among them: check its name and its profile, or write `required: false`"
+                )),
+                Some(false) if *condition == DependencyCondition::Completed => field.error(format_args!(
+                    "{own} waits until {name} is done, and a service never is: write `deploy: {{mode: replicated-job}}` there"
+                )),
+                Some(_) => {}
+            }
+        }
+    }
+}
+
+/// Whether services want the same port, and one of them on all nodes: the swarm would refuse the second one, when the first is there.
+fn check_ports(all: &[StackService], field: &Field<'_>) {
+    // The first service that publishes a port in any mode, and the first that publishes it on all nodes.
+    let (mut any, mut on_all_nodes) = (BTreeMap::new(), BTreeMap::new());
+    for spec in all.iter().map(|service| &service.spec) {
+        let ports = spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports);
+        let mut conflict = None;
+        for port in ports.filter(|port| port.published_port != 0) {
+            let (key, own) = ((port.published_port, &port.protocol), &spec.name);
+            let first = *any.entry(key).or_insert(own);
+            let holder = if port.publish_mode == "host" {
+                on_all_nodes.get(&key).copied()
+            } else {
+                on_all_nodes.entry(key).or_insert(own);
+                Some(first)
+            };
+            // Compares identity: the names may be long.
+            conflict = conflict.or(holder.filter(|holder| !std::ptr::eq(*holder, own)).map(|name| (name, key.0)));
+        }
+        if let Some((name, port)) = conflict {
+            field.error(format_args!("{name} and {} both publish port {port}: give one of them another", spec.name));
+        }
+    }
+}
+
+/// Each after those that it waits for, and otherwise as they were.
+fn sort_by_dependencies(all: Vec<StackService>, report_cycle: impl FnOnce(String)) -> Vec<StackService> {
+    /// The most services that the error for a cycle names.
+    const MAX_LISTED: usize = 20;
+    let positions: BTreeMap<&String, usize> = all.iter().enumerate().map(|(at, s)| (&s.spec.name, at)).collect();
+    let (mut blockers, mut dependents) = (vec![0_usize; all.len()], vec![Vec::new(); all.len()]);
+    for (at, service) in all.iter().enumerate() {
+        for before in service.depends_on.keys().filter_map(|name| positions.get(name)) {
+            blockers[at] += 1;
+            dependents[*before].push(at);
+        }
+    }
+    let mut ready: BTreeSet<usize> = (0..all.len()).filter(|at| blockers[*at] == 0).collect();
+    let mut left: Vec<Option<StackService>> = all.into_iter().map(Some).collect();
+    let mut ordered = Vec::new();
+    while let Some(next) = ready.pop_first() {
+        ordered.extend(left[next].take());
+        for &dependent in &dependents[next] {
+            blockers[dependent] -= 1;
+            if blockers[dependent] == 0 {
+                ready.insert(dependent);
+            }
+        }
+    }
+    let names: Vec<&str> = left.iter().flatten().take(MAX_LISTED).map(|service| service.spec.name.as_str()).collect();
+    if !names.is_empty() {
+        let more = if left.len() - ordered.len() > MAX_LISTED { ", …" } else { "" };
+        report_cycle(format!("these wait for each other, by `depends_on`: {}{more}", names.join(", ")));
+    }
+    ordered
+}
+
+/// Says to the swarm what comes first.
+fn label_dependencies(services: &mut [StackService]) {
+    for StackService { spec, depends_on, .. } in services.iter_mut().filter(|service| !service.depends_on.is_empty()) {
+        let before = depends_on.iter().map(|(name, condition)| match condition {
+            DependencyCondition::Running => name.clone(),
+            DependencyCondition::Completed => format!("{name}:complete"),
+        });
+        spec.labels.insert(DEPENDS_ON_LABEL.to_owned(), before.collect::<Vec<_>>().join(","));
+    }
+}
+
+// === impl StackScope ===
+
+impl StackScope<'_> {
+    fn name(self, name: &str) -> String {
+        format!("{}_{name}", self.name)
+    }
+
+    fn label(self, mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        labels.insert(STACK_LABEL.to_owned(), self.name.to_owned());
+        labels
+    }
+}
+
+// === impl ProjectDirectory ===
+
+impl ProjectDirectory {
+    /// The whole path of one that a file names.
+    fn absolute(&self, path: &str) -> String {
+        let joined = match path.strip_prefix('~') {
+            Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{}{rest}", self.home),
+            _ if path.starts_with('/') => return path.to_owned(),
+            _ => format!("{}/{path}", self.path),
+        };
+        let mut parts: Vec<&str> = Vec::new();
+        for part in joined.split('/') {
+            match part {
+                "" | "." => {}
+                ".." => drop(parts.pop()),
+                part => parts.push(part),
+            }
+        }
+        format!("/{}", parts.join("/"))
+    }
+}

@@ -1,0 +1,182 @@
+//! Networks: those that a stack makes, and those that are there.
+
+use super::reader::{Field, Section};
+use super::{Stack, StackScope};
+use crate::budget::weight_of_text;
+use docker_api::{Ipam, IpamConfig, NetworkAttachmentConfig, NetworkCreate};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What all services are on that name no network.
+const DEFAULT_NETWORK: &str = "default";
+/// The engine's own networks: nobody has further names there.
+const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
+
+/// A network that services can name.
+pub(super) struct NetworkDefinition {
+    /// As the swarm knows it.
+    name: String,
+    /// How it is made; `None` for one that is there.
+    create: Option<NetworkCreate>,
+}
+
+pub(super) fn definitions(scope: StackScope<'_>, field: Option<Field<'_>>) -> BTreeMap<String, NetworkDefinition> {
+    let entries = field.map(|field| field.entries()).unwrap_or_default();
+    let mut known: BTreeMap<String, NetworkDefinition> =
+        entries.iter().map(|(key, field)| ((*key).to_owned(), definition(scope, key, field))).collect();
+    known.entry(DEFAULT_NETWORK.to_owned()).or_insert_with(|| {
+        let name = scope.name(DEFAULT_NETWORK);
+        NetworkDefinition { create: Some(new_network(scope, &name)), name }
+    });
+    known
+}
+
+fn new_network(scope: StackScope<'_>, name: &str) -> NetworkCreate {
+    let labels = scope.label(BTreeMap::new());
+    NetworkCreate { name: name.to_owned(), driver: "overlay".to_owned(), labels, ..NetworkCreate::default() }
+}
+
+fn definition(scope: StackScope<'_>, key: &str, field: &Field<'_>) -> NetworkDefinition {
+    let mut network = field.section();
+    let (name, is_external) = resolve_name(scope, &mut network, key);
+    if is_external {
+        // Many files repeat the driver of an external network, which needs no note.
+        let _ = network.take("driver");
+        network.end_external();
+        return NetworkDefinition { name, create: None };
+    }
+    field.defines("network", &name);
+    let mut create = new_network(scope, &name);
+    if let Some(driver) = network.take("driver") {
+        match driver.text().as_deref() {
+            Some("bridge") => driver.note("an overlay network is made: a bridge ends at its machine"),
+            Some(other) => other.clone_into(&mut create.driver),
+            None => {}
+        }
+    }
+    create.options = network.labels("driver_opts");
+    create.labels = scope.label(network.labels("labels"));
+    (create.internal, create.attachable) = (network.flag("internal"), network.flag("attachable"));
+    create.enable_ipv4 = network.take("enable_ipv4").and_then(|field| field.flag());
+    create.enable_ipv6 = network.take("enable_ipv6").and_then(|field| field.flag());
+    create.ipam = network.section("ipam").map(ipam);
+    network.end();
+    NetworkDefinition { name, create: Some(create) }
+}
+
+/// How the swarm calls an object of a file, and whether it is there already.
+pub(super) fn resolve_name(scope: StackScope<'_>, object: &mut Section<'_>, key: &str) -> (String, bool) {
+    let external = external(object, key);
+    let default = external.clone().unwrap_or_else(|| scope.name(key));
+    (object.text_or("name", &default), external.is_some())
+}
+
+/// What is there already, as `external: true` or in the old way with its name below. Returns its name.
+fn external(object: &mut Section<'_>, key: &str) -> Option<String> {
+    let external = object.take("external")?;
+    if external.scalar().is_some() {
+        return external.flag()?.then(|| key.to_owned());
+    }
+    let mut external = external.section();
+    let name = external.text_or("name", key);
+    external.end();
+    Some(name)
+}
+
+fn ipam(mut ipam: Section<'_>) -> Ipam {
+    let config = ipam.take("config").map(|config| config.items()).unwrap_or_default();
+    let subnet = |field: &Field<'_>| {
+        let mut subnet = field.section();
+        let config = IpamConfig {
+            subnet: subnet.text("subnet"),
+            ip_range: subnet.text("ip_range"),
+            gateway: subnet.text("gateway"),
+            auxiliary_addresses: subnet.labels("aux_addresses"),
+        };
+        subnet.end();
+        config
+    };
+    let found = Ipam {
+        driver: ipam.text("driver"),
+        options: ipam.take("options").map(|options| options.labels()),
+        config: config.iter().map(subnet).collect(),
+    };
+    ipam.end();
+    found
+}
+
+/// The networks of a service: those that it names, or the default one. On each, others find it by its name in the file.
+pub(super) fn attachments(
+    known: &BTreeMap<String, NetworkDefinition>,
+    (service, definition): (&str, &Field<'_>),
+    field: Option<Field<'_>>,
+    extra_aliases: &[String],
+) -> Vec<NetworkAttachmentConfig> {
+    let mut named: Vec<(String, Vec<String>, BTreeMap<String, String>)> = Vec::new();
+    let check = |field: &Field<'_>, name: &str| {
+        let is_known = known.contains_key(name);
+        if !is_known {
+            field.error(format_args!("there is no network `{name}` under the key `networks` at the top: add it there"));
+        }
+        is_known
+    };
+    match field {
+        Some(list) if matches!(list.node.value, crate::Value::List(_)) => {
+            for item in list.items() {
+                let Some(name) = item.text().filter(|name| check(&item, name)) else { continue };
+                named.push((name, Vec::new(), BTreeMap::new()));
+            }
+        }
+        Some(map) => {
+            for (name, field) in map.entries() {
+                let mut options = field.section();
+                let (aliases, driver_opts) = (options.texts("aliases"), options.labels("driver_opts"));
+                let reason = "the swarm gives each task its addresses";
+                options.ignore(&[("ipv4_address", reason), ("ipv6_address", reason), ("link_local_ips", reason)]);
+                options.ignore(&[("priority", "the first network by name is the first"), ("mac_address", reason)]);
+                options.ignore(&[
+                    ("gw_priority", "the swarm chooses a task's default gateway"),
+                    ("interface_name", "the engine names a task's interfaces"),
+                ]);
+                options.end();
+                if check(&field, name) {
+                    named.push((name.to_owned(), aliases, driver_opts));
+                }
+            }
+        }
+        None => {}
+    }
+    if named.is_empty() {
+        named.push((DEFAULT_NETWORK.to_owned(), Vec::new(), BTreeMap::new()));
+    }
+    let aliases_weight = weight_of_text(service) + extra_aliases.iter().map(|name| weight_of_text(name)).sum::<usize>();
+    named.retain(|(name, ..)| {
+        definition.spend(|| aliases_weight + known.get(name).map_or(0, |network| network.name.len()))
+    });
+    let attachment = |(name, mut aliases, driver_opts): (String, Vec<String>, _)| {
+        let target = known.get(&name).map_or(name, |network| network.name.clone());
+        if !PREDEFINED_NETWORKS.contains(&target.as_str()) {
+            aliases.push(service.to_owned());
+            aliases.extend(extra_aliases.iter().filter(|name| *name != service).cloned());
+        }
+        NetworkAttachmentConfig { target, aliases, driver_opts }
+    };
+    let mut attachments: Vec<_> = named.into_iter().map(attachment).collect();
+    attachments.sort_by(|a, b| a.target.cmp(&b.target));
+    attachments
+}
+
+/// Puts the networks into the stack that its services are on: nobody is helped by others.
+pub(super) fn add_used(known: BTreeMap<String, NetworkDefinition>, stack: &mut Stack) {
+    let attached = stack.services.iter().flat_map(|service| &service.spec.task_template.networks);
+    let attached: BTreeSet<&String> = attached.map(|at| &at.target).collect();
+    // Two keys may have the same `name`. The first one creates the network.
+    let mut created = BTreeSet::new();
+    for network in known.into_values() {
+        if attached.contains(&network.name) {
+            match network.create {
+                Some(create) => stack.networks.extend(created.insert(network.name).then_some(create)),
+                None => stack.external_networks.push(network.name),
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Published ports.
+
+use super::reader::Field;
+use docker_api::PortConfig;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+/// More than a service can have.
+const MAX_PORTS: usize = 65_535;
+
+/// The approximate memory of one expanded port, in bytes.
+const PORT_WEIGHT: usize = 256;
+
+pub(super) fn ports(field: Option<Field<'_>>) -> Vec<PortConfig> {
+    let mut ports = Vec::new();
+    for field in field.map(|field| field.items()).unwrap_or_default() {
+        let before = ports.len();
+        if !field.spend(|| 0) {
+            return Vec::new();
+        }
+        match field.scalar() {
+            Some(text) => match parse_short(&text) {
+                Ok((found, address)) => match host_ips(&address.unwrap_or_default()) {
+                    Ok(host_ips) => {
+                        ports.extend(found.into_iter().map(|port| PortConfig { host_ips: host_ips.clone(), ..port }));
+                    }
+                    Err(reason) => field.error(reason),
+                },
+                Err(reason) => field.error(reason),
+            },
+            None => ports.extend(parse_long(&field)),
+        }
+        field.spend(|| (ports.len() - before) * PORT_WEIGHT);
+        if ports.len() > MAX_PORTS {
+            field.error(format_args!(
+                "the service publishes more than {MAX_PORTS} ports: use smaller ranges, or `network_mode: host`"
+            ));
+            return Vec::new();
+        }
+    }
+    // As Docker's client does, so that another order in the file changes nothing.
+    ports.sort_by_key(|port| port.published_port);
+    without_repeats(ports)
+}
+
+/// Removes repeats of a published port, such as `0.0.0.0:80:80` beside `[::]:80:80`. Entries that differ stay, for the API to reject.
+fn without_repeats(ports: Vec<PortConfig>) -> Vec<PortConfig> {
+    let mut first = BTreeMap::new();
+    let mut kept: Vec<PortConfig> = Vec::new();
+    for port in ports {
+        let at = *first.entry((port.published_port, port.protocol.clone())).or_insert(kept.len());
+        if port.published_port == 0 || kept.get(at) != Some(&port) {
+            kept.push(port);
+        }
+    }
+    kept
+}
+
+fn parse_long(field: &Field<'_>) -> Vec<PortConfig> {
+    let mut port = field.section();
+    // Empty when it comes from an unset variable: the swarm then chooses the port.
+    let published = port.take("published").filter(|published| published.scalar().as_deref() != Some(""));
+    let published = published.and_then(|published| published.parse(range)).unwrap_or(0..=0);
+    let one = PortConfig {
+        name: port.text("name"),
+        protocol: port.text_or("protocol", "tcp"),
+        target_port: port.take("target").and_then(|target| target.number()).unwrap_or_default(),
+        publish_mode: port.text_or("mode", "ingress"),
+        host_ips: port.take("host_ip").and_then(|address| address.parse(host_ips)).unwrap_or_default(),
+        ..PortConfig::default()
+    };
+    port.ignore(&[("app_protocol", "the swarm passes on every protocol")]);
+    port.end();
+    if one.target_port == 0 {
+        field.error("a port needs a `target`: the port in the container");
+    }
+    if !field.spend(|| published.clone().count() * (one.name.len() + one.protocol.len() + one.publish_mode.len())) {
+        return Vec::new();
+    }
+    published.map(|published_port| PortConfig { published_port, ..one.clone() }).collect()
+}
+
+/// The address that a port is bound to; none if the text is empty.
+fn host_ips(address: &str) -> Result<Vec<IpAddr>, String> {
+    if address.is_empty() { Ok(Vec::new()) } else { Ok(vec![docker_api::parse_host_ip(address)?]) }
+}
+
+/// `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. The address is returned separately.
+fn parse_short(text: &str) -> Result<(Vec<PortConfig>, Option<String>), String> {
+    let (ports, protocol) = text.trim().split_once('/').unwrap_or((text.trim(), "tcp"));
+    let protocol = protocol.to_ascii_lowercase();
+    if !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
+        return Err(format!("`{protocol}` is no protocol of a port: it is tcp, udp or sctp"));
+    }
+    let (before, target) = ports.rsplit_once(':').map_or((None, ports), |(before, target)| (Some(before), target));
+    let (address, published) = match before.map(|before| before.rsplit_once(':').ok_or(before)) {
+        Some(Ok((address, published))) => (Some(address.to_owned()).filter(|at| !at.is_empty()), published),
+        Some(Err(published)) => (None, published),
+        None => (None, ""),
+    };
+    let targets = range(target)?;
+    let published = if published.is_empty() { None } else { Some(range(published)?) };
+    let (published_count, target_count) = (published.clone().map_or(0, Iterator::count), targets.clone().count());
+    if published.is_some() && published_count != target_count && target_count != 1 {
+        return Err(format!("`{text}` has not as many ports outside as inside: write each on a line of its own"));
+    }
+    let port = |(published_port, target_port)| PortConfig {
+        protocol: protocol.clone(),
+        target_port,
+        published_port,
+        publish_mode: "ingress".to_owned(),
+        ..PortConfig::default()
+    };
+    let ports = match published {
+        None => targets.map(|target| port((0, target))).collect(),
+        // Several outside may lead to one inside.
+        Some(published) => published.zip(targets.cycle()).map(port).collect(),
+    };
+    Ok((ports, address))
+}
+
+/// `8080` or `8080-8085`.
+fn range(text: &str) -> Result<RangeInclusive<u32>, String> {
+    let port = |text: &str| text.trim().parse::<u16>().ok().map(u32::from);
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (port(first), port(last)) {
+        (Some(first), Some(last)) if first <= last => Ok(first..=last),
+        _ => Err(format!("`{text}` is no port: ports are numbers up to 65535, or two with a `-` between")),
+    }
+}

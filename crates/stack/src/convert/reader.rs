@@ -1,0 +1,367 @@
+//! Reads a tree key by key. Nothing is dropped in silence: a key that nobody asked for is a fault, and so is a value of another kind.
+
+use super::Origin;
+use crate::budget::Budget;
+use crate::key_path::shortened;
+use crate::tree::add_note;
+use crate::{Diagnostic, Node, Value};
+use docker_api::GoDuration;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+/// The most faults that are reported at once.
+const MAX_ERRORS: usize = 100;
+
+/// The most bytes of secrets and configs in one stack. A swarm stores no more than this in total.
+const MAX_DATA_BYTES: usize = 128 << 20;
+
+/// What was found to be wrong, and what the user should know, while reading goes on.
+#[derive(Debug)]
+pub(super) struct Report {
+    errors: RefCell<Vec<Diagnostic>>,
+    notes: RefCell<Vec<Diagnostic>>,
+    /// Limits expansion: port ranges, and definitions that are copied into each service that refers to them.
+    budget: RefCell<Budget>,
+    data_budget: RefCell<Budget>,
+    pub(super) origins: RefCell<BTreeMap<(String, String), Origin>>,
+}
+
+/// A value, and the way to it.
+#[derive(Debug, Clone)]
+pub(super) struct Field<'a> {
+    report: &'a Report,
+    pub(super) path: String,
+    pub(super) node: &'a Node,
+}
+
+/// A map whose keys are taken one by one.
+#[derive(Debug)]
+pub(super) struct Section<'a> {
+    own: Field<'a>,
+    remaining: Vec<(&'a str, &'a Node)>,
+    /// The keys that somebody has asked for.
+    known: Vec<&'static str>,
+}
+
+// === impl Report ===
+
+impl Report {
+    pub(super) fn new() -> Report {
+        let (errors, notes, origins) = Default::default();
+        Report { errors, notes, budget: Budget::new().into(), data_budget: Budget::of(MAX_DATA_BYTES).into(), origins }
+    }
+
+    pub(super) fn root<'a>(&'a self, node: &'a Node) -> Field<'a> {
+        Field { report: self, path: String::new(), node }
+    }
+
+    /// The notes, or the faults where there is one.
+    pub(super) fn end<T>(self, value: T) -> Result<(T, Vec<Diagnostic>), Vec<Diagnostic>> {
+        let errors = self.errors.into_inner();
+        if errors.is_empty() { Ok((value, self.notes.into_inner())) } else { Err(errors) }
+    }
+}
+
+// === impl Field ===
+
+impl<'a> Field<'a> {
+    fn diagnostic(&self, text: impl Display) -> Diagnostic {
+        Diagnostic { location: Some(self.node.location.clone()), key: self.path.clone(), text: text.to_string() }
+    }
+
+    /// Something that cannot be deployed.
+    pub(super) fn error(&self, text: impl Display) {
+        let mut errors = self.report.errors.borrow_mut();
+        if errors.len() < MAX_ERRORS {
+            errors.push(self.diagnostic(text));
+        }
+    }
+
+    /// Something that the user should know.
+    pub(super) fn note(&self, text: impl Display) {
+        add_note(&mut self.report.notes.borrow_mut(), || self.diagnostic(text));
+    }
+
+    /// Records that this value defines the object `name`.
+    pub(super) fn defines(&self, kind: &str, name: &str) {
+        let origin = Origin { location: self.node.location.clone(), key: self.path.clone() };
+        self.report.origins.borrow_mut().insert((kind.to_owned(), name.to_owned()), origin);
+    }
+
+    /// Charges for an expansion, and returns whether it fits. The first one that does not fit is a fault.
+    pub(super) fn spend(&self, weight: impl FnOnce() -> usize) -> bool {
+        let mut budget = self.report.budget.borrow_mut();
+        !budget.is_exhausted() && budget.charge(weight()).map_err(|text| self.error(text)).is_ok()
+    }
+
+    /// Loads the data of a secret or config, unless the stack has too much of it already.
+    pub(super) fn load_data(&self, load: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
+        if self.report.data_budget.borrow().is_exhausted() {
+            return Vec::new();
+        }
+        let data = load();
+        if self.report.data_budget.borrow_mut().charge(data.len()).is_err() {
+            let max = MAX_DATA_BYTES >> 20;
+            self.error(format_args!(
+                "the stack's secrets and configs exceed {max} MiB: move large files into an image or a volume"
+            ));
+        }
+        data
+    }
+
+    fn expected<T>(&self, expected_type: &str) -> Option<T> {
+        let found = match &self.node.value {
+            Value::Null => "nothing".to_owned(),
+            Value::List(_) => "a list".to_owned(),
+            Value::Map(_) => "a map".to_owned(),
+            _ => format!("`{}`", self.scalar().unwrap_or_default()),
+        };
+        self.error(format_args!("here stands {found}, where {expected_type} belongs"));
+        None
+    }
+
+    /// A value that is one word or text, as Go prints it.
+    pub(super) fn scalar(&self) -> Option<String> {
+        self.node.value.text()
+    }
+
+    pub(super) fn is_null(&self) -> bool {
+        self.node.value == Value::Null
+    }
+
+    pub(super) fn text(&self) -> Option<String> {
+        self.scalar().or_else(|| self.expected("text"))
+    }
+
+    /// One of the words that `parse` knows.
+    pub(super) fn parse<T, E: Display>(&self, parse: impl FnOnce(&str) -> Result<T, E>) -> Option<T> {
+        match parse(&self.text()?) {
+            Ok(value) => Some(value),
+            Err(reason) => {
+                self.error(reason);
+                None
+            }
+        }
+    }
+
+    /// `true` or `false`, as text where a variable brought it.
+    pub(super) fn flag(&self) -> Option<bool> {
+        let flag = self.scalar().and_then(|word| match word.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "y" | "1" => Some(true),
+            "false" | "no" | "off" | "n" | "0" => Some(false),
+            _ => None,
+        });
+        flag.or_else(|| self.expected("`true` or `false`"))
+    }
+
+    pub(super) fn number<T: std::str::FromStr>(&self) -> Option<T> {
+        self.scalar().and_then(|text| text.trim().parse().ok()).or_else(|| self.expected("a number"))
+    }
+
+    /// Permission bits: octal in YAML, and in text.
+    pub(super) fn mode(&self) -> Option<u32> {
+        let mode = match &self.node.value {
+            Value::Int(bits) => u32::try_from(*bits).ok(),
+            Value::Text(text) => u32::from_str_radix(text.trim().trim_start_matches("0o"), 8).ok(),
+            _ => None,
+        };
+        mode.or_else(|| self.expected("permission bits, such as `0440`,"))
+    }
+
+    pub(super) fn duration(&self) -> Option<GoDuration> {
+        let duration = self.scalar().and_then(|text| text.trim().parse().ok());
+        duration.or_else(|| self.expected("a time, such as `30s` or `1m30s`,"))
+    }
+
+    pub(super) fn bytes(&self) -> Option<i64> {
+        let bytes = self.scalar().and_then(|text| docker_api::ram_in_bytes(text.trim()).ok());
+        let bytes = bytes.and_then(|bytes| i64::try_from(bytes).ok());
+        bytes.or_else(|| self.expected("a size, such as `512m` or `2g`,"))
+    }
+
+    /// What a list has; nothing is an empty one.
+    pub(super) fn items(&self) -> Vec<Field<'a>> {
+        let field = |(n, node)| Field { report: self.report, path: format!("{}[{n}]", self.path), node };
+        match &self.node.value {
+            Value::List(items) => items.iter().enumerate().map(field).collect(),
+            Value::Null => Vec::new(),
+            _ => self.expected("a list").unwrap_or_default(),
+        }
+    }
+
+    /// What a list has, or a word that stands alone.
+    pub(super) fn one_or_many(&self) -> Vec<Field<'a>> {
+        if self.scalar().is_some() { vec![self.clone()] } else { self.items() }
+    }
+
+    /// A word, or a list of them.
+    pub(super) fn texts(&self) -> Vec<String> {
+        self.one_or_many().iter().filter_map(Field::text).collect()
+    }
+
+    /// What a map has, by key; nothing is an empty one.
+    pub(super) fn entries(&self) -> Vec<(&'a str, Field<'a>)> {
+        let field = |key: &str, node| Field { report: self.report, path: self.child_path(key), node };
+        match &self.node.value {
+            Value::Map(entries) => entries.iter().map(|e| (e.key.as_str(), field(&e.key, &e.node))).collect(),
+            Value::Null => Vec::new(),
+            _ => self.expected("a map").unwrap_or_default(),
+        }
+    }
+
+    /// `key: value` as a map, or `key=value` in a list. What has no value stands for itself.
+    pub(super) fn pairs(&self) -> BTreeMap<String, Option<String>> {
+        if let Value::List(_) = self.node.value {
+            let pair = |text: String| match text.split_once('=') {
+                Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
+                None => (text, None),
+            };
+            return self.texts().into_iter().map(pair).collect();
+        }
+        let value = |field: &Field<'_>| if field.is_null() { None } else { field.text() };
+        self.entries().iter().map(|(key, field)| ((*key).to_owned(), value(field))).collect()
+    }
+
+    /// Pairs where nothing is an empty value, as of labels.
+    pub(super) fn labels(&self) -> BTreeMap<String, String> {
+        self.pairs().into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect()
+    }
+
+    pub(super) fn section(&self) -> Section<'a> {
+        let left = match &self.node.value {
+            Value::Map(entries) => entries.iter().map(|entry| (entry.key.as_str(), &entry.node)).collect(),
+            Value::Null => Vec::new(),
+            _ => self.expected("a map").unwrap_or_default(),
+        };
+        Section { own: self.clone(), remaining: left, known: Vec::new() }
+    }
+
+    /// A map without keys, where none is written.
+    pub(super) fn empty_section(&self) -> Section<'a> {
+        Section { own: self.clone(), remaining: Vec::new(), known: Vec::new() }
+    }
+
+    fn child_path(&self, key: &str) -> String {
+        let key = shortened(key);
+        if self.path.is_empty() { key.into_owned() } else { format!("{}.{key}", self.path) }
+    }
+}
+
+// === impl Section ===
+
+impl<'a> Section<'a> {
+    /// The value behind a key, unless there is none.
+    pub(super) fn take(&mut self, key: &'static str) -> Option<Field<'a>> {
+        self.known.push(key);
+        let index = self.remaining.iter().position(|(left, _)| *left == key)?;
+        let (_, node) = self.remaining.remove(index);
+        let field = Field { report: self.own.report, path: self.own.child_path(key), node };
+        (!field.is_null()).then_some(field)
+    }
+
+    pub(super) fn text(&mut self, key: &'static str) -> String {
+        self.take(key).and_then(|field| field.text()).unwrap_or_default()
+    }
+
+    /// The same where nothing means something.
+    pub(super) fn text_or(&mut self, key: &'static str, default: &str) -> String {
+        let text = self.text(key);
+        if text.is_empty() { default.to_owned() } else { text }
+    }
+
+    /// One of these words, or nothing.
+    pub(super) fn one_of(&mut self, key: &'static str, choices: &[&str]) -> String {
+        let Some(field) = self.take(key) else { return String::new() };
+        let text = field.text().unwrap_or_default();
+        if !text.is_empty() && !choices.contains(&text.as_str()) {
+            field.error(format_args!("`{text}` is not known here: it is {}", choices.join(" or ")));
+        }
+        text
+    }
+
+    pub(super) fn texts(&mut self, key: &'static str) -> Vec<String> {
+        self.take(key).map(|field| field.texts()).unwrap_or_default()
+    }
+
+    pub(super) fn labels(&mut self, key: &'static str) -> BTreeMap<String, String> {
+        self.take(key).map(|field| field.labels()).unwrap_or_default()
+    }
+
+    pub(super) fn flag(&mut self, key: &'static str) -> bool {
+        self.take(key).and_then(|field| field.flag()).unwrap_or_default()
+    }
+
+    pub(super) fn duration(&mut self, key: &'static str) -> Option<GoDuration> {
+        self.take(key)?.duration()
+    }
+
+    pub(super) fn section(&mut self, key: &'static str) -> Option<Section<'a>> {
+        Some(self.take(key)?.section())
+    }
+
+    /// Keys that a swarm has no use for, each with what is said of it.
+    pub(super) fn ignore(&mut self, keys: &[(&'static str, &str)]) {
+        for (key, reason) in keys {
+            if let Some(field) = self.take(key) {
+                field.note(format_args!("is passed over: {reason}"));
+            }
+        }
+    }
+
+    /// Ends the section of an external object with a note for each remaining key.
+    pub(super) fn end_external(self) {
+        for (key, node) in self.remaining.into_iter().filter(|(key, _)| !key.starts_with("x-")) {
+            let field = Field { report: self.own.report, path: self.own.child_path(key), node };
+            field.note("is ignored: the object is external, so the stack does not create it");
+        }
+    }
+
+    /// Every key that nobody has taken is a fault.
+    pub(super) fn end(self) {
+        for (key, node) in self.remaining.into_iter().filter(|(key, _)| !key.starts_with("x-")) {
+            let field = Field { report: self.own.report, path: self.own.child_path(key), node };
+            match nearest(key, &self.known) {
+                Some(other) => field.error(format_args!("nobody knows this key; is it `{other}`?")),
+                None => field.error("nobody knows this key; take it out, or begin its name with `x-`"),
+            }
+        }
+    }
+}
+
+/// Keeps the last of the items that share a target, as Compose does, with a note for each one that it replaces.
+pub(super) fn last_per_target<T>(items: Vec<(Field<'_>, T)>, target: impl Fn(&T) -> &String) -> Vec<T> {
+    let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+    let mut kept: Vec<T> = Vec::new();
+    for (field, item) in items {
+        let at = *positions.entry(target(&item).clone()).or_insert(kept.len());
+        if at == kept.len() {
+            kept.push(item);
+        } else {
+            field.note(format_args!("replaces an earlier entry with the same target `{}`", target(&item)));
+            kept[at] = item;
+        }
+    }
+    kept
+}
+
+/// A key that differs in a letter or two.
+fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
+    let similar = known.iter().filter(|other| key.len() <= 4 * (other.len() + 2));
+    let near = similar.map(|other| (distance(key, other), *other)).min()?;
+    (near.0 <= 2 && near.0 < key.len()).then_some(near.1)
+}
+
+/// How many letters have to change to make the one the other.
+fn distance(one: &str, other: &str) -> usize {
+    let mut row: Vec<usize> = (0..=other.chars().count()).collect();
+    for (i, a) in one.chars().enumerate() {
+        let mut before = std::mem::replace(&mut row[0], i + 1);
+        for (j, b) in other.chars().enumerate() {
+            let changed = before + usize::from(a != b);
+            before = row[j + 1];
+            row[j + 1] = changed.min(before + 1).min(row[j] + 1);
+        }
+    }
+    row[row.len() - 1]
+}

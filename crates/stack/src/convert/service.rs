@@ -1,0 +1,249 @@
+//! A service of a Compose file.
+
+use super::deploy::{self, LegacyResources};
+use super::reader::{Field, Section};
+use super::{Definitions, DependencyCondition, IMAGE_LABEL, StackScope, StackService, container, networks, ports};
+use docker_api::{Driver, EndpointSpec, Limit, NetworkAttachmentConfig, Platform, ServiceSpec, TaskSpec, is_reference};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The note for the `models` keys.
+pub(super) const NO_MODELS: &str = "a swarm has no model runner; run the model as a service";
+
+/// What a swarm does not do, and what it does instead.
+const IGNORED_KEYS: &[(&str, &str)] = &[
+    ("annotations", "write them under `labels`"),
+    ("attach", "`swarmlite service logs` shows what services print"),
+    ("blkio_config", "a swarm limits CPU, memory and processes, under `deploy.resources`"),
+    ("build", "build the image, push it to a registry, and name it under `image`"),
+    ("cgroup", "nodes have one way for all containers"),
+    ("cgroup_parent", "nodes have one way for all containers"),
+    ("cgroupns_mode", "nodes have one way for all containers"),
+    ("cpu_count", "write `cpus`"),
+    ("cpu_percent", "write `cpus`"),
+    ("cpu_period", "write `cpus`"),
+    ("cpu_quota", "write `cpus`"),
+    ("cpu_rt_period", "write `cpus`"),
+    ("cpu_rt_runtime", "write `cpus`"),
+    ("cpu_shares", "write `cpus`, or reserve some under `deploy.resources`"),
+    ("cpuset", "write `cpus`: nodes may have others"),
+    ("develop", "it is for one machine"),
+    ("device_cgroup_rules", "name the devices under `devices`"),
+    ("domainname", "write it into `hostname`"),
+    ("expose", "services of one network reach each other on every port"),
+    ("external_links", "services of one network find each other by name"),
+    ("ipc", "a container has its own; `shm_size` makes room in it"),
+    ("label_file", "write them under `labels`"),
+    ("links", "services of one network find each other by name"),
+    ("mac_address", "the swarm gives each task its addresses"),
+    ("models", NO_MODELS),
+    ("oom_kill_disable", "write `oom_score_adj`"),
+    ("pid", "a container has its own"),
+    ("post_start", "have the image do it"),
+    ("pre_start", "run the step as a job, and wait for it with `depends_on`"),
+    ("pre_stop", "have the program do it after its stop signal"),
+    ("pull_policy", "a node pulls an image that it does not have"),
+    ("pull_refresh_after", "each deployment resolves the image's tag; see `--resolve-image`"),
+    ("runtime", "it is set on each engine"),
+    ("storage_opt", "it is set on each engine"),
+    ("use_api_socket", "mount `/var/run/docker.sock` under `volumes`"),
+    ("userns_mode", "it is set on each engine"),
+    ("uts", "a container has its own"),
+];
+
+pub(super) fn service(scope: StackScope<'_>, name: &str, field: &Field<'_>, definitions: &Definitions) -> StackService {
+    field.defines("service", &scope.name(name));
+    let mut service = field.section();
+    // The loader has seen to these.
+    let _ = ["env_file", "extends", "profiles"].map(|key| service.take(key));
+    let mut optional = BTreeSet::new();
+    let depends_on =
+        service.take("depends_on").map(|field| dependencies(scope, &field, &mut optional)).unwrap_or_default();
+    let (access_labels, all_gpus) = (host_access_labels(&mut service), all_gpus(&mut service));
+    let (legacy, scale) = (legacy_resources(&mut service), service.take("scale").and_then(|scale| scale.number()));
+    let restart = service.take("restart");
+    let networks = attachments((name, field), &mut service, definitions);
+    let platform = service.text("platform");
+    let log_driver = service.section("logging").map(|mut logging| {
+        let driver = Driver { name: logging.text("driver"), options: logging.labels("options") };
+        logging.end();
+        driver
+    });
+    let published = ports::ports(service.take("ports"));
+    let container = container::container(scope, &mut service, definitions);
+    let mut deploy = service.section("deploy").unwrap_or_else(|| field.empty_section());
+    service.ignore(IGNORED_KEYS);
+    if let Some(others) = service.take("volumes_from").filter(|others| !others.one_or_many().is_empty()) {
+        others.error("to share a volume, name it under `volumes`, here and at the top");
+    }
+    let provider = service.take("provider");
+    service.end();
+    if let Some(provider) = provider {
+        provider.error("a swarm cannot run Compose provider plugins: use an `image`, or put the service into a profile that you do not deploy");
+    } else if container.image.is_empty() {
+        field.error("a service needs an `image`: a swarm builds none");
+    } else if !is_reference(&container.image) {
+        field.error(format_args!(
+            "`{}` is no image: it is NAME, NAME:TAG or HOST/NAME:TAG, in small letters; is a variable empty?",
+            container.image
+        ));
+    }
+    let endpoint = EndpointSpec { mode: deploy.text_or("endpoint_mode", "vip"), ports: published };
+    let (resources, gpus) = deploy::resources(deploy.section("resources"), legacy);
+    let mut placement = deploy::placement(deploy.section("placement"));
+    if let Some((os, architecture)) = platform.split_once('/') {
+        let architecture = architecture.split('/').next().unwrap_or_default().to_owned();
+        placement.platforms = vec![Platform { architecture, os: os.to_owned() }];
+    } else if !platform.is_empty() {
+        field.note(format_args!("`platform: {platform}` is ignored: use OS/ARCHITECTURE, such as `linux/amd64`"));
+    }
+    let mut labels = scope.label(deploy.labels("labels"));
+    let is_route = |label: &&String| label.starts_with("traefik.") || label.starts_with("swarmlite.");
+    if let Some(label) = container.labels.keys().find(is_route).filter(|_| !labels.keys().any(|own| is_route(&own))) {
+        field.note(format_args!(
+            "the label `{label}` counts below `deploy`: here it is the container's, and does nothing"
+        ));
+    }
+    labels.extend(gpus.or(all_gpus).map(|gpus| ("swarmlite.gpus".to_owned(), gpus)));
+    labels.extend(access_labels);
+    labels.insert(IMAGE_LABEL.to_owned(), container.image.clone());
+    let mut spec = ServiceSpec {
+        name: scope.name(name),
+        labels,
+        mode: deploy::mode(&mut deploy, field, scale),
+        update_config: deploy::update(deploy.section("update_config")),
+        rollback_config: deploy::update(deploy.section("rollback_config")),
+        endpoint_spec: Some(endpoint),
+        task_template: TaskSpec {
+            container_spec: Some(container),
+            resources: Some(resources),
+            restart_policy: deploy::restart(deploy.section("restart_policy"), restart),
+            placement: Some(placement),
+            networks,
+            log_driver,
+            ..TaskSpec::default()
+        },
+        ..ServiceSpec::default()
+    };
+    deploy.end();
+    // The file may also set the label itself.
+    spec.store_host_ips();
+    if let Err(error) = spec.load_host_ips() {
+        field.error(error);
+    }
+    spec.store_host_ips();
+    StackService { spec, depends_on, optional }
+}
+
+/// Whom a service waits for, and for what; `optional` are those that may be missing.
+fn dependencies(
+    scope: StackScope<'_>,
+    field: &Field<'_>,
+    optional: &mut BTreeSet<String>,
+) -> BTreeMap<String, DependencyCondition> {
+    if let crate::Value::List(_) = field.node.value {
+        return field.texts().iter().map(|name| (scope.name(name), DependencyCondition::Running)).collect();
+    }
+    let one = |(name, field): (&str, Field<'_>)| {
+        let mut other = field.section();
+        let condition = match other.text("condition").as_str() {
+            "service_completed_successfully" => DependencyCondition::Completed,
+            "" | "service_started" | "service_healthy" => DependencyCondition::Running,
+            condition => {
+                field.error(format_args!(
+                    "there is no condition `{condition}`: it is `service_started`, `service_healthy` or `service_completed_successfully`"
+                ));
+                DependencyCondition::Running
+            }
+        };
+        other.ignore(&[("restart", "a service goes on when another one is replaced")]);
+        if other.take("required").and_then(|required| required.flag()) == Some(false) {
+            optional.insert(scope.name(name));
+        }
+        other.end();
+        (scope.name(name), condition)
+    };
+    field.entries().into_iter().map(one).collect()
+}
+
+/// What a container is given of its node: Docker has no fields for it, and Swarmlite has labels.
+fn host_access_labels(service: &mut Section<'_>) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::new();
+    if service.flag("privileged") {
+        labels.insert("swarmlite.privileged".to_owned(), "true".to_owned());
+    }
+    let devices = service.take("devices").map(|devices| devices.one_or_many()).unwrap_or_default();
+    let devices: Vec<String> = devices.iter().filter_map(device).collect();
+    if !devices.is_empty() {
+        labels.insert("swarmlite.devices".to_owned(), devices.join(","));
+    }
+    let shared_memory = service.text("shm_size");
+    if !shared_memory.is_empty() {
+        labels.insert("swarmlite.shm-size".to_owned(), shared_memory);
+    }
+    labels
+}
+
+/// `SOURCE[:TARGET][:PERMISSIONS]`, or the same with keys.
+fn device(field: &Field<'_>) -> Option<String> {
+    if field.scalar().is_some() {
+        return field.text();
+    }
+    let mut device = field.section();
+    let parts = ["source", "target", "permissions"].map(|key| device.text(key));
+    device.end();
+    if parts[0].is_empty() {
+        field.error("a device needs a `source`: its path on the nodes");
+        return None;
+    }
+    let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    Some(parts.join(":"))
+}
+
+/// `gpus: all`, or a list as under `deploy.resources.reservations.devices`.
+fn all_gpus(service: &mut Section<'_>) -> Option<String> {
+    let gpus = service.take("gpus")?;
+    gpus.scalar().or_else(|| deploy::first_gpu(&gpus, true))
+}
+
+fn legacy_resources(service: &mut Section<'_>) -> LegacyResources {
+    let mut bytes = |key| service.take(key).and_then(|size| size.bytes()).unwrap_or_default();
+    let (memory_bytes, reserved_bytes) = (bytes("mem_limit"), bytes("mem_reservation"));
+    let memory_and_swap = service.take("memswap_limit").and_then(|field| match field.scalar().as_deref() {
+        Some("-1") => Some(-1),
+        _ => field.bytes(),
+    });
+    LegacyResources {
+        limits: Limit {
+            nano_cpus: service.take("cpus").and_then(|cpus| cpus.parse(deploy::nano_cpus)).unwrap_or_default(),
+            memory_bytes,
+            pids: service.take("pids_limit").and_then(|pids| deploy::pids(&pids)).unwrap_or_default(),
+        },
+        reserved_bytes,
+        swappiness: service.take("mem_swappiness").and_then(|number| number.number()),
+        memory_and_swap,
+    }
+}
+
+/// The networks of a service. Others find it by its container's name, too, where it has one: a swarm gives containers names of its own.
+fn attachments(
+    definition: (&str, &Field<'_>),
+    service: &mut Section<'_>,
+    definitions: &Definitions,
+) -> Vec<NetworkAttachmentConfig> {
+    let container_name: Vec<String> =
+        service.take("container_name").and_then(|field| field.text()).into_iter().collect();
+    let networks = service.take("networks");
+    match service.take("network_mode").and_then(|mode| Some((mode.text()?, mode))) {
+        Some((mode, _)) if ["host", "bridge", "none"].contains(&mode.as_str()) => {
+            networks.iter().for_each(|networks| networks.note("is ignored: `network_mode` takes precedence"));
+            vec![NetworkAttachmentConfig { target: mode, ..NetworkAttachmentConfig::default() }]
+        }
+        Some((mode, field)) if mode != "default" => {
+            field.error(format_args!(
+                "a swarm has no network mode `{mode}`: it has `host`, `none` and `bridge`; or name networks"
+            ));
+            Vec::new()
+        }
+        _ => networks::attachments(&definitions.networks, definition, networks, &container_name),
+    }
+}

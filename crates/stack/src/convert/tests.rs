@@ -1,0 +1,320 @@
+//! What files mean, and what is said of those that mean nothing. That `docker stack deploy` asks for the same is a conformance test.
+
+use super::{DependencyCondition, ProjectDirectory, Stack, convert};
+use crate::{FileSource, Source, load};
+use docker_api::{Mount, PortConfig};
+use std::collections::BTreeMap;
+
+struct FakeFiles;
+
+impl FileSource for FakeFiles {
+    fn read(&self, path: &str) -> Result<Vec<u8>, String> {
+        if path == "/srv/shop/page.html" { Ok(b"hello".to_vec()) } else { Err(format!("there is no {path}")) }
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        (name == "TOKEN").then(|| "t0ken".to_owned())
+    }
+}
+
+/// What a file means, with its notes; or its faults.
+fn convert_text(text: &str) -> Result<(Stack, Vec<String>), Vec<String>> {
+    let words = |errors: Vec<crate::Diagnostic>| errors.iter().map(ToString::to_string).collect();
+    let source = Source { name: "shop.yml".into(), text: text.into() };
+    let loaded = load(&[source], &[], &FakeFiles).map_err(words)?;
+    let directory = ProjectDirectory { path: "/srv/shop".into(), home: "/root".into() };
+    convert("shop", &loaded, &directory, &FakeFiles).map(|(stack, notes)| (stack, words(notes))).map_err(words)
+}
+
+fn read(text: &str) -> Stack {
+    convert_text(text).unwrap().0
+}
+
+fn errors_of(text: &str) -> Vec<String> {
+    convert_text(text).unwrap_err()
+}
+
+/// A service `web` with these lines.
+fn web(lines: &str) -> String {
+    format!("services:\n  web:\n    image: nginx\n    {}\n", lines.replace('\n', "\n    "))
+}
+
+fn container(lines: &str) -> docker_api::ContainerSpec {
+    read(&web(lines)).services.remove(0).spec.task_template.container_spec.unwrap()
+}
+
+#[test]
+fn service_joins_the_default_network() {
+    let stack = read(&web("expose: [80]"));
+    let service = &stack.services[0].spec;
+    assert_eq!((service.name.as_str(), stack.networks[0].name.as_str()), ("shop_web", "shop_default"));
+    let attached = &service.task_template.networks[0];
+    assert_eq!((attached.target.as_str(), &attached.aliases[..]), ("shop_default", &["web".to_owned()][..]));
+    assert_eq!(service.labels[super::STACK_LABEL], "shop");
+}
+
+#[test]
+fn all_port_syntaxes_are_converted() {
+    let published = |lines: &str| -> Vec<(u32, u32, String, String)> {
+        let ports = read(&web(lines)).services.remove(0).spec.endpoint_spec.unwrap().ports;
+        let words = |port: PortConfig| (port.published_port, port.target_port, port.protocol, port.publish_mode);
+        ports.into_iter().map(words).collect()
+    };
+    let port = |outside, inside, protocol: &str, mode: &str| (outside, inside, protocol.to_owned(), mode.to_owned());
+    assert_eq!(
+        published("ports: ['8080:80', '53:53/udp', '9000-9001:90-91', 7]"),
+        [
+            port(0, 7, "tcp", "ingress"),
+            port(53, 53, "udp", "ingress"),
+            port(8080, 80, "tcp", "ingress"),
+            port(9000, 90, "tcp", "ingress"),
+            port(9001, 91, "tcp", "ingress"),
+        ]
+    );
+    assert_eq!(published("ports: [{target: 80, published: 443, mode: host}]"), [port(443, 80, "tcp", "host")]);
+    for bad in ["'80:70000'", "'80-81:80-82'", "'80:80/http'", "'a:b'", "{published: 80}"] {
+        assert_eq!(errors_of(&web(&format!("ports: [{bad}]"))).len(), 1, "{bad}");
+    }
+}
+
+#[test]
+fn mounts_resolve_volumes_and_paths() {
+    let mounts = |lines: &str| -> Vec<(String, String, String, bool)> {
+        let text = format!("{}volumes:\n  data:\n  old: {{external: true}}\n", web(lines));
+        let mounts = read(&text).services.remove(0).spec.task_template.container_spec.unwrap().mounts;
+        mounts
+            .into_iter()
+            .map(|Mount { kind, source, target, read_only, .. }| (kind, source, target, read_only))
+            .collect()
+    };
+    let mount =
+        |kind: &str, source: &str, target: &str, read_only| (kind.into(), source.into(), target.into(), read_only);
+    assert_eq!(
+        mounts("volumes: ['data:/a', 'old:/b:ro', './site:/c', '../x:/d', '~/y:/e', /f]\ntmpfs: /g"),
+        [
+            mount("volume", "shop_data", "/a", false),
+            mount("volume", "old", "/b", true),
+            mount("bind", "/srv/shop/site", "/c", false),
+            mount("bind", "/srv/x", "/d", false),
+            mount("bind", "/root/y", "/e", false),
+            mount("volume", "", "/f", false),
+            mount("tmpfs", "", "/g", false),
+        ]
+    );
+    assert!(errors_of(&web("volumes: ['site:/a']"))[0].contains("there is no volume `site` under the key `volumes`"));
+}
+
+// The API takes no other words than `exec` and `noexec`, as moby does.
+#[test]
+fn unsupported_tmpfs_options_get_a_note() {
+    let (mut stack, notes) =
+        convert_text(&web("tmpfs:\n  - /run:rw,noexec,nosuid,nodev,size=64m\n  - /tmp:ro,exec,uid=5,noatime")).unwrap();
+    let mounts = stack.services.remove(0).spec.task_template.container_spec.unwrap().mounts;
+    let options = |mount: &Mount| mount.tmpfs_options.clone().unwrap_or_default();
+    let messages: Vec<_> = mounts.iter().map(|mount| (mount.read_only, options(mount).options)).collect();
+    assert_eq!(messages, [(false, vec![]), (true, vec![vec!["exec".to_owned()]])]);
+    assert_eq!(options(&mounts[0]).size_bytes, 64 << 20);
+    let reason = "is passed over: services have `size`, `mode`, `ro`, `exec` and `noexec` there";
+    let note = |word: &str| format!("shop.yml:6: services.web.tmpfs[1]: `{word}` {reason}");
+    assert_eq!(notes, [note("uid=5"), note("noatime")]);
+}
+
+#[test]
+fn secrets_and_configs_load_their_data() {
+    let stack = read(&format!(
+        "{}secrets:\n  token: {{environment: TOKEN}}\n  there: {{external: true}}\nconfigs:\n  page: {{file: page.html}}\n",
+        web("secrets: [token, there]\nconfigs: [{source: page, target: /index.html, mode: 0400}]")
+    ));
+    let created = [&stack.secrets[0], &stack.configs[0]].map(|object| (object.name.as_str(), object.data.0.as_slice()));
+    assert_eq!(created, [("shop_token", &b"t0ken"[..]), ("shop_page", b"hello")]);
+    let container = stack.services[0].spec.task_template.container_spec.as_ref().unwrap();
+    let names: Vec<&str> = container.secrets.iter().map(|secret| secret.secret_name.as_str()).collect();
+    assert_eq!((names, container.configs[0].file.as_ref().unwrap().mode), (vec!["shop_token", "there"], 0o400));
+    assert!(
+        errors_of(&format!("{}secrets: {{a: {{file: none}}}}\n", web("tty: true")))[0]
+            .contains("there is no /srv/shop/none")
+    );
+}
+
+#[test]
+fn services_are_sorted_by_dependencies() {
+    let text = "
+services:
+  web: {image: a, depends_on: {job: {condition: service_completed_successfully}, db: {condition: service_healthy}}}
+  job: {image: b, depends_on: [db], deploy: {mode: replicated-job}}
+  db: {image: c}
+";
+    let stack = read(text);
+    let names: Vec<&str> = stack.services.iter().map(|service| service.spec.name.as_str()).collect();
+    assert_eq!(names, ["shop_db", "shop_job", "shop_web"]);
+    let after: BTreeMap<String, DependencyCondition> =
+        [("shop_db".to_owned(), DependencyCondition::Running), ("shop_job".to_owned(), DependencyCondition::Completed)]
+            .into();
+    assert_eq!(stack.services[2].depends_on, after);
+    assert_eq!(stack.services[2].spec.labels["swarmlite.depends-on"], "shop_db,shop_job:complete");
+    let never = text.replace("mode: replicated-job", "replicas: 1");
+    assert!(errors_of(&never)[0].contains("shop_web waits until shop_job is done, and a service never is"));
+    let cycle = "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}";
+    assert!(errors_of(cycle)[0].contains("these wait for each other"), "{:?}", errors_of(cycle));
+}
+
+#[test]
+fn keys_docker_drops_are_applied_or_noted() {
+    let stack = read(&web("privileged: true\ndevices: ['/dev/a:/dev/b']\nshm_size: 1g\ncontainer_name: front"));
+    let service = &stack.services[0].spec;
+    assert_eq!(service.labels["swarmlite.privileged"], "true");
+    assert_eq!(service.labels["swarmlite.devices"], "/dev/a:/dev/b");
+    assert_eq!(service.labels["swarmlite.shm-size"], "1g");
+    assert_eq!(service.task_template.networks[0].aliases, ["web", "front"]);
+    let device = |keys: &str| read(&web(&format!("devices: [{{{keys}}}]"))).services.remove(0).spec.labels;
+    assert_eq!(device("source: /dev/a, target: /dev/b, permissions: r")["swarmlite.devices"], "/dev/a:/dev/b:r");
+    assert_eq!(device("source: /dev/a, permissions: rw")["swarmlite.devices"], "/dev/a:rw");
+    assert_eq!(errors_of(&web("devices: [{target: /dev/b}]")).len(), 1);
+    assert_eq!(convert_text(&web("cgroupns_mode: private")).unwrap().1.len(), 1);
+    let host = read(&web("network_mode: host"));
+    assert_eq!(host.services[0].spec.task_template.networks[0].target, "host");
+    let (_, notes) = convert_text(&web("build: .")).unwrap();
+    assert_eq!(
+        notes,
+        [
+            "shop.yml:4: services.web.build: is passed over: build the image, push it to a registry, and name it under `image`"
+        ]
+    );
+}
+
+#[test]
+fn service_level_restart_is_applied() {
+    let restart = |lines: &str| {
+        let (mut stack, notes) = convert_text(&web(lines)).unwrap();
+        let policy = stack.services.remove(0).spec.task_template.restart_policy;
+        (policy.map(|policy| policy.condition).unwrap_or_default(), notes)
+    };
+    for no in ["'no'", "no", "false"] {
+        let (condition, notes) = restart(&format!("restart: {no}"));
+        assert_eq!((condition.as_str(), notes.len()), ("none", 1), "{no}");
+        assert!(
+            notes[0].starts_with("shop.yml:4: services.web.restart: no task follows one that has ended"),
+            "{notes:?}"
+        );
+    }
+    for (lines, expected) in [
+        ("restart: ''", ""),
+        ("restart: unless-stopped", "any"),
+        ("restart: on-failure:3", "on-failure"),
+        ("restart: 'no'\ndeploy: {restart_policy: {condition: none}}", "none"),
+        ("restart: 'no'\ndeploy: {restart_policy: {condition: any}}", "any"),
+    ] {
+        assert_eq!(restart(lines), (expected.to_owned(), Vec::new()), "{lines}");
+    }
+}
+
+#[test]
+fn errors_give_location_and_advice() {
+    for (lines, expected) in [
+        ("comand: x", "shop.yml:4: services.web.comand: nobody knows this key; is it `command`?"),
+        (
+            "deploy: {replicas: many}",
+            "shop.yml:4: services.web.deploy.replicas: here stands `many`, where a number belongs",
+        ),
+        ("tty: 5", "shop.yml:4: services.web.tty: here stands `5`, where `true` or `false` belongs"),
+        ("command: it's", "shop.yml:4: services.web.command: a quote is open at the end"),
+        (
+            "volumes_from: [db]",
+            "shop.yml:4: services.web.volumes_from: to share a volume, name it under `volumes`, here and at the top",
+        ),
+        (
+            "stop_grace_period: soon",
+            "shop.yml:4: services.web.stop_grace_period: here stands `soon`, where a time, such as `30s` or `1m30s`, belongs",
+        ),
+    ] {
+        assert_eq!(errors_of(&web(lines)), [expected]);
+    }
+    assert_eq!(errors_of("services: {web: {tty: true}}").len(), 1, "no image");
+    assert_eq!(convert_text(&web("volumes_from: []")).map(|(_, notes)| notes), Ok(Vec::new()), "it asks for nothing");
+    assert!(errors_of("version: '3'")[0].contains("there are no services in it"));
+}
+
+#[test]
+fn image_with_empty_variable_is_an_error() {
+    let file = |image: &str| format!("services: {{web: {{image: '{image}'}}}}");
+    for (image, left) in [("nginx:${TAG}", "nginx:"), ("${REGISTRY}/nginx", "/nginx")] {
+        let messages = errors_of(&file(image));
+        assert_eq!(messages.len(), 1, "{messages:?}");
+        assert!(messages[0].contains(&format!("services.web: `{left}` is no image")), "{messages:?}");
+    }
+    assert!(convert_text(&file("nginx:${TOKEN}")).is_ok());
+}
+
+#[test]
+fn invalid_choice_lists_valid_values() {
+    for (section, key, known) in [
+        ("update_config", "order", "stop-first or start-first"),
+        ("rollback_config", "failure_action", "pause or continue or rollback"),
+        ("restart_policy", "condition", "none or on-failure or any"),
+    ] {
+        let messages = errors_of(&web(&format!("deploy: {{{section}: {{{key}: always}}}}")));
+        let location = format!("shop.yml:4: services.web.deploy.{section}.{key}");
+        assert_eq!(messages, [format!("{location}: `always` is not known here: it is {known}")]);
+    }
+}
+
+#[test]
+fn route_labels_on_container_get_a_note() {
+    let notes = |lines: &str| convert_text(&web(lines)).unwrap().1;
+    for label in ["traefik.enable", "swarmlite.route"] {
+        let misplaced = format!("labels: {{{label}: a}}");
+        let messages = notes(&misplaced);
+        assert_eq!(messages.len(), 1, "{messages:?}");
+        assert!(messages[0].contains(&format!("the label `{label}` counts below `deploy`")), "{messages:?}");
+        assert!(notes(&format!("{misplaced}\ndeploy: {{{misplaced}}}")).is_empty(), "{label}");
+    }
+    assert!(notes("labels: {team: a}").is_empty());
+}
+
+#[test]
+fn pids_limit_can_be_removed() {
+    for (lines, pids) in [
+        ("pids_limit: 5", Some(5)),
+        ("pids_limit: -1", None),
+        ("pids_limit: 5\ndeploy: {resources: {limits: {pids: -1}}}", None),
+    ] {
+        let resources = read(&web(lines)).services.remove(0).spec.task_template.resources.unwrap();
+        assert_eq!(resources.limits.map(|limits| limits.pids), pids, "{lines}");
+    }
+}
+
+#[test]
+fn numbers_and_booleans_can_be_strings() {
+    let service = read(&web("deploy: {replicas: '3'}\ntty: 'true'")).services.remove(0).spec;
+    assert_eq!(service.mode.replicated.unwrap().replicas, Some(3));
+    assert!(service.task_template.container_spec.unwrap().tty);
+    assert_eq!(container("environment: {A: 1, B: true, C: }").env, ["A=1", "B=true", "C"]);
+}
+
+// Promise: network-host-ip
+#[test]
+fn port_host_ips_become_a_label() {
+    let label = |lines: &str| {
+        let (mut stack, notes) = convert_text(&web(lines)).unwrap();
+        assert_eq!(notes, [""; 0]);
+        let mut spec = stack.services.remove(0).spec;
+        (spec.labels.remove(docker_api::HOST_IP_LABEL).unwrap_or_default(), spec.endpoint_spec.unwrap().ports.len())
+    };
+    for (ports, expected, count) in [
+        ("'127.0.0.1:8080:80', '81:81'", "127.0.0.1:8080/tcp", 2),
+        ("'127.0.0.1:53:53/udp', '[::1]:53:53/udp'", "127.0.0.1:53/udp,[::1]:53/udp", 1),
+        ("'::1:6000-6001:6000-6001'", "[::1]:6000-6001/tcp", 2),
+        ("'127.0.0.1::80'", "127.0.0.1::80/tcp", 1),
+        ("{target: 80, published: 8080, host_ip: 10.0.0.5, mode: host}", "10.0.0.5:8080/tcp", 1),
+        ("'0.0.0.0:80:80', '[::]:80:80'", "", 1),
+    ] {
+        assert_eq!(label(&format!("ports: [{ports}]")), (expected.to_owned(), count), "{ports}");
+    }
+    for bad in [
+        "ports: ['localhost:80:80']",
+        "ports: [{target: 80, host_ip: nowhere}]",
+        "ports: ['80:80']\ndeploy: {labels: {swarmlite.publish.host-ip: '127.0.0.1:81'}}",
+    ] {
+        assert_eq!(errors_of(&web(bad)).len(), 1, "{bad}");
+    }
+}

@@ -1,0 +1,60 @@
+//! The world outside: files, and variables with what `.env` says of them.
+
+use crate::budget::Budget;
+use crate::interpolate::Lookup;
+use std::collections::BTreeMap;
+
+/// The variable in which Compose provides the project's name.
+pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+
+/// Where files and variables come from: no I/O happens in this crate.
+pub trait FileSource {
+    /// The content of a file, or why there is none.
+    fn read(&self, path: &str) -> Result<Vec<u8>, String>;
+
+    /// The value of an environment variable.
+    fn variable(&self, name: &str) -> Option<String>;
+}
+
+/// The variables that a stack's files may use.
+pub(crate) struct Variables<'a> {
+    pub(crate) file_source: &'a dyn FileSource,
+    /// What `.env` says; the environment is worth more.
+    pub(crate) defaults: BTreeMap<String, String>,
+}
+
+// === impl Variables ===
+
+impl Variables<'_> {
+    pub(crate) fn get(&self, name: &str) -> Option<String> {
+        self.file_source.variable(name).or_else(|| self.defaults.get(name).cloned())
+    }
+}
+
+/// The variables of one text that have no value.
+pub(crate) struct VariableLookup<'a, 'b> {
+    pub(crate) variables: &'b Variables<'a>,
+    pub(crate) budget: &'b mut Budget,
+    /// The substitute for an unset [`PROJECT_NAME`].
+    pub(crate) stack_name: Option<&'a str>,
+    /// Whether the text refers to [`PROJECT_NAME`] while it is unset.
+    pub(crate) lacks_project_name: bool,
+    pub(crate) missing: Vec<String>,
+}
+
+impl Lookup for VariableLookup<'_, '_> {
+    fn value(&mut self, name: &str) -> Result<Option<String>, String> {
+        let value = self.variables.get(name);
+        self.budget.charge(value.as_ref().map_or(0, String::len))?;
+        self.lacks_project_name |= value.is_none() && name == PROJECT_NAME;
+        Ok(value)
+    }
+
+    fn missing(&mut self, name: &str) -> String {
+        let substitute = self.stack_name.filter(|_| name == PROJECT_NAME);
+        if substitute.is_none() {
+            self.missing.push(name.to_string());
+        }
+        substitute.unwrap_or_default().to_string()
+    }
+}

@@ -1,0 +1,72 @@
+//! The way to a value: for messages, and for rules that hold in some places only.
+
+use std::borrow::Cow;
+use std::fmt;
+
+/// The most characters of a key that messages show.
+const MAX_KEY_CHARS: usize = 80;
+
+/// Shortens a key for messages. The path to every value below the key repeats it, so its length must be bounded.
+pub(crate) fn shortened(key: &str) -> Cow<'_, str> {
+    match key.char_indices().nth(MAX_KEY_CHARS) {
+        Some((end, _)) => Cow::Owned(format!("{}…", &key[..end])),
+        None => Cow::Borrowed(key),
+    }
+}
+
+/// The keys and positions that lead to a value, from the top.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum KeyPath<'a> {
+    Root,
+    Key(&'a KeyPath<'a>, &'a str),
+    Item(&'a KeyPath<'a>, usize),
+}
+
+// === impl KeyPath ===
+
+impl KeyPath<'_> {
+    /// Whether a pattern such as `services.*.ports.*` describes this way; `*` is any key or position.
+    pub(crate) fn matches(&self, pattern: &str) -> bool {
+        let mut key_path = self;
+        for segment in pattern.rsplit('.') {
+            key_path = match key_path {
+                KeyPath::Key(parent, key) if segment == "*" || segment == *key => parent,
+                KeyPath::Item(parent, _) if segment == "*" => parent,
+                _ => return false,
+            };
+        }
+        matches!(key_path, KeyPath::Root)
+    }
+
+    /// Whether one of the patterns describes this way.
+    pub(crate) fn matches_any(&self, patterns: &[&str]) -> bool {
+        patterns.iter().any(|pattern| self.matches(pattern))
+    }
+}
+
+impl fmt::Display for KeyPath<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            KeyPath::Root => Ok(()),
+            KeyPath::Key(KeyPath::Root, key) => f.write_str(&shortened(key)),
+            KeyPath::Key(parent, key) => write!(f, "{parent}.{}", shortened(key)),
+            KeyPath::Item(parent, at) => write!(f, "{parent}[{at}]"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_whole_paths() {
+        let services = KeyPath::Key(&KeyPath::Root, "services");
+        let service = KeyPath::Key(&services, "a.b");
+        let ports = KeyPath::Key(&service, "ports");
+        let port = KeyPath::Item(&ports, 2);
+        assert_eq!(port.to_string(), "services.a.b.ports[2]");
+        assert!(port.matches("services.*.ports.*") && ports.matches("services.*.ports"));
+        assert!(!port.matches("services.*.ports") && !port.matches("ports.*") && !ports.matches("services.*.volumes"));
+    }
+}

@@ -1,0 +1,121 @@
+//! One reading of a stack's files: what its parts share.
+
+use crate::budget::{Budget, weight_of_text};
+use crate::file_source::Variables;
+use crate::key_path::shortened;
+use crate::paths::join;
+use crate::tree::{Diagnostic, Location, Node, Value, add_note};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::Arc;
+
+/// What a file may hold. People's are a hundredth of that.
+const MAX_FILE_BYTES: usize = 4 << 20;
+
+/// How many faults are told at once. Those after them may well come from the first ones.
+const MAX_ERRORS: usize = 20;
+
+/// What is known so far, and what was found.
+pub(crate) struct Loader<'a> {
+    pub(crate) variables: Variables<'a>,
+    /// The defaults of variables in included files, each set once.
+    pub(crate) include_defaults: Vec<BTreeMap<String, String>>,
+    /// Where the first file is; all paths start there.
+    pub(crate) directory: String,
+    /// The name under which the files are deployed, if known.
+    pub(crate) stack_name: Option<&'a str>,
+    pub(crate) budget: Budget,
+    pub(crate) errors: Vec<Diagnostic>,
+    pub(crate) notes: Vec<Diagnostic>,
+    /// The variables without a value that a note is about.
+    noted_variables: BTreeSet<String>,
+}
+
+// === impl Loader ===
+
+impl<'a> Loader<'a> {
+    pub(crate) fn new(variables: Variables<'a>, directory: &str) -> Loader<'a> {
+        let (include_defaults, budget, directory) = (Vec::new(), Budget::new(), directory.to_string());
+        let (errors, notes, noted_variables) = (Vec::new(), Vec::new(), BTreeSet::new());
+        Loader { variables, include_defaults, directory, stack_name: None, budget, errors, notes, noted_variables }
+    }
+
+    pub(crate) fn fail(&mut self, location: &Location, key: String, text: String) {
+        if self.errors.len() < MAX_ERRORS {
+            self.errors.push(Diagnostic { location: Some(location.clone()), key, text });
+        }
+    }
+
+    /// Returns whether loading has failed so often, or grown so large, that no more work should be done.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.errors.len() >= MAX_ERRORS || self.budget.is_exhausted()
+    }
+
+    /// Charges the budget, and returns whether loading may continue. Exceeding the budget is recorded as an error at `place`.
+    pub(crate) fn spend(&mut self, weight: usize, location: &Location, key: &str) -> bool {
+        if self.is_stopped() {
+            return false;
+        }
+        self.budget.charge(weight).map_err(|text| self.fail(location, key.to_string(), text)).is_ok()
+    }
+
+    /// Reads a file and charges the budget for it, comments included. Returns `None` if loading has stopped.
+    pub(crate) fn read(&mut self, path: &str, location: &Location, key: &str) -> Option<Result<Vec<u8>, String>> {
+        let result = self.spend(weight_of_text(path), location, key).then(|| self.variables.file_source.read(path))?;
+        self.spend(result.as_ref().map_or(0, Vec::len), location, key).then_some(result)
+    }
+
+    pub(crate) fn note(&mut self, location: Option<&Location>, key: impl Display, text: impl Display) {
+        add_note(&mut self.notes, || Diagnostic {
+            location: location.cloned(),
+            key: key.to_string(),
+            text: text.to_string(),
+        });
+    }
+
+    /// Adds a note unless there already is one about the variable `name`.
+    pub(crate) fn note_variable(&mut self, name: &str, location: &Location, key: impl Display, text: impl Display) {
+        if self.noted_variables.insert(name.to_string()) {
+            self.note(Some(location), key, text);
+        }
+    }
+
+    /// Tells once of a variable that has no value.
+    pub(crate) fn note_missing(&mut self, name: &str, location: &Location, key: impl Display, advice: &str) {
+        self.note_variable(name, location, key, format_args!("`{name}` is not set, so it is empty here; {advice}"));
+    }
+
+    /// Adds a note for each key of a map that is neither in `known` nor an extension.
+    pub(crate) fn note_unknown_keys(&mut self, map: &Node, key: &str, known: &[&str]) {
+        let Value::Map(entries) = &map.value else { return };
+        for entry in entries.iter().filter(|entry| !entry.key.starts_with("x-") && !known.contains(&&*entry.key)) {
+            let text = format_args!("unknown key, ignored; valid keys are {}", known.join(", "));
+            self.note(Some(&entry.node.location), format_args!("{key}.{}", shortened(&entry.key)), text);
+        }
+    }
+
+    /// Where a file is that the first one names.
+    pub(crate) fn path(&self, path: &str) -> String {
+        match path.strip_prefix("~/").and_then(|rest| Some((self.variables.get("HOME")?, rest))) {
+            Some((home, rest)) => join(&home, rest),
+            None => join(&self.directory, path),
+        }
+    }
+
+    /// The text of a file, or a fault.
+    pub(crate) fn decode(&mut self, name: &Arc<str>, bytes: &[u8]) -> Option<String> {
+        let at = |line| Location { file: name.clone(), line };
+        if bytes.len() > MAX_FILE_BYTES {
+            let text = "this is larger than 4 MiB; put large contents into configs, each in a file of its own";
+            self.fail(&at(1), String::new(), text.to_string());
+            return None;
+        }
+        let text = text::decode(bytes);
+        let text = text.map_err(|error| self.fail(&at(error.line), String::new(), error.reason)).ok()?;
+        Some(match text.contains('\n') {
+            true => text.replace("\r\n", "\n"),
+            // As old programs for the Mac do it.
+            false => text.replace('\r', "\n"),
+        })
+    }
+}

@@ -1,0 +1,251 @@
+//! Whether what happens is right, at every step.
+
+use super::worker::HEARTBEAT;
+use crate::coverage::Coverage;
+use crate::oracle::{CommitOracle, RaftViewOracle, describe_delta};
+use crate::trace;
+use agent::Position;
+use invariants::{Violation, check_cas};
+use model::{NodeId, NodeState};
+use raft::{RaftView, Role};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use store::{Change, Commit, Conflict, Object, Snapshot, Transaction};
+use tokio::time::Instant;
+
+/// A node that is silent for so long counts as silent for the brake, whatever the leader knew before.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(5);
+/// After so long a node may be put down though the brake holds; less than the dispatcher's bound, as a leader may have
+/// heard less than this judge.
+const GUARD_MIN_DURATION: Duration = Duration::from_secs(25);
+
+/// Sees everything, and remembers what it needs to judge it.
+#[derive(Default)]
+pub(super) struct Checker {
+    log: CommitOracle,
+    raft: RaftViewOracle,
+    /// The hash of the command at each index (S2, S3, S6).
+    commands: BTreeMap<u64, u64>,
+    /// The term in which a leader decided upon a command, for what leaders decide (S31).
+    decision_terms: BTreeMap<u64, u64>,
+    /// How much the leader of a term knew when it began to decide (S31).
+    term_start_index: BTreeMap<u64, u64>,
+    /// How far each manager's state machine is in this life (S8).
+    applied: BTreeMap<String, u64>,
+    /// When a leader last heard of a node.
+    last_heartbeat: BTreeMap<NodeId, Instant>,
+    positions: BTreeMap<NodeId, Position>,
+    roles: BTreeMap<String, (u64, Role)>,
+    violations: Vec<Violation>,
+    pub(super) leader_changes: u64,
+    pub(super) commits: u64,
+    /// What the control loops did (M3).
+    pub(super) coverage: Coverage,
+}
+
+// === impl Checker ===
+
+impl Checker {
+    pub(super) fn add(&mut self, violations: Vec<Violation>) {
+        for violation in &violations {
+            trace::event("judge", format_args!("{violation}"));
+        }
+        self.violations.extend(violations);
+    }
+
+    fn report(&mut self, invariant: &'static str, what: String) {
+        self.add(vec![Violation { invariant, message: what }]);
+    }
+
+    /// What was found so far.
+    pub(super) fn violations(&self) -> &[Violation] {
+        &self.violations
+    }
+
+    /// The state after the newest commit.
+    pub(super) fn state(&self) -> Snapshot {
+        self.log.state()
+    }
+
+    /// A manager's process is over.
+    pub(super) fn forget_process(&mut self, actor: &str) {
+        self.raft.forget_process(actor);
+        self.applied.remove(actor);
+        self.roles.remove(actor);
+    }
+
+    /// S1, S7, S8.
+    // Promise: S1, S7, S8
+    pub(super) fn observe_view(&mut self, actor: &str, view: &RaftView) {
+        let violations = self.raft.observe(actor, view);
+        self.add(violations);
+        let role = (view.term, view.role);
+        if self.roles.insert(actor.to_owned(), role) != Some(role) && view.role == Role::Leader {
+            self.leader_changes += 1;
+        }
+    }
+
+    /// S3, S6, S8: each index is applied once in a life, in order, and with the same command everywhere.
+    // Promise: S3, S6, S8
+    pub(super) fn observe_apply(&mut self, actor: &str, index: u64, command: Option<&[u8]>) {
+        let hash = command.map_or(0, hash);
+        let mut is_new = false;
+        let first = *self.commands.entry(index).or_insert_with(|| {
+            is_new = true;
+            hash
+        });
+        if first != hash {
+            self.report("S3", format!("{actor} applies another command at {index} than a manager before"));
+        }
+        if is_new {
+            self.check_decision_order(index, hash);
+        }
+        match self.applied.insert(actor.to_owned(), index) {
+            Some(last) if index != last + 1 => self.report("S8", format!("{actor} applies {index} after {last}")),
+            _ => {}
+        }
+    }
+
+    /// A leader proposes what it decided itself.
+    pub(super) fn observe_decision(&mut self, term: u64, command: &[u8]) {
+        let newest = self.decision_terms.entry(hash(command)).or_default();
+        *newest = term.max(*newest);
+    }
+
+    /// A leader begins to decide.
+    pub(super) fn observe_leader_start(&mut self, term: u64, index: u64) {
+        self.term_start_index.insert(term, index);
+        let late: Vec<(u64, u64)> = self.commands.range(index + 1..).map(|(index, hash)| (*index, *hash)).collect();
+        late.into_iter().for_each(|(index, hash)| self.check_decision_order(index, hash));
+    }
+
+    /// S31: what a leader decided is not in the log behind what a later one began with.
+    // Promise: S31
+    fn check_decision_order(&mut self, index: u64, hash: u64) {
+        let Some(term) = self.decision_terms.get(&hash).copied() else { return };
+        if let Some((later, start_index)) =
+            self.term_start_index.range(term + 1..).find(|(_, start_index)| **start_index < index)
+        {
+            let what =
+                format!("a plan of term {term} is at {index}, and the leader of term {later} began at {start_index}");
+            self.report("S31", what);
+        }
+    }
+
+    pub(super) fn observe_restore(&mut self, actor: &str, index: u64) {
+        match self.applied.insert(actor.to_owned(), index) {
+            Some(last) if index < last => self.report("S8", format!("{actor} restores {index} after {last}")),
+            _ => {}
+        }
+    }
+
+    /// S4 and S10: states are equal, and nothing stale is applied.
+    // Promise: S4, S10
+    pub(super) fn check_apply_result(
+        &mut self,
+        actor: &str,
+        before: &Snapshot,
+        command: &[u8],
+        outcome: &Result<(), Option<Conflict>>,
+        after: &Snapshot,
+    ) {
+        let Ok(transaction) = Transaction::decode(command) else { return };
+        let outcome = match outcome {
+            Ok(()) => Ok(()),
+            Err(Some(conflict)) => Err(conflict.clone()),
+            Err(None) => return self.report("S10", format!("{actor} gave an answer that cannot be read")),
+        };
+        let mut violations = check_cas(before, &transaction, &outcome);
+        violations.extend(self.log.compare(actor, after));
+        self.add(violations);
+    }
+
+    /// S6 and S12–S20.
+    pub(super) fn observe_commit(&mut self, actor: &str, commit: &Commit, name: impl Fn(&NodeId) -> String) {
+        let (new, violations) = self.log.observe(actor, commit);
+        if new {
+            self.commits += 1;
+            self.coverage.observe(commit, &self.log.state());
+            for delta in &commit.deltas {
+                if let Some(description) = describe_delta(delta, &name) {
+                    trace::event("log", format_args!("{}: {description}", commit.index));
+                }
+            }
+        }
+        self.add(violations);
+    }
+
+    /// S10: what was acknowledged is in the log. That it stays there, S3 shows.
+    pub(super) fn check_acknowledged(&mut self, index: u64, command: &[u8]) {
+        if self.commands.get(&index) != Some(&hash(command)) {
+            self.report("S10", format!("a write was acknowledged at {index}, where something else is"));
+        }
+    }
+
+    /// S28: a worker never goes backwards.
+    // Promise: S28
+    pub(super) fn observe_position(&mut self, node: &NodeId, to: Position) {
+        if let Some(from) = self.positions.insert(node.clone(), to)
+            && (to.term < from.term || to.index < from.index)
+        {
+            self.report("S28", format!("node {node} went back from {from:?} to {to:?}"));
+        }
+    }
+
+    /// A worker lost its disk.
+    pub(super) fn forget_position(&mut self, node: &NodeId) {
+        self.positions.remove(node);
+    }
+
+    /// A leader heard of a node.
+    pub(super) fn record_heartbeat(&mut self, node: &NodeId, now: Instant) {
+        self.last_heartbeat.insert(node.clone(), now);
+    }
+
+    /// The brake: while more than half of the ready nodes are silent, none of them is put down.
+    // Promise: brake
+    pub(super) fn check_mass_failure_guard(
+        &mut self,
+        actor: &str,
+        state: &Snapshot,
+        tx: &Transaction,
+        since: Instant,
+        now: Instant,
+    ) {
+        let since_heartbeat = |id: &NodeId| {
+            let last = self.last_heartbeat.get(id).map_or(since, |at| since.max(*at));
+            now.saturating_duration_since(last)
+        };
+        let ready = || state.nodes().filter(|n| n.status.state == NodeState::Ready);
+        let unresponsive = ready().filter(|n| since_heartbeat(&n.id) >= UNRESPONSIVE_AFTER).count();
+        let marked_down = |change: &Change| match change {
+            Change::Put(Object::Node(n)) if n.status.state == NodeState::Down => Some(n.id.clone()),
+            _ => None,
+        };
+        let down: Vec<NodeId> =
+            tx.changes.iter().filter_map(marked_down).filter(|id| since_heartbeat(id) < GUARD_MIN_DURATION).collect();
+        let all = ready().count();
+        if unresponsive * 2 > all && !down.is_empty() {
+            let what = format!("{actor} puts {} of {all} nodes down while {unresponsive} are silent", down.len());
+            self.report("brake", what);
+        }
+    }
+
+    /// L7: the nodes whose state is not as it should be.
+    pub(super) fn nodes_in_wrong_state<'a>(
+        &self,
+        state: &'a Snapshot,
+        gone: impl Fn(&NodeId) -> bool + 'a,
+    ) -> Vec<&'a NodeId> {
+        let expected = |n: &model::Node| if gone(&n.id) { NodeState::Down } else { NodeState::Ready };
+        state.nodes().filter(|n| n.status.state != expected(n)).map(|n| &n.id).collect()
+    }
+}
+
+// Rounded so that a heartbeat's way does not matter.
+const _: () = assert!(UNRESPONSIVE_AFTER.as_millis() >= HEARTBEAT.as_millis() * 19 / 4);
+
+fn hash(command: &[u8]) -> u64 {
+    // Never zero: that is an entry without a command.
+    command.iter().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x100_0000_01b3)) | 1
+}

@@ -1,0 +1,111 @@
+//! What agents hold: where they are in the log, as their disks say (S28), and the data of secrets, in memory and in files (S22).
+
+use super::host::{DATA_DIR, SimHost};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use invariants::Violation;
+use model::{NodeId, PayloadId};
+use seal::{EncryptedDisk, KeyStore, LoadedKeyStore};
+use seams::Disk;
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use store::{Object, Snapshot};
+
+/// The file of the data keys, which is no sealed one.
+const DATA_KEYS_FILE: &str = "data-keys";
+/// The agent's assignments.
+const ASSIGNMENTS_FILE: &str = "agent/assignments";
+
+/// What was ever needed where.
+#[derive(Default)]
+pub(super) struct SecretChecker {
+    /// The versions of data that some task on the node was made with.
+    needed: BTreeMap<NodeId, BTreeSet<PayloadId>>,
+    /// What each piece of data is.
+    payload_ids: BTreeMap<Bytes, PayloadId>,
+}
+
+/// The part of the agent's state file that S28 is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(super) struct Position {
+    pub(super) term: u64,
+    pub(super) index: u64,
+}
+
+#[derive(Deserialize)]
+struct SavedAssignments {
+    position: Option<Position>,
+}
+
+// === impl SecretChecker ===
+
+impl SecretChecker {
+    /// Takes note of an object as it was written, or is.
+    pub(super) fn observe(&mut self, object: &Object) {
+        match object {
+            Object::Task(task) => {
+                if let Some(node) = &task.node_id {
+                    self.needed.entry(node.clone()).or_default().extend(task.spec.payloads());
+                }
+            }
+            Object::Payload(payload) => {
+                self.payload_ids.insert(Bytes::copy_from_slice(payload.data.expose()), payload.id.clone());
+            }
+            _ => {}
+        }
+    }
+
+    /// S22: a node has no data, in memory or in files, that no task of it was ever made with.
+    // Promise: S22
+    pub(super) fn check(&self, host: &SimHost, id: &NodeId) -> Vec<Violation> {
+        let none = BTreeSet::new();
+        let needed = self.needed.get(id).unwrap_or(&none);
+        let name = &host.name;
+        let granted = host.node().and_then(|n| n.watch_granted()).unwrap_or_default();
+        let in_memory = granted.into_iter().filter(|p| !needed.contains(p));
+        let mut out: Vec<Violation> = in_memory
+            .map(|p| Violation::new("S22", format!("{name} was sent {p}, which no task of it ever needed")))
+            .collect();
+        for file in host.engine.file_contents() {
+            match self.payload_ids.get(file.data.expose()) {
+                Some(payload) if needed.contains(payload) => {}
+                Some(payload) => {
+                    out.push(Violation::new("S22", format!("{payload} lies on {name}, which never needed it")))
+                }
+                None => out.push(Violation::new("S22", format!("{} on {name} is no data of the swarm", file.path))),
+            }
+        }
+        out
+    }
+
+    /// S22 in rest: what the node has is what its tasks are made with, and nothing is left of those that are gone.
+    // Promise: S22
+    pub(super) fn check_converged(&self, host: &SimHost, snapshot: &Snapshot, id: &NodeId) -> Vec<String> {
+        let tasks = || snapshot.tasks_on_node(id).filter(|t| !t.status.state.is_terminal());
+        let needed: BTreeSet<PayloadId> = tasks().flat_map(|t| t.spec.payloads()).collect();
+        let granted: BTreeSet<PayloadId> =
+            host.node().and_then(|n| n.watch_granted()).unwrap_or_default().into_iter().collect();
+        let name = &host.name;
+        let mut out: Vec<String> =
+            granted.difference(&needed).map(|p| format!("S22: {name} still has {p} in memory")).collect();
+        out.extend(needed.difference(&granted).map(|p| format!("S22: {name} was not sent {p}")));
+        let in_files =
+            host.engine.file_contents().into_iter().filter_map(|f| self.payload_ids.get(f.data.expose()).cloned());
+        let leftover = in_files.filter(|p| !needed.contains(p)).map(|p| format!("S22: {p} still lies on {name}"));
+        out.extend(leftover);
+        out
+    }
+}
+
+/// The position in a machine's state file, past its seal.
+pub(super) fn saved_position(host: &SimHost) -> Option<Position> {
+    let disk: Arc<dyn Disk> = Arc::new(host.disk.clone());
+    let (root, rand) = (Path::new(DATA_DIR), Arc::new(crate::rng::SeededRand::new(0, "nothing is sealed here")));
+    let loaded = KeyStore::load(disk.clone(), rand, root.join(DATA_KEYS_FILE)).now_or_never()?.ok()??;
+    let LoadedKeyStore::Unlocked(keys) = loaded else { return None };
+    let disk = EncryptedDisk::new(disk, root, &[DATA_KEYS_FILE], keys.keyring());
+    let bytes = disk.read(&root.join(ASSIGNMENTS_FILE)).now_or_never()?.ok()??;
+    model::persisted::decode::<SavedAssignments>(&bytes).ok()?.position
+}

@@ -1,0 +1,173 @@
+//! Whether the machines' networks are what the managers' state says: never more than that (S35, S36), and exactly that in rest (L12).
+
+use super::checker::task_of;
+use super::host::SimHost;
+use super::host_network::sandbox_path;
+use engine::{ContainerPhase, ContainerState};
+use invariants::{NetworkView, Violation, check_network_view, is_on_every_node};
+use ipnet::IpNet;
+use model::{Attachment, NetworkId, NodeId, Task, TaskId, TaskState, Vni};
+use network::DesiredNetworks;
+use network::balance::{Mesh, vip_rules};
+use network::ingress::IngressRoute;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use store::{Object, Snapshot};
+
+/// The label of an engine's part of a network of the swarm's.
+const NETWORK_LABEL: &str = "com.swarmlite.network";
+
+/// What was ever true of networks.
+#[derive(Default)]
+pub(super) struct NetworkChecker {
+    /// The networks that some task on the node was ever on.
+    networks_by_node: BTreeMap<NodeId, BTreeSet<NetworkId>>,
+    /// Those that every node is on.
+    global_networks: BTreeSet<NetworkId>,
+    /// Tasks that have run.
+    started_tasks: BTreeSet<TaskId>,
+    /// What each machine's node knew when it was looked at last.
+    last_received: BTreeMap<String, Arc<DesiredNetworks>>,
+}
+
+// === impl NetworkChecker ===
+
+impl NetworkChecker {
+    /// Takes note of an object as it was written, or is.
+    pub(super) fn observe(&mut self, object: &Object) {
+        match object {
+            Object::Network(network) if is_on_every_node(network) => {
+                drop(self.global_networks.insert(network.id.clone()))
+            }
+            Object::Task(task) => {
+                if task.status.running_at.is_some() {
+                    self.started_tasks.insert(task.id.clone());
+                }
+                if let Some(node) = task.node_id.as_ref().filter(|_| !task.attachments.is_empty()) {
+                    let on = self.networks_by_node.entry(node.clone()).or_default();
+                    on.extend(task.attachments.iter().map(|at| at.network.clone()));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// S35: a node knows no network that none of its containers was ever on. S36: nobody is sent new connections before it has run.
+    // Promise: S35, S36
+    pub(super) fn check(&mut self, host: &SimHost, id: &NodeId) -> Vec<Violation> {
+        let Some(received) = host.network.desired_networks() else { return Vec::new() };
+        let (name, before) = (&host.name, self.last_received.insert(host.name.clone(), received.clone()));
+        if before.is_some_and(|before| Arc::ptr_eq(&before, &received)) {
+            return Vec::new();
+        }
+        let on = self.networks_by_node.get(id);
+        let unneeded = received
+            .networks
+            .keys()
+            .filter(|n| !self.global_networks.contains(*n) && on.is_none_or(|on| !on.contains(*n)));
+        let unneeded =
+            unneeded.map(|n| Violation::new("S35", format!("{name} was told of network {n}, which it never needed")));
+        let early = received.endpoints.values().filter(|e| e.is_ready && !self.started_tasks.contains(&e.task));
+        let early =
+            early.map(|e| Violation::new("S36", format!("{name} sends connections to {}, which has not run", e.name)));
+        unneeded.chain(early).collect()
+    }
+
+    /// L12 on one machine: it knows, and has, what its tasks need and nothing that is gone.
+    // Promise: L12
+    pub(super) fn check_converged(&self, host: &SimHost, id: &NodeId, snapshot: &Snapshot) -> Vec<String> {
+        let name = &host.name;
+        let Some(received) = host.network.desired_networks() else {
+            return vec![format!("L12: {name} was told nothing of networks")];
+        };
+        let known = NetworkView {
+            networks: received.networks.keys().collect(),
+            services: received.services.values().map(|s| &**s).collect(),
+            endpoints: received.endpoints.values().map(|e| &**e).collect(),
+        };
+        let mut out: Vec<String> = check_network_view(snapshot, id, &known).iter().map(ToString::to_string).collect();
+        let mut report = |problem: String| out.push(format!("L12: {name} {problem}"));
+        let containers: Vec<ContainerState> = host.engine.containers();
+        let running = containers.iter().filter(|c| c.phase == ContainerPhase::Running);
+        let tasks: Vec<(&ContainerState, &Arc<Task>)> = running
+            .filter_map(|c| Some((c, snapshot.task(&task_of(c)?)?)))
+            .filter(|(_, t)| !t.attachments.is_empty())
+            .collect();
+
+        // The engine's part.
+        let attachable = received.networks.values().filter(|n| n.spec.attachable).map(|n| &n.id);
+        let own = tasks.iter().flat_map(|(_, t)| &t.attachments).map(|at| &at.network);
+        let needed: BTreeSet<&str> = own.chain(attachable).map(NetworkId::as_str).collect();
+        let created = host.engine.created_networks();
+        let created: BTreeSet<&str> =
+            created.iter().filter_map(|n| n.labels.get(NETWORK_LABEL)).map(String::as_str).collect();
+        if created != needed {
+            report(format!("has the networks {created:?} in its engine, and needs {needed:?}"));
+        }
+
+        // The kernel's.
+        let (segments, ingress) = (host.network.fabric.overlays(), host.network.fabric.ingress());
+        let is_overlay = |id: &&NetworkId| received.networks.get(*id).is_some_and(|n| !n.spec.ingress);
+        let overlays: BTreeSet<Vni> = received.networks.values().filter(|n| !n.spec.ingress).map(|n| n.vni).collect();
+        if !segments.keys().eq(&overlays) {
+            report(format!("has the networks {:?} in its kernel, and knows {overlays:?}", segments.keys()));
+        }
+        let plugs = segments.values().map(|segment| segment.veths.len()).sum::<usize>() + ingress.containers.len();
+        let attached: usize = tasks.iter().map(|(_, t)| t.attachments.len()).sum();
+        if plugs != attached {
+            report(format!("has {plugs} plugs for {attached} places of containers"));
+        }
+        for endpoint in received.endpoints.values().filter(|e| e.is_ready && e.data_path != received.data_path) {
+            let segment = received.networks.get(&endpoint.network).and_then(|n| segments.get(&n.vni));
+            let next_hop = |to: &IpAddr| match (segment, to) {
+                (Some(segment), _) => segment.fdb.get(segment.neighbors.get(to)?).copied().flatten(),
+                (None, IpAddr::V4(to)) => Some(ingress.peers.get(ingress.routes.get(&IngressRoute::to(*to))?)?.node),
+                (None, IpAddr::V6(_)) => None,
+            };
+            if endpoint.addresses.iter().any(|address| next_hop(address) != Some(endpoint.data_path)) {
+                report(format!("has no way to {}", endpoint.name));
+            }
+        }
+        let sandboxes = host.network.fabric.sandboxes();
+        for (container, task) in &tasks {
+            let expected = vip_rules(&received, task.attachments.iter().map(|at| &at.network).filter(is_overlay));
+            if sandboxes.get(&sandbox_path(&container.id)) != Some(&expected) {
+                report(format!("has not balanced what {} connects to", container.name));
+            }
+        }
+        if sandboxes.len() != tasks.len() {
+            report(format!("balances for {} containers, and {} are on networks", sandboxes.len(), tasks.len()));
+        }
+        check_ports(snapshot, &host.network.fabric.published().0, &mut report);
+        out
+    }
+}
+
+/// A published port leads to the running tasks of its service, wherever they are.
+fn check_ports(snapshot: &Snapshot, mesh: &Mesh, report: &mut impl FnMut(String)) {
+    let mut published = 0;
+    for service in snapshot.services() {
+        let running = |t: &&Arc<Task>| t.status.state == TaskState::Running && t.should_run();
+        let on = |at: &&Attachment| snapshot.network(&at.network).is_some_and(|n| n.spec.ingress);
+        let tasks = snapshot.tasks_of_service(&service.id).filter(running);
+        let addresses = tasks.flat_map(|t| t.attachments.iter().filter(on)).flat_map(|at| &at.addresses);
+        let mut addresses: Vec<IpAddr> = addresses.map(IpNet::addr).collect();
+        addresses.sort_unstable();
+        for port in &service.endpoint.ports {
+            let backends: Vec<(IpAddr, u16)> = addresses.iter().map(|address| (*address, port.target_port)).collect();
+            published += usize::from(!backends.is_empty());
+            let forwards_to: Vec<(IpAddr, u16)> = mesh.backends(port.protocol, port.published_port).collect();
+            if forwards_to != backends {
+                let name = &service.spec.name;
+                report(format!(
+                    "leads port {} of {name} to {forwards_to:?}, and {backends:?} run",
+                    port.published_port
+                ));
+            }
+        }
+    }
+    if mesh.ports().count() != published {
+        report(format!("has the ports {:?} open, and {published} lead somewhere", mesh.ports().collect::<Vec<_>>()));
+    }
+}

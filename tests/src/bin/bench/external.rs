@@ -1,0 +1,102 @@
+//! Rows 8, 10 and 14, for which nothing has to run here.
+
+use crate::plan::BenchPlan;
+use crate::table::{Measurement, Product, ResultTable};
+use serde_json::Value;
+use std::path::PathBuf;
+use swarmlite_tests::{Outcome, node};
+
+/// What the scheduler's own benchmark printed; `cargo xtask bench` runs it and passes it on.
+const ENV_SCHEDULE: &str = "SWARMLITE_BENCH_SCHEDULE";
+/// And what `swarmlite-sim fleet --json` printed.
+const ENV_FLEET: &str = "SWARMLITE_BENCH_FLEET";
+
+pub(crate) fn measure(plan: &BenchPlan, table: &mut ResultTable) {
+    if !plan.selected(&[8]).is_empty() {
+        if plan.lite {
+            let printed = std::env::var(ENV_SCHEDULE)
+                .map_err(|_| "only `cargo xtask bench` measures it (cargo bench -p swarmlite-control)".to_string());
+            match printed.and_then(|printed| Ok((parse_time(&printed, 10_000)?, parse_time(&printed, 100_000)?))) {
+                Ok((small, large)) => {
+                    table.put(Product::Lite, "schedule", Measurement::new(large));
+                    table.put(Product::Lite, "schedule-linear", Measurement::new(large / (10.0 * small)));
+                }
+                Err(reason) => table.mark_missing(Product::Lite, 8, &reason),
+            }
+        }
+        if plan.swarm {
+            table.mark_missing(Product::Swarm, 8, "dockerd has no such benchmark");
+        }
+    }
+    if !plan.selected(&[14]).is_empty() {
+        if plan.lite
+            && let Err(reason) = record_fleet(table)
+        {
+            table.mark_missing(Product::Lite, 14, &reason);
+        }
+        if plan.swarm {
+            table.mark_missing(Product::Swarm, 14, "nobody simulates a fleet around it");
+        }
+    }
+    if !plan.selected(&[10]).is_empty() {
+        for (column, enabled, path) in
+            [(Product::Lite, plan.lite, Some(node::binary())), (Product::Swarm, plan.swarm, dockerd())]
+        {
+            if enabled {
+                match path.and_then(|path| std::fs::metadata(path).ok()) {
+                    Some(file) => table.put(column, "binary", Measurement::new(file.len() as f64 / 1e6)),
+                    None => table.mark_missing(column, 10, "there is no such binary"),
+                }
+            }
+        }
+    }
+}
+
+/// The figures of the fleet.
+fn record_fleet(table: &mut ResultTable) -> Outcome<()> {
+    let printed = std::env::var(ENV_FLEET)
+        .map_err(|_| "only `cargo xtask bench` measures it (swarmlite-sim fleet)".to_string())?;
+    let results: Value = serde_json::from_str(&printed).map_err(|error| format!("swarmlite-sim fleet: {error}"))?;
+    let number = |key: &str| results[key].as_f64().ok_or_else(|| format!("swarmlite-sim fleet does not say {key}"));
+    let (lost, detected) = (number("lost_tasks")?, number("detected_ms")? / 1e3);
+    let detail = format!("{lost:.0} tasks, detected after {detected:.1} s");
+    table.put(Product::Lite, "fleet-lost", Measurement::with_detail(number("replanned_ms")? / 1e3, detail));
+    let (base, most) = (number("memory_bytes")?, number("memory_most_bytes")?);
+    let per_task = (most - base) / (number("most_tasks")? - number("tasks")?).max(1.0);
+    table.put(
+        Product::Lite,
+        "fleet-memory",
+        Measurement::with_detail(most / 1e6, format!("{:.1} kB for each task", per_task / 1e3)),
+    );
+    Ok(())
+}
+
+/// Seconds in a line such as `place 10000 tasks on 1000 nodes   1.23 ms   8130081`.
+fn parse_time(printed: &str, tasks: u32) -> Outcome<f64> {
+    let row = printed.lines().find_map(|line| line.strip_prefix(&format!("place {tasks} tasks on 1000 nodes")));
+    match row.unwrap_or_default().split_whitespace().collect::<Vec<_>>()[..] {
+        [time, "ms", ..] => time.parse::<f64>().map(|ms| ms / 1e3).map_err(|_| format!("`{time}` is no time")),
+        _ => Err(format!("the scheduler's benchmark prints nothing about {tasks} tasks")),
+    }
+}
+
+fn dockerd() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain(["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from))
+        .map(|directory| directory.join("dockerd"))
+        .find(|file| file.is_file())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_scheduler_benchmark_output() {
+        let printed = "what  time  tasks/s\nplace 10000 tasks on 1000 nodes      3.40 ms   2941176\n";
+        assert_eq!(parse_time(printed, 10_000), Ok(0.0034));
+        let error = parse_time(printed, 100_000).expect_err("it is not there");
+        assert_eq!(error, "the scheduler's benchmark prints nothing about 100000 tasks");
+    }
+}

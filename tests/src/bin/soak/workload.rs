@@ -1,0 +1,179 @@
+//! What happens to a swarm in a day.
+
+use serde_json::{Value, json};
+use std::time::Duration;
+use swarmlite_tests::checks::wait_running_tasks;
+use swarmlite_tests::cluster::{service_spec, update_image};
+use swarmlite_tests::external_client::ExternalClient;
+use swarmlite_tests::{Cli, Cluster, Outcome, image, wait};
+
+/// Where the service is published that is always there.
+const PORT: u16 = 8080;
+/// For anything that is asked for to be done.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// How long somebody follows output and events.
+const STREAM_DURATION: Duration = Duration::from_secs(2);
+/// How long a node is out of reach.
+const PARTITION_DURATION: Duration = Duration::from_secs(4);
+/// Restarted, cut off and cut short in turn. The first manager and the first worker never are: their memory shows what leaks.
+const FAULT_TARGETS: [usize; 3] = [1, 2, 4];
+/// Who leaves the swarm and joins it again.
+const LEAVING_NODE: usize = 4;
+
+const STACK: &str = "
+services:
+  web:
+    image: IMAGE
+    networks: [front, back]
+    secrets: [key]
+    configs: [page]
+    ports: ['8090:80']
+    deploy:
+      replicas: 4
+      update_config: {monitor: 500ms}
+  worker:
+    image: IMAGE
+    command: [sleep]
+    networks: [back]
+    deploy: {replicas: 3}
+networks:
+  front: {}
+  back: {internal: true}
+secrets: {key: {environment: KEY}}
+configs: {page: {content: a page}}
+";
+
+/// What is there all day: a service on each node, and a job that a schedule begins every minute.
+pub(crate) async fn set_up(cluster: &Cluster) -> Outcome<()> {
+    let api = cluster.nodes[0].api();
+    let swarm = api.get("/swarm").await?;
+    let mut spec = swarm["Spec"].clone();
+    spec["Orchestration"] = json!({ "TaskHistoryRetentionLimit": 1 });
+    // A day has many: otherwise what grows until the first would look like a leak.
+    spec["Raft"]["SnapshotInterval"] = 500.into();
+    api.post(&format!("/swarm/update?version={}", swarm["Version"]["Index"]), &spec).await?;
+    let mut spec = service_spec("web", image::WEB_1, 1);
+    spec["Mode"] = json!({ "Global": {} });
+    spec["EndpointSpec"]["Ports"] = json!([{ "TargetPort": 80, "PublishedPort": PORT, "Protocol": "tcp" }]);
+    spec["UpdateConfig"] = json!({ "Parallelism": 2, "Monitor": 500_000_000u64 });
+    api.post("/services/create", &spec).await?;
+    let tick = ["service", "create", "--detach", "--name", "tick", "--mode", "cron-job", "--schedule", "* * * * *"];
+    Cli::swarmlite().ok(&cluster.nodes[0], &[&tick[..], &[image::WEB_1, "say", "tick"]].concat()).await?;
+    wait_converged(cluster).await
+}
+
+/// All of it once; returns what went wrong. Somebody outside asks all the time.
+pub(crate) async fn run_round(cluster: &mut Cluster, number: usize) -> Vec<String> {
+    let target = FAULT_TARGETS[number % FAULT_TARGETS.len()];
+    let mut errors = Vec::new();
+    let mut record = |step: &str, outcome: Outcome<()>| {
+        if let Err(error) = outcome {
+            errors.push(format!("{step}: {error}"));
+        }
+    };
+    let started_client = start_client(cluster);
+    record("a stack", deploy_stack(cluster).await);
+    record("an update", update(cluster, number).await);
+    record("a job", run_job(cluster).await);
+    record("output and events", abandon_streams(cluster).await);
+    record("a drained node", drain(cluster, target).await);
+    record("a daemon killed", restart(cluster, target).await);
+    let planned = match started_client {
+        Ok(client) => client.stop().await.and_then(|stats| stats.check_no_failures("requests from outside")),
+        Err(error) => Err(error),
+    };
+    record("what is planned", planned);
+    record("a cable pulled", partition(cluster, target).await);
+    record("a machine without power", power_cycle(cluster, target).await);
+    record("a node that leaves and joins", leave_and_rejoin(cluster).await);
+    errors
+}
+
+/// Waits until only what was there in the morning is there, and runs.
+pub(crate) async fn wait_converged(cluster: &Cluster) -> Outcome<()> {
+    cluster.wait_all_ready().await?;
+    let nodes = cluster.nodes.len();
+    wait_running_tasks(&cluster.nodes[0].api(), "web", nodes, TIMEOUT, |_| true).await.map(drop)
+}
+
+fn start_client(cluster: &Cluster) -> Outcome<ExternalClient> {
+    cluster.start_client(cluster.nodes.iter().map(|node| node.socket_addr(PORT)).collect())
+}
+
+async fn deploy_stack(cluster: &Cluster) -> Outcome<()> {
+    let (cli, node) = (Cli::swarmlite().with_env("KEY", "a key"), &cluster.nodes[1]);
+    let text = STACK.replace("IMAGE", image::WEB_1);
+    let deploy = ["stack", "deploy", "--wait", "-c", "-", "shop"];
+    for text in [text.clone(), text.replace("replicas: 4", "replicas: 9").replace("a page", "another page")] {
+        let done = cli.run_with(node, &deploy, &text).await?;
+        if done.code != 0 {
+            return Err(done.report("it should be deployed"));
+        }
+    }
+    cli.ok(node, &["stack", "rm", "--detach=false", "shop"]).await.map(drop)
+}
+
+async fn update(cluster: &Cluster, number: usize) -> Outcome<()> {
+    let image = if number.is_multiple_of(2) { image::WEB_1 } else { image::WEB_2 };
+    update_image(&cluster.nodes[0].api(), "web", image, TIMEOUT).await
+}
+
+async fn run_job(cluster: &Cluster) -> Outcome<()> {
+    let (cli, node) = (Cli::swarmlite(), &cluster.nodes[0]);
+    let create = ["service", "create", "--name", "job", "--mode", "replicated-job", "--replicas", "5"];
+    cli.ok(node, &[&create[..], &[image::WEB_1, "say", "done"]].concat()).await?;
+    cli.ok(node, &["service", "rm", "job"]).await.map(drop)
+}
+
+/// People who look, and go away without a word.
+async fn abandon_streams(cluster: &Cluster) -> Outcome<()> {
+    let cli = Cli::swarmlite();
+    let commands: [&[&str]; 3] =
+        [&["events"], &["service", "logs", "--follow", "web"], &["service", "exec", "web", "/web", "sleep"]];
+    for node in cluster.managers() {
+        let all = commands.iter().map(|command| tokio::time::timeout(STREAM_DURATION, cli.run(node, command)));
+        if let Some(ended) = futures::future::join_all(all).await.into_iter().flatten().next() {
+            return Err(ended?.report("it should go on"));
+        }
+    }
+    Ok(())
+}
+
+async fn drain(cluster: &Cluster, node: usize) -> Outcome<()> {
+    let (cli, id) = (Cli::swarmlite(), &cluster.nodes[node].id);
+    cli.ok(&cluster.nodes[0], &["node", "update", "--availability", "drain", id]).await?;
+    let no_container = |output: &str| !output.contains("Running");
+    cli.until(&cluster.nodes[0], &["node", "ps", "--filter", "desired-state=running", id], "it is empty", no_container)
+        .await?;
+    cli.ok(&cluster.nodes[0], &["node", "update", "--availability", "active", id]).await?;
+    wait_converged(cluster).await
+}
+
+async fn restart(cluster: &mut Cluster, node: usize) -> Outcome<()> {
+    cluster.nodes[node].kill()?;
+    cluster.restart(node).await?;
+    wait_converged(cluster).await
+}
+
+async fn partition(cluster: &Cluster, node: usize) -> Outcome<()> {
+    cluster.disconnect(node)?;
+    tokio::time::sleep(PARTITION_DURATION).await;
+    cluster.heal(node)?;
+    wait_converged(cluster).await
+}
+
+async fn power_cycle(cluster: &mut Cluster, node: usize) -> Outcome<()> {
+    cluster.cut_power(node);
+    cluster.power_up(node).await?;
+    wait_converged(cluster).await
+}
+
+async fn leave_and_rejoin(cluster: &mut Cluster) -> Outcome<()> {
+    let ((_, token), remote) = (cluster.tokens().await?, cluster.nodes[0].control_addr());
+    let (api, old) = (cluster.nodes[0].api(), cluster.nodes[LEAVING_NODE].id.clone());
+    cluster.nodes[LEAVING_NODE].api().post("/swarm/leave", &Value::Null).await?;
+    cluster.nodes[LEAVING_NODE].join(&remote, &token).await?;
+    wait::until("the node that left is removed", TIMEOUT, || async { Ok(api.delete(&format!("/nodes/{old}")).await?) })
+        .await?;
+    wait_converged(cluster).await
+}

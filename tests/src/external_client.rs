@@ -1,0 +1,166 @@
+//! Somebody outside of a swarm: asks for a page, or for one after the other without a pause, and counts what is not answered.
+
+use crate::Outcome;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// For one answer.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Between two questions.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(2);
+/// Failures that are told one by one.
+const FAILURES_KEPT: usize = 20;
+
+/// Asks until it is told to stop.
+pub struct ExternalClient {
+    started: Instant,
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<RequestStats>,
+}
+
+/// What a visitor has seen.
+#[derive(Debug, Clone, Default)]
+pub struct RequestStats {
+    /// How often each answer came.
+    pub responses: BTreeMap<String, usize>,
+    /// The first failures, in words.
+    pub failures: Vec<String>,
+    /// When the questions were asked that were not answered, and when that was clear, since the beginning.
+    pub failed_at: Vec<(Duration, Duration)>,
+    /// How many there were.
+    pub failed: usize,
+    /// The longest time until an answer, and when that was asked for: a packet that is lost costs a second.
+    pub slowest: (Duration, Duration),
+}
+
+// === impl ExternalClient ===
+
+impl ExternalClient {
+    /// Asks these addresses in turn, from the network namespace at a path.
+    pub fn start(namespace: PathBuf, addresses: Vec<SocketAddr>) -> Outcome<Self> {
+        Self::start_with_host(namespace, addresses, None)
+    }
+
+    /// The same for the pages of the host with this name.
+    pub fn start_with_host(namespace: PathBuf, addresses: Vec<SocketAddr>, host: Option<String>) -> Outcome<Self> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let (started, stopped) = (Instant::now(), stop.clone());
+        let thread = std::thread::Builder::new().name("visitor".into()).spawn(move || {
+            let mut stats = RequestStats::default();
+            if let Err(error) = enter_namespace(&namespace) {
+                stats.record_failure((Duration::ZERO, Duration::ZERO), error.to_string());
+                return stats;
+            }
+            for address in addresses.iter().cycle() {
+                if stopped.load(Ordering::Relaxed) {
+                    break;
+                }
+                let sent_at = started.elapsed();
+                match http_get(*address, host.as_deref(), "/") {
+                    Ok(response) => {
+                        stats.slowest = stats.slowest.max((started.elapsed() - sent_at, sent_at));
+                        *stats.responses.entry(response).or_default() += 1;
+                    }
+                    Err(error) => {
+                        let failed = started.elapsed();
+                        let (after, took) = (sent_at.as_secs_f64(), (failed - sent_at).as_secs_f64());
+                        let message = format!("after {after:.3} s, {address}: {error} ({took:.3} s later)");
+                        stats.record_failure((sent_at, failed), message);
+                    }
+                }
+                std::thread::sleep(REQUEST_INTERVAL);
+            }
+            stats
+        });
+        Ok(Self { started, stop, thread: thread.map_err(|error| error.to_string())? })
+    }
+
+    /// Since when it asks.
+    pub fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Stops, and tells what was seen.
+    pub async fn stop(self) -> Outcome<RequestStats> {
+        self.stop.store(true, Ordering::Relaxed);
+        let joined = tokio::task::spawn_blocking(|| self.thread.join()).await.map_err(|error| error.to_string())?;
+        joined.map_err(|_| "a visitor panicked".into())
+    }
+}
+
+// === impl RequestStats ===
+
+impl RequestStats {
+    fn record_failure(&mut self, at: (Duration, Duration), message: String) {
+        self.failed += 1;
+        self.failed_at.push(at);
+        if self.failures.len() < FAILURES_KEPT {
+            self.failures.push(message);
+        }
+    }
+
+    /// All answers.
+    pub fn succeeded(&self) -> usize {
+        self.responses.values().sum()
+    }
+
+    /// An error unless every question was answered, and there were some.
+    pub fn check_no_failures(&self, during: &str) -> Outcome<()> {
+        if self.failed == 0 && self.succeeded() > 0 {
+            return Ok(());
+        }
+        let (failed, succeeded) = (self.failed, self.succeeded());
+        Err(format!("{during}: {failed} requests failed, {succeeded} were answered:\n{}", self.failures.join("\n")))
+    }
+}
+
+/// One question from a network namespace.
+pub async fn fetch(namespace: PathBuf, address: SocketAddr, path: &str) -> Outcome<String> {
+    fetch_with_host(namespace, address, None, path).await
+}
+
+/// The same for a page of the host with this name.
+pub async fn fetch_with_host(
+    namespace: PathBuf,
+    address: SocketAddr,
+    host: Option<&str>,
+    path: &str,
+) -> Outcome<String> {
+    let (host, path) = (host.map(String::from), path.to_owned());
+    // A thread of its own: it stays where it went.
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let spawned = std::thread::Builder::new().name("fetch".into()).spawn(move || {
+        let response = enter_namespace(&namespace).and_then(|()| http_get(address, host.as_deref(), &path));
+        let _ = sender.send(response.map_err(|error| format!("{address}: {error}")));
+    });
+    spawned.map_err(|error| error.to_string())?;
+    receiver.await.map_err(|_| format!("{address}: nobody asked"))?
+}
+
+fn enter_namespace(namespace: &Path) -> io::Result<()> {
+    let namespace = File::open(namespace)?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+    Ok(())
+}
+
+/// The body of an answer that came whole.
+fn http_get(address: SocketAddr, host: Option<&str>, path: &str) -> io::Result<String> {
+    let host = host.map_or_else(|| address.to_string(), String::from);
+    let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
+    if head.starts_with("HTTP/1.1 200 ") { Ok(body.trim().to_owned()) } else { Err(io::Error::other(head.to_owned())) }
+}

@@ -1,0 +1,89 @@
+//! A certificate authority of the tests' own: Pebble answers as Let's Encrypt does.
+
+use super::{TIMEOUT, command_in, curl};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use swarmlite_tests::cluster::log_step;
+use swarmlite_tests::programs::BackgroundProcess;
+use swarmlite_tests::{Outcome, wait};
+
+const DNS_ADDR: &str = "127.0.0.1:15053";
+/// Where it is asked.
+const PORT: u16 = 14000;
+/// How long its certificates are valid.
+const VALIDITY: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// Where it runs, and where the hosts are that want certificates.
+pub(super) struct AcmeSetup<'a> {
+    /// Its network namespace.
+    pub(super) namespace: &'a Path,
+    /// Its address there.
+    pub(super) address: &'a str,
+    /// That of all hosts, whatever their names.
+    pub(super) host_address: &'a str,
+    /// Where they answer to HTTP and to HTTPS.
+    pub(super) ports: [u16; 2],
+}
+
+// === impl AcmeSetup ===
+
+impl AcmeSetup<'_> {
+    /// Starts it with its files in a directory. `ca.pem` there is for those who ask it, `root.pem` for those who see its certificates.
+    pub(super) async fn start(&self, dir: &Path, programs: &Path) -> Outcome<[BackgroundProcess; 2]> {
+        self.start_with(dir, programs, PORT, VALIDITY).await
+    }
+
+    /// The same at another port, and with certificates that are valid for so long.
+    pub(super) async fn start_with(
+        &self,
+        dir: &Path,
+        programs: &Path,
+        port: u16,
+        validity: Duration,
+    ) -> Outcome<[BackgroundProcess; 2]> {
+        log_step("a certificate authority of the test's own");
+        let AcmeSetup { namespace, address, host_address, ports } = self;
+        let put = |name: &str, text: &str| std::fs::write(dir.join(name), text).map_err(|error| error.to_string());
+        let settings = serde_json::json!({"pebble": {
+            "listenAddress": format!("{address}:{port}"), "managementListenAddress": format!("{address}:15000"),
+            "certificateValidityPeriod": validity.as_secs(),
+            "certificate": "pebble.pem", "privateKey": "pebble.key", "httpPort": ports[0], "tlsPort": ports[1],
+        }});
+        put("pebble.json", &settings.to_string())?;
+        put("san", &format!("subjectAltName=IP:{address}"))?;
+        for args in [
+            "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=test -keyout ca.key -out ca.pem",
+            "req -newkey rsa:2048 -nodes -subj /CN=pebble -keyout pebble.key -out pebble.csr",
+            "x509 -req -in pebble.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 2 -extfile san -out pebble.pem",
+        ] {
+            let result = Command::new("openssl").args(args.split(' ')).current_dir(dir).output();
+            let result = result.map_err(|error| format!("cannot run openssl: {error}"))?;
+            if !result.status.success() {
+                return Err(format!("openssl {args}: {}", String::from_utf8_lossy(&result.stderr)));
+            }
+        }
+        let mut dns = command_in(namespace, &programs.join("pebble-challtestsrv"));
+        dns.args([
+            "-defaultIPv4",
+            host_address,
+            "-defaultIPv6",
+            "",
+            "-dns01",
+            DNS_ADDR,
+            "-management",
+            "127.0.0.1:15055",
+        ]);
+        dns.args(["-http01", "", "-https01", "", "-tlsalpn01", ""]);
+        let dns = BackgroundProcess::start("names", dir, &mut dns)?;
+        let mut pebble = command_in(namespace, &programs.join("pebble"));
+        pebble.args(["-config", "pebble.json", "-strict=false", "-dnsserver", DNS_ADDR]);
+        pebble.env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
+        let pebble = BackgroundProcess::start("pebble", dir, &mut pebble)?;
+        let root = wait::until("the authority answers", TIMEOUT, || async {
+            curl(namespace, dir, &["--insecure", &format!("https://{address}:15000/roots/0")])
+        });
+        put("root.pem", &root.await.map_err(|error| format!("{error}\n{}", pebble.log_tail()))?)?;
+        Ok([dns, pebble])
+    }
+}
