@@ -1,4 +1,4 @@
-//! The way to the authority.
+//! The HTTP client for the ACME server.
 
 use crate::retry_after::{RetryAfter, is_busy};
 use bytes::Bytes;
@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// For one answer.
+/// The timeout for one response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Where machines have the authorities that they trust: Debian, Fedora, SUSE, Alpine.
+/// The locations of the system trust store: Debian, Fedora, SUSE and Alpine.
 const TRUST_STORE_PATHS: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -24,7 +24,7 @@ const TRUST_STORE_PATHS: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Asks through the node's own network.
+/// An HTTPS client that uses the node's network I/O trait.
 pub(crate) struct AcmeHttpClient {
     net: Arc<dyn Net>,
     tls: Arc<ClientConfig>,
@@ -33,7 +33,7 @@ pub(crate) struct AcmeHttpClient {
 }
 
 impl AcmeHttpClient {
-    /// Trusts what the policy says, beside what this machine does.
+    /// Creates a client that trusts the policy's root in addition to the system trust store.
     pub(crate) async fn new(
         policy: &AcmePolicy,
         seams: &Env,
@@ -72,7 +72,7 @@ impl HttpClient for AcmeHttpClient {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let (url, is_post) = (head.uri.clone(), head.method == Method::POST);
-            // It is in memory.
+            // The body is in memory, so collecting it cannot fail.
             let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             let pending = identity::https::send(&*net, tls, Request::from_parts(head, Full::new(body)));
             let response = timeout(RESPONSE_TIMEOUT, pending).await.unwrap_or_else(|_| Err("no answer in time".into()));

@@ -1,10 +1,10 @@
-//! Orders certificates for the hosts of routes, from an authority that browsers trust (ACME, RFC 8555).
+//! Obtains TLS certificates for route hosts from a public CA (ACME, RFC 8555).
 //!
-//! **Owns** what is said to the authority, and in which order that is written down: each step is in the state before the next is taken,
-//! so that a leader which dies leaves an order that the next one goes on with.
+//! **Owns** the exchange with the ACME server and the order in which it is persisted. Each step is stored before the
+//! next one starts, so a new leader resumes the orders of a failed one.
 //!
-//! **Must never** decide which hosts need a certificate (`control::certificates` does), or answer the authority at a host: the nodes that
-//! take requests do.
+//! **Must never** decide which hosts need a certificate, which `control::certificates` does, or respond to challenges,
+//! which the route nodes do.
 
 #![forbid(unsafe_code)]
 
@@ -25,17 +25,18 @@ use std::time::Duration;
 use store::{Kind, Snapshot, StoreClient};
 use tokio::time::{Instant, timeout_at};
 
-/// Between two looks, whatever changes.
+/// The minimum interval between passes, however often the state changes.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while nothing can be written.
+/// The interval between passes while the store cannot be written.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The longest time between two looks: clocks are set, too.
+/// The maximum interval between passes, because the clock may be changed.
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
-/// Certificates that were read, so that none is read twice.
+/// A cache of parsed certificates, so that each is parsed only once.
 type CertificateCache = BTreeMap<PayloadId, Certificate>;
 
-/// Has all hosts of routes have certificates, until dropped. Only the leader may do it; `store` takes proposals in its term alone.
+/// Keeps certificates for all route hosts ordered and renewed, until dropped. Only the leader may run it, with a
+/// `store` that accepts proposals only in its term.
 pub async fn run(store: &dyn StoreClient, seams: &Env) {
     let (mut changes, mut cache) = (store.changes(), CertificateCache::new());
     loop {
@@ -47,7 +48,7 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
         let existing: Vec<_> = cache.values().cloned().collect();
         let orders = OrderDriver { store, seams, existing: &existing };
         let DueWork { hosts, renewal_queries: questions, next } = due(&state, &existing, now);
-        // What an authority has yet to say may be the reason of an order.
+        // Prune only when no renewal query is pending, because its response may be the reason for an order.
         if questions.is_empty()
             && let Some(change) = prune(&state, &existing, now)
         {
@@ -61,10 +62,10 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
             }
         } else if hosts.is_empty() {
             let delay = next.map_or(IDLE_INTERVAL_MAX, |next| next.since(now)).min(IDLE_INTERVAL_MAX);
-            // Something has changed, or it is time.
+            // Wait for a change or the deadline.
             let _either = timeout_at(began + delay, changes.next_non_task_change()).await;
         } else if store.current().await.is_err() || !orders.ensure_account(&hosts).await {
-            // Nothing is asked for that could not be written down.
+            // Do not start an order that could not be persisted.
             interval = WRITE_RETRY_DELAY;
         } else {
             futures::stream::iter(&hosts).for_each_concurrent(None, |host| orders.drive(host)).await;
@@ -73,7 +74,7 @@ pub async fn run(store: &dyn StoreClient, seams: &Env) {
     }
 }
 
-/// The certificates that the swarm has, of which some were read before.
+/// Returns the swarm's certificates, reusing the entries of `cached`.
 fn certificates(state: &Snapshot, mut cached: CertificateCache) -> CertificateCache {
     let secrets = state.objects_of(Kind::Secret).filter_map(|object| object.dependency());
     let read = secrets.filter(|secret| DependencySpec::is_certificate(&secret.spec)).filter_map(|secret| {
@@ -86,7 +87,7 @@ fn certificates(state: &Snapshot, mut cached: CertificateCache) -> CertificateCa
             let renewal = id.map(|id| RenewalInfo::new(id.to_string()));
             Some(Certificate { secret: secret_id.clone(), names: read.names, validity, ordered_from: None, renewal })
         })?;
-        // A label may have changed since.
+        // The secret's labels may have changed since it was cached.
         Some((id, Certificate { ordered_from: ordered_from(&secret.spec).cloned(), ..known }))
     });
     read.collect()

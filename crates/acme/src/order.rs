@@ -1,4 +1,4 @@
-//! An order, from the account to the certificate.
+//! The steps of an ACME order, from the account to the stored certificate.
 
 use crate::http_client::AcmeHttpClient;
 use crate::retry_after::RetryAfter;
@@ -15,55 +15,54 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use store::{ProposeError, Snapshot, StoreClient, Transaction};
 
-/// For the authority to look at a host, or to make a certificate: a look each second, or when it says.
+/// The polling policy for validation and issuance: once per second, or as `Retry-After` directs.
 const POLL_POLICY: RetryPolicy =
     RetryPolicy::new().initial_delay(Duration::from_secs(1)).backoff(1.0).timeout(Duration::from_secs(60));
-/// The longest word of an authority that is kept.
+/// The maximum length of a stored server error message.
 const ERROR_CHARS_MAX: usize = 500;
-/// Tries to write a step that others' changes come before.
+/// The maximum number of retries when a write conflicts.
 const WRITE_RETRIES_MAX: u32 = 10;
-/// What an authority says that knows the account no more.
+/// The error type for an account that the server no longer knows.
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
-/// What an authority says that has had too many orders of us (RFC 8555, 6.7), and how long that is respected
-/// without `Retry-After`.
+/// The error type for a rate limit (RFC 8555, 6.7), and the backoff if it has no `Retry-After`.
 const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
 const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(3 * 3600);
-/// What else says nothing of what it was asked for, and passes.
+/// The error types that are transient and say nothing about the order.
 const TRANSIENT_ERRORS: [&str; 3] =
     [RATE_LIMITED, "urn:ietf:params:acme:error:serverInternal", "urn:ietf:params:acme:error:badNonce"];
 
-/// Follows orders.
+/// Drives certificate orders.
 pub(crate) struct OrderDriver<'a> {
     pub(crate) store: &'a dyn StoreClient,
     pub(crate) seams: &'a Env,
-    /// The certificates that the swarm has.
+    /// The swarm's existing certificates.
     pub(crate) existing: &'a [Certificate],
 }
 
-/// Why there is no certificate.
+/// The reason why an attempt produced no certificate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OrderError {
-    /// The authority said so, and there is no order, or none any more.
+    /// The server rejected the request, and there is no open order.
     #[error("{}", describe_problem(.0))]
     Rejected(Problem),
-    /// The authority said so, and the order goes on.
+    /// The server returned an error, but the order is still open.
     #[error("{}", describe_problem(.0))]
     Delayed(Problem),
-    /// The order has come to nothing.
+    /// The order became invalid without an error.
     #[error("the authority has ended the order, and does not say why")]
     Invalidated,
     /// The server wants the next poll later than an attempt may last.
     #[error("the ACME server is still processing the order")]
     Processing,
-    /// Somebody else said something.
+    /// An error that did not come from the ACME server.
     #[error("{0}")]
     Other(String),
-    /// This manager leads no more, or cannot write: the next leader goes on.
+    /// This manager is no longer the leader or cannot write. The next leader resumes the order.
     #[error("it cannot be written down: {0}")]
     StoreWrite(#[from] ProposeError),
 }
 
-/// What an authority says, for people: the problem of the host before that of the order.
+/// Formats a server error, preferring the host's subproblem over the order's.
 fn describe_problem(problem: &Problem) -> String {
     let of_host = problem.subproblems.first().and_then(|sub| sub.detail.as_ref());
     let detail = of_host.or(problem.detail.as_ref()).or(problem.r#type.as_ref());
@@ -82,8 +81,8 @@ impl From<instant_acme::Error> for OrderError {
     }
 }
 
-/// Whether an order goes on, by what the authority says when it is asked for it. It may be done by now, whatever was refused before (RFC
-/// 8555, 7.4). What does not pass means that it knows the order no more, or the account.
+/// Returns true if an order can continue, given the result of fetching it. It may have completed despite an earlier
+/// error (RFC 8555, 7.4). A permanent error means that the server no longer knows the order or the account.
 fn can_continue(result: &Result<&OrderState, instant_acme::Error>) -> bool {
     match result {
         Ok(state) => state.status != OrderStatus::Invalid,
@@ -97,7 +96,8 @@ fn is_transient(problem: &Problem) -> bool {
         || problem.r#type.as_deref().is_some_and(|t| TRANSIENT_ERRORS.contains(&t))
 }
 
-/// How the authority shall look at a host: at port 443, or at port 80, as far as it does.
+/// Selects a challenge that the server offers: TLS-ALPN-01 if `prefer_tls`, otherwise HTTP-01, with the other as a
+/// fallback.
 fn select_challenge<'a>(
     authorization: &'a mut AuthorizationHandle<'a>,
     prefer_tls: bool,
@@ -111,7 +111,7 @@ fn select_challenge<'a>(
     authorization.challenge(kind)
 }
 
-/// As the library has the name of a certificate.
+/// Parses a certificate ID into the library's type.
 pub(crate) fn parse_identifier(id: &str) -> Option<CertificateIdentifier<'_>> {
     let (key_id, serial) = id.split_once('.')?;
     Some(CertificateIdentifier { authority_key_identifier: key_id.into(), serial: serial.into() })
@@ -120,7 +120,7 @@ pub(crate) fn parse_identifier(id: &str) -> Option<CertificateIdentifier<'_>> {
 // === impl OrderDriver ===
 
 impl OrderDriver<'_> {
-    /// Orders a certificate for a host, or goes on with the order that there is. What fails is noted, for another time.
+    /// Orders a certificate for a host, or resumes its open order. A failure is recorded for a later retry.
     pub(crate) async fn drive(&self, host: &str) {
         let retry_after = RetryAfter::default();
         let failure = match self.order(host, &retry_after).await {
@@ -133,7 +133,7 @@ impl OrderDriver<'_> {
         self.record_failure(host, &failure, &retry_after).await;
     }
 
-    /// Writes down that there is no certificate, for another time.
+    /// Records a failed attempt and schedules the retry.
     async fn record_failure(&self, host: &str, failure: &OrderError, retry_after: &RetryAfter) {
         tracing::warn!(host, "no certificate: {failure}");
         let error_type = if let OrderError::Rejected(problem) = failure { problem.r#type.as_deref() } else { None };
@@ -152,7 +152,7 @@ impl OrderDriver<'_> {
             };
             let mut cluster = with_order(cluster, host, Some(order));
             if error_type == Some(NO_ACCOUNT) {
-                // The next order makes another.
+                // The next order creates a new account.
                 cluster.acme.account = None;
             }
             cluster
@@ -162,7 +162,8 @@ impl OrderDriver<'_> {
         }
     }
 
-    /// Sees to it that there is an account before several hosts need one. Without one none of them gets a certificate.
+    /// Ensures that the account exists before several orders need it concurrently. On failure, records the error for
+    /// every host.
     pub(crate) async fn ensure_account(&self, hosts: &[String]) -> bool {
         let retry_after = RetryAfter::default();
         let account = match self.policy() {
@@ -210,9 +211,9 @@ impl OrderDriver<'_> {
         self.write(kept).await
     }
 
-    /// Brings an order to its end: the certificate, with its key.
+    /// Completes an order and returns the certificate with its key.
     async fn finish(&self, host: &str, order: &mut Order, open: &OpenOrder) -> Result<String, OrderError> {
-        // The order of a leader before this one may have come further.
+        // A previous leader may have advanced the order already.
         if order.state().status == OrderStatus::Pending {
             self.start_challenges(order, open.answers.keys().any(|key| key.ends_with(ca::ACME_PORT_SUFFIX))).await?;
             order.poll_ready(&POLL_POLICY).await?;
@@ -236,7 +237,7 @@ impl OrderDriver<'_> {
         policy.ok_or_else(|| OrderError::Other("no authority is chosen any more".into()))
     }
 
-    /// The swarm's account at the authority, which is made with the first order.
+    /// Returns the swarm's ACME account, creating it if necessary.
     pub(crate) async fn account(&self, policy: &AcmePolicy, retry_after: &RetryAfter) -> Result<Account, OrderError> {
         let https = || async {
             AcmeHttpClient::new(policy, self.seams, retry_after.clone()).await.map(Box::new).map_err(OrderError::Other)
@@ -260,7 +261,7 @@ impl OrderDriver<'_> {
         self.update_cluster(|cluster, _| {
             let mut cluster = cluster.clone();
             cluster.acme.account = Some(account_of.clone());
-            // They were for another account.
+            // The open orders belong to the previous account.
             cluster.acme.orders.clear();
             cluster
         })
@@ -268,7 +269,7 @@ impl OrderDriver<'_> {
         Ok(account)
     }
 
-    /// Opens an order, and has the nodes know what the authority wants to hear.
+    /// Opens an order and stores its challenge responses for the route nodes to serve.
     async fn begin(
         &self,
         account: &Account,
@@ -277,7 +278,7 @@ impl OrderDriver<'_> {
         retry_after: &RetryAfter,
     ) -> Result<(Order, OpenOrder), OrderError> {
         let mut order = self.new_order(account, directory, host, retry_after).await?;
-        // Not every host has port 80 open: after a failure the other port is tried.
+        // Port 80 may be closed, so alternate between the two challenge types after each failure.
         let known = self.store.local().cluster().and_then(|cluster| cluster.acme.orders.get(host).cloned());
         let prefer_tls = known.is_some_and(|order| order.failures % 2 == 1);
         let mut answers = BTreeMap::new();
@@ -300,7 +301,8 @@ impl OrderDriver<'_> {
         Ok((order, open))
     }
 
-    /// Says which certificate is replaced, where there is one: some authorities count such an order against no limit (RFC 9773, 5).
+    /// Creates an order that names the certificate it replaces, if any. Some servers exempt such orders from rate
+    /// limits (RFC 9773, 5).
     async fn new_order(
         &self,
         account: &Account,
@@ -314,14 +316,14 @@ impl OrderDriver<'_> {
                 Ok(order) => return Ok(order),
                 Err(instant_acme::Error::Api(problem)) if is_transient(&problem) => return Err(problem.into()),
                 Err(error) if retry_after.when_busy().is_some() => return Err(error),
-                // It knows nothing of that, or not this certificate, or has replaced it already.
+                // The server does not support this, does not know the certificate, or has already replaced it.
                 Err(error) => tracing::debug!(host, %error, "an order does not say what it replaces"),
             }
         }
         account.new_order(&NewOrder::new(&hosts)).await
     }
 
-    /// Has the authority look at the host, at port 443 or 80.
+    /// Tells the server that the challenges are ready for validation.
     async fn start_challenges(&self, order: &mut Order, prefer_tls: bool) -> Result<(), OrderError> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -335,7 +337,7 @@ impl OrderDriver<'_> {
         Ok(())
     }
 
-    /// What the authority has found wrong with the host, which the order itself does not say.
+    /// Returns the challenge's validation error, which the order itself does not include.
     async fn validation_error(&self, order: &mut Order) -> OrderError {
         let mut authorizations = order.authorizations();
         while let Some(Ok(mut authorization)) = authorizations.next().await {
@@ -356,7 +358,7 @@ impl OrderDriver<'_> {
         self.write(updated).await
     }
 
-    /// Writes a step on the newest state. Others may change it at the same time.
+    /// Proposes a transaction built from the latest state, retrying on conflicts.
     async fn write(
         &self,
         build: impl Fn(&Snapshot, Timestamp) -> Result<Transaction, String>,

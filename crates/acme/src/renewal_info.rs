@@ -1,4 +1,4 @@
-//! Whether an authority wants certificates replaced (RFC 9773).
+//! ACME Renewal Information (ARI, RFC 9773): the server's suggested renewal windows.
 
 use crate::order::{OrderDriver, parse_identifier};
 use crate::retry_after::RetryAfter;
@@ -11,7 +11,8 @@ use std::time::Duration;
 // === impl OrderDriver ===
 
 impl OrderDriver<'_> {
-    /// Asks the authority about certificates. That it does not answer, or has no answers to such questions, changes nothing.
+    /// Fetches the renewal information of certificates. A server that fails or lacks ARI leaves their windows
+    /// unchanged.
     pub(crate) async fn fetch_renewal_info(&self, renewals: Vec<RenewalInfo>) -> Vec<RenewalInfo> {
         let account = match self.policy() {
             Ok(policy) => self.account(&policy, &RetryAfter::default()).await,

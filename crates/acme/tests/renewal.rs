@@ -1,4 +1,5 @@
-//! A season with an authority, in memory: it gives a certificate to whoever asks, and says when it wants it replaced.
+//! Tests of ordering and renewal against an in-memory ACME server that issues to any client and suggests renewal
+//! windows.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use bytes::Bytes;
@@ -26,13 +27,13 @@ use tokio_rustls::TlsAcceptor;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const URL: &str = "https://localhost";
-/// How long a certificate is valid, in days, and when the authority wants it replaced.
+/// The certificate lifetime and the suggested renewal window, in days.
 const LIFETIME_DAYS: u32 = 90;
 const WINDOW: (u32, u32) = (40, 42);
-/// In days: everything that was issued before is to be replaced at once.
+/// The day on which all earlier certificates become due for immediate renewal.
 const REVOKED: u32 = 50;
 
-/// The time of the test, which is over in a moment.
+/// A wall clock that follows tokio's paused clock.
 #[derive(Clone)]
 struct VirtualClock(Instant);
 
@@ -41,7 +42,7 @@ struct FakeAcmeServer(Arc<Shared>);
 
 struct Shared {
     time: VirtualClock,
-    /// Whether it says when it wants certificates replaced.
+    /// Whether the server supports renewal information (ARI).
     supports_ari: bool,
     tls: TlsAcceptor,
     tasks: Tasks,
@@ -52,9 +53,9 @@ struct Shared {
 #[derive(Default)]
 struct ServerState {
     orders: Vec<Order>,
-    /// How often it was asked when it wants a certificate replaced.
+    /// The number of renewal information requests.
     ari_requests: usize,
-    /// Orders that it has refused, as the certificate was replaced before.
+    /// The number of orders rejected as `alreadyReplaced`.
     rejected: usize,
     outage: Option<Outage>,
     /// The times of the requests for the outage's path, in seconds.
@@ -72,10 +73,10 @@ struct Outage {
 }
 
 struct Order {
-    /// In days.
+    /// The day of the order.
     at: u32,
     replaces: Option<String>,
-    /// The certificate, and what it is called.
+    /// The certificate and its ID.
     issued: Option<(String, String)>,
 }
 
@@ -96,7 +97,7 @@ impl Clock for VirtualClock {
 // === impl FakeAcmeServer ===
 
 impl FakeAcmeServer {
-    /// And what vouches for its server.
+    /// Creates the server and returns it with its TLS certificate.
     fn new(time: VirtualClock, supports_ari: bool) -> (FakeAcmeServer, String) {
         let pem = ca::self_signed("localhost", time.unix_now(), &OsRand).unwrap();
         let key = CertifiedKey::clone(&ca::WebCertificate::parse(pem.as_bytes()).unwrap().key);
@@ -160,7 +161,7 @@ impl FakeAcmeServer {
             "account" => (201, json!({"status": "valid"})),
             "new-order" => {
                 let replaces = payload["replaces"].as_str().map(str::to_owned);
-                // The first one that replaces another is as good as done already.
+                // Reject the first replacement order as already replaced.
                 if replaces.is_some() && state.rejected == 0 {
                     state.rejected += 1;
                     return (409, json!({"type": "urn:ietf:params:acme:error:alreadyReplaced", "status": 409}));
@@ -238,7 +239,7 @@ impl Net for FakeAcmeServer {
     }
 }
 
-/// What an authority has to do with a swarm that has one host.
+/// Runs a swarm with one route host for a number of days, and returns the server.
 async fn run_for_days(supports_ari: bool, days: u32) -> FakeAcmeServer {
     run_with_outage(supports_ari, days, None).await
 }
