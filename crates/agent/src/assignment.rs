@@ -1,41 +1,42 @@
-//! What managers assign to a node, by kind, and how each kind comes.
+//! The kinds of assignment that managers send to a node, and how each is decoded.
 //!
-//! One more kind is one more [`Assignment`], and its fields of the message. Sets, positions and the state file stay as they are: on
-//! the disk there are only tasks, and what else was in memory is sent again to an agent that does not say that it has it.
+//! A new kind needs an [`Assignment`] variant and its message fields. Sets, positions and the state file are
+//! unaffected: only tasks are persisted, and the manager resends everything else unless the agent reports that it has
+//! it.
 //!
-//! What is said of networks may be much and changes often: it has a form and a file of its own (`networks`).
+//! Network state can be large and changes often, so it has its own format and file (`networks`).
 
 use model::{Payload, PayloadId, Task, TaskId, persisted};
 use rpc::proto::dispatcher::AssignmentsMessage;
 use std::sync::Arc;
 
-/// Tasks of one node. Far beyond what an engine can run; a set beyond it is a mistake.
+/// Maximum number of tasks per node. This is far more than an engine can run, so a larger set indicates a bug.
 pub(crate) const MAX_TASKS: usize = 10_000;
 
-/// Bytes of secrets and configs that one node holds in memory; a set with more is a mistake.
+/// Maximum total size of the secrets and configs that a node holds in memory.
 pub(crate) const MAX_PAYLOAD_BYTES: usize = 512 << 20;
 
-/// Services, containers and nodes of which one update tells: ten times what a swarm of a thousand nodes has on one network. More is a
-/// mistake.
+/// Maximum number of service, container and node records in one update: ten times what a 1,000-node swarm has on one
+/// network.
 pub(crate) const MAX_NETWORK_RECORDS: usize = 1_000_000;
 
-/// Something that this node was sent because it needs it.
+/// An object that a manager sent because this node needs it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Assignment {
     /// One version of the data of a secret or config.
     Payload(Payload),
-    /// A task that it should run, or stop.
+    /// A task to run or stop.
     Task(Arc<Task>),
 }
 
-/// Names an assignment.
+/// Identifies an assignment.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AssignmentId {
     Payload(PayloadId),
     Task(TaskId),
 }
 
-/// A message that makes no sense.
+/// The reason why an assignment message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidUpdate {
     #[error("an assignment message has no position")]
@@ -44,7 +45,7 @@ pub(crate) enum InvalidUpdate {
     NoPredecessor,
     #[error("an assignment message has a task that cannot be decoded: {0}")]
     BadTask(String),
-    // Why not would quote from it.
+    // The decoder's error is omitted, because it could quote the secret.
     #[error("an assignment message has data of a secret or config that cannot be decoded")]
     BadData,
     #[error("an assignment message has {0} tasks; a node has at most {MAX_TASKS}")]
@@ -92,9 +93,9 @@ impl Assignment {
     }
 }
 
-// === In messages ===
+// === Decoding ===
 
-/// What a message assigns.
+/// Decodes the assignments that a message adds or updates.
 pub(crate) fn decode_put(message: &AssignmentsMessage) -> Result<Vec<Assignment>, InvalidUpdate> {
     if message.put.len() > MAX_TASKS {
         return Err(InvalidUpdate::TooManyTasks(message.put.len()));
@@ -110,14 +111,14 @@ pub(crate) fn decode_put(message: &AssignmentsMessage) -> Result<Vec<Assignment>
     tasks.chain(data).collect()
 }
 
-/// What a message takes away. An id that cannot be read cannot name anything that is here.
+/// Returns the assignments that a message removes. Skips invalid IDs, which cannot match any assignment.
 pub(crate) fn decode_removed(message: &AssignmentsMessage) -> Vec<AssignmentId> {
     let tasks = message.remove.iter().filter_map(|id| id.parse().ok()).map(AssignmentId::Task);
     let data = message.revoke.iter().filter_map(|id| persisted::decode(id).ok()).map(AssignmentId::Payload);
     tasks.chain(data).collect()
 }
 
-/// Refuses more of a kind than a node can have.
+/// Enforces the per-node limits on tasks and payload size.
 pub(crate) fn check_size(put: &[Assignment]) -> Result<(), InvalidUpdate> {
     let tasks = put.iter().filter_map(Assignment::task).count();
     if tasks > MAX_TASKS {

@@ -1,4 +1,4 @@
-//! The assignment set: what this node was assigned, and how new that knowledge is. Pure.
+//! The node's assignment set and its version. This module does no I/O.
 
 use crate::assignment::{self, Assignment, AssignmentId, InvalidUpdate};
 use crate::networks::NetworksDelta;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How new an assignment set is: the raft term that its sender knew, and the log index that it reflects.
+/// The version of an assignment set: the Raft term that its sender knew, and the log index that it reflects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Position {
     /// Raft term.
@@ -17,39 +17,39 @@ pub struct Position {
     pub index: u64,
 }
 
-/// What is assigned, and its position; `None` before the first set.
+/// The current assignments and their position, which is `None` before the first set.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct AssignmentSet {
     pub(crate) position: Option<Position>,
     assigned: BTreeMap<AssignmentId, Assignment>,
 }
 
-/// A message of the stream, or several that belong together, parsed.
+/// A parsed assignment message, or several that form one update.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct AssignmentUpdate {
     pub(crate) position: Position,
-    /// `None`: everything. `Some`: changes since that position.
+    /// `None` for a complete set, or the position that an incremental update is based on.
     pub(crate) follows: Option<Position>,
     pub(crate) put: Vec<Assignment>,
     pub(crate) remove: Vec<AssignmentId>,
-    /// They do not depend on `follows`: a network that is not named stays as it is.
+    /// Network changes. They are independent of `follows`: a network that is not named stays unchanged.
     pub(crate) networks: NetworksDelta,
-    /// The next message belongs to it.
+    /// Whether the next message continues this update.
     pub(crate) more: bool,
 }
 
-/// The messages so far of an update that comes in several.
+/// Assembles an update that spans several messages.
 #[derive(Debug, Default)]
 pub(crate) struct UpdateAssembler(Option<AssignmentUpdate>);
 
-/// What became of an update.
+/// The result of applying an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ApplyOutcome {
-    /// It was taken. `changed` when there is something else now, not only another position.
+    /// The update was applied. `changed` is whether the assignments changed, and not only the position.
     Applied { changed: bool },
-    /// It is older than what is here, and was refused.
+    /// The update was rejected because it is older than the current set.
     Stale,
-    /// It follows something that is not here, and was refused.
+    /// The update was rejected because it is based on a different position.
     Gap,
 }
 
@@ -68,8 +68,8 @@ impl From<Position> for proto::Position {
 }
 
 impl Position {
-    /// True when a set at this position may replace one at `have`. Both parts count: a manager that has heard of a new leader
-    /// but not yet caught up with its log knows a higher term and a lower index, and must not take tasks away again.
+    /// Returns whether a set at this position may replace one at `have`. Both fields are compared: a manager that knows
+    /// a new leader but has not caught up has a higher term and a lower index, and must not take tasks away.
     pub fn may_replace(self, have: Position) -> bool {
         self.term >= have.term && self.index >= have.index
     }
@@ -95,7 +95,7 @@ impl AssignmentUpdate {
 // === impl UpdateAssembler ===
 
 impl UpdateAssembler {
-    /// Takes the next message; the update, once it is whole.
+    /// Adds the next message, and returns the update once it is complete.
     pub(crate) fn add(&mut self, part: AssignmentUpdate) -> Result<Option<AssignmentUpdate>, InvalidUpdate> {
         let mut assembled = match self.0.take() {
             None => part,
@@ -123,13 +123,13 @@ impl UpdateAssembler {
 // === impl AssignmentSet ===
 
 impl AssignmentSet {
-    /// As it was when the agent last ran: all but the tasks was in its memory, and is sent again.
+    /// Restores the set from the state file. Only tasks are persisted, and the manager resends the rest.
     pub(crate) fn restored(position: Option<Position>, tasks: Vec<Task>) -> AssignmentSet {
         let assigned = tasks.into_iter().map(Assignment::from).map(|a| (a.id(), a)).collect();
         AssignmentSet { position, assigned }
     }
 
-    /// The tasks, by id.
+    /// Returns the tasks, sorted by ID.
     pub(crate) fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.assigned.values().filter_map(Assignment::task)
     }
@@ -143,13 +143,13 @@ impl AssignmentSet {
         if let Assignment::Task(task) = assignment { Some(Arc::make_mut(task)) } else { None }
     }
 
-    /// What there is of secrets and configs.
+    /// Returns the secret and config payloads.
     pub(crate) fn payloads(&self) -> BTreeMap<PayloadId, Data> {
         let payloads = self.assigned.values().filter_map(Assignment::payload);
         payloads.map(|p| (p.id.clone(), p.data.clone())).collect()
     }
 
-    /// Takes an update, or refuses it and stays as it was. `accept_stale` is the simulation's deliberate bug.
+    /// Applies an update, or rejects it without changing anything. `accept_stale` is an injected bug.
     pub(crate) fn apply(&mut self, update: AssignmentUpdate, accept_stale: bool) -> ApplyOutcome {
         let stale = self.position.is_some_and(|have| !update.position.may_replace(have));
         if stale && !accept_stale {
@@ -228,7 +228,7 @@ mod tests {
             assert_eq!(set.apply(next(position, at(3, 10), &[], &[1]), false), ApplyOutcome::Stale, "{position:?}");
         }
         assert_eq!(set, before);
-        // The deliberate bug does what it says.
+        // The injected bug accepts a stale set.
         assert_eq!(set.apply(complete(at(3, 9), &[]), true), ApplyOutcome::Applied { changed: true });
     }
 
@@ -252,7 +252,7 @@ mod tests {
         let has = |set: &AssignmentSet| set.payloads().into_keys().collect::<Vec<_>>();
         assert_eq!(has(&set), [payload(2, 1).id, payload(3, 1).id]);
         assert_eq!((set.apply(second, false), has(&set).len()), (ApplyOutcome::Gap, 2));
-        // A complete set is all of it, the data included.
+        // A complete set also replaces the payloads.
         assert_eq!(set.apply(with(&[3], complete(at(1, 7), &[1])), false), changed(true));
         assert_eq!(has(&set), [payload(3, 1).id]);
     }
@@ -272,10 +272,10 @@ mod tests {
         let assembled = assembler.add(part(3, false)).unwrap().unwrap();
         assert_eq!((tasks(&assembled), payloads(&assembled), assembled.more), (3, 3, false));
         assert_eq!(tasks(&assembler.add(part(4, false)).unwrap().unwrap()), 1, "nothing is left of it");
-        // Another update must not come in between.
+        // Updates must not be interleaved.
         assembler.add(part(1, true)).unwrap();
         assert_eq!(assembler.add(next(at(1, 6), at(1, 5), &[], &[])), Err(InvalidUpdate::NoContinuation));
-        // What never ends has an end.
+        // An endless update hits the size limit.
         let large = AssignmentUpdate { put: vec![payload(1, 1_000_000).into()], more: true, ..complete(at(1, 5), &[]) };
         let mut assembler = UpdateAssembler::default();
         let error = (0..1000).find_map(|_| assembler.add(large.clone()).err()).unwrap();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Whatever arrives, the position never goes down, and a refused update leaves everything as it was.
+        /// For any sequence of updates, the position never decreases, and a rejected update changes nothing.
         #[test]
         fn position_never_decreases(updates in proptest::collection::vec((0u64..4, 0u64..6, 0u64..4, 0u64..6, 0u8..3, 0u8..5), 0..40)) {
             let mut set = AssignmentSet::default();

@@ -1,4 +1,4 @@
-//! The networks of a task: on the engine before its container is there, and removed when no task of the node needs them any more.
+//! Creates a task's networks on the engine before its container, and removes them when no task on the node needs them.
 
 use crate::{AgentConfig, AgentContext, NODE_LABEL, OutwardAddresses, StandaloneContainers};
 use engine::{EngineError, NetworkEndpoint, NetworkState, NewNetwork};
@@ -15,124 +15,127 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
 
-/// On each network that an engine has because of the swarm's: the id of the swarm's network. `NODE_LABEL` says which node made it.
+/// The label with the swarm network's ID, set on each engine network created for one. `NODE_LABEL` identifies the node
+/// that created it.
 const NETWORK_LABEL: &str = "com.swarmlite.network";
 /// On an engine network for a subnet that was added to the ingress network: the subnet's number, from 2.
 const SUBNET_LABEL: &str = "com.swarmlite.subnet";
 
-/// For a network that another node of the machine makes.
+/// How long to wait for a network that another node on this host is creating.
 const CONCURRENT_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the engine is asked to forget a network that no container is on, and the pause between two times.
+/// The number of attempts to remove a network without containers, and the delay between them.
 const MAX_REMOVE_ATTEMPTS: u32 = 4;
 const REMOVE_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How much of a network's id tells it from another one of its name.
+/// Length of the ID prefix that distinguishes networks with the same name.
 const SHORT_ID_LEN: usize = 6;
-/// Between two looks for it.
+/// Poll interval while waiting for another node to create a network.
 const CONCURRENT_CREATE_POLL: Duration = Duration::from_millis(50);
 
-/// The node's way to the swarm's networks.
+/// The node's networking state, shared between the agent, the data path and the proxy.
 #[derive(Debug, Default)]
 pub struct NodeNetworks {
-    /// What the node is to know of them, for whoever keeps its data path; `None` until somebody has said it.
+    /// The desired state for the data path. `None` until it is known.
     pub desired: watch::Sender<Option<Arc<DesiredNetworks>>>,
-    /// Managers have spoken since the daemon was started: what is wanted is no memory any more.
+    /// Whether a manager has sent network state since the daemon started, so that `desired` is no longer only the saved
+    /// copy.
     pub synced: watch::Sender<bool>,
-    /// Whether this node takes HTTP requests for services' routes.
+    /// Whether this node serves HTTP routes.
     pub routing: watch::Sender<Routing>,
-    /// HTTP requests for routes that were answered here, by the first digit of their status; `None` where none are taken.
+    /// Counts of the routed HTTP requests served here, by status class. `None` if this node serves no routes.
     pub route_requests: watch::Sender<Option<[u64; 5]>>,
     /// The reason why this node's HTTP proxy does not start.
     pub proxy_error: watch::Sender<Option<String>>,
-    /// The data of secrets and configs that the node has; `None` until managers have said, also after a restart.
+    /// The node's secret and config payloads. `None` after each start, until a manager has sent them.
     pub payloads: watch::Sender<Option<Arc<BTreeMap<PayloadId, Data>>>>,
-    /// Those of its containers that are no tasks.
+    /// The node's standalone containers.
     pub standalone: Arc<StandaloneContainers>,
-    /// Nodes that do not answer at the moment: new connections go to others, where there are any.
+    /// Currently unresponsive nodes. New connections prefer other nodes, if there are any.
     pub unresponsive: watch::Sender<BTreeSet<NodeId>>,
-    /// The engine does not answer at the moment, and may have stopped all containers: others are better asked.
+    /// Whether the engine is currently unreachable. It may have stopped all containers, so other nodes should be
+    /// preferred.
     pub engine_lost: watch::Sender<bool>,
     /// See [`DesiredNetworks::mapped_hosts_dir`].
     pub mapped_hosts_dir: watch::Sender<Option<PathBuf>>,
-    /// Why its containers cannot be on any, and what to do about it.
+    /// The reason why containers cannot join swarm networks, and how to fix it.
     pub unavailable: Option<String>,
-    /// The links that they go over, for whoever wants to know which ways between nodes are open; `None` where networks are pretended.
+    /// The underlying network interfaces, for connectivity checks between nodes. `None` if networks are simulated.
     pub underlay: Option<Arc<dyn Underlay>>,
-    /// Why the kernel does not have them as it should; likewise.
+    /// The current error in configuring the kernel, if any. `None` if networks are simulated.
     pub fabric_error: Option<watch::Receiver<Option<FabricError>>>,
 }
 
-/// Whether a node takes HTTP requests for services' routes.
+/// Whether a node serves HTTP routes, and with which settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Routing {
-    /// Managers have yet to say.
+    /// No manager has sent the setting yet.
     #[default]
     Unknown,
-    /// It takes none.
+    /// The node serves no routes.
     Off,
-    /// It does.
+    /// The node serves routes.
     On {
-        /// The secrets in which it has certificates for their hosts.
+        /// The secrets that hold the TLS certificates for the routes' hosts.
         certificates: BTreeSet<SecretId>,
-        /// What authorities want to hear there, by the last part of the path that they ask for.
+        /// ACME HTTP-01 challenge responses, by token.
         acme_challenges: BTreeMap<String, String>,
-        /// What the labels of services say of requests, the oldest service first.
+        /// The services with routing labels, oldest first.
         services: Vec<RoutedService>,
-        /// Whether each request has a line in the log.
+        /// Whether the access log is enabled.
         access_log: bool,
-        /// Balancers that say by the PROXY protocol who their clients are.
+        /// Load balancers that report client addresses with the PROXY protocol.
         load_balancers: Vec<IpNet>,
-        /// HTTP proxies that say in headers who their clients are.
+        /// HTTP proxies that report client addresses in headers.
         trusted_proxies: Vec<IpNet>,
     },
 }
 
-/// A service whose labels say something of HTTP requests.
+/// A service with HTTP routing labels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutedService {
     /// Its id.
     pub id: ServiceId,
     /// Its name.
     pub name: String,
-    /// Those labels.
+    /// Its routing labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// What an agent does with networks of its engine.
+/// The agent's state for managing engine networks.
 pub(crate) struct EngineNetworks {
     pub(crate) node: Arc<NodeNetworks>,
-    /// Held by whoever changes them: an engine may take two of one name.
+    /// Serializes changes, because an engine may accept two networks with the same name.
     change_lock: Mutex<()>,
-    /// Some may be there that this agent made.
+    /// Whether the engine may have networks that this agent created.
     may_have_networks: AtomicBool,
-    /// What the engine calls those that it was asked for: some could not get their own name there.
+    /// The engine's name for each requested network, which differs if the preferred name was taken.
     names: parking_lot::Mutex<BTreeMap<(NetworkId, Option<String>), String>>,
 }
 
-/// A place of a task's container, and the network, where it is the swarm's.
+/// A container's endpoint, with the swarm network if it is on one.
 pub(crate) type TaskEndpoint = (NetworkEndpoint, Option<Arc<Network>>);
 
-/// What has to be done so that the engine has a network.
+/// The action needed for the engine to have a network.
 #[derive(Debug, PartialEq, Eq)]
 enum NetworkAction {
     Nothing,
     Create,
-    /// This was left by a network of the swarm's that had the same name.
+    /// Replace this leftover of an earlier swarm network with the same name.
     Replace(String),
-    /// Somebody else's has the name.
+    /// A network that this agent does not own has the name.
     NameConflict,
 }
 
 // === impl NodeNetworks ===
 
 impl NodeNetworks {
-    /// The networks that any container can join: they are on every engine, so that whoever starts one there finds them.
+    /// Returns the attachable networks. They are created on every engine, so that standalone containers can find them.
     pub(crate) fn attachable(&self) -> Vec<Arc<Network>> {
         let desired = self.desired.borrow();
         let known = desired.iter().filter(|_| self.unavailable.is_none()).flat_map(|desired| desired.networks.values());
         known.filter(|network| network.spec.attachable).cloned().collect()
     }
 
-    /// The subnets that this machine reaches in other ways than through the swarm's networks, as far as that is known.
+    /// Returns the known subnets that this host routes outside the swarm's networks.
     pub async fn routes(&self) -> Vec<IpNet> {
         let Some(underlay) = &self.underlay else { return Vec::new() };
         underlay.routes().await.unwrap_or_else(|error| {
@@ -141,8 +144,8 @@ impl NodeNetworks {
         })
     }
 
-    /// What the data path is to make so: what the node was told, but for the nodes that are silent, and what its engine says of plain
-    /// containers. Follows them until `tasks` stop.
+    /// Returns the desired state for the data path, and keeps it current until `tasks` stop. It is the managers' state
+    /// without unresponsive nodes, plus the engine's information about standalone containers.
     pub fn for_data_path(&self, tasks: &Tasks) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
         let (mut received, mut unresponsive) = (self.desired.subscribe(), self.unresponsive.subscribe());
         let (mut outward, mut hosts_dir) = (self.standalone.outward(), self.mapped_hosts_dir.subscribe());
@@ -170,7 +173,7 @@ impl NodeNetworks {
         self.mapped_hosts_dir.send_if_modified(|known| std::mem::replace(known, dir) != *known);
     }
 
-    /// A node in no swarm has none.
+    /// Resets the state to that of a node outside any swarm.
     pub fn leave(&self) {
         self.desired.send_replace(Some(Arc::new(DesiredNetworks::empty(Ipv4Addr::UNSPECIFIED.into(), 0))));
         self.synced.send_replace(true);
@@ -209,17 +212,17 @@ impl EngineNetworks {
         }
     }
 
-    /// What the engine calls a network that it has.
+    /// Returns the network's name on the engine.
     fn name(&self, network: &Network) -> String {
         self.names.lock().get(&engine_network_key(network)).cloned().unwrap_or_else(|| engine_network_name(network))
     }
 
-    /// Whether the engine was asked for it since this agent was started.
+    /// Returns whether the network has been requested from the engine since the agent started.
     pub(crate) fn is_known(&self, network: &Network) -> bool {
         self.names.lock().contains_key(&engine_network_key(network))
     }
 
-    /// Where a task's container is to be, in the order in which its service says it; published ports come last.
+    /// Returns the endpoints of a task's container, in the order of the service spec, with the ingress network last.
     pub(crate) fn endpoints(&self, task: &Task, known: &[Arc<Network>]) -> Result<Vec<TaskEndpoint>, EngineError> {
         endpoints(task, known, |network| self.name(network))
     }
@@ -264,8 +267,9 @@ fn endpoints(
 
 /// Narrows a network to the subnets that the engine needs for a task's addresses.
 ///
-/// An engine cannot add a subnet to a network that is in use, and rejects addresses outside a network's subnets. So each subnet
-/// that the swarm adds to the ingress network gets an engine network of its own. The driver treats them all as one network.
+/// An engine cannot add a subnet to a network that is in use, and rejects addresses outside a network's subnets. So
+/// each subnet that the swarm adds to the ingress network gets a separate engine network. The driver treats them all as
+/// one network.
 pub(crate) fn narrow(network: &Arc<Network>, attachment: &Attachment) -> Arc<Network> {
     let ipv4 = network.subnets.iter().map(|s| s.subnet).filter(|subnet| subnet.addr().is_ipv4());
     let used = ipv4.zip(1..).find(|(subnet, _)| attachment.addresses.iter().any(|a| subnet.contains(&a.addr())));
@@ -289,7 +293,7 @@ fn engine_network_name(network: &Network) -> String {
     number.map_or_else(|| network.spec.name.to_string(), |number| format!("{}.{number}", network.spec.name))
 }
 
-/// The engine's own part of a network.
+/// Builds the engine network for a swarm network.
 fn engine_network_for(network: &Network, node: &NodeId) -> NewNetwork {
     let mut labels = network.spec.labels.clone();
     labels.extend([(NETWORK_LABEL.to_owned(), network.id.to_string()), (NODE_LABEL.to_owned(), node.to_string())]);
@@ -308,7 +312,7 @@ fn is_own(found: &NetworkState, config: &AgentConfig) -> bool {
     found.labels.contains_key(NETWORK_LABEL) && (config.shares_engine() || is_of_node())
 }
 
-/// The engine's own part of a network, if it has one.
+/// Finds the existing engine network for a swarm network.
 fn find_engine_network<'a>(
     network: &Network,
     config: &AgentConfig,
@@ -331,12 +335,12 @@ fn required_action(network: &Network, config: &AgentConfig, existing: &[NetworkS
     }
 }
 
-/// Makes sure that the engine has a network.
+/// Ensures that the engine has a network.
 pub(crate) async fn ensure_network(context: &AgentContext, network: &Arc<Network>) -> Result<(), EngineError> {
     ensure_networks(context, std::slice::from_ref(network)).await
 }
 
-/// Makes sure that the engine has these networks. What fails does not keep the others from it.
+/// Ensures that the engine has these networks. A failure for one does not stop the others.
 pub(crate) async fn ensure_networks(context: &AgentContext, networks: &[Arc<Network>]) -> Result<(), EngineError> {
     let _guard = context.networks.change_lock.lock().await;
     let existing = context.engine.networks().await?;
@@ -365,8 +369,9 @@ async fn create_if_missing(
         NetworkAction::Create => {}
         NetworkAction::Replace(id) => {
             let removed = match try_remove(&**engine, &id).await {
-                // Those that are on it may take minutes to end. Only plain containers must find the new one by its name, and two networks for
-                // published ports would lead to the same addresses.
+                // Its containers may take minutes to exit, so use another name where possible. That is not possible for
+                // attachable networks, which standalone containers find by name, or for ingress, where both networks
+                // would have the same addresses.
                 Err(EngineError::Busy(_)) if !network.spec.attachable && !network.spec.ingress => false,
                 removed => removed?,
             };
@@ -399,8 +404,8 @@ async fn create_if_missing(
     })
 }
 
-/// Has the engine forget a network. `false` when it does not though no container is on it: engines up to 28 sometimes lose count of those
-/// that end at once (moby#42119), and find it again when they are started.
+/// Removes a network from the engine. Returns `false` if the engine reports it busy although it has no containers:
+/// engines up to 28 can miscount endpoints when containers exit concurrently (moby#42119), until they are restarted.
 async fn try_remove(engine: &dyn engine::Engine, id: &str) -> Result<bool, EngineError> {
     for _ in 1..MAX_REMOVE_ATTEMPTS {
         match engine.network_remove(id).await {
@@ -416,7 +421,7 @@ async fn try_remove(engine: &dyn engine::Engine, id: &str) -> Result<bool, Engin
     }
 }
 
-/// Whether another node of this machine has made a network at the same time. It may take a moment to be there.
+/// Returns whether another node on this host created the network concurrently. Waits briefly for it to appear.
 async fn is_created_by_other_node(context: &AgentContext, network: &Network) -> Result<bool, EngineError> {
     let deadline = Instant::now() + CONCURRENT_CREATE_TIMEOUT;
     while Instant::now() < deadline {
@@ -428,10 +433,10 @@ async fn is_created_by_other_node(context: &AgentContext, network: &Network) -> 
     Ok(false)
 }
 
-/// Removes the engine's parts of networks that no task of the node needs. One that a container is still on is there for the next
-/// time.
+/// Removes the engine networks that no task on this node needs. One that still has a container is left for the next
+/// sweep.
 pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<NetworkId>) -> Result<(), EngineError> {
-    // What other nodes of this machine need is not known here: all goes with their cluster.
+    // On a shared engine, the other nodes' needs are unknown. The networks are removed together with the cluster.
     if context.config.shares_engine() || !context.networks.may_have_networks.load(Ordering::Relaxed) {
         return Ok(());
     }
@@ -460,7 +465,7 @@ pub(crate) async fn sweep(context: &AgentContext, needed: impl Fn() -> BTreeSet<
     Ok(())
 }
 
-/// Removes all that an agent of this node made. Containers of others that are still there go on without them.
+/// Removes all networks that this node's agent created. Any remaining containers are disconnected and keep running.
 pub(crate) async fn remove_all(config: &AgentConfig, engine: &dyn engine::Engine) -> Result<(), EngineError> {
     if config.shares_engine() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The way to a manager.
+//! The agent's interface for connecting to a manager.
 
 use async_trait::async_trait;
 use model::{Availability, NodeTls, ProbeReport, ProbeRequest, RaftTicks, Role, SharedKey};
@@ -7,32 +7,34 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// Picks a manager and connects to it. The node implements it; it knows the addresses and holds the certificate.
+/// Selects a manager and connects to it. The node implements this trait, because it has the addresses and the
+/// certificate.
 ///
-/// The channel should have HTTP/2 keep-alive on, also while idle, with a period and a timeout of a second or so: that is how
-/// an agent notices a manager whose machine vanished without a word.
+/// The channel should use HTTP/2 keep-alive, even while idle, with an interval and a timeout of about a second. The
+/// agent relies on that to detect a manager whose host disappeared without closing the connection.
 #[async_trait]
 pub trait ManagerConnector: Send + Sync + 'static {
-    /// A connection to some manager, another one than the last if that one [`failed`](Link::failed).
+    /// Connects to a manager. Chooses a different one if the last one [`failed`](ManagerConnector::failed).
     async fn channel(&self) -> Result<Channel, ManagerUnreachable>;
-    /// The session over the last channel ended; `reason` is for people.
+    /// Reports that the session on the last channel ended. `reason` is human-readable.
     fn failed(&self, reason: &str);
-    /// What the manager said of the cluster: the addresses to remember, for one.
+    /// Passes on the cluster information from a manager, such as the manager addresses to store.
     fn on_session_info(&self, _info: &SessionInfo) {}
-    /// What this node says of its certificate; managers are told of a change at once. `None` when it has nothing to say.
+    /// Subscribes to this node's TLS information, if it has any. Changes are reported to the managers immediately.
     fn tls(&self) -> Option<watch::Receiver<Option<NodeTls>>> {
         None
     }
-    /// The address that this node advertises, without a port; empty when it does not say.
+    /// Returns the node's advertised address without a port, or an empty string if there is none.
     fn addr(&self) -> String {
         String::new()
     }
-    /// Tries the ways to other nodes, and listens to what they send meanwhile, for some seconds. `None` when it cannot.
+    /// Probes the connectivity to other nodes and listens for their probes, for a few seconds. Returns `None` if
+    /// probing is unsupported.
     async fn probe(&self, _request: ProbeRequest) -> Option<ProbeReport> {
         None
     }
-    /// Resolves when the connection behind the last channel should be replaced though nothing failed: the certificate that
-    /// it was made with is about to be worth nothing. The agent opens its next session on a new channel at once.
+    /// Resolves when the last channel should be replaced although it has not failed, because its certificate is about
+    /// to become invalid. The agent then immediately opens a session on a new channel.
     async fn outdated(&self) {
         std::future::pending().await
     }
@@ -43,36 +45,37 @@ pub trait ManagerConnector: Send + Sync + 'static {
 #[error("cannot reach a manager: {0}")]
 pub struct ManagerUnreachable(pub String);
 
-/// What the manager of the current session, or of the last one, said.
+/// The cluster information from the current or most recent session.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SessionInfo {
     /// True while there is a session.
     pub connected: bool,
-    /// Its id; empty before the first.
+    /// The session ID; empty before the first session.
     pub session_id: String,
     /// The managers as (node id, `host:port`).
     pub managers: Vec<(String, String)>,
-    /// How often the manager wants a heartbeat.
+    /// The heartbeat interval that the manager requests.
     pub heartbeat_period: Duration,
     /// The role the node should have; `None` before the first session.
     pub desired_role: Option<Role>,
-    /// Keys that seal gossip, the one to use first.
+    /// The gossip encryption keys, primary key first.
     pub gossip_keys: Vec<SharedKey>,
-    /// The certificate authorities to trust, PEM, of which the last signs; empty when the manager named none.
+    /// The trusted root CAs in PEM format, of which the last one signs. Empty if the manager sent none.
     pub root_certificate_pem: String,
-    /// How long a certificate is valid from its issue; zero when the manager did not say.
+    /// The validity period of node certificates; zero if the manager did not send it.
     pub node_cert_expiry: Duration,
-    /// A certificate that was granted from a state of this log index, or of an older one, should be renewed.
+    /// Certificates issued at or before this log index should be renewed.
     pub certificate_after: u64,
-    /// Log index of the cluster's last change, as of all this: what an older one says is out of date.
+    /// The log index of the cluster object's last change. Information with a lower index is stale.
     pub cluster_version: u64,
-    /// Managers mark certificates that they grant: one without a mark should be renewed.
+    /// Whether the managers add an attestation to the certificates that they issue. If so, a certificate without one
+    /// should be renewed.
     pub certificate_attested: bool,
-    /// How patient managers are with each other, for when this node starts as one; `None` when the manager did not say.
+    /// The Raft timeouts to use if this node becomes a manager; `None` if the manager did not send them.
     pub raft_ticks: Option<RaftTicks>,
     /// The node takes part in gossip; false before the first session.
     pub gossips: bool,
-    /// Whether the node takes tasks; active when the manager did not say.
+    /// The node's availability; active if the manager did not send it.
     pub availability: Availability,
     /// When the last session ended; `None` while there is one, and before the first.
     pub ended: Option<Instant>,
@@ -81,7 +84,7 @@ pub struct SessionInfo {
 // === impl SessionInfo ===
 
 impl SessionInfo {
-    /// The session is over. False when there was none.
+    /// Marks the session as ended. Returns `false` if there was none.
     pub(crate) fn end(&mut self) -> bool {
         let was_connected = std::mem::take(&mut self.connected);
         if was_connected {
@@ -90,8 +93,8 @@ impl SessionInfo {
         was_connected
     }
 
-    /// For how long no manager that reaches the leader has been heard; `None` before the first session. Managers send agents away when
-    /// they lose the leader.
+    /// Returns how long the agent has been without a manager that can reach the leader, or `None` before the first
+    /// session. Managers close their sessions when they lose the leader.
     pub fn disconnected_for(&self) -> Option<Duration> {
         if self.connected { Some(Duration::ZERO) } else { self.ended.map(|at| at.elapsed()) }
     }

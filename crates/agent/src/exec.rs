@@ -1,7 +1,7 @@
-//! What managers want of the containers of this node's own tasks: a look at one, or a command run in it. Containers that do not
-//! belong to a task that this node has are not there, whatever the engine knows.
+//! Handles managers' inspect and exec calls for the containers of this node's tasks. Any other container is reported as
+//! not found, even if the engine has it.
 //!
-//! Neither commands nor what goes in and out of them is ever written to the log.
+//! Commands and their input and output are never logged.
 
 use crate::requests::{RequestContext, RequestLimiter};
 use crate::{AgentContext, names};
@@ -21,37 +21,37 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// Calls answered at once.
+/// Maximum number of concurrent calls.
 const MAX_CALLS: usize = 64;
-/// Calls refused at once because there are so many.
+/// Maximum number of concurrent rejections of calls over that limit.
 const MAX_REJECTIONS: usize = 16;
-/// Messages between the engine and the manager: a manager that reads slowly slows the engine's stream.
+/// Messages buffered between the engine and the manager. A slow manager applies backpressure to the engine's stream.
 const MESSAGE_BUFFER: usize = 4;
-/// A command's streams are closed when nothing has gone through them for so long. (Docker has no such bound; there, a terminal
-/// that somebody has forgotten holds nothing of a cluster.)
+/// A command's streams are closed after this long without traffic. Docker has no such limit, but there an abandoned
+/// terminal holds no cluster resources.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
-/// How long the engine may take to learn that a command has ended whose output has.
+/// How long to wait for the engine to record a command's exit after its output ends.
 const EXIT_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two looks.
+/// Poll interval while waiting for the exit.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Bytes of a container's description; those of real containers have some ten thousand.
+/// Size limit for a container description. Real ones are tens of kilobytes.
 const MAX_DESCRIPTION_BYTES: usize = 1 << 20;
 
-/// Why a call came to nothing, for the user.
+/// The error of a failed call, as shown to the user.
 struct CallError(proto::Failure);
 
 type MessageSender = mpsc::Sender<proto::AgentMessage>;
 
-/// For the calls of all sessions, one after the other.
+/// Creates the limiter for exec calls, which successive sessions share.
 pub(crate) fn new_limiter() -> RequestLimiter {
     RequestLimiter::new(MAX_CALLS, MAX_REJECTIONS)
 }
 
-/// Answers calls for as long as the manager hands them out.
+/// Serves calls for as long as the manager sends them.
 ///
-/// What runs when the session is replaced by the next goes on, for as long as its connection is good: a user's terminal should
-/// not end because a certificate was renewed. It ends when another root signs certificates: that is how a manager that fell into
-/// wrong hands is shut out, and it would never end a terminal of its own accord.
+/// Running calls survive a session change while their connection lasts, so that renewing a certificate does not close a
+/// user's terminal. They end when the root CA changes, because CA rotation is how a compromised manager is locked out,
+/// and it would never close a terminal voluntarily.
 pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
     let mut client = rpc::exec_client(node.channel.clone());
     let calls = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();
@@ -60,10 +60,10 @@ pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Task
     node.context.exec_limiter.serve(calls, group, "agent exec", serve).await
 }
 
-/// Answers one call, to its end.
+/// Serves one call to completion.
 async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
     let (messages, message_rx) = mpsc::channel(MESSAGE_BUFFER);
-    // At once: an engine that takes its time must not look like an agent that does not answer.
+    // Acknowledge immediately, so that a slow engine is not mistaken for an unresponsive agent.
     let _ = messages.try_send(message(Body::CallId(call.id.clone())));
     let mut client = rpc::exec_client(node.channel.clone());
     let mut from_manager = match client.answer(ReceiverStream::new(message_rx)).await {
@@ -80,22 +80,22 @@ async fn serve_call(node: RequestContext, call: proto::Call, over_limit: bool) {
         }
     };
     if let Err(CallError(failure)) = done {
-        // When nobody listens any more, nobody needs to know.
+        // If the manager has disconnected, there is no one to notify.
         let _ = messages.send(message(Body::Failure(failure))).await;
     }
     drop(messages);
-    // To end the call now would take back what is still on its way; the manager ends it when it has read everything.
+    // Ending the call now would discard messages in flight. The manager ends it after reading everything.
     let read = async { while let Ok(Some(_)) = from_manager.message().await {} };
     let _ = tokio::time::timeout(IDLE_TIMEOUT, read).await;
 }
 
-/// Until this node has a certificate of another root than now.
+/// Resolves when this node gets a certificate from a different root CA.
 async fn root_ca_changed(context: &AgentContext) {
     let Some(mut tls) = context.connector.tls() else { return std::future::pending().await };
     let root = |tls: &Option<NodeTls>| tls.as_ref().map(|t| t.issuer_public_key_der.clone());
     let now = tls.wait_for(Option::is_some).await.ok().and_then(|tls| root(&tls));
     if now.is_none() || tls.wait_for(|tls| root(tls) != now).await.is_err() {
-        // Nothing tells of certificates any more: the node is stopping.
+        // The certificate channel closed, so the node is stopping.
         std::future::pending().await
     }
 }
@@ -142,7 +142,7 @@ async fn execute(
     Ok(())
 }
 
-/// Tries the ways to other nodes.
+/// Probes the connectivity to other nodes.
 async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallError> {
     let probe_request: ProbeRequest = persisted::decode(request)
         .map_err(|error| call_error(400, &format!("this node cannot read what it is to try: {error}")))?;
@@ -158,7 +158,7 @@ async fn probe(node: &RequestContext, request: &[u8]) -> Result<Vec<u8>, CallErr
     rmp_serde::to_vec_named(&found).map_err(|error| call_error(500, &error.to_string()))
 }
 
-/// A container of this node's, of a task that it has.
+/// Inspects a container, provided that it belongs to one of this node's tasks.
 async fn own_container(node: &RequestContext, id: &str) -> Result<ContainerState, CallError> {
     let found = node.context.engine.inspect(id).await?.filter(|c| {
         let task = names::task_of(&c.name, &c.labels, &node.context.config.node_id);
@@ -167,7 +167,7 @@ async fn own_container(node: &RequestContext, id: &str) -> Result<ContainerState
     found.ok_or_else(|| no_such_container(id))
 }
 
-/// A command in such a container.
+/// Inspects an exec instance, provided that its container belongs to one of this node's tasks.
 async fn own_exec(node: &RequestContext, id: &str) -> Result<ExecState, CallError> {
     let none = || call_error(404, &format!("No such exec instance: {id}"));
     let state = node.context.engine.exec_inspect(id).await?.ok_or_else(none)?;
@@ -178,7 +178,7 @@ async fn own_exec(node: &RequestContext, id: &str) -> Result<ExecState, CallErro
     Ok(state)
 }
 
-/// Passes input and output on until the output ends, or the manager has gone.
+/// Forwards input and output until the output ends or the manager disconnects.
 async fn forward_io(
     mut io: ExecIo,
     from_manager: &mut Streaming<proto::ManagerMessage>,
@@ -208,7 +208,7 @@ async fn forward_io(
                 Some(manager_message::Body::InputEnd(_)) if input_open => io.input.shutdown().await,
                 _ => Ok(()),
             };
-            // A command that reads no more may still have something to say.
+            // A command that closed its input may still produce output.
             input_open &= written.is_ok();
         }
     };
@@ -216,14 +216,14 @@ async fn forward_io(
         biased;
         ended = outputs => ended,
         () = inputs => Ok(()),
-        // A command that neither reads nor prints would hide it that its user has gone.
+        // Detects a disconnect even if the command neither reads nor writes.
         () = messages.closed() => Ok(()),
         () = idle(&last) => Err(call_error(408, &format!("nothing has come or gone for {} h: closed", IDLE_TIMEOUT.as_secs() / 3600))),
     }
 }
 
-/// Waits until the engine knows how a command ended whose output has: it may learn of it a moment later, and clients ask for the
-/// exit code at once. One that runs on (it has closed its output, or its user has detached) is not waited for.
+/// Waits briefly for the engine to record a command's exit, because clients request the exit code as soon as the output
+/// ends. Gives up on a command that keeps running after closing its output or being detached.
 async fn wait_for_exit(context: &AgentContext, exec: &str) {
     let deadline = Instant::now() + EXIT_WAIT_TIMEOUT;
     while Instant::now() < deadline

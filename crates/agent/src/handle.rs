@@ -1,4 +1,4 @@
-//! How the other parts of an agent reach its worker, and what they tell it.
+//! The handle and messages through which the agent's other components reach the worker.
 
 use crate::assignment_set::{ApplyOutcome, AssignmentSet, AssignmentUpdate, Position};
 use crate::networks::ReceivedNetworks;
@@ -12,36 +12,36 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Inputs waiting for the worker; senders wait when it is full.
+/// Capacity of the worker's queue. Senders wait when it is full.
 const QUEUE_CAPACITY: usize = 1024;
 
-/// What the worker is told.
+/// A message to the worker.
 pub(crate) enum WorkerMessage {
-    /// A message of the assignment stream; the outcome goes back once it is on disk.
+    /// A message from the assignment stream. The worker replies once it is on disk.
     Update(AssignmentUpdate, oneshot::Sender<ApplyOutcome>),
     /// A task has a new status.
     Status(TaskId, TaskStatus),
-    /// A task was stopped, removed and can be forgotten.
+    /// A task was stopped and its container removed, so its record can be deleted.
     Finished(TaskId),
-    /// Something happened to a container.
+    /// An engine event for a container.
     Event(ContainerEvent),
-    /// The engine was lost, or never seen, before: anything may have happened.
+    /// The engine became reachable, so any container may have changed.
     EngineReconnected,
     /// All containers of this node.
     ContainersListed(Vec<ContainerSummary>),
-    /// An orphan was removed, or could not be.
+    /// An attempt to remove an orphaned container finished, successfully or not.
     OrphanDone(String),
-    /// The tasks whose files are on this machine.
+    /// The tasks that have files on this host.
     FilesListed(Vec<String>),
-    /// A task wants to install a plugin; the answer comes once it is on disk.
+    /// A task claims a plugin name before installing it. The worker replies once the claim is on disk.
     Claim(PluginClaim, oneshot::Sender<ClaimOutcome>),
-    /// What a task found of a plugin that it tried to install.
+    /// The plugin ID that a task found after trying to install it.
     PluginFound { name: String, task: TaskId, id: Option<String> },
-    /// A plugin that no task needs was removed, or could not be.
+    /// An attempt to remove a plugin that no task needs finished.
     PluginRemovalDone { name: String, removed: bool },
 }
 
-/// How others reach the worker.
+/// A cloneable handle for messaging the worker and reading its published state.
 #[derive(Clone)]
 pub(crate) struct WorkerHandle {
     inputs: mpsc::Sender<WorkerMessage>,
@@ -56,7 +56,7 @@ pub(crate) struct WorkerHandle {
 // === impl WorkerHandle ===
 
 impl WorkerHandle {
-    /// What was known at the start, and the worker's end.
+    /// Creates a handle with the initial state, and the worker's receiver.
     pub(crate) fn new(
         position: Option<Position>,
         plugins: OwnedPlugins,
@@ -69,15 +69,16 @@ impl WorkerHandle {
         (WorkerHandle { inputs: sender, outbox, position, payload_ids, network_state, view, plugins }, inputs)
     }
 
-    /// Shows what is here now.
+    /// Publishes the current position, payload IDs and plugins.
     pub(crate) fn publish(&self, set: &AssignmentSet, plugins: &OwnedPlugins) {
-        // In this order: a session that asks from this position must not say that it has what was revoked before it.
+        // Publish the payloads first. A session that resumes from this position must not claim to have a payload that
+        // was revoked before it.
         *self.payload_ids.lock() = set.payloads().into_keys().collect();
         *self.position.lock() = set.position;
         self.plugins.lock().clone_from(plugins);
     }
 
-    /// Shows the tasks as they are now.
+    /// Publishes the current tasks.
     pub(crate) fn publish_tasks(&self, tasks: Vec<Task>) {
         *self.view.lock() = tasks;
     }
@@ -87,67 +88,67 @@ impl WorkerHandle {
         let _ = self.inputs.send(input).await;
     }
 
-    /// Gives an update to the worker; `None` when the agent stops.
+    /// Sends an update to the worker and returns its outcome, or `None` if the agent is stopping.
     pub(crate) async fn update(&self, update: AssignmentUpdate) -> Option<ApplyOutcome> {
         let (reply, outcome) = oneshot::channel();
         self.send(WorkerMessage::Update(update, reply)).await;
         outcome.await.ok()
     }
 
-    /// The newest position that was taken.
+    /// Returns the position of the latest applied update.
     pub(crate) fn position(&self) -> Option<Position> {
         *self.position.lock()
     }
 
-    /// The data of secrets and configs that is here.
+    /// Returns the IDs of the secret and config payloads that the node holds.
     pub(crate) fn payload_ids(&self) -> Vec<PayloadId> {
         self.payload_ids.lock().clone()
     }
 
-    /// What a manager is asked with for news of networks.
+    /// Returns the node's network versions, from which a manager computes the changes to send.
     pub(crate) fn known_networks(&self) -> KnownNetworks {
         self.network_state.borrow().known()
     }
 
-    /// Asks for a plugin; `None` when the agent stops.
+    /// Claims a plugin. Returns `None` if the agent is stopping.
     pub(crate) async fn claim(&self, claim: PluginClaim) -> Option<ClaimOutcome> {
         let (reply, claimed) = oneshot::channel();
         self.send(WorkerMessage::Claim(claim, reply)).await;
         claimed.await.ok()
     }
 
-    /// Whose the plugin of that name is.
+    /// Returns the ownership record of the plugin with this name.
     pub(crate) fn plugin(&self, name: &str) -> Option<OwnedPlugin> {
         self.plugins.lock().0.get(name).cloned()
     }
 
-    /// True when the other task is active, and newer than this one.
+    /// Returns whether `other` is active and newer than `task`.
     pub(crate) fn supersedes(&self, other: &TaskId, task: &Task) -> bool {
         self.task(other).is_some_and(|other| is_newer(&other, task))
     }
 
-    /// True when another active task of the same service is the plugin of that name.
+    /// Returns whether another active task of the same service provides the plugin with this name.
     pub(crate) fn has_other_plugin_task(&self, task: &Task, name: &str) -> bool {
         let is_active_sibling = |t: &Task| t.id != task.id && t.service_id == task.service_id && t.is_active();
         self.view.lock().iter().any(|t| is_active_sibling(t) && t.spec.plugin().is_some_and(|p| p.local_name() == name))
     }
 
-    /// The networks of tasks that have not ended.
+    /// Returns the networks of all non-terminal tasks.
     pub(crate) fn networks(&self) -> BTreeSet<NetworkId> {
         let view = self.view.lock();
         let live = view.iter().filter(|t| !t.status.state.is_terminal());
         live.flat_map(|t| &t.attachments).map(|at| at.network.clone()).collect()
     }
 
-    /// A task of this node with the agent's status.
+    /// Returns one of this node's tasks, with its local status.
     pub(crate) fn task(&self, id: &TaskId) -> Option<Task> {
         let view = self.view.lock();
         view.binary_search_by(|t| t.id.cmp(id)).ok().map(|i| view[i].clone())
     }
 }
 
-/// True when `other` is active and was made after `task` of its service. By the clock only where the spec does not tell: leaders
-/// have clocks of their own.
+/// Returns whether `other` is active and newer than `task`, which belongs to the same service. Timestamps only break
+/// ties between spec versions, because the clocks of successive leaders may differ.
 pub(crate) fn is_newer(other: &Task, task: &Task) -> bool {
     let age = |t: &Task| (t.spec_version, t.meta.created_at, t.id.clone());
     other.is_active() && age(other) > age(task)

@@ -1,21 +1,23 @@
-//! The agent of one node: it makes the node's containers match the tasks that managers assigned to it.
+//! The agent of one node. It makes the node's containers match the tasks that the managers assigned to it.
 //!
-//! **Owns** the way from assignments to containers and plugins of the engine: a session with some manager ([`ManagerConnector`]), the assignment set and how new it
-//! is ([`Position`]), the state machine of each task ([`step`]), adoption and clean-up of containers, status reports that
-//! are resent until they are acknowledged, and the output of tasks for whoever asked for it, and the commands that managers
-//! run in the containers of its own tasks, and in no others (`exec`).
+//! This crate covers the path from assignments to engine containers and plugins: the session with a manager
+//! ([`ManagerConnector`]), the assignment set and its version ([`Position`]), each task's state machine ([`step`]),
+//! container adoption and cleanup, status reports that are resent until acknowledged, log streaming, and `exec` in the
+//! containers of this node's own tasks (and no others).
 //!
-//! What managers say of the swarm's networks it keeps for the node's data path ([`Agent::networks`]), over a restart as well.
+//! The agent also stores the swarm's network state for the node's data path ([`Agent::networks`]), and keeps it across
+//! restarts. It holds secrets and configs only in process memory and on a tmpfs (`runner::files`), for as long as a
+//! task needs them.
 //!
-//! It keeps secrets and configs in memory only, its own and the machine's (`runner::files`): for as long as a task needs them.
+//! It must never need a manager's permission to keep running. Assignments are on disk, so the agent continues without
+//! managers, and after a restart it adopts its containers instead of restarting them. It never touches a container that
+//! lacks its node's label ([`NODE_LABEL`]).
 //!
-//! **Must never** ask a manager for permission to keep running. What was assigned is on disk, so an agent carries on without
-//! managers, and after its own restart it adopts its containers instead of restarting them. It never touches a container
-//! that does not carry the label of its node ([`NODE_LABEL`]).
-//!
-//! How it is put together: a `worker` holds the set and every task's status, writes them to disk, and only then acts; one
-//! `runner` for each task (for one that is a plugin, that of `plugin`) asks the pure [`step`] function what to do and does it; a `watcher` follows the engine's
-//! events; a `session` talks to the managers, as long as there is an engine.
+//! # Components
+//! - `worker` holds the assignment set and every task's status, and writes them to disk before acting on them.
+//! - One `runner` per task (or `plugin` runner for a plugin task) executes the decisions of the pure [`step`] function.
+//! - `watcher` follows the engine's events.
+//! - `session` communicates with the managers while the engine is available.
 
 #![forbid(unsafe_code)]
 
@@ -63,33 +65,33 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// How an agent is set up.
+/// The agent's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentConfig {
-    /// The node it works for.
+    /// The ID of the agent's node.
     pub node_id: NodeId,
-    /// The file in which it keeps its assignments.
+    /// The file that stores the assignments.
     pub state_file: PathBuf,
-    /// The host name that it gives the managers, instead of the engine's. Several nodes on one engine need it.
+    /// The hostname to report instead of the engine's. Required when several nodes share one engine.
     pub hostname: Option<String>,
-    /// Where this node takes packets from other nodes, on the swarm's networks: its port is that of the cluster, once managers have
-    /// said which. `None`: it is told nothing of them, and its containers are on none.
+    /// The address at which this node receives overlay traffic. The cluster's port replaces this one once a manager
+    /// reports it. If `None`, the node receives no network state and its containers cannot join swarm networks.
     pub data_path: Option<SocketAddr>,
-    /// Why its containers cannot be on networks of the swarm.
+    /// The reason why this node's containers cannot join swarm networks.
     pub no_networks: Option<String>,
-    /// The socket of this node's API, where the engine can mount it: what containers find where they want Docker's. `None` leaves them
-    /// the engine's.
+    /// This node's API socket, at a path that the engine can mount. It replaces Docker's socket in containers that
+    /// mount that. If `None`, they get the engine's socket.
     pub api_socket: Option<PathBuf>,
-    /// How often it compares the engine's containers with what it believes, in case an event was lost.
+    /// How often to compare the engine's containers with the agent's state, in case an event was lost.
     pub resync_period: Duration,
-    /// Deliberate bugs. Only the simulation sets any.
+    /// Injected bugs. Only the simulation enables any.
     pub injected_bugs: AgentBugs,
 }
 
-/// Deliberate bugs, each of which the simulation must catch. **Simulation only**: all are off unless it turns one on.
+/// Deliberate bugs that the simulation must detect. All are off outside the simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AgentBugs {
-    /// After a restart, take no notice of the containers that are there.
+    /// Ignore existing containers after a restart.
     pub adopt_nothing: BugSwitch,
     /// Let a lower position replace a higher one.
     pub accept_stale_assignments: BugSwitch,
@@ -104,14 +106,14 @@ pub struct Agent {
     handle: handle::WorkerHandle,
 }
 
-/// What all parts of an agent share.
+/// State shared by all components of an agent.
 pub(crate) struct AgentContext {
     pub(crate) config: AgentConfig,
     pub(crate) env: Env,
     pub(crate) engine: Arc<dyn Engine>,
-    /// The engine has not answered for so long that the node is of no use; the watcher says so.
+    /// Set by the watcher when the engine has been unreachable for so long that the node is unusable.
     pub(crate) engine_unavailable: watch::Sender<bool>,
-    /// How often the engine was lost, or could not be reached; the watcher counts.
+    /// How many times the watcher lost or failed to reach the engine.
     pub(crate) engine_losses: AtomicU64,
     pub(crate) connector: Arc<dyn ManagerConnector>,
     pub(crate) exec_limiter: requests::RequestLimiter,
@@ -122,7 +124,7 @@ pub(crate) struct AgentContext {
 // === impl AgentConfig ===
 
 impl AgentConfig {
-    /// The usual settings.
+    /// Returns the default configuration.
     pub fn new(node_id: NodeId, state_file: PathBuf) -> AgentConfig {
         AgentConfig {
             node_id,
@@ -136,19 +138,19 @@ impl AgentConfig {
         }
     }
 
-    /// Whether other nodes of the cluster may have the same engine: on a loopback address none but this machine's are reached, and where
-    /// there are several, each was given a name.
+    /// Returns whether other nodes of the cluster may share this engine. That is assumed for a node with an explicit
+    /// hostname and a loopback data path address, which only nodes on the same host can reach.
     pub(crate) fn shares_engine(&self) -> bool {
         self.hostname.is_some() && self.data_path.is_some_and(|at| at.ip().is_loopback())
     }
 
-    /// What managers are told of this node: what its engine says, and what only the node knows.
+    /// Builds the node description for the managers from the engine's description and the node's own settings.
     pub fn describe(&self, engine: NodeDescription, tls: Option<NodeTls>) -> NodeDescription {
         let mut node = engine;
         if let Some(hostname) = &self.hostname {
             node.hostname.clone_from(hostname);
         }
-        // It is how the engine has the swarm's overlay networks, and nothing to ask for.
+        // The driver is an implementation detail of overlay networks, so users must not select it.
         node.engine.plugins.retain(|(kind, name)| (kind.as_str(), name.as_str()) != ("Network", driver::DRIVER));
         if self.data_path.is_none() {
             node.engine.plugins.retain(|(kind, name)| (kind.as_str(), name.as_str()) != ("Network", "overlay"));
@@ -162,11 +164,11 @@ impl AgentConfig {
 // === impl Agent ===
 
 impl Agent {
-    /// Starts an agent: reads what it was assigned before, and carries on with it at once, managers or not. Its tasks run in
-    /// a group of their own that also stops with `tasks`.
+    /// Starts an agent, which immediately resumes its saved assignments even if no manager is reachable. It runs in a
+    /// child group of `tasks`.
     ///
     /// # Errors
-    /// When the state file cannot be read or is damaged; it says what to do.
+    /// Fails if the state file is unreadable or corrupt. The error explains how to recover.
     pub async fn start(
         config: AgentConfig,
         env: Env,
@@ -219,51 +221,51 @@ impl Agent {
         Ok(Agent { group, info: info_rx, view, networks: networks_rx, handle: own_handle })
     }
 
-    /// What the managers say of the cluster, whenever it changes.
+    /// Subscribes to the cluster information from the manager session.
     pub fn session(&self) -> watch::Receiver<SessionInfo> {
         self.info.clone()
     }
 
-    /// The tasks that this node has, with the agent's own idea of their status, by id.
+    /// Returns this node's tasks with the agent's local status, sorted by ID.
     pub fn tasks(&self) -> Vec<Task> {
         self.view.lock().clone()
     }
 
-    /// What managers say of the networks that this node needs, whenever it changes; what they said last, while none can be reached.
-    /// `None` until they have said something.
+    /// Subscribes to the desired state of this node's networks. It keeps its last value while no manager is reachable,
+    /// and is `None` until a manager has sent one.
     pub fn networks(&self) -> watch::Receiver<Option<Arc<DesiredNetworks>>> {
         self.networks.clone()
     }
 
-    /// The data of secrets and configs that it has in memory, for whoever checks that it has no more than it needs.
+    /// Returns the IDs of the secret and config payloads in memory, so that tests can check that there are no unneeded
+    /// ones.
     pub fn payload_ids(&self) -> Vec<PayloadId> {
         self.handle.payload_ids()
     }
 
-    /// Says goodbye to the manager and stops, at most after `timeout`; false when something was still running then.
-    /// Containers are left running.
+    /// Closes the session and stops the agent, leaving containers running. Returns `false` if it has not finished after
+    /// `timeout`.
     pub async fn stop(self, timeout: Duration) -> bool {
         self.group.shutdown(timeout).await
     }
 }
 
-/// Stops and removes every container of this node with the files and networks it was given, removes the plugins that were installed for its
-/// tasks, and forgets its assignments: what is left to do once a node has left its
-/// cluster. The agent must be stopped before.
+/// Cleans up after the node has left its cluster: removes its containers with their files and networks, the plugins
+/// installed for its tasks, and its saved assignments. The agent must already be stopped.
 ///
 /// # Errors
-/// The first failure of the engine; what could be removed is removed all the same.
+/// Returns the first engine error, after removing as much as possible.
 pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Engine) -> Result<(), EngineError> {
     let (disk, file) = (&*env.disk, config.state_file.as_path());
-    // Only the state file knows of them, and does until they are gone: whoever is interrupted does all of this again. One that
-    // cannot be read was said so of when the agent was started.
+    // Only the state file records the installed plugins, so keep them in it until they are removed, which lets an
+    // interrupted cleanup be repeated. An unreadable file was already reported when the agent started.
     let plugins = state_file::read(disk, file).await.map(|saved| saved.plugins).unwrap_or_default();
     let cleared = if plugins.0.is_empty() {
         disk.remove(file).await
     } else {
         state_file::write(disk, file, None, Vec::new(), plugins.clone()).await
     };
-    // One that stays as it was only names tasks that are not there any more.
+    // A leftover file is harmless: it only names tasks that no longer exist.
     if let Err(error) = cleared.and(disk.remove(&networks::file_path(file)).await) {
         tracing::warn!("cannot forget the assignments in {}: {error}", file.display());
     }
@@ -271,7 +273,7 @@ pub async fn remove_everything(config: &AgentConfig, env: &Env, engine: &dyn Eng
     let removals = Semaphore::new(runner::MAX_CONCURRENT_CHANGES);
     let mut containers = engine.list(&names::node_label_filter(&config.node_id)).await?;
     containers.retain(|c| !names::has_copied_labels(&c.name, &c.labels));
-    // All are told to stop at once, so that it takes one grace period however many there are.
+    // Stop all containers concurrently, so that this takes only one grace period.
     let removed = futures::future::join_all(containers.iter().map(|c| stop_and_remove(engine, c, &removals))).await;
     for (container, removed) in containers.iter().zip(removed) {
         if let Err(error) = removed {
@@ -307,7 +309,7 @@ async fn stop_and_remove(
     removals: &Semaphore,
 ) -> Result<(), EngineError> {
     engine.stop(&container.id, model::limits::STOP_GRACE_PERIOD_DEFAULT).await?;
-    // Never closed.
+    // The semaphore is never closed.
     let _permit = removals.acquire().await;
     engine.remove(&container.id).await
 }

@@ -1,4 +1,4 @@
-//! The output of tasks, for whoever subscribed to it at a manager.
+//! Streams task logs to the clients that subscribed through a manager.
 
 mod lines;
 
@@ -20,24 +20,25 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Subscriptions served at once.
+/// Maximum number of concurrent subscriptions.
 const MAX_SUBSCRIPTIONS: usize = 64;
-/// Subscriptions refused at once because there are so many: all that a manager may have.
+/// Maximum number of concurrent rejections of subscriptions over that limit. This covers all subscriptions that a
+/// manager can have.
 const MAX_REJECTIONS: usize = 1_000;
-/// Batches between the engine and the manager: a manager that reads slowly slows the engine's stream.
+/// Batches buffered between the engine and the manager. A slow manager applies backpressure to the engine's stream.
 const BATCH_BUFFER: usize = 4;
-/// A batch is sent when it has so many lines, ...
+/// A batch is sent when it has this many lines.
 const BATCH_LINES: usize = 200;
-/// ... so many bytes, ...
+/// A batch is sent when it has this many bytes.
 const BATCH_BYTES: usize = 256 * 1024;
-/// ... or when its first line has waited so long.
+/// A batch is sent when its first line has waited this long.
 const BATCH_WAIT: Duration = Duration::from_millis(20);
-/// How long a piece of a line waits for the rest of it.
+/// How long a partial line waits for its remainder.
 const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a task that has no container yet is looked at again.
+/// Poll interval for a task that has no container yet.
 const CONTAINER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Serves subscriptions for as long as the manager hands them out.
+/// Serves subscriptions for as long as the manager sends them.
 pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Tasks) -> Result<(), tonic::Status> {
     let mut client = LogsClient::new(node.channel.clone());
     let messages = client.listen(proto::ListenRequest { session_id: session_id.to_owned() }).await?.into_inner();
@@ -51,7 +52,7 @@ pub(crate) async fn listen(node: &RequestContext, session_id: &str, group: &Task
     RequestLimiter::new(MAX_SUBSCRIPTIONS, MAX_REJECTIONS).serve(messages, group, "agent log", publish).await
 }
 
-/// Sends the output for one subscription, to its end.
+/// Publishes the logs for one subscription until they end.
 async fn publish(node: RequestContext, subscription: proto::Subscription, over_limit: bool) {
     let (batches, batch_rx) = mpsc::channel(BATCH_BUFFER);
     let id = subscription.id.clone();
@@ -59,7 +60,7 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
         .map(move |batch| proto::PublishRequest { subscription_id: id.clone(), batch: Some(batch) });
     let mut client = LogsClient::new(node.channel.clone());
     let mut send = pin!(client.publish(request));
-    // Empty, and at once: a task that is silent must not look like an agent that does not answer.
+    // Send an empty batch immediately, so that a task without output is not mistaken for an unresponsive agent.
     let _ = batches.try_send(proto::LogBatch::default());
     let read = async {
         let error = if over_limit {
@@ -68,13 +69,13 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
             read_logs(&node, &subscription, &batches).await.err()
         };
         let last = proto::LogBatch { lines: Vec::new(), error: error.unwrap_or_default(), end: true };
-        // When nobody listens any more, nobody needs to know.
+        // If the manager has disconnected, there is no one to notify.
         let _ = batches.send(last).await;
         drop(batches);
     };
     let sent = tokio::select! {
         biased;
-        // The manager ends the call when nobody reads any more.
+        // The manager ends the call when the client disconnects.
         sent = &mut send => sent,
         () = read => send.await,
     };
@@ -83,7 +84,7 @@ async fn publish(node: RequestContext, subscription: proto::Subscription, over_l
     }
 }
 
-/// Reads the engine's output into batches. The error is for the reader of the log.
+/// Reads the container's logs into batches. The error message is shown to the client.
 async fn read_logs(
     node: &RequestContext,
     subscription: &proto::Subscription,
@@ -101,7 +102,7 @@ async fn read_logs(
         return Ok(());
     };
     match send_logs(&node.context, &container, options, requested.details, batches).await {
-        // Somebody removed it by hand: then there is no more output, as in Docker.
+        // The container was removed manually. As in Docker, the logs simply end.
         Err(_) if matches!(node.context.engine.inspect(&container).await, Ok(None)) => Ok(()),
         sent => sent.map_err(|e| e.to_string()),
     }
@@ -124,7 +125,7 @@ async fn send_logs(
     loop {
         let (mut lines, ended) = next_lines(&mut output, &mut assembler).await;
         if let Some(first) = lines.first_mut().filter(|_| std::mem::take(&mut send_details)) {
-            // Lines without them are better than none.
+            // If the details cannot be read, send the lines without them.
             first.details = context.engine.log_details(container).await.unwrap_or_default().into_iter().collect();
         }
         let batch = proto::LogBatch { lines, error: String::new(), end: false };
@@ -137,8 +138,8 @@ async fn send_logs(
     }
 }
 
-/// The container of the subscription's task. Who follows a task that has none yet waits for it; `None` when nobody follows
-/// any more.
+/// Returns the container of the subscription's task. With `follow`, waits for the container to be created, and returns
+/// `None` if the client disconnects first.
 async fn wait_for_container(
     worker: &WorkerHandle,
     subscription: &proto::Subscription,
@@ -160,7 +161,7 @@ async fn wait_for_container(
     }
 }
 
-/// The next lines, and how the output ended if it did.
+/// Returns the next batch of lines, and the stream's result if it ended.
 async fn next_lines(
     output: &mut LogStream,
     assembler: &mut LineAssembler,

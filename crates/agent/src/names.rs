@@ -1,5 +1,5 @@
-//! What containers of tasks are called and labelled, exactly as Docker Swarm does it (moby
-//! daemon/cluster/executor/container/container.go), with one label more.
+//! The names and labels of task containers. They match Docker Swarm's (moby
+//! daemon/cluster/executor/container/container.go), with one additional label.
 
 use crate::attach::TaskEndpoint;
 use engine::NewContainer;
@@ -7,22 +7,22 @@ use model::{ContainerSpec, GenericResource, NodeId, Task, TaskId};
 use network::driver::CUSTOM_DNS_OPTION;
 use std::collections::BTreeMap;
 
-/// On every container of a task; empty value.
+/// The label on every task container. Its value is empty.
 pub const TASK_LABEL: &str = "com.docker.swarm.task";
-/// The node that the container belongs to. Ours: several nodes may share one engine, and a container without this node's id
-/// is never touched.
+/// The label with the ID of the container's node. It is specific to Swarmlite, where several nodes may share an engine.
+/// The agent never touches a container without its own node's ID.
 pub const NODE_LABEL: &str = "com.swarmlite.node";
 /// The task's id.
 pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
-/// The task's name, which its container has too.
+/// The task's name, which is also the container's name.
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 
-/// The filter for the containers of one node.
+/// Returns the label filter for one node's containers.
 pub(crate) fn node_label_filter(node: &NodeId) -> String {
     format!("{NODE_LABEL}={node}")
 }
 
-/// The task that a container with this name and these labels belongs to, when it is one of this node's.
+/// Returns the task of the container with this name and these labels, if it belongs to this node.
 pub(crate) fn task_of(name: &str, labels: &BTreeMap<String, String>, node: &NodeId) -> Option<TaskId> {
     let label = |name: &str| labels.get(name).map(String::as_str);
     let is_ours = label(NODE_LABEL)? == node.as_str() && label(TASK_LABEL).is_some();
@@ -30,13 +30,13 @@ pub(crate) fn task_of(name: &str, labels: &BTreeMap<String, String>, node: &Node
     label(TASK_ID_LABEL)?.parse().ok()
 }
 
-/// True when the labels speak of another container: `docker commit` puts those of a task's container into an image, and
-/// whatever users run of it has them too.
+/// Returns whether the labels describe a different container. `docker commit` copies a task container's labels into the
+/// image, and every container run from that image inherits them.
 pub(crate) fn has_copied_labels(name: &str, labels: &BTreeMap<String, String>) -> bool {
     labels.get(TASK_NAME_LABEL).is_some_and(|of| of != name)
 }
 
-/// The container of a task on this node; `spec` is the task's with its templates filled in.
+/// Builds the container for a task on this node. `spec` is the task's spec with templates expanded.
 pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec) -> NewContainer {
     spec.env.extend(GenericResource::environment(&task.generic));
     let name = task.name();
@@ -69,10 +69,10 @@ pub(crate) fn new_container(task: &Task, node: &NodeId, mut spec: ContainerSpec)
     }
 }
 
-/// Says where the container is on networks. Its service's names are no aliases of it: an engine would answer them with the containers
-/// that it has itself, where the network's name server knows all.
+/// Sets the container's network endpoints and DNS server. The service's names are not added as aliases, because the
+/// engine would resolve them to its local containers only, whereas the network's DNS server knows all tasks.
 pub(crate) fn set_networks(container: &mut NewContainer, mut endpoints: Vec<TaskEndpoint>) {
-    // Nobody is called by a name on the network that published ports are reached through.
+    // The ingress network has no DNS names.
     let mut networks = endpoints.iter().filter_map(|(_, network)| network.as_ref()).filter(|n| !n.spec.ingress);
     let gateway = networks.find_map(|network| Some(network.subnets.first()?.gateway));
     if let Some(gateway) = gateway {
@@ -107,7 +107,7 @@ mod tests {
         let mut task = test_task(7);
         let (node, id) = (task.node_id.clone().unwrap(), task.id.clone());
         assert_eq!(container(&task).name, format!("web.7.{id}"));
-        // A global task, and the first task of a replicated job.
+        // A global task, or the first task of a replicated job.
         task.slot = 0;
         let created = container(&task);
         assert_eq!(created.name, format!("web.{node}.{id}"));

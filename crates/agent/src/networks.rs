@@ -1,5 +1,7 @@
-//! What this node was told of the swarm's networks: for its data path, at each change, and on disk in a file of its own, so that a node
-//! that is started without managers goes on with what it was told last.
+//! The swarm network state that this node received from the managers.
+//!
+//! Every change is passed to the data path. The state is also saved in its own file, so that a node that starts without
+//! managers continues with the last known state.
 
 use crate::assignment::{InvalidUpdate, MAX_NETWORK_RECORDS};
 use bytes::Bytes;
@@ -17,39 +19,41 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The file is written at once when something changes, and then not for so long.
+/// The file is written immediately after a change, and then at most once per this interval.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Nor for so many times what that took: of a large network it has tens of megabytes.
+/// The interval is also at least this multiple of the last write's duration, because the file is tens of megabytes for
+/// a large network.
 const SAVE_INTERVAL_FACTOR: u32 = 20;
 
-/// Version of the file's form. Fields are only ever added, each with a default; what a newer release wrote is told anew.
+/// The file format version. Fields are only ever added, each with a default. A file from a newer release is ignored,
+/// and the managers resend the state.
 const VERSION: u32 = 1;
 
-/// What this node was told.
+/// The network state that this node has received.
 #[derive(Debug, Clone)]
 pub(crate) struct ReceivedNetworks {
     known: BTreeMap<NetworkId, NetworkVersion>,
     pub(crate) desired: Arc<DesiredNetworks>,
 }
 
-/// With what a manager finds out what this node lacks of a network.
+/// The node's version of one network, from which a manager determines the changes to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct NetworkVersion {
-    /// The log index that the last news of it reflect.
+    /// The log index of the last change received.
     index: u64,
     digest: u64,
 }
 
-/// What a message, or several, say of networks.
+/// The network changes in one or more assignment messages.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct NetworksDelta {
     changes: Vec<NetworkDelta>,
     leave: Vec<NetworkId>,
-    /// The data path's.
+    /// The data path port.
     port: Option<u16>,
 }
 
-/// What is new of one network.
+/// The changes to one network.
 #[derive(Debug, Clone, PartialEq)]
 struct NetworkDelta {
     id: NetworkId,
@@ -63,7 +67,7 @@ struct NetworkDelta {
     digest: u64,
 }
 
-/// The file: MessagePack with field names, written whole.
+/// The file's content: MessagePack with field names, always rewritten in full.
 #[derive(Serialize, Deserialize)]
 struct SavedNetworks {
     version: u32,
@@ -83,20 +87,20 @@ impl NetworksDelta {
     pub(crate) fn parse(message: &proto::AssignmentsMessage) -> Result<NetworksDelta, InvalidUpdate> {
         Ok(NetworksDelta {
             changes: message.networks.iter().map(NetworkDelta::parse).collect::<Result<_, _>>()?,
-            // An id that cannot be read cannot name anything that is here.
+            // An invalid ID cannot match any network.
             leave: message.leave.iter().filter_map(|id| id.parse().ok()).collect(),
             port: u16::try_from(message.data_path_port).ok().filter(|port| *port != 0),
         })
     }
 
-    /// Takes what the next message goes on with.
+    /// Appends the changes of a continuation message.
     pub(crate) fn extend(&mut self, next: NetworksDelta) {
         self.changes.extend(next.changes);
         self.leave.extend(next.leave);
         self.port = next.port.or(self.port);
     }
 
-    /// Refuses more than a node can be told.
+    /// Enforces the per-node limit on network records.
     pub(crate) fn check_size(&self) -> Result<(), InvalidUpdate> {
         let records = self.changes.iter().map(|c| c.services.len() + c.endpoints.len() + c.nodes.len()).sum();
         if records > MAX_NETWORK_RECORDS { Err(InvalidUpdate::TooManyRecords(records)) } else { Ok(()) }
@@ -148,7 +152,7 @@ fn record<T: DeserializeOwned>(
 // === impl ReceivedNetworks ===
 
 impl ReceivedNetworks {
-    /// Nothing yet. Without a data path it stays so.
+    /// Returns the empty state. A node without a data path never receives any other.
     pub(crate) fn empty(data_path: Option<SocketAddr>) -> ReceivedNetworks {
         let unspecified = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
         let data_path = data_path.unwrap_or(unspecified);
@@ -158,7 +162,7 @@ impl ReceivedNetworks {
         }
     }
 
-    /// What a manager is asked with.
+    /// Returns the network versions to send in an assignments request.
     pub(crate) fn known(&self) -> proto::KnownNetworks {
         let known = self.known.iter().map(|(id, known)| proto::KnownNetwork {
             network_id: id.to_string(),
@@ -168,7 +172,7 @@ impl ReceivedNetworks {
         proto::KnownNetworks { known: known.collect() }
     }
 
-    /// The same with news that reflect this log index; `None` when they are none.
+    /// Returns the state after applying `delta`, which reflects this log index, or `None` if `delta` is empty.
     pub(crate) fn apply(&self, delta: NetworksDelta, index: u64) -> Option<ReceivedNetworks> {
         let port = delta.port.unwrap_or(self.desired.port);
         if delta.changes.is_empty() && delta.leave.is_empty() && port == self.desired.port {
@@ -182,7 +186,7 @@ impl ReceivedNetworks {
                 remove_network(&mut desired, &id);
             }
             for gone in &change.removed {
-                // Of which kind it was does not matter: no two things have the same id.
+                // IDs are unique across kinds, so try all of them.
                 if let (Ok(service), Ok(task), Ok(node)) = (gone.parse(), gone.parse(), gone.parse()) {
                     desired.services.remove(&(id.clone(), service));
                     desired.endpoints.remove(&(id.clone(), task));
@@ -212,14 +216,14 @@ fn remove_network(desired: &mut DesiredNetworks, id: &NetworkId) {
     desired.nodes.retain(|(network, _), _| network != id);
 }
 
-// === on disk ===
+// === Persistence ===
 
-/// Where it is, beside the agent's own state.
+/// Returns the path of the network state file, next to the agent's state file.
 pub(crate) fn file_path(state_file: &Path) -> PathBuf {
     state_file.with_extension("networks")
 }
 
-/// What this node was told before it was started, if anything. What cannot be read is told anew.
+/// Reads the saved network state, if any. An unreadable file is ignored, because the managers resend the state.
 pub(crate) async fn read(disk: &dyn Disk, path: &Path, data_path: Option<SocketAddr>) -> Option<ReceivedNetworks> {
     let empty = ReceivedNetworks::empty(Some(data_path?));
     let saved: SavedNetworks = match disk.read(path).await.map(|bytes| bytes.map(|bytes| persisted::decode(&bytes))) {
@@ -249,8 +253,8 @@ fn ignore_unreadable(path: &Path, reason: &dyn std::fmt::Display) -> Option<Rece
     None
 }
 
-/// Writes down what this node is told, until the agent has stopped. A disk that fails must not stop anything: what is not written is
-/// only missing after a restart without managers.
+/// Saves the network state whenever it changes, until the agent stops. Write errors are only logged, because the file
+/// matters only after a restart without managers.
 pub(crate) async fn persist(
     disk: Arc<dyn Disk>,
     path: PathBuf,

@@ -1,15 +1,16 @@
-//! Statuses on their way to the managers: kept until acknowledged, the newest of each task.
+//! The queue of task statuses for the managers. It keeps each task's latest status until it is acknowledged.
 
 use model::{TaskId, TaskStatus};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::Notify;
 
-/// Statuses sent at once: with [`model::limits::STATUS_TEXT_BYTES_MAX`] for each text, far below the size of a message.
+/// Maximum number of statuses per request. With [`model::limits::STATUS_TEXT_BYTES_MAX`] per text, this is far below
+/// the message size limit.
 pub(crate) const MAX_BATCH: usize = 500;
 
-/// What was not acknowledged yet. One entry for each task, so it is bounded by the number of tasks; a status that was
-/// overtaken by a newer one of its task is not sent any more, for a task only ever moves forward.
+/// The unacknowledged statuses. There is one entry per task, which bounds its size. A superseded status is never sent,
+/// because task states only move forward.
 #[derive(Default)]
 pub(crate) struct Outbox {
     pending: Mutex<Pending>,
@@ -18,12 +19,12 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Pending {
-    /// Rises with every entry: tells an entry that was replaced while in flight.
+    /// Incremented for every entry, to detect entries that were replaced while in flight.
     last_sequence: u64,
     by_task: BTreeMap<TaskId, (u64, TaskStatus)>,
 }
 
-/// What is sent in one call.
+/// The statuses of one request.
 pub(crate) struct Batch {
     pub(crate) statuses: Vec<(TaskId, TaskStatus)>,
     sequences: Vec<u64>,
@@ -32,7 +33,7 @@ pub(crate) struct Batch {
 // === impl Outbox ===
 
 impl Outbox {
-    /// Puts a status in, in place of an older one of the same task. One that would lead backwards is dropped.
+    /// Queues a status, replacing the task's previous one. Ignores a status with an earlier state.
     pub(crate) fn push(&self, task: TaskId, status: TaskStatus) {
         let mut pending = self.pending.lock();
         if pending.by_task.get(&task).is_some_and(|(_, old)| old.state > status.state) {
@@ -45,12 +46,12 @@ impl Outbox {
         self.pushed.notify_one();
     }
 
-    /// True when a status of this task waits to be acknowledged.
+    /// Returns whether the task has an unacknowledged status.
     pub(crate) fn has(&self, task: &TaskId) -> bool {
         self.pending.lock().by_task.contains_key(task)
     }
 
-    /// What to send next, oldest first, at most so many; waits until there is something. It stays until
+    /// Waits for pending statuses and returns up to `limit` of them, oldest first. They stay queued until
     /// [`Outbox::acknowledge`].
     pub(crate) async fn next(&self, limit: usize) -> Batch {
         loop {
@@ -71,7 +72,7 @@ impl Outbox {
         Batch { statuses: entries.into_iter().map(|(_, id, s)| (id, s)).collect(), sequences }
     }
 
-    /// Forgets what was sent, but not what came since.
+    /// Removes the batch's statuses, unless they have been replaced since.
     pub(crate) fn acknowledge(&self, batch: &Batch) {
         let mut pending = self.pending.lock();
         for ((task, _), sequence) in batch.statuses.iter().zip(&batch.sequences) {
@@ -104,7 +105,7 @@ mod tests {
         let first = outbox.next(MAX_BATCH).await;
         assert_eq!(states(&first), [(task_id(2), TaskState::Accepted), (task_id(1), TaskState::Accepted)]);
         outbox.push(task_id(2), status(TaskState::Running));
-        outbox.push(task_id(2), status(TaskState::Preparing)); // too late: dropped
+        outbox.push(task_id(2), status(TaskState::Preparing)); // earlier state: ignored
         let again = outbox.next(MAX_BATCH).await;
         assert_eq!(states(&again), [(task_id(1), TaskState::Accepted), (task_id(2), TaskState::Running)]);
         outbox.acknowledge(&first);

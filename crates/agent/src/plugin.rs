@@ -1,8 +1,8 @@
-//! Tasks that are plugins of the node's engine. One task of a service after the other has the service's plugin; it stays
-//! installed from one to the next, and is removed when the service has none left on this node.
+//! Runs tasks that are engine plugins. A service's plugin passes from one task to the next and stays installed in
+//! between. It is removed when the service has no tasks left on this node.
 //!
-//! Plugins have no labels by which an agent would know its own again: [`crate::owned`] keeps that, with the assignments. Nothing
-//! that somebody installed by hand is ever touched.
+//! Plugins have no labels by which the agent could recognize its own, so [`crate::plugin_owners`] records ownership
+//! alongside the assignments. A manually installed plugin is never touched.
 
 pub(crate) mod step;
 
@@ -21,25 +21,26 @@ use std::time::Duration;
 use step::{Action, NextStep, ObservedPlugin, StepInput, name_taken};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
-/// Between two looks at a plugin that should run: engines tell of plugins only to who follows all that happens to them.
+/// Poll interval for a plugin that should be running. The engine reports plugin changes only through a separate event
+/// stream.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One at a time changes a plugin: a task that disables it, one that upgrades it, or nobody needs it and it goes.
+/// Per-plugin locks that serialize disabling, upgrading and removing.
 #[derive(Default)]
 pub(crate) struct PluginLocks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
 
-/// The runner of one task that is a plugin.
+/// The runner of one plugin task.
 pub(crate) struct PluginRunner {
     context: Arc<AgentContext>,
     directives: watch::Receiver<TaskDirective>,
-    /// Notified when it may be worth while to look.
+    /// Notified when the plugin may have changed.
     wakeup: Arc<Notify>,
     worker: WorkerHandle,
     status: TaskStatus,
     observed: ObservedPlugin,
-    /// It is as this task wants it.
+    /// Whether the plugin is installed as this task specifies.
     prepared: bool,
-    /// What failed last, and how often in a row. (In between it was looked at the plugin.)
+    /// The last failed action and its consecutive failures. The inspections in between do not reset the count.
     failing: Option<(Action, FailureCounts)>,
 }
 
@@ -49,7 +50,7 @@ impl PluginLocks {
     pub(crate) async fn lock(&self, name: &str) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.0.lock();
-            // What nobody waits for is made again when it is needed.
+            // Drop unused locks. They are recreated on demand.
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(locks.entry(name.to_owned()).or_default())
         };
@@ -79,11 +80,11 @@ impl PluginRunner {
         }
     }
 
-    /// Until the task is forgotten.
+    /// Runs until the task is deleted.
     pub(crate) async fn run(mut self) {
         loop {
             let directive = self.directives.borrow_and_update().clone();
-            // The worker gives this runner tasks that are plugins only.
+            // The worker gives this runner only plugin tasks.
             let Some(spec) = directive.task.spec.plugin() else { return };
             let name = spec.local_name();
             if directive.task.status.state > self.status.state {
@@ -127,7 +128,7 @@ impl PluginRunner {
         self.worker.send(WorkerMessage::Status(task.id.clone(), self.status.clone())).await;
     }
 
-    /// Until something else is wanted, or it is time to look again.
+    /// Waits for a new directive, a notification or the next poll.
     async fn wait(&mut self) {
         let is_terminal = self.status.state.is_terminal();
         tokio::select! {
@@ -140,7 +141,7 @@ impl PluginRunner {
     }
 
     async fn handle_failure(&mut self, task: &Task, outcome: ErrorOutcome) {
-        // It knows better what became of it.
+        // The failed call may have had an effect, so inspect the plugin again.
         self.observed = ObservedPlugin::Unknown;
         match outcome {
             ErrorOutcome::SetStatus(status) => {
@@ -177,12 +178,12 @@ impl PluginRunner {
             Action::Start | Action::Stop => {
                 let _lock = context.plugins.lock(name).await;
                 self.observed = ObservedPlugin::Unknown;
-                // While it waited, a newer task may have taken the plugin over.
+                // A newer task may have taken over the plugin while this one waited for the lock.
                 let found = engine.plugin(name).await?;
                 match (self.classify(task, name, found.as_ref()), action == Action::Start && !spec.disabled) {
                     (ObservedPlugin::Present { enabled: false }, true) => engine.plugin_enable(name).await?,
                     (ObservedPlugin::Present { enabled: true }, false) => engine.plugin_disable(name).await?,
-                    // It is so already, and the engine would call that an error.
+                    // Already in the desired state, which the engine would report as an error.
                     _ => {}
                 }
             }
@@ -191,7 +192,7 @@ impl PluginRunner {
         Ok(())
     }
 
-    /// What the engine's plugin of that name is to the task.
+    /// Classifies the engine's plugin with this name from the task's point of view.
     fn classify(&self, task: &Task, name: &str, found: Option<&PluginState>) -> ObservedPlugin {
         let owned = self.worker.plugin(name).filter(|o| o.service == task.service_id);
         let is_terminal = self.status.state.is_terminal();
@@ -199,7 +200,7 @@ impl PluginRunner {
             (Some(owned), _) if owned.task != task.id && self.worker.supersedes(&owned.task, task) => {
                 ObservedPlugin::Superseded
             }
-            // It could not be made of it what this task wants, and one from before goes on.
+            // This task failed to prepare the plugin, and an earlier task keeps running it.
             (Some(_), _) if is_terminal && self.worker.has_other_plugin_task(task, name) => ObservedPlugin::Superseded,
             (Some(owned), Some(plugin)) if owned.matches(Some(plugin)) => {
                 ObservedPlugin::Present { enabled: plugin.enabled }
@@ -234,7 +235,8 @@ impl PluginRunner {
         let mut directives = self.directives.clone();
         tokio::select! {
             biased;
-            // Not wanted any more: a pull can take an hour. (An error here is a stopping agent.)
+            // Cancel if the task is stopped, because a pull can take an hour. An error means that the agent is
+            // stopping.
             _ = directives.wait_for(|o| !o.goal.is_live()) => {
                 self.observed = ObservedPlugin::Unknown;
                 Ok(())
@@ -248,7 +250,7 @@ impl PluginRunner {
     }
 }
 
-/// Sees that the plugin is installed as the task wants it, and not enabled. Others that want to change it wait until then.
+/// Installs or upgrades the plugin as the task specifies, and leaves it disabled. Holds the plugin's lock throughout.
 async fn install_or_upgrade(
     context: &AgentContext,
     worker: &WorkerHandle,
@@ -264,14 +266,14 @@ async fn install_or_upgrade(
         registry_auth: spec.registry_auth.as_ref().map(|a| a.0.clone()),
     };
     match engine.plugin(name).await? {
-        // Another since it was claimed.
+        // The plugin was replaced after the claim.
         Some(plugin) if !worker.plugin(name).is_some_and(|o| o.matches(Some(&plugin))) => return Err(name_taken(name)),
         Some(plugin) => upgrade(context, &plugin, name, &source).await?,
         None => {
             let installed = engine.plugin_install(name, &source).await;
-            // A call that took too long may have done it all the same: it stays ours until that is known.
+            // A call that timed out may still have succeeded, so keep the claim until that is known.
             if !installed.as_ref().is_err_and(EngineError::is_unavailable) {
-                // What the engine refuses it has not installed: if there is one now, somebody did it by hand.
+                // A rejected call installed nothing, so any plugin that exists now was installed manually.
                 let rejected = matches!(installed, Err(EngineError::Rejected(_) | EngineError::Conflict(_)));
                 let present = if rejected { None } else { engine.plugin(name).await? };
                 let id = present.filter(|p| p.is_from(&source.remote)).map(|p| p.id);
@@ -283,7 +285,7 @@ async fn install_or_upgrade(
     engine.plugin_set(name, &spec.env).await
 }
 
-/// Puts the plugin that is wanted in place of the one that is there; that one goes on when it cannot be had.
+/// Upgrades the installed plugin. If the upgrade fails, the old plugin is enabled again.
 async fn upgrade(
     context: &AgentContext,
     plugin: &PluginState,
@@ -297,7 +299,7 @@ async fn upgrade(
         return Ok(());
     }
     match engine.plugin_upgrade(name, source).await {
-        // As with images: what is here is used when the registry cannot be reached.
+        // As with images, use the local copy if the registry is unreachable.
         Err(error @ (EngineError::Failed(_) | EngineError::NotFound(_))) if same => {
             tracing::warn!(plugin = name, "pulling failed, the plugin that is here is used: {error}");
             Ok(())
@@ -317,10 +319,10 @@ async fn upgrade(
     }
 }
 
-/// Removes a plugin that no task needs, if it is still the one that was installed for one.
+/// Removes a plugin that no task needs, provided that it is still the one that the agent installed.
 ///
 /// # Errors
-/// The engine's.
+/// Fails if an engine call fails.
 pub(crate) async fn remove(engine: &dyn engine::Engine, name: &str, owned: &OwnedPlugin) -> Result<(), EngineError> {
     match engine.plugin(name).await? {
         Some(plugin) if owned.matches(Some(&plugin)) => {
@@ -331,7 +333,7 @@ pub(crate) async fn remove(engine: &dyn engine::Engine, name: &str, owned: &Owne
     }
 }
 
-/// Without a worker there is nothing left to do but to be dropped with the agent.
+/// Waits forever if the worker is gone. The runner is then dropped with the agent.
 async fn park_if(orphaned: bool) {
     if orphaned {
         std::future::pending::<()>().await;

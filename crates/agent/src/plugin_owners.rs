@@ -1,5 +1,5 @@
-//! Which plugins of the node's engine are whose. Plugins have no labels: that one was installed for a service is known here
-//! only, and is on disk before it is installed. Pure.
+//! Tracks which engine plugins belong to which service. Plugins have no labels, so this is the only record of
+//! ownership, and it is saved before a plugin is installed. This module does no I/O.
 
 use engine::PluginState;
 use model::{ServiceId, Task, TaskId};
@@ -13,56 +13,57 @@ pub(crate) struct OwnedPlugin {
     pub(crate) service: ServiceId,
     /// The last of the service's tasks that installed or upgraded it.
     pub(crate) task: TaskId,
-    /// The engine's id; `None` while nobody knows whether it was installed.
+    /// The engine's plugin ID; `None` while it is unknown whether the installation succeeded.
     pub(crate) id: Option<String>,
-    /// From where it was wanted when it was claimed last.
+    /// The remote reference of the latest claim.
     pub(crate) remote: String,
-    /// It is being removed.
+    /// Whether it is being removed.
     #[serde(skip)]
     pub(crate) removing: bool,
 }
 
-/// All of them, by their names.
+/// The owned plugins, by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct OwnedPlugins(pub(crate) BTreeMap<String, OwnedPlugin>);
 
-/// A task that wants to install or upgrade a plugin.
+/// A task's request to install or upgrade a plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PluginClaim {
     pub(crate) name: String,
     pub(crate) service: ServiceId,
     pub(crate) task: TaskId,
-    /// From where it wants it.
+    /// The remote reference to install.
     pub(crate) remote: String,
-    /// The plugin that has the name.
+    /// The plugin that is currently installed under this name.
     pub(crate) found: Option<PluginState>,
 }
 
-/// What becomes of a claim.
+/// The result of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClaimOutcome {
-    /// It is the task's.
+    /// The task now owns the plugin.
     Granted,
-    /// A newer task of the service has it.
+    /// A newer task of the service owns it.
     Superseded,
-    /// The name is somebody else's.
+    /// The name belongs to another service or to a manually installed plugin.
     Taken,
-    /// It is just being removed: ask again.
+    /// The plugin is being removed. Retry later.
     Removing,
 }
 
 // === impl OwnedPlugins ===
 
 impl OwnedPlugins {
-    /// Gives the plugin to a task, if it may have it. `outlives` says whether a task is active and newer than the one that asks.
+    /// Assigns the plugin to the claiming task if possible. `supersedes` returns whether a task is active and newer
+    /// than the claimant.
     pub(crate) fn claim(&mut self, claim: PluginClaim, supersedes: impl Fn(&TaskId) -> bool) -> ClaimOutcome {
         let PluginClaim { name, service, task, remote, found } = claim;
         match self.0.get(&name) {
             Some(owned) if owned.removing => return ClaimOutcome::Removing,
             Some(owned) if owned.service != service => return ClaimOutcome::Taken,
             Some(owned) if owned.task != task && supersedes(&owned.task) => return ClaimOutcome::Superseded,
-            // Somebody removed ours and installed another by hand.
+            // A user replaced the service's plugin with another one.
             Some(owned) if !owned.matches(found.as_ref()) => return ClaimOutcome::Taken,
             None if found.is_some() => return ClaimOutcome::Taken,
             _ => {}
@@ -72,7 +73,7 @@ impl OwnedPlugins {
         ClaimOutcome::Granted
     }
 
-    /// What a task that has claimed it found in the engine afterwards: it was installed with this id, or was not.
+    /// Records the ID that the claiming task found after the installation, or `None` if the plugin was not installed.
     pub(crate) fn record_install(&mut self, name: &str, task: &TaskId, id: Option<String>) {
         let Some(owned) = self.0.get_mut(name).filter(|o| o.task == *task) else { return };
         if id.is_some() || owned.id.is_some() {
@@ -82,7 +83,7 @@ impl OwnedPlugins {
         }
     }
 
-    /// Those that none of these tasks needs any more.
+    /// Returns the plugins that none of these tasks needs.
     pub(crate) fn unneeded<'a>(&self, needing: impl Iterator<Item = &'a Task> + Clone) -> Vec<String> {
         let needed = |name: &str, owned: &OwnedPlugin| {
             let provides =
@@ -97,11 +98,11 @@ impl OwnedPlugins {
 // === impl OwnedPlugin ===
 
 impl OwnedPlugin {
-    /// True when this plugin can be it; `None`: there is none of its name.
+    /// Returns whether the installed plugin can be this one. `None` means that no plugin has its name.
     pub(crate) fn matches(&self, found: Option<&PluginState>) -> bool {
         match (&self.id, found) {
             (Some(own), Some(found)) => *own == found.id,
-            // Installed by a call whose answer was lost; what came from elsewhere was not.
+            // The install call's response was lost. A plugin from another remote cannot be its result.
             (None, Some(found)) => found.is_from(&self.remote),
             (_, None) => true,
         }
@@ -125,7 +126,7 @@ mod tests {
             remote: "registry/net:1".into(),
             found: found.map(|id| installed(id, "registry/net:1")),
         };
-        // A task with a higher number is newer, and those above 100 are over.
+        // Tasks with higher numbers are newer, and those above 100 have ended.
         owned.claim(claim, |other| *other > task_id(task) && *other < task_id(100))
     }
 

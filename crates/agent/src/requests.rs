@@ -1,4 +1,4 @@
-//! Requests of managers: each is answered in a task of its own, and there are never too many.
+//! Serves requests from managers, each in its own async task, with a limit on concurrency.
 
 use crate::AgentContext;
 use crate::handle::WorkerHandle;
@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// What answers a manager: this node's tasks and its engine, on a connection to that manager.
+/// Everything needed to serve a manager's requests: the node's tasks, its engine, and the connection to that manager.
 #[derive(Clone)]
 pub(crate) struct RequestContext {
     pub(crate) context: Arc<AgentContext>,
@@ -20,7 +20,7 @@ pub(crate) struct RequestContext {
     pub(crate) channel: Channel,
 }
 
-/// Room for requests of one kind.
+/// Limits the concurrent requests of one kind.
 pub(crate) struct RequestLimiter {
     requests: Arc<Semaphore>,
     rejections: Arc<Semaphore>,
@@ -29,7 +29,7 @@ pub(crate) struct RequestLimiter {
 // === impl RequestLimiter ===
 
 impl RequestLimiter {
-    /// For so many answers at once, and so many refusals when there are more requests.
+    /// Allows `max_requests` concurrent requests, and `max_rejections` concurrent rejections beyond that.
     pub(crate) fn new(max_requests: usize, max_rejections: usize) -> RequestLimiter {
         RequestLimiter {
             requests: Arc::new(Semaphore::new(max_requests)),
@@ -37,8 +37,9 @@ impl RequestLimiter {
         }
     }
 
-    /// Has requests answered for as long as the manager hands them out. It tells a request's id, and the request, or nothing when
-    /// nobody wants the answer any more. `answer` is also told whether there is only room for a refusal.
+    /// Serves requests for as long as the manager sends them. Each stream item is a request ID with the request, or
+    /// with `None` to cancel it. The second argument of `handler` is `true` if the request is over the limit and must
+    /// be rejected.
     pub(crate) async fn serve<R, A>(
         &self,
         incoming: impl Stream<Item = Result<(String, Option<R>), Status>>,
@@ -58,7 +59,8 @@ impl RequestLimiter {
                 }
                 continue;
             };
-            // Even a refusal takes a stream. Without an answer, whoever asked hears that this node did not.
+            // Even a rejection needs a stream. If no permit is left, the manager reports that this node did not
+            // respond.
             let Some((permit, over_limit)) = self.try_acquire() else { continue };
             let response = handler(request, over_limit);
             let task = group.spawn(name, async move {
@@ -71,7 +73,7 @@ impl RequestLimiter {
         Ok(())
     }
 
-    /// A place, and whether it is only one for a refusal.
+    /// Acquires a permit, and returns whether it only allows a rejection.
     fn try_acquire(&self) -> Option<(OwnedSemaphorePermit, bool)> {
         let permit = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_owned().ok();
         let rejection = || permit(&self.rejections).map(|permit| (permit, true));

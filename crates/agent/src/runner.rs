@@ -1,4 +1,4 @@
-//! One task: asks [`step`] what to do, and does it.
+//! The runner of one container task. It executes the actions that [`step`] decides on.
 
 mod files;
 mod interrupted;
@@ -31,19 +31,21 @@ use tokio::time::{Instant, timeout};
 
 pub(crate) use files::TaskPayloads;
 
-/// Containers created or started at once on one node: an engine serialises much of that work.
+/// Maximum number of concurrent container creations and starts per node. The engine serializes much of that work
+/// anyway.
 pub(crate) const MAX_CONCURRENT_CHANGES: usize = 16;
-/// A call that takes longer waits for something (a mount, a volume that is filled) and must not keep others from theirs.
+/// A call releases its permit after this long. It is then waiting for something, such as a mount or a volume copy, and
+/// must not block other tasks.
 const PERMIT_HOLD_LIMIT: Duration = Duration::from_secs(10);
-/// When people are told that the engine is still at it.
+/// After this long, the task's status reports that the engine is still working.
 const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(60);
 
-/// What the worker tells a runner.
+/// The worker's instructions to a runner.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct TaskDirective {
     pub(crate) task: Arc<Task>,
     pub(crate) goal: TaskGoal,
-    /// What it needs of secrets and configs, as far as it is here.
+    /// The task's secret and config payloads that the node has received.
     pub(crate) payloads: TaskPayloads,
 }
 
@@ -51,21 +53,21 @@ pub(crate) struct TaskDirective {
 pub(crate) struct Runner {
     pub(crate) context: Arc<AgentContext>,
     pub(crate) directives: watch::Receiver<TaskDirective>,
-    /// Notified when the engine says that something happened to the container.
+    /// Notified when the engine reports an event for the container.
     pub(crate) wakeup: Arc<Notify>,
     pub(crate) worker: WorkerHandle,
     pub(crate) change_permits: Arc<Semaphore>,
     pub(crate) status: TaskStatus,
     pub(crate) observed: ObservedContainer,
-    /// The container, once it is known.
+    /// The container's ID, once it is known.
     pub(crate) container: Option<String>,
     pub(crate) was_unhealthy: bool,
     pub(crate) exit_tracker: ExitTracker,
     pub(crate) readiness: Readiness,
-    /// Of the current action.
+    /// Consecutive failures of the current action.
     pub(crate) failures: FailureCounts,
     pub(crate) files: FileState,
-    /// Its container may have the socket of a daemon that is gone.
+    /// Whether the container may still mount the API socket of a previous daemon process.
     pub(crate) has_stale_socket: bool,
     pub(crate) attempts: StartAttempts,
 }
@@ -73,8 +75,8 @@ pub(crate) struct Runner {
 // === impl Runner ===
 
 impl Runner {
-    /// A runner for a task. A task that was never begun has no container, so that none is looked for; neither is one with the
-    /// deliberate bug of the simulation.
+    /// Creates a runner. It skips the search for an existing container if the task was never accepted, or if the
+    /// `adopt_nothing` bug is injected.
     pub(crate) fn new(
         context: Arc<AgentContext>,
         directives: watch::Receiver<TaskDirective>,
@@ -109,11 +111,11 @@ impl Runner {
         }
     }
 
-    /// Until the task is forgotten.
+    /// Runs until the task is deleted.
     pub(crate) async fn run(mut self) {
         loop {
             let directive = self.directives.borrow_and_update().clone();
-            // The managers may know more: they gave the task up as orphaned, or this agent's disk was lost.
+            // The managers' status may be ahead: they marked the task orphaned, or this agent lost its disk.
             if directive.task.status.state > self.status.state {
                 self.status = directive.task.status.clone();
             }
@@ -125,7 +127,7 @@ impl Runner {
                 NextStep::Do(Action::Wait) => match self.refresh_mounts(&directive).await {
                     Ok(()) => self.wait_and_report_listeners(&directive).await,
                     Err(error) => {
-                        // Perhaps it runs no more, and that is why it cannot be told.
+                        // The signal may have failed because the container has exited.
                         self.observed = ObservedContainer::Unknown;
                         self.handle_failure(&directive, Action::Wait, error).await;
                     }
@@ -159,7 +161,7 @@ impl Runner {
         }
     }
 
-    /// What the container has of this machine is as it should be.
+    /// Keeps the container's secrets, configs and API socket up to date.
     async fn refresh_mounts(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         self.refresh_files(directive).await?;
         self.refresh_socket(directive).await
@@ -175,7 +177,7 @@ impl Runner {
         self.worker.send(WorkerMessage::Status(directive.task.id.clone(), self.status.clone())).await;
     }
 
-    /// Until the engine reports something of the container, or something else is wanted.
+    /// Waits for an engine event for the container or a new directive.
     async fn wait(&mut self) {
         tokio::select! {
             biased;
@@ -184,7 +186,7 @@ impl Runner {
         }
     }
 
-    /// Without a worker there is nothing left to do but to be dropped with the agent.
+    /// Waits forever if the worker is gone. The runner is then dropped with the agent.
     async fn park_if_orphaned(&self, orphaned: bool) {
         if orphaned {
             std::future::pending::<()>().await;
@@ -220,12 +222,14 @@ impl Runner {
     }
 
     async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
-        // Never closed.
+        // The semaphore is never closed.
         Arc::clone(&self.change_permits).acquire_owned().await.ok()
     }
 
-    /// Lets the engine work for as long as it takes, and tells people when that is long. `None` when the task is not wanted any more:
-    /// a pull can take an hour. What has a `slot` is short as a rule, and left to its end for as long as it counts.
+    /// Awaits a long-running engine call, and reports in the task's status if it is slow.
+    ///
+    /// Returns `None` if the task is stopped meanwhile, because a pull can take an hour. A call with a `permit` is
+    /// usually short, and is not canceled while it holds the permit.
     async fn await_slow_call<T>(
         &mut self,
         directive: &TaskDirective,
@@ -234,7 +238,7 @@ impl Runner {
         call: impl Future<Output = Result<T, EngineError>>,
     ) -> Result<Option<T>, EngineError> {
         let mut directives = self.directives.clone();
-        // An error here is a stopping agent.
+        // An error means that the agent is stopping.
         let mut stopped = pin!(async { drop(directives.wait_for(|o| !o.goal.is_live()).await) });
         let mut call = pin!(call);
         let (mut permit, mut reported) = (permit, false);
@@ -261,12 +265,12 @@ impl Runner {
         }
     }
 
-    /// Finds the task's container: by its id when that is known, by its labels otherwise.
+    /// Finds and inspects the task's container: by ID if that is known, otherwise by its labels.
     async fn inspect(&mut self, task: &Task) -> Result<ObservedContainer, EngineError> {
         if let Some(id) = &self.container {
             let known = self.context.engine.inspect(id).await?;
-            // Somebody may have made it anew (Watchtower does), from whatever image: the task does not go on in that
-            // one, and once it has ended, nothing may run in its name.
+            // A tool such as Watchtower may have recreated the container, from any image. The task does not continue in
+            // the replacement, and once the task has ended, no container may run under its name.
             let is_running = known.as_ref().is_some_and(|container| container.phase == ContainerPhase::Running);
             if is_running || !self.status.state.is_terminal() {
                 return Ok(known.map_or(ObservedContainer::Absent, ObservedContainer::Present));
@@ -283,7 +287,7 @@ impl Runner {
         Ok(found.map_or(ObservedContainer::Absent, ObservedContainer::Present))
     }
 
-    /// The container with this task's labels and name, if it is this node's.
+    /// Finds this node's container with the task's labels and name.
     async fn find(&self, task: &Task) -> Result<Option<ContainerState>, EngineError> {
         let label = format!("{}={}", names::TASK_ID_LABEL, task.id);
         let node = &self.context.config.node_id;
@@ -296,7 +300,7 @@ impl Runner {
         }
     }
 
-    /// What templates may say of the node; the engine is asked only when a template asks.
+    /// Returns the node values for templates. Queries the engine only if a template needs it.
     pub(crate) async fn node_info(&self, directive: &TaskDirective) -> Result<TemplateContext, EngineError> {
         let config = &self.context.config;
         let id = config.node_id.to_string();
@@ -341,7 +345,7 @@ impl Runner {
             .await_slow_call(directive, "creating the container", permit, engine.create(&container))
             .await
         {
-            // Not wanted any more. The engine may make it all the same.
+            // The task was stopped. The engine may still create the container.
             Ok(None) => {
                 self.observed = ObservedContainer::Unknown;
                 return Ok(());
@@ -350,9 +354,9 @@ impl Runner {
                 let (name, phase) = (container.name, ContainerPhase::Created);
                 ContainerState { id, name, phase, ..ContainerState::default() }
             }
-            // Made by an attempt whose answer was lost, or before this agent lost its disk.
+            // The container was created by an attempt whose response was lost, or before this agent lost its disk.
             Err(conflict @ EngineError::Conflict(_)) => self.find(&directive.task).await?.ok_or(conflict)?,
-            // The image or a network was pruned since this attempt provided it: the next attempt provides it again.
+            // The image or a network was pruned during this attempt. The next attempt restores it.
             Err(EngineError::NotFound(reason)) if self.attempts.may_recreate(&directive.task, &reason) => return Ok(()),
             Err(e) => return Err(e),
         };
@@ -382,7 +386,7 @@ impl Runner {
                 tokio::select! {
                     biased;
                     changed = self.directives.changed() => self.park_if_orphaned(changed.is_err()).await,
-                    // The engine is back, for one.
+                    // For example, the engine is reachable again.
                     () = self.wakeup.notified() => {}
                     () = tokio::time::sleep(after + jitter) => {}
                 }
@@ -391,19 +395,19 @@ impl Runner {
     }
 }
 
-/// The id of the container that a status names.
+/// Returns the container ID in a status.
 pub(crate) fn container_of(status: &TaskStatus) -> Option<&str> {
     status.container.as_ref().map(|c| c.id.as_str())
 }
 
-/// True when what the engine lists does not agree with what is believed of a task.
+/// Returns whether the engine's container list contradicts the task's status.
 pub(crate) fn is_out_of_sync(id: &TaskId, status: &TaskStatus, listed: &BTreeMap<TaskId, &ContainerSummary>) -> bool {
     let container = listed.get(id);
     let running = container.is_some_and(|c| c.phase == ContainerPhase::Running);
     match status.state {
         TaskState::Starting => true,
         TaskState::Running => {
-            // An engine that lists none may have left them to the network.
+            // If the engine lists no ports, the network driver may be publishing them.
             let other_ports = |c: &ContainerSummary| {
                 !c.ports.is_empty() && BTreeSet::from_iter(&c.ports) != BTreeSet::from_iter(&status.ports)
             };

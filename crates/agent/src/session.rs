@@ -1,5 +1,5 @@
-//! Talks to a manager: session and heartbeats, assignments down, statuses up. When any part of it breaks, all of it starts
-//! again with the next manager; tasks do not notice.
+//! The session with a manager: heartbeats, the assignment stream and status reports. If any part fails, the whole
+//! session is reopened with the next manager. Tasks are unaffected.
 
 use crate::assignment_set::{ApplyOutcome, AssignmentUpdate, UpdateAssembler};
 use crate::handle::WorkerHandle;
@@ -22,30 +22,31 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// For a connection and for the first answer of every call (SwarmKit's dispatcher RPC timeout).
+/// Timeout for connecting and for the first response of every call (SwarmKit's dispatcher RPC timeout).
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Before another manager is tried (SwarmKit goes on to 8 s; a node that finds a manager sooner is down for less long).
+/// Backoff before trying another manager. SwarmKit's grows to 8 s, but a node that reconnects sooner is down for less
+/// time.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
-/// A session that was open for so long starts the pauses anew. The wait for it does not count: managers that are too busy to answer
-/// are those that need the pauses.
+/// A session that stays open this long resets the backoff. Time spent connecting does not count, because overloaded
+/// managers need the backoff most.
 const STABLE_SESSION_AGE: Duration = Duration::from_secs(5);
-/// How often the description is compared with what the manager knows (SwarmKit).
+/// How often the node description is checked for changes (as in SwarmKit).
 const DESCRIBE_INTERVAL: Duration = Duration::from_secs(20);
-/// How long a session waits for the engine to describe itself before it starts without.
+/// How long a session waits for the engine's description before it starts without one.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a manager may offer older assignments than the agent has, before another manager is asked.
+/// How long a manager may offer stale assignments before the agent tries another.
 const MAX_TIME_BEHIND: Duration = Duration::from_secs(3);
-/// Pause before the stream is asked for again after a gap.
+/// Delay before reopening the assignment stream after a gap.
 const GAP_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Limits of the period that a manager may ask heartbeats for.
+/// Bounds for the heartbeat period that a manager requests.
 const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(50);
 const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
-/// Pause before log subscriptions and calls are asked for again.
+/// Delay before reopening the streams of log subscriptions and exec calls.
 const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// For a goodbye to be heard.
+/// Timeout for delivering the goodbye message.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Why a session ended.
+/// The reason why a session ended.
 #[derive(Debug, thiserror::Error)]
 enum SessionEnd {
     #[error("{0}")]
@@ -75,11 +76,11 @@ struct Session {
     context: Arc<AgentContext>,
     worker: WorkerHandle,
     info: watch::Sender<SessionInfo>,
-    /// What the managers were last told of this node.
+    /// The node description that was last sent to a manager.
     description: Mutex<NodeDescription>,
 }
 
-/// Listens to what a manager may not offer: one without logs or exec is still a manager, and is asked again.
+/// Keeps reopening an optional stream. A manager that does not offer logs or exec is still usable.
 async fn keep_listening<F>(name: &str, mut listen: impl FnMut() -> F) -> Infallible
 where
     F: Future<Output = Result<(), tonic::Status>>,
@@ -96,7 +97,7 @@ fn rpc_error(operation: &'static str) -> impl Fn(tonic::Status) -> SessionEnd {
     move |status| SessionEnd::Rpc(operation, Box::new(status))
 }
 
-/// Until the agent stops.
+/// Maintains a session until the agent stops.
 pub(crate) async fn run(
     context: Arc<AgentContext>,
     worker: WorkerHandle,
@@ -120,7 +121,7 @@ pub(crate) async fn run(
         session.info.send_if_modified(SessionInfo::end);
         let Err(ended) = ended else { return };
         if let SessionEnd::EngineUnavailable = ended {
-            // No manager's fault.
+            // This is not the manager's fault, so do not report a failure.
             tracing::warn!("{ended}");
             continue;
         }
@@ -142,7 +143,8 @@ pub(crate) async fn run(
 // === impl Session ===
 
 impl Session {
-    /// One session, from the connection to its end. `Ok` when the agent stops. Notes when the manager has greeted.
+    /// Runs one session from connecting to its end. Returns `Ok` if the agent is stopping. Sets `open_since` when the
+    /// first session message arrives.
     async fn run_once(&self, group: &Tasks, open_since: &mut Option<Instant>) -> Result<(), SessionEnd> {
         let connecting = async {
             let channel = timeout(RPC_TIMEOUT, self.context.connector.channel())
@@ -150,14 +152,14 @@ impl Session {
                 .map_err(|_| SessionEnd::Timeout("connect"))??;
             let (requests, request_rx) = mpsc::channel(16);
             let mut description = self.description.lock().clone();
-            // An engine that hangs must not delay the second session: it begins with what is known.
+            // Reuse the last description, so that a hung engine does not delay later sessions.
             if has_engine_info(&description) {
                 description.tls = self.context.connector.tls().and_then(|tls| tls.borrow().clone());
             } else {
                 description = self.describe().await;
             }
             self.description.lock().clone_from(&description);
-            // The channel is new and has room.
+            // The channel is new, so it has capacity.
             let first = proto::SessionRequest { addr: self.context.connector.addr(), ..describe_request(&description) };
             let _ = requests.try_send(first);
             let mut client = client(&channel);
@@ -183,7 +185,7 @@ impl Session {
         let standalone = &self.context.networks.node.standalone;
         let _session_guard =
             standalone.register_session(ManagerSession { client: client(&channel), session_id: session_id.clone() });
-        // What only this session needs stops with it.
+        // Async tasks that belong to this session stop with it.
         let session_tasks = group.child();
         let (context, worker) = (Arc::clone(&self.context), self.worker.clone());
         let node = RequestContext { context, worker, channel: channel.clone() };
@@ -216,13 +218,13 @@ impl Session {
         Err(ended)
     }
 
-    /// Resolves when the engine is away for long, or is not.
+    /// Waits until the engine's long-term unavailability flag equals `unavailable`.
     async fn wait_for_engine_state(&self, unavailable: bool) {
-        // The context keeps the sender.
+        // The context owns the sender, so this cannot fail.
         let _ = self.context.engine_unavailable.subscribe().wait_for(|current| *current == unavailable).await;
     }
 
-    /// What this node is. An engine that does not answer yet must not keep the node out of the cluster.
+    /// Describes this node. An unresponsive engine must not keep the node out of the cluster.
     async fn describe(&self) -> NodeDescription {
         let engine = match timeout(DESCRIBE_TIMEOUT, self.context.engine.describe()).await {
             Ok(Ok(description)) => description,
@@ -238,7 +240,7 @@ impl Session {
     fn apply_session_message(&self, message: proto::SessionMessage) {
         let subnets = |values: &[String]| values.iter().filter_map(|subnet| subnet.parse().ok()).collect();
         let routing = message.routing.map_or(Routing::Off, |routing| Routing::On {
-            // What is no id names nothing that is here.
+            // An invalid ID cannot match any secret.
             certificates: routing.certificates.iter().filter_map(|id| id.parse().ok()).collect(),
             acme_challenges: routing.answers.into_iter().collect(),
             services: routing.services.into_iter().filter_map(routed_service).collect(),
@@ -273,7 +275,7 @@ impl Session {
         self.info.send_if_modified(|old| std::mem::replace(old, info.clone()) != info);
     }
 
-    /// Takes what the manager says of the cluster, until the session ends.
+    /// Applies session messages until the session ends.
     async fn listen(&self, messages: &mut tonic::Streaming<proto::SessionMessage>) -> SessionEnd {
         loop {
             match messages.message().await {
@@ -284,11 +286,11 @@ impl Session {
         }
     }
 
-    /// Sends heartbeats, the first at once (SwarmKit).
+    /// Sends heartbeats, the first one immediately (as in SwarmKit).
     async fn send_heartbeats(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
         let mut info = self.info.subscribe();
         loop {
-            // A manager that does not read them would not notice one that waits here either.
+            // Time out if the manager stops reading, because it would not notice a blocked heartbeat.
             match timeout(RPC_TIMEOUT, requests.send(request(Body::Heartbeat(proto::Heartbeat {})))).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return SessionEnd::Closed("session"),
@@ -299,15 +301,15 @@ impl Session {
         }
     }
 
-    /// Sends the description again when it changed.
+    /// Resends the node description whenever it changes.
     async fn send_description_changes(&self, requests: &mpsc::Sender<proto::SessionRequest>) -> SessionEnd {
         let mut tls = self.context.connector.tls();
         let mut proxy_error = self.context.networks.node.proxy_error.subscribe();
         loop {
             let sent = self.description.lock().clone();
-            // What changed before this loop listened is sent at once.
+            // A change from before this loop subscribed is sent immediately.
             if tls.as_mut().is_none_or(|t| *t.borrow_and_update() == sent.tls) {
-                // Without an engine there was nothing to say yet: ask again soon.
+                // If the engine has not described itself yet, retry soon.
                 let wait =
                     tokio::time::sleep(if has_engine_info(&sent) { DESCRIBE_INTERVAL } else { DESCRIBE_TIMEOUT });
                 tokio::select! {
@@ -334,13 +336,13 @@ impl Session {
         }
     }
 
-    /// `Ok` only when the worker is gone.
+    /// Applies the assignment stream. Returns `Ok` only if the worker is gone.
     async fn try_follow_assignments(&self, channel: &Channel, session_id: &str) -> Result<(), SessionEnd> {
         let mut client = client(channel);
         let mut have = self.worker.position().map(Into::into);
         let mut behind_until = None;
         loop {
-            // Plain data always encodes.
+            // Encoding plain data cannot fail.
             let payload_ids =
                 self.worker.payload_ids().iter().map(|id| rmp_serde::to_vec_named(id).unwrap_or_default()).collect();
             let networks = self.context.config.data_path.map(|_| self.worker.known_networks());
@@ -373,13 +375,13 @@ impl Session {
                     }
                 }
             }
-            // After a gap the manager has to send everything.
+            // After a gap, request the complete set.
             have = None;
             tokio::time::sleep(GAP_RETRY_DELAY).await;
         }
     }
 
-    /// Sends statuses until the session is no good any more.
+    /// Sends task statuses until the session becomes invalid.
     async fn report_statuses(&self, channel: &Channel, session_id: &str) -> SessionEnd {
         let mut client = client(channel);
         let (mut failures, mut limit) = (0, MAX_BATCH);
@@ -387,7 +389,7 @@ impl Session {
             let batch = self.worker.outbox.next(limit).await;
             let updates = batch.statuses.iter().map(|(task, status)| proto::TaskStatusUpdate {
                 task_id: task.to_string(),
-                // Plain data always encodes.
+                // Encoding plain data cannot fail.
                 status: rmp_serde::to_vec_named(status).unwrap_or_default(),
             });
             let report =
@@ -398,7 +400,7 @@ impl Session {
                     (failures, limit) = (0, (limit * 2).clamp(1, MAX_BATCH));
                     continue;
                 }
-                // One status that will never be taken must not hold up the others: it is found, and left out.
+                // A permanently rejected status must not block the others. Halve the batch to find it, then drop it.
                 Ok(Err(status)) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => {
                     limit = batch.statuses.len() / 2;
                     if let [(task, _)] = &batch.statuses[..] {
@@ -407,7 +409,7 @@ impl Session {
                     }
                 }
                 Ok(Err(status)) if ends_session(status.code()) => return rpc_error("take task statuses")(status),
-                // No leader at the moment, or a slow one: the session is still good.
+                // The leader is missing or slow, but the session is still valid.
                 Ok(Err(status)) => tracing::debug!("task statuses are sent again: {status}"),
                 Err(_) => tracing::debug!("task statuses are sent again: no answer within {RPC_TIMEOUT:?}"),
             }
@@ -417,7 +419,7 @@ impl Session {
     }
 }
 
-/// Resolves when what the node says of its certificate changes.
+/// Resolves when the node's TLS information changes.
 async fn tls_changed(tls: &mut Option<watch::Receiver<Option<NodeTls>>>) {
     let changed = match tls {
         Some(tls) => tls.changed().await.is_ok(),
@@ -428,12 +430,12 @@ async fn tls_changed(tls: &mut Option<watch::Receiver<Option<NodeTls>>>) {
     }
 }
 
-/// True once an engine described itself.
+/// Returns whether the description includes the engine's information.
 fn has_engine_info(description: &NodeDescription) -> bool {
     !description.engine.version.is_empty()
 }
 
-/// Codes that say that the manager does not know, or does not want, this session.
+/// Returns whether the status code means that the manager does not know or accept this session.
 fn ends_session(code: Code) -> bool {
     matches!(code, Code::NotFound | Code::FailedPrecondition | Code::Unauthenticated | Code::Unimplemented)
 }
@@ -447,7 +449,7 @@ fn request(body: Body) -> proto::SessionRequest {
 }
 
 fn describe_request(description: &NodeDescription) -> proto::SessionRequest {
-    // Plain data always encodes.
+    // Encoding plain data cannot fail.
     request(Body::Description(rmp_serde::to_vec_named(description).unwrap_or_default()))
 }
 

@@ -1,8 +1,9 @@
-//! Containers that are no tasks, on the swarm's networks: those that somebody starts on this node's engine by hand.
+//! Attaches standalone containers, which users start directly on this node's engine, to swarm networks.
 //!
-//! Their addresses are the managers' to give, as those of tasks are. The engine asks for one when it starts such a container, and
-//! does not say which: whose it has become is looked up at the engine afterwards, and told to the managers, who tell other nodes.
-//! What is told is always everything, so that nothing has to be remembered here, and what was lost on the way is made good.
+//! The managers allocate their addresses, as for tasks. The engine requests an address when it starts such a container,
+//! without identifying the container. The agent therefore looks it up afterward and reports it to the managers, which
+//! inform the other nodes. Every report is complete, so no state needs to be kept and a lost report is corrected by the
+//! next.
 
 use crate::handle::WorkerHandle;
 use crate::{AgentContext, TASK_LABEL, attach};
@@ -23,49 +24,51 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::Channel;
 
-/// The engine waits for half a minute.
+/// How long to wait for a manager to allocate an address. The engine itself waits for 30 seconds.
 const ALLOCATION_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same where the node has an address that it can do with while managers are away.
+/// The shorter timeout used when the node has an address that it can reuse without the managers.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
-/// For one answer.
+/// Timeout for one RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Before the next try.
+/// Delay before the next attempt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The same after the engine or a manager has failed.
+/// Delay after a failure of the engine or a manager.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// An address that was given and that no container has by then is nobody's: its start has failed.
+/// An allocated address that no container uses after this long is released, because the container failed to start.
 const UNUSED_ADDRESS_TTL: Duration = Duration::from_secs(60);
-/// The same where nobody can give another one.
+/// The same limit while no manager can allocate another address.
 const SPARE_ADDRESS_TTL: Duration = Duration::from_secs(5);
-/// How often managers are told though nothing is new.
+/// Interval of reports to the managers when nothing has changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why a container cannot start while managers are away.
+/// The error for a container that cannot start because no manager is reachable. The engine stores it with the
+/// container, and `restart_failed_containers` searches for it, so the text must not change.
 const NO_MANAGER: &str = "the swarm's managers give the addresses on its networks, and none of them answers";
 
-/// The node's containers that are no tasks. They are the engine's, whether the node is in a swarm or not.
+/// The node's standalone containers. They belong to the engine, whether or not the node is in a swarm.
 #[derive(Default)]
 pub struct StandaloneContainers {
-    /// The way to the managers, while there is one.
+    /// The current manager session, if any.
     session: watch::Sender<Option<ManagerSession>>,
     sources: OnceLock<StateSources>,
-    /// Addresses that were given, and that no container is known to have yet.
+    /// Allocated addresses that no container is known to use yet.
     pending: Mutex<BTreeMap<(NetworkId, IpAddr), Instant>>,
-    /// All of those that containers have, or may have soon: a task's container has an address of this kind where somebody has put it on a
-    /// network by hand.
+    /// All addresses allocated here that containers use or may soon use. A task's container has one if a user connected
+    /// it to a network manually.
     allocated_here: Mutex<BTreeMap<(NetworkId, IpAddr), Instant>>,
-    /// Managers cannot be reached because the engine does not answer, which may wait for them itself.
+    /// Whether the engine is unreachable. There may then be no manager session, and the engine itself may be waiting
+    /// for an address.
     engine_lost: OnceLock<watch::Receiver<bool>>,
-    /// Something was given.
+    /// Notified when an address is allocated.
     allocated: tokio::sync::Notify,
     outward: watch::Sender<OutwardAddresses>,
 }
 
-/// Where containers are on internal networks, and on others of the engine's own that lead out: only the engine knows of these. With the
-/// engine's id of each end.
+/// The addresses on internal networks of containers that are also on a non-internal engine network, which only the
+/// engine knows. The values are the engine's endpoint IDs.
 pub(crate) type OutwardAddresses = BTreeMap<(NetworkId, IpAddr), String>;
 
-/// What managers have told, and what the engine has.
+/// The desired network state from the managers, and the network driver's state.
 type StateSources = (watch::Receiver<Option<Arc<DesiredNetworks>>>, watch::Receiver<Arc<DriverState>>);
 
 /// A session with a manager.
@@ -75,14 +78,14 @@ pub(crate) struct ManagerSession {
     pub(crate) session_id: String,
 }
 
-/// Managers can be reached for as long as it is there.
+/// Keeps a manager session registered until it is dropped.
 pub(crate) struct SessionGuard<'a>(&'a watch::Sender<Option<ManagerSession>>);
 
-/// What a manager has to say to a wish.
+/// A manager's reply to an address request.
 enum AddressReply {
     Allocated(IpNet),
     Rejected(String),
-    /// Nothing, or nothing that is of use.
+    /// No manager gave a usable reply.
     Unavailable,
 }
 
@@ -95,19 +98,19 @@ impl std::fmt::Debug for StandaloneContainers {
 }
 
 impl StandaloneContainers {
-    /// Says where the node's networks are known: what managers have told of them, and what the engine's driver remembers.
+    /// Sets the sources of the node's network state: the managers' desired state and the network driver's state.
     pub fn follow(
         &self,
         desired: watch::Receiver<Option<Arc<DesiredNetworks>>>,
         driver: watch::Receiver<Arc<DriverState>>,
     ) {
-        // There is one driver for each process.
+        // Ignore a second call: each process has one driver.
         let _ = self.sources.set((desired, driver));
     }
 
-    /// Says where it is known whether the engine answers.
+    /// Sets the channel that reports whether the engine is unreachable.
     pub(crate) fn follow_engine(&self, lost: watch::Receiver<bool>) {
-        // There is one for each process.
+        // Ignore a second call: each process has one engine.
         let _ = self.engine_lost.set(lost);
     }
 
@@ -128,7 +131,7 @@ impl StandaloneContainers {
         self.sources.get().map(|(_, driver)| Arc::clone(&driver.borrow())).unwrap_or_default()
     }
 
-    /// The addresses that were given a moment ago and that no container has yet.
+    /// Returns the recently allocated addresses that no container uses yet.
     fn pending_addresses(&self, driver: &DriverState) -> BTreeSet<(NetworkId, IpAddr)> {
         let in_use = addresses_in_use(driver);
         let mut pending = self.pending.lock();
@@ -136,12 +139,13 @@ impl StandaloneContainers {
         pending.keys().cloned().collect()
     }
 
-    /// An address that this node's containers had and none has now: managers have not heard of that yet, and keep it for the node.
+    /// Returns an address that one of this node's containers used and none uses now. The managers still reserve it for
+    /// this node, because they have not been informed.
     fn spare_address(&self, network: &NetworkId, is_ipv6: bool) -> Option<IpNet> {
         let desired = self.desired()?;
         let in_use = addresses_in_use(&self.driver());
         let mut pending = self.pending.lock();
-        // The engine uses an address at once, or never.
+        // The engine uses an address immediately or never.
         pending.retain(|at, since| since.elapsed() < SPARE_ADDRESS_TTL && !in_use.contains(at));
         let own = desired.endpoints_on(network).filter(|e| is_local_standalone(e, &desired));
         let is_free = |a: &&IpAddr| {
@@ -154,13 +158,13 @@ impl StandaloneContainers {
         IpNet::new(address, subnet.subnet.prefix_len()).ok()
     }
 
-    /// An address that a task of this node has.
+    /// Returns the address with its prefix, if it belongs to one of this node's tasks.
     fn task_address(&self, network: &NetworkId, address: IpAddr) -> Option<IpNet> {
         let desired = self.desired().filter(|desired| desired.is_local_task_address(network, address))?;
         with_prefix(&desired, network, address)
     }
 
-    /// The addresses that were given for containers which are there, or were a moment ago.
+    /// Returns the addresses that were allocated here and are either in use or recent.
     fn allocated_here(&self, driver: &DriverState) -> BTreeSet<(NetworkId, IpAddr)> {
         let in_use = addresses_in_use(driver);
         let mut allocated_here = self.allocated_here.lock();
@@ -208,7 +212,7 @@ impl AddressAllocator for StandaloneContainers {
             return Ok(address);
         }
         let fallback = || match address_request.address {
-            // The engine says an address that a container has for good. It was the container's before, too.
+            // The container has a static address, so it had this address before.
             Some(address) => {
                 self.desired().and_then(|desired| with_prefix(&desired, &address_request.network, address))
             }
@@ -250,9 +254,9 @@ fn addresses_in_use(driver: &DriverState) -> BTreeSet<(NetworkId, IpAddr)> {
         .collect()
 }
 
-// === The networks that any container can join ===
+// === Attachable networks ===
 
-/// Keeps them on the engine, so that whoever starts a container there finds them. Never ends.
+/// Keeps all attachable networks on the engine, so that standalone containers can join them. Never returns.
 pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, worker: WorkerHandle) {
     let mut desired = context.networks.node.desired.subscribe();
     let (mut created, mut is_first) = (None, true);
@@ -262,7 +266,7 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
         let ids: BTreeSet<NetworkId> = attachable.iter().map(|network| network.id.clone()).collect();
         let mut delay = context.config.resync_period;
         if created.as_ref() != Some(&ids) {
-            // Those that this node was told of before it was started may be out of date, and nothing is removed for them.
+            // The state saved before a restart may be stale, so the first pass removes nothing.
             let is_synced = !std::mem::take(&mut is_first);
             let result = sync_networks(&context, &worker, &attachable, is_synced).await;
             if let Err(error) = &result {
@@ -273,9 +277,9 @@ pub(crate) async fn maintain_attachable_networks(context: Arc<AgentContext>, wor
         }
         tokio::select! {
             biased;
-            // Its sender is the context's.
+            // The context owns the sender, so this cannot fail.
             _ = desired.changed() => {}
-            // Somebody may have removed one at the engine.
+            // A user may have removed a network from the engine.
             () = tokio::time::sleep(delay) => created = None,
         }
     }
@@ -293,11 +297,11 @@ async fn sync_networks(
     if is_synced { attach::sweep(context, || worker.networks()).await } else { Ok(()) }
 }
 
-/// Starts the containers that the engine was to start by itself, and could not without an address: after a machine is switched on, it is
-/// there before managers are. Never ends.
+/// Starts the containers that the engine failed to restart because it could not get an address. After a boot, the
+/// engine is up before the managers are reachable. Never returns.
 pub(crate) async fn restart_failed_containers(context: Arc<AgentContext>) {
     let mut session = context.networks.node.standalone.session.subscribe();
-    // Its sender is the context's.
+    // The context owns the sender, so this cannot fail.
     while session.wait_for(Option::is_some).await.is_ok() {
         if let Err(error) = start_failed_containers(&context).await {
             tracing::warn!("containers on networks of the swarm may be down that should run: {error}");
@@ -323,9 +327,9 @@ async fn start_failed_containers(context: &AgentContext) -> Result<(), EngineErr
     outcome
 }
 
-// === What managers are told ===
+// === Reports to the managers ===
 
-/// Tells managers which containers are on the swarm's networks. Never ends.
+/// Reports the standalone containers on swarm networks to the managers. Never returns.
 pub(crate) async fn report(context: Arc<AgentContext>) {
     let standalone = Arc::clone(&context.networks.node.standalone);
     let Some((mut desired, mut driver)) = standalone.sources.get().cloned() else { return };
@@ -356,27 +360,28 @@ pub(crate) async fn report(context: Arc<AgentContext>) {
 
 struct Reporter {
     context: Arc<AgentContext>,
-    /// Whose the ends on networks are, by the engine's id of each.
+    /// The container of each endpoint, by the engine's endpoint ID.
     members: BTreeMap<String, NetworkMember>,
-    /// What was told last, and when.
+    /// The time and content of the last report.
     last_report: Option<(Instant, Vec<ReportedAttachment>)>,
 }
 
 // === impl Reporter ===
 
 impl Reporter {
-    /// Tells a manager what is new. False when whose an address is will be known in a moment.
+    /// Sends a report if one is needed. Returns `false` if an address's container is not known yet, so that the caller
+    /// retries soon.
     async fn report_once(&mut self) -> Result<bool, String> {
         let context = Arc::clone(&self.context);
         let standalone = &context.networks.node.standalone;
         let Some(desired) = standalone.desired() else { return Ok(true) };
         let is_due = self.last_report.as_ref().is_none_or(|(at, _)| at.elapsed() >= REPORT_INTERVAL);
         if is_due {
-            // Containers get other names now and then.
+            // Refresh periodically, because containers can be renamed.
             self.members.clear();
         }
         let driver = standalone.driver();
-        // The address of a container that is gone may soon be another's, and the engine take its time.
+        // Drop removed endpoints first: the address may soon be reused, and the engine may be slow to respond.
         standalone.outward.send_if_modified(|known| {
             let before = known.len();
             known.retain(|_, engine_endpoint| driver.endpoints.contains_key(engine_endpoint));
@@ -397,7 +402,7 @@ impl Reporter {
             return Ok(is_complete);
         }
         let ManagerSession { mut client, session_id } = session;
-        // Plain data always encodes.
+        // Encoding plain data cannot fail.
         let encoded =
             attachments.iter().map(|attachment| rmp_serde::to_vec_named(attachment).unwrap_or_default()).collect();
         let request = proto::ReportPlacesRequest { session_id, places: encoded };
@@ -409,7 +414,7 @@ impl Reporter {
         Ok(is_complete)
     }
 
-    /// Asks the engine who has the ends that are not known yet.
+    /// Looks up the containers of unknown endpoints in the engine.
     async fn refresh_members(&mut self, desired: &DesiredNetworks, driver: &DriverState) -> Result<(), String> {
         let unknown = engine_endpoints(desired, driver).filter(|(id, ..)| !self.members.contains_key(*id));
         let networks: BTreeSet<&String> = unknown.map(|(_, engine_endpoint, _)| &engine_endpoint.network).collect();
@@ -421,7 +426,7 @@ impl Reporter {
         Ok(())
     }
 
-    /// Asks the engine which of its networks lead out, where that makes a difference.
+    /// Updates the outward addresses. Queries the engine only if a container is on an internal network.
     async fn refresh_outward(&self, desired: &DesiredNetworks, driver: &DriverState) -> Result<(), String> {
         let found = match on_internal(desired, driver).next() {
             None => OutwardAddresses::new(),
@@ -441,12 +446,12 @@ impl Reporter {
     }
 }
 
-/// A container of this node that is no task, as managers tell of it.
+/// Returns whether the record describes a standalone container of this node.
 fn is_local_standalone(endpoint: &EndpointRecord, desired: &DesiredNetworks) -> bool {
     endpoint.is_standalone && endpoint.data_path == desired.data_path
 }
 
-/// The ends of containers on networks that any can join, without those whose addresses are tasks'.
+/// Returns the endpoints on attachable networks, except those with a task's address.
 fn engine_endpoints<'a>(
     desired: &'a DesiredNetworks,
     driver: &'a DriverState,
@@ -486,8 +491,8 @@ fn outward(
         .collect()
 }
 
-/// All that this node has to say, and whether that is everything: whose an address is that was given a moment ago is not known yet.
-/// `None` when it is not known of a container that managers know.
+/// Builds the report, and returns whether it is complete. It is incomplete while the container of a new address is
+/// unknown. Returns `None` if that is the case for a container that the managers already know.
 fn build_report(
     desired: &DesiredNetworks,
     driver: &DriverState,
@@ -502,7 +507,7 @@ fn build_report(
         let is_known = |e: &&Arc<EndpointRecord>| {
             is_local_standalone(e, desired) && e.is_ready && e.addresses.iter().any(|a| addresses.contains(a))
         };
-        // Managers may not have told yet of a task that is being started.
+        // The managers may not have announced a starting task yet.
         let is_allocated_here = || addresses.iter().any(|a| allocated_here.contains(&(network.clone(), *a)));
         let is_known_to_managers = || desired.endpoints_on(network).any(|e| is_known(&e));
         match member {

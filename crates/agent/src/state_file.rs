@@ -1,4 +1,4 @@
-//! What an agent keeps on disk: its assignments with the status that each has reached, and which plugins it installed.
+//! The agent's state file: its assigned tasks with their statuses, and the plugins that it installed.
 
 use crate::assignment_set::Position;
 use crate::plugin_owners::OwnedPlugins;
@@ -8,49 +8,49 @@ use seams::Disk;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// Version of the file's form. Fields are only ever added; a higher one was written by a newer release.
+/// The file format version. Fields are only ever added. A higher version means that a newer release wrote the file.
 const VERSION: u32 = 1;
 
-/// The file: MessagePack with field names, written whole.
+/// The file's content: MessagePack with field names, always rewritten in full.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct SavedState {
     pub(crate) version: u32,
     pub(crate) position: Option<Position>,
-    /// With the agent's own status in place of the managers'.
+    /// The tasks, with the agent's status instead of the managers'.
     pub(crate) tasks: Vec<Task>,
-    /// What it installed in the engine.
+    /// The plugins that the agent installed.
     pub(crate) plugins: OwnedPlugins,
 }
 
-/// The state file cannot be used.
+/// The error for an unusable state file.
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read the agent's state file {}: {source}", path.display())]
     Unreadable {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// It cannot be decoded.
+    /// The file cannot be decoded.
     #[error(
         "the agent's state file {} is damaged ({reason}); remove it and start again: the managers will send the node's \
          assignments anew, and its containers keep running meanwhile",
         path.display()
     )]
     Damaged {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong.
+        /// The decoding error.
         reason: String,
     },
-    /// A newer release wrote it.
+    /// A newer release wrote the file.
     #[error("the agent's state file {} has version {found}, this release knows {VERSION}: start the newer release", path.display())]
     Newer {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Its version.
+        /// The file's version.
         found: u32,
     },
 }

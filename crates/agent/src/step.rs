@@ -1,8 +1,9 @@
-//! What to do next with a task: a pure function of what is wanted, what was reached, and what the engine shows.
+//! The state machine of a container task: a pure function of the task's goal, its current status, and the observed
+//! container.
 //!
-//! The states and their texts are SwarmKit's (agent/exec/controller.go, moby daemon/cluster/executor/container). A task is
-//! `Rejected` when it could not be prepared and `Failed` when it ended badly once it was to be started; the message of the last
-//! good state stays, and the error says what went wrong.
+//! The states and their texts are SwarmKit's (agent/exec/controller.go, moby daemon/cluster/executor/container). A task
+//! becomes `Rejected` if it cannot be prepared, and `Failed` if it fails from `Starting` onward. It keeps the message
+//! of its last good state, and the error describes the failure.
 
 use crate::validate;
 use engine::{ContainerPhase, ContainerState, EngineError, Health};
@@ -10,114 +11,116 @@ use model::{ContainerStatus, PortConfig, PortStatus, Task, TaskState, TaskStatus
 use seams::Backoff;
 use std::time::Duration;
 
-/// Attempts to prepare a task when the engine itself fails; then another node may do better.
+/// Maximum attempts to prepare a task when the engine reports a failure. After that, another node may do better.
 pub const MAX_PREPARE_ATTEMPTS: u32 = 5;
-/// Attempts to create a container whose name the engine holds for one that it does not show: an hour of them.
+/// Maximum attempts (about an hour) to create a container whose name the engine has reserved for one that is not
+/// visible yet.
 pub const MAX_BUSY_ATTEMPTS: u32 = 720;
-/// People give limits in these.
+/// The unit in which users usually specify memory limits.
 const MIB: i64 = 1 << 20;
-/// Between two attempts of a call.
+/// Backoff between attempts of an engine call.
 pub const RETRY: Backoff = Backoff { initial: Duration::from_millis(200), max: Duration::from_secs(5) };
 
-/// What is wanted of a task.
+/// The state that the agent should bring a task to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskGoal {
     /// Prepared, but not started yet.
     Ready,
     /// Running.
     Running,
-    /// Stopped; its container is kept for its output.
+    /// Stopped, with its container kept for its logs.
     Stopped,
-    /// Stopped, and its container removed; the agent still answers for its status.
+    /// Stopped and its container removed. The agent still reports its status.
     Removed,
-    /// It is not in the set any more: stopped, removed and forgotten.
+    /// No longer assigned: stop it, remove its container, and delete its record.
     Deleted,
 }
 
-/// What is known of a task's container.
+/// The observed state of a task's container.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant)] // one value per task, which usually holds the large variant
 pub enum ObservedContainer {
-    /// Nothing: it has to be looked at.
+    /// The container must be inspected.
     Unknown,
-    /// It is not there.
+    /// The container does not exist.
     Absent,
-    /// It is there.
+    /// The container exists.
     Present(ContainerState),
 }
 
-/// Everything that decides.
+/// The inputs of [`step`].
 #[derive(Debug, Clone, Copy)]
 pub struct StepInput<'a> {
     /// The task.
     pub task: &'a Task,
-    /// What is wanted of it.
+    /// The task's goal.
     pub goal: TaskGoal,
-    /// What was reached.
+    /// The task's current status.
     pub status: &'a TaskStatus,
-    /// What the engine showed.
+    /// The observed container.
     pub observed: &'a ObservedContainer,
-    /// Its container was stopped because it was unhealthy (engines differ in what they say of a stopped container's health).
+    /// Whether the agent stopped the container because it was unhealthy. Engines differ in the health that they report
+    /// for a stopped container.
     pub was_unhealthy: bool,
-    /// Its container was stopped because its engine was, as far as can be told.
+    /// Whether an engine shutdown stopped the container, as far as is known.
     pub was_interrupted: bool,
-    /// Its container is known never to have been started, so another one can take its place.
+    /// Whether the container is known never to have been started, so that it can be recreated.
     pub is_unstarted: bool,
-    /// It goes on like this for so long: it was just started and cannot be spoken to yet, or it is to stop and others still speak to it.
+    /// How long to delay the next transition, because the container is not listening yet or is still draining.
     pub pause: Duration,
 }
 
-/// What comes next.
+/// The next step for a task.
 #[derive(Debug, Clone, PartialEq)]
 pub enum NextStep {
-    /// The task has this status now.
+    /// Set the task's status.
     SetStatus(TaskStatus),
-    /// Something has to be done.
+    /// Perform an action.
     Do(Action),
 }
 
-/// Something to be done.
+/// An operation for the runner to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Find its container and look at it.
+    /// Find and inspect the container.
     Inspect,
     /// Pull the image and create the container.
     Prepare,
     /// Start the container.
     Start,
-    /// Leave the container alone for so long.
+    /// Wait for this long.
     Pause(Duration),
-    /// Stop the container; `unhealthy` when that is why.
+    /// Stop the container.
     Stop {
         /// Time between the signal and the kill.
         grace: Duration,
-        /// It is stopped because it is unhealthy.
+        /// Whether the reason is a failed health check.
         unhealthy: bool,
     },
     /// Remove the container.
     Remove,
-    /// Nothing, until something changes.
+    /// Wait until something changes.
     Wait,
-    /// Nothing, ever again.
+    /// End the runner.
     Finish,
 }
 
-/// What a failed call means for its task.
+/// How to handle a failed engine call.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ErrorOutcome {
-    /// Try again after this pause; `note` is what to tell people meanwhile.
+    /// Retry the action.
     Retry {
-        /// The pause.
+        /// The delay before the retry.
         after: Duration,
-        /// The error, as far as it is the task's business.
+        /// The error to show in the task's status meanwhile, if it affects the task.
         note: Option<String>,
     },
-    /// The task has this status now.
+    /// Set the task's status.
     SetStatus(TaskStatus),
 }
 
-/// How often an action has failed in a row. Each kind of failure counts for itself: an hour without the engine, or of
-/// waiting for it, is no failure of the task's.
+/// Counts an action's consecutive failures by kind, so that an unavailable or busy engine does not use up the task's
+/// attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FailureCounts {
     unavailable: u32,
@@ -128,7 +131,7 @@ pub struct FailureCounts {
 // === impl FailureCounts ===
 
 impl FailureCounts {
-    /// Counts one more, and says how many of its kind there were.
+    /// Records a failure and returns the count for its kind.
     pub fn add(&mut self, error: &EngineError) -> u32 {
         let count = match error {
             EngineError::Busy(_) => &mut self.busy,
@@ -143,7 +146,7 @@ impl FailureCounts {
 // === impl TaskGoal ===
 
 impl TaskGoal {
-    /// What the desired state of a task in the set asks for.
+    /// Returns the goal for an assigned task's desired state.
     pub fn from_desired(desired: TaskState) -> TaskGoal {
         match desired {
             TaskState::Running | TaskState::Complete => TaskGoal::Running,
@@ -153,13 +156,13 @@ impl TaskGoal {
         }
     }
 
-    /// True when the task should run, now or later.
+    /// Returns whether the task should run, now or later.
     pub fn is_live(self) -> bool {
         matches!(self, TaskGoal::Ready | TaskGoal::Running)
     }
 }
 
-/// What comes next for a task. The result is a status that [`TaskState::agent_may_move`] allows the agent, or an action.
+/// Returns the next step for a task: an action, or a status transition that [`TaskState::agent_may_move`] allows.
 pub fn step(input: StepInput<'_>, now: Timestamp) -> NextStep {
     if *input.observed == ObservedContainer::Unknown {
         return NextStep::Do(Action::Inspect);
@@ -170,7 +173,8 @@ pub fn step(input: StepInput<'_>, now: Timestamp) -> NextStep {
     if input.goal.is_live() { step_live(input, now) } else { step_stopping(input, now) }
 }
 
-/// Where the kernel tells a container's end and its want of memory on different ways, an engine may know the second a moment later.
+/// Adds the OOM cause to a failed task's status. The kernel may report the exit and the OOM kill separately, so the
+/// engine can learn of the latter a moment later.
 fn late_oom_status(input: StepInput<'_>) -> Option<TaskStatus> {
     let ObservedContainer::Present(container) = input.observed else { return None };
     let is_failed = |status: &TaskStatus| status.state == TaskState::Failed;
@@ -214,7 +218,7 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
         }),
         (Accepted, _) => NextStep::SetStatus(new_status(input, Preparing, "preparing", now)),
         (Preparing, ObservedContainer::Present(_)) => NextStep::SetStatus(new_status(input, Ready, "prepared", now)),
-        // Ready without a container: somebody removed it before it was started. Nothing is lost by making another.
+        // A ready task without a container: a user removed it before it started, so it is safe to create another.
         (Preparing | Ready, _) => {
             if matches!(input.observed, ObservedContainer::Absent) {
                 NextStep::Do(Action::Prepare)
@@ -230,12 +234,12 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
     }
 }
 
-/// In `Starting` or `Running`, with a container.
+/// Returns the next step for a `Starting` or `Running` task that has a container.
 fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp) -> NextStep {
     let running = input.status.state == TaskState::Running;
     match container.phase {
         ContainerPhase::Exited => NextStep::SetStatus(exit_status(input, container, now)),
-        // An engine keeps the error of a failed start with the container.
+        // The engine stores the error of a failed start with the container.
         ContainerPhase::Created if running || !container.error.is_empty() => {
             let reason = match container.error.as_str() {
                 "" => "the container was never started".to_owned(),
@@ -247,7 +251,8 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
         ContainerPhase::Running if container.health == Health::Unhealthy => stop(input, true),
         ContainerPhase::Running if running => {
             let status = new_status(input, TaskState::Running, "started", now);
-            // Somebody restarted the container by hand: a new process, maybe new ports, the same task.
+            // A user may have restarted the container: the task is the same, but the process and perhaps the ports are
+            // new.
             let same = status.container == input.status.container && status.ports == input.status.ports;
             if same {
                 NextStep::Do(Action::Wait)
@@ -263,10 +268,10 @@ fn step_started(input: StepInput<'_>, container: &ContainerState, now: Timestamp
 
 fn exit_status(input: StepInput<'_>, container: &ContainerState, now: Timestamp) -> TaskStatus {
     let unhealthy = input.was_unhealthy || container.health == Health::Unhealthy;
-    // An engine that does not know how a container ended must not make it a success.
+    // An unknown exit code must not count as success.
     let code = container.exit_code.unwrap_or(-1);
     if code == 0 && !unhealthy && container.error.is_empty() {
-        // Many programs end so when they are told to stop: they have not done what they were there for.
+        // Many processes exit with code 0 on a stop signal, without having finished their work.
         if input.was_interrupted {
             return new_status(input, TaskState::Shutdown, "stopped with the container engine", now);
         }
@@ -279,7 +284,7 @@ fn exit_status(input: StepInput<'_>, container: &ContainerState, now: Timestamp)
     failure_status(input, format!("task: non-zero exit ({code}){causes}"), now)
 }
 
-/// The engine's word for it, and whose memory it was.
+/// Describes an OOM kill, and whether the task's limit or the node's memory was exhausted.
 fn oom_message(task: &Task) -> String {
     let limit = task.spec.resources.as_ref().and_then(|r| r.limits.as_ref()).map_or(0, |l| l.memory_bytes);
     match limit {
@@ -307,15 +312,15 @@ fn new_status(input: StepInput<'_>, state: TaskState, message: &str, now: Timest
             let ports = if c.phase == ContainerPhase::Running { ports(input.task, c) } else { Vec::new() };
             (Some(status), ports)
         }
-        // What is known of a container outlives it, for whoever looks at the task later.
+        // Keep the container's last status after it is gone, for later inspection of the task.
         _ => (input.status.container.clone().map(|c| ContainerStatus { pid: 0, ..c }), Vec::new()),
     };
     let running_at = input.status.running_at.or((state == TaskState::Running).then_some(now));
     TaskStatus { state, at: now, message: message.to_owned(), running_at, container, ports, ..TaskStatus::default() }
 }
 
-/// The node's own ports that lead to the container. An engine does not show those that the network publishes for it, beside ports that are
-/// open on every node.
+/// Returns the container's host-mode ports. The engine does not list those that the network driver publishes for a task
+/// that also has ingress ports.
 fn ports(task: &Task, container: &ContainerState) -> Vec<PortStatus> {
     if !container.ports.is_empty() || task.attachments.is_empty() {
         return container.ports.clone();
@@ -338,7 +343,8 @@ fn failure_status(input: StepInput<'_>, err: String, now: Timestamp) -> TaskStat
     }
 }
 
-/// What a failed [`Action`] means, when it has failed like this `attempts` times by now ([`FailureCounts`]).
+/// Decides how to handle an [`Action`] that has failed `attempts` times with this kind of error (see
+/// [`FailureCounts`]).
 pub fn on_error(
     input: StepInput<'_>,
     action: Action,
@@ -346,7 +352,7 @@ pub fn on_error(
     attempts: u32,
     now: Timestamp,
 ) -> ErrorOutcome {
-    // A task that waits for its container says why; one that runs does not suffer from an engine that is away.
+    // A task that is waiting for its container reports why. A running task is unaffected by an unavailable engine.
     let blocks_task = matches!(action, Action::Prepare | Action::Start);
     let retry = || ErrorOutcome::Retry {
         after: RETRY.delay(attempts),
@@ -360,17 +366,18 @@ pub fn on_error(
         Action::Prepare if matches!(error, EngineError::Busy(_)) && attempts < MAX_BUSY_ATTEMPTS => retry(),
         Action::Prepare => ErrorOutcome::SetStatus(failure_status(input, error.to_string(), now)),
         Action::Start => ErrorOutcome::SetStatus(failure_status(input, start_failure_message(&error.to_string()), now)),
-        // Whatever else fails (looking, stopping, removing) has to be done all the same.
+        // Inspecting, stopping and removing must succeed eventually, so retry indefinitely.
         _ => retry(),
     }
 }
 
-/// Docker's words for a container that could not be started (moby daemon/cluster/executor/container/controller.go).
+/// Returns Docker's message for a container that failed to start (moby
+/// daemon/cluster/executor/container/controller.go).
 fn start_failure_message(reason: &str) -> String {
     format!("starting container failed: {reason}")
 }
 
-/// Cuts a text at the limit, at a character's end.
+/// Truncates a text to the status size limit, at a character boundary.
 pub(crate) fn truncate_status_text(mut text: String) -> String {
     if text.len() > limits::STATUS_TEXT_BYTES_MAX {
         let end =

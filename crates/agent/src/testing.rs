@@ -1,4 +1,4 @@
-//! Tasks for the tests of this crate.
+//! Task fixtures for this crate's tests.
 
 use model::{PluginSpec, Task, TaskId, TaskSpec, TaskState, TaskStatus, testing};
 use std::sync::Arc;
@@ -7,13 +7,13 @@ pub(crate) fn task_id(n: u8) -> TaskId {
     testing::id(n.into())
 }
 
-/// A task of the service `web` that is this plugin.
+/// Returns a task of the service `web` that runs this plugin.
 pub(crate) fn test_plugin_task(n: u8, name: &str, remote: &str) -> Task {
     let plugin = PluginSpec { name: name.into(), remote: remote.into(), ..PluginSpec::default() };
     Task { spec: Arc::new(TaskSpec { runtime: plugin.into(), ..TaskSpec::default() }), ..test_task(n) }
 }
 
-/// A task of the service `web` that is assigned and should run.
+/// Returns an assigned task of the service `web` that should run.
 pub(crate) fn test_task(n: u8) -> Task {
     Task {
         id: task_id(n),

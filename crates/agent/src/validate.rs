@@ -1,19 +1,19 @@
-//! Whether a task can be a container at all.
+//! Checks whether a task's spec can be turned into a container.
 
 use model::{Mount, MountKind, Task, TemplateContext, TemplateValue};
 
-/// Whether the task can be a container, as far as that is known without the engine; Docker's executor refuses such a task
-/// before it accepts it, in these words (moby daemon/cluster/executor/container/validate.go).
+/// Validates a task as far as possible without the engine. Docker's executor rejects such a task before accepting it,
+/// with the same messages (moby daemon/cluster/executor/container/validate.go).
 ///
 /// # Errors
-/// Why it cannot.
+/// Returns the message for an invalid mount or template.
 pub(crate) fn validate_task(task: &Task) -> Result<(), String> {
     let Some(container) = task.spec.container() else { return Ok(()) };
     container.mounts.iter().try_for_each(check_mount)?;
     let id = task.node_id.as_ref().map(ToString::to_string).unwrap_or_default();
     let (node, mut uses_engine_info) = (TemplateContext { id, ..TemplateContext::default() }, false);
     let expanded = container.expanded(|value| {
-        // A condition on it may be why something is asked for that is not there.
+        // A condition on a value that is not known yet may have selected the wrong branch.
         uses_engine_info |= needs_engine_info(value);
         node.value(task, value)
     });
@@ -23,13 +23,13 @@ pub(crate) fn validate_task(task: &Task) -> Result<(), String> {
     }
 }
 
-/// What of a node its engine says.
+/// Returns whether a template value comes from the engine's node description.
 pub(crate) fn needs_engine_info(value: &TemplateValue) -> bool {
     use TemplateValue::{NodeArchitecture, NodeHostname, NodeOs};
     matches!(value, NodeHostname | NodeOs | NodeArchitecture)
 }
 
-/// The container API takes a volume with an absolute source for a bind mount, and the other way round.
+/// Validates a mount. The container API would treat a volume with an absolute source as a bind mount, and vice versa.
 fn check_mount(mount: &Mount) -> Result<(), String> {
     let (source, target) = (mount.source.as_str(), mount.target.as_str());
     let absolute = source.starts_with('/');

@@ -1,5 +1,5 @@
-//! Follows the engine's events, and looks at everything now and then in case one was lost. Says when the engine is away
-//! for long.
+//! Follows the engine's events, lists all containers periodically in case an event was lost, and reports when the
+//! engine has been unavailable for long.
 
 use crate::handle::{WorkerHandle, WorkerMessage};
 use crate::{AgentContext, names};
@@ -11,17 +11,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Before the engine is asked again after it failed.
+/// Backoff after an engine failure.
 const RETRY: Backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_secs(2) };
-/// An engine that has not answered for so long is away: its node can neither start nor stop anything, and others wait for it
-/// in vain. A restart or an upgrade of an engine takes less.
+/// The engine is considered unavailable after this long without a response. Its node can then neither start nor stop
+/// tasks, and other nodes would wait for it in vain. An engine restart or upgrade takes less time.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(60);
 
-/// Never ends.
+/// Watches the engine. Never returns.
 pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
     let (mut failures, mut last_response) = (0, Instant::now());
     loop {
-        // One that hangs may take connections all the same: until it has said something, nothing is expected of it.
+        // A hung engine may still accept connections, so require a response before following its events again.
         let is_unavailable = *context.engine_unavailable.borrow();
         let is_unresponsive = is_unavailable && !is_responsive(&context).await;
         let followed = if is_unresponsive { None } else { Some(follow(&context, &worker).await) };
@@ -29,7 +29,7 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
         set_flag(&context.networks.node.engine_lost, true);
         let responds = match followed {
             None => false,
-            // The stream worked and ended: the engine stopped, or is being restarted.
+            // The stream worked and then ended, so the engine stopped or is restarting.
             Some(Ok(())) => {
                 failures = 0;
                 true
@@ -37,7 +37,7 @@ pub(crate) async fn run(context: Arc<AgentContext>, worker: WorkerHandle) {
             Some(Err(error)) => {
                 tracing::info!("the engine does not tell what happens: {error}");
                 failures += 1;
-                // A busy one may be slow to tell it: it is asked something else before it counts as away.
+                // A busy engine may be slow to list containers, so try another call before considering it unavailable.
                 !error.is_unavailable() || last_response.elapsed() >= UNAVAILABLE_AFTER && is_responsive(&context).await
             }
         };
@@ -58,17 +58,17 @@ fn set_flag(flag: &watch::Sender<bool>, value: bool) {
     flag.send_if_modified(|was| std::mem::replace(was, value) != value);
 }
 
-/// Until the engine is lost, or hangs. Listing never stands in the way of events: it may take long, and fail.
+/// Forwards events until the engine disconnects or hangs. Listing runs concurrently, because it may be slow or fail.
 async fn follow(context: &AgentContext, worker: &WorkerHandle) -> Result<(), engine::EngineError> {
     let label = names::node_label_filter(&context.config.node_id);
-    // Events first, then a look at everything: what happens in between is in both, never in neither.
+    // Subscribe before listing, so that no change falls between the two.
     let mut events = context.engine.events(&label).await?;
     set_flag(&context.engine_unavailable, false);
     set_flag(&context.networks.node.engine_lost, false);
     worker.send(WorkerMessage::EngineReconnected).await;
     let forward = async {
         while let Some(event) = events.next().await {
-            // Our own creating and starting is no news.
+            // The runner already knows about the containers that it creates.
             if event.action != "create" {
                 worker.send(WorkerMessage::Event(event)).await;
             }
@@ -81,8 +81,8 @@ async fn follow(context: &AgentContext, worker: &WorkerHandle) -> Result<(), eng
     }
 }
 
-/// Lists the containers now and then, until the engine has not answered that for long: a stream of events stays open, and silent,
-/// when the engine hangs.
+/// Lists the containers periodically, and returns once that has failed for too long. This detects a hung engine, whose
+/// event stream stays open.
 async fn list_periodically(context: &AgentContext, worker: &WorkerHandle, label: &str) -> engine::EngineError {
     let mut last_response = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! Holds the assignment set and every task's status; the only one that changes either. What changed is on disk before
-//! anything is done about it, and before a manager hears of it.
+//! The worker owns the assignment set and every task's status. It writes each change to disk before acting on it or
+//! reporting it to a manager.
 
 use crate::assignment::Assignment;
 use crate::assignment_set::{ApplyOutcome, AssignmentSet};
@@ -19,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
-/// What a worker begins with, and whom it tells.
+/// The worker's initial state and output channels.
 pub(crate) struct WorkerInit {
     pub(crate) saved: SavedState,
-    /// For whoever writes it down, and asks managers with it.
+    /// Publishes the received network state, which is then saved and used in assignment requests.
     pub(crate) network_state: watch::Sender<ReceivedNetworks>,
     pub(crate) view: Arc<Mutex<Vec<Task>>>,
 }
@@ -36,11 +36,11 @@ pub(crate) struct Worker {
     network_state: watch::Sender<ReceivedNetworks>,
     /// Every task that has a runner.
     runners: BTreeMap<TaskId, RunnerHandle>,
-    /// A manager confirmed the set since the start: what it does not contain really should not be here.
+    /// Whether a manager has confirmed the set since startup. Only then may anything outside the set be removed.
     synced: bool,
-    /// Files of tasks that are not here any more were looked for.
+    /// Whether the leftover files of deleted tasks have been swept.
     files_swept: bool,
-    /// Containers being removed because no task explains them.
+    /// Containers without a task that are being removed.
     orphans: BTreeSet<String>,
     /// The plugins that were installed for tasks of this node.
     plugins: OwnedPlugins,
@@ -53,7 +53,7 @@ struct RunnerHandle {
     status: TaskStatus,
 }
 
-/// What a batch of inputs asks for once it is on disk.
+/// The effects of a batch of messages, applied once the state is on disk.
 #[derive(Default)]
 struct Effects {
     dirty: bool,
@@ -90,9 +90,9 @@ impl Worker {
         (worker, handle)
     }
 
-    /// Never ends.
+    /// Processes messages until the agent stops.
     pub(crate) async fn run(mut self) {
-        // What was on disk may not have been reported. (Who gave a task up as orphaned knows it.)
+        // Saved statuses may not have been reported. `Orphaned` is skipped, because the managers set it.
         let ours = |t: &Task| t.status.state > TaskState::Assigned && t.status.state != TaskState::Orphaned;
         for task in self.set.tasks().filter(|t| ours(t)) {
             self.handle.outbox.push(task.id.clone(), task.status.clone());
@@ -112,7 +112,7 @@ impl Worker {
         }
     }
 
-    /// Tells the node's data path what is new of networks, and that nothing is the first time.
+    /// Applies network changes and publishes them to the data path. The first update is published even if it is empty.
     fn apply_network_delta(&self, delta: NetworksDelta, index: u64) {
         let network_state = self.network_state.borrow().apply(delta, index);
         let node = &self.context.networks.node;
@@ -148,8 +148,8 @@ impl Worker {
                 }
             }
             WorkerMessage::Finished(id) => {
-                // Put back into the set in the meantime (only a stale set does that): the runner has ended, so the task gets
-                // another one, which finds a task that has ended.
+                // A stale set may have reassigned the task meanwhile. Its runner has ended, so it gets a new one, which
+                // sees the terminal status.
                 if let Some(ended) = self.runners.remove(&id)
                     && let Some(task) = self.set.task_mut(&id)
                 {
@@ -161,7 +161,8 @@ impl Worker {
                 let has_container = |r: &&RunnerHandle| runner::container_of(&r.status) == Some(event.id.as_str());
                 match self.runners.values().find(has_container) {
                     Some(runner_handle) => runner_handle.wakeup.notify_one(),
-                    // Ours are known before they are started: it may have been made anew in the place of any of them.
+                    // The agent knows its containers before they start, so this one may be a replacement for any of
+                    // them.
                     None if event.action == "start" => self.runners.values().for_each(|r| r.wakeup.notify_one()),
                     None => {}
                 }
@@ -194,15 +195,15 @@ impl Worker {
             WorkerMessage::PluginRemovalDone { name, removed: true } => {
                 effects.dirty |= self.plugins.0.remove(&name).is_some()
             }
-            // Tried again when the engine is looked at next.
+            // Retried after the next container listing.
             WorkerMessage::PluginRemovalDone { name, removed: false } => {
                 self.plugins.0.get_mut(&name).into_iter().for_each(|o| o.removing = false);
             }
         }
     }
 
-    /// Writes the set with the agent's statuses. A disk that fails must not stop tasks: what cannot be written is only
-    /// missing after a restart without managers.
+    /// Saves the set with the agent's statuses. A write error must not stop tasks, because the file matters only after
+    /// a restart without managers.
     async fn save(&self) {
         let AgentContext { config, env, .. } = &*self.context;
         let (tasks, plugins) = (self.tasks(), self.plugins.clone());
@@ -211,7 +212,7 @@ impl Worker {
         }
     }
 
-    /// The set's tasks with the agent's statuses, by id.
+    /// Returns the set's tasks with the agent's statuses, sorted by ID.
     fn tasks(&self) -> Vec<Task> {
         let own = |task: &Arc<Task>| {
             let status = self.runners.get(&task.id).map_or(&task.status, |r| newer(&r.status, &task.status));
@@ -237,11 +238,11 @@ impl Worker {
             self.handle.outbox.push(id, status);
         }
         for (reply, outcome) in effects.replies {
-            // A session that ended meanwhile does not need it.
+            // The session may have ended meanwhile.
             let _ = reply.send(outcome);
         }
         for (reply, claim_outcome) in effects.claim_replies {
-            // A task that is not wanted any more has stopped waiting.
+            // The task may have been stopped meanwhile.
             let _ = reply.send(claim_outcome);
         }
         if effects.set_changed || effects.dirty || effects.listed.is_some() {
@@ -257,7 +258,7 @@ impl Worker {
         self.handle.publish_tasks(self.tasks());
     }
 
-    /// Tells every runner what is wanted, starts those that are missing, and lets go of tasks that are not in the set.
+    /// Sends every runner its directive, starts missing runners, and marks tasks outside the set for deletion.
     fn update_runners(&mut self) {
         for (id, runner_handle) in &self.runners {
             if self.set.task(id).is_none() {
@@ -306,7 +307,7 @@ impl Worker {
         RunnerHandle { directives, wakeup, status }
     }
 
-    /// A manager that sent a task and knows less of it than this agent missed a report.
+    /// Resends the status of each task for which the manager's copy is behind, because the manager missed a report.
     fn resend_newer_statuses(&self, put: Vec<TaskId>) {
         for id in put {
             let (Some(runner_handle), Some(task)) = (self.runners.get(&id), self.set.task(&id)) else { continue };
@@ -319,8 +320,8 @@ impl Worker {
         }
     }
 
-    /// Removes this node's containers that no task explains. Only once a manager confirmed the set: an agent that lost its
-    /// disk must not take its tasks' containers for orphans.
+    /// Removes this node's containers that have no task. Waits until a manager has confirmed the set, so that an agent
+    /// that lost its disk does not remove the containers of its tasks.
     fn sweep_containers(&mut self, containers: Vec<ContainerSummary>) {
         if !self.synced || self.context.config.injected_bugs.adopt_nothing.is_on() {
             return;
@@ -345,7 +346,7 @@ impl Worker {
             let (context, handle) = (Arc::clone(&self.context), self.handle.clone());
             self.group.spawn("agent orphan", async move {
                 let removed = async {
-                    // Its task is forgotten; what it needs to end well is not.
+                    // The task is gone, but the container still records its grace period.
                     let state = context.engine.inspect(&container.id).await?;
                     let grace = state.and_then(|s| s.stop_grace).unwrap_or(model::limits::STOP_GRACE_PERIOD_DEFAULT);
                     context.engine.stop(&container.id, grace).await?;
@@ -360,7 +361,7 @@ impl Worker {
     }
 }
 
-// === Files and networks that no task needs ===
+// === Unneeded files and networks ===
 
 impl Worker {
     fn sweep_networks(&self) {
@@ -375,7 +376,7 @@ impl Worker {
         });
     }
 
-    /// Removes files of tasks that are not here: this agent did not run when they went.
+    /// Removes the files of tasks that were deleted while this agent was not running.
     fn sweep_files(&self, tasks: Vec<String>) {
         let node = self.context.config.node_id.as_str();
         let known = |task: &String| self.runners.keys().any(|id| id.as_str() == task);
@@ -408,8 +409,8 @@ impl Worker {
         self.plugins.claim(claim, supersedes)
     }
 
-    /// Removes the plugins that no task of this node needs: none in the set that is to be kept, and none that still has to
-    /// disable its own.
+    /// Removes the plugins that no task needs. A plugin is needed by an assigned task that is not being removed, and by
+    /// a task that has yet to disable it.
     fn sweep_plugins(&mut self) {
         if !self.synced || self.plugins.0.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! Whose containers are whose: what an agent adopts, what it removes, and what it never touches.
+//! Tests of container ownership: which containers an agent adopts, removes, or leaves alone.
 
 use crate::common::{Fixture, node_id, node_label, task, task_id, with_desired};
 use engine::{Engine as _, NewContainer};
@@ -19,7 +19,7 @@ async fn restarted_agent_adopts_without_a_manager() {
     fixture.until_state(3, TaskState::Shutdown).await;
     fixture.stop().await;
     assert_eq!(fixture.running().len(), 2, "stopping the agent leaves containers running");
-    // While it is away, one container ends.
+    // One container exits while the agent is stopped.
     fixture.engine.faults().kill(&task(2, "web").name(), 5);
     fixture.manager().set_alive(false);
     fixture.manager().state.lock().statuses.clear();
@@ -27,7 +27,7 @@ async fn restarted_agent_adopts_without_a_manager() {
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(fixture.running(), [task(1, "web").name()]);
     assert_eq!(fixture.engine.starts().len(), 2, "nothing was started again");
-    // What happened meanwhile is told when a manager is back, and the stream goes on from where it was.
+    // The exit is reported once a manager is back, and the stream resumes from the saved position.
     fixture.manager().set_alive(true);
     fixture.until_state(2, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(2)).err, "task: non-zero exit (5)");
@@ -41,7 +41,7 @@ async fn agent_without_state_file_adopts_after_sync() {
     let mut fixture = Fixture::started(1).await;
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    // The manager knows that it runs, so the set says so.
+    // The manager's set carries the running status.
     let known = Task { status: fixture.manager().status(&task_id(1)), ..task(1, "web") };
     fixture.stop().await;
     fixture.disk.files.lock().clear();
@@ -76,7 +76,8 @@ async fn run_container(fixture: &Fixture, name: &str, labels: Vec<(String, Strin
     id
 }
 
-/// A container of the user's own, from an image that `docker commit` made of a task's: it has that one's labels.
+/// Runs a user's container from an image that `docker commit` made of a task's container, so it has that container's
+/// labels.
 async fn run_committed(fixture: &Fixture, name: &str, n: u8) -> String {
     let labels = [
         ("com.docker.swarm.task", String::new()),
@@ -115,7 +116,7 @@ async fn only_own_orphaned_containers_are_removed() {
     assert_eq!(fixture.running(), left);
 }
 
-/// As Watchtower does it: another container takes the name and the labels of the one that was there.
+/// Recreates a container as Watchtower does: a new one takes the name and labels of the old one.
 async fn recreate_container(fixture: &Fixture, task: &Task) {
     let new = fixture.engine.created(&task.name()).unwrap();
     fixture.engine.faults().remove_container(&task.name());
@@ -132,7 +133,7 @@ async fn recreated_container_is_stopped_with_its_task() {
     recreate_container(&fixture, &task(1, "web")).await;
     fixture.until_state(1, TaskState::Failed).await;
     fixture.until("only the other task runs", |w| w.running() == [task(2, "web").name()]).await;
-    // The same while the agent is away.
+    // The same while the agent is stopped.
     fixture.stop().await;
     recreate_container(&fixture, &task(2, "web")).await;
     fixture.start().await;
@@ -148,7 +149,8 @@ async fn recreated_container_is_stopped_if_old_is_renamed() {
     fixture.manager().assign(1, vec![web.clone()]);
     fixture.until_state(1, TaskState::Running).await;
     fixture.stop().await;
-    // This engine renames nothing: a copy with another name stands for the old one, and only the managers say which is the task's.
+    // The embedded engine cannot rename, so a copy with another name acts as the old container. Only the managers'
+    // status links it to the task.
     let renamed = NewContainer { name: "kept".into(), ..fixture.engine.created(&web.name()).unwrap() };
     let id = fixture.engine.create(&renamed).await.unwrap();
     fixture.engine.start(&id).await.unwrap();
@@ -192,7 +194,7 @@ async fn two_nodes_share_an_engine_without_interfering() {
     fixture.until_state(1, TaskState::Running).await;
     let other = Fixture::new(1);
     let config = AgentConfig { hostname: Some("second".into()), ..AgentConfig::new(node_id(2), "/other/state".into()) };
-    // The second node's agent uses the first one's engine and the second manager.
+    // The second node shares the first node's engine, but has its own manager.
     fixture.connector = Arc::clone(&other.connector);
     let second = fixture.agent(config).await;
     other.manager().assign(1, vec![task(2, "web")]);

@@ -1,4 +1,4 @@
-//! The agent through its public surface: a model manager above, the embedded engine below, virtual time.
+//! Tests of the agent through its public API, with a mock manager, the embedded engine and virtual time.
 
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
 use engine::embedded::EngineCall;
@@ -68,7 +68,7 @@ async fn task_runs_with_docker_swarm_name_and_labels() {
     assert_eq!((reported.id, reported.pid, reported.exit_code), (container.id.clone(), container.pid, None));
     assert_eq!(status.ports.len(), 1);
     assert_in_order(&fixture.manager().states(&task_id(1)));
-    // The agent's own view says the same.
+    // The agent's local view agrees.
     let tasks = fixture.agent.as_ref().unwrap().tasks();
     assert_eq!((tasks.len(), tasks[0].status.state), (1, TaskState::Running));
 }
@@ -104,7 +104,7 @@ async fn shutdown_keeps_container_and_remove_deletes_it() {
     assert_eq!(codes, [(ContainerPhase::Exited, Some(0)), (ContainerPhase::Exited, Some(137))]);
     assert_eq!(fixture.manager().status(&task_id(2)).container.unwrap().exit_code, Some(137));
     assert_eq!(fixture.manager().states(&task_id(1)).last(), IN_ORDER.last());
-    // Dead containers go with their tasks.
+    // Exited containers are removed with their tasks.
     fixture.manager().assign(1, vec![]);
     fixture.until("everything is gone", |w| w.engine.containers().is_empty()).await;
 }
@@ -124,7 +124,7 @@ async fn unassigned_task_is_removed_at_any_stage() {
             w.engine.containers().is_empty() && w.agent.as_ref().unwrap().tasks().is_empty()
         })
         .await;
-    // The pull of ten minutes was given up.
+    // The ten-minute pull was canceled.
     fixture.until_state(2, TaskState::Shutdown).await;
     assert!(started_at.elapsed() < Duration::from_secs(5));
 }
@@ -171,7 +171,7 @@ async fn final_states_and_messages_match_docker() {
         assert_eq!((status.message.as_str(), status.err.as_str()), (*message, *err), "{}", task.spec.image_reference());
         assert_in_order(&fixture.manager().states(&task.id));
     }
-    // Healthy is later than started: it was `Starting` for the second that its health check takes.
+    // The task stayed in `Starting` for the second that its health check takes.
     let starts = fixture.engine.starts();
     let started = starts.iter().find(|s| s.name.contains("web.7.")).unwrap().at;
     assert!(fixture.manager().status(&task_id(7)).at.0 >= u64::try_from(started.as_nanos()).unwrap() + 1_000_000_000);
@@ -191,7 +191,7 @@ async fn killed_or_removed_container_fails_its_task() {
     assert!(started_at.elapsed() < Duration::from_secs(1), "events tell it at once");
     assert_eq!(fixture.manager().status(&task_id(1)).err, "task: non-zero exit (9)");
     assert_eq!(fixture.manager().status(&task_id(2)).err, format!("No such container: {}", task(2, "web").name()));
-    // Nothing is started again: that is for the orchestrator, with a new task.
+    // The agent restarts nothing. The orchestrator does that with a new task.
     assert_eq!(fixture.engine.starts().len(), 2);
 }
 
@@ -200,7 +200,7 @@ async fn resync_recovers_from_a_lost_event() {
     let fixture = Fixture::started(1).await;
     fixture.manager().assign(1, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    // Whatever the start has told by now must not count.
+    // Let the start's events pass first.
     tokio::time::sleep(Duration::from_secs(1)).await;
     fixture.engine.faults().lose_events(1);
     fixture.engine.faults().kill(&task(1, "web").name(), 9);
@@ -243,7 +243,7 @@ async fn agent_backs_off_from_overloaded_manager() {
     fixture.start().await;
     tokio::time::sleep(Duration::from_secs(600)).await;
     let attempts = fixture.manager().state.lock().unanswered_sessions.take().unwrap();
-    // Each attempt takes 5 s. The pauses between them are by chance, up to 2 s.
+    // Each attempt takes 5 s, followed by a random delay of up to 2 s.
     let delays: Vec<Duration> = attempts.windows(2).map(|two| two[1] - two[0] - Duration::from_secs(5)).collect();
     assert!(delays[0] < Duration::from_millis(200), "{delays:?}");
     assert!(delays.iter().any(|delay| *delay > Duration::from_secs(1)), "{delays:?}");
@@ -279,14 +279,14 @@ async fn stale_manager_is_ignored_and_abandoned() {
     fixture.manager().state.lock().position = Position { term: 3, index: 10 };
     fixture.manager().assign(3, vec![task(1, "web")]);
     fixture.until_state(1, TaskState::Running).await;
-    // The second manager has not heard of the task; in a higher term, but with an older log.
+    // The second manager has a higher term but an older log, without the task.
     fixture.managers[1].state.lock().position = Position { term: 4, index: 5 };
     fixture.manager().set_alive(false);
     fixture
         .until("the stale manager is left", |w| w.connector.failures.lock().iter().any(|f| f.contains("behind")))
         .await;
     assert_eq!((fixture.running().len(), fixture.engine.starts().len()), (1, 1));
-    // It catches up.
+    // The manager catches up.
     fixture.managers[1].state.lock().position.index = 20;
     fixture.managers[1].assign(4, vec![]);
     fixture.until("the task is gone", |w| w.engine.containers().is_empty()).await;
@@ -323,7 +323,7 @@ async fn gap_in_updates_requests_the_complete_set() {
     };
     fixture.manager().send(good);
     fixture.until_state(2, TaskState::Running).await;
-    // The manager's own state knows all three; the increment skips one.
+    // The manager has all four tasks, but the incremental update skips one.
     {
         let mut state = fixture.manager().state.lock();
         state.position = Position { term: 1, index: 4 };
@@ -380,7 +380,7 @@ async fn engine_restart_fails_only_killed_tasks() {
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(fixture.manager().status(&task_id(1)).state, TaskState::Running);
     assert_eq!(fixture.engine.starts().len(), 1);
-    // A task assigned while the engine is away says why it waits.
+    // A task assigned while the engine is unavailable reports why it is waiting.
     fixture.engine.faults().stop_engine(true);
     fixture.manager().assign(1, vec![task(1, "web"), task(2, "web")]);
     fixture
@@ -398,7 +398,7 @@ async fn engine_restart_fails_only_killed_tasks() {
 async fn engine_shutdown_does_not_complete_a_task() {
     let mut fixture = Fixture::started(1).await;
     let job = |n| with_desired(Task { job_iteration: Some(0), ..task(n, "web") }, TaskState::Complete);
-    // The engine is restarted, and then the machine, whose agent comes last.
+    // First the engine restarts, then the whole host, where the agent starts last.
     for (first, is_reboot) in [(1, false), (3, true)] {
         fixture.manager().assign(1, vec![task(first, "web"), job(first + 1)]);
         fixture.until_state(first, TaskState::Running).await;
@@ -448,7 +448,7 @@ async fn transient_engine_failures_are_retried() {
     fixture.until_state(1, TaskState::Running).await;
     assert_eq!((fixture.engine.containers().len(), fixture.engine.starts().len()), (1, 1));
     assert_in_order(&fixture.manager().states(&task_id(1)));
-    // And on the way down.
+    // The same while stopping.
     for call in [EngineCall::Stop, EngineCall::Remove, EngineCall::Inspect] {
         faults.fail_next(call, 2, boom());
     }
@@ -457,7 +457,7 @@ async fn transient_engine_failures_are_retried() {
     fixture
         .until("it is gone", |w| w.engine.containers().is_empty() && w.agent.as_ref().unwrap().tasks().is_empty())
         .await;
-    // An engine that goes on failing makes the task fail, so that another node gets a chance.
+    // Persistent engine failures reject the task, so that another node can try.
     faults.fail_next(EngineCall::Create, 100, boom());
     fixture.manager().assign(1, vec![task(2, "web")]);
     fixture.until_state(2, TaskState::Rejected).await;

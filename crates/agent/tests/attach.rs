@@ -1,4 +1,4 @@
-//! Tasks on networks of the swarm, with the embedded engine.
+//! Tests of tasks on swarm networks, with the embedded engine.
 
 use crate::common::{self, Fixture, task, with_desired};
 use engine::embedded::EngineCall;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use swarmlite_agent::{NodeNetworks, remove_everything};
 use tokio::time::Instant;
 
-/// A task on the networks with these numbers, at their seventh addresses.
+/// Returns a task with the address `10.0.N.7` on each of these networks.
 fn on_networks(n: u8, networks: &[usize]) -> Task {
     let mut task = task(n, "web");
     for number in networks {
@@ -57,7 +57,7 @@ async fn networks_are_created_first_and_removed_last() {
     assert_eq!(endpoints, [("front", "10.0.1.7".to_owned()), ("back", "10.0.2.7".to_owned())]);
     assert_eq!(container.spec.dns.unwrap().nameservers, ["10.0.1.1"]);
 
-    // One of them is still needed.
+    // One of the networks is still needed.
     fixture.manager().assign(1, vec![with_desired(task, TaskState::Shutdown), on_networks(2, &[2])]);
     fixture.until_state(2, TaskState::Running).await;
     fixture.until("only that one is left", |fixture| networks(fixture) == ["back"]).await;
@@ -95,7 +95,7 @@ async fn node_without_networking_runs_other_tasks() {
     fixture.networks = Arc::new(NodeNetworks { unavailable, ..NodeNetworks::default() });
     fixture.start().await;
     set_networks(&fixture, &[(1, "front")]);
-    // It is on a network because of its published ports alone.
+    // This task is on a network only because of its published ports.
     let mut published = on_networks(2, &[1]);
     published.spec = task(2, "web").spec;
     fixture.manager().assign(1, vec![on_networks(1, &[1]), published]);
@@ -122,7 +122,7 @@ async fn recreated_network_waits_only_if_attachable() {
         fixture.networks.desired.send_replace(Some(Arc::new(desired_networks)));
         fixture.manager().assign(1, vec![old.clone(), new.clone()]);
         if attachable {
-            // Plain containers find it by its name, and the engine has one of a name.
+            // Standalone containers find the network by name, so it cannot use a different one.
             let waits = |w: &Fixture| w.manager().status(&common::task_id(2)).err.contains("active endpoints");
             fixture.until("the new task waits", waits).await;
         } else {
@@ -157,7 +157,7 @@ async fn unremovable_network_forces_a_suffixed_name() {
     assert_eq!(fixture.engine.created(&new.name()).unwrap().networks[0].network, name);
 }
 
-/// A node on which the task 1 runs on the network 1, while the swarm has given its name `front` to the network 2.
+/// Returns a node where task 1 runs on network 1, whose name `front` the swarm has since given to network 2.
 async fn with_front_recreated() -> (Fixture, Task) {
     let (fixture, old) = (Fixture::started(1).await, on_networks(1, &[1]));
     set_networks(&fixture, &[(1, "front")]);
@@ -167,7 +167,7 @@ async fn with_front_recreated() -> (Fixture, Task) {
     (fixture, old)
 }
 
-/// What the engine calls the networks that a task's container is on.
+/// Returns the engine's names of the networks of a task's container.
 fn network_names(fixture: &Fixture, task: &Task) -> Vec<String> {
     fixture.engine.created(&task.name()).unwrap().networks.into_iter().map(|endpoint| endpoint.network).collect()
 }
@@ -192,7 +192,7 @@ async fn network_regains_its_name_after_cleanup() {
 #[tokio::test(start_paused = true)]
 async fn container_joins_recreated_network_after_restart() {
     let (mut fixture, old) = with_front_recreated().await;
-    // It is given its second network when it is started.
+    // The container is connected to its second network when it starts.
     let new = on_networks(2, &[3, 2]);
     fixture.manager().assign(1, vec![old.clone(), with_desired(new.clone(), TaskState::Ready)]);
     fixture.until_state(2, TaskState::Ready).await;
@@ -222,17 +222,17 @@ async fn recreated_ingress_waits_for_the_old_one() {
     assert_eq!(networks(&fixture), ["ingress"]);
 }
 
-/// What is told of a task's service on the network 1.
+/// The settings of the task's service on network 1.
 #[derive(Default)]
 struct ServiceSetup {
-    /// Its other containers, each ready or not.
+    /// Whether each of its other containers is ready.
     others: &'static [bool],
     shutdown_delay: Option<Duration>,
     published_port: Option<u16>,
     is_removed: bool,
 }
 
-/// A node on which a task of such a service is to run.
+/// Returns a node that is assigned a task of this service.
 async fn assigned(service: ServiceSetup) -> (Fixture, Task) {
     let (fixture, task) = (Fixture::started(1).await, on_networks(1, &[1]));
     let mut desired = no_networks();
@@ -241,7 +241,7 @@ async fn assigned(service: ServiceSetup) -> (Fixture, Task) {
         put_container(&mut desired, &front, (1, number), "web", &format!("10.0.1.{}", number + 7), *is_ready);
     }
     put_service(&mut desired, &front, 1, "web", "10.0.1.2");
-    // All of it is of the task's service.
+    // Make all records belong to the task's service.
     for endpoint in desired.endpoints.values_mut() {
         Arc::make_mut(endpoint).service = task.service_id.clone();
     }
@@ -257,7 +257,7 @@ async fn assigned(service: ServiceSetup) -> (Fixture, Task) {
     (fixture, task)
 }
 
-/// The time until the task is in this state.
+/// Waits until the task is in this state, and returns the elapsed time.
 async fn time_until(fixture: &Fixture, state: TaskState) -> Duration {
     let started_at = Instant::now();
     fixture.until_state(1, state).await;

@@ -1,4 +1,4 @@
-//! What containers are made from, and how tasks of every mode live, on the embedded engine.
+//! Tests of container creation and of the task lifecycle in each service mode, with the embedded engine.
 
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
 use engine::NewContainer;
@@ -101,7 +101,7 @@ async fn job_task_runs_to_completion() {
     fixture.until_state(2, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(1)).message, "finished");
     assert_eq!(fixture.manager().status(&task_id(2)).err, "task: non-zero exit (4)");
-    // Neither is run again, and the one that has not ended is left to run.
+    // Neither is restarted, and the third task keeps running.
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(fixture.engine.starts().len(), 3);
     assert_eq!(fixture.manager().status(&task_id(3)).state, TaskState::Running);

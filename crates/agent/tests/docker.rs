@@ -1,5 +1,5 @@
-//! The agent on a real dockerd: what the embedded engine cannot prove. See `common/docker.rs` for how it is found; without one
-//! these tests fail and say so.
+//! Tests of the agent on a real dockerd, for behavior that the embedded engine cannot verify. See `common/docker.rs`
+//! for how it is located; the tests fail with an explanation if there is none.
 
 use crate::common::docker::{host, make_image, sh};
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
@@ -29,7 +29,7 @@ async fn tasks_survive_agent_restart_and_clean_up() {
     make_image(IMAGE, "sh sleep");
     let engine = Arc::new(DockerEngine::new(&DockerOptions { host: host(), ..DockerOptions::default() }).unwrap());
     let mut fixture = Fixture::new(1);
-    // Left over from a run that was killed.
+    // Clean up after an earlier run that was killed.
     remove_everything(&fixture.config, &fixture.env, &*engine).await.unwrap();
     let label = format!("{NODE_LABEL}={}", fixture.config.node_id);
     let running = async || -> Vec<(String, i64)> {
@@ -52,13 +52,13 @@ async fn tasks_survive_agent_restart_and_clean_up() {
     assert_eq!(was.len(), 1);
     assert_eq!(fixture.manager().status(&task_id(1)).container.unwrap().pid, was[0].1);
 
-    // The agent goes and comes back: the same process still runs.
+    // The container's process survives an agent restart.
     fixture.stop().await;
     fixture.agent = Some(fixture.agent_on(fixture.config.clone(), engine.clone()).await);
     fixture.manager().assign(1, vec![script_task(1, "sleep 1000"), script_task(4, "sleep 1000")]);
     fixture.until_state(4, TaskState::Running).await;
     assert!(running().await.contains(&was[0]));
-    // An event tells a death; the stop of another is one that was wanted.
+    // A kill is detected through an event.
     sh(&format!("docker kill {}", task(4, IMAGE).name()));
     fixture.until_state(4, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(4)).err, "task: non-zero exit (137)");
@@ -78,7 +78,7 @@ fn with_container(mut task: Task, change: impl FnOnce(&mut ContainerSpec)) -> Ta
     task
 }
 
-/// A world with an agent on the real engine, without what another run of this node has left.
+/// Returns a fixture with an agent on the real engine, after removing this node's leftovers from earlier runs.
 async fn docker_fixture(node: u8) -> (Fixture, Arc<DockerEngine>) {
     make_image(IMAGE, "sh sleep");
     let engine = Arc::new(DockerEngine::new(&DockerOptions { host: host(), ..DockerOptions::default() }).unwrap());
@@ -160,8 +160,8 @@ async fn task_errors_match_docker_messages() {
             "bind source path does not exist: /swarmlite/none",
         ),
         (23, TaskState::Failed, "task: non-zero exit (137): ", "dockerexec: unhealthy container"),
-        // That memory was short is in `docker inspect` only, as with Docker Swarm, and there not always: an engine may see the
-        // end before it sees why.
+        // As in Docker Swarm, only `docker inspect` shows the OOM kill, and not always: the engine may see the exit
+        // before its cause.
         (24, TaskState::Failed, "task: non-zero exit (137)", ""),
         (25, TaskState::Complete, "", ""),
     ] {

@@ -1,8 +1,9 @@
-//! Tasks on a network of the swarm, with a Docker Engine of their own. Needs root and `dockerd`; without them it fails and says so.
+//! Tests of tasks on a swarm network, with a dedicated Docker Engine. They need root and `dockerd`, and fail with an
+//! explanation otherwise.
 #![allow(clippy::disallowed_methods)] // real processes and files
 
 #[path = "../../network/tests/common/machines.rs"]
-#[allow(dead_code)] // of two machines, or of one that breaks
+#[allow(dead_code)] // this test needs neither a second host nor failure injection
 mod machines;
 
 use crate::common::{Fixture, task, with_desired};
@@ -17,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_agent::remove_everything;
 
-/// Set where this program is started inside the machine; the machine's directory.
+/// Set to the test host's directory when this binary runs inside that host.
 const INSIDE: &str = "SWARMLITE_TEST_INSIDE";
 
-/// Asks for a name, and then for a page at its address; both at once after the start.
+/// Resolves a service name and fetches a page from its address, immediately after the container starts.
 const CLIENT: &str = "a=$(busybox nslookup -type=a shop | busybox awk '/^Name/ {n=1} n && /^Address/ {print $2; exit}'); \
                       printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 $a 8080 > /page; echo $a > /address; exec sleep 1000";
 
@@ -39,7 +40,7 @@ fn on_networks(n: u8, endpoints: &[(usize, &str)], script: &str) -> Task {
     task
 }
 
-/// A node with the managers' word of two services, one of which serves a page.
+/// Runs a node with the network state of two services, one of which serves a page.
 #[tokio::main]
 async fn run_node(dir: &Path) {
     let host = format!("unix://{}", dir.join("docker.sock").display());
@@ -84,7 +85,7 @@ async fn run_node(dir: &Path) {
     assert_eq!(read("/address"), "10.77.1.2", "the alias of the service is its virtual address");
     assert!(read("/page").ends_with("from the shop"), "{}", read("/page"));
 
-    // And back: the engine has no more of the network than its containers need.
+    // The engine's networks are removed with the last container.
     let ended = [web, client].map(|task| with_desired(task, TaskState::Remove));
     fixture.manager().assign(1, ended.to_vec());
     fixture

@@ -1,7 +1,7 @@
-//! A task that is a plugin, on a real dockerd: installed from a registry (one in this process, on 127.0.0.1, where Docker asks
-//! for no TLS), enabled, upgraded, disabled and removed.
+//! Tests a plugin task on a real dockerd: install, enable, upgrade, disable and remove. The registry runs in this
+//! process on 127.0.0.1, where Docker does not require TLS.
 
-#![allow(clippy::disallowed_methods)] // a registry of the test's own
+#![allow(clippy::disallowed_methods)] // the test runs its own registry
 
 use crate::common::docker::{host, sh};
 use crate::common::registry::Registry;
@@ -50,7 +50,7 @@ async fn plugin_is_installed_upgraded_and_removed() {
     let described = engine.describe().await.unwrap().engine.plugins;
     assert!(described.contains(&("Volume".into(), name.clone())), "the node has a volume driver more: {described:?}");
 
-    // The second asks for more than it is granted; the first goes on.
+    // The second version requires a privilege that is not granted, so the first keeps running.
     let greedy = || plugin(2, &name, &second, |_| {});
     fixture.manager().assign(1, vec![one(), with_desired(greedy(), TaskState::Ready)]);
     fixture.until_state(2, TaskState::Rejected).await;
@@ -58,7 +58,7 @@ async fn plugin_is_installed_upgraded_and_removed() {
     assert!(err.starts_with("incorrect privileges"), "{err}");
     assert!(engine.plugin(&name).await.unwrap().unwrap().enabled);
 
-    // Granted, it takes the place of the first, which stops before it starts.
+    // With the privilege granted, it replaces the first, which stops before it starts.
     let privilege = PluginPrivilege { name: "network".into(), description: String::new(), value: vec!["host".into()] };
     let two = || plugin(3, &name, &second, |p| p.privileges = vec![privilege.clone()]);
     fixture.manager().assign(1, vec![with_desired(one(), TaskState::Shutdown), two()]);
@@ -67,12 +67,12 @@ async fn plugin_is_installed_upgraded_and_removed() {
     assert_eq!((now.id, now.enabled, now.remote), (installed.id, true, second.clone()));
     assert_eq!(now.env, ["LEVEL=low"], "what nobody sets any more is as the plugin has it");
 
-    // Somebody disables it: the task fails, and says why.
+    // Disabling the plugin manually fails the task with a clear error.
     sh(&format!("docker plugin disable {name}"));
     fixture.until_state(3, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(3)).err, "plugin disabled");
 
-    // The agent comes back, and removes what nobody needs.
+    // A restarted agent removes the plugin once no task needs it.
     let four = || Task { id: task_id(4), ..two() };
     fixture.manager().assign(1, vec![four()]);
     fixture.until_state(4, TaskState::Running).await;
@@ -87,7 +87,7 @@ async fn plugin_is_installed_upgraded_and_removed() {
         assert!(waited.elapsed() < Duration::from_secs(30), "the plugin is left");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // What is not in the registry is an error that names it.
+    // A plugin that is not in the registry rejects the task.
     fixture.manager().assign(1, vec![plugin(5, &name, &registry.reference("none"), |_| {})]);
     fixture.until_state(5, TaskState::Rejected).await;
     fixture.stop().await;

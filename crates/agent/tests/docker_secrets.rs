@@ -1,6 +1,6 @@
-//! Secrets and configs in real containers: what the embedded engine cannot prove. See `common/docker.rs` for how the engine is
-//! found; without one this test fails and says so. Needs root, as the agent does.
-#![allow(clippy::disallowed_methods)] // looks at the machine from outside
+//! Tests of secrets and configs in real containers. See `common/docker.rs` for how the engine is located; the test
+//! fails with an explanation if there is none. It needs root, as the agent does.
+#![allow(clippy::disallowed_methods)] // inspects the host directly
 
 use crate::common::docker::{host, make_image, sh};
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
@@ -37,7 +37,7 @@ fn reference(n: u8, version: u64, target: FileTarget) -> SecretReference {
     }
 }
 
-/// Prints the version of the first secret when it is told to.
+/// Returns a task that prints its first secret at startup and on SIGUSR1.
 fn secret_task(n: u8, version: u64) -> Task {
     let mut task = task(n, IMAGE);
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
@@ -79,7 +79,7 @@ impl TestNode {
         let engine = Arc::new(DockerEngine::new(&options).unwrap());
         let mut fixture = Fixture::new(1);
         fixture.config = swarmlite_agent::AgentConfig::new(node_id(9), "/agent/state".into());
-        // Left over from a run that was killed.
+        // Clean up after an earlier run that was killed.
         swarmlite_agent::remove_everything(&fixture.config, &fixture.env, &*engine).await.unwrap();
         TestNode { world: fixture, engine, run_dir }
     }
@@ -122,7 +122,7 @@ async fn attack_24_secrets_in_real_containers() {
     node.assign(secret_task(1, 1));
     node.world.until_state(1, TaskState::Running).await;
 
-    // Right owner and mode, in memory, read-only, and there before the process started.
+    // The files have the right owner and mode, are in memory and read-only, and exist before the process starts.
     let stat = |path: &str| node.exec(1, &format!("stat -c '%u:%g %a' {path}"));
     assert_eq!(stat("/run/secrets/key"), "1000:1001 400");
     assert_eq!(stat("/run/secrets/deep/er/key"), "0:1 444");
@@ -136,7 +136,7 @@ async fn attack_24_secrets_in_real_containers() {
         let line = mounts.lines().find(|l| l.split(' ').nth(1) == Some(path)).unwrap();
         let options: Vec<&str> = line.split(' ').nth(3).unwrap().split(',').collect();
         assert_eq!(line.split(' ').nth(2), Some("tmpfs"), "{line}");
-        // (An engine that makes a bind mount read-only does not keep nosuid and its like.)
+        // The engine drops `nosuid` and similar flags when it makes a bind mount read-only.
         assert!(options.contains(&"ro"), "{line}");
     }
     let try_exec =
@@ -145,7 +145,7 @@ async fn attack_24_secrets_in_real_containers() {
     assert!(try_exec("--user 1000:2000 C cat /run/secrets/key").ends_with("1 v1"), "its owner");
     assert!(try_exec("C touch /run/secrets/new 2>/dev/null").ends_with("refused"), "read-only");
 
-    // It survives its agent, without a manager.
+    // The files survive an agent restart without a manager.
     node.world.stop().await;
     node.world.manager().set_alive(false);
     node.start().await;
@@ -153,21 +153,21 @@ async fn attack_24_secrets_in_real_containers() {
     assert_eq!(node.exec(1, "cat /run/secrets/deep/er/key"), format!("{MARKER} 2 v1"));
     node.world.manager().set_alive(true);
 
-    // Updated in place, in the directory as in the file that is mounted alone, and then told.
+    // An in-place update changes both the directory and the separately mounted file, and then sends the signal.
     set_payloads(&node.world, &[secret(1, 2), secret(2, 1), config()]);
     node.assign(secret_task(1, 2));
     let v2 = format!("{MARKER} 1 v2");
     node.until("it was told", || node.output(1).len() >= 3).await;
     assert_eq!(node.output(1)[1..], [v2.clone(), v2]);
 
-    // Nothing of it is anywhere on the engine's disk (but what the container itself printed), nor in what the engine tells.
+    // The secret is nowhere on the engine's disk (except in the container's own logs), nor in `docker inspect`.
     let root = sh("docker info -f '{{.DockerRootDir}}'");
     assert_eq!(sh(&format!("grep -rl --exclude='*-json.log' '{MARKER}' {root} || true")), "");
     assert!(!sh(&format!("docker inspect {}", task(1, IMAGE).name())).contains(MARKER));
     let files = format!("{:?}", node.world.disk.files.lock());
     assert!(!files.contains(MARKER));
 
-    // Stopped: its container is kept, its files are not.
+    // After shutdown, the container is kept but its files are removed.
     assert!(node.dir(1).exists());
     set_payloads(&node.world, &[]);
     node.assign(with_desired(secret_task(1, 2), TaskState::Shutdown));
@@ -175,7 +175,7 @@ async fn attack_24_secrets_in_real_containers() {
     node.until("its files are gone", || !node.dir(1).exists()).await;
     assert_eq!(sh(&format!("grep -rl '{MARKER}' {} || true", node.run_dir.display())), "");
 
-    // A container whose files were lost before it was started (a reboot) gets them again.
+    // Files that were lost before the container started, as in a reboot, are written again.
     set_payloads(&node.world, &[secret(1, 1), secret(2, 1), config()]);
     node.assign(with_desired(secret_task(2, 1), TaskState::Ready));
     node.world.until_state(2, TaskState::Ready).await;
@@ -185,7 +185,7 @@ async fn attack_24_secrets_in_real_containers() {
     node.world.until_state(2, TaskState::Running).await;
     assert_eq!(node.exec(2, "cat /run/secrets/key"), format!("{MARKER} 1 v1"));
 
-    // The node leaves: no container, no file, no mount.
+    // After the node leaves, no container, file or mount remains.
     node.world.stop().await;
     swarmlite_agent::remove_everything(&node.world.config, &node.world.env, &*node.engine).await.unwrap();
     assert!(!node.run_dir.join(node_id(9).as_str()).exists());

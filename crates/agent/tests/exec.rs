@@ -1,4 +1,4 @@
-//! Commands that a manager runs in the containers of a node's tasks.
+//! Tests of the commands that a manager runs in a node's task containers.
 
 use crate::common::{ExecCall, Fixture, node_id, task, task_id};
 use engine::{Engine as _, Execs as _, NewContainer, NewExec};
@@ -48,7 +48,7 @@ fn failure_of(body: &Body) -> (u32, &str) {
     }
 }
 
-/// A world whose first task runs, and the id of its container.
+/// Returns a fixture whose first task is running, and the ID of its container.
 async fn running() -> (Fixture, String) {
     let fixture = Fixture::started(1).await;
     fixture.manager().assign(1, vec![task(1, "web")]);
@@ -66,7 +66,7 @@ async fn exec_is_created_started_and_inspected() {
     assert!(matches!(replies.recv().await, Some(Body::Started(_))));
     let mut output = Vec::new();
     for n in 0..200_u8 {
-        // More than any buffer holds: a slow reader slows the command down.
+        // The total exceeds every buffer, so this exercises backpressure.
         to.send(input(&[n; 1000])).await.expect("it listens");
         while output.len() < usize::from(n) * 1000 {
             match replies.recv().await {
@@ -130,7 +130,7 @@ async fn attack_07_foreign_containers_are_not_found() {
             assert_eq!(failure_of(&response), (none.0, none.1.as_str()));
         }
     }
-    // Nor is a command that somebody else has made in one.
+    // An exec instance that another client created in such a container is not found either.
     let exec = NewExec { command: vec!["cat".into()], ..NewExec::default() };
     for container in [&users, &other_nodes] {
         let foreign = fixture.engine.exec_create(container, &exec).await.unwrap();
@@ -151,13 +151,13 @@ async fn attack_07_foreign_containers_are_not_found() {
 #[tokio::test(start_paused = true)]
 async fn manager_disconnect_releases_the_permit() {
     let (fixture, container) = running().await;
-    // More than a node answers at once.
+    // More calls than a node serves concurrently.
     for _ in 0..100 {
         let exec = created(&fixture, &container, &["cat"]).await;
         let ExecCall { input: to, output: mut replies } = fixture.manager().call(start(&exec)).await;
         assert!(matches!(replies.recv().await, Some(Body::Started(_))));
         drop(to);
-        // The agent hears of it, and says nothing more.
+        // The agent notices the disconnect and ends the stream.
         while replies.recv().await.is_some() {}
     }
 }
@@ -169,7 +169,7 @@ async fn disconnect_releases_permit_of_stalled_command() {
         let exec = created(&fixture, &container, &["stall"]).await;
         let ExecCall { input: to, output: mut replies } = fixture.manager().call(start(&exec)).await;
         assert!(matches!(replies.recv().await, Some(Body::Started(_))));
-        // More than the command's input holds.
+        // More than the command's input buffer holds.
         for _ in 0..4 {
             to.send(input(&[0; 64 << 10])).await.expect("it listens");
         }
@@ -226,7 +226,7 @@ async fn exec_outlives_session_and_keeps_its_permit() {
         assert!(matches!(call.output.recv().await, Some(Body::Started(_))));
         open.push(call);
         if open.len() == 40 {
-            // The next session.
+            // Switch to a new session.
             let before = fixture.manager().state.lock().requested_positions.len();
             fixture.manager().set_alive(false);
             fixture.until("the session is over", |w| !w.connector.failures.lock().is_empty()).await;
@@ -265,7 +265,7 @@ async fn attack_07_exec_ends_on_ca_rotation() {
     let exec = created(&fixture, &container, &["cat"]).await;
     let ExecCall { input: to, output: mut replies } = fixture.manager().call(start(&exec)).await;
     assert!(matches!(replies.recv().await, Some(Body::Started(_))));
-    // The next root is trusted, and does not sign yet.
+    // The new root CA is trusted, but does not sign yet.
     fixture.connector.tls.send_replace(Some(signed_by(1, "one and two")));
     to.send(input(b"still here")).await.expect("it listens");
     assert!(matches!(replies.recv().await, Some(Body::Output(_))));

@@ -1,5 +1,4 @@
-//! Engines with containers that hang, engines that take long, and engines that are away: what becomes of the tasks.
-//! Virtual time.
+//! Tests of how tasks behave with hung containers and with slow or unavailable engines, in virtual time.
 
 use crate::common::{Fixture, task, task_id, with_desired};
 use engine::EngineError;
@@ -18,7 +17,7 @@ async fn hung_container_does_not_block_others() {
     }
     let faults = fixture.engine.faults();
     faults.hang_container(&task(1, "web").name(), Duration::from_secs(300));
-    // An engine that cannot even list its containers tells its events all the same.
+    // Events are still delivered when listing containers hangs.
     faults.hang_next(EngineCall::List, 1000);
     tokio::time::sleep(Duration::from_secs(50)).await;
     for n in 2..=3 {
@@ -28,7 +27,7 @@ async fn hung_container_does_not_block_others() {
         assert!(started_at.elapsed() < Duration::from_secs(1), "{:?}", started_at.elapsed());
         tokio::time::sleep(Duration::from_secs(20)).await;
     }
-    // What does not answer is not gone.
+    // A hung container is not treated as missing.
     assert_eq!(fixture.manager().status(&task_id(1)).state, TaskState::Running);
 }
 
@@ -117,7 +116,7 @@ async fn leaving_takes_one_grace_period() {
     assert!(started_at.elapsed() < Duration::from_secs(12), "{:?}", started_at.elapsed());
 }
 
-/// Whether there is a session, and the id of the last one.
+/// Returns whether there is a session, and the ID of the last one.
 fn session(fixture: &Fixture) -> (bool, String) {
     let info = fixture.agent.as_ref().unwrap().session().borrow().clone();
     (info.connected, info.session_id)
@@ -133,7 +132,7 @@ async fn long_engine_outage_suspends_the_session() {
     }
     let (_, first) = session(&fixture);
     let faults = fixture.engine.faults();
-    // As long as a restart or an upgrade takes, and again: only one absence counts, not their sum.
+    // Repeated outages as long as a restart or upgrade do not add up.
     for _ in 0..3 {
         faults.stop_engine(false);
         tokio::time::sleep(Duration::from_secs(30)).await;
@@ -174,12 +173,12 @@ async fn partly_responsive_engine_keeps_the_session() {
     faults.hang_next(EngineCall::Events, 1000);
     faults.hang_next(EngineCall::List, 1000);
     faults.hang_container(&task(1, "web").name(), Duration::from_secs(3000));
-    // The stream of events that stands ends.
+    // End the current event stream.
     faults.stop_engine(false);
     faults.start_engine();
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(session(&fixture), before);
-    // It answers nothing at all, though it takes connections.
+    // Now the engine accepts connections but responds to nothing.
     faults.hang_next(EngineCall::Describe, 1000);
     tokio::time::sleep(Duration::from_secs(120)).await;
     assert!(!session(&fixture).0);
@@ -195,7 +194,7 @@ async fn hung_engine_with_open_events_is_unavailable() {
     faults.hang_next(EngineCall::Describe, 30);
     tokio::time::sleep(Duration::from_secs(180)).await;
     assert!(!session(&fixture).0);
-    // Once the last question that hangs is over, it says something again.
+    // The engine responds again after the last hung call.
     tokio::time::sleep(Duration::from_secs(600)).await;
     fixture.until("there is a session", |w| session(w).0).await;
 }

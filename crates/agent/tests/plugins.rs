@@ -1,4 +1,4 @@
-//! Tasks that are plugins, through the agent's public surface: a model manager above, the embedded engine below, virtual time.
+//! Tests of plugin tasks through the agent's public API, with a mock manager, the embedded engine and virtual time.
 
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
 use engine::embedded::EngineCall;
@@ -10,7 +10,7 @@ use swarmlite_agent::{AgentConfig, remove_everything};
 
 const NET: &str = "net:latest";
 
-/// A task of the service `web` that is the plugin `net` from there; a higher number is newer.
+/// Returns a task of the service `web` that runs the plugin `net` from `remote`. A higher `n` is newer.
 fn plugin(n: u8, remote: &str) -> Task {
     plugin_with(n, remote, |_| {})
 }
@@ -29,7 +29,7 @@ fn of_service(c: char, task: Task) -> Task {
     Task { service_id: c.to_string().repeat(25).parse().unwrap(), ..task }
 }
 
-/// The plugin's remote reference and whether it runs; `None` when it is not there.
+/// Returns the plugin's remote reference and whether it is enabled, or `None` if it is not installed.
 fn net_plugin(fixture: &Fixture) -> Option<(String, bool)> {
     fixture.engine.plugins().into_iter().find(|p| p.name == NET).map(|p| (p.remote, p.enabled))
 }
@@ -62,7 +62,7 @@ async fn plugin_is_installed_enabled_disabled_and_removed() {
     assert_eq!((status.message.as_str(), status.container, status.running_at.is_some()), ("started", None, true));
     assert!(fixture.engine.containers().is_empty());
 
-    // Stopped, it stays installed, as a container that has stopped is kept.
+    // A stopped task's plugin stays installed, as a stopped container is kept.
     fixture.manager().assign(1, vec![with_desired(new.clone(), TaskState::Shutdown)]);
     fixture.until_state(1, TaskState::Shutdown).await;
     assert!(has_plugin(&fixture, "registry/net:1", false));
@@ -94,7 +94,7 @@ async fn manual_plugin_change_fails_the_task() {
     assert!(faults.set_plugin(NET, false));
     fixture.until_state(1, TaskState::Failed).await;
     assert_eq!(fixture.manager().status(&task_id(1)).err, "plugin disabled");
-    // What follows has it again, and removed it comes again.
+    // The next task enables the plugin again, or reinstalls it after a removal.
     let before = with_desired(plugin(1, "registry/net:1"), TaskState::Shutdown);
     fixture.manager().assign(1, vec![before.clone(), plugin(2, "registry/net:1")]);
     fixture.until_state(2, TaskState::Running).await;
@@ -115,7 +115,7 @@ async fn foreign_plugins_are_never_touched() {
     fixture.manager().assign(1, vec![plugin(1, "registry/net:1")]);
     fixture.until_state(1, TaskState::Rejected).await;
     assert_eq!(fixture.manager().status(&task_id(1)).err, format!("plugin already exists: {NET}"));
-    // One service has it, another wants it.
+    // A second service cannot take the plugin of the first.
     let other = |task: Task| {
         let mut task = of_service('x', task);
         Arc::make_mut(&mut task.spec).plugin_mut().unwrap().name = "log".into();
@@ -140,7 +140,7 @@ async fn update_upgrades_the_plugin_in_place() {
     fixture.manager().assign(1, vec![old()]);
     fixture.until_state(1, TaskState::Running).await;
     let id = fixture.engine.plugins()[0].id.clone();
-    // The next one is made ready while the one before still runs: that has no business with it any more, and does not fail.
+    // The new task is prepared while the old one is running. The old task leaves the plugin alone and does not fail.
     let new = || plugin_with(2, "registry/net:2", |p| p.env = vec!["B=2".into()]);
     fixture.manager().assign(1, vec![old(), with_desired(new(), TaskState::Ready)]);
     fixture.until_state(2, TaskState::Ready).await;
@@ -153,11 +153,11 @@ async fn update_upgrades_the_plugin_in_place() {
     assert!(has_plugin(&fixture, "registry/net:2", true));
     let now = &fixture.engine.plugins()[0];
     assert_eq!((&now.id, &now.env[..]), (&id, &["B=2".to_owned()][..]), "upgraded, not installed anew");
-    // The old one is forgotten, and the plugin stays.
+    // The old task is deleted, and the plugin stays.
     fixture.manager().assign(1, vec![new()]);
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert!(has_plugin(&fixture, "registry/net:2", true));
-    // With a new name, the old one goes with the last task that had it.
+    // After a rename, the old plugin is removed with the last task that used it.
     let renamed = || plugin_with(3, "registry/net:2", |p| p.name = "other".into());
     fixture.manager().assign(1, vec![with_desired(new(), TaskState::Shutdown), renamed()]);
     fixture.until_state(3, TaskState::Running).await;
@@ -179,12 +179,12 @@ async fn failed_upgrade_keeps_the_old_plugin() {
     assert_eq!(fixture.manager().status(&task_id(2)).err, "error resolving plugin reference: fail:pull: not found");
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(fixture.manager().status(&task_id(1)).state, TaskState::Running);
-    // The same again, while the registry is away: what is here will do.
+    // With the same reference and an unreachable registry, the installed plugin is used.
     fixture.engine.faults().fail_next(EngineCall::PluginPull, 100, EngineError::Failed("connection refused".into()));
     fixture.manager().assign(1, vec![with_desired(old(), TaskState::Shutdown), plugin(3, "registry/net:1")]);
     fixture.until_state(3, TaskState::Running).await;
     fixture.engine.faults().clear();
-    // Where there is none, the registry is asked a few times.
+    // Without an installed plugin, the pull is retried a few times and then fails.
     fixture.manager().assign(1, vec![]);
     fixture.until("nothing is there", |w| net_plugin(w).is_none()).await;
     fixture.engine.faults().fail_next(EngineCall::PluginPull, 100, EngineError::Failed("connection refused".into()));
@@ -192,7 +192,7 @@ async fn failed_upgrade_keeps_the_old_plugin() {
     fixture.until_state(5, TaskState::Rejected).await;
     assert_eq!(fixture.manager().status(&task_id(5)).err, "connection refused");
     fixture.engine.faults().clear();
-    // One that cannot be enabled says so.
+    // A plugin that cannot be enabled fails the task with the engine's error.
     fixture.manager().assign(1, vec![plugin(4, "fail:start")]);
     fixture.until_state(4, TaskState::Failed).await;
     assert!(fixture.manager().status(&task_id(4)).err.starts_with("dial unix /run/docker/plugins/"));
@@ -205,7 +205,7 @@ async fn restarted_agent_adopts_its_plugins() {
     fixture.manager().assign(1, vec![plugin(1, "registry/net:1")]);
     fixture.until_state(1, TaskState::Running).await;
     fixture.stop().await;
-    // Nothing of it is looked for at the registry, and nothing is done to it.
+    // After the restart, the plugin is neither pulled nor disabled.
     fixture.engine.faults().fail_next(EngineCall::PluginPull, 1, EngineError::Failed("not again".into()));
     fixture.engine.faults().fail_next(EngineCall::PluginDisable, 1, EngineError::Failed("not again".into()));
     fixture.start().await;
@@ -215,7 +215,7 @@ async fn restarted_agent_adopts_its_plugins() {
     fixture.engine.faults().clear();
     fixture.manager().assign(1, vec![with_desired(plugin(1, "registry/net:1"), TaskState::Shutdown)]);
     fixture.until_state(1, TaskState::Shutdown).await;
-    // Its service went while the agent was away.
+    // The service is removed while the agent is stopped.
     fixture.stop().await;
     fixture.manager().assign(1, vec![]);
     fixture.start().await;
@@ -273,7 +273,7 @@ async fn leaving_removes_only_owned_plugins() {
     let other = AgentConfig::new(node_id(2), "/agent/other".into());
     remove_everything(&other, &fixture.env, &fixture.engine).await.unwrap();
     assert!(fixture.engine.plugin(NET).await.unwrap().is_some());
-    // What is left over is still known.
+    // A failed removal keeps the ownership record, so it can be retried.
     fixture.engine.faults().fail_next(EngineCall::PluginRemove, 1, EngineError::Failed("in use".into()));
     remove_everything(&fixture.config, &fixture.env, &fixture.engine).await.unwrap_err();
     assert!(fixture.engine.plugin(NET).await.unwrap().is_some());
@@ -302,7 +302,7 @@ async fn plugin_installed_manually_during_outage_is_kept() {
     assert_eq!(fixture.engine.plugins(), [manual]);
 }
 
-/// The leaders' clocks differ: what came later may have been made earlier by the clock.
+/// The clocks of successive leaders differ, so a later task may have an earlier creation time.
 // Promise: plugin-update
 #[tokio::test(start_paused = true)]
 async fn newer_spec_wins_plugin_despite_clock_skew() {

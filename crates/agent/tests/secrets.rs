@@ -1,4 +1,4 @@
-//! Secrets and configs on a node: there before their container, gone with it, in memory only.
+//! Tests that secrets and configs are written before their container, removed with it, and kept only in memory.
 
 use crate::common::{Fixture, node_id, task, task_id, with_desired};
 use engine::embedded::EngineCall;
@@ -25,12 +25,12 @@ fn payload(id: PayloadId) -> Payload {
     testing::payload(id, text.into_bytes())
 }
 
-/// The manager has this data from now on, and nothing else.
+/// Replaces the manager's payloads.
 fn set_payloads(fixture: &Fixture, ids: &[PayloadId]) {
     fixture.manager().state.lock().payloads = ids.iter().map(|id| (id.clone(), payload(id.clone()))).collect();
 }
 
-/// A task with the secret in this version, and the config.
+/// Adds this version of the secret, and the config, to a task.
 fn with_secret(mut task: Task, version: u64) -> Task {
     let file = |path: &str| FileTarget { path: path.parse().unwrap(), uid: 1, gid: 2, mode: FileMode::DEFAULT };
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
@@ -49,7 +49,7 @@ fn with_secret(mut task: Task, version: u64) -> Task {
     task
 }
 
-/// Path and content of every file on the node.
+/// Returns the path and content of every container file on the node.
 fn files(fixture: &Fixture) -> Vec<(String, String)> {
     let all = fixture.engine.file_contents().into_iter();
     all.map(|f| (f.path, String::from_utf8(f.data.expose().to_vec()).unwrap())).collect()
@@ -71,12 +71,12 @@ async fn attack_24_secret_files_live_only_with_their_task() {
     assert_eq!(files(&fixture), expected(1));
     let set_id = fixture.engine.file_contents()[0].set_id.clone();
     assert_eq!((set_id.space(), set_id.owner()), (node_id(1).as_str(), task_id(1).as_str()));
-    // Nothing of it is on the disk, in a report, or in what anybody prints.
+    // The data is not on disk, in a status report, or in debug output.
     let disk = format!("{:?}", fixture.disk.files.lock());
     assert!(!disk.contains(MARKER) && !format!("{:?}", fixture.agent.as_ref().unwrap().tasks()).contains(MARKER));
     assert!(!format!("{:?}", fixture.manager().state.lock().statuses).contains(MARKER));
 
-    // Started again, without a manager: the task goes on, and its files stay.
+    // After a restart without a manager, the task keeps running and keeps its files.
     fixture.stop().await;
     fixture.manager().set_alive(false);
     fixture.start().await;
@@ -85,7 +85,7 @@ async fn attack_24_secret_files_live_only_with_their_task() {
     fixture.manager().set_alive(true);
     fixture.until("the data is back in memory", |w| w.agent.as_ref().unwrap().payload_ids().len() == 2).await;
 
-    // It is stopped: its container is kept for its output, its files are not.
+    // After shutdown, the container is kept for its logs, but its files are removed.
     set_payloads(&fixture, &[]);
     let stop = with_desired(with_secret(task(1, "web"), 1), TaskState::Shutdown);
     fixture.manager().assign(1, vec![stop, task(2, "web")]);
@@ -129,7 +129,7 @@ async fn in_place_update_is_written_before_the_signal() {
     assert_eq!(files(&fixture), expected(2));
     let container = fixture.manager().status(&task_id(1)).container.unwrap().id;
     assert_eq!(fixture.engine.signals(), [(container, "SIGUSR1".to_owned())], "of what changed, and once");
-    // Nobody is told twice, not even by an agent that was started again; and what changed meanwhile is made up for.
+    // A restarted agent does not repeat the signal, but applies updates that it missed.
     fixture.stop().await;
     fixture.start().await;
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -156,7 +156,7 @@ async fn rejected_signal_is_not_retried() {
     fixture.until("the file is replaced", |w| files(w) == expected(2)).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(fixture.engine.signals().is_empty(), "refused once is refused");
-    // What comes after it is told as ever.
+    // Later updates are signaled as usual.
     set_payloads(&fixture, &[secret(3), config()]);
     fixture.manager().assign(1, vec![with_secret(task(1, "web"), 3)]);
     fixture.until("the container is told", |w| w.engine.signals().len() == 1).await;
@@ -167,7 +167,8 @@ async fn rejected_signal_is_not_retried() {
 #[tokio::test(start_paused = true)]
 async fn task_waits_for_payload_and_fails_if_deleted() {
     let mut fixture = Fixture::started(1).await;
-    // Prepared but not started, then the machine is rebooted: the files are gone, the data is on no disk.
+    // The host reboots after the task is prepared but before it starts. The files are lost, and the data is not on
+    // disk.
     set_payloads(&fixture, &[secret(1), config()]);
     fixture.manager().assign(1, vec![with_desired(with_secret(task(1, "web"), 1), TaskState::Ready)]);
     fixture.until_state(1, TaskState::Ready).await;
@@ -181,7 +182,7 @@ async fn task_waits_for_payload_and_fails_if_deleted() {
     fixture.manager().set_alive(true);
     fixture.until_state(1, TaskState::Running).await;
     assert_eq!(files(&fixture), expected(1));
-    // A manager that has no such data any more.
+    // The manager no longer has the payload.
     set_payloads(&fixture, &[config()]);
     fixture.manager().assign(1, vec![with_secret(task(2, "web"), 9)]);
     fixture.until_state(2, TaskState::Rejected).await;
@@ -198,7 +199,7 @@ async fn attack_24_files_of_deleted_tasks_are_removed() {
     fixture.until_state(1, TaskState::Running).await;
     fixture.until_state(2, TaskState::Running).await;
     fixture.stop().await;
-    // Another node on this machine, and the disk of this one is lost while a task goes.
+    // Another node shares this host. This node loses its disk while one task is removed.
     let other = engine::FileSetId::new(node_id(2).as_str(), task_id(1).as_str()).unwrap();
     fixture.engine.files().set_note(&other, "theirs").await.unwrap();
     fixture.disk.files.lock().clear();
@@ -206,7 +207,7 @@ async fn attack_24_files_of_deleted_tasks_are_removed() {
     fixture.start().await;
     fixture.until("only its own are left", |w| files(w) == expected(1)).await;
     assert_eq!(fixture.engine.files().note(&other).await.unwrap().as_deref(), Some("theirs"));
-    // And when the node leaves, nothing is left.
+    // Leaving removes all of this node's files.
     fixture.stop().await;
     swarmlite_agent::remove_everything(&fixture.config, &fixture.env, &fixture.engine).await.unwrap();
     assert!(files(&fixture).is_empty());

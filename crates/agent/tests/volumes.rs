@@ -40,7 +40,7 @@ async fn until_second_waits(fixture: &Fixture) {
     fixture.until("it says why it waits", |w| w.manager().status(&task_id(2)).err == expected).await;
 }
 
-/// Waits until task 2 runs, and checks that it never ran beside task 1.
+/// Waits until task 2 runs, and checks that it never ran at the same time as task 1.
 async fn until_second_runs_alone(fixture: &Fixture) {
     let second = [task(2, "").name()];
     let runs_alone = |w: &Fixture| {

@@ -49,12 +49,12 @@ fn only_own_engine_networks_are_replaced() {
         (vec![found("a", "front", ours(2))], NetworkAction::Replace("a".into())),
         (vec![found("a", "front", Default::default())], NetworkAction::NameConflict),
         (vec![found("a", "front", other_nodes_labels)], NetworkAction::NameConflict),
-        // An older engine takes two of one name.
+        // An older engine allows duplicate names.
         (vec![found("a", "front", Default::default()), found("b", "front", ours(1))], NetworkAction::Nothing),
     ] {
         assert_eq!(required_action(&front, &config, &existing), expected, "{existing:?}");
     }
-    // Nodes that are on one machine share its engine.
+    // Nodes on the same host share its engine.
     (config.hostname, config.data_path) = (Some("worker1".into()), "127.0.77.1:4789".parse().ok());
     assert_eq!(
         required_action(&front, &config, &[found("a", "front", engine_network_for(&front, &id(9)).labels)]),

@@ -1,4 +1,4 @@
-//! Lines of output as they were written: the engine cuts a long one into pieces of 16 KiB, and counts those as lines.
+//! Reassembles log lines. The engine splits a long line into 16 KiB fragments, and counts each as a line.
 
 use bytes::BytesMut;
 use engine::{EngineError, LogChunk, LogOptions};
@@ -6,25 +6,25 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use std::collections::VecDeque;
 
-/// A container's output, in pieces or lines.
+/// A container's logs, as fragments or lines.
 pub(super) type LogStream = BoxStream<'static, Result<LogChunk, EngineError>>;
 
-/// What is longer stays in pieces.
+/// Longer lines remain split.
 const MAX_LINE_BYTES: usize = 1 << 20;
-/// Bytes of last lines that are held back until their number is known; of more, all that the engine gives are sent.
+/// Limit on the bytes buffered while selecting the last lines. Beyond it, everything that the engine returns is sent.
 const MAX_TAIL_BYTES: usize = 16 << 20;
 
-/// Puts pieces together. A piece is what does not end with a line's end.
+/// Joins fragments into lines. A fragment is a chunk that does not end with a newline.
 #[derive(Debug, Default)]
 pub(super) struct LineAssembler {
-    /// Of each stream, the line that has begun: its first piece, and all its data.
+    /// The incomplete line of each stream: its first fragment and all data so far.
     partial: [Option<(LogChunk, BytesMut)>; 2],
 }
 
 // === impl LineAssembler ===
 
 impl LineAssembler {
-    /// Takes a chunk in, and gives the line that it ends.
+    /// Adds a chunk and returns the line that it completes, if any.
     pub(super) fn push(&mut self, chunk: LogChunk) -> Option<LogChunk> {
         let partial = &mut self.partial[usize::from(chunk.stderr)];
         let is_end = chunk.data.ends_with(b"\n");
@@ -40,12 +40,12 @@ impl LineAssembler {
         if is_end || data.len() >= MAX_LINE_BYTES { partial.take().map(join_fragments) } else { None }
     }
 
-    /// True while the rest of a line is missing.
+    /// Returns whether a line is incomplete.
     pub(super) fn has_partial(&self) -> bool {
         self.partial.iter().any(Option::is_some)
     }
 
-    /// What there is of lines whose rest does not come.
+    /// Removes and returns the incomplete lines.
     pub(super) fn flush(&mut self) -> impl Iterator<Item = LogChunk> + use<> {
         std::mem::take(&mut self.partial).into_iter().flatten().map(join_fragments)
     }
@@ -55,8 +55,8 @@ fn join_fragments((first, data): (LogChunk, BytesMut)) -> LogChunk {
     LogChunk { data: data.freeze(), ..first }
 }
 
-/// The last `wanted` lines of what has been written. The engine counts pieces, and those of both streams: it is asked for more
-/// until they are enough.
+/// Returns the last `count` lines. The engine's `tail` counts fragments of both streams, so this repeats the request
+/// with a larger `tail` until it has enough lines.
 pub(super) async fn tail<'a>(
     fetch: impl Fn(LogOptions) -> BoxFuture<'a, Result<LogStream, EngineError>>,
     options: LogOptions,
@@ -77,7 +77,7 @@ pub(super) async fn tail<'a>(
                 bytes += line.data.len();
                 lines.push_back(line);
             }
-            // One more than is wanted: the first may lack its beginning.
+            // Keep one extra line, because the first may be missing its beginning.
             if lines.len() as u64 > count.saturating_add(1) {
                 bytes -= lines.pop_front().map_or(0, |line| line.data.len());
             }
@@ -103,7 +103,7 @@ mod tests {
         LogChunk { stderr, at_unix_ns, data: Bytes::copy_from_slice(text.as_bytes()) }
     }
 
-    /// An engine that has written these chunks, and counts them as Docker's does.
+    /// Runs `tail` against a fake engine that has these chunks and counts them as Docker does.
     async fn tail_of(chunks: &[LogChunk], options: LogOptions, count: u64) -> Vec<String> {
         let fetch = |requested: LogOptions| -> BoxFuture<'static, Result<LogStream, EngineError>> {
             let skipped = chunks.len().saturating_sub(usize::try_from(requested.tail.unwrap()).unwrap());
@@ -127,7 +127,7 @@ mod tests {
         assert!(!assembler.has_partial());
         assert_eq!(assembler.push(chunk(true, 4, "login: ")), None);
         assert_eq!(assembler.flush().collect::<Vec<_>>(), [chunk(true, 4, "login: ")]);
-        // A line without an end does not fill the memory.
+        // An endless line must not exhaust memory.
         let long = "x".repeat(16 << 10);
         let held = (0..).take_while(|_| assembler.push(chunk(false, 5, &long)).is_none()).count();
         assert_eq!((held + 1) * long.len(), MAX_LINE_BYTES);

@@ -1,41 +1,41 @@
-//! What to do next with a task that is a plugin: as [`crate::step`] for containers, and pure like it. The texts are those of
+//! The state machine of a plugin task: a pure function, like [`crate::step`] for containers. The status texts match
 //! Docker Swarm's (moby daemon/cluster/controllers/plugin).
 
 use crate::step::{ErrorOutcome, MAX_PREPARE_ATTEMPTS, RETRY, TaskGoal, truncate_status_text};
 use engine::EngineError;
 use model::{TaskState, TaskStatus, Timestamp};
 
-/// What is known of a task's plugin.
+/// The observed state of a task's plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ObservedPlugin {
-    /// Nothing: it has to be looked at.
+    /// The plugin must be inspected.
     Unknown,
-    /// It is not there.
+    /// The plugin is not installed.
     Absent,
-    /// There is one of its name that is not this service's.
+    /// A plugin has the name, but does not belong to this service.
     Foreign,
-    /// Another task of the service has it: it is none of this task's business any more.
+    /// Another task of the service owns the plugin, so this task must leave it alone.
     Superseded,
-    /// It is there.
+    /// The plugin is installed.
     Present {
-        /// It runs.
+        /// Whether it is enabled.
         enabled: bool,
     },
 }
 
-/// Everything that decides.
+/// The inputs of [`step`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StepInput<'a> {
     pub(crate) goal: TaskGoal,
     pub(crate) status: &'a TaskStatus,
     pub(crate) observed: ObservedPlugin,
-    /// It is installed as this task wants it.
+    /// Whether the plugin is installed as this task specifies.
     pub(crate) prepared: bool,
-    /// It is not to be enabled.
+    /// Whether the spec requires the plugin to stay disabled.
     pub(crate) disabled: bool,
 }
 
-/// What comes next.
+/// The next step for a plugin task.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant)] // a step is returned and consumed immediately, never stored
 pub(crate) enum NextStep {
@@ -43,24 +43,24 @@ pub(crate) enum NextStep {
     Do(Action),
 }
 
-/// Something to be done.
+/// An operation for the runner to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Look at the plugin.
+    /// Inspect the plugin.
     Inspect,
-    /// Install it, or put the one that is wanted in its place.
+    /// Install or upgrade the plugin.
     Prepare,
-    /// Enable it, or see that it is not enabled.
+    /// Enable the plugin, or disable it if the spec says so.
     Start,
-    /// Disable it.
+    /// Disable the plugin.
     Stop,
-    /// Nothing, until something changes.
+    /// Wait until something changes.
     Wait,
-    /// Nothing, ever again.
+    /// End the runner.
     Finish,
 }
 
-/// What comes next for a task.
+/// Returns the next step for a plugin task.
 pub(crate) fn step(input: StepInput<'_>, now: Timestamp) -> NextStep {
     match input.observed {
         ObservedPlugin::Unknown => NextStep::Do(Action::Inspect),
@@ -73,7 +73,7 @@ fn step_stopping(input: StepInput<'_>, now: Timestamp) -> NextStep {
     match (input.observed, input.status.state.is_terminal()) {
         (ObservedPlugin::Present { enabled: true }, _) => NextStep::Do(Action::Stop),
         (_, false) => NextStep::SetStatus(new_status(input, TaskState::Shutdown, "shutdown", now)),
-        // Whether the plugin goes is not the task's to say: others of its service may need it.
+        // The task does not remove the plugin, because other tasks of its service may need it.
         (_, true) if input.goal == TaskGoal::Deleted => NextStep::Do(Action::Finish),
         (_, true) => NextStep::Do(Action::Wait),
     }
@@ -91,7 +91,7 @@ fn step_live(input: StepInput<'_>, now: Timestamp) -> NextStep {
             NextStep::SetStatus(new_status(input, Ready, "prepared", now))
         }
         (Preparing, _) => NextStep::Do(Action::Prepare),
-        // Removed by somebody before it was enabled: nothing is lost by installing it again.
+        // A user removed the plugin before it was enabled, so it is safe to install it again.
         (Ready, ObservedPlugin::Absent | ObservedPlugin::Foreign) => NextStep::Do(Action::Prepare),
         (Ready, _) if input.goal == TaskGoal::Ready => NextStep::Do(Action::Wait),
         (Ready, _) => NextStep::SetStatus(new_status(input, Starting, "starting", now)),
@@ -123,7 +123,7 @@ fn failure_status(input: StepInput<'_>, err: &str, now: Timestamp) -> TaskStatus
     }
 }
 
-/// What a failed [`Action`] means, when it was tried `attempts` times by now.
+/// Decides how to handle an [`Action`] that has failed `attempts` times.
 pub(crate) fn on_error(
     input: StepInput<'_>,
     action: Action,
@@ -146,7 +146,7 @@ pub(crate) fn on_error(
     }
 }
 
-/// The error of a plugin whose name is taken.
+/// Returns the error for a plugin name that is already in use.
 pub(crate) fn name_taken(name: &str) -> EngineError {
     EngineError::Rejected(format!("plugin already exists: {name}"))
 }

@@ -1,5 +1,5 @@
-//! The secrets and configs of a task: put on this machine before its container is made, again before it is started, replaced
-//! when they are updated in place, and removed with the end of the task.
+//! Manages a task's secret and config files. They are written before the container is created and again before it
+//! starts, replaced on an in-place update, and removed when the task ends.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -10,28 +10,28 @@ use model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a task needs of secrets and configs.
+/// The secret and config payloads that a task needs.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct TaskPayloads {
-    /// What is here of it.
+    /// The payloads that the node has.
     data: BTreeMap<PayloadId, Data>,
-    /// A manager said that this is all there is.
+    /// Whether a manager has confirmed that no more payloads are coming.
     complete: bool,
 }
 
-/// What a runner knows of its task's files.
+/// A runner's record of its task's files.
 #[derive(Debug, Default)]
 pub(crate) struct FileState {
-    /// The note of what is in place; `None` when it was not looked at.
+    /// The version note of the written files; `None` if they have not been checked.
     written_note: Option<String>,
-    /// They were removed.
+    /// Whether the files were removed.
     removed: bool,
 }
 
 // === impl TaskPayloads ===
 
 impl TaskPayloads {
-    /// The task's part of what the node has.
+    /// Selects the task's payloads from those of the node.
     pub(crate) fn for_task(task: &Task, data: &BTreeMap<PayloadId, Data>, synced: bool) -> TaskPayloads {
         let needs = || task.spec.payloads();
         let data = needs().filter_map(|id| data.get(&id).map(|d| (id, d.clone()))).collect();
@@ -40,12 +40,12 @@ impl TaskPayloads {
     }
 }
 
-/// What is written beside the files: which version each has. It says nothing of what is in them.
+/// Returns the note stored with the files, which lists their versions. It reveals nothing about their content.
 fn version_note(task: &Task) -> String {
     task.spec.payloads().map(|p| format!("{p}\n")).collect()
 }
 
-/// The signals that say that files changed, from what a note says to what the task has now.
+/// Returns the signals for the files whose version differs from the one in the `before` note.
 fn signals(before: &str, task: &Task) -> BTreeSet<Signal> {
     let previous: BTreeSet<&str> = before.lines().collect();
     let files = task.spec.dependency_files();
@@ -53,7 +53,8 @@ fn signals(before: &str, task: &Task) -> BTreeSet<Signal> {
     changed.filter_map(|f| f.selection.signal.clone()).collect()
 }
 
-/// The task's files; `None` while data is on its way. `in_place`: what is there is what it should be.
+/// Builds the task's files, or returns `None` while a payload is still pending. `in_place` means that the existing
+/// files are current.
 fn host_files(
     directive: &TaskDirective,
     in_place: bool,
@@ -79,11 +80,11 @@ fn host_files(
     Ok(Some(files))
 }
 
-/// Why a file has no content.
+/// The reason why a file's content cannot be produced.
 enum ContentError {
-    /// This data is not here.
+    /// The node does not have this payload.
     Missing(String),
-    /// The template cannot be filled in.
+    /// The template cannot be rendered.
     Template(String),
 }
 
@@ -111,7 +112,7 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
             TemplateValue::Secret(t) => raw(&named(t, DependencyKind::Secret)?)?.expose().to_vec(),
             TemplateValue::Config(t) => raw(&named(t, DependencyKind::Config)?)?.expose().to_vec(),
             TemplateValue::Env(name) => {
-                // The last one counts, as for the container.
+                // The last definition wins, as in the container.
                 let env = container.iter().flat_map(|c| c.env.iter().rev()).filter_map(|line| line.split_once('='));
                 env.filter(|(key, _)| key == name)
                     .map(|(_, value)| value.as_bytes().to_vec())
@@ -120,7 +121,7 @@ fn content(directive: &TaskDirective, file: &DependencyFile<'_>, node: &Template
             }
             other => node.value(&directive.task, other).map_err(ContentError::Template)?.into_bytes(),
         };
-        // A megabyte of templates can ask for a megabyte of data in a hundred thousand places.
+        // Check the size while rendering: a 1 MB template can insert 1 MB of data 100,000 times.
         bytes += inserted.len();
         if bytes < end {
             Ok(inserted)
@@ -141,7 +142,7 @@ impl Runner {
         FileSetId::new(self.context.config.node_id.as_str(), directive.task.id.as_str())
     }
 
-    /// Puts the task's files where they belong, and says what to mount. `None` while data is on its way from a manager.
+    /// Writes the task's files and returns their mounts, or `None` while a payload is still pending.
     pub(crate) async fn write_files(
         &mut self,
         directive: &TaskDirective,
@@ -163,8 +164,8 @@ impl Runner {
         Ok(Some(mounts))
     }
 
-    /// Brings the files of a task that runs to the versions that it should have now, and tells the container. Those of a task
-    /// that has ended are removed.
+    /// Updates a running task's files to their current versions and signals the container. Removes the files of a task
+    /// that has ended.
     pub(crate) async fn refresh_files(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         if directive.task.spec.dependencies().next().is_none() {
             return Ok(());
@@ -180,7 +181,7 @@ impl Runner {
         let (files, set_id) = (self.context.engine.files(), self.file_set_id(directive)?);
         let before = files.note(&set_id).await?.unwrap_or_default();
         if before != desired_note {
-            // What was removed in the meantime, or is on its way: the container keeps what it has.
+            // If a payload was deleted or is still pending, the container keeps its current files.
             let node = self.node_info(directive).await?;
             let new = match host_files(directive, false, &node) {
                 Ok(Some(new)) => new,
@@ -195,14 +196,14 @@ impl Runner {
                 let Some(id) = &self.container else { break };
                 tracing::info!(task = %directive.task.id, ?signal, "secrets or configs were updated in place");
                 match self.context.engine.signal(id, signal.as_str()).await {
-                    // It would refuse again, for as long as the task runs; the file is what it should be.
+                    // A retry would be rejected for as long as the task runs, and the file is already current.
                     Err(EngineError::Rejected(reason)) => {
                         tracing::warn!(task = %directive.task.id, ?signal, "the container is not told of it: {reason}");
                     }
                     result => result?,
                 }
             }
-            // Last: an agent that stops in between does it again.
+            // Write the note last, so that an agent that stops in between repeats the update.
             files.set_note(&set_id, &desired_note).await?;
         }
         self.files.written_note = Some(desired_note);

@@ -1,17 +1,18 @@
-//! Whether a container that ended well has finished, or was stopped with its engine: at a reboot, say.
+//! Determines whether a container with exit code 0 finished its work or was stopped by an engine shutdown, such as a
+//! reboot.
 
 use super::Runner;
 use crate::step::ObservedContainer;
 use engine::{ContainerPhase, EngineError};
 use std::sync::atomic::Ordering;
 
-/// What is known of how long a container ran.
+/// Tracks whether a container's exit coincided with an engine outage.
 #[derive(Debug, Default)]
 pub(crate) struct ExitTracker {
-    /// How often the engine had been lost when the container last ran, or was about to: with no loss since, the engine
-    /// was there when it ended.
+    /// The engine loss count when the container was last seen running or was about to start. If the count is unchanged,
+    /// the engine was up when the container exited.
     pub(super) losses_while_running: Option<u64>,
-    /// It ended well, and was stopped with its engine, as far as can be told.
+    /// Whether the container exited with code 0 because the engine stopped it, as far as is known.
     pub(super) was_interrupted: bool,
 }
 
@@ -22,7 +23,7 @@ impl Runner {
         self.context.engine_losses.load(Ordering::Relaxed)
     }
 
-    /// Notes what was seen of the container; `losses` are those from before the look.
+    /// Updates the tracker after an inspection. `losses` is the engine loss count from before the inspection.
     pub(super) async fn track_exit(&mut self, observed: &ObservedContainer, losses: u64) -> Result<(), EngineError> {
         let ObservedContainer::Present(container) = observed else { return Ok(()) };
         if container.phase == ContainerPhase::Running {
@@ -38,7 +39,7 @@ impl Runner {
         self.exit_tracker.was_interrupted = match self.context.engine.exited_on_its_own(&container.id).await {
             Ok(on_its_own) => !on_its_own,
             Err(error) if error.is_unavailable() => return Err(error),
-            // It cannot tell, and would not later.
+            // The engine cannot provide its event history, and a retry would not help.
             Err(_) => false,
         };
         Ok(())

@@ -1,4 +1,4 @@
-//! The networks of a runner's task.
+//! Prepares the networks of a runner's task.
 
 use super::{Runner, TaskDirective};
 use crate::attach::{self, TaskEndpoint};
@@ -9,8 +9,8 @@ use std::sync::Arc;
 // === impl Runner ===
 
 impl Runner {
-    /// The places of the task's container, on networks that the engine has now; `None` when something else is wanted of the task
-    /// before its networks are known here.
+    /// Creates the task's networks on the engine and returns its container's endpoints. Returns `None` if the directive
+    /// changes before the networks are known.
     pub(super) async fn prepare_networks(
         &mut self,
         directive: &TaskDirective,
@@ -28,7 +28,7 @@ impl Runner {
         self.context.networks.endpoints(&directive.task, &known).map(Some)
     }
 
-    /// Gives the container the places that it could not be created with. `false` when something else is wanted.
+    /// Connects the container to the networks after the first. Returns `false` if the directive changed meanwhile.
     pub(super) async fn connect(&mut self, directive: &TaskDirective, container: &str) -> Result<bool, EngineError> {
         let is_predefined = |request: &&NetworkRequest| !matches!(request.network, NetworkTarget::Swarm(_));
         let endpoint_count =
@@ -37,7 +37,7 @@ impl Runner {
             return Ok(true);
         }
         let Some(known) = self.wait_for_networks(&directive.task).await else { return Ok(false) };
-        // The daemon may have been started anew since the container was created.
+        // The daemon may have restarted since the container was created.
         for network in known.iter().filter(|network| !self.context.networks.is_known(network)) {
             attach::ensure_network(&self.context, network).await?;
         }
@@ -47,8 +47,8 @@ impl Runner {
         Ok(true)
     }
 
-    /// Waits until managers have told of all networks that the task was given addresses on. A node that can have none runs the task
-    /// without those that its service did not ask for: its published ports are open elsewhere.
+    /// Waits until the managers have sent all networks on which the task has an address. A node without swarm
+    /// networking runs the task without its implicit ingress attachment, and other nodes serve its published ports.
     async fn wait_for_networks(&mut self, task: &Task) -> Option<Vec<Arc<Network>>> {
         if self.context.networks.node.unavailable.is_some() {
             return Some(Vec::new());
@@ -66,7 +66,7 @@ impl Runner {
                     self.park_if_orphaned(changed.is_err()).await;
                     return None;
                 }
-                // Its sender is the context's.
+                // The context owns the sender, so this cannot fail.
                 _ = desired.changed() => {}
             }
         }

@@ -1,5 +1,5 @@
-//! When a task of a service that others connect to may count as running, and when it may be asked to stop: so that no connection meets
-//! a container that does not listen yet, or does not any more.
+//! Readiness and connection draining for tasks that receive connections. It delays reporting a task as running until
+//! its container listens, and delays stopping it until clients stop connecting.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -10,43 +10,44 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks at a container's sockets.
+/// Poll interval for a container's sockets.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// For how long a container without a health check may do something else before it listens. Many never do.
+/// How long to wait for a container without a health check to listen. Many never do.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same where the service publishes ports, and so will listen.
+/// The same timeout for a service that publishes ports, and is therefore expected to listen.
 const PUBLISHED_LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Some node has not heard yet that a container is to stop while new connections come no further apart than this. It is long enough
-/// that one of four containers, which share fifty connections a second, hardly ever has such a pause by chance.
+/// Draining ends after this long without a new connection. Until then, some node presumably still routes to the
+/// container. It is long enough that one of four containers sharing 50 connections per second rarely sees such a gap by
+/// chance.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// After so long, which is Docker's pause in any case, whoever still comes has the address from elsewhere: it stops all the same.
+/// The limit for draining, equal to Docker's fixed delay. Clients that still connect got the address elsewhere.
 const MAX_DRAIN: Duration = Duration::from_secs(2);
 
-/// What is known of who can reach a container, as it begins and as it ends.
+/// The state of a container's readiness wait and draining.
 #[derive(Debug, Default)]
 pub(crate) struct Readiness {
-    /// Since when it runs and may not listen yet.
+    /// When the wait for the container to listen began.
     started: Option<Instant>,
     drain: Option<Drain>,
 }
 
-/// A container that is to stop.
+/// The state of a draining container.
 #[derive(Debug, Clone, Copy)]
 struct Drain {
     since: Instant,
-    /// How long it goes on at least.
+    /// The minimum time for which it keeps running.
     delay: Duration,
-    /// The connections that it has accepted, and when that was last found to have changed.
+    /// Its count of accepted connections, and when that last changed.
     accepted: Option<(u64, Instant)>,
 }
 
 // === impl Runner ===
 
 impl Runner {
-    /// For how long the task goes on as it is, before it counts as running or is asked to stop.
+    /// Returns how long to wait before the task may be reported as running or be stopped.
     pub(super) async fn transition_delay(&mut self, directive: &TaskDirective) -> Duration {
         let ObservedContainer::Present(container) = &self.observed else { return Duration::ZERO };
-        // Nobody connects to a job.
+        // Jobs receive no connections.
         let receives_connections = !directive.task.attachments.is_empty() && directive.task.job_iteration.is_none();
         if container.phase != ContainerPhase::Running || !receives_connections {
             return Duration::ZERO;
@@ -91,7 +92,7 @@ impl Runner {
         drain.remaining().min(POLL_INTERVAL)
     }
 
-    /// What the managers have said of networks; nothing is a default.
+    /// Reads a value from the desired network state, or returns the default if there is no state yet.
     fn with_desired<T: Default>(&self, read: impl FnOnce(&DesiredNetworks) -> T) -> T {
         self.context.networks.node.desired.borrow().as_deref().map(read).unwrap_or_default()
     }
@@ -111,19 +112,20 @@ impl Drain {
     }
 }
 
-/// What is said of the task's service on one of its networks; `None` when it was removed, or has left that network.
+/// Returns the record of the task's service on one of its networks, or `None` if the service was removed or has left
+/// that network.
 fn service<'a>(task: &Task, at: &Attachment, desired: &'a DesiredNetworks) -> Option<&'a Arc<ServiceRecord>> {
     desired.services.get(&(at.network.clone(), task.service_id.clone()))
 }
 
-/// True when the task's service has routes, or ports that are open on every node.
+/// Returns whether the task's service has routes or ingress ports.
 fn publishes(task: &Task, desired: &DesiredNetworks) -> bool {
     let mut services = task.attachments.iter().filter_map(|at| service(task, at, desired));
     services.any(|service| !service.ports.is_empty() || service.has_routes)
 }
 
-/// How long a task that is not wanted any more goes on at least. It ends at once when its service is gone, or has nobody else to answer:
-/// then nobody is helped by a later end.
+/// Returns the minimum time for which a stopping task keeps running. It is zero if the service is gone or has no other
+/// ready task, because a delay would then help no client.
 fn shutdown_delay(task: &Task, desired: &DesiredNetworks) -> Duration {
     let delays = task.attachments.iter().filter_map(|at| {
         let is_ready_peer =

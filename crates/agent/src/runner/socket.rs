@@ -1,4 +1,5 @@
-//! The API's socket in containers that want Docker's: they expect the swarm behind it.
+//! Substitutes the Swarmlite API socket in containers that mount Docker's socket, because they expect it to serve the
+//! swarm API.
 
 use super::{Runner, TaskDirective};
 use crate::step::ObservedContainer;
@@ -6,7 +7,7 @@ use engine::{ContainerPhase, EngineError};
 use model::{ContainerSpec, DockerSocket, MountKind, Task};
 use std::path::Path;
 
-/// Has the container of a task find the API's socket where it mounts Docker's, unless it is to have the engine's.
+/// Replaces mounts of Docker's socket with the API socket, unless the task is configured to use the engine's.
 pub(super) fn substitute_api_socket(task: &Task, api: Option<&Path>, container: &mut ContainerSpec) {
     if task.docker_socket() == DockerSocket::Swarm
         && let Some(api) = api.and_then(Path::to_str)
@@ -18,8 +19,8 @@ pub(super) fn substitute_api_socket(task: &Task, api: Option<&Path>, container: 
 // === impl Runner ===
 
 impl Runner {
-    /// A container that runs since before this daemon has the file that was the socket then, and nobody listens there any more, unless
-    /// a service manager holds it.
+    /// Remounts the API socket in a container that predates this daemon process. Its mount still shows the old socket
+    /// file, which has no listener unless a service manager holds it.
     pub(super) async fn refresh_socket(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         let is_running = matches!(&self.observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
         if !self.has_stale_socket || !is_running {

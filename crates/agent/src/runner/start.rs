@@ -6,8 +6,8 @@ use engine::EngineError;
 use model::Task;
 use std::sync::Arc;
 
-/// How often a task's container is created again because the engine misses an object. One prune can strike twice: it removes
-/// containers, networks and images in turn.
+/// How often a task's container is recreated because an engine object is missing. One prune can cause two failures,
+/// because it removes containers, networks and images in turn.
 const MAX_RECREATIONS: u32 = 3;
 
 /// The state of a runner's attempts to start its container.
@@ -35,7 +35,7 @@ impl StartAttempts {
 // === impl Runner ===
 
 impl Runner {
-    /// Starts the container, or waits for something that it needs; the caller tries again.
+    /// Starts the container, or waits for a prerequisite and leaves the retry to the caller.
     pub(super) async fn start(&mut self, directive: &TaskDirective) -> Result<(), EngineError> {
         let Some(id) = self.container.clone() else { return Ok(()) };
         match self.start_container(directive, &id).await {
@@ -52,7 +52,7 @@ impl Runner {
 
     async fn start_container(&mut self, directive: &TaskDirective, id: &str) -> Result<(), EngineError> {
         self.attempts.is_unstarted = true;
-        // After a reboot they are gone, and the engine would refuse.
+        // The files are lost in a reboot, and the engine would reject the missing mounts.
         if self.write_files(directive).await?.is_none() {
             self.wait().await;
             return Ok(());
@@ -65,7 +65,7 @@ impl Runner {
         if !self.directives.borrow().goal.is_live() {
             return Ok(());
         }
-        // Whatever the answer, the engine knows better what became of it.
+        // Whatever the result, inspect the container afterward.
         (self.attempts.is_unstarted, self.observed) = (false, ObservedContainer::Unknown);
         self.exit_tracker.losses_while_running = Some(self.engine_losses());
         self.await_slow_call(directive, "starting the container", permit, context.engine.start(id)).await.map(drop)

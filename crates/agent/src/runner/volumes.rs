@@ -13,13 +13,13 @@ use std::time::Duration;
 
 /// The interval at which a waiting task checks its volumes again.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The beginning of the status of a waiting task.
+/// The prefix of a waiting task's status error.
 const WAITING: &str = "waiting for volume";
 
 // === impl Runner ===
 
 impl Runner {
-    /// True when the container may start. Otherwise reports the reason in the task's status and waits for a moment.
+    /// Returns whether the container may start. If not, reports the reason in the task's status and waits briefly.
     pub(super) async fn volumes_are_free(&mut self, directive: &TaskDirective) -> Result<bool, EngineError> {
         let Some(reason) = self.busy_volume(directive).await? else {
             if self.status.err.starts_with(WAITING) {

@@ -3,7 +3,7 @@ use crate::testing::task_id;
 use model::testing::{self, id};
 use network::driver::{DriverNetwork, Endpoint};
 
-/// What managers have told a node of an attachable network: a task here, and a container elsewhere.
+/// Returns the desired state of an attachable network with a local task and a remote standalone container.
 fn desired_networks() -> DesiredNetworks {
     let mut network = testing::network("front");
     network.spec.attachable = true;
@@ -35,7 +35,7 @@ fn add_endpoint(desired: &mut DesiredNetworks, n: u8, at: &str, node: &str, is_s
     desired.endpoints.insert((network, task_id(n)), Arc::new(record));
 }
 
-/// What the driver knows when containers with these addresses are on the network.
+/// Returns the driver's state for containers with these addresses.
 fn driver(addresses: &[&str]) -> DriverState {
     let front = testing::network("front");
     let known = DriverNetwork::from(&front);
@@ -72,7 +72,7 @@ fn member(address: &str, labels: &[&str]) -> (String, NetworkMember) {
     (endpoint, member)
 }
 
-/// An address, and the name of whoever has it.
+/// An address and its container's name.
 type Reported = (String, Option<String>);
 
 fn reported(
@@ -92,7 +92,7 @@ fn report_lists_only_standalone_containers() {
     let desired = desired_networks();
     let driver = driver(&["10.0.1.5", "10.0.1.6", "10.0.1.7"]);
     let at = |address: &str, name: Option<&str>| (address.to_owned(), name.map(str::to_owned));
-    // The second is a task's that managers have forgotten. Nobody knows the third yet.
+    // The second address belongs to a task that the managers have deleted. The container of the third is not known yet.
     let members = [member("10.0.1.6", &[TASK_LABEL])];
     assert_eq!(reported(&desired, &driver, &members), Some((vec![at("10.0.1.7", None)], false)));
     let members = [member("10.0.1.6", &[TASK_LABEL]), member("10.0.1.7", &[])];
@@ -116,7 +116,7 @@ fn external_engine_network_makes_container_outward() {
         let (end, member) = member(address, &[]);
         (end, NetworkMember { networks: networks.iter().map(|n| (*n).to_owned()).collect(), ..member })
     };
-    // The first is a task's, and nobody knows the last yet.
+    // The first address belongs to a task, and the container of the last is not known yet.
     let members = [
         on("10.0.1.5", &["n", "own"]),
         on("10.0.1.6", &["n"]),
@@ -155,13 +155,13 @@ async fn addresses_are_reused_without_managers() {
     for (n, address) in [(3, "10.0.1.7"), (4, "10.0.1.8"), (5, "10.0.1.9")] {
         add_endpoint(&mut desired, n, address, "192.0.2.1", true);
     }
-    // One runs still.
+    // One container is still running.
     let standalone = standalone_containers(&desired, driver(&["10.0.1.8"]));
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.9/24".parse().unwrap()));
-    // The first has ended before the third has waited for managers.
+    // The first allocation expired while the third request waited for a manager.
     assert_eq!(standalone.allocate(request(None)).await, Ok("10.0.1.7/24".parse().unwrap()));
-    // A task's container needs nobody's leave.
+    // A task's address needs no manager.
     let before = Instant::now();
     assert_eq!(standalone.allocate(request(Some("10.0.1.5"))).await, Ok("10.0.1.5/24".parse().unwrap()));
     assert_eq!(before.elapsed(), Duration::ZERO);

@@ -64,7 +64,7 @@ fn step_of(goal: TaskGoal, state: TaskState, observed: &ObservedContainer) -> Ne
     step(step_input(&task, goal, &status, observed), NOW)
 }
 
-/// `running "started"`, `failed "…" err`, `wait`: one line for a step.
+/// Formats a step as one line, such as ``running `started` `` or `wait`.
 fn line(step: &NextStep) -> String {
     match step {
         NextStep::Do(Action::Stop { grace, unhealthy }) => {
@@ -87,10 +87,10 @@ fn task_lifecycle_transitions() {
     };
     let no_container = "No such container: web.1.0000000000000000000000001";
     let table: Vec<(TaskGoal, TaskState, ObservedContainer, String)> = vec![
-        // Nothing is decided without having looked.
+        // An unknown state is always inspected first.
         (WRunning, Running, ObservedContainer::Unknown, "look".into()),
         (Deleted, Running, ObservedContainer::Unknown, "look".into()),
-        // Up.
+        // Startup.
         (WReady, Assigned, absent(), "accepted `accepted`".into()),
         (WReady, Accepted, absent(), "preparing `preparing`".into()),
         (WReady, Preparing, absent(), "prepare".into()),
@@ -101,13 +101,13 @@ fn task_lifecycle_transitions() {
         (WRunning, Starting, created(), "start".into()),
         (WRunning, Starting, running(Health::None), "running `started`".into()),
         (WRunning, Running, running(Health::None), "wait".into()),
-        // With a health check it runs once it is healthy.
+        // With a health check, the task is running once it is healthy.
         (WRunning, Starting, running(Health::Starting), "wait".into()),
         (WRunning, Starting, running(Health::Healthy), "running `started`".into()),
         (WRunning, Running, running(Health::Starting), "wait".into()),
         (WRunning, Starting, running(Health::Unhealthy), "stop 10s unhealthy".into()),
         (WRunning, Running, running(Health::Unhealthy), "stop 10s unhealthy".into()),
-        // Ends.
+        // Exits.
         (WRunning, Running, exited(0), "complete `finished`".into()),
         (WRunning, Running, exited(1), "failed `was running` err `task: non-zero exit (1)`".into()),
         (WRunning, Starting, exited(3), "failed `was starting` err `task: non-zero exit (3)`".into()),
@@ -120,12 +120,12 @@ fn task_lifecycle_transitions() {
         (WRunning, Starting, absent(), format!("failed `was starting` err `{no_container}`")),
         (WRunning, Running, absent(), format!("failed `was running` err `{no_container}`")),
         (WRunning, Running, created(), "failed `was running` err `the container was never started`".into()),
-        // After its end nothing runs, and nothing is started again.
+        // A terminal task has no running container and is never restarted.
         (WRunning, Failed, exited(1), "wait".into()),
         (WRunning, Rejected, absent(), "wait".into()),
         (WRunning, Orphaned, running(Health::None), "stop 10s".into()),
         (WReady, Complete, created(), "wait".into()),
-        // Down.
+        // Shutdown.
         (Stopped, Running, running(Health::None), "stop 10s".into()),
         (Stopped, Running, exited(0), "shutdown `shutdown`".into()),
         (Stopped, Running, absent(), "shutdown `shutdown`".into()),
@@ -212,7 +212,7 @@ fn oom_status_names_the_exhausted_limit() {
         line_of(&task, true),
         format!("failed `was running` err `task: non-zero exit (137): dockerexec: unhealthy container: {limited}`")
     );
-    // It is told a moment later: the same failure, with its cause, once.
+    // The engine reports the OOM kill late: the cause is added to the same failure, once.
     let mut status = TaskStatus { err: "task: non-zero exit (137)".into(), ..status(TaskState::Failed) };
     for expected in [format!("failed `was failed` err `task: non-zero exit (137): {limited}`"), "wait".to_owned()] {
         let next = step(step_input(&task, TaskGoal::Running, &status, &observed), NOW);
@@ -221,7 +221,7 @@ fn oom_status_names_the_exhausted_limit() {
             status = next;
         }
     }
-    // A process of its was killed, and it got over that.
+    // A child process was killed, but the container exited successfully.
     let survived = ObservedContainer::Present(ContainerState { oom_killed: true, ..container(ContainerPhase::Exited) });
     assert_eq!(line(&step_of(TaskGoal::Running, TaskState::Running, &survived)), "complete `finished`");
 }
@@ -249,7 +249,7 @@ fn status_includes_container_and_ports() {
     let NextStep::SetStatus(status) = step_of(TaskGoal::Running, TaskState::Starting, &observed) else { panic!() };
     assert_eq!(status.container, Some(ContainerStatus { id: "c".into(), pid: 42, ..Default::default() }));
     assert_eq!((status.ports, status.at), (ports, NOW));
-    // A container restarted by hand has another process id: the status follows, the time of the start stays.
+    // A manually restarted container has a new process ID. The status follows, but keeps its timestamp.
     let NextStep::SetStatus(status) = step_of(TaskGoal::Running, TaskState::Running, &observed) else { panic!() };
     assert_eq!((status.state, status.at), (TaskState::Running, Timestamp::default()));
 }
@@ -341,7 +341,7 @@ fn any_goal() -> impl Strategy<Value = TaskGoal> {
 }
 
 proptest! {
-    /// S13, S14, S16: every move is one that the agent may make, and none leads out of an end.
+    /// S13, S14, S16: every transition is one that the agent may make, and none leaves a terminal state.
     #[test]
     fn every_transition_is_allowed_for_the_agent(
         goal in any_goal(), state in 2usize..14, observed in any_observed(), was: (bool, bool), attempts in 1u32..50,
@@ -359,7 +359,7 @@ proptest! {
                 if let ErrorOutcome::SetStatus(next) = on_error(input, action, &error, attempts, NOW) {
                     moves.push(next);
                 }
-                // Nothing is started or prepared that should stop, or that has ended.
+                // A stopping or terminal task is never started or prepared.
                 if matches!(action, Action::Start | Action::Prepare) {
                     prop_assert!(goal.is_live() && !state.is_terminal());
                 }
@@ -373,7 +373,7 @@ proptest! {
         }
     }
 
-    /// With an engine that does what it is told, every task gets where it should be in a bounded number of steps.
+    /// With a cooperative engine, every task converges in a bounded number of steps.
     #[test]
     fn every_task_converges(goal in any_goal(), state in 2usize..14, observed in any_observed()) {
         let mut status = status(TaskState::ALL[state]);
@@ -395,7 +395,8 @@ proptest! {
                 NextStep::Do(Action::Wait) => {
                     let is_running = matches!(&observed, ObservedContainer::Present(c) if c.phase == ContainerPhase::Running);
                     let reported_running = status.state == TaskState::Starting || status.state == TaskState::Running;
-                    // A desired state never falls back to `Ready`, so a container that runs then is none of the agent's.
+                    // A desired state never returns to `Ready`, so the agent cannot have started a container that runs
+                    // in that case.
                     prop_assert!(is_running == reported_running || is_running && goal == TaskGoal::Ready);
                     prop_assert!(status.state >= TaskState::Ready);
                     prop_assert!(!is_running || goal.is_live());

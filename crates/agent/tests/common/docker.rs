@@ -1,9 +1,9 @@
-//! The real Docker Engine of the tests that need one.
+//! Helpers for tests that need a real Docker Engine.
 
 use std::process::Command;
 
-/// The engine for tests, found as all our tests find it: what `SWARMLITE_TEST_DOCKER_HOST` or `DOCKER_HOST` names, else the
-/// machine's own, else the one of `cargo xtask docker up`. It must be on this machine.
+/// Locates the test engine as all tests do: `SWARMLITE_TEST_DOCKER_HOST` or `DOCKER_HOST`, then the host's own engine,
+/// then the one started by `cargo xtask docker up`. It must be on this host.
 pub(crate) fn host() -> String {
     let named = ["SWARMLITE_TEST_DOCKER_HOST", "DOCKER_HOST"].map(|name| std::env::var(name).unwrap_or_default());
     let default_sockets =
@@ -23,14 +23,14 @@ pub(crate) fn host() -> String {
     })
 }
 
-/// What a shell script prints; with `docker` for the engine.
+/// Runs a shell script with `DOCKER_HOST` set to the test engine, and returns its output.
 pub(crate) fn sh(script: &str) -> String {
     let output = Command::new("sh").arg("-c").arg(script).env("DOCKER_HOST", host()).output().unwrap();
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-/// Makes an image of a static busybox that is called by these names.
+/// Builds an image from a static busybox, with links for these command names.
 pub(crate) fn make_image(image: &str, names: &str) {
     sh(&format!(
         "set -e; for b in /bin/busybox /usr/bin/busybox; do [ -e $b ] && busybox=$b; done; \

@@ -1,4 +1,4 @@
-//! A model manager over in-memory connections, and a node around an agent.
+//! A mock manager on in-memory connections, and a test fixture around an agent.
 
 pub(crate) mod docker;
 pub(crate) mod registry;
@@ -39,9 +39,9 @@ use tokio_stream::wrappers::{BroadcastStream, ReceiverStream};
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-// === a manager ===
+// === Mock manager ===
 
-/// What a manager was told, and what it tells.
+/// The mock manager's state: its assignments, and the messages that it received.
 #[derive(Default)]
 pub(crate) struct ManagerState {
     pub(crate) position: Position,
@@ -50,20 +50,20 @@ pub(crate) struct ManagerState {
     pub(crate) heartbeats: usize,
     pub(crate) goodbyes: usize,
     pub(crate) requested_positions: Vec<Option<Position>>,
-    /// The data of secrets and configs that goes with the tasks.
+    /// The secret and config payloads to send with the tasks.
     pub(crate) payloads: BTreeMap<PayloadId, Payload>,
     pub(crate) statuses: Vec<(TaskId, TaskStatus)>,
     pub(crate) reports: usize,
-    /// So many reports are refused before one is acknowledged.
+    /// The number of status reports to reject before accepting one.
     pub(crate) reports_to_reject: usize,
-    /// While this is there no session is opened, nor refused, and it notes when each was asked for.
+    /// While set, session requests hang, and their times are recorded here.
     pub(crate) unanswered_sessions: Option<Vec<tokio::time::Instant>>,
-    /// A report with a status of this task is refused for good.
+    /// Reports with a status of this task are permanently rejected.
     pub(crate) rejected_task: Option<TaskId>,
     pub(crate) published: Vec<log_proto::PublishRequest>,
 }
 
-/// The way to and from an agent that answers a call.
+/// The channels to and from an agent that serves an exec call.
 type CallChannels = (mpsc::Receiver<exec_proto::ManagerMessage>, mpsc::Sender<agent_message::Body>);
 
 #[derive(Clone)]
@@ -104,12 +104,12 @@ impl MockManager {
         manager
     }
 
-    /// Cuts all its sessions, and refuses new ones until it is alive again.
+    /// With `false`, breaks all sessions and rejects new ones until called with `true`.
     pub(crate) fn set_alive(&self, alive: bool) {
         self.alive.send_replace(alive);
     }
 
-    /// Assigns exactly these, at the next index of this term.
+    /// Assigns exactly these tasks, at the next index of this term.
     pub(crate) fn assign(&self, term: u64, tasks: Vec<Task>) {
         let message = {
             let mut state = self.state.lock();
@@ -117,7 +117,7 @@ impl MockManager {
             state.tasks = tasks.into_iter().map(|t| (t.id.clone(), t)).collect();
             complete_message(&state)
         };
-        // Without a stream there is nobody to tell; the next one begins with everything.
+        // If no stream is open, the next one starts with the complete set.
         let _ = self.updates.send(message);
     }
 
@@ -129,7 +129,7 @@ impl MockManager {
         self.subscriptions.send(log_proto::SubscriptionMessage { body: Some(message) }).unwrap();
     }
 
-    /// Gives the agent a call: where its input goes, and what it says.
+    /// Sends the agent an exec call and returns its channels.
     pub(crate) async fn call(&self, operation: exec_proto::call::What) -> ExecCall {
         let (input, input_rx) = mpsc::channel(8);
         let (output_tx, output) = mpsc::channel(8);
@@ -139,7 +139,7 @@ impl MockManager {
             pending_calls.insert(id.clone(), (input_rx, output_tx));
             id
         };
-        // Without a listener there is nobody to ask yet.
+        // Wait until the agent listens for calls.
         let call = exec_proto::Call { id, what: Some(operation) };
         while self.calls.receiver_count() == 0 {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -148,7 +148,7 @@ impl MockManager {
         ExecCall { input, output }
     }
 
-    /// The newest status of a task.
+    /// Returns the latest status of a task.
     pub(crate) fn status(&self, id: &TaskId) -> TaskStatus {
         let state = self.state.lock();
         state.statuses.iter().rev().find(|(t, _)| t == id).map(|(_, s)| s.clone()).unwrap_or_default()
@@ -165,7 +165,7 @@ impl MockManager {
         if *self.alive.borrow() { Ok(()) } else { Err(Status::unavailable("dead")) }
     }
 
-    /// A stream that breaks when the manager dies.
+    /// Wraps a stream so that it fails when the manager dies.
     fn until_killed<T: Send + 'static>(
         &self,
         stream: BoxStream<'static, Result<T, Status>>,
@@ -329,7 +329,7 @@ impl Logs for MockManager {
     }
 }
 
-/// A call that a manager has made.
+/// The test's side of an exec call.
 pub(crate) struct ExecCall {
     pub(crate) input: mpsc::Sender<exec_proto::ManagerMessage>,
     pub(crate) output: mpsc::Receiver<agent_message::Body>,
@@ -365,7 +365,7 @@ impl Exec for MockManager {
                 None
             }
         });
-        // It is over when the caller has gone.
+        // The stream ends when the caller drops its sender.
         let inputs = ReceiverStream::new(input).map(Some).chain(futures::stream::once(async { None }));
         let stream = futures::stream::select(inputs, received).take_while(|m| std::future::ready(m.is_some()));
         Ok(Response::new(stream.filter_map(|m| std::future::ready(m.map(Ok))).boxed()))
@@ -379,15 +379,15 @@ impl Exec for MockManager {
     }
 }
 
-// === the way to it ===
+// === Connector ===
 
-/// Goes round the managers: after a failure, the next.
+/// Connects to the managers in turn, moving to the next after a failure.
 pub(crate) struct RoundRobinConnector {
     managers: Vec<MockManager>,
     next: AtomicUsize,
     pub(crate) session_infos: Mutex<Vec<SessionInfo>>,
     pub(crate) failures: Mutex<Vec<String>>,
-    /// Of this node's certificate.
+    /// This node's TLS information.
     pub(crate) tls: watch::Sender<Option<NodeTls>>,
 }
 
@@ -427,9 +427,9 @@ impl ManagerConnector for RoundRobinConnector {
     }
 }
 
-// === the world ===
+// === Fixture ===
 
-/// A disk in memory; `broken` makes every write fail.
+/// An in-memory disk. Setting `broken` makes every write fail.
 #[derive(Default)]
 pub(crate) struct MemoryDisk {
     pub(crate) files: Mutex<BTreeMap<PathBuf, Bytes>>,
@@ -465,7 +465,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// xorshift64: the same numbers in every run.
+/// A deterministic xorshift64 RNG.
 pub(crate) struct SeededRng(Mutex<u64>);
 
 impl Rand for SeededRng {
@@ -480,7 +480,7 @@ impl Rand for SeededRng {
     }
 }
 
-/// Managers, an engine and a disk, and perhaps an agent between them.
+/// Mock managers, an embedded engine, a disk, and optionally an agent.
 pub(crate) struct Fixture {
     pub(crate) tasks: Tasks,
     pub(crate) engine: EmbeddedEngine,
@@ -494,7 +494,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// With so many managers, and no agent yet.
+    /// Creates a fixture with this many managers and no agent.
     pub(crate) fn new(managers: usize) -> Fixture {
         let tasks = Tasks::new();
         let rand: Arc<dyn Rand> = Arc::new(SeededRng(Mutex::new(0x1234_5678_9abc_def1)));
@@ -537,13 +537,13 @@ impl Fixture {
         self.agent_on(config, Arc::new(self.engine.clone())).await
     }
 
-    /// An agent on another engine.
+    /// Starts an agent on another engine.
     pub(crate) async fn agent_on(&self, config: AgentConfig, engine: Arc<dyn engine::Engine>) -> Agent {
         let networks = Arc::clone(&self.networks);
         Agent::start(config, self.env.clone(), engine, self.connector.clone(), networks, &self.tasks).await.unwrap()
     }
 
-    /// Stops the agent gently.
+    /// Stops the agent gracefully.
     pub(crate) async fn stop(&mut self) {
         assert!(self.agent.take().unwrap().stop(Duration::from_secs(5)).await, "the agent did not stop in time");
     }
@@ -552,7 +552,7 @@ impl Fixture {
         &self.managers[0]
     }
 
-    /// Waits until it is so, at most a minute of virtual time.
+    /// Waits for a condition, for at most a minute of virtual time.
     pub(crate) async fn until(&self, description: &str, condition: impl Fn(&Fixture) -> bool) {
         let started_at = Instant::now();
         while !condition(self) {

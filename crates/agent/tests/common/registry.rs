@@ -1,5 +1,6 @@
-//! A registry with two versions of one plugin: just enough of the distribution API for an engine to pull them.
-#![allow(clippy::disallowed_methods)] // real files, and a server of the test's own
+//! A registry with two versions of one plugin. It implements just enough of the distribution API for an engine to pull
+//! them.
+#![allow(clippy::disallowed_methods)] // the test uses real files and its own server
 
 use super::docker::sh;
 use serde_json::{Value, json};
@@ -13,7 +14,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 
-/// The plugin: it opens its socket, and goes when it is asked to (the first process of a container has no default handlers).
+/// The plugin's source. It opens its socket and handles SIGTERM, because PID 1 in a container has no default signal
+/// handlers.
 const PROGRAM: &str = r#"unsafe extern "C" {
     safe fn signal(number: i32, handler: usize) -> usize;
     safe fn _exit(code: i32) -> !;
@@ -59,7 +61,7 @@ impl Registry {
         format!("{}/plugin:{tag}", self.address)
     }
 
-    /// True when somebody came with the user and password of the test.
+    /// Returns whether a client sent the test's user name and password.
     pub(crate) fn received_credentials(&self) -> bool {
         self.content.saw_credentials.load(Ordering::SeqCst)
     }
@@ -101,7 +103,7 @@ impl Content {
     }
 }
 
-/// A plugin's configuration, which is what an image's is to an image.
+/// Returns a plugin's configuration, the equivalent of an image configuration.
 fn config(network: &str, unpacked: &str) -> Value {
     json!({
         "description": "a test", "documentation": "", "entrypoint": ["/plugin"], "workdir": "/",
@@ -113,7 +115,7 @@ fn config(network: &str, unpacked: &str) -> Value {
     })
 }
 
-/// The plugin's files packed, and the digest of the archive before.
+/// Returns the plugin's compressed root file system, and the digest of the uncompressed archive.
 fn root_file_system() -> (Vec<u8>, String) {
     let dir = std::env::temp_dir().join(format!("swarmlite-plugin-{}", std::process::id()));
     std::fs::create_dir_all(dir.join("root/run/docker/plugins")).unwrap();
@@ -139,12 +141,12 @@ fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", String::from_utf8_lossy(&output[..64]))
 }
 
-/// Answers requests until the engine goes.
+/// Serves requests until the engine disconnects.
 async fn serve(mut stream: TcpStream, content: Arc<Content>) {
     let mut head = Vec::new();
     while let Ok(byte) = stream.read_u8().await {
         head.push(byte);
-        // An engine tries TLS first, and does without where it is answered in plain text.
+        // The engine tries TLS first, and falls back to HTTP if it gets a plain-text response.
         if head[0] == 0x16 {
             let _hello = stream.read(&mut [0; 4096]).await;
             let _ignored = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").await;
@@ -162,7 +164,7 @@ async fn serve(mut stream: TcpStream, content: Arc<Content>) {
         content.saw_credentials.fetch_or(is_authenticated, Ordering::SeqCst);
         let found = content.find(path);
         let (status, kind, body) = match found {
-            // Version 1 is not for everybody.
+            // Version 1 requires authentication.
             Some(_) if path.ends_with("/manifests/1") && !is_authenticated => {
                 ("401 Unauthorized", "text/plain", &b""[..])
             }

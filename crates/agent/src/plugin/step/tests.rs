@@ -13,7 +13,7 @@ fn input(goal: TaskGoal, status: &TaskStatus, observed: ObservedPlugin) -> StepI
     StepInput { goal, status, observed, prepared: false, disabled: false }
 }
 
-/// `running "started"`, `failed "…" err`, `wait`: one line for a step.
+/// Formats a step as one line, such as ``running `started` `` or `wait`.
 fn line(step: &NextStep) -> String {
     match step {
         NextStep::Do(action) => format!("{action:?}").to_lowercase(),
@@ -28,10 +28,10 @@ fn plugin_lifecycle_transitions() {
     use TaskGoal::{Deleted, Ready as WReady, Removed, Running as WRunning, Stopped};
     use TaskState::{Accepted, Assigned, Failed, Orphaned, Preparing, Ready, Running, Shutdown, Starting};
     for (goal, state, observed, expected) in [
-        // Nothing is decided without having looked.
+        // An unknown state is always inspected first.
         (WRunning, Running, ObservedPlugin::Unknown, "look"),
         (Deleted, Running, ObservedPlugin::Unknown, "look"),
-        // Up.
+        // Startup.
         (WReady, Assigned, ObservedPlugin::Absent, "accepted `accepted`"),
         (WReady, Accepted, ObservedPlugin::Absent, "preparing `preparing`"),
         (WReady, Preparing, ObservedPlugin::Absent, "prepare"),
@@ -43,18 +43,18 @@ fn plugin_lifecycle_transitions() {
         (WRunning, Starting, OFF, "start"),
         (WRunning, Starting, ON, "running `started`"),
         (WRunning, Running, ON, "wait"),
-        // Somebody does something by hand.
+        // Manual changes.
         (WRunning, Running, OFF, "failed `was running` err `plugin disabled`"),
         (WRunning, Running, ObservedPlugin::Absent, "failed `was running` err `plugin removed`"),
         (WRunning, Running, ObservedPlugin::Foreign, "failed `was running` err `plugin removed`"),
         (WRunning, Starting, ObservedPlugin::Absent, "failed `was starting` err `plugin removed`"),
         (WRunning, Failed, OFF, "wait"),
         (WRunning, Orphaned, ON, "stop"),
-        // A newer task has it: this one does nothing of its own any more.
+        // A newer task owns the plugin, so this one does nothing.
         (WRunning, Running, ObservedPlugin::Superseded, "wait"),
         (WRunning, Preparing, ObservedPlugin::Superseded, "wait"),
         (Stopped, Running, ObservedPlugin::Superseded, "shutdown `shutdown`"),
-        // Down.
+        // Shutdown.
         (Stopped, Running, ON, "stop"),
         (Stopped, Running, OFF, "shutdown `shutdown`"),
         (Stopped, Running, ObservedPlugin::Foreign, "shutdown `shutdown`"),
@@ -105,8 +105,8 @@ fn errors_are_retried_or_terminal() {
 }
 
 proptest! {
-    /// S13, S14, S16: every move is one that the agent may make; and with an engine that does what it is told, every task gets
-    /// where it should be in a bounded number of steps.
+    /// S13, S14, S16: every transition is one that the agent may make, and with a cooperative engine every task
+    /// converges in a bounded number of steps.
     // Promise: plugin-life
     #[test]
     fn every_task_converges(

@@ -11,7 +11,7 @@ fn payload(n: u8, version: u64) -> PayloadId {
     PayloadId { of: DependencyId::Secret(testing::id(n.into())), version }
 }
 
-/// A task with these secrets, numbered from 0.
+/// Returns a directive for a task with these secrets, numbered from 0.
 fn directive_with(given: &[(u64, Option<&str>)], have: &[PayloadId], complete: bool) -> TaskDirective {
     let mut task = test_task(1);
     let secret = |(n, (version, signal)): (usize, &(u64, Option<&str>))| SecretReference {
@@ -31,7 +31,7 @@ fn node() -> TemplateContext {
     TemplateContext { id: "n1".into(), hostname: "host".into(), platform }
 }
 
-/// A task with a config that is this template, a secret at `key`, and an environment.
+/// Returns a directive for a task with this template as a config, one secret, and environment variables.
 fn templated(text: &str) -> TaskDirective {
     let mut directive = directive_with(&[(1, None)], &[payload(0, 1)], true);
     let container = Arc::make_mut(&mut Arc::make_mut(&mut directive.task).spec).container_mut().unwrap();
@@ -85,7 +85,7 @@ fn files_are_complete_pending_or_deleted() {
     assert_eq!(host_files(&directive_with(&both, &other_version, false), false, &node()), Ok(None));
     let gone = host_files(&directive_with(&both, &other_version, true), false, &node()).unwrap_err();
     assert_eq!(gone.to_string(), format!("secret s1 (secret {:025}) is not there any more", 1));
-    // What is in place needs no data.
+    // Files that are already current need no payloads.
     assert!(
         host_files(&directive_with(&both, &[], true), true, &node()).unwrap().unwrap().iter().all(|f| f.data.is_none())
     );
