@@ -1,4 +1,4 @@
-//! Whether the route's row lets a request through.
+//! Authorization of requests against the route table.
 
 use crate::caller::Caller;
 use crate::request::Path;
@@ -7,10 +7,10 @@ use docker_api::Failure;
 use http::Method;
 use std::time::Duration;
 
-/// The row of a request, if this caller may send it.
+/// Returns the route of a request if the caller is authorized to use it.
 ///
 /// # Errors
-/// 404 when there is no row; 403 when the caller's right is too small, or its certificate has expired.
+/// 404 if no route matches; 403 if the caller's access level is too low or its certificate has expired.
 pub(crate) fn authorize(
     caller: &Caller,
     method: &Method,

@@ -1,5 +1,7 @@
-//! Containers of the local engine on networks of the swarm. The engine has a network of its own for each that its containers can be on,
-//! under the same name and another id: clients name, and are shown, the swarm's.
+//! Attaches standalone containers of the local engine to swarm networks.
+//!
+//! For each swarm network that its containers can join, the engine has a local *backing network* with the same name and
+//! a different ID. Clients use and see only the swarm's ID.
 
 use crate::proxy::rewrite_json;
 use crate::reply::{Reply, full};
@@ -17,20 +19,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// What the engine's own part of a network of the swarm has: the network's id. It is no network of its own to users.
+/// The label of a backing network, whose value is the swarm network's ID. Backing networks are hidden from users.
 pub(crate) const SWARM_NETWORK_LABEL: &str = "com.swarmlite.network";
-/// What every container of a task has, as in Docker Swarm.
+/// The label that every task container has, as in Docker Swarm.
 pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task.id";
-/// The letters of an id that Docker shows.
+/// The length of the abbreviated IDs that Docker displays.
 pub(crate) const SHORT_ID_LEN: usize = 12;
-/// How long a network that was just made may take to be on this node's engine.
+/// How long an attach request waits for a new network to appear in this node's engine.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long whoever makes one waits for that: it comes at once, or something is wrong that the daemon's log says.
+/// How long `network create` waits for the backing network. It normally appears immediately; otherwise the daemon logs
+/// the error.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two looks for it.
+/// The interval between checks for the backing network.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One of these networks, by what a client has typed: its id, else its name, else the beginning of its id.
+/// Finds a network by ID, then by name, then by unique ID prefix.
 pub(crate) fn find(networks: &[Arc<Network>], target: &str) -> Option<Arc<Network>> {
     let is_exact = |n: &&Arc<Network>| n.id.as_str() == target || n.spec.name.as_str() == target;
     let mut by_prefix = networks.iter().filter(|n| !target.is_empty() && n.id.as_str().starts_with(target));
@@ -41,8 +44,8 @@ pub(crate) fn find(networks: &[Arc<Network>], target: &str) -> Option<Arc<Networ
 // === impl Api ===
 
 impl Api {
-    /// The swarm's network that a client means; `None` for one of the engine's own. Nobody is asked who may be away: containers are
-    /// started without managers, too.
+    /// Resolves a client's network reference to a swarm network, or to `None` for a local network. Never waits long for
+    /// the managers, because containers must also start without them.
     pub(crate) async fn resolve_swarm_network(&self, target: &str) -> Result<Option<Arc<Network>>, Failure> {
         let is_local =
             |target: &str| matches!(target, "" | "default" | "bridge" | "host" | "none") || target.contains(':');
@@ -56,13 +59,13 @@ impl Api {
         if let Some(found) = find(&self.known_networks(), target) {
             return Ok(Some(found));
         }
-        // It may have been made a moment ago, through another manager.
+        // Another manager may have just created the network.
         let state = self.current_fail_fast().await.ok();
         Ok(state.and_then(|state| find(&state.networks().cloned().collect::<Vec<_>>(), target)))
     }
 
-    /// True when the engine has a network of its own with just this name, and the swarm has none: what some id of the swarm's begins with
-    /// means nothing then.
+    /// Returns whether the engine has a local network with exactly this name and the swarm does not. The local network
+    /// then takes precedence over a swarm network with a matching ID prefix.
     pub(crate) async fn is_local_network(&self, target: &str) -> bool {
         let is_exact = |n: &Arc<Network>| n.id.as_str() == target || n.spec.name.as_str() == target;
         if self.known_networks().iter().any(is_exact) {
@@ -72,7 +75,7 @@ impl Api {
         engine_networks.iter().any(|n| n.name == target && !n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
 
-    /// The swarm's networks as this node knows them: a manager all, a worker those that it needs.
+    /// Returns the swarm networks that this node knows: all on a manager, and only those in use on a worker.
     pub(crate) fn known_networks(&self) -> Vec<Arc<Network>> {
         match self.store() {
             Ok(store) => store.local().networks().cloned().collect(),
@@ -80,8 +83,8 @@ impl Api {
         }
     }
 
-    /// The engine's id of its part of a network that any container can join. The node's agent makes it as soon as it hears of the
-    /// network.
+    /// Waits for the backing network of an attachable network and returns its engine ID. The node's agent creates it as
+    /// soon as it learns of the network.
     async fn wait_until_attachable(&self, network: &Network) -> Result<String, Failure> {
         let name = &network.spec.name;
         if !network.spec.attachable {
@@ -110,8 +113,8 @@ impl Api {
         }
     }
 
-    /// Waits until this node's engine has a network that was just made: its own socket finds no other for the container that is started
-    /// next.
+    /// Waits until this node's engine has a newly created network, so that a container started next through the
+    /// engine's own socket finds it.
     pub(crate) async fn wait_for_backing_network(&self, id: &NetworkId) {
         let Ok(store) = self.store() else { return };
         let own = self.deps().swarm.local().node_id.and_then(|own| store.local().node(&own).cloned());
@@ -127,7 +130,7 @@ impl Api {
         }
     }
 
-    /// The engine's id of its part of a network; `None` while it has none.
+    /// Returns the engine ID of a network's backing network, if it exists.
     pub(crate) async fn backing_network_id(&self, id: &NetworkId) -> Result<Option<String>, Failure> {
         let engine_networks = self.deps().engine.networks().await.map_err(|error| Failure::new(503, error))?;
         let is_backing = |labels: &BTreeMap<String, String>| {
@@ -136,23 +139,24 @@ impl Api {
         Ok(engine_networks.into_iter().find(|n| is_backing(&n.labels)).map(|n| n.id))
     }
 
-    /// The engine's ids of its parts, and the networks' own; none when it does not say.
+    /// Maps the engine IDs of backing networks to swarm network IDs. Empty if the engine does not respond.
     pub(crate) async fn backing_network_ids(&self) -> BTreeMap<String, String> {
         let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
         engine_networks.into_iter().filter_map(|mut n| Some((n.id, n.labels.remove(SWARM_NETWORK_LABEL)?))).collect()
     }
 
-    /// True when all that the engine has under this name or id are its parts of networks of the swarm. They go a moment after these.
+    /// Returns whether all engine networks that match this name or ID are backing networks. They outlive their swarm
+    /// networks briefly.
     pub(crate) async fn is_backing_network_only(&self, target: &str) -> bool {
         let engine_networks = self.deps().engine.networks().await.unwrap_or_default();
         let mut matching = engine_networks.iter().filter(|n| n.name == target || n.id.starts_with(target)).peekable();
         matching.peek().is_some() && matching.all(|n| n.labels.contains_key(SWARM_NETWORK_LABEL))
     }
 
-    /// Calls the networks that every engine has by their names, as moby does (`daemon/cluster/networks.go`). Clients that look in the list of
-    /// all networks send the ids that this node's engine has for them, and each engine has others.
+    /// Replaces the IDs of predefined networks with their names, as moby does (`daemon/cluster/networks.go`). Clients
+    /// that consult the network list send this engine's IDs, which differ on every node.
     pub(crate) async fn resolve_predefined_networks(&self, sent: &mut ServiceSpec) {
-        // Old clients name the networks elsewhere.
+        // Old clients list the networks in the service spec instead of the task template.
         for endpoint in sent.task_template.networks.iter_mut().chain(&mut sent.networks) {
             if let Some(name) = self.predefined_by_id(&endpoint.target).await {
                 endpoint.target = name;
@@ -169,7 +173,8 @@ impl Api {
         Some(network.name)
     }
 
-    /// What came of a change to a service, and the better reason where it failed for a network that this node's engine has for itself.
+    /// Replaces a service change's "network not found" error with a more specific one if the network is local to this
+    /// node's engine.
     pub(crate) async fn explain_local_network<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
         let Err(failure) = result else { return result };
         let named = failure.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
@@ -188,7 +193,7 @@ impl Api {
         ))
     }
 
-    /// The engine's answer about containers, with the swarm's ids of networks in place of the engine's.
+    /// Replaces backing network IDs with swarm network IDs in the engine's response about containers.
     pub(crate) async fn with_swarm_ids(&self, reply: Reply) -> Result<Reply, Failure> {
         if self.known_networks().is_empty() {
             return Ok(reply);
@@ -203,8 +208,8 @@ impl Api {
         .await
     }
 
-    /// The same for what another node's engine says of a task's container. What that engine has is not known here: the task's own networks
-    /// are found by their names.
+    /// Replaces backing network IDs in the inspect output of a task container on another node. That engine's IDs are
+    /// unknown here, so the task's networks are matched by name.
     pub(crate) fn with_swarm_ids_of_task(&self, inspect_json: Bytes) -> Bytes {
         let (Ok(store), Ok(mut container)) = (self.store(), serde_json::from_slice::<Value>(&inspect_json)) else {
             return inspect_json;
@@ -223,7 +228,8 @@ impl Api {
     }
 }
 
-/// Whether an engine calls its part of a network so. Where the name was taken, the beginning of the network's id stands behind it.
+/// Returns whether `name` is an engine's name for a backing network of `network`. If the plain name was taken, a prefix
+/// of the network ID is appended.
 fn is_backing_network_name(network: &Network, name: &str) -> bool {
     match name.strip_prefix(network.spec.name.as_str()) {
         Some("") => true,
@@ -233,7 +239,7 @@ fn is_backing_network_name(network: &Network, name: &str) -> bool {
     }
 }
 
-/// The networks that a container is on, by the engine's names.
+/// Returns a container's endpoint settings, by engine network name.
 fn endpoints_of(container: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
     container.pointer_mut("/NetworkSettings/Networks").and_then(Value::as_object_mut).into_iter().flatten()
 }
@@ -250,7 +256,7 @@ fn replace_network_ids(container: &mut Value, ids: &BTreeMap<String, String>) {
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let bytes = request.bytes().await?;
     request.body = full(bytes.clone());
-    // What is no JSON is the engine's to refuse.
+    // The engine reports invalid JSON.
     if let Ok(mut sent) = serde_json::from_slice::<Value>(&bytes)
         && rewrite_network_references(api, &mut sent).await?
     {
@@ -260,7 +266,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     api.proxy(&mut request).await
 }
 
-/// Has the container join the engine's parts of the swarm's networks. False when it is on none.
+/// Rewrites references to swarm networks into references to their backing networks. Returns whether there were any.
 async fn rewrite_network_references(api: &Api, sent: &mut Value) -> Result<bool, Failure> {
     let mut is_on_any = false;
     let mode = sent.pointer("/HostConfig/NetworkMode").and_then(Value::as_str).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `/swarmlite/backup` and `/swarmlite/gossip`: what an operator needs beyond Docker's API when it comes to disasters and keys.
+//! `/swarmlite/backup` and `/swarmlite/gossip`: backups, gossip status and gossip key rotation.
 
 use crate::reply::{Reply, full, json};
 use crate::request::Request;
@@ -10,7 +10,7 @@ use seal::{Key, KeyFormat};
 use serde::Deserialize;
 use std::fmt;
 
-/// The key of a backup, `SWMBAK-1-…`, as the user sent it: a secret.
+/// A backup key (`SWMBAK-1-…`) as the client sent it. Redacted in `Debug` output.
 #[derive(Clone, Default, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct KeyText(String);
@@ -22,9 +22,9 @@ struct BackupRequest {
     key: Option<KeyText>,
 }
 
-/// `POST /swarmlite/backup`: the sealed file.
+/// `POST /swarmlite/backup`: returns the encrypted backup file.
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    // In no swarm, a worker, or locked: that comes first.
+    // "Not a manager" and "locked" errors take precedence over validation errors.
     api.store()?;
     let sent: BackupRequest = request.json().await?;
     let Some(text) = sent.key.filter(|key| !key.0.is_empty()) else {
@@ -43,13 +43,13 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
 pub(crate) fn gossip(api: &Api) -> Result<Reply, Failure> {
     let view = api.deps().swarm.gossip();
     view.map(|view| json(&view)).ok_or_else(|| {
-        // Why there is none: in no swarm, or locked.
+        // Report whether the node is locked or not in a swarm.
         api.store().err().unwrap_or_else(|| Failure::new(503, docker_api::errors::NOT_IN_SWARM))
     })
 }
 
-/// `POST /swarmlite/gossip/rotate`: the leader makes a new key as soon as no other change is under way. The answer is the id of the key
-/// that is to be replaced; `GET /swarmlite/gossip` shows how far it has come.
+/// `POST /swarmlite/gossip/rotate`: the leader generates a new key as soon as no other rotation is in progress. Returns
+/// the ID of the key to be replaced; `GET /swarmlite/gossip` shows the progress.
 pub(crate) async fn rotate(api: &Api) -> Result<Reply, Failure> {
     let mut newest = 0;
     tokens::change_cluster(api, |cluster, now| {

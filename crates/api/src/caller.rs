@@ -1,36 +1,36 @@
-//! Who sends a request, and what it may do.
+//! The identity and access level of an API client.
 
 use std::time::Duration;
 
-/// Who sends a request, as the connection has shown it.
+/// The client of a request, as authenticated by its connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// What it may do.
+    /// The client's access level.
     pub access: AccessLevel,
-    /// Its name in the log: the common name of its certificate; empty on the socket.
+    /// The name used in logs: the certificate's common name, or empty on the local socket.
     pub name: String,
-    /// Until when, since the Unix epoch; `None` for a caller without a certificate.
+    /// The expiry time of the client's certificate, since the Unix epoch. `None` for a client without a certificate.
     pub expires_at: Option<Duration>,
 }
 
-/// What a caller may do.
+/// The access level of an API client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AccessLevel {
-    /// Look at what is no secret.
+    /// Read-only access to non-sensitive data.
     Viewer,
-    /// Everything; that makes it root on the node, as with Docker.
+    /// Full access. As with Docker, this is equivalent to root on the node.
     Admin,
 }
 
 // === impl Caller ===
 
 impl Caller {
-    /// Whoever may open the API's socket: the file's mode is the access control.
+    /// Returns the caller for the local socket, whose file mode is the access control.
     pub fn local() -> Caller {
         Caller { access: AccessLevel::Admin, name: String::new(), expires_at: None }
     }
 
-    /// True for one that sees no secrets.
+    /// Returns whether the caller has read-only access.
     pub(crate) fn is_viewer(&self) -> bool {
         self.access == AccessLevel::Viewer
     }

@@ -1,5 +1,5 @@
-//! How a user's change is made: it is judged on the state ([`control::change`] says what it means there), what comes of that is
-//! proposed, and when something that it rests on has changed meanwhile it is judged again.
+//! The loop that applies a user's change: validate it against a snapshot with [`control::change`], propose the
+//! transaction, and validate again after a conflict.
 
 use crate::rejection::ChangeError;
 use crate::{Api, store_access};
@@ -8,13 +8,14 @@ use model::Timestamp;
 use std::future::ready;
 use store::{Conflict, ProposeError, Snapshot, Transaction};
 
-/// How often a change is judged. The swarm itself notes things in what users change: how far an update has come, who has joined.
+/// The maximum number of attempts per change. Conflicts are normal, because the swarm also writes to the objects that
+/// users change, for example update progress and joined nodes.
 const MAX_ATTEMPTS: usize = 8;
 
 // === impl Api ===
 
 impl Api {
-    /// Makes the change that `judge` says, if it says one.
+    /// Proposes the transaction that `build` returns, unless it is empty.
     pub(crate) async fn change(
         &self,
         build: impl FnMut(&Snapshot, Timestamp) -> Result<Transaction, ChangeError>,
@@ -22,8 +23,9 @@ impl Api {
         self.change_from(None, build).await
     }
 
-    /// As [`Api::change`], but it is judged on the state `here` first, which may be behind: the transaction checks what counts, and
-    /// before anything is refused for the state's sake the leader is asked for a newer one.
+    /// Like [`Api::change`], but the first attempt uses `local_state`, which may be stale. This is safe because the
+    /// transaction checks its preconditions at commit, and a state-dependent rejection is retried with the leader's
+    /// current state.
     pub(crate) async fn change_from(
         &self,
         local_state: Option<Snapshot>,
@@ -32,7 +34,7 @@ impl Api {
         self.change_async(local_state, |state, now| ready(build(&state, now))).await
     }
 
-    /// As [`Api::change_from`], for a change that others than the state have to be asked about, too.
+    /// Like [`Api::change_from`], for an asynchronous `build` that also consults something other than the state.
     pub(crate) async fn change_async<F: Future<Output = Result<Transaction, ChangeError>>>(
         &self,
         mut local_state: Option<Snapshot>,
@@ -63,7 +65,7 @@ impl Api {
         unreachable!("the last attempt returns")
     }
 
-    /// Whose changes these are, as events say it.
+    /// Returns the author that events show for this API's changes.
     fn author(&self) -> String {
         match &*self.1 {
             "" => self.own_hostname().map_or("socket".into(), |name| format!("socket of {name}")),
@@ -71,7 +73,7 @@ impl Api {
         }
     }
 
-    /// What this node is called, where anybody knows it yet.
+    /// Returns this node's hostname, if it is known yet.
     fn own_hostname(&self) -> Option<String> {
         let swarm = &self.deps().swarm;
         let described = || {
@@ -83,7 +85,7 @@ impl Api {
     }
 }
 
-/// Whether another look at the state can come to something else. There is no more room for being asked again.
+/// Returns whether a retry with a newer state could succeed. Retrying does not help when the store is full.
 fn is_retryable(conflict: &Conflict) -> bool {
     !matches!(conflict, Conflict::Full { .. })
 }

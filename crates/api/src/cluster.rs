@@ -13,7 +13,7 @@ use http::header;
 use model::{Availability, ClusterSpec};
 use store::Transaction;
 
-/// Managers that a join may name; a typo should not make it try for hours.
+/// The maximum number of manager addresses in a join request, so that a mistake cannot make it retry for hours.
 const REMOTE_ADDRS_MAX: usize = 64;
 
 /// `POST /swarm/init`
@@ -24,7 +24,7 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
     let listen_addr = listen_addr(sent.listen_addr, &request)?;
     let force_rotate = sent.spec.ca_config.force_rotate;
     let spec = convert::apply_swarm_spec(sent.spec.clone(), ClusterSpec::default())?;
-    // Another cluster of what this one holds: its spec is there, and what is said goes over it.
+    // `--force-new-cluster` keeps the existing spec, and the request's settings are applied on top of it.
     let is_manager = api.deps().swarm.local().state == LocalState::Manager;
     let overrides = (sent.force_new_cluster && is_manager).then_some(sent.spec);
     let options = InitOptions {
@@ -46,7 +46,7 @@ pub(crate) async fn init(api: &Api, mut request: Request) -> Result<Reply, Failu
     Ok(json(&node.as_str()))
 }
 
-/// Brings what `init --force-new-cluster` says of the cluster into the one that it has made.
+/// Applies the settings of `init --force-new-cluster` to the recreated cluster.
 async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failure> {
     let sent = &sent;
     api.change_async(None, |state, now| async move {
@@ -64,8 +64,8 @@ async fn apply_recovery_settings(api: &Api, sent: SwarmSpec) -> Result<(), Failu
     .await
 }
 
-/// Where to listen, as the user typed it; empty for the daemon's own address. Docker wants it said (moby daemon/cluster/swarm.go
-/// `validateAddr`); an empty one is how the command line of this project's first releases leaves it out.
+/// Returns the listen address as the user typed it, or an empty string for the daemon's default. Docker rejects an
+/// empty address (moby daemon/cluster/swarm.go `validateAddr`), but early Swarmlite CLIs send one to mean "not set".
 fn listen_addr(sent: Option<String>, request: &Request) -> Result<String, Failure> {
     let agent = request.headers.get(header::USER_AGENT);
     let is_swarmlite_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"swarmlite/"));
@@ -77,7 +77,7 @@ fn listen_addr(sent: Option<String>, request: &Request) -> Result<String, Failur
     }
 }
 
-/// The range of moby `daemon/cluster/swarm.go`.
+/// Validates the port against the range in moby `daemon/cluster/swarm.go`.
 fn data_path_port(port: u32) -> Result<u16, Failure> {
     match u16::try_from(port) {
         Ok(p @ (0 | 1024..=49151)) => Ok(p),
@@ -87,7 +87,7 @@ fn data_path_port(port: u32) -> Result<u16, Failure> {
     }
 }
 
-/// SwarmKit takes prefixes up to 29.
+/// Validates the prefix length. SwarmKit accepts up to 29.
 fn subnet_size(bits: u32) -> Result<u32, Failure> {
     if bits > 29 {
         return Err(Failure::bad_request(format_args!("subnet size is out of range: {bits}")));
@@ -143,7 +143,7 @@ pub(crate) async fn leave(api: &Api, request: &Request) -> Result<Reply, Failure
     Ok(empty())
 }
 
-/// What the swarm would be without this manager (moby `daemon/cluster/swarm.go`).
+/// Determines the effect on the quorum if this manager leaves (moby `daemon/cluster/swarm.go`).
 fn leave_risk(api: &Api) -> LeaveRisk {
     let Some(raft) = api.deps().swarm.raft() else { return LeaveRisk::Unknown };
     let group = raft.group();
@@ -161,7 +161,7 @@ pub(crate) async fn inspect(api: &Api, request: &Request) -> Result<Reply, Failu
     let cluster = snapshot.cluster().ok_or_else(no_cluster)?;
     let mut shown = convert::swarm(cluster, &api.tls());
     if request.caller.is_viewer() {
-        // Who has one can make a node of the swarm, a manager even.
+        // A join token would let a viewer add a node, even a manager.
         shown.join_tokens = docker_api::JoinTokens::default();
     }
     Ok(json(&shown))

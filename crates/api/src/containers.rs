@@ -1,4 +1,4 @@
-//! `GET /containers/json`: the engine's list, in which it does not know a swarm's containers from others.
+//! `GET /containers/json`: the engine's container list, with the filters that require knowledge of the swarm.
 
 use crate::Api;
 use crate::attachable::{self, SHORT_ID_LEN, TASK_LABEL};
@@ -8,9 +8,9 @@ use crate::request::{Request, with_query};
 use docker_api::{Failure, Filters};
 use http::Uri;
 
-/// The filter that the engine cannot answer: its own swarm mode is off.
+/// The engine cannot evaluate this filter, because its own swarm mode is off.
 const IS_TASK_FILTER: &str = "is-task";
-/// The filter whose values the engine may know by other names.
+/// The values of this filter may name swarm networks, which the engine knows by other IDs.
 const NETWORK_FILTER: &str = "network";
 
 /// `GET /containers/json`
@@ -20,7 +20,7 @@ pub(crate) async fn list(api: &Api, request: Request) -> Result<Reply, Failure> 
 }
 
 async fn list_from_engine(api: &Api, mut request: Request) -> Result<Reply, Failure> {
-    // What is no filter is the engine's to refuse.
+    // The engine reports malformed filters.
     let Ok(mut filters) = request.query.filters() else { return api.proxy(&mut request).await };
     if filters.has(NETWORK_FILTER) {
         translate_network_filter(api, &mut filters).await;
@@ -43,13 +43,13 @@ async fn list_from_engine(api: &Api, mut request: Request) -> Result<Reply, Fail
     .await
 }
 
-/// Has the filter name the engine's parts of networks where it names the swarm's.
+/// Replaces swarm networks in the `network` filter with their backing networks.
 async fn translate_network_filter(api: &Api, filters: &mut Filters) {
     let named: Vec<String> = filters.values(NETWORK_FILTER).map(str::to_owned).collect();
     let (known, backing_ids) = (api.known_networks(), api.backing_network_ids().await);
     filters.remove(NETWORK_FILTER);
     for name in named {
-        // A short name may be what some id begins with.
+        // A short name could accidentally match an ID prefix.
         let network =
             attachable::find(&known, &name).filter(|n| n.spec.name.as_str() == name || name.len() >= SHORT_ID_LEN);
         let is_match = |id: &str| network.as_ref().is_some_and(|network| network.id.as_str() == id);
@@ -64,7 +64,7 @@ async fn translate_network_filter(api: &Api, filters: &mut Filters) {
     }
 }
 
-/// Whether tasks' containers are wanted, or the others.
+/// Parses the `is-task` filter.
 fn is_task(filters: &Filters) -> Result<bool, Failure> {
     let is_one_of = |words: [&str; 2]| filters.values(IS_TASK_FILTER).any(|v| words.contains(&v));
     match (is_one_of(["1", "true"]), is_one_of(["0", "false"])) {
@@ -78,7 +78,8 @@ fn is_task(filters: &Filters) -> Result<bool, Failure> {
     }
 }
 
-/// What the engine is asked instead: for containers with the label, or for all that there are, of which `limit` are left later.
+/// Builds the URI for the engine. Task containers are selected by label. Other containers are filtered and limited
+/// afterward, so the engine must return all of them.
 fn uri(sent: &Uri, mut filters: Filters, tasks: bool, limited: bool) -> Result<Uri, Failure> {
     filters.remove(IS_TASK_FILTER);
     if tasks {
@@ -86,7 +87,7 @@ fn uri(sent: &Uri, mut filters: Filters, tasks: bool, limited: bool) -> Result<U
     }
     let filters = filters.to_json();
     if limited {
-        // A limit counts those that do not run, too.
+        // In Docker, `limit` also includes stopped containers.
         with_query(sent, &["limit"], &[("all", "1"), ("filters", filters.as_str())])
     } else {
         with_query(sent, &[], &[("filters", filters.as_str())])

@@ -1,5 +1,5 @@
-//! `GET /swarmlite/services/{id}/why`, `GET /swarmlite/tasks/{id}/why`: why a task is not where it should be; and
-//! `GET /swarmlite/services/{id}/way`: where a connection to another service ends.
+//! Diagnosis endpoints. `GET /swarmlite/services/{id}/why` and `GET /swarmlite/tasks/{id}/why` explain why tasks have
+//! not reached their desired state, and `GET /swarmlite/services/{id}/way` traces the network path to another service.
 
 use crate::reply::{Reply, json};
 use crate::request::Request;
@@ -38,7 +38,7 @@ pub(crate) async fn network_path(api: &Api, request: &Request, target: &str) -> 
     }
     let snapshot = api.read(request).await?;
     let from = lookup::service(&snapshot, target)?.clone();
-    // What its containers call a service comes before what users call one: an alias, say.
+    // Names that the source's containers resolve, such as aliases, take precedence over service names and IDs.
     let known = why::resolve_service(&snapshot, &from, &name).cloned();
     let (to, name) = match known {
         Some(to) => (to, name),

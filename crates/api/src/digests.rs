@@ -1,4 +1,5 @@
-//! Images by digest. Clients since API 1.30 find the digest themselves; for older ones the daemon does.
+//! Pins images to their digest. Since API 1.30 clients resolve the digest themselves; the daemon does it for older
+//! ones.
 
 use crate::Api;
 use crate::request::{ApiVersion, Request};
@@ -7,15 +8,16 @@ use http::{HeaderName, HeaderValue};
 use serde_json::Value;
 use std::time::Duration;
 
-/// Where a client puts the registry's credentials.
+/// The header with the registry credentials.
 const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
-/// From this version on clients find the digest themselves.
+/// The first API version in which clients resolve the digest.
 const CLIENTS_PIN_SINCE: ApiVersion = ApiVersion(1, 30);
-/// How long a registry may take: the service is made all the same, and each node finds its own.
+/// How long to wait for the registry. After a timeout the service is still created, and each node resolves the tag
+/// itself.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Puts the digest into the image's reference where the client left that to us. What the user should be told if it could not
-/// be found, as moby does (`daemon/cluster/services.go`).
+/// Adds the digest to the image reference if the client is too old to do so. Returns a warning if the digest cannot be
+/// resolved, as moby does (`daemon/cluster/services.go`).
 pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) -> Option<Vec<String>> {
     let version = request.path.version?;
     let container = spec.task_template.container_spec.as_mut()?;
@@ -32,7 +34,7 @@ pub(crate) async fn pin(api: &Api, request: &Request, spec: &mut ServiceSpec) ->
     }
 }
 
-/// The digest that the local engine finds at the registry.
+/// Has the local engine look up an image's digest in its registry.
 async fn resolve_digest(api: &Api, image: &str, auth: Option<&HeaderValue>) -> Option<String> {
     let headers = auth.map(|auth| (HeaderName::from_static(REGISTRY_AUTH_HEADER), auth.clone())).into_iter().collect();
     let found = api.engine_json_with(&format!("/distribution/{}/json", with_tag(image)), &headers).await.ok()?;

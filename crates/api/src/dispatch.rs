@@ -1,4 +1,4 @@
-//! The way of a request: the row of its route says whether the caller may send it, and what answers it.
+//! Request dispatch: finds the route, authorizes the caller and runs the handler.
 
 use crate::access;
 use crate::caller::Caller;
@@ -12,17 +12,17 @@ use docker_api::Failure;
 use http::{Method, request::Parts};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// What a request's connection is.
+/// The state of the connection that a request arrived on.
 pub(crate) struct ConnectionContext {
-    /// Who is at its other end.
+    /// The authenticated client.
     pub(crate) caller: Caller,
-    /// How long it waits for a reader that does not read.
+    /// Whether the connection times out when the client stops reading.
     pub(crate) stall_policy: StallPolicy,
-    /// Whether the client is waited for, or waits.
+    /// The progress of the current request and response.
     pub(crate) exchange: Exchange,
 }
 
-/// Answers one request, whatever it is. Nothing of its body is read before the table has let it through.
+/// Handles one request. The body is not read until the request has been authorized.
 pub(crate) async fn dispatch(api: &Api, connection: &ConnectionContext, parts: Parts, body: Body) -> Reply {
     if let Some(clean) = clean_url(&parts.uri) {
         return redirect(&clean);
@@ -54,7 +54,7 @@ pub(crate) async fn dispatch(api: &Api, connection: &ConnectionContext, parts: P
     reply
 }
 
-/// The request's row and path, and a place among the streams when it wants one.
+/// Authorizes a request. Returns its route, its path and, for a streaming route, a stream permit.
 fn admit(
     api: &Api,
     caller: &Caller,
@@ -62,7 +62,7 @@ fn admit(
 ) -> Result<(&'static ApiRoute, Path, Option<OwnedSemaphorePermit>), Failure> {
     let path = Path::parse(parts.uri.path())?;
     let route = access::authorize(caller, &parts.method, &path, api.deps().env.clock.unix_now())?;
-    // What becomes a tunnel may change anything, whatever its method.
+    // An upgraded connection can change anything, regardless of its method.
     if caller.expires_at.is_some() && (route.upgrades || !matches!(parts.method, Method::GET | Method::HEAD)) {
         tracing::info!(caller = caller.name, method = %parts.method, path = path.rest, "a change over the API's TCP port");
     }
@@ -70,7 +70,7 @@ fn admit(
     Ok((route, path, permit))
 }
 
-/// Has the row's handler answer. `name` is what stands in the path where the row has its braces.
+/// Runs the route's handler. `name` is the value of the route's first path parameter.
 async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name: String) -> Result<Reply, Failure> {
     match route.handler {
         Handler::Read(read) => {
@@ -86,7 +86,7 @@ async fn handle(api: &Api, route: &'static ApiRoute, mut request: Request, name:
     }
 }
 
-/// A request that changes something goes on to its end even when the client hangs up.
+/// Runs a write handler in a separate task, so that it completes even if the client disconnects.
 async fn run_to_completion(
     api: &Api,
     route: &'static ApiRoute,

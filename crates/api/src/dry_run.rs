@@ -1,5 +1,5 @@
-//! `?plan=1` on a route that changes something: the same handler judges the same request, but what it would propose is kept
-//! instead, and the answer is what would come of it. Nothing is changed.
+//! Dry runs: `?plan=1` on a route that changes state. The usual handler validates the request, but its transactions are
+//! recorded instead of proposed, and the response predicts their effect. Nothing is changed.
 
 use crate::reply::{Reply, json};
 use crate::request::{Request, WriteFn};
@@ -11,11 +11,11 @@ use std::sync::Arc;
 use store::{Snapshot, Transaction};
 use tokio::sync::Semaphore;
 
-/// Forecasts and the like at once on one manager. Each is as much work as the control loops have with the change, and a look at
-/// every task.
+/// The maximum number of concurrent dry runs and diagnoses per manager. Each does as much work as the control loops
+/// would for the change, plus a scan of all tasks.
 pub(crate) const COMPUTATIONS_MAX: usize = 2;
 
-/// A change in the making: judged on a state, and never proposed.
+/// Records the transactions of a dry run, which are validated against a snapshot but never proposed.
 pub(crate) struct ChangeRecorder {
     state: Snapshot,
     changes: Mutex<Vec<Transaction>>,
@@ -24,24 +24,24 @@ pub(crate) struct ChangeRecorder {
 // === impl ChangeRecorder ===
 
 impl ChangeRecorder {
-    /// The state that it is judged on.
+    /// Returns the snapshot that the changes are validated against.
     pub(crate) fn state(&self) -> Snapshot {
         self.state.clone()
     }
 
-    /// Keeps what would be proposed, if anything.
+    /// Records a transaction, unless it is empty.
     pub(crate) fn record(&self, change: Transaction) -> Result<(), Failure> {
         if change.is_empty() {
             return Ok(());
         }
-        // What does not fit the log would be refused there.
+        // A real proposal that is too large for the log would also be rejected.
         change.encode().map_err(|too_large| store_access::propose_failure(too_large.into()))?;
         self.changes.lock().push(change);
         Ok(())
     }
 }
 
-/// Answers a request with what would come of it.
+/// Runs a write handler as a dry run, and responds with the predicted effect.
 pub(crate) async fn respond(api: &Api, write: WriteFn, request: Request, name: &str) -> Result<Reply, Failure> {
     let (_, before) = api.read_for_write().await?;
     let recorder = Arc::new(ChangeRecorder { state: before.clone(), changes: Mutex::default() });
@@ -50,7 +50,7 @@ pub(crate) async fn respond(api: &Api, write: WriteFn, request: Request, name: &
     respond_with(api, before, changes, DryRunOptions::default()).await
 }
 
-/// For a request that has no plan.
+/// Returns the error for a route that does not support dry runs.
 pub(crate) fn not_plannable() -> Failure {
     Failure::bad_request(
         "this request cannot be planned: plan=1 works on changes of services, nodes, secrets, configs and the swarm's settings; \
@@ -58,7 +58,7 @@ pub(crate) fn not_plannable() -> Failure {
     )
 }
 
-/// The forecast of these changes.
+/// Responds with the predicted effect of `changes`.
 pub(crate) async fn respond_with(
     api: &Api,
     before: Snapshot,
@@ -73,8 +73,8 @@ pub(crate) async fn respond_with(
 // === impl Api ===
 
 impl Api {
-    /// What a function of a state gives, which may take seconds on a large swarm: not on a thread that serves others, and not
-    /// many at once.
+    /// Runs a computation that may take seconds on a large swarm. It runs on the blocking pool, with limited
+    /// concurrency.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -83,14 +83,16 @@ impl Api {
     }
 }
 
-/// The work keeps its place until it is done: whoever asks and does not wait for the answer must not have more of it than others.
+/// Runs `work` on the blocking pool. The work itself holds the permit, so clients cannot exceed the limit by
+/// disconnecting.
 pub(crate) async fn run_bounded<T: Send + 'static>(
     permits: Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
     let stopping = |_| Failure::new(503, "the daemon is stopping");
     let permit = permits.acquire_owned().await.map_err(stopping)?;
-    #[allow(clippy::disallowed_methods)] // A pure function: nothing of the world that a simulation would have to know.
+    #[allow(clippy::disallowed_methods)]
+    // The work is a pure function, so it does not affect the determinism of simulations.
     let done = tokio::task::spawn_blocking(move || {
         let done = work();
         drop(permit);
@@ -118,7 +120,7 @@ mod tests {
             _ = first => panic!("it cannot end yet"),
             begun = &mut begun => begun.expect("it has begun"),
         }
-        // Its caller has gone with the request.
+        // The caller's future has been dropped, as when a client disconnects.
         assert_eq!(permits.available_permits(), 0);
         end.send(()).expect("it is still at work");
         assert_eq!(run_bounded(permits.clone(), || 7).await, Ok(7));

@@ -1,4 +1,4 @@
-//! What the local engine's API is like, asked now and then.
+//! Cached information about the local engine's API.
 
 use crate::Api;
 use crate::request::{API_MAX, API_MIN, ApiVersion};
@@ -7,31 +7,32 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long an answer is good for: an engine may be replaced by another version under way.
+/// How long a result is cached. The engine can be replaced by another version at any time.
 const CACHE_TTL: Duration = Duration::from_secs(60);
-/// How soon an engine that did not answer is asked again.
+/// How long a failed query is cached.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// How long it may take to answer.
+/// The timeout of a query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the very first request waits for it.
+/// How long the first request waits for the initial query.
 const FIRST_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the local engine's API is like.
+/// The versions and features of the local engine's API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EngineApiInfo {
-    /// The newest API version it speaks.
+    /// The newest supported API version.
     pub(crate) max: ApiVersion,
-    /// The oldest API version it speaks.
+    /// The oldest supported API version.
     pub(crate) min: ApiVersion,
-    /// Which image builder it prefers; empty when it does not say.
+    /// The preferred image builder, or empty if not reported.
     pub(crate) builder: String,
-    /// Whether its experimental features are on: `true` or `false`.
+    /// Whether experimental features are enabled: `true` or `false`.
     pub(crate) experimental: String,
-    /// The operating system that its containers are for.
+    /// The operating system of the engine's containers.
     pub(crate) os_type: String,
 }
 
-/// The last answer. Nobody waits for a newer one: an engine that hangs must not make the swarm's endpoints hang.
+/// The result of the last query. It is refreshed in the background, so that a hung engine does not block the swarm
+/// endpoints.
 #[derive(Default)]
 pub(crate) struct EngineInfoCache(Mutex<Option<CacheEntry>>);
 
@@ -44,7 +45,7 @@ struct CacheEntry {
 // === impl EngineApiInfo ===
 
 impl EngineApiInfo {
-    /// The newest version that both this server and the engine speak.
+    /// Returns the newest API version that both this server and the engine support.
     pub(crate) fn api_version(&self) -> ApiVersion {
         self.max.clamp(API_MIN, API_MAX)
     }
@@ -57,7 +58,7 @@ impl EngineInfoCache {
         *self.0.lock() = Some(CacheEntry { at: Instant::now(), info, refreshing: false });
     }
 
-    /// The last answer, and whether the caller should see to a newer one.
+    /// Returns the cached result, and whether the caller should refresh it.
     fn get(&self) -> Option<(Option<EngineApiInfo>, bool)> {
         let mut cached = self.0.lock();
         let entry = cached.as_mut()?;
@@ -71,7 +72,7 @@ impl EngineInfoCache {
 // === impl Api ===
 
 impl Api {
-    /// What the local engine's API is like; `None` when there is none, or it does not answer.
+    /// Returns the cached engine information, or `None` if the engine has no API or does not respond.
     pub(crate) async fn engine_info(&self) -> Option<EngineApiInfo> {
         self.deps().engine_api.as_ref()?;
         let Some((info, refresh)) = self.0.engine_info.get() else {
@@ -89,8 +90,8 @@ impl Api {
         info
     }
 
-    /// The same of the engine that answers now. Another version may have taken its place since it was asked, and no connection need
-    /// have been refused meanwhile, when systemd holds its socket.
+    /// Returns the engine information after checking that the engine's version has not changed. With systemd socket
+    /// activation, the engine can be upgraded without any connection being refused.
     pub(crate) async fn fresh_engine_info(&self) -> Option<EngineApiInfo> {
         let info = self.engine_info().await?;
         let headers = tokio::time::timeout(QUERY_TIMEOUT, self.ping_engine()).await.ok().flatten().unwrap_or_default();
@@ -123,7 +124,8 @@ impl Api {
         })
     }
 
-    /// The newest API version that this server speaks: what goes to the engine must be understood there too.
+    /// Returns the newest API version to advertise. The engine must also support it, because requests are proxied
+    /// there.
     pub(crate) async fn api_version(&self) -> ApiVersion {
         self.engine_info().await.map_or(API_MAX, |f| f.api_version())
     }

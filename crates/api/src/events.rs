@@ -1,5 +1,5 @@
-//! `/events`: what happens in the swarm, between what the local engine tells. What happened before the request is replayed as far
-//! as this manager's record of it and the engine's go back, in the order in which it happened.
+//! `/events`: merges the swarm's events with those of the local engine. Past events are replayed in chronological
+//! order, as far back as this manager's history and the engine's reach.
 
 mod engine;
 mod history;
@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 
 pub(crate) use history::EventHistory;
 
-/// Lines that wait for a slow reader before we do.
+/// The number of lines buffered for a slow client before backpressure applies.
 const BACKLOG: usize = 256;
-/// Filters that Docker knows.
+/// The filters that Docker accepts.
 const FILTERS: [&str; 14] = [
     "config",
     "container",
@@ -37,26 +37,26 @@ const FILTERS: [&str; 14] = [
     "type",
     "volume",
 ];
-/// Filters that only hold for what is not the swarm's.
+/// The filters that never match a swarm event.
 const ENGINE_ONLY_FILTERS: [&str; 5] = ["container", "daemon", "image", "plugin", "volume"];
 
 type LineSender = mpsc::Sender<Bytes>;
 
-/// An event as a line of JSON, and when it was.
+/// An event as a JSON line, with its timestamp.
 struct EventLine {
     at_unix_ns: u64,
     text: Bytes,
 }
 
-/// What one client is told.
+/// One client's subscription to events.
 struct EventSubscription {
     filters: Filters,
     swarm: HistoryReader,
-    /// `None` when there is no engine to ask, or none of its events are wanted.
+    /// `None` if the engine has no API or the filters exclude local events.
     engine: Option<EngineEvents>,
     since: Option<u64>,
     until: Option<u64>,
-    /// When the client has asked.
+    /// The time of the request.
     now: u64,
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
     let now = api.now().0;
     let engine = api.deps().engine_api.is_some() && filters.any("scope", |s| s == "local");
     let engine = engine.then(|| EngineEvents::new(api, request, &filters));
-    // From before the reply: whoever has its head misses nothing that comes after.
+    // Subscribe before responding, so that a client that has received the headers misses no later event.
     let store = api.deps().swarm.store().ok();
     if store.is_some() {
         api.0.event_history.wait_until_recording().await;
@@ -86,11 +86,11 @@ pub(crate) async fn stream(api: &Api, request: &Request) -> Result<Reply, Failur
     Ok(crate::reply::lines(body))
 }
 
-/// From when, and until when; an end alone means from the beginning, as in Docker.
+/// Parses `since` and `until`. As in Docker, `until` alone replays from the beginning.
 fn time_range(request: &Request) -> Result<(Option<u64>, Option<u64>), Failure> {
     let (since, until) = (request.query.get("since"), request.query.get("until"));
     let time = |name: &str, text: &str| match text {
-        // Docker's word for none.
+        // Docker's value for "not set".
         "-1" => Ok(None),
         "0" => Ok(Some(0)),
         text => unix_ns(name, text),
@@ -116,8 +116,8 @@ async fn sleep_until(left: Option<Duration>) {
 // === impl EventSubscription ===
 
 impl EventSubscription {
-    /// Tells what was, as far as it is wanted, and then what comes. It ends with the engine's events: a client would take silence
-    /// for peace, and asks again when its stream has ended.
+    /// Sends the requested past events, then live ones. The stream ends when the engine's does, so that the client
+    /// reconnects instead of silently missing local events.
     async fn run(mut self, lines: &LineSender) -> Result<(), mpsc::error::SendError<Bytes>> {
         if let Some(since) = self.since {
             let until = self.until.map_or(self.now, |until| until.min(self.now));
@@ -164,7 +164,7 @@ impl EventSubscription {
 }
 
 fn matches_filters(m: &EventMessage, filters: &Filters) -> bool {
-    // As in Docker, the beginning of either is enough.
+    // As in Docker, a prefix of the ID or name matches.
     let actor = |kind: &str| {
         let (id, name) = (&m.actor.id, m.actor.attributes.get("name"));
         filters

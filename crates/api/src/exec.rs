@@ -1,7 +1,8 @@
-//! Exec anywhere: `docker exec` on a container of any node, through any manager. What the local engine knows is the local
-//! engine's; a container of a task on another node is found in the store, and its node's agent is asked.
+//! `docker exec` in a container on any node, through any manager. The local engine handles the containers that it
+//! knows. A task container on another node is looked up in the store, and the request is relayed to that node's agent.
 //!
-//! A command's id says where it runs, so that no manager has to remember any: the node's id in hexadecimal digits, then the engine's own.
+//! An exec ID is the hex-encoded node ID followed by the engine's exec ID, so managers need no state to route later
+//! requests.
 
 mod id;
 mod tunnel;
@@ -21,12 +22,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Since this version a terminal has a size from its start, and the content type says whether a stream is in frames.
+/// The first API version with an initial terminal size and a separate content type for multiplexed streams.
 const CONSOLE_SIZE_SINCE: ApiVersion = ApiVersion(1, 42);
-/// Bytes of a command with its environment and the rest.
+/// The maximum total size of a command, its environment and its other strings.
 const EXEC_BYTES_MAX: usize = 256 << 10;
 
-/// `GET /containers/{id}/json`: the engine's word, unless it does not know the container.
+/// `GET /containers/{id}/json`: tries the local engine, then the node that runs the container.
 pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
     let local = api.proxy(&mut request).await;
     if engine_knows(&local) {
@@ -46,7 +47,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
     }
 }
 
-/// `POST /containers/{id}/exec`: likewise.
+/// `POST /containers/{id}/exec`: tries the local engine, then the node that runs the container.
 pub(crate) async fn create(api: &Api, mut request: Request, target: &str) -> Result<Reply, Failure> {
     let bytes = request.bytes().await?;
     request.body = full(bytes.clone());
@@ -148,12 +149,12 @@ pub(crate) async fn resize(api: &Api, mut request: Request, id: &str) -> Result<
     }
 }
 
-// --- what is where ---
+// --- container lookup ---
 
-/// The node and the id of a container of the swarm; `None` when there is none, or this node is no manager.
+/// Returns the node and ID of a task container. Returns `None` if there is no match or this node is not a manager.
 async fn find_remote_container(api: &Api, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
     let Ok(store) = api.store() else { return Ok(None) };
-    // What this manager knows is nearly always enough, and costs the leader nothing.
+    // The local state almost always suffices, and puts no load on the leader.
     if let Some(found) = find(&store.local(), target)? {
         return Ok(Some(found));
     }
@@ -163,13 +164,13 @@ async fn find_remote_container(api: &Api, target: &str) -> Result<Option<(NodeId
     }
 }
 
-/// By whole id, else by name, else by the beginning of an id.
+/// Finds a task container by name, full ID or ID prefix.
 fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, Failure> {
     let container = |task: &Arc<Task>| {
         let id = task.status.container.as_ref().map(|c| c.id.clone()).filter(|id| !id.is_empty())?;
         Some((task.node_id.clone()?, id))
     };
-    // A task's name, which is its container's, ends with its id.
+    // A container has its task's name, which ends with the task ID.
     let named = target.rsplit_once('.').and_then(|(_, id)| id.parse().ok()).and_then(|id| snapshot.task(&id));
     if let Some(found) = named.filter(|t| t.name() == target).and_then(container) {
         return Ok(Some(found));
@@ -179,7 +180,8 @@ fn find(snapshot: &Snapshot, target: &str) -> Result<Option<(NodeId, String)>, F
     }
     let has_prefix = |task: &&Arc<Task>| task.status.container.as_ref().is_some_and(|c| c.id.starts_with(target));
     let by_prefix: BTreeSet<_> = snapshot.tasks().filter(has_prefix).filter_map(container).collect();
-    // A node alone says what its containers are called: an id that goes on where another one ends must not hide that one.
+    // Container IDs are reported by nodes and are not trusted. Prefer an exact match, so that a longer ID cannot shadow
+    // another container.
     let exact: Vec<_> = by_prefix.iter().filter(|(_, id)| id == target).collect();
     let found = if exact.is_empty() { by_prefix.iter().collect() } else { exact };
     match found[..] {
@@ -236,7 +238,7 @@ fn check_strings(sent: &ExecCreateRequest) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A size as Docker writes it: lines, columns.
+/// Parses Docker's `ConsoleSize`: rows, then columns.
 fn size_of(size: &[u16], enabled: bool) -> Result<Option<TerminalSize>, Failure> {
     match size {
         _ if !enabled => Ok(None),
@@ -246,7 +248,7 @@ fn size_of(size: &[u16], enabled: bool) -> Result<Option<TerminalSize>, Failure>
     }
 }
 
-/// An error of the node's engine, which knows the command by its own id.
+/// Replaces the remote engine's exec ID in an error message with the ID that the client knows.
 fn with_swarm_exec_id(mut e: ExecError, id: &ExecId) -> ExecError {
     e.message = e.message.replace(&id.exec, &id.to_string());
     e

@@ -1,8 +1,9 @@
-//! What stands between a connection and hyper, so that clients find what Go's server gives them: heads are read as Go reads them
-//! ([`Head`]), an idle connection stays open while there is room, and a client that has closed its half still gets its answer.
+//! A stream adapter in front of hyper that makes the server behave like Go's. Request heads are parsed as Go parses
+//! them ([`RequestHead`]), idle connections stay open while there is capacity, and a client that half-closes its
+//! connection still gets its response.
 //!
-//! Hyper is handed one request at a time: the next one when the answer to the last has ended, so that nothing of it is read before
-//! it is clear whether the connection has become a tunnel.
+//! Hyper receives one request at a time, and the next only after the previous response has ended. It therefore never
+//! reads ahead before it is known whether the connection has been upgraded.
 
 use crate::reply::{Reply, with_guard};
 use crate::request_head::{BodyLength, RequestHead};
@@ -20,98 +21,98 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 use tokio_util::io::poll_read_buf;
 
-/// How long a client may take to send a request's head from its first byte on, and how long a connection may at least be idle.
+/// How long a client may take to send a request head after its first byte. Also the minimum idle timeout.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// How soon a client that has closed its half is looked after again.
+/// How often to check whether a client that half-closed its connection has disconnected.
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes that are read at once.
+/// The size of one read.
 const READ_BYTES: usize = 16 << 10;
-/// What hyper reads in the place of a request that is refused: whoever answers finds the reason in the [`Exchange`].
+/// The request that hyper reads in place of a rejected one. The service takes the error from the [`Exchange`].
 const PLACEHOLDER_REQUEST: Bytes = Bytes::from_static(b"GET / HTTP/1.1\r\nhost: refused\r\nconnection: close\r\n\r\n");
 
-/// How far a connection's request and its answer are: shared by who reads the one and who gives the other.
+/// The progress of a connection's current request and response, shared by the stream and the service.
 #[derive(Clone, Default)]
 pub(crate) struct Exchange(Arc<Mutex<ExchangeState>>);
 
 #[derive(Default)]
 struct ExchangeState {
     turn: Turn,
-    /// Why the request that is answered is none.
+    /// The error of the current request, if it is malformed.
     rejection: Option<Failure>,
-    /// Its answer may go on for as long as the client likes.
+    /// Whether the response is an open-ended stream.
     streaming: bool,
-    /// The reader, which waits for its turn.
+    /// Wakes the reader when the turn changes.
     reader: Option<Waker>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Turn {
-    /// The next request may come.
+    /// The client may send the next request.
     #[default]
     Client,
-    /// One is being answered.
+    /// The server is responding.
     Server,
-    /// There are no more requests: all bytes are a tunnel's.
+    /// The connection was upgraded, and all further bytes belong to the tunnel.
     Tunnel,
 }
 
-/// The end of an answer, when it is dropped.
+/// Passes the turn back to the client when the response body is dropped.
 struct ResponseGuard(Exchange);
 
-/// The connection as hyper sees it.
+/// A client connection, adapted for hyper.
 pub(crate) struct GoCompatStream {
     stream: TimeoutStream,
     exchange: Exchange,
-    /// Who is gone cannot be written to, and a socket on this machine knows at once. Over the network nobody can tell a client
-    /// that has closed its half from one that is gone.
+    /// Whether this is a Unix socket, where an empty write immediately detects a disconnected client. Over TCP, a
+    /// half-close is indistinguishable from a disconnect.
     local: bool,
-    /// Whether others need the room.
+    /// Returns whether idle connections must be closed to free capacity.
     crowded: Box<dyn Fn() -> bool + Send + Sync>,
-    /// What was read, and not looked at yet but for so many bytes.
+    /// Unprocessed input. Its first `scanned` bytes have been searched for the end of the head.
     input: BytesMut,
     scanned: usize,
-    /// What hyper is to have next.
+    /// The bytes to pass to hyper next.
     next: Bytes,
     phase: ReadPhase,
-    /// The client sends no more.
+    /// Whether the client has closed its sending side.
     eof: bool,
-    /// Something of an answer is on its way still, and whether the reader waits for that.
+    /// Whether part of a response has not been flushed yet.
     unflushed: bool,
     reader_awaits_flush: bool,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-/// What the next byte that was read belongs to.
+/// The part of the protocol that the next input byte belongs to.
 #[derive(Clone, Copy)]
 enum ReadPhase {
     Head,
     Body(BodyLength),
-    /// Something that is read when the request before it was answered.
+    /// Input that is read only after the current response has ended.
     NextTurn,
-    /// Nothing that anybody reads.
+    /// Input after a rejected request, which is never read.
     Discarded,
 }
 
 // === impl Exchange ===
 
 impl Exchange {
-    /// A request was handed on, or refused.
+    /// Records that a request was passed to hyper, or rejected.
     fn begin_request(&self, rejection: Option<Failure>) {
         let mut state = self.0.lock();
         (state.turn, state.rejection, state.streaming) = (Turn::Server, rejection, false);
     }
 
-    /// Why the request is none, if it is none.
+    /// Takes the error of the current request, if it is malformed.
     pub(crate) fn take_rejection(&self) -> Option<Failure> {
         self.0.lock().rejection.take()
     }
 
-    /// Says whether the answer may go on for as long as the client likes.
+    /// Sets whether the response is an open-ended stream.
     pub(crate) fn streaming(&self, lasts: bool) {
         self.0.lock().streaming = lasts;
     }
 
-    /// The answer, with whose end it is the client's turn again.
+    /// Wraps a response so that the turn passes back to the client when it ends.
     pub(crate) fn track_response(&self, reply: Reply) -> Reply {
         if reply.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.set_turn(Turn::Tunnel);
@@ -128,7 +129,7 @@ impl Exchange {
         }
     }
 
-    /// Whose turn it is. Whoever asks while it is the server's is woken when it is not any more.
+    /// Returns the current turn. During the server's turn, the caller is woken when the turn changes.
     fn turn(&self, cx: &Context<'_>) -> Turn {
         let mut state = self.0.lock();
         if state.turn == Turn::Server {
@@ -147,7 +148,7 @@ impl Drop for ResponseGuard {
 // === impl GoCompatStream ===
 
 impl GoCompatStream {
-    /// `crowded` says whether idle connections must make room for others.
+    /// `crowded` returns whether idle connections must be closed to free capacity.
     pub(crate) fn new(
         stream: TimeoutStream,
         exchange: Exchange,
@@ -170,7 +171,7 @@ impl GoCompatStream {
         }
     }
 
-    /// Reads more; false when there is no more.
+    /// Reads more input. Returns false at the end of the stream.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if !self.eof {
             self.input.reserve(READ_BYTES);
@@ -179,7 +180,7 @@ impl GoCompatStream {
         Poll::Ready(Ok(!self.eof))
     }
 
-    /// Waits for (more of) a head; false when none will come, or it took too long.
+    /// Waits for more bytes of a request head. Returns false at the end of the stream or on timeout.
     fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let started = !self.input.is_empty();
         if let Poll::Ready(more) = self.poll_more(cx)? {
@@ -196,10 +197,10 @@ impl GoCompatStream {
         }
     }
 
-    /// While the client is being answered: ready when it is gone.
+    /// Becomes ready if the client disconnects while the server is responding.
     fn poll_disconnected(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.stream.check_expiry(cx)?;
-        // Whoever has asked for something else already is there.
+        // A client that has pipelined another request is still connected.
         if !self.input.is_empty() || (!self.eof && ready!(self.poll_more(cx))?) {
             return Poll::Pending;
         }
@@ -222,7 +223,7 @@ impl GoCompatStream {
         Poll::Ready(())
     }
 
-    /// Hands on a head, or what stands for one that is refused.
+    /// Passes a request head to hyper, or the placeholder if it was rejected.
     fn submit_head(&mut self, head: Result<RequestHead, Failure>) {
         self.timer = None;
         (self.next, self.phase) = match head {
@@ -241,7 +242,7 @@ impl GoCompatStream {
 }
 
 impl AsyncRead for GoCompatStream {
-    /// Without a byte it is the end: nobody will ask any more.
+    /// A read of zero bytes tells hyper that no more requests will follow.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         while this.next.is_empty() {
@@ -261,7 +262,7 @@ impl AsyncRead for GoCompatStream {
                 ReadPhase::Body(_) if ready!(this.poll_more(cx))? => {}
                 ReadPhase::Body(_) => return Poll::Ready(Ok(())),
                 ReadPhase::NextTurn | ReadPhase::Discarded => match this.exchange.turn(cx) {
-                    // Hyper takes the end of the client's half for the end of all until the answer is on its way.
+                    // Until the response is flushed, hyper would treat the client's half-close as a disconnect.
                     Turn::Client if this.unflushed => {
                         this.reader_awaits_flush = true;
                         return Poll::Pending;
@@ -303,7 +304,7 @@ impl AsyncWrite for GoCompatStream {
         self.stream.is_write_vectored()
     }
 
-    /// Hyper asks for it when it has nothing more to write.
+    /// Hyper calls this when it has nothing more to write.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
         self.unflushed = false;

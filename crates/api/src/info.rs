@@ -1,4 +1,5 @@
-//! `/info`: the local engine's, with our `Swarm` block; ours alone when there is no engine to ask.
+//! `/info`: the local engine's response with Swarmlite's `Swarm` block, or a minimal response if the engine's API is
+//! unavailable.
 
 use crate::reply::{Reply, json};
 use crate::request::Request;
@@ -32,7 +33,7 @@ pub(crate) async fn info(api: &Api, request: &Request) -> Result<Reply, Failure>
     if !matches!(engine_state, None | Some("" | "inactive")) {
         swarm.warnings.push(format!("WARNING: {}", docker_api::errors::ENGINE_IN_SWARM_MODE));
     }
-    // Docker says it in both places, and older clients look in this one only.
+    // Docker reports warnings in both places, and older clients read only the top-level list.
     if !swarm.warnings.is_empty() {
         let mut warnings = info.remove("Warnings").unwrap_or_default().as_array().cloned().unwrap_or_default();
         warnings.extend(swarm.warnings.iter().cloned().map(Value::from));
@@ -49,7 +50,7 @@ async fn engine_path(api: &Api, path: &str, request: &Request) -> String {
     }
 }
 
-/// This node's part in the swarm.
+/// Builds the `Swarm` block, which describes this node's membership.
 pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     let swarm = &api.deps().swarm;
     let local = swarm.local();
@@ -77,7 +78,7 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     let raft = swarm.raft().unwrap_or_default();
     let mut group = raft.group();
     block.managers_may_fail = group.fault_tolerance().map(|n| n as u64);
-    // Autopilot counts on nobody of whom nothing is known.
+    // Autopilot must not rely on managers whose reachability is unknown.
     group.reachable.retain(|id| raft.managers.get(id).is_some_and(|m| m.reachability == Reachability::Reachable));
     block.autopilot = autopilot::advise(&snapshot, &group, api.now()).lines;
     if block.managers == 2 {
@@ -92,7 +93,7 @@ pub(crate) fn swarm_block(api: &Api) -> SwarmInfo {
     block
 }
 
-/// What can be said without the engine's API: `lost` is why it did not answer, if there should be one.
+/// Builds the response without the engine's API. `engine_error` is set if the engine has an API but the request failed.
 async fn without_engine(api: &Api, engine_error: Option<String>) -> Map<String, Value> {
     let described = if engine_error.is_none() { api.deps().engine.describe().await.ok() } else { None };
     let NodeDescription { hostname, platform, resources, engine, .. } = described.unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Objects as JSON, each written once for each version: a list of a hundred services is put together from bytes.
+//! Caches the JSON of services and tasks by object version, so that a list is assembled from bytes that are already
+//! serialized.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use model::{ClusterId, Service, ServiceId, Task, TaskId};
@@ -7,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Rendered bytes that are kept. Enough for some thousands of objects; beyond it the cache starts over.
+/// The size limit of a cache, enough for several thousand objects. The cache is cleared when it is exceeded.
 const CACHED_BYTES_MAX: usize = 8 << 20;
 
-/// What was rendered before.
+/// The cached JSON of services and tasks.
 #[derive(Default)]
 pub(crate) struct JsonCache {
     services: Mutex<Cache<ServiceId>>,
@@ -21,26 +22,26 @@ pub(crate) struct JsonCache {
 struct Cache<K> {
     objects: BTreeMap<K, (u64, Bytes)>,
     bytes: usize,
-    /// So many there were when those were last forgotten that are gone.
+    /// The number of entries after the last eviction of removed objects.
     len_after_eviction: usize,
 }
 
 // === impl JsonCache ===
 
 impl JsonCache {
-    /// A service of the snapshot.
+    /// Returns the JSON of a service.
     pub(crate) fn service(&self, snapshot: &Snapshot, s: &Service) -> Bytes {
         let exists = |id: &ServiceId| snapshot.service(id).is_some();
         self.services.lock().get(&s.id, s.meta.version, exists, || encode(&crate::convert::service(s)))
     }
 
-    /// A task of the snapshot. The networks that it is on never change.
+    /// Returns the JSON of a task. It can be cached by the task's version, because its networks never change.
     pub(crate) fn task(&self, snapshot: &Snapshot, t: &Task) -> Bytes {
         let exists = |id: &TaskId| snapshot.task(id).is_some();
         self.tasks.lock().get(&t.id, t.meta.version, exists, || encode(&crate::convert::task(snapshot, t)))
     }
 
-    /// All services of a snapshot as a list: those that Docker shows to who asks for no runtime.
+    /// Returns the JSON list of all container services, which is Docker's default without a `runtime` filter.
     pub(crate) fn all_services(&self, snapshot: &Snapshot) -> Bytes {
         let Some(cluster) = snapshot.cluster().map(|c| c.id.clone()) else {
             return list(container_services(snapshot).map(|s| self.service(snapshot, s)));
@@ -94,11 +95,11 @@ fn container_services(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Service>
 
 fn encode(value: &impl serde::Serialize) -> Bytes {
     let json = serde_json::to_vec(value).expect("bodies are maps with string keys, which always encode");
-    // Without the room that it grew in.
+    // Release the spare capacity.
     json.into_boxed_slice().into()
 }
 
-/// A JSON list of rendered objects, with the line end that Docker's encoder writes.
+/// Joins serialized objects into a JSON array, with the trailing newline that Docker's encoder writes.
 pub(crate) fn list(objects: impl Iterator<Item = Bytes>) -> Bytes {
     let mut out = BytesMut::from(&b"["[..]);
     for (n, object) in objects.enumerate() {
@@ -111,7 +112,7 @@ pub(crate) fn list(objects: impl Iterator<Item = Bytes>) -> Bytes {
     out.freeze()
 }
 
-/// A rendered object with one more field.
+/// Appends a field to a serialized object.
 pub(crate) fn with_field(object: &Bytes, name: &str, value: &impl serde::Serialize) -> Bytes {
     let mut out = BytesMut::from(object.strip_suffix(b"}").unwrap_or(object));
     out.extend_from_slice(b",\"");

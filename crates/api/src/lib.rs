@@ -1,12 +1,13 @@
 //! The Docker Engine HTTP API of one node.
 //!
-//! **Owns** the routes, the translation between Docker's JSON and the model, the proxy to the local engine (upgrades
-//! included), events and logs. A route is a row in [`routes::TABLE`], and the function that the row names.
+//! **Owns** the routes, the conversion between Docker's JSON and the model, the proxy to the local engine (including
+//! upgraded connections), events and logs. A route is an entry in [`routes::TABLE`] and the handler that it names.
 //!
-//! **Must never** decide anything: it reads a snapshot, asks [`control::change`] what a request means there, proposes that, and
-//! says what became of it. It knows nothing of Raft, certificates or the dispatcher; what it needs of the node is in [`Swarm`].
+//! **Must never** make decisions about the swarm. A handler reads a snapshot, has [`control::change`] turn the request
+//! into a transaction, proposes it, and reports the outcome. The crate knows nothing of Raft, certificates or the
+//! dispatcher; [`Swarm`] defines everything that it needs from the node.
 //!
-//! Reads are linearizable on every manager, unless the caller asks for `?stale=true` (or sends `X-Swarmlite-Read: stale`).
+//! Reads are linearizable on every manager, unless the client sends `?stale=true` or `X-Swarmlite-Read: stale`.
 
 #![forbid(unsafe_code)]
 
@@ -73,38 +74,39 @@ pub use swarm::{
 use seams::{Env, Tasks};
 use std::sync::Arc;
 
-/// What an [`Api`] is made of.
+/// The dependencies of an [`Api`].
 #[derive(Clone)]
 pub struct ApiDeps {
-    /// The node's part in the swarm.
+    /// The node's swarm membership.
     pub swarm: Arc<dyn Swarm>,
-    /// The world; only clock and randomness are used.
+    /// The I/O traits. Only the clock and the random number generator are used.
     pub env: Env,
-    /// The local engine, for what it says of itself.
+    /// The local engine, used for its description and its networks.
     pub engine: Arc<dyn engine::Engine>,
-    /// The way to the local engine's API, to which everything goes that is not the swarm's; `None` for the embedded
-    /// engine, which has none.
+    /// Connects to the local engine's API, which receives all requests that the swarm does not handle. `None` for the
+    /// embedded engine, which has no API.
     pub engine_api: Option<Arc<dyn EngineDial>>,
-    /// What the server says of itself.
+    /// The version that the server reports.
     pub version: ServerVersion,
-    /// Counts what it answers, with every other API of the node.
+    /// The response counters, shared by all APIs of the node.
     pub counts: Arc<ResponseCounts>,
-    /// Owns every connection and request.
+    /// Owns the async tasks of all connections and requests.
     pub tasks: Tasks,
 }
 
-/// What the server says of itself.
+/// The version information that the server reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServerVersion {
     /// Release, such as `0.1.0`.
     pub version: String,
-    /// Source revision; empty when not known.
+    /// The source revision, or empty if unknown.
     pub git_commit: String,
-    /// When it was built; empty when not known.
+    /// The build time, or empty if unknown.
     pub build_time: String,
 }
 
-/// The API of one node, and the name of whoever has it make changes; none is the socket's. Cloning is cheap.
+/// The API of one node, and the name of the caller to whom changes are attributed (empty for the local socket). Cloning
+/// is cheap.
 #[derive(Clone)]
 pub struct Api(Arc<Inner>, Arc<str>);
 
@@ -117,17 +119,17 @@ struct Inner {
     streams: Arc<tokio::sync::Semaphore>,
     computations: Arc<tokio::sync::Semaphore>,
     network_checks: Arc<tokio::sync::Semaphore>,
-    /// Where changes are kept instead of being made, for a plan.
+    /// In a dry run, collects the changes instead of proposing them.
     dry_run: Option<Arc<dry_run::ChangeRecorder>>,
-    /// What happened in the swarm lately.
+    /// The recent swarm events.
     event_history: events::EventHistory,
 }
 
 // === impl Api ===
 
 impl Api {
-    /// An API that serves nothing yet: hand it connections with [`Api::serve`], [`Api::serve_gated`] or
-    /// [`Api::serve_connection`].
+    /// Creates an API. It serves nothing until it is given connections with [`Api::serve`],
+    /// [`Api::serve_authenticated`] or [`Api::serve_connection`].
     pub fn new(deps: ApiDeps) -> Api {
         let event_history = events::EventHistory::default();
         deps.tasks.spawn("event record", event_history.clone().run(deps.swarm.clone()));
@@ -146,7 +148,7 @@ impl Api {
         Api(Arc::new(inner), Arc::default())
     }
 
-    /// The same API, which changes nothing and keeps what it would change.
+    /// Returns a copy of this API that records its changes in `dry_run` instead of applying them.
     fn with_dry_run(&self, dry_run: Arc<dry_run::ChangeRecorder>) -> Api {
         let inner = Inner {
             deps: self.0.deps.clone(),
@@ -163,7 +165,7 @@ impl Api {
         Api(Arc::new(inner), self.1.clone())
     }
 
-    /// The same API for what somebody changes.
+    /// Returns a copy of this API that attributes its changes to `caller`.
     fn on_behalf_of(&self, caller: &Caller) -> Api {
         Api(self.0.clone(), caller.name.as_str().into())
     }

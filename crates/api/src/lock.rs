@@ -8,7 +8,7 @@ use crate::swarm::LocalState;
 use docker_api::{Failure, UnlockKey};
 use seal::{Key, KeyFormat};
 
-/// `GET /swarm/unlockkey`: empty when managers are not locked.
+/// `GET /swarm/unlockkey`: the key is empty if autolock is off.
 pub(crate) async fn unlock_key(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let snapshot = api.read(request).await?;
     let key = &snapshot.cluster().ok_or_else(no_cluster)?.security.unlock_key;
@@ -20,7 +20,7 @@ pub(crate) async fn unlock_key(api: &Api, request: &Request) -> Result<Reply, Fa
 pub(crate) async fn unlock(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let swarm = &api.deps().swarm;
     if swarm.local().state != LocalState::Locked {
-        // In no swarm, or a worker: that comes first (moby `daemon/cluster/swarm.go`).
+        // "Not a manager" errors take precedence (moby `daemon/cluster/swarm.go`).
         api.store()?;
         return Err(Failure::not_locked());
     }

@@ -1,5 +1,5 @@
-//! `/swarmlite/logins`: who may use the dashboard without a certificate. Only a digest is stored; the text is in the answer to its
-//! creation and nowhere else.
+//! `/swarmlite/logins`: credentials for using the dashboard without a certificate. Only a digest is stored; the secret
+//! is returned once, at creation.
 
 use crate::rejection::no_cluster;
 use crate::reply::{Reply, json, json_with};
@@ -11,7 +11,7 @@ use docker_api::{Failure, GoTime, LoginCreateRequest, LoginCreateResponse, Login
 use http::StatusCode;
 use model::{Cluster, Login, Timestamp};
 
-/// The longest name of a login.
+/// The maximum length of a login's name.
 const NAME_CHARS_MAX: usize = 64;
 
 /// `GET /swarmlite/logins`
@@ -51,7 +51,7 @@ pub(crate) async fn revoke(api: &Api, named: &str) -> Result<Reply, Failure> {
     change_cluster(api, |cluster, now| {
         let by_name = live(cluster, now).find(|(_, login)| login.name == named).map(|(id, _)| id);
         let by_id = live(cluster, now).map(|(id, _)| id).filter(|id| id.starts_with(named));
-        // A short name may begin the ids of others.
+        // Prefer the name, because a short name could also match the ID prefix of other logins.
         let id = by_name.map_or_else(|| lookup::unique("login", named, by_id), Ok)?;
         Ok(login::revoke(cluster, id, now))
     })

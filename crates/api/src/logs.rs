@@ -19,16 +19,16 @@ use store::Snapshot;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Pieces of output that wait for a slow reader before the nodes do.
+/// The number of chunks buffered for a slow client before backpressure reaches the nodes.
 const BACKLOG: usize = 64;
-/// Since this version a client can tell from the content type whether the stream is in frames.
+/// The first API version with a separate content type for multiplexed streams.
 const MULTIPLEXED_SINCE: ApiVersion = ApiVersion(1, 42);
 
-/// Whose output.
+/// The object whose logs are requested.
 pub(crate) enum LogTarget<'a> {
-    /// All tasks of a service, named by the user.
+    /// All tasks of a service, by name or ID.
     Service(&'a str),
-    /// One task, named by the user.
+    /// One task, by name or ID.
     Task(&'a str),
 }
 
@@ -40,14 +40,14 @@ pub(crate) async fn logs(api: &Api, request: &Request, log_target: LogTarget<'_>
         stderr: query.is_on("stderr"),
         follow: query.is_on("follow"),
         tail: tail(query.get("tail"))?,
-        // With the lines of that very moment, as in Docker.
+        // As in Docker, `since` is inclusive.
         since_unix_ns: unix_ns("since", query.get("since"))?.unwrap_or(0).saturating_sub(1),
     };
     if !options.stdout && !options.stderr {
         return Err(Failure::no_log_stream());
     }
     let store = api.store()?;
-    // From before the snapshot: no task that comes between the two is missed.
+    // Subscribe before taking the snapshot, so that no task is missed in between.
     let changes = store.changes();
     let snapshot = api.read(request).await?;
     let (source, tty) = find(&snapshot, log_target)?;
@@ -78,13 +78,13 @@ fn find(snapshot: &Snapshot, log_target: LogTarget<'_>) -> Result<(LogSource, bo
     }
 }
 
-/// Whether its output comes from a terminal; a plugin has none.
+/// Returns whether the task has a terminal. Fails for a plugin, which has no logs.
 fn tty(spec: &TaskSpec) -> Result<bool, Failure> {
     let container = spec.container().ok_or_else(Failure::no_output)?;
     Ok(container.tty)
 }
 
-/// Lines from the end; `None` for all.
+/// Parses `tail`, the number of most recent lines. `None` means all.
 fn tail(text: &str) -> Result<Option<u64>, Failure> {
     match text {
         "" | "all" => Ok(None),

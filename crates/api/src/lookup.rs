@@ -1,4 +1,4 @@
-//! Finding an object by what a user typed: its id, else its name, else the beginning of its id.
+//! Finds an object by a user's reference: its ID, then its name, then a unique ID prefix.
 
 use crate::swarm::networks::NetworkView;
 use docker_api::Failure;
@@ -6,7 +6,7 @@ use model::{Network, Node, Service, Task};
 use std::sync::Arc;
 use store::Snapshot;
 
-/// A service by id, name or id prefix.
+/// Finds a service by ID, name or ID prefix.
 pub(crate) fn service<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<Service>, Failure> {
     if let Some(found) = service_exact(snapshot, target) {
         return Ok(found);
@@ -14,14 +14,14 @@ pub(crate) fn service<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Ar
     unique("service", target, snapshot.services().filter(|s| s.id.as_str().starts_with(target)))
 }
 
-/// A service by its whole id or name, on a state that may be behind. Neither is ever given to another service while this
-/// one is there, so a transaction that checks the service has checked the answer too.
+/// Finds a service by its full ID or name, in a snapshot that may be stale. Neither is reassigned while the service
+/// exists, so a transaction that checks the service also validates this lookup.
 pub(crate) fn service_exact<'a>(snapshot: &'a Snapshot, target: &str) -> Option<&'a Arc<Service>> {
     let by_id = target.parse().ok().and_then(|id| snapshot.service(&id));
     by_id.or_else(|| target.parse().ok().and_then(|name| snapshot.service_named(&name)))
 }
 
-/// A network of the swarm by id, name or id prefix.
+/// Finds a swarm network by ID, name or ID prefix.
 pub(crate) fn network<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<Network>, Failure> {
     let by_id = target.parse().ok().and_then(|id| snapshot.network(&id));
     if let Some(found) = by_id.or_else(|| snapshot.networks().find(|n| n.spec.name.as_str() == target)) {
@@ -30,14 +30,14 @@ pub(crate) fn network<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Ar
     unique("network", target, snapshot.networks().filter(|n| n.id.as_str().starts_with(target)))
 }
 
-/// One of the networks that this node was told of, by id, name or id prefix.
+/// Finds one of this node's networks by ID, name or ID prefix.
 pub(crate) fn network_view<'a>(views: &'a [NetworkView], target: &str) -> Option<&'a NetworkView> {
     let find = |is: &dyn Fn(&Network) -> bool| views.iter().find(|t| is(&t.network));
     let exact = find(&|n| n.id.as_str() == target).or_else(|| find(&|n| n.spec.name.as_str() == target));
     exact.or_else(|| find(&|n| !target.is_empty() && n.id.as_str().starts_with(target)))
 }
 
-/// A node by id, host name or id prefix.
+/// Finds a node by ID, hostname or ID prefix.
 pub(crate) fn node<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<Node>, Failure> {
     if let Some(found) = target.parse().ok().and_then(|id| snapshot.node(&id)) {
         return Ok(found);
@@ -49,12 +49,12 @@ pub(crate) fn node<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<N
     unique("node", target, snapshot.nodes().filter(|n| n.id.as_str().starts_with(target)))
 }
 
-/// A task by id, name or id prefix.
+/// Finds a task by ID, name or ID prefix.
 pub(crate) fn task<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<Task>, Failure> {
     if let Some(found) = target.parse().ok().and_then(|id| snapshot.task(&id)) {
         return Ok(found);
     }
-    // A task's name ends with its id, so that only one task can have it.
+    // A task's name ends with its ID, so it is unique.
     let named = target.rsplit_once('.').and_then(|(_, id)| id.parse().ok()).and_then(|id| snapshot.task(&id));
     if let Some(found) = named.filter(|t| t.name() == target) {
         return Ok(found);
@@ -62,7 +62,7 @@ pub(crate) fn task<'a>(snapshot: &'a Snapshot, target: &str) -> Result<&'a Arc<T
     unique("task", target, snapshot.tasks().filter(|t| t.id.as_str().starts_with(target)))
 }
 
-/// The only match, or Docker's error that says that there is none, or too many.
+/// Returns the single match, or Docker's "not found" or "ambiguous" error.
 pub(crate) fn unique<'a, T>(
     kind: &str,
     target: &str,

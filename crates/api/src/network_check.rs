@@ -1,5 +1,6 @@
-//! `POST /swarmlite/networks/check`: which ways between nodes are blocked. The nodes themselves try them, all at the same time. Users
-//! say which nodes, never which addresses: those are the ones that the swarm's state has for its own nodes, and nobody else is tried.
+//! `POST /swarmlite/networks/check`: finds blocked network paths between nodes. The nodes probe each other
+//! concurrently. Users select nodes, never addresses, so only the addresses recorded for the swarm's own nodes are
+//! probed.
 
 use crate::reply::{Reply, json};
 use crate::request::Request;
@@ -12,9 +13,9 @@ use seams::RandExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Checks under way on one manager: each makes every node send to every other.
+/// The maximum number of concurrent checks per manager. Each makes every node send to every other.
 pub(crate) const MAX_CONCURRENT_CHECKS: usize = 1;
-/// How long a node may take: it tries for three seconds, and may have to be found first.
+/// How long to wait for a node's report. Its probes take three seconds, and its session may have to be located first.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// `POST /swarmlite/networks/check`
@@ -44,7 +45,7 @@ async fn probe_node(api: &Api, node: &NodeId, probe: &ProbeRequest) -> (NodeId, 
         Ok(Err(error)) => Err(error.to_string()),
         Err(_elapsed) => Err(format!("it took longer than {} s", PROBE_TIMEOUT.as_secs())),
     };
-    // The answer was under way for a moment, which is nothing beside what counts as a difference.
+    // The report's transit time is negligible compared with the threshold for clock skew.
     let now = i64::try_from(api.deps().env.clock.unix_now().as_millis()).unwrap_or(i64::MAX);
     let node_time = report.as_ref().ok().and_then(|r| i64::try_from(r.unix_ms).ok());
     (node.clone(), ProbeResponse { report, ahead_ms: node_time.map_or(0, |node_time| node_time.saturating_sub(now)) })

@@ -1,4 +1,4 @@
-//! `/networks`: the swarm's and the local engine's in one list.
+//! `/networks`: the combined networks of the swarm and the local engine.
 
 pub(crate) mod endpoints;
 mod members;
@@ -39,12 +39,13 @@ pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failu
     let shown = |n: docker_api::Network| serde_json::to_value(n).expect("plain data");
     let swarm_networks: Vec<Value> = match api.store().ok() {
         Some(store) => {
-            // The engine's are there without a leader, too, and so are those that containers can still be started on.
+            // Fall back to the local state: without a leader, local networks still exist and containers can still
+            // attach to swarm networks.
             let state = api.read_fail_fast(&request).await.unwrap_or_else(|_| store.local());
             let found = state.networks().filter(|n| matches(n, is_dangling(&state, n), &filters));
             found.map(|n| shown(convert::network(n))).collect()
         }
-        // A worker knows those that it uses.
+        // A worker knows only the networks that it uses.
         None => {
             let local_node = api.deps().swarm.local().node_id;
             let views = api.deps().swarm.networks();
@@ -55,7 +56,7 @@ pub(crate) async fn list(api: &Api, mut request: Request) -> Result<Reply, Failu
     };
     let from_engine = api.proxy(&mut request).await;
     if !engine_knows(&from_engine) && (api.store().is_ok() || !swarm_networks.is_empty()) {
-        // Without an engine that has an API there are still the swarm's, if the filters leave any.
+        // Without the engine's API, return only the swarm's networks.
         return Ok(json(&swarm_networks));
     }
     rewrite_list(from_engine?, |list| {
@@ -93,7 +94,8 @@ fn matches(network: &Network, is_dangling: bool, filters: &Filters) -> bool {
         && filters.labels("label", &network.spec.labels)
 }
 
-/// Docker takes what is asked for as a regular expression. Of these, people use `^` and `$`: names have nothing else in them.
+/// Matches a filter value. Docker treats it as a regular expression, but only the anchors `^` and `$` are useful for
+/// network names.
 fn matches_pattern(text: &str, pattern: &str) -> bool {
     match (pattern.strip_prefix('^'), pattern.strip_suffix('$')) {
         (Some(rest), Some(_)) => text == rest.strip_suffix('$').unwrap_or(rest),
@@ -121,7 +123,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
             ..shown
         };
         match lookup::network(&state, target) {
-            // Clients ask so before they name it in a service: what there is in the swarm is enough for them.
+            // Clients make this request before they attach a service, and do not need the members.
             Ok(found) if scope == "swarm" && !verbose => Ok(with_status(convert::network(found), found)),
             Ok(found) => Ok(with_status(
                 api.describe_network(found, NetworkMembers::from_state(&state, found), verbose).await,
@@ -153,7 +155,7 @@ pub(crate) async fn inspect(api: &Api, mut request: Request, target: &str) -> Re
 pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let sent: NetworkKind = endpoints::peek(&mut request).await?;
     let is_swarm_scoped = sent.driver == "overlay" || sent.scope == "swarm" || sent.ingress;
-    // A configuration for others is an engine's own, whatever driver it names.
+    // A config-only network is always local, regardless of its driver.
     if !is_swarm_scoped || sent.config_only {
         if let Some(taken) = api.known_networks().iter().find(|n| sent.name == n.spec.name.as_str()) {
             return Err(name_taken(Kind::Network, taken.spec.name.as_str()));
@@ -183,7 +185,7 @@ pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Res
         return api.proxy(&mut request).await;
     }
     let is_known = attachable::find(&api.known_networks(), target).is_some();
-    // It may have been made a moment ago, through another manager.
+    // Another manager may have just created the network.
     if is_known || api.current_fail_fast().await.is_ok_and(|state| lookup::network(&state, target).is_ok()) {
         api.change(|state, now| Ok(network::remove(state, lookup::network(state, target)?, now)?)).await?;
         let mut reply = empty();
@@ -196,14 +198,14 @@ pub(crate) async fn remove(api: &Api, mut request: Request, target: &str) -> Res
     api.proxy(&mut request).await
 }
 
-/// `POST /networks/prune`: those of the swarm that nobody is on, and the engine's.
+/// `POST /networks/prune`: removes unused networks of the swarm and the local engine.
 pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let mut filters = request.query.filters()?;
     // Validate first: with a mistyped filter ignored, every unused network would be removed.
     filters.allow_only(&PRUNE_FILTERS)?;
     let until = until(&filters, api.now())?;
     let mut removed = BTreeSet::new();
-    // Without a leader none of the swarm's can go.
+    // Swarm networks cannot be removed without a leader.
     if let Ok(state) = api.read_fail_fast(&request).await {
         let is_kept = |n: &Network| {
             until.is_some_and(|until| n.meta.created_at > until)
@@ -221,11 +223,11 @@ pub(crate) async fn prune(api: &Api, mut request: Request) -> Result<Reply, Fail
             }
         }
     }
-    // The engine's parts of the swarm's networks stay for whoever starts a container there.
+    // Keep the backing networks of swarm networks, so that containers can still attach.
     if !filters.has("label!") {
         filters.add("label!", SWARM_NETWORK_LABEL);
     }
-    // The engine's answer is changed, for which it must not come in lines.
+    // The engine's response is rewritten, so it must not be streamed.
     request.uri = with_query(&request.uri, &["stream"], &[("filters", filters.to_json().as_str())])?;
     let from_engine = api.proxy(&mut request).await;
     if !engine_knows(&from_engine) {

@@ -66,7 +66,7 @@ pub(crate) async fn remove(api: &Api, request: &Request, id: &str) -> Result<Rep
     Ok(empty())
 }
 
-/// The Raft group, if the node is in it.
+/// Returns the Raft group if the node is a member of it.
 fn group_of(api: &Api, node: &Node) -> Option<RaftGroup> {
     let raft = api.deps().swarm.raft().filter(|raft| raft.managers.contains_key(&node.id));
     raft.map(|raft| raft.group())

@@ -1,5 +1,5 @@
-//! What the swarm does not own goes to the local engine: streamed both ways, upgraded connections (exec, attach, build)
-//! included.
+//! Proxies requests that the swarm does not handle to the local engine. Bodies are streamed in both directions, and
+//! upgraded connections (exec, attach, build) are supported.
 
 use crate::Api;
 use crate::reply::{Body, Reply, full, with_permit};
@@ -21,26 +21,26 @@ use std::time::Duration;
 
 /// How long the engine may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the engine may take for an answer that we read ourselves.
+/// The timeout for an engine response that this server parses itself.
 const JSON_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of such an answer.
+/// The maximum size of an engine response that this server parses itself.
 const JSON_BYTES_MAX: usize = 16 << 20;
-/// Bytes of an answer that we change on its way to a client.
+/// The maximum size of an engine response that is rewritten for a client.
 const LIST_BYTES_MAX: usize = 64 << 20;
 
 /// Opens connections to the local engine's API.
 #[async_trait]
 pub trait EngineDial: Send + Sync + 'static {
-    /// A new connection. The caller bounds the time it takes.
+    /// Opens a connection. The caller applies a timeout.
     async fn connect(&self) -> io::Result<BoxStream>;
-    /// Where the engine is, for people.
+    /// Returns the engine's address, for error messages.
     fn endpoint(&self) -> String;
 }
 
 /// An engine on a Unix socket.
 #[derive(Debug, Clone)]
 pub struct UnixEngine {
-    /// The socket.
+    /// The socket path.
     pub path: PathBuf,
 }
 
@@ -60,8 +60,8 @@ impl EngineDial for UnixEngine {
 // === impl Api ===
 
 impl Api {
-    /// Sends a client's request on to the engine, and its answer back. The body goes with it, and where the connection becomes a
-    /// tunnel, that and its place among the streams; the rest is there still for whoever has more to say.
+    /// Forwards a client's request to the engine and returns its response. Takes the request's body, extensions and
+    /// stream permit, and leaves the other fields for the caller.
     pub(crate) async fn proxy(&self, request: &mut Request) -> Result<Reply, Failure> {
         let mut sent = http::Request::new(std::mem::replace(&mut request.body, full("")));
         *sent.method_mut() = request.method.clone();
@@ -87,7 +87,7 @@ impl Api {
         Ok(with_permit(response.map(|b| b.map_err(io::Error::other).boxed()), permit))
     }
 
-    /// The path with a version that the engine speaks: the client's if it does, else the nearest.
+    /// Builds the URI for the engine, with the client's API version clamped to the engine's supported range.
     async fn engine_uri(&self, request: &Request) -> Result<Uri, Failure> {
         let query = request.uri.query().map(|q| format!("?{q}")).unwrap_or_default();
         let version = match request.path.version {
@@ -104,7 +104,7 @@ impl Api {
         info.filter(|f| f.min <= f.max).map_or(requested, |f| requested.clamp(f.min, f.max))
     }
 
-    /// Sends a request over a connection of its own.
+    /// Sends a request over a new connection.
     pub(crate) async fn send_to_engine(&self, mut request: http::Request<Body>) -> Result<Response<Incoming>, Failure> {
         let Some(dial) = &self.deps().engine_api else { return Err(no_engine_api()) };
         let unreachable = |reason: &dyn std::fmt::Display| {
@@ -126,12 +126,12 @@ impl Api {
         sender.send_request(request).await.map_err(|e| unreachable(&e))
     }
 
-    /// A JSON object from the engine.
+    /// Fetches a JSON object from the engine.
     pub(crate) async fn engine_json(&self, path: &str) -> Result<Map<String, Value>, Failure> {
         self.engine_json_with(path, &HeaderMap::new()).await
     }
 
-    /// A JSON object from the engine, asked for with these headers.
+    /// Fetches a JSON object from the engine, with additional request headers.
     pub(crate) async fn engine_json_with(
         &self,
         path: &str,
@@ -156,7 +156,7 @@ impl Api {
     }
 }
 
-/// Whether the engine knows what it was asked for. One that cannot be asked (or is not there) knows nothing.
+/// Returns whether the engine knows the requested object. False if the engine is unreachable or has no API.
 pub(crate) fn engine_knows(result: &Result<Reply, Failure>) -> bool {
     match result {
         Ok(reply) => reply.status() != StatusCode::NOT_FOUND,
@@ -164,12 +164,12 @@ pub(crate) fn engine_knows(result: &Result<Reply, Failure>) -> bool {
     }
 }
 
-/// The engine's list with our changes. What is no list, but an error, stays as it is.
+/// Rewrites a list in the engine's response. Error responses pass through unchanged.
 pub(crate) async fn rewrite_list(reply: Reply, change: impl FnOnce(&mut Vec<Value>) + Send) -> Result<Reply, Failure> {
     rewrite_json(reply, change).await
 }
 
-/// The engine's answer with our changes. An error stays as it is.
+/// Rewrites the engine's JSON response. Error responses pass through unchanged.
 pub(crate) async fn rewrite_json<T: DeserializeOwned + Serialize + Send>(
     reply: Reply,
     change: impl FnOnce(&mut T) + Send,
@@ -188,7 +188,7 @@ pub(crate) async fn rewrite_json<T: DeserializeOwned + Serialize + Send>(
     Ok(Reply::from_parts(head, full(text + "\n")))
 }
 
-/// The reply for what only a real engine can do.
+/// Returns the error for requests that need a real engine.
 pub(crate) fn no_engine_api() -> Failure {
     Failure::new(
         501,
@@ -196,13 +196,13 @@ pub(crate) fn no_engine_api() -> Failure {
     )
 }
 
-/// Whether a client wants the connection to become a tunnel.
+/// Returns whether the client requests a connection upgrade.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     let connection = headers.get(header::CONNECTION).and_then(|v| v.to_str().ok()).unwrap_or_default();
     headers.contains_key(header::UPGRADE) && connection.split(',').any(|t| t.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// Takes out what concerns one connection only (RFC 9110 §7.6.1). hyper frames the body itself.
+/// Removes hop-by-hop headers (RFC 9110 §7.6.1). Hyper frames the body itself.
 fn remove_hop_by_hop_headers(headers: &mut HeaderMap, keep_upgrade: bool) {
     for name in
         ["keep-alive", "proxy-connection", "proxy-authorization", "te", "trailer", "transfer-encoding", "expect"]
@@ -215,7 +215,7 @@ fn remove_hop_by_hop_headers(headers: &mut HeaderMap, keep_upgrade: bool) {
     }
 }
 
-/// Copies between two upgraded connections until both directions have ended; the end of one is passed on alone.
+/// Copies between two upgraded connections until both directions have ended. A half-close is forwarded.
 async fn splice(client: OnUpgrade, engine: OnUpgrade) {
     let (client, engine) = match tokio::join!(client, engine) {
         (Ok(client), Ok(engine)) => (client, engine),

@@ -1,4 +1,5 @@
-//! `POST /swarmlite/rebalance`: asks for services to be spread anew. The control loops move their tasks, one at a time.
+//! `POST /swarmlite/rebalance`: requests a rebalance of services. The control loops then move their tasks, one at a
+//! time.
 
 use crate::rejection::ChangeError;
 use crate::reply::{Reply, json};
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// `POST /swarmlite/rebalance`. The answer names the services that it concerns.
+/// `POST /swarmlite/rebalance`: the response lists the affected services.
 pub(crate) async fn rebalance(api: &Api, mut request: Request) -> Result<Reply, Failure> {
     let sent: RebalanceRequest = request.json().await?;
     let mut affected = Vec::new();
@@ -24,7 +25,7 @@ pub(crate) async fn rebalance(api: &Api, mut request: Request) -> Result<Reply, 
     Ok(json(&RebalanceRequest { services: affected }))
 }
 
-/// The services that were named, or all that can be spread anew.
+/// Returns the named services, or all eligible ones if none is named.
 fn select_services<'a>(state: &'a Snapshot, names: &[String]) -> Result<Vec<&'a Arc<Service>>, ChangeError> {
     if names.is_empty() {
         return Ok(state.services().filter(|s| change::service::check_rebalance(s).is_ok()).collect());

@@ -1,4 +1,4 @@
-//! What [`control::change`] refuses, in Docker's words.
+//! Converts the rejections of [`control::change`] to Docker's errors.
 
 use control::change::Rejection;
 use docker_api::Failure;
@@ -6,11 +6,11 @@ use docker_api::errors::{self, Code};
 use model::limits::{JOIN_TOKENS_MAX, LOGINS_MAX};
 use store::Kind;
 
-/// Why a change is not made.
+/// The reason why a change was rejected.
 pub(crate) enum ChangeError {
-    /// The request is wrong whatever the state is.
+    /// The request is invalid in any state.
     Request(Failure),
-    /// The state that was looked at is against it.
+    /// The request conflicts with the snapshot that it was validated against.
     State(Rejection),
 }
 
@@ -130,7 +130,7 @@ fn to_docker_error(reason: Rejection) -> Failure {
     }
 }
 
-/// An object of the kind has the name.
+/// Returns the error for a name that is already in use.
 pub(crate) fn name_taken(kind: Kind, name: &str) -> Failure {
     match kind {
         Kind::Service => Failure::service_exists(name),
@@ -139,7 +139,7 @@ pub(crate) fn name_taken(kind: Kind, name: &str) -> Failure {
     }
 }
 
-/// There is no cluster object (yet).
+/// Returns the error for a store that has no cluster object yet.
 pub(crate) fn no_cluster() -> Failure {
     Failure::new(503, errors::MANAGER_NOT_READY)
 }

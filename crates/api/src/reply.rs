@@ -1,4 +1,4 @@
-//! Replies: JSON bodies, empty ones, streams, and Docker's errors.
+//! Constructors for responses: JSON, empty, streaming and errors.
 
 use bytes::Bytes;
 use docker_api::{ErrorResponse, Failure};
@@ -12,31 +12,31 @@ use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// What a body may fail with.
+/// The error type of a body.
 pub(crate) type BodyError = std::io::Error;
-/// The body of every reply, and of what is sent on to the engine.
+/// The body of every response, and of requests forwarded to the engine.
 pub(crate) type Body = BoxBody<Bytes, BodyError>;
-/// A reply.
+/// An HTTP response.
 pub(crate) type Reply = Response<Body>;
 
-/// A body of these bytes.
+/// Creates a body from bytes.
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-/// 200 with JSON.
+/// Creates a 200 response with a JSON body.
 pub(crate) fn json(value: &impl Serialize) -> Reply {
     json_with(StatusCode::OK, value)
 }
 
-/// Any status with JSON.
+/// Creates a response with the given status and a JSON body.
 pub(crate) fn json_with(status: StatusCode, value: &impl Serialize) -> Reply {
     let mut bytes = serde_json::to_vec(value).expect("bodies are maps with string keys, which always encode");
     bytes.push(b'\n');
     json_bytes(status, bytes)
 }
 
-/// Any status with JSON that is written already.
+/// Creates a response from JSON that is already serialized.
 pub(crate) fn json_bytes(status: StatusCode, bytes: impl Into<Bytes>) -> Reply {
     let mut reply = Response::new(full(bytes));
     *reply.status_mut() = status;
@@ -44,12 +44,12 @@ pub(crate) fn json_bytes(status: StatusCode, bytes: impl Into<Bytes>) -> Reply {
     reply
 }
 
-/// 200 and nothing else.
+/// Creates an empty 200 response.
 pub(crate) fn empty() -> Reply {
     Response::new(full(Bytes::new()))
 }
 
-/// 200 with lines of JSON, as they come.
+/// Creates a 200 response that streams JSON lines.
 pub(crate) fn lines(lines: mpsc::Receiver<Bytes>) -> Reply {
     let frames = futures::StreamExt::map(ReceiverStream::new(lines), |line| Ok(Frame::data(line)));
     let mut reply = Response::new(StreamBody::new(frames).boxed());
@@ -57,7 +57,7 @@ pub(crate) fn lines(lines: mpsc::Receiver<Bytes>) -> Reply {
     reply
 }
 
-/// 301 to another URL.
+/// Creates a 301 redirect.
 pub(crate) fn redirect(url: &str) -> Reply {
     let mut reply = empty();
     *reply.status_mut() = StatusCode::MOVED_PERMANENTLY;
@@ -67,18 +67,18 @@ pub(crate) fn redirect(url: &str) -> Reply {
     reply
 }
 
-/// A body that holds something until it has ended, or its reader is gone.
+/// A body that keeps a guard alive until the body is dropped.
 struct GuardedBody<T> {
     body: Body,
     _guard: T,
 }
 
-/// The reply, whose body holds `held` for as long as it lasts.
+/// Keeps `guard` alive for as long as the response body.
 pub(crate) fn with_guard<T: Send + Sync + Unpin + 'static>(reply: Reply, guard: T) -> Reply {
     reply.map(|body| GuardedBody { body, _guard: guard }.boxed())
 }
 
-/// The reply, whose body holds `place` among the streams for as long as it lasts.
+/// Holds the stream permit, if any, for as long as the response body.
 pub(crate) fn with_permit(reply: Reply, permit: Option<OwnedSemaphorePermit>) -> Reply {
     match permit {
         None => reply,
@@ -106,7 +106,7 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
     }
 }
 
-/// Docker's error body.
+/// Creates a response with Docker's error body.
 pub(crate) fn failure(failure: &Failure) -> Reply {
     let status = StatusCode::from_u16(failure.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     json_with(status, &ErrorResponse { message: failure.message.clone() })

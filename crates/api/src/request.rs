@@ -22,7 +22,7 @@ pub(crate) const API_MAX: ApiVersion = ApiVersion(1, 56);
 /// How long a client may take to send a body that we parse ourselves.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is encoded in a path that we write: all but what Go leaves as it is.
+/// The characters to percent-encode in a path, as in Go.
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -45,37 +45,37 @@ pub(crate) struct ApiVersion(pub(crate) u32, pub(crate) u32);
 /// A request's path without its version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Path {
-    /// The version it named.
+    /// The API version in the path, if any.
     pub(crate) version: Option<ApiVersion>,
-    /// The rest as it came, with its leading slash.
+    /// The undecoded path after the version, with its leading slash.
     pub(crate) rest: String,
-    /// The rest in decoded segments.
+    /// The decoded segments of `rest`.
     pub(crate) segments: Vec<String>,
 }
 
-/// A request, as handlers are given it.
+/// A request, as passed to handlers.
 pub(crate) struct Request {
     /// Method.
     pub(crate) method: Method,
     /// Path.
     pub(crate) path: Path,
-    /// Query parameters; of several with one name, the first, as Go's `Form.Get` has it.
+    /// The query parameters. As with Go's `Form.Get`, the first of several values wins.
     pub(crate) query: Query,
     /// Headers.
     pub(crate) headers: HeaderMap,
-    /// Who sends it. The table has let it through; a handler asks only where an answer differs.
+    /// The client. It is already authorized, so handlers use this only to adapt the response.
     pub(crate) caller: Caller,
     /// Body.
     pub(crate) body: Body,
-    /// The URL as it came; the local engine is sent its query.
+    /// The original URI, whose query is forwarded to the local engine.
     pub(crate) uri: Uri,
     /// The version of HTTP.
     pub(crate) http_version: Version,
-    /// What the server knows of it beside: the client's connection, when the client wants a tunnel.
+    /// The request's extensions, which contain the connection if the client requested an upgrade.
     pub(crate) extensions: Extensions,
     /// Whether the connection may become a tunnel to the engine.
     pub(crate) may_upgrade: bool,
-    /// Its place among the streams, when its answer may go on for as long as the client likes.
+    /// The stream permit, if the response is an open-ended stream.
     pub(crate) stream_permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -86,17 +86,17 @@ pub(crate) struct Query(BTreeMap<String, String>);
 // === impl ApiVersion ===
 
 impl ApiVersion {
-    /// Reads `1.47`.
+    /// Parses a version such as `1.47`.
     pub(crate) fn parse(text: &str) -> Option<ApiVersion> {
         let (major, minor) = text.split_once('.')?;
         let number = |s: &str| s.bytes().all(|b| b.is_ascii_digit()).then(|| s.parse::<u32>().ok()).flatten();
         Some(ApiVersion(number(major)?, number(minor)?))
     }
 
-    /// Reads what a client has in its paths as Docker compares it: what is missing or no number is 0. With it, whether a version
-    /// within this one was meant (`1.41.2`).
+    /// Parses the version in a client's path as Docker compares it: a missing component is 0. Also returns whether
+    /// there is a nonzero further component, as in `1.41.2`.
     fn parse_lenient(text: &str) -> (ApiVersion, bool) {
-        // Digits that are no number are too many.
+        // The text contains only digits, so parsing can fail only by overflow.
         let number = |s: &str| if s.is_empty() { 0 } else { s.parse().unwrap_or(u32::MAX) };
         let mut numbers = text.split('.').map(number);
         let version = ApiVersion(numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
@@ -113,7 +113,7 @@ impl std::fmt::Display for ApiVersion {
 // === impl Path ===
 
 impl Path {
-    /// Takes a path apart. A version that we do not speak is Docker's 400.
+    /// Parses a path. An unsupported API version yields Docker's 400 error.
     pub(crate) fn parse(path: &str) -> Result<Path, Failure> {
         let (version, rest) = match split_version(path) {
             None => (None, path),
@@ -128,7 +128,7 @@ impl Path {
                 (Some(version), rest)
             }
         };
-        // Docker has its list of networks at both.
+        // Docker serves the network list with and without the trailing slash.
         let rest = if rest == "/networks/" { "/networks" } else { rest };
         let decode = |s: &str| percent_encoding::percent_decode_str(s).decode_utf8().map(|s| s.into_owned());
         let segments: Result<Vec<String>, _> = rest.split('/').skip(1).map(decode).collect();
@@ -137,7 +137,7 @@ impl Path {
     }
 }
 
-/// `/v1.47/services` into `1.47` and `/services`.
+/// Splits `/v1.47/services` into `1.47` and `/services`.
 fn split_version(path: &str) -> Option<(&str, &str)> {
     let rest = path.strip_prefix("/v")?;
     let (version, _) = rest.split_once('/')?;
@@ -145,8 +145,8 @@ fn split_version(path: &str) -> Option<(&str, &str)> {
     is_version.then(|| (version, &rest[version.len()..]))
 }
 
-/// The URL that is meant by one with empty segments, `.` or `..` in its path: Go's router sends clients there. `None` when there is
-/// nothing to clean.
+/// Returns the URL to which Go's router redirects a path with empty, `.` or `..` segments, or `None` if the path is
+/// already clean.
 pub(crate) fn clean_url(url: &Uri) -> Option<String> {
     let path: Vec<u8> = percent_encoding::percent_decode_str(url.path()).collect();
     let mut clean: Vec<&[u8]> = Vec::new();
@@ -164,11 +164,11 @@ pub(crate) fn clean_url(url: &Uri) -> Option<String> {
     }
     let encoded = || percent_encoding::percent_encode(&cleaned, PATH_ENCODE_SET).to_string();
     let query = url.query().map(|q| format!("?{q}")).unwrap_or_default();
-    // Who asks for a proxy names no path.
+    // A `CONNECT` request has no path.
     (cleaned != path && !path.is_empty()).then(|| encoded() + &query)
 }
 
-/// A URL with these parameters in place of those of the same names, and without some others.
+/// Returns `url` with the parameters in `with` set and those in `without` removed.
 pub(crate) fn with_query(url: &Uri, without: &[&str], with: &[(&str, &str)]) -> Result<Uri, Failure> {
     let is_replaced = |name: &str| without.contains(&name) || with.iter().any(|(new, _)| *new == name);
     let others =
@@ -181,7 +181,7 @@ pub(crate) fn with_query(url: &Uri, without: &[&str], with: &[(&str, &str)]) -> 
 // === impl Query ===
 
 impl Query {
-    /// Reads a query string.
+    /// Parses a query string.
     pub(crate) fn parse(query: Option<&str>) -> Query {
         let mut all = BTreeMap::new();
         for (name, value) in form_urlencoded::parse(query.unwrap_or_default().as_bytes()) {
@@ -190,18 +190,18 @@ impl Query {
         Query(all)
     }
 
-    /// One parameter; empty when it is not there.
+    /// Returns a parameter, or an empty string if it is absent.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// A switch, as Docker's `BoolValue` reads it: on unless empty, `0`, `no`, `false` or `none`.
+    /// Parses a flag like Docker's `BoolValue`: true unless it is empty, `0`, `no`, `false` or `none`.
     pub(crate) fn is_on(&self, name: &str) -> bool {
         !matches!(self.get(name).trim().to_ascii_lowercase().as_str(), "" | "0" | "no" | "false" | "none")
     }
 
-    /// A switch, as Go's `strconv.ParseBool` reads it; `None` when it is not there. A word that it does not know is Docker's
-    /// 400.
+    /// Parses a flag like Go's `strconv.ParseBool`. Returns `None` if it is absent, and Docker's 400 error if it is
+    /// invalid.
     pub(crate) fn parsed_bool(&self, name: &str) -> Result<Option<bool>, Failure> {
         match self.get(name) {
             "" => Ok(None),
@@ -233,17 +233,17 @@ impl Query {
 // === impl Request ===
 
 impl Request {
-    /// A header's text; empty when it is not there or no text.
+    /// Returns a header, or an empty string if it is absent or not valid text.
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default()
     }
 
-    /// True when the caller is content with what this manager has applied, without asking the leader.
+    /// Returns whether the client accepts this manager's local state, without a round trip to the leader.
     pub(crate) fn wants_stale(&self) -> bool {
         self.query.is_on("stale") || self.header("x-swarmlite-read").eq_ignore_ascii_case("stale")
     }
 
-    /// The JSON body; the default when there is none, as in Docker.
+    /// Parses the JSON body. As in Docker, an empty body yields the default value.
     pub(crate) async fn json<T: DeserializeOwned + Default>(&mut self) -> Result<T, Failure> {
         let content_type = self.header("content-type").to_owned();
         let bytes = self.bytes().await?;
@@ -260,7 +260,7 @@ impl Request {
         parse_json(&bytes)
     }
 
-    /// The whole body, of at most the size that we parse.
+    /// Reads the whole body, subject to the size limit and timeout.
     pub(crate) async fn bytes(&mut self) -> Result<Bytes, Failure> {
         let declared = self.header(header::CONTENT_LENGTH.as_str()).parse().unwrap_or(0_u64);
         if declared > limits::API_BODY_BYTES_MAX as u64 {
@@ -277,8 +277,8 @@ impl Request {
     }
 }
 
-/// A Unix time `seconds[.fraction]`, as clients send it, in nanoseconds; `None` when none was given (Docker: empty or 0). One
-/// before 1970 (`--since 1970-01-01` east of Greenwich) is as early as any.
+/// Parses a Unix time `seconds[.fraction]` to nanoseconds. As in Docker, empty or `0` means not set. A time before 1970
+/// (`--since 1970-01-01` east of Greenwich) is clamped to 0.
 pub(crate) fn unix_ns(name: &str, text: &str) -> Result<Option<u64>, Failure> {
     if text.is_empty() || text == "0" {
         return Ok(None);
@@ -319,7 +319,8 @@ fn too_large() -> Failure {
     Failure::new(413, format_args!("the request body is too large: at most {max} bytes are accepted"))
 }
 
-/// About how many values a JSON text holds: commas and opening brackets outside of strings. Costs nothing beside parsing it.
+/// Estimates the number of values in JSON text by counting commas and opening brackets outside strings. This is much
+/// cheaper than parsing.
 fn count_values(json: &[u8]) -> usize {
     let (mut values, mut in_string, mut escaped) = (0, false, false);
     for byte in json {
@@ -334,7 +335,7 @@ fn count_values(json: &[u8]) -> usize {
     values
 }
 
-/// Reads JSON with Docker's words for what is wrong with it.
+/// Parses JSON, with Docker's error messages.
 pub(crate) fn parse_json<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, Failure> {
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return Err(Failure::invalid_json("got EOF while reading request body"));
@@ -345,17 +346,17 @@ pub(crate) fn parse_json<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<
     }
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let value = serde::Deserialize::deserialize(&mut reader).map_err(Failure::invalid_json)?;
-    // `null` is Go's way to say nothing.
+    // Go treats `null` as the zero value.
     let value: Option<T> = value;
     reader.end().map_err(|_| Failure::bad_request("unexpected content after JSON"))?;
     Ok(value.unwrap_or_default())
 }
 
-// === what answers one ===
+// === handler types ===
 
-/// A function that looks at a request.
+/// A handler that borrows the request.
 pub(crate) type ReadFn = for<'a> fn(&'a Api, &'a Request, &'a str) -> HandlerFuture<'a>;
-/// A function that has a request to itself, with its body.
+/// A handler that owns the request, including its body.
 pub(crate) type WriteFn = for<'a> fn(&'a Api, Request, &'a str) -> HandlerFuture<'a>;
 type HandlerFuture<'a> = BoxFuture<'a, Result<Reply, Failure>>;
 

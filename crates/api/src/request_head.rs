@@ -1,6 +1,6 @@
-//! The head of a request and where its body ends, as Go's `net/http` reads them. Docker's clients are tried against that: what it
-//! takes and hyper does not (`filters={"name":["web"]}`, unencoded) is written anew in the way that hyper takes, and what it
-//! refuses is refused with a text.
+//! Parses a request head and finds the end of its body, as Go's `net/http` does. Docker's clients are tested against
+//! Go's server, so input that Go accepts and hyper does not (such as an unencoded `filters={"name":["web"]}`) is
+//! re-encoded for hyper. Input that Go rejects is rejected with an explanation.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use docker_api::Failure;
@@ -8,14 +8,14 @@ use http::Method;
 use httparse::Status;
 use percent_encoding::{AsciiSet, CONTROLS};
 
-/// Bytes of a request's head; `X-Registry-Auth` and long filters fit.
+/// The maximum size of a request head. It leaves room for `X-Registry-Auth` and long filters.
 pub(crate) const HEAD_BYTES_MAX: usize = 256 << 10;
-/// Header lines of a request.
+/// The maximum number of header lines.
 pub(crate) const HEADERS_MAX: usize = 128;
-/// Bytes of a URL: as many as `http::Uri` takes.
+/// The maximum URL length, which is the limit of `http::Uri`.
 pub(crate) const URL_BYTES_MAX: usize = u16::MAX as usize - 1;
 
-/// What stands unencoded in the URLs of scripts, and must not in a URI (RFC 3986). All that is not ASCII is encoded anyway.
+/// Characters that scripts leave unencoded although RFC 3986 forbids them in a URI. Non-ASCII bytes are always encoded.
 const UNSAFE: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -29,36 +29,36 @@ const UNSAFE: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'}');
 
-/// A whole head.
+/// A complete request head.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RequestHead {
-    /// As hyper reads it.
+    /// The head, re-encoded for hyper.
     pub(crate) bytes: Bytes,
-    /// What follows it.
+    /// The length of the body that follows.
     pub(crate) body: BodyLength,
 }
 
-/// How much of a body is still to come.
+/// The remaining length of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BodyLength {
-    /// So many bytes.
+    /// The number of remaining bytes.
     Known(u64),
-    /// It comes in chunks, and the next byte is in this part of one.
+    /// A chunked body, with the state of its parser.
     Chunked(ChunkState),
 }
 
-/// A part of a chunk (RFC 9112 §7.1).
+/// The position within a chunked body (RFC 9112 §7.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChunkState {
-    /// Its size, so far.
+    /// In the chunk size, with the value parsed so far.
     Size(u64),
-    /// The rest of that line, after this size.
+    /// In the rest of the size line, with the parsed size.
     Extension(u64),
-    /// Its data: so many bytes more.
+    /// In the chunk data, with the number of remaining bytes.
     Data(u64),
-    /// The end of the line after the data.
+    /// In the line ending after the data.
     DataEnd,
-    /// A line after the last chunk, and whether anything is in it.
+    /// In a trailer line, with whether it is non-empty.
     Trailer(bool),
     /// The body has ended.
     Done,
@@ -67,15 +67,15 @@ pub(crate) enum ChunkState {
 // === impl RequestHead ===
 
 impl RequestHead {
-    /// Takes a whole head out of what was read; `None` when more must be read first. `seen` is how much of it was looked
-    /// through before.
+    /// Removes a complete head from `read`, or returns `None` if more input is needed. `scanned` is the number of bytes
+    /// that earlier calls have searched.
     pub(crate) fn take(read: &mut BytesMut, scanned: &mut usize) -> Result<Option<RequestHead>, Failure> {
-        // Empty lines in front of a request are read over.
+        // Skip empty lines before a request.
         while matches!(read.first(), Some(b'\r' | b'\n')) {
             read.advance(1);
             *scanned = 0;
         }
-        // Whoever speaks TLS, say, would never come to an empty line.
+        // Fail early, because a client of another protocol, such as TLS, may never send an empty line.
         if read.first().is_some_and(|b| !b.is_ascii_alphabetic()) {
             return Err(malformed(
                 "it does not begin with a method; is this a client of another protocol, such as TLS?",
@@ -110,7 +110,7 @@ impl RequestHead {
     }
 }
 
-/// Where the head ends: after its first empty line.
+/// Returns the offset after the first empty line.
 fn end_of_head(read: &[u8], scanned: usize) -> Option<usize> {
     let start = scanned.saturating_sub(3);
     let new = &read[start..];
@@ -123,7 +123,7 @@ fn end_of_head(read: &[u8], scanned: usize) -> Option<usize> {
     found.map(|end| start + end)
 }
 
-/// Method, URL and version, cut at the first two spaces as Go does.
+/// Splits a request line into method, URL and version at the first two spaces, as Go does.
 fn request_line(line: &[u8]) -> Result<[&[u8]; 3], Failure> {
     let mut parts = line.splitn(3, |b| *b == b' ');
     let (Some(method), Some(url), Some(version)) = (parts.next(), parts.next(), parts.next()) else {
@@ -142,7 +142,7 @@ fn request_line(line: &[u8]) -> Result<[&[u8]; 3], Failure> {
     }
 }
 
-/// The URL as a URI, with everything encoded that must be. Only a proxy is asked for a host alone.
+/// Percent-encodes a URL into a valid URI. Only a `CONNECT` request may name just a host.
 fn encode_url(url: &[u8], is_connect: bool) -> Result<String, Failure> {
     if url.iter().any(u8::is_ascii_control) {
         return Err(malformed("invalid control character in URL"));
@@ -163,7 +163,7 @@ fn encode_url(url: &[u8], is_connect: bool) -> Result<String, Failure> {
     }
 }
 
-/// A `%` without two hexadecimal digits after it, and what is there instead.
+/// Returns the first `%` escape that is not followed by two hexadecimal digits.
 pub(crate) fn bad_escape(text: &[u8]) -> Option<String> {
     let starts = text.iter().enumerate().filter(|(_, b)| **b == b'%').map(|(at, _)| &text[at..]);
     let mut escapes = starts.map(|rest| &rest[..rest.len().min(3)]);
@@ -194,7 +194,7 @@ fn body_length(headers: &[httparse::Header<'_>]) -> Result<BodyLength, Failure> 
     length.map(BodyLength::Known).ok_or_else(|| malformed(format_args!("bad Content-Length {:?}", excerpt(first))))
 }
 
-/// Something of a request, cut, for an error.
+/// Truncates client input for use in an error message.
 fn excerpt(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).chars().take(64).collect()
 }
@@ -217,7 +217,7 @@ impl BodyLength {
         matches!(self, BodyLength::Known(0) | BodyLength::Chunked(ChunkState::Done))
     }
 
-    /// How many of the next bytes belong to the body. What is not well formed is hyper's to refuse.
+    /// Returns how many of `bytes` belong to the body, and advances past them. Hyper rejects malformed bodies.
     pub(crate) fn consume(&mut self, bytes: &[u8]) -> usize {
         match self {
             BodyLength::Known(left) => consume_up_to(left, bytes.len()),
@@ -232,7 +232,7 @@ impl BodyLength {
     }
 }
 
-/// Counts `there` bytes at most from what is left, and says how many.
+/// Subtracts up to `available` bytes from `left`, and returns the amount.
 fn consume_up_to(left: &mut u64, available: usize) -> usize {
     let consumed = usize::try_from(*left).unwrap_or(usize::MAX).min(available);
     *left -= consumed as u64;
@@ -242,7 +242,7 @@ fn consume_up_to(left: &mut u64, available: usize) -> usize {
 // === impl ChunkState ===
 
 impl ChunkState {
-    /// Goes on by one byte, or by as much of the data as is there.
+    /// Advances by one byte, or by all available chunk data. Returns the number of bytes consumed.
     fn consume(&mut self, bytes: &[u8]) -> usize {
         let after_size_line = |size: u64| if size == 0 { ChunkState::Trailer(false) } else { ChunkState::Data(size) };
         *self = match (*self, bytes[0]) {
@@ -276,7 +276,7 @@ mod tests {
         RequestHead::take(&mut BytesMut::from(text), &mut 0)
     }
 
-    /// The URL that a request for this one has for hyper, or why it is refused.
+    /// Returns the URL that hyper receives for a request with this URL, or the error.
     fn url(url: &[u8]) -> Result<String, (u16, String)> {
         let head = take(&[&b"GET "[..], url, b" HTTP/1.1\r\nHost: x\r\n\r\n"].concat());
         let bytes = head.map_err(|e| (e.status, e.message))?.expect("a whole head").bytes;
@@ -333,7 +333,7 @@ mod tests {
         }
     }
 
-    /// Takes requests out of pieces of this size: their heads' first lines, and how long their bodies are.
+    /// Parses requests from input split into pieces of the given size. Returns each request line and body length.
     fn requests(all: &[u8], piece: usize) -> Vec<(String, usize)> {
         let (mut read, mut scanned, mut body) = (BytesMut::new(), 0, BodyLength::Known(0));
         let mut found: Vec<(String, usize)> = Vec::new();

@@ -1,9 +1,9 @@
-//! How many requests were answered, and how.
+//! Counters of API responses, for metrics.
 
 use http::StatusCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Answers by the first digit of their status, from 1 to 5.
+/// The number of responses in each status class, from 1xx to 5xx.
 #[derive(Debug, Default)]
 pub struct ResponseCounts([AtomicU64; 5]);
 
@@ -11,14 +11,14 @@ pub struct ResponseCounts([AtomicU64; 5]);
 
 impl ResponseCounts {
     pub(crate) fn add(&self, status: StatusCode) {
-        // HTTP has no other digits, and a stranger's answer that has one is not counted.
+        // A proxied response may have a status outside these classes, which is not counted.
         let class = usize::from(status.as_u16() / 100).checked_sub(1).and_then(|class| self.0.get(class));
         if let Some(count) = class {
             count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// How many there were of each.
+    /// Returns the count of each class.
     pub fn get(&self) -> [u64; 5] {
         self.0.each_ref().map(|count| count.load(Ordering::Relaxed))
     }

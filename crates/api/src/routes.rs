@@ -1,8 +1,8 @@
-//! The table of routes: of every one, who may use it and what answers it. What has no row is not there, for anybody: neither a
-//! handler of ours nor the local engine ever sees it.
+//! The route table, which specifies the required access level and the handler of every route. A request that matches no
+//! route gets a 404, and reaches neither a handler nor the local engine.
 //!
-//! A new route is a row here and the function that it names. `r` is the request; the last argument is what stands in the path
-//! where the row has its first braces: an object's id or name, as the client has written it.
+//! To add a route, add an entry here and write the handler that it names. `r` is the request, and the last argument is
+//! the value of the first path parameter: an object's ID or name, as the client sent it.
 
 use crate::caller::AccessLevel::{self, Admin, Viewer};
 use crate::logs::LogTarget;
@@ -15,36 +15,37 @@ use crate::{
 use http::Method;
 use model::DependencyKind::{Config, Secret};
 
-/// One route.
+/// An entry of the route table.
 #[derive(Debug, Clone, Copy)]
 pub struct ApiRoute {
     /// The method.
     pub method: &'static str,
     /// The path without its version. `{x}` is one segment, `{x..}` one or more.
     pub path: &'static str,
-    /// The least right that it takes.
+    /// The minimum access level.
     pub access: AccessLevel,
-    /// What answers it.
+    /// The handler.
     pub(crate) handler: Handler,
-    /// With `?plan=1` it says what would come of it. Only for what changes the swarm's state, and nothing else.
+    /// Whether `?plan=1` performs a dry run. Only for routes whose sole effect is to change the swarm's state.
     pub plannable: bool,
-    /// Its answer may go on for as long as the client likes: such are counted.
+    /// Whether the response may be an open-ended stream. The number of such streams is limited.
     pub streaming: bool,
-    /// The connection may become a tunnel to the engine. Everywhere else the wish is taken out of the request.
+    /// Whether the connection may be upgraded to a tunnel to the engine. On other routes the upgrade headers are
+    /// removed.
     pub upgrades: bool,
 }
 
-/// What answers a route.
+/// The handler of a route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Handler {
-    /// The swarm says what it knows. Nobody goes on with that when the client has hung up.
+    /// Reads the swarm's state. Canceled if the client disconnects.
     Read(ReadFn),
-    /// The swarm does something, to its end even when the client has hung up.
+    /// Changes the swarm. Runs to completion even if the client disconnects.
     Write(WriteFn),
-    /// The local engine, as if it had been asked itself.
+    /// Proxies the request to the local engine.
     Engine,
-    /// The local engine and the swarm: the function asks the engine with `Api::proxy`, and changes its answer, or answers what
-    /// the engine does not know.
+    /// Combines the local engine and the swarm. The function calls `Api::proxy`, and rewrites the response or serves
+    /// objects that the engine does not know.
     Both(WriteFn),
 }
 
@@ -80,14 +81,14 @@ const fn tunnel(row: ApiRoute) -> ApiRoute {
     ApiRoute { streaming: true, upgrades: true, ..row }
 }
 
-/// All rows. A viewer reads no data of configs, no files, no output and no tokens, and makes the engine fetch nothing.
+/// All routes. A viewer cannot read config data, files, logs or tokens, and cannot make the engine contact a registry.
 pub static TABLE: &[ApiRoute] = &[
     read("GET", "/_ping", Viewer, |api, r, _| Box::pin(system::ping(api, r))),
     read("HEAD", "/_ping", Viewer, |api, r, _| Box::pin(system::ping(api, r))),
     read("GET", "/version", Viewer, |api, _, _| Box::pin(system::version(api))),
     read("GET", "/info", Viewer, |api, r, _| Box::pin(info::info(api, r))),
     streaming(read("GET", "/events", Viewer, |api, r, _| Box::pin(events::stream(api, r)))),
-    // To a viewer without the join tokens.
+    // Viewers do not receive the join tokens.
     read("GET", "/swarm", Viewer, |api, r, _| Box::pin(cluster::inspect(api, r))),
     read("GET", "/swarm/unlockkey", Admin, |api, r, _| Box::pin(lock::unlock_key(api, r))),
     write("POST", "/swarm/init", Admin, |api, r, _| Box::pin(cluster::init(api, r))),
@@ -110,7 +111,7 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/tasks", Viewer, |api, r, _| Box::pin(tasks::list(api, r))),
     read("GET", "/tasks/{id}", Viewer, |api, r, id| Box::pin(tasks::inspect(api, r, id))),
     streaming(read("GET", "/tasks/{id}/logs", Admin, |api, r, id| Box::pin(logs::logs(api, r, LogTarget::Task(id))))),
-    // Their data is never in an answer.
+    // Responses never contain a secret's data.
     read("GET", "/secrets", Viewer, |api, r, _| Box::pin(secrets::list(api, r, Secret))),
     plannable("POST", "/secrets/create", Admin, |api, r, _| Box::pin(secrets::create(api, r, Secret))),
     read("GET", "/secrets/{id}", Viewer, |api, r, id| Box::pin(secrets::inspect(api, r, Secret, id))),
@@ -118,7 +119,7 @@ pub static TABLE: &[ApiRoute] = &[
         Box::pin(async move { secrets::remove(api, &r, Secret, id).await })
     }),
     plannable("POST", "/secrets/{id}/update", Admin, |api, r, id| Box::pin(secrets::update(api, r, Secret, id))),
-    // Their data is in every answer.
+    // Responses always contain a config's data.
     read("GET", "/configs", Admin, |api, r, _| Box::pin(secrets::list(api, r, Config))),
     plannable("POST", "/configs/create", Admin, |api, r, _| Box::pin(secrets::create(api, r, Config))),
     read("GET", "/configs/{id}", Admin, |api, r, id| Box::pin(secrets::inspect(api, r, Config, id))),
@@ -126,7 +127,7 @@ pub static TABLE: &[ApiRoute] = &[
         Box::pin(async move { secrets::remove(api, &r, Config, id).await })
     }),
     plannable("POST", "/configs/{id}/update", Admin, |api, r, id| Box::pin(secrets::update(api, r, Config, id))),
-    // Beyond Docker's.
+    // Swarmlite extensions.
     read("GET", "/swarmlite/tokens", Viewer, |api, r, _| Box::pin(tokens::list(api, r))),
     write("POST", "/swarmlite/tokens", Admin, |api, r, _| Box::pin(tokens::create(api, r))),
     write("DELETE", "/swarmlite/tokens/{id}", Admin, |api, _, id| Box::pin(tokens::revoke(api, id))),
@@ -140,9 +141,9 @@ pub static TABLE: &[ApiRoute] = &[
     read("GET", "/swarmlite/services/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::service(api, r, id))),
     read("GET", "/swarmlite/services/{id}/way", Viewer, |api, r, id| Box::pin(diagnosis::network_path(api, r, id))),
     read("GET", "/swarmlite/tasks/{id}/why", Viewer, |api, r, id| Box::pin(diagnosis::task(api, r, id))),
-    // It makes nodes send to each other, and to nobody else.
+    // Makes nodes send probes, but only to each other.
     write("POST", "/swarmlite/networks/check", Admin, |api, r, _| Box::pin(network_check::check(api, r))),
-    // It changes nothing, and costs as much as a change.
+    // Changes nothing, but is as expensive as a change.
     write("POST", "/swarmlite/simulate", Admin, |api, r, _| Box::pin(simulate::simulate(api, r))),
     write("POST", "/swarmlite/validate", Admin, |api, r, _| Box::pin(crate::validate::validate(api, r))),
     plannable("POST", "/swarmlite/rebalance", Admin, |api, r, _| Box::pin(rebalance::rebalance(api, r))),
@@ -151,7 +152,7 @@ pub static TABLE: &[ApiRoute] = &[
     both("POST", "/containers/create", Admin, |api, r, _| Box::pin(endpoints::create(api, r))),
     engine("POST", "/containers/prune", Admin),
     both("GET", "/containers/{name..}/json", Viewer, |api, r, name| Box::pin(exec::inspect(api, r, name))),
-    // It runs `ps` with the caller's flags, environments included.
+    // Runs `ps` with the caller's flags, which can reveal environment variables.
     engine("GET", "/containers/{name..}/top", Admin),
     engine("GET", "/containers/{name..}/changes", Viewer),
     streaming(engine("GET", "/containers/{name..}/stats", Viewer)),
@@ -231,18 +232,20 @@ pub static TABLE: &[ApiRoute] = &[
 // === impl ApiRoute ===
 
 impl ApiRoute {
-    /// True where the local engine is asked, alone or with the swarm.
+    /// Returns whether the local engine handles the route, alone or together with the swarm.
     pub fn uses_engine(&self) -> bool {
         matches!(self.handler, Handler::Engine | Handler::Both(_))
     }
 
-    /// True where a person may have paused the output. Events are news: nobody pauses them.
+    /// Returns whether the client may stop reading indefinitely, as when a user pauses the output. Event streams must
+    /// be read promptly.
     pub(crate) fn allows_paused_reader(&self) -> bool {
         self.uses_engine() || (self.streaming && !matches!(self.path, "/events" | "/swarmlite/watch"))
     }
 
-    /// What stands in a path of this row where the row has its first braces; empty when it has none. It is empty, too, when the
-    /// slash beside it came encoded: what is meant by that is the engine's to say, and nothing of ours has an empty name.
+    /// Returns the value of the route's first path parameter, or an empty string if it has none. The value is also
+    /// empty if an adjacent slash was percent-encoded: the engine interprets such paths, and no swarm object has an
+    /// empty name.
     pub(crate) fn path_param(&self, path: &Path) -> String {
         let pattern: Vec<&str> = self.path.split('/').skip(1).collect();
         let Some(at) = pattern.iter().position(|p| p.starts_with('{')) else { return String::new() };
@@ -251,10 +254,10 @@ impl ApiRoute {
     }
 }
 
-/// The row of a request.
+/// Finds the route of a request.
 pub(crate) fn find(method: &Method, path: &Path) -> Option<&'static ApiRoute> {
     let first = path.segments.first()?;
-    // The engine decodes a path before it takes it apart, so for its rows an encoded slash is one.
+    // The engine decodes a path before splitting it, so an encoded slash is a separator in its routes.
     let (is_engine_path, segments): (bool, Vec<&str>) = match is_swarm_path(first) {
         true => (false, path.segments.iter().map(String::as_str).collect()),
         false => (true, path.segments.iter().flat_map(|s| s.split('/')).collect()),
@@ -267,12 +270,13 @@ pub(crate) fn find(method: &Method, path: &Path) -> Option<&'static ApiRoute> {
     TABLE.iter().filter(is_candidate).find(|row| matches_pattern(row.path, &segments))
 }
 
-/// Whether paths that begin with this segment are the swarm's. The engine, whose own swarm mode must stay off, never sees them.
+/// Returns whether paths with this first segment belong to the swarm. They must never reach the engine, whose own swarm
+/// mode must stay off.
 fn is_swarm_path(first: &str) -> bool {
     TABLE.iter().any(|row| !row.uses_engine() && row.path.split('/').nth(1) == Some(first))
 }
 
-/// Whether a path is one of a row's.
+/// Returns whether a path matches a route's pattern.
 fn matches_pattern(pattern: &str, segments: &[&str]) -> bool {
     let pattern: Vec<&str> = pattern.split('/').skip(1).collect();
     let segment_matches = |(p, s): (&&str, &&str)| if p.starts_with('{') { !s.is_empty() } else { p == s };
@@ -308,7 +312,7 @@ mod tests {
             ("DELETE", "/images/a/b/c", Some("/images/{name..}")),
             ("GET", "/images/json", Some("/images/json")),
             ("POST", "/containers/x%2Fattach", Some("/containers/{name..}/attach")),
-            // The alias of a link is a name in the one of its container.
+            // The name of a link is `container/alias`.
             ("DELETE", "/containers/web/db", Some("/containers/{name..}")),
             ("DELETE", "/containers/web/checkpoints/a", Some("/containers/{name..}/checkpoints/{checkpoint}")),
             ("GET", "/containers/web/db/json", Some("/containers/{name..}/json")),

@@ -1,5 +1,5 @@
-//! `/secrets` and `/configs`: list, inspect, create, update, remove. A secret's data goes into the store and comes out at no
-//! endpoint; a config's does.
+//! `/secrets` and `/configs`: list, inspect, create, update and remove. No endpoint returns a secret's data; a config's
+//! data is returned.
 
 use crate::rejection::ChangeError;
 use crate::reply::{Reply, empty, json, json_with};
@@ -15,10 +15,10 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Snapshot, Transaction};
 
-/// The first version of the API that has templates.
+/// The first API version that supports templating.
 const TEMPLATING_SINCE: ApiVersion = ApiVersion(1, 37);
 
-/// 404 where the version of the API that the client speaks has no such thing.
+/// Returns 404 if the client's API version predates this kind of object.
 fn check_version(kind: DependencyKind, request: &Request) -> Result<(), Failure> {
     let since = match kind {
         DependencyKind::Secret => ApiVersion(1, 25),
@@ -34,7 +34,7 @@ fn all(kind: DependencyKind, snapshot: &Snapshot) -> impl Iterator<Item = Depend
     snapshot.objects_of(kind.into()).filter_map(|o| o.dependency())
 }
 
-/// By id, else by name, else by the beginning of an id.
+/// Finds a secret or config by ID, name or ID prefix.
 fn find(kind: DependencyKind, snapshot: &Snapshot, target: &str) -> Result<Dependency, Failure> {
     let by_id = kind.id(target).ok().and_then(|id| snapshot.dependency(&id));
     if let Some(found) = by_id.or_else(|| snapshot.named(kind.into(), target)?.dependency()) {
@@ -52,7 +52,7 @@ fn checked_data(kind: DependencyKind, bytes: &[u8]) -> Result<Data, Failure> {
     .map_err(Failure::invalid)
 }
 
-/// Docker's secrets may live in a plugin; a config has no such field, and what there is none of is not looked at.
+/// Rejects external secret drivers. Configs have no such field in Docker, so it is ignored for them.
 fn check_driver(kind: DependencyKind, driver: Option<&Driver>) -> Result<(), Failure> {
     match driver.filter(|_| kind == DependencyKind::Secret) {
         None => Ok(()),
@@ -63,7 +63,7 @@ fn check_driver(kind: DependencyKind, driver: Option<&Driver>) -> Result<(), Fai
     }
 }
 
-/// With the data of a config. That of a secret is nowhere near.
+/// Converts a secret or config for a response. Only a config's data is included.
 fn to_response<'a>(
     object: &Dependency,
     snapshot: &'a Snapshot,
@@ -156,7 +156,7 @@ pub(crate) fn parse_new(
     Ok((new, data))
 }
 
-/// A template that no task could be given is refused before it is kept.
+/// Rejects a template that no task could expand.
 fn check_template(templating: Option<Templating>, data: &Data) -> Result<(), Failure> {
     match templating {
         Some(Templating::Golang) => Template::parse(data.expose()).map(drop).map_err(Failure::invalid),
@@ -164,7 +164,7 @@ fn check_template(templating: Option<Templating>, data: &Data) -> Result<(), Fai
     }
 }
 
-/// What no browser could be shown is refused, too.
+/// Validates the data of a secret that is labeled as an HTTPS certificate.
 fn check_certificate(
     id: &DependencyId,
     labels: &BTreeMap<String, String>,
@@ -192,8 +192,8 @@ fn check_certificate(
     }
 }
 
-/// `POST /secrets/{id}/update`, `POST /configs/{id}/update`: labels; and, beyond Docker, the data. No data is no change of
-/// it, and neither is the same data, which is what a `docker stack deploy` of an unchanged stack sends.
+/// `POST /secrets/{id}/update`, `POST /configs/{id}/update`: updates the labels and, unlike Docker, the data. Empty or
+/// identical data is not a change, which is what `docker stack deploy` sends for an unchanged stack.
 pub(crate) async fn update(
     api: &Api,
     mut request: Request,
@@ -227,7 +227,7 @@ pub(crate) fn build_update(
     }
 }
 
-/// The labels and the data of a whole spec, of which nothing else may differ.
+/// Extracts the new labels and data from a spec, and rejects changes to any other field.
 fn changes(old: &Dependency, sent: &SecretOrConfigSpec) -> Result<(BTreeMap<String, String>, Option<Data>), Failure> {
     let kind = old.id.kind();
     if sent.name != old.spec.name.as_str() {

@@ -1,4 +1,4 @@
-//! Connections: HTTP/1.1 with upgrades, limits and timeouts.
+//! The HTTP/1.1 server: accepts connections and applies their limits and timeouts.
 
 use crate::Api;
 use crate::caller::Caller;
@@ -24,34 +24,36 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Connections served at once from one socket. Followed logs and events hold one each; beyond it, new ones wait.
+/// The maximum number of concurrent connections on a local socket. Each followed log or event stream holds one. Further
+/// connections wait.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
-/// Event streams, followed logs and tunnels (exec, attach, build) at once: half of the connections, so that there is always
-/// room for a question. The port has as many of its own (an [`Api`] for each listener), so that it cannot take the socket's.
+/// The maximum number of concurrent event streams, followed logs and tunnels (exec, attach, build). It is half of the
+/// connection limit, which leaves capacity for ordinary requests. Each listener has its own [`Api`], so TCP clients
+/// cannot use up the socket's streams.
 pub(crate) const STREAMS_MAX: usize = 512;
-/// Connections served at once from a port behind a [`Authenticator`]; beyond it, new ones are closed.
+/// The maximum number of concurrent connections on a port with an [`Authenticator`]. Further connections are closed.
 const AUTHENTICATED_MAX: usize = 512;
-/// The same from one source.
+/// The limit of [`AUTHENTICATED_MAX`] for a single source.
 const AUTHENTICATED_PER_SOURCE_MAX: usize = 128;
-/// Connections that stand at the gate: their TLS handshake is under way.
+/// The maximum number of concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 64;
-/// The same from one source.
+/// The limit of [`HANDSHAKES_MAX`] for a single source.
 const HANDSHAKES_PER_SOURCE_MAX: usize = 16;
-/// For the gate to let a connection in.
+/// The timeout for authenticating a connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Finds out who is at the other end of a connection, before anything is read of its requests.
+/// Authenticates a connection before any of its requests is read.
 #[async_trait]
 pub trait Authenticator: Send + Sync + 'static {
-    /// Lets a connection in (after its TLS handshake, say), or fails. The caller bounds the time that it takes.
+    /// Authenticates a connection, for example with a TLS handshake. The caller applies a timeout.
     async fn admit(&self, stream: BoxStream) -> io::Result<(BoxStream, Caller)>;
 }
 
 // === impl Api ===
 
 impl Api {
-    /// Serves one connection until it ends, or until the API's tasks are asked to stop: then what is under way is
-    /// finished first. Whoever is at its other end may do everything.
+    /// Serves one connection with administrator access until it ends. If the API's tasks are stopped, the request in
+    /// progress is completed first.
     pub async fn serve_connection(&self, stream: BoxStream) {
         if let Ok(permit) = self.0.connections.clone().acquire_owned().await {
             self.run_local(stream).await;
@@ -59,7 +61,7 @@ impl Api {
         }
     }
 
-    /// Serves one connection of a caller whom somebody else has let in.
+    /// Serves one connection whose caller has already been authenticated.
     pub async fn serve_as(&self, stream: BoxStream, caller: Caller) {
         self.run_connection(stream, caller, || false).await;
     }
@@ -70,10 +72,10 @@ impl Api {
         self.run_connection(stream, Caller::local(), crowded).await;
     }
 
-    /// Serves every connection of a listener, until `tasks` is asked to stop. Who may connect may do everything: it is the
-    /// listener's matter that nobody else can, as a socket's whose file mode is the access control.
+    /// Serves all connections of a listener with administrator access, until `tasks` is stopped. The listener must
+    /// restrict access itself, as a Unix socket does with its file mode.
     pub async fn serve(&self, listener: Box<dyn Listener>, tasks: Tasks) {
-        // A connection too many waits in the kernel, not here.
+        // Excess connections wait in the kernel's accept queue.
         loop {
             let accept = async || {
                 let permit = self.0.connections.clone().acquire_owned().await.map_err(io::Error::other)?;
@@ -93,8 +95,8 @@ impl Api {
         }
     }
 
-    /// Serves every connection of a listener that `gate` lets in, with the rights that it gives, until `tasks` is asked to
-    /// stop. Its connections are counted apart, so that the network cannot keep anybody from the socket.
+    /// Serves the connections that `authenticator` admits, with the access level that it grants, until `tasks` is
+    /// stopped. They have a separate limit, so that network clients cannot block the local socket.
     pub async fn serve_authenticated(
         &self,
         listener: Box<dyn Listener>,
@@ -109,7 +111,7 @@ impl Api {
                 () = tasks.stopped() => return,
                 accepted = accept_with_retry("an API connection", || listener.accept()) => accepted,
             };
-            // Over a bound the connection is closed before it costs anything.
+            // Close a connection that exceeds a limit before it consumes resources.
             let (Some(connection_slot), Some(waiting)) =
                 (slots.try_acquire(remote.ip()), waiting.try_acquire(remote.ip()))
             else {
@@ -128,7 +130,7 @@ impl Api {
         }
     }
 
-    /// Who is at the other end of a connection, if the gate lets it in.
+    /// Authenticates a connection and returns its caller, or `None` on failure.
     async fn admit(
         &self,
         stream: BoxStream,
@@ -149,7 +151,7 @@ impl Api {
         None
     }
 
-    /// A place among the streams, which is free again when it is dropped.
+    /// Acquires a stream permit, which is released on drop.
     pub(crate) fn acquire_stream_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         self.0.streams.clone().try_acquire_owned().map_err(|_| {
             let text = format_args!(
@@ -159,7 +161,7 @@ impl Api {
         })
     }
 
-    /// `crowded` says whether idle connections must make room for others.
+    /// `crowded` returns whether idle connections must be closed to free capacity.
     async fn run_connection(
         &self,
         stream: BoxStream,
@@ -167,7 +169,8 @@ impl Api {
         crowded: impl Fn() -> bool + Send + Sync + 'static,
     ) {
         let mut builder = hyper::server::conn::http1::Builder::new();
-        // The head has its time and its bounds in front of hyper, which sees it with a longer URL.
+        // `GoCompatStream` enforces the head's timeout and limits. Hyper needs a larger buffer, because re-encoding can
+        // lengthen the URL.
         builder
             .header_read_timeout(None::<Duration>)
             .max_headers(HEADERS_MAX)
@@ -207,7 +210,7 @@ impl Api {
     }
 }
 
-/// Room for connections and streams, as an [`Api`] has it.
+/// Creates a shared semaphore for one of an [`Api`]'s concurrency limits.
 pub(crate) fn semaphore(permits: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(permits))
 }

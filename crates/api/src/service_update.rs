@@ -1,4 +1,4 @@
-//! `POST /services/{id}/update`: a new spec, or the one before.
+//! `POST /services/{id}/update`: applies a new spec, or rolls back to the previous one.
 
 use crate::reply::{Reply, json};
 use crate::request::Request;

@@ -11,10 +11,10 @@ use model::{Mode, NodeState, RegistryAuth, Service, ServiceId, TaskState};
 use seams::RandExt as _;
 use store::Snapshot;
 
-/// `GET /services?status=` is there from this version on.
+/// The first API version that supports `GET /services?status=`.
 const STATUS_SINCE: ApiVersion = ApiVersion(1, 41);
 
-/// Clients of older versions look for a service's networks in its spec, and not in that of its tasks.
+/// Clients of older versions expect a service's networks in its spec instead of its task template.
 const TASK_NETWORKS_SINCE: ApiVersion = ApiVersion(1, 25);
 
 /// `GET /services`
@@ -44,19 +44,19 @@ fn matches(s: &Service, filters: &Filters) -> bool {
         && convert::matches_runtime(filters, &s.spec.task)
 }
 
-/// How many of a service's tasks run, as SwarmKit counts (manager/controlapi, `ListServiceStatuses`); but what a node did
-/// before it went down says nothing.
+/// Counts a service's tasks as SwarmKit does (manager/controlapi, `ListServiceStatuses`), except that tasks on a node
+/// that is down do not count as running.
 fn task_counts(snapshot: &Snapshot, s: &Service) -> ServiceStatus {
     let on_node_that_is_down = |id| snapshot.node(id).is_none_or(|n| n.status.state == NodeState::Down);
     let iteration = s.progress.job.map(|job| job.iteration);
     let mut count = ServiceStatus::default();
     match s.spec.mode {
         Mode::Replicated { replicas } => count.desired_tasks = replicas,
-        // So many at once, though fewer may be left to do.
+        // Report the concurrency limit even if fewer tasks remain.
         Mode::ReplicatedJob { max_concurrent, .. } => count.desired_tasks = max_concurrent,
         Mode::Global | Mode::GlobalJob => {}
     }
-    // Of a job, those of its present run.
+    // For a job, count only the current iteration.
     for task in snapshot.tasks_of_service(&s.id).filter(|t| !s.spec.mode.is_job() || t.job_iteration == iteration) {
         let state = task.status.state;
         if state == TaskState::Running && !task.node_id.as_ref().is_some_and(on_node_that_is_down) {
@@ -91,13 +91,14 @@ pub(crate) async fn inspect(api: &Api, request: &Request, id: &str) -> Result<Re
         convert::insert_defaults(&mut service.spec);
     }
     if !knows_networks {
-        // It sends back what it sees.
+        // The client sends this spec back when it updates the service.
         service.spec.networks = std::mem::take(&mut service.spec.task_template.networks);
     }
     Ok(json(&service))
 }
 
-/// Says at once what is wrong with a service's labels for HTTP requests, as they let nobody in, and what its ports take from the nodes.
+/// Adds the warnings about a service's routes, published ports, volumes and network options, so that the user sees them
+/// immediately.
 pub(crate) fn add_warnings(api: &Api, id: &ServiceId, warnings: &mut Option<Vec<String>>) -> Result<(), Failure> {
     let state = api.store()?.local();
     let mut found = control::routing::warnings(&state, id);
@@ -127,7 +128,7 @@ pub(crate) async fn create(api: &Api, mut request: Request) -> Result<Reply, Fai
     let id: ServiceId = rand.id25().parse().expect("id25 makes ids");
     let created = api
         .change_from(Some(local_state), |state, now| {
-            // Somebody may have taken it since.
+            // Another request may have taken the generated name in the meantime.
             if unnamed && lookup::service_exact(state, &sent.name).is_some() {
                 sent.name = change::service::free_name(state, rand).to_string();
             }
@@ -149,13 +150,14 @@ pub(crate) async fn remove(api: &Api, target: &str) -> Result<Reply, Failure> {
     Ok(empty())
 }
 
-/// The state as it is here, if it has the service under this very id or name: then there is no need to ask the leader first.
+/// Returns the local state if it contains a service with exactly this ID or name. The first attempt then needs no round
+/// trip to the leader.
 pub(crate) fn local_state_with(api: &Api, target: &str) -> Result<Option<Snapshot>, Failure> {
     let local_state = api.store()?.local();
     Ok(lookup::service_exact(&local_state, target).is_some().then_some(local_state))
 }
 
-/// The registry's credentials, if the client sent some: base64 of a JSON object that says anything.
+/// Returns the registry credentials if the client sent a base64-encoded JSON object with at least one non-empty value.
 pub(crate) fn registry_auth(request: &Request) -> Result<Option<RegistryAuth>, Failure> {
     let encoded = request.header("x-registry-auth");
     if encoded.is_empty() {

@@ -1,4 +1,5 @@
-//! `POST /swarmlite/simulate`: what if nodes died or were drained, or services were scaled. Nothing is changed.
+//! `POST /swarmlite/simulate`: predicts the effect of failed or drained nodes and of scaled services. Nothing is
+//! changed.
 
 use crate::reply::Reply;
 use crate::request::Request;

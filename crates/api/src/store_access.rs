@@ -1,4 +1,4 @@
-//! Reading the store, and what a proposal's outcome is called.
+//! Reads from the store, and converts store errors to API errors.
 
 use crate::Api;
 use crate::rejection::name_taken;
@@ -10,18 +10,18 @@ use std::time::Duration;
 use store::{Conflict, Kind, ObjectId, ProposeError, ReadError, Snapshot, StoreClient};
 use tokio::time::timeout;
 
-/// How long a leader is waited for where the engine has an answer without one: longer than elections take.
+/// How long to wait for a leader when the request can also be served without one. Longer than an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 // === impl Api ===
 
 impl Api {
-    /// The store, or Docker's 503 that says why there is none here.
+    /// Returns the store, or Docker's 503 error with the reason why this node has none.
     pub(crate) fn store(&self) -> Result<Arc<dyn StoreClient>, Failure> {
         self.deps().swarm.store().map_err(|e| Failure::new(503, e))
     }
 
-    /// The state for a request that only reads.
+    /// Returns the snapshot for a read-only request.
     pub(crate) async fn read(&self, request: &Request) -> Result<Snapshot, Failure> {
         let store = self.store()?;
         if request.wants_stale() {
@@ -30,12 +30,12 @@ impl Api {
         store.current().await.map_err(read_failure)
     }
 
-    /// As [`Api::read`], for a request that the engine has an answer to, too: it hears soon that nobody leads.
+    /// Like [`Api::read`], but fails fast without a leader, for requests that the engine can also serve.
     pub(crate) async fn read_fail_fast(&self, request: &Request) -> Result<Snapshot, Failure> {
         if request.wants_stale() { Ok(self.store()?.local()) } else { self.current_fail_fast().await }
     }
 
-    /// The newest state, or soon the word that nobody leads.
+    /// Returns the current state, or fails after [`LEADER_TIMEOUT`] if there appears to be no leader.
     pub(crate) async fn current_fail_fast(&self) -> Result<Snapshot, Failure> {
         let store = self.store()?;
         let mut pending = store.current();
@@ -47,13 +47,13 @@ impl Api {
         read.map_err(read_failure)
     }
 
-    /// Whether no leader is known, or too few managers are heard for one.
+    /// Returns whether no leader is known, or too few managers are reachable to elect one.
     fn seems_leaderless(&self) -> bool {
         let raft = self.deps().swarm.raft();
         raft.is_none_or(|raft| raft.leader.is_none() || raft.group().fault_tolerance().is_none())
     }
 
-    /// The state for a request that changes something, and where to propose it.
+    /// Returns the store and the current snapshot for a request that makes a change.
     pub(crate) async fn read_for_write(&self) -> Result<(Arc<dyn StoreClient>, Snapshot), Failure> {
         let store = self.store()?;
         self.0.event_history.wait_until_recording().await;
@@ -61,7 +61,7 @@ impl Api {
         Ok((store, snapshot))
     }
 
-    /// The certificate authority in Docker's form.
+    /// Returns the CA information in Docker's format.
     pub(crate) fn tls(&self) -> TlsInfo {
         use base64::Engine as _;
         let base64 = base64::engine::general_purpose::STANDARD;
@@ -73,7 +73,7 @@ impl Api {
     }
 }
 
-/// Why a read was not served. The status is that of SwarmKit's `Unknown`, which the texts say.
+/// Converts a read error. Without a leader the status is 500, which matches SwarmKit's code `Unknown` in the message.
 pub(crate) fn read_failure(e: ReadError) -> Failure {
     match e {
         ReadError::NoLeader { .. } => Failure::new(500, e),
@@ -81,7 +81,7 @@ pub(crate) fn read_failure(e: ReadError) -> Failure {
     }
 }
 
-/// Why a change was not made, or not known to be.
+/// Converts the error of a proposal that failed or whose outcome is unknown.
 pub(crate) fn propose_failure(e: ProposeError) -> Failure {
     match e {
         ProposeError::Conflict(conflict) => conflict_failure(conflict),
@@ -98,7 +98,8 @@ fn conflict_failure(conflict: Conflict) -> Failure {
         Conflict::Changed { .. } => Failure::out_of_sequence(),
         Conflict::Missing(id) => Failure::not_found(kind_name(&id), id.as_str()),
         Conflict::NameTaken { kind, name } => name_taken(kind, &name),
-        // Whoever removes something says which services use it; here one came in between.
+        // Removal normally reports the referencing services itself. This conflict means that a reference was added
+        // concurrently.
         other @ Conflict::Referenced { .. } => Failure::rpc(Code::InvalidArgument, other),
         full @ Conflict::Full { .. } => Failure::rpc(Code::ResourceExhausted, full),
         other @ (Conflict::Exists(_) | Conflict::AddressTaken { .. }) => Failure::rpc(Code::AlreadyExists, other),

@@ -1,4 +1,4 @@
-//! What the API needs of the node it runs on, in domain terms. The node implements [`Swarm`]; tests use a fake.
+//! The interface between the API and the node that it runs on. The node implements [`Swarm`], and tests use a fake.
 
 pub(crate) mod exec;
 pub(crate) mod networks;
@@ -17,26 +17,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::StoreClient;
 
-/// The node's own part in the swarm, as the API sees it.
+/// The node's swarm operations that the API depends on.
 #[async_trait]
 pub trait Swarm: Send + Sync + 'static {
-    /// What this node is at the moment. Cheap: `/_ping` and `/info` ask every time.
+    /// Returns this node's current membership. It must be cheap, because every `/_ping` and `/info` calls it.
     fn local(&self) -> LocalView;
-    /// What this node calls itself, where that is not the engine's name for its machine.
+    /// Returns this node's hostname if it overrides the engine's.
     fn hostname(&self) -> Option<String> {
         None
     }
-    /// The replicated store, when this node is a manager that can use it.
+    /// Returns the replicated store if this node is a ready manager.
     fn store(&self) -> Result<Arc<dyn StoreClient>, NotManager>;
-    /// The Raft group as this manager knows it; `None` when the node is no manager.
+    /// Returns this manager's view of the Raft group, or `None` if the node is not a manager.
     fn raft(&self) -> Option<RaftView>;
-    /// The certificate authority of the cluster this node is in; `None` outside a swarm.
+    /// Returns the cluster's CA information, or `None` outside a swarm.
     fn tls_info(&self) -> Option<TlsInfo>;
-    /// The cluster as it is with a change to another root begun (or, when it is the present root that is given, ended). The
-    /// caller proposes it; the leader finishes the change when every node has moved over.
+    /// Returns the cluster object with a CA rotation started, or ended if `new_root` is the current root. The caller
+    /// proposes it, and the leader completes the rotation once every node has switched.
     ///
     /// # Errors
-    /// [`SwarmError::Invalid`] when the given root cannot be used, or no authority elsewhere answers that it needs.
+    /// [`SwarmError::Invalid`] if the new root is unusable, or a required external CA does not respond.
     async fn begin_rotation(
         &self,
         _cluster: &model::Cluster,
@@ -44,88 +44,89 @@ pub trait Swarm: Send + Sync + 'static {
     ) -> Result<model::Cluster, SwarmError> {
         Err(SwarmError::NotInSwarm)
     }
-    /// Whether certificates can be signed with the authorities elsewhere that this cluster's spec names: one of them must answer
-    /// for each root whose key is not in the swarm.
+    /// Checks that the cluster's external CAs can sign certificates. At least one must respond for each root whose key
+    /// the swarm does not hold.
     ///
     /// # Errors
-    /// [`SwarmError::Invalid`] when none does.
+    /// [`SwarmError::Invalid`] if none responds.
     async fn check_external_cas(&self, _cluster: &model::Cluster) -> Result<(), SwarmError> {
         Ok(())
     }
-    /// Makes a new cluster of this one node. The id is the node's.
+    /// Creates a single-node cluster and returns the node's ID.
     async fn init(&self, options: InitOptions) -> Result<NodeId, SwarmError>;
-    /// Joins a cluster. Returns when the node has its certificate and, as a manager, is in the Raft group;
-    /// [`SwarmError::JoinTimeout`] after at most 20 s, while the attempt goes on.
+    /// Joins a cluster. Returns when the node has its certificate and, for a manager, is in the Raft group. After at
+    /// most 20 s it returns [`SwarmError::JoinTimeout`], and the attempt continues in the background.
     async fn join(&self, options: JoinOptions) -> Result<(), SwarmError>;
-    /// Leaves the cluster and forgets it. The API has already refused a manager without `force` in Docker's words.
+    /// Leaves the cluster and deletes its local state. The API has already rejected a manager's request without
+    /// `force`.
     async fn leave(&self, force: bool) -> Result<(), SwarmError>;
-    /// Opens a locked manager's disk and starts the manager. It is in the Raft group a moment later.
+    /// Decrypts a locked manager's data and starts the manager, which rejoins the Raft group shortly afterward.
     async fn unlock(&self, _key: seal::Key) -> Result<(), SwarmError> {
         Err(SwarmError::NotLocked)
     }
-    /// The whole state, sealed under a key.
+    /// Returns a backup of the whole state, encrypted with the key.
     async fn backup(&self, _key: seal::Key) -> Result<Bytes, SwarmError> {
         Err(SwarmError::NotInSwarm)
     }
-    /// This node's gossip; `None` outside a swarm.
+    /// Returns this node's gossip status, or `None` outside a swarm.
     fn gossip(&self) -> Option<GossipView> {
         None
     }
-    /// The swarm's networks that this node was told of, those that its containers are on or can join: a worker knows of no others.
+    /// Returns the swarm networks that this node's containers use or can join. A worker knows no others.
     fn networks(&self) -> Vec<NetworkView> {
         Vec::new()
     }
-    /// The output of a task, from whichever node runs it. The stream ends when the output does (without `follow`), or
-    /// when it is dropped.
+    /// Streams a task's logs from the node that runs it. The stream ends when it is dropped or, without `follow`, after
+    /// the last line.
     async fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<LogLine, LogError>>, LogError>;
-    /// Has a node try the ways to others, and say whom it hears. It takes some seconds.
+    /// Has a node probe its network paths to other nodes and report the results. This takes several seconds.
     async fn probe(&self, node: NodeId, _request: ProbeRequest) -> Result<ProbeReport, ExecError> {
         Err(ExecError { status: 503, message: format!("node {node} is not available") })
     }
-    /// Something that is wanted of a container of a task, on whichever node. That node's agent answers, for containers of
-    /// its own tasks only.
+    /// Performs an exec or inspect call on a task container on any node. That node's agent serves it, but only for its
+    /// own tasks.
     async fn exec(&self, request: ExecRequest) -> Result<ExecResponse, ExecError> {
         Err(ExecError { status: 503, message: format!("node {} is not available", request.node) })
     }
 }
 
-/// What this node is in the swarm.
+/// This node's swarm membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LocalView {
-    /// Its state.
+    /// The membership state.
     pub state: LocalState,
-    /// Its id; `None` outside a swarm.
+    /// The node ID, or `None` outside a swarm.
     pub node_id: Option<NodeId>,
-    /// The address it advertises, without a port; empty outside a swarm.
+    /// The advertised address without a port, or empty outside a swarm.
     pub node_addr: String,
-    /// The cluster it is in.
+    /// The cluster ID.
     pub cluster_id: Option<ClusterId>,
-    /// The managers it knows, itself included if it is one: node id and `host:port`.
+    /// The node ID and `host:port` of each known manager, including this node if it is one.
     pub remote_managers: Vec<(NodeId, String)>,
 }
 
 /// The state of this node's membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LocalState {
-    /// In no swarm.
+    /// Not in a swarm.
     #[default]
     Inactive,
-    /// On its way into one.
+    /// Joining a swarm.
     Pending,
     /// A worker.
     Worker,
     /// A manager.
     Manager,
-    /// A manager that cannot read its disk without the unlock key.
+    /// A manager that needs the unlock key to read its data.
     Locked,
-    /// In one, but something is wrong: the text says what, and what to do.
+    /// In a swarm, but failing. The message states the cause and the remedy.
     Error(String),
 }
 
-/// Why this node has no store to offer, in Docker's words.
+/// The reason why this node cannot serve the store. The messages are Docker's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotManager {
-    /// In no swarm.
+    /// The node is not in a swarm.
     #[error("{}", errors::NO_SWARM)]
     NoSwarm,
     /// A worker.
@@ -134,18 +135,18 @@ pub enum NotManager {
     /// A manager that is not ready.
     #[error("{}", errors::MANAGER_NOT_READY)]
     NotReady,
-    /// It leaves its swarm.
+    /// The node is leaving the swarm.
     #[error("{}", errors::LEAVING)]
     Leaving,
     /// A manager that needs the unlock key.
     #[error("{}", errors::LOCKED)]
     Locked,
-    /// The node's certificate has run out.
+    /// The node's certificate has expired.
     #[error("{}", errors::CERTIFICATES_EXPIRED)]
     CertificatesExpired,
 }
 
-/// The Raft group as one manager knows it.
+/// One manager's view of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftView {
     /// The leader; `None` when there is none, or none is known.
@@ -159,41 +160,41 @@ pub struct RaftView {
 pub struct ManagerView {
     /// `host:port` at which other managers reach it.
     pub addr: String,
-    /// Whether it counts for the quorum; false while it catches up.
+    /// Whether the manager counts toward the quorum. False while it catches up.
     pub voter: bool,
-    /// Whether it can be reached.
+    /// Whether the manager is reachable.
     pub reachability: Reachability,
 }
 
 /// Whether a manager can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Reachability {
-    /// Nobody knows.
+    /// Not known.
     #[default]
     Unknown,
-    /// It answers.
+    /// The manager responds.
     Reachable,
-    /// It does not.
+    /// The manager does not respond.
     Unreachable,
 }
 
-/// This node's gossip, as it sees it itself.
+/// This node's gossip status.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct GossipView {
-    /// Ids of the keys that it can open, the one that it seals with first.
+    /// The IDs of the decryption keys. The first is also the encryption key.
     pub keys: Vec<u32>,
-    /// Datagrams that it has sealed under the first key.
+    /// The number of datagrams encrypted with the first key.
     pub sealed_datagrams: u64,
-    /// Bytes of them.
+    /// The number of bytes encrypted with the first key.
     pub sealed_bytes: u64,
-    /// The nodes that it hears.
+    /// The nodes from which gossip is being received.
     pub live: Vec<NodeId>,
-    /// What was sent, heard and dropped since the daemon started, each drop under its reason.
+    /// Counters of sent, received and dropped datagrams since the daemon started. Drops are counted by reason.
     pub counters: BTreeMap<&'static str, u64>,
 }
 
-/// The certificate authority, in the form that Docker shows it.
+/// The CA information that Docker reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TlsInfo {
     /// The root certificate, PEM.
@@ -204,7 +205,7 @@ pub struct TlsInfo {
     pub issuer_public_key_der: Vec<u8>,
 }
 
-/// How a cluster is made. Addresses are as the user typed them; empty when not given.
+/// The options for creating a cluster. Addresses are as the user typed them, or empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InitOptions {
     /// `ip[:port]` or `interface[:port]` to listen on.
@@ -215,21 +216,21 @@ pub struct InitOptions {
     pub data_path_addr: String,
     /// UDP port of the data path; 0 for the default.
     pub data_path_port: u16,
-    /// Start over from this manager's disk, as the only manager.
+    /// Whether to recreate the cluster from this manager's data, with it as the only manager.
     pub force_new_cluster: bool,
-    /// Whether this node takes tasks.
+    /// Whether this node accepts tasks.
     pub availability: Availability,
     /// Address pools for overlay networks, CIDR; empty for the default.
     pub default_addr_pool: Vec<String>,
-    /// Prefix length of the subnets cut from the pools; 0 for the default.
+    /// The prefix length of subnets allocated from the pools, or 0 for the default.
     pub subnet_size: u32,
-    /// The user's number for a change of the root. A new cluster's root is new: nothing but the number is kept.
+    /// The user's CA rotation counter. A new cluster already has a new root, so the value is only stored.
     pub force_rotate: u64,
-    /// What the request says about the cluster, with the defaults filled in.
+    /// The requested cluster settings, with defaults filled in.
     pub spec: model::ClusterSpec,
 }
 
-/// How a cluster is joined. Addresses are as the user typed them; empty when not given.
+/// The options for joining a cluster. Addresses are as the user typed them, or empty.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct JoinOptions {
     /// `ip[:port]` or `interface[:port]` to listen on.
@@ -238,79 +239,79 @@ pub struct JoinOptions {
     pub advertise_addr: String,
     /// Address or interface of the data path.
     pub data_path_addr: String,
-    /// Managers to ask, each `host:port`; never empty.
+    /// The managers to contact, as `host:port`. Never empty.
     pub remote_addrs: Vec<String>,
     /// `SWMTKN-…`; a secret.
     pub join_token: String,
-    /// Whether this node takes tasks.
+    /// Whether this node accepts tasks.
     pub availability: Availability,
 }
 
-/// A change of this node's membership that did not happen.
+/// The error of a swarm membership operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SwarmError {
-    /// It is in a swarm. (503)
+    /// The node is already in a swarm (503).
     #[error("{}", errors::ALREADY_IN_SWARM)]
     AlreadyInSwarm,
-    /// It is in none. (503)
+    /// The node is not in a swarm (503).
     #[error("{}", errors::NOT_IN_SWARM)]
     NotInSwarm,
-    /// Joining took too long and goes on. (503)
+    /// The join timed out and continues in the background (503).
     #[error("{}", errors::JOIN_TIMEOUT)]
     JoinTimeout,
-    /// It needs no unlock key. (409)
+    /// The node is not locked (409).
     #[error("{}", docker_api::Failure::not_locked())]
     NotLocked,
-    /// The unlock key is another one. (401)
+    /// The unlock key is wrong (401).
     #[error("{}", errors::WRONG_UNLOCK_KEY)]
     WrongUnlockKey,
-    /// What was asked cannot be: the text says what, why, and what works. (400)
+    /// The request is invalid. The message states why, and what is valid (400).
     #[error("{0}")]
     Invalid(String),
-    /// It could be, but not now: the text says why and what to do. (503)
+    /// The operation is temporarily unavailable. The message states the cause and the remedy (503).
     #[error("{0}")]
     Unavailable(String),
-    /// It may or may not have happened. (500)
+    /// The outcome is unknown (500).
     #[error("{0}")]
     Unknown(String),
-    /// Something is broken on this node. (500)
+    /// An internal error on this node (500).
     #[error("{0}")]
     Internal(String),
 }
 
-/// Which output of which task.
+/// A request for a task's logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRequest {
     /// The task.
     pub task: TaskId,
     /// The node that runs it.
     pub node: NodeId,
-    /// Which part.
+    /// The streams and range to read.
     pub options: engine::LogOptions,
-    /// With what the container's log options say of its lines.
+    /// Whether to include the attributes selected by the container's log options.
     pub details: bool,
 }
 
 /// A line of a task's output.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogLine {
-    /// From standard error rather than output.
+    /// Whether the line is from stderr instead of stdout.
     pub stderr: bool,
-    /// When, nanoseconds since the Unix epoch.
+    /// The timestamp, in nanoseconds since the Unix epoch.
     pub at_unix_ns: u64,
-    /// The line with its end, as the engine gave it.
+    /// The line as the engine returned it, including its newline.
     pub data: Bytes,
-    /// What the container's log options say of it; empty unless it was asked for.
+    /// The attributes selected by the container's log options. Empty unless requested.
     pub details: Arc<BTreeMap<String, String>>,
 }
 
-/// Output that could not be had.
+/// A failure to retrieve logs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     /// The node that runs the task has no session with any manager.
     #[error("node {0} is not available")]
     NodeUnavailable(NodeId),
-    /// The node's engine could not give it: its message.
+    /// The node's engine failed with this message.
     #[error("{0}")]
     Failed(String),
 }
@@ -336,7 +337,7 @@ impl From<SwarmError> for Failure {
 // === impl LocalState ===
 
 impl LocalState {
-    /// Docker's word in `/info`.
+    /// Returns the value of `LocalNodeState` in `/info`.
     pub fn as_str(&self) -> &'static str {
         match self {
             LocalState::Inactive => "inactive",
@@ -360,8 +361,8 @@ impl LocalState {
 // === impl RaftView ===
 
 impl RaftView {
-    /// The group that decides. A voter of which nothing is known counts as reachable: only a failed contact makes it
-    /// unreachable.
+    /// Returns the voters and those that are reachable. A voter with unknown reachability counts as reachable, because
+    /// only a failed contact marks it unreachable.
     pub fn group(&self) -> RaftGroup {
         let voters = || self.managers.iter().filter(|(_, m)| m.voter);
         let reachable = voters().filter(|(_, m)| m.reachability != Reachability::Unreachable);

@@ -1,4 +1,4 @@
-//! What `POST /swarm/update` says of the certificate authority, `Spec.CAConfig`, and what the authorities say to it.
+//! Handles `Spec.CAConfig` in `POST /swarm/update`, including the required calls to CAs.
 
 use crate::Api;
 use crate::swarm::SwarmError;
@@ -6,7 +6,7 @@ use control::change::cluster::{CaOperation, ClusterSettings, PreparedUpdate};
 use docker_api::{CaConfig, Failure};
 use model::{Cluster, ClusterSpec};
 
-/// What a user says of the swarm: its spec, and what is sent of the authority beyond that.
+/// Combines a cluster spec with the CA settings that are not stored in it.
 pub(crate) fn settings(spec: ClusterSpec, sent: CaConfig) -> ClusterSettings {
     ClusterSettings {
         spec,
@@ -16,7 +16,7 @@ pub(crate) fn settings(spec: ClusterSpec, sent: CaConfig) -> ClusterSettings {
     }
 }
 
-/// Asks the authorities what they have to be asked. The cluster is as it is wanted then.
+/// Performs the CA check or rotation step that an update requires, and returns the resulting cluster object.
 pub(crate) async fn apply_ca_action(api: &Api, update: PreparedUpdate) -> Result<Cluster, Failure> {
     let to_failure = |e| match e {
         SwarmError::Invalid(reason) => Failure::invalid(reason),
@@ -31,7 +31,7 @@ pub(crate) async fn apply_ca_action(api: &Api, update: PreparedUpdate) -> Result
     }
 }
 
-/// A new cluster makes its own root; another one is a rotation later.
+/// Rejects a custom root CA at `init`. A new cluster generates its own, which can be rotated afterward.
 pub(crate) fn reject_custom_root(sent: &CaConfig) -> Result<(), Failure> {
     if sent.signing_ca_cert.is_empty() && sent.signing_ca_key.0.is_empty() {
         return Ok(());

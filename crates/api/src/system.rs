@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 const PRODUCT: &str = "Swarmlite";
 
-/// `GET` and `HEAD /_ping`: also how clients find the API version.
+/// `GET` and `HEAD /_ping`, which clients also use to negotiate the API version.
 pub(crate) async fn ping(api: &Api, request: &Request) -> Result<Reply, Failure> {
     let mut reply = crate::reply::empty();
     let info = api.engine_info().await;
@@ -32,7 +32,7 @@ pub(crate) async fn ping(api: &Api, request: &Request) -> Result<Reply, Failure>
     Ok(reply)
 }
 
-/// The headers that every reply of Docker has. What the engine says of itself is true of the node.
+/// Adds the headers that every Docker response has, using the engine's values where they are known.
 pub(crate) async fn common_headers(api: &Api, headers: &mut HeaderMap) {
     let put = |headers: &mut HeaderMap, name: &'static str, text: &str| {
         if let Ok(value) = HeaderValue::from_str(text) {
@@ -106,7 +106,7 @@ fn swarmlite_component(api: &Api) -> Component {
     Component { name: PRODUCT.into(), version, details }
 }
 
-/// The architecture in Go's words.
+/// Returns Go's name for the architecture.
 fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

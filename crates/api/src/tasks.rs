@@ -13,12 +13,12 @@ use store::Snapshot;
 const FILTERS: [&str; 9] =
     ["name", "id", "label", "service", "node", "desired-state", "_up-to-date", "runtime", "is-task"];
 
-/// A list of more tasks is written on a thread of its own: that of all may take seconds, in which Raft's heartbeats must go on.
+/// Longer lists are serialized on the blocking pool, because that can take seconds and must not delay Raft heartbeats.
 const LONG_LIST_THRESHOLD: usize = 2_000;
-/// So many of those at once; others wait.
+/// The maximum number of long lists serialized concurrently. Further requests wait.
 pub(crate) const MAX_CONCURRENT_LONG_LISTS: usize = 2;
 
-/// The filters, with names looked up.
+/// The task filters, with service and node names resolved to IDs.
 struct TaskFilter {
     filters: Filters,
     services: BTreeSet<ServiceId>,
@@ -48,7 +48,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     if is_long { crate::dry_run::run_bounded(permits, list).await } else { Ok(list()) }
 }
 
-/// The tasks among which to look: by an index where one fits.
+/// Returns the tasks to filter, using an index where possible.
 fn candidates<'a>(snapshot: &'a Snapshot, task_filter: &'a TaskFilter) -> Box<dyn Iterator<Item = &'a Arc<Task>> + 'a> {
     if !task_filter.services.is_empty() {
         return Box::new(task_filter.services.iter().flat_map(|s| snapshot.tasks_of_service(s)));
@@ -84,8 +84,8 @@ impl TaskFilter {
     }
 }
 
-/// The labels by which Docker finds a task are its service's. When the service is gone, its container's still name the stack: `stack rm`
-/// waits for the last of them.
+/// Returns the labels that the `label` filter matches, which in Docker are the service's. After the service is removed,
+/// the container's labels still name the stack, so that `stack rm` can wait for the last task.
 fn labels<'a>(snapshot: &'a Snapshot, task: &'a Task) -> Option<&'a BTreeMap<String, String>> {
     match snapshot.service(&task.service_id) {
         Some(service) => Some(&service.spec.labels),

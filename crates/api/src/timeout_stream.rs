@@ -1,5 +1,5 @@
-//! A connection that breaks when its reader does not read (what is written for it would otherwise wait here for ever), and
-//! when the certificate that opened it ends, whatever it has become meanwhile: an event stream, a tunnel.
+//! A connection that fails when the client stops reading or its certificate expires. Without it, pending writes would
+//! wait indefinitely, and event streams and tunnels would outlive the certificate.
 
 use seams::BoxStream;
 use std::io;
@@ -11,27 +11,27 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// How long a reader may take to take anything at all.
+/// How long a write may make no progress.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether a connection waits for its reader without end: for output that a person may have paused. Set for each request.
+/// Whether the client may stop reading indefinitely, as when a user pauses the output. Set for each request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StallPolicy(Arc<AtomicBool>);
 
-/// The connection.
+/// A stream that enforces the stall timeout and the certificate's expiry.
 pub(crate) struct TimeoutStream {
     stream: BoxStream,
     stall_policy: StallPolicy,
-    /// Armed while a write waits.
+    /// Runs while a write is blocked.
     timeout: Option<Pin<Box<Sleep>>>,
-    /// When the certificate at its other end ends.
+    /// Fires when the client's certificate expires.
     expiry: Option<Pin<Box<Sleep>>>,
 }
 
 // === impl StallPolicy ===
 
 impl StallPolicy {
-    /// From now on, or until the next request.
+    /// Sets the policy until the next request.
     pub(crate) fn allow_pause(&self, allowed: bool) {
         self.0.store(allowed, Ordering::Relaxed);
     }
@@ -40,13 +40,13 @@ impl StallPolicy {
 // === impl TimeoutStream ===
 
 impl TimeoutStream {
-    /// The connection, which breaks after `life` if there is one.
+    /// Wraps a stream. If `lifetime` is set, the stream fails after that time.
     pub(crate) fn new(stream: BoxStream, stall_policy: StallPolicy, lifetime: Option<Duration>) -> TimeoutStream {
         let expiry = lifetime.map(|lifetime| Box::pin(tokio::time::sleep(lifetime)));
         TimeoutStream { stream, stall_policy, timeout: None, expiry }
     }
 
-    /// Fails from the moment on at which the certificate has ended.
+    /// Fails once the certificate has expired.
     pub(crate) fn check_expiry(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         match self.expiry.as_mut().map(|expiry| expiry.as_mut().poll(cx)) {
             Some(Poll::Ready(())) => {
@@ -56,7 +56,7 @@ impl TimeoutStream {
         }
     }
 
-    /// What a write came to, or the end of patience.
+    /// Passes on the result of a write, or fails if the write has been blocked for too long.
     fn apply_stall_timeout<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() || self.stall_policy.0.load(Ordering::Relaxed) {
             self.timeout = None;

@@ -1,5 +1,5 @@
-//! `/swarmlite/tokens`: join tokens with an end. Only a digest is stored; the text is in the answer to its creation and
-//! nowhere else.
+//! `/swarmlite/tokens`: join tokens with an expiry time or a limited number of uses. Only a digest is stored; the token
+//! is returned once, at creation.
 
 use crate::rejection::{ChangeError, no_cluster};
 use crate::reply::{Reply, json, json_with};
@@ -27,7 +27,7 @@ pub(crate) async fn list(api: &Api, request: &Request) -> Result<Reply, Failure>
     Ok(json(&shown))
 }
 
-/// The tokens that still admit somebody, by id.
+/// Returns the tokens that are still valid, with their IDs.
 fn live(cluster: &Cluster, now: Timestamp) -> impl Iterator<Item = (&String, &CustomJoinToken)> {
     cluster.security.tokens.iter().filter(move |(_, token)| !token.is_expired_or_used_up(now))
 }
@@ -96,7 +96,7 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
     }
 }
 
-/// How long something lasts; `None` for ever.
+/// Validates a lifetime. `None` means no expiry.
 pub(crate) fn ttl(sent: GoDuration, kind: &str) -> Result<Option<Duration>, Failure> {
     let ttl = sent.to_std().ok_or_else(|| {
         Failure::invalid(format_args!("TTL must not be negative; leave it out for a {kind} without an end"))
@@ -104,7 +104,7 @@ pub(crate) fn ttl(sent: GoDuration, kind: &str) -> Result<Option<Duration>, Fail
     Ok(Some(ttl).filter(|ttl| !ttl.is_zero()))
 }
 
-/// Makes something with an id and a text that nobody but its maker is told.
+/// Creates a token or login, and returns its ID and secret.
 pub(crate) async fn issue(
     api: &Api,
     mut create: impl FnMut(&Cluster, &str, Timestamp, &dyn Rand) -> Result<(Transaction, String), Rejection>,
@@ -121,7 +121,8 @@ pub(crate) async fn issue(
     Ok((id, Secret(text)))
 }
 
-/// Changes the cluster object for a caller who has seen nothing of it before, so that nothing can be out of sequence.
+/// Changes the cluster object. The caller supplies no version, so a persistent conflict is reported as "unavailable"
+/// instead of "out of sequence".
 pub(crate) async fn change_cluster(
     api: &Api,
     mut build: impl FnMut(&Cluster, Timestamp) -> Result<Transaction, ChangeError>,

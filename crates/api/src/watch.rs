@@ -1,5 +1,5 @@
-//! `GET /swarmlite/watch`: the swarm in short, and then what changes of it. Nobody has to ask again and again, and what a change costs
-//! does not grow with the swarm.
+//! `GET /swarmlite/watch`: streams a summary of the swarm, followed by incremental updates. Clients need not poll, and
+//! the cost of a change does not grow with the size of the swarm.
 
 use crate::convert::{self, ChangeSet};
 use crate::reply::{Reply, lines};
@@ -15,14 +15,14 @@ use store::{Changes, Delta, Event, Object, Snapshot};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Between two lines: what changes several times meanwhile is told once.
+/// The minimum interval between updates. Changes within it are coalesced.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest silence.
+/// The maximum interval between updates.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Lines that wait for a slow reader; what changes meanwhile comes together in the next one.
+/// The number of updates buffered for a slow client. Further changes are coalesced into the next update.
 const BACKLOG: usize = 1;
 
-/// What one client is told.
+/// One client's subscription.
 struct WatchSubscription {
     swarm: Arc<dyn Swarm>,
     clock: Arc<dyn Clock>,
@@ -32,7 +32,7 @@ struct WatchSubscription {
 
 /// `GET /swarmlite/watch`
 pub(crate) async fn watch(api: &Api, request: &Request) -> Result<Reply, Failure> {
-    // From before the state: nothing is missed between the two.
+    // Subscribe before reading the state, so that no change is missed in between.
     let changes = api.store()?.changes();
     let state = api.read(request).await?;
     let (sender, receiver) = mpsc::channel(BACKLOG);
@@ -51,12 +51,12 @@ pub(crate) async fn watch(api: &Api, request: &Request) -> Result<Reply, Failure
 // === impl WatchSubscription ===
 
 impl WatchSubscription {
-    /// Ends when the client is gone, or this node is no manager any more.
+    /// Sends updates until the client disconnects or this node stops being a manager.
     async fn run(mut self, state: Snapshot) -> Option<()> {
         let mut changed = ChangeSet { all: true, ..ChangeSet::default() };
         let mut state = Some(state);
         loop {
-            // The store is held for a moment only: its changes end when nobody holds it.
+            // Hold the store only briefly, because its change stream closes only when the last reference is dropped.
             let now = state.take().or_else(|| Some(self.swarm.store().ok()?.local()))?;
             let raft = self.swarm.raft().unwrap_or_default();
             let at = Timestamp::from_unix(self.clock.unix_now());
@@ -90,16 +90,16 @@ fn affects_routes(delta: &Delta) -> bool {
     }
 }
 
-/// `None` when there will be no more.
+/// Adds an event's objects to `changed`. Returns `None` if the stream has closed.
 fn record_event(changed: &mut ChangeSet, event: &Event) -> Option<()> {
     match event {
         Event::Commit(commit) => {
             for delta in &commit.deltas {
-                // What a task holds, its node has no more.
+                // A task's reservations affect its node's free resources.
                 for object in [&delta.before, &delta.after].into_iter().flatten() {
                     if let Object::Task(task) = object {
                         changed.nodes.extend(task.node_id.clone());
-                        // How far a job is, its tasks say.
+                        // A job's progress is derived from its tasks.
                         changed.services.extend(task.job_iteration.map(|_| task.service_id.clone()));
                         changed.services.extend(task.status.listeners.as_ref().map(|_| task.service_id.clone()));
                     }

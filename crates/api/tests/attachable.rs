@@ -1,4 +1,4 @@
-//! Containers that somebody starts by hand on the swarm's networks, against an engine that writes down what it is asked.
+//! Tests of standalone containers on swarm networks, against a fake engine that records its requests.
 
 use crate::support::{self, World};
 use async_trait::async_trait;
@@ -20,7 +20,7 @@ use store::{Changes, LocalStore, ProposeError, ReadError, Snapshot, StoreClient,
 use swarmlite_api::{EngineDial, LocalState, LocalView, NetworkView, NotManager};
 use tokio::time::Instant;
 
-/// What it was asked, and what it answers.
+/// Records requests and returns canned responses.
 #[derive(Default)]
 pub(crate) struct FakeEngine {
     requests: Mutex<Vec<(String, Value)>>,
@@ -51,7 +51,7 @@ impl EngineDial for Dial {
                 )
             }
         };
-        #[allow(clippy::disallowed_methods)] // it ends with its connection
+        #[allow(clippy::disallowed_methods)] // the task ends with its connection
         tokio::spawn(
             hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(theirs), service_fn(handler)),
         );
@@ -63,10 +63,10 @@ impl EngineDial for Dial {
     }
 }
 
-/// For so long a manager looks for somebody who leads.
+/// How long a manager waits for a leader.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The store of a manager while nobody leads.
+/// A manager's store while there is no leader.
 struct Leaderless(Arc<LocalStore>);
 
 #[async_trait]
@@ -93,7 +93,8 @@ fn network(name: &str, attachable: bool) -> Network {
     network
 }
 
-/// A manager with a network that any container can join, and one for tasks alone. The engine has its parts of both.
+/// Creates a manager with the attachable network `open` and the non-attachable network `closed`. The engine has backing
+/// networks for both.
 pub(crate) async fn swarm() -> (World, Arc<FakeEngine>) {
     let engine = Arc::new(FakeEngine::default());
     let world = World::new(Some(Arc::new(Dial(engine.clone()))));
@@ -108,7 +109,7 @@ pub(crate) async fn swarm() -> (World, Arc<FakeEngine>) {
     (world, engine)
 }
 
-/// The same, while nobody leads.
+/// Like [`swarm`], but without a leader.
 async fn leaderless() -> (World, Arc<FakeEngine>) {
     let (world, engine) = swarm().await;
     *world.swarm.store.lock() = Ok(Arc::new(Leaderless(world.store.clone())));
@@ -120,7 +121,7 @@ async fn backing_id(world: &World, name: &str) -> String {
     networks.into_iter().find(|n| n.name == name).expect("the engine has it").id
 }
 
-/// What the engine was asked with, at a path that ends so.
+/// Returns the body of the last engine request whose path ends with `path`.
 fn sent(engine: &FakeEngine, path: &str) -> Value {
     let requests = engine.requests.lock();
     requests
@@ -249,7 +250,7 @@ async fn responses_use_swarm_network_ids_consistently() {
         all
     };
     check().await;
-    // A worker shows what it was told.
+    // A worker shows the networks that it received from its manager.
     *world.swarm.store.lock() = Err(NotManager::Worker);
     *world.swarm.view.lock() = LocalView { state: LocalState::Worker, ..LocalView::default() };
     world.swarm.networks.lock().push(NetworkView {
@@ -262,7 +263,7 @@ async fn responses_use_swarm_network_ids_consistently() {
     world.delete("/networks/open").await.ok(503);
 }
 
-// As Ansible and Terraform do it.
+// Ansible and Terraform refer to predefined networks this way.
 #[tokio::test]
 async fn service_joins_predefined_network_by_engine_id() {
     let (world, engine) = swarm().await;
@@ -285,7 +286,7 @@ async fn service_joins_predefined_network_by_engine_id() {
         let path = format!("/services/{name}");
         let shown = async || world.get(&path).await.ok(200).json()["Spec"]["TaskTemplate"]["Networks"].take();
         assert_eq!(shown().await, json!([{"Target": name}]));
-        // By the beginning that tables show, in an update.
+        // Update the service with the abbreviated ID that tables show.
         spec["TaskTemplate"]["Networks"] = json!([{"Target": &id[..12], "Aliases": ["x"]}]);
         let version = world.version_of(&path).await;
         world.post(&format!("{path}/update?version={version}"), &spec).await.ok(200);
@@ -329,10 +330,10 @@ async fn prune_removes_unused_swarm_networks() {
         .iter()
         .any(|(path, _)| path.contains("label%21") && path.contains("com.swarmlite.network"));
     assert!(requests, "the engine's parts stay");
-    // And are no networks to users.
+    // Backing networks are hidden from users.
     world.get("/networks/closed").await.is(404, "network closed not found");
     world.delete("/networks/closed").await.is(404, "network closed not found");
-    // Clients of API 1.56 would rather have lines.
+    // Clients of API 1.56 request a streamed response.
     let filters = support::escape(&json!({"label!": {"keep": true}}).to_string());
     world.post(&format!("/networks/prune?stream=true&filters={filters}"), &json!({})).await.ok(200);
     sent(&engine, &format!("/networks/prune?filters={filters}"));
@@ -360,7 +361,7 @@ async fn local_networks_work_without_a_leader() {
     assert_eq!(pruned, json!({"NetworksDeleted": ["own"]}));
 }
 
-/// An answer that has not waited until it is certain that there is no leader.
+/// Awaits a response and asserts that it did not wait for the full leader timeout.
 async fn assert_prompt<T>(response: impl Future<Output = T>) -> T {
     let start = Instant::now();
     let response = response.await;

@@ -1,4 +1,4 @@
-//! Attacks on the HTTP API, named after the points of the attack list.
+//! Security tests of the HTTP API. The numbers in their names refer to the attack list.
 
 use crate::log::LogCapture;
 use crate::support::{self, World, manager, minimal};
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 const VIEWER: AccessLevel = AccessLevel::Viewer;
 
-/// Gives everybody the same right, until then; never answers somebody who sends `silent` first.
+/// Admits every client that sends `!` as its first byte, with a fixed access level and expiry time.
 struct TestAuthenticator(AccessLevel, Duration);
 
 #[async_trait]
@@ -53,7 +53,7 @@ impl Listener for MemListener {
     }
 }
 
-/// A port behind a gate.
+/// An in-memory port that requires authentication.
 struct Port(mpsc::UnboundedSender<(BoxStream, SocketAddr)>);
 
 impl Port {
@@ -76,7 +76,7 @@ impl Port {
         ours
     }
 
-    /// One request on a connection of its own: the status and the body.
+    /// Sends one request on a new connection, and returns the status and the raw response.
     async fn request(&self, from: u8, method: &str, path: &str) -> (u16, String) {
         let mut raw = self.connect(from);
         raw.write_all(format!("!{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes())
@@ -98,7 +98,7 @@ async fn reply(raw: &mut DuplexStream) -> (u16, String) {
 /// Sends raw bytes on a local connection and reads to its end.
 async fn raw(world: &World, bytes: &[u8]) -> (u16, String) {
     let mut stream = world.connect();
-    // The server may hang up before it has read all.
+    // The server may disconnect before it has read everything.
     let (mut read, mut write) = tokio::io::split(&mut stream);
     let mut all = Vec::new();
     let (_, done) = tokio::join!(write.write_all(bytes), read.read_to_end(&mut all));
@@ -111,7 +111,7 @@ fn post(path: &str, headers: &str, body: &str) -> String {
     format!("POST {path} HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\n{headers}\r\n{body}")
 }
 
-/// A row's path with something in its places.
+/// Returns a route's path with its parameters filled in.
 fn sample_path(route: &ApiRoute) -> String {
     let segment = |s: &str| if s.starts_with('{') { "x".to_owned() } else { s.to_owned() };
     route.path.split('/').map(segment).collect::<Vec<_>>().join("/")
@@ -133,21 +133,21 @@ async fn every_swarm_route_has_a_handler() {
 async fn attack_14_oversized_or_endless_bodies_are_rejected() {
     let world = manager().await;
     let before = world.store.local().index();
-    // Declared: refused before a byte of it is read.
+    // A declared oversized body is rejected before it is read.
     let declared = post("/services/create", &format!("Content-Length: {}\r\n", (16 << 20) + 1), "");
     let (status, text) = raw(&world, declared.as_bytes()).await;
     assert_eq!(status, 413, "{text}");
-    // Undeclared, in chunks that never end.
+    // An undeclared oversized body, in chunks that never end.
     let mut endless = post("/services/create", "Transfer-Encoding: chunked\r\n", "").into_bytes();
     let chunk = format!("10000\r\n{}\r\n", " ".repeat(0x10000));
     (0..100).for_each(|_| endless.extend_from_slice(chunk.as_bytes()));
     let (status, text) = raw(&world, &endless).await;
     assert_eq!(status, 413, "{}", &text[..text.len().min(500)]);
-    // Less than was declared, and then silence.
+    // A body shorter than declared.
     let start = Instant::now();
     let (status, _) = raw(&world, post("/services/create", "Content-Length: 100\r\n", "{}").as_bytes()).await;
     assert!(status == 408 && start.elapsed() <= Duration::from_secs(31), "{status} after {:?}", start.elapsed());
-    // More than was declared: what is too much is a request of its own, and none of ours.
+    // A body longer than declared: the excess is parsed as a separate, invalid request.
     let (_, text) =
         raw(&world, post("/services/create", "Content-Length: 2\r\n", "{}{\"Name\":\"x\"}\r\n\r\n").as_bytes()).await;
     assert_eq!(text.matches("HTTP/1.1 400").count(), 2, "{text}");
@@ -189,7 +189,7 @@ async fn attack_16_json_bombs_are_rejected() {
         let (status, text) = send(body).await;
         assert!(status == 400 && text.contains(part), "{case}: {text}");
     }
-    // Where any value may stand, and in the query.
+    // Deep nesting in a free-form field, and in the query.
     let any = json!({"Name": "web", "TaskTemplate": {"NetworkAttachmentSpec": "DEEP"}}).to_string();
     let (status, text) = send(any.replace("\"DEEP\"", &deep(200))).await;
     assert!(status == 400 && text.contains("recursion limit exceeded"), "{text}");
@@ -202,7 +202,7 @@ async fn attack_16_json_bombs_are_rejected() {
 #[tokio::test]
 async fn attack_17_bodies_are_never_decompressed() {
     let world = manager().await;
-    // gzip of 2 bytes; what matters is that it is taken for what it is: no JSON.
+    // The gzip encoding of 2 bytes. It must be parsed as is, and rejected as invalid JSON.
     let gzip = b"\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03\xab\xae\x05\x00\x43\xbf\xa6\xa3\x02\x00\x00\x00";
     let head = post(
         "/services/create",
@@ -218,7 +218,7 @@ async fn attack_17_bodies_are_never_decompressed() {
 async fn attack_18_connections_are_limited_per_source() {
     let world = manager().await;
     let port = Port::open(&world, AccessLevel::Admin);
-    // A thousand that never say a word at the gate, from one address: 16 are let near, for 10 s.
+    // 1,000 connections from one address never start the handshake. 16 are kept, for 10 s.
     let start = Instant::now();
     let mut silent: Vec<_> = (0..1000).map(|_| port.connect(1)).collect();
     let (status, _) = port.request(2, "GET", "/_ping").await;
@@ -229,11 +229,11 @@ async fn attack_18_connections_are_limited_per_source() {
         assert_eq!(stream.read_to_end(&mut Vec::new()).await.expect("closed"), 0);
     }
     assert!(start.elapsed() <= Duration::from_secs(11), "{:?}", start.elapsed());
-    // Through the gate and idle, from one address: 128, and the rest is closed at once.
+    // Authenticated idle connections from one address: 128 are kept, and the rest are closed immediately.
     let mut idle = Vec::new();
     for _ in 0..200 {
         let mut stream = port.connect(1);
-        // A connection that was refused cannot be written to.
+        // Writing to a refused connection fails.
         let _ = stream.write_all(b"!").await;
         idle.push(stream);
         tokio::task::yield_now().await;
@@ -248,7 +248,7 @@ async fn attack_18_connections_are_limited_per_source() {
     }
     assert_eq!(closed, 72, "200 less 128");
     assert_eq!(port.request(2, "GET", "/_ping").await.0, 200);
-    // Who does nothing with a connection makes room for others of the same address.
+    // Idle connections are closed to admit others from the same address.
     tokio::time::sleep(Duration::from_secs(31)).await;
     assert_eq!(port.request(1, "GET", "/_ping").await.0, 200);
 }
@@ -283,7 +283,7 @@ async fn attack_18_full_socket_evicts_idle_connections() {
 #[tokio::test(start_paused = true)]
 async fn attack_08_connection_closes_at_certificate_expiry() {
     let world = manager().await;
-    // 100 s after the present time of this world.
+    // The certificate expires 100 s after the test clock's time.
     let port = Port::open_until(&world, AccessLevel::Admin, Duration::from_secs(1_700_000_100));
     let mut events = port.connect(1);
     events.write_all(b"!GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
@@ -310,7 +310,7 @@ async fn attack_18_unread_event_stream_is_closed() {
     assert_eq!(&head, b"HTTP/1.1 200 OK");
     let id = world.service("web", 1).await;
     let start = Instant::now();
-    // More than everything between here and there can hold.
+    // Produce more events than all buffers on the path can hold.
     for n in 0..3000_u64 {
         let version = world.version_of(&format!("/services/{id}")).await;
         world.post(&format!("/services/{id}/update?version={version}"), &minimal("web", n % 7)).await.ok(200);
@@ -345,7 +345,7 @@ async fn attack_18_stream_permits_are_limited_and_released() {
         "too many event streams, followed logs and terminals are open on this node (at most 512); close some and try again",
     );
     world.get("/services").await.ok(200);
-    // 10,000 come and go, and there is room for 512 again.
+    // After 10,000 streams have opened and closed, all 512 permits are still available.
     drop(held);
     for _ in 0..10_000 {
         while open().await.1 != "HTTP/1.1 200" {
@@ -365,7 +365,7 @@ async fn attack_18_stream_permits_are_limited_and_released() {
 #[tokio::test]
 async fn attack_19_removed_node_list_is_bounded() {
     let world = manager().await;
-    // As if they had come and gone before: what the object remembers of each until its certificate expires.
+    // Simulate earlier removals. The cluster object records each until the node's certificate expires.
     let mut cluster = model::Cluster::clone(world.store.local().cluster().expect("a cluster"));
     let gone = |n: usize| -> model::NodeId { support::id('r', n).parse().expect("an id") };
     for n in 0..10_000 {
@@ -386,7 +386,7 @@ async fn attack_19_removed_node_list_is_bounded() {
     );
 }
 
-/// An engine that notes what it is asked, and sends everybody elsewhere.
+/// A fake engine that records its requests and responds to each with a redirect.
 struct RedirectingEngine {
     requests: Arc<Mutex<Vec<String>>>,
     world: World,
@@ -437,7 +437,7 @@ impl RedirectingEngine {
         RedirectingEngine { requests, world, _dir: dir }
     }
 
-    /// What the engine was asked by clients: our own questions to it left out.
+    /// Returns the proxied requests, without the API's own version queries.
     fn requests(&self) -> Vec<String> {
         let own = |line: &String| line.starts_with("GET /_ping ") || line.starts_with("GET /version ");
         self.requests.lock().iter().filter(|line| !own(line)).cloned().collect()
@@ -448,13 +448,13 @@ impl RedirectingEngine {
 #[tokio::test]
 async fn attack_27_proxy_ignores_host_and_redirects() {
     let engine = RedirectingEngine::start();
-    // The whole address in the request line, and another host: both mean nothing.
+    // An absolute URL and a foreign `Host` header are both ignored.
     let request =
         "GET http://169.254.169.254/containers/json HTTP/1.1\r\nHost: 169.254.169.254\r\nConnection: close\r\n\r\n";
     let (status, text) = raw(&engine.world, request.as_bytes()).await;
     assert_eq!(status, 307, "the redirect is the client's to follow: {text}");
     assert_eq!(engine.requests(), ["GET /containers/json host=docker upgrade=false "]);
-    // A proxy is none.
+    // The API is not an HTTP proxy.
     let (status, _) =
         raw(&engine.world, b"CONNECT 169.254.169.254:80 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert_eq!(status, 404);
@@ -487,8 +487,8 @@ async fn attack_28_requests_cannot_be_smuggled() {
     let engine = RedirectingEngine::start();
     let port = Port::open(&engine.world, VIEWER);
     let hidden = "POST /containers/x/kill HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n";
-    // Two lengths, in both orders, two of one kind, and framings that there are not: whoever reads them otherwise than we do
-    // is not asked. The engine gets one request on each connection, framed anew, or none.
+    // Ambiguous framing: both length headers in either order, duplicate lengths and unknown encodings. The engine must
+    // never see them: it gets one reframed request per connection, or none.
     for headers in [
         format!("Content-Length: {}\r\nTransfer-Encoding: chunked\r\n", hidden.len() + 5),
         format!("Transfer-Encoding: chunked\r\nContent-Length: {}\r\n", hidden.len() + 5),
@@ -502,7 +502,7 @@ async fn attack_28_requests_cannot_be_smuggled() {
     ] {
         let mut raw = port.connect(1);
         let request = format!("!GET /containers/json HTTP/1.1\r\nHost: x\r\n{headers}\r\n0\r\n\r\n{hidden}{hidden}");
-        // It may hang up before all is written.
+        // The server may disconnect before everything is written.
         let _ = raw.write_all(request.as_bytes()).await;
         let _ = tokio::time::timeout(Duration::from_millis(300), reply(&mut raw)).await;
         let requests = engine.requests();
@@ -517,7 +517,8 @@ async fn attack_28_requests_cannot_be_smuggled() {
 async fn attack_28_only_tunnel_routes_can_be_upgraded() {
     let engine = RedirectingEngine::start();
     let upgrade = "Connection: Upgrade\r\nUpgrade: tcp\r\n";
-    // No tunnel here: the wish is taken out, and the second request on the connection is a request.
+    // This route cannot be upgraded, so the upgrade headers are removed and the second request is authorized
+    // separately.
     let port = Port::open(&engine.world, VIEWER);
     let mut raw = port.connect(1);
     let two = format!(
@@ -528,7 +529,7 @@ async fn attack_28_only_tunnel_routes_can_be_upgraded() {
     assert!(first == 307 && text.contains("HTTP/1.1 403"), "{text}");
     assert_eq!(engine.requests(), ["GET /containers/json host=docker upgrade=false "]);
     engine.requests.lock().clear();
-    // A viewer gets none at all, an administrator where there is one.
+    // A viewer never gets a tunnel, and an administrator gets one only on routes that allow it.
     for route in TABLE.iter().filter(|route| route.uses_engine()) {
         let request = format!(
             "!{} {} HTTP/1.1\r\nHost: x\r\nConnection: close, Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0\r\n\r\n",
@@ -581,7 +582,7 @@ async fn attack_31_viewer_cannot_write_or_read_secrets() {
     world.post("/swarmlite/tokens", &json!({"Role": "manager"})).await.ok(201);
     let before = world.store.local().index();
     let port = Port::open(&world, VIEWER);
-    // (An event stream would not end.)
+    // Skip the viewer's streaming routes, which never end.
     for route in TABLE.iter().filter(|route| !route.streaming || route.access == AccessLevel::Admin) {
         let (status, text) = port.request(1, route.method, &sample_path(route)).await;
         assert_eq!(status == 403, route.access == AccessLevel::Admin, "{} {}: {text}", route.method, route.path);
@@ -633,7 +634,7 @@ async fn tokens_are_created_listed_and_revoked() {
     let other = of(endless["ID"].as_str().expect("an id"));
     assert_eq!((&other["ExpiresAt"], &other["UsesLeft"]), (&Value::Null, &Value::Null));
 
-    // A new root: the standing tokens name it, the others do not.
+    // Simulate a CA rotation, which updates only the standard join tokens.
     let mut changed = model::Cluster::clone(&cluster());
     changed.join_tokens.worker = changed.join_tokens.worker.replace("digest", "newroot");
     let mut tx = store::Transaction::new(model::Timestamp(1));
@@ -668,7 +669,7 @@ async fn invalid_and_excess_tokens_are_rejected() {
         let response = world.post("/swarmlite/tokens", &body).await;
         assert!(response.status == 400 && response.message().contains(part), "{body}: {}", response.message());
     }
-    // One that is over already makes room for the next.
+    // Exhausted tokens do not count toward the limit.
     let last = model::limits::JOIN_TOKENS_MAX;
     for _ in 0..last {
         world.post("/swarmlite/tokens", &json!({"Role": "worker"})).await.ok(201);

@@ -1,4 +1,4 @@
-//! What managers do by themselves, as `/info` tells it, and what is noted of nodes for it.
+//! Tests of autopilot's advice in `/info`, and of the node status that it depends on.
 
 use crate::support::{World, manager, node_id};
 use model::{Availability, Node, NodeId, NodeState, Role, SPARE_MANAGER_LABEL};

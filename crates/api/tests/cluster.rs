@@ -85,7 +85,7 @@ async fn init_forwards_options_and_returns_node_id() {
         world.post("/swarm/init", &body).await.is(400, text);
     }
     assert_eq!(world.swarm.inits.lock().len(), 1);
-    // Whether it can be forced is the node's to say.
+    // The node, not the API, decides whether a new cluster can be forced.
     world.post("/swarm/init", &with("ForceNewCluster", json!(true))).await.ok(200);
     assert!(world.swarm.inits.lock()[1].force_new_cluster);
 }
@@ -109,7 +109,7 @@ async fn force_new_cluster_merges_the_request_spec() {
     assert_eq!((cluster.spec.heartbeat_period.as_secs(), cluster.spec.node_cert_expiry.as_secs()), (7, 7200));
     assert_eq!((cluster.spec.task_history_retention_limit, cluster.spec.autolock), (9, true));
     assert_eq!(cluster.spec.labels["kept"], "yes");
-    // Nothing is said, nothing is written.
+    // A request without settings writes nothing.
     world.post("/swarm/init", &json!({"ListenAddr": "0.0.0.0:2377", "ForceNewCluster": true})).await.ok(200);
     assert_eq!(now().meta.version, cluster.meta.version);
 }
@@ -184,7 +184,7 @@ async fn swarm_inspect_update_and_token_rotation_work() {
     assert_eq!(swarm["Spec"]["Raft"]["ElectionTick"], 10);
     assert!(!swarm.to_string().contains("SECRET-KEY"));
     let version = swarm["Version"]["Index"].as_u64().expect("a version");
-    // What `docker swarm update` sends is what it got, with a change.
+    // `docker swarm update` sends back the spec that it read, with its changes.
     let mut spec = swarm["Spec"].clone();
     spec["Orchestration"]["TaskHistoryRetentionLimit"] = json!(2);
     world
@@ -261,7 +261,7 @@ async fn swarm_update_keeps_omitted_fields() {
         update(&sent).await.ok(200);
         assert_eq!(world.get("/swarm").await.json()["Spec"], before, "{sent}");
     }
-    // As docker-py's `swarm.update()` and Ansible's `docker_swarm` send it.
+    // A partial spec, as docker-py's `swarm.update()` and Ansible's `docker_swarm` send.
     update(&json!({"Orchestration": {"TaskHistoryRetentionLimit": 7}})).await.ok(200);
     let after = world.get("/swarm").await.json()["Spec"].clone();
     spec["Orchestration"]["TaskHistoryRetentionLimit"] = json!(7);
@@ -269,7 +269,7 @@ async fn swarm_update_keeps_omitted_fields() {
         (&after["Orchestration"], &after["EncryptionConfig"]),
         (&spec["Orchestration"], &spec["EncryptionConfig"])
     );
-    // What is said to be empty is.
+    // An explicitly empty value clears the setting.
     update(&json!({"Labels": {}, "CAConfig": {}})).await.ok(200);
     let after = world.get("/swarm").await.json()["Spec"].clone();
     assert_eq!((&after["Labels"], after["CAConfig"].get("ExternalCAs")), (&json!({}), None));
@@ -291,11 +291,11 @@ async fn raft_settings_are_stored_and_returned() {
     });
     assert_eq!(spec["Raft"], docker, "Docker's defaults");
     for (sent, shown) in [
-        // As Docker's documentation has it.
+        // The example from Docker's documentation.
         (json!({"ElectionTick": 3}), json!([0, 500, 3, 1])),
         (json!({"KeepOldSnapshots": 2, "LogEntriesForSlowFollowers": 20}), json!([2, 20, 3, 1])),
         (json!({"ElectionTick": 40, "HeartbeatTick": 4}), json!([2, 20, 40, 4])),
-        // Nothing of the old snapshots is a number like any other; the others say nothing.
+        // 0 is a valid number of old snapshots, but means "unchanged" for the ticks.
         (json!({"KeepOldSnapshots": 0, "ElectionTick": 0, "HeartbeatTick": 0}), json!([0, 20, 40, 4])),
     ] {
         let version = world.version_of("/swarm").await;
@@ -369,7 +369,7 @@ async fn demotion_that_loses_quorum_is_rejected() {
     view(2, Reachability::Unreachable);
     let quorum = "rpc error: code = FailedPrecondition desc = can't remove member from the raft: this would result in a loss of quorum";
     update_node(&world, 3, &node_spec("worker", "active")).await.is(400, quorum);
-    // The one that is lost anyway may go.
+    // Demoting the unreachable manager is allowed.
     update_node(&world, 2, &node_spec("worker", "active")).await.ok(200);
 }
 
@@ -389,7 +389,7 @@ async fn node_removal_requires_a_down_worker() {
     world.store.propose(tx).await.expect("an update");
     world.delete("/nodes/host2").await.ok(200);
     world.get(&format!("/nodes/{two}")).await.is(404, &format!("node {two} not found"));
-    // Its certificate, which may still be valid, is barred.
+    // The node's certificate may still be valid, so it is revoked.
     let cluster = world.store.local().cluster().expect("the cluster").clone();
     assert!(cluster.removed_nodes.contains_key(&two));
     assert!(cluster.security.gossip_rotation.asked, "it has the key of all nodes");
@@ -397,7 +397,7 @@ async fn node_removal_requires_a_down_worker() {
     world.delete("/nodes/host3?force=true").await.ok(200);
 }
 
-/// The runtime has one thread for computations, which the test holds: what is written there waits, and nothing else does.
+/// The test occupies the runtime's only blocking thread, so work on that pool waits while other requests proceed.
 #[test]
 fn long_task_list_does_not_block_other_requests() {
     const TASKS: usize = 2_100;
@@ -458,7 +458,7 @@ async fn tasks_are_listed_filtered_and_counted() {
     get(r#"{"desired-state":["what"]}"#).await.is(400, "invalid desired-state filter: 'what'");
     get(r#"{"what":["x"]}"#).await.is(400, "invalid filter 'what'");
     world.get("/tasks/none").await.is(404, "task none not found");
-    // An update makes the tasks that are there out of date; scaling does not.
+    // An update makes the existing tasks outdated, but scaling does not.
     for (spec, up_to_date) in [(minimal("web", 5), 2), (changed_image(), 0)] {
         let version = world.version_of("/services/web").await;
         world.post(&format!("/services/web/update?version={version}"), &spec).await.ok(200);

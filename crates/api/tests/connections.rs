@@ -1,4 +1,4 @@
-//! Connections: slow and greedy clients, and the end of the daemon.
+//! Tests of connection handling: slow clients, oversized requests and daemon shutdown.
 
 use crate::support::manager;
 use std::time::Duration;
@@ -41,7 +41,7 @@ async fn oversized_head_returns_431() {
     for headers in [many, long] {
         let mut raw = world.connect();
         let head = format!("GET /services HTTP/1.1\r\nHost: docker\r\n{headers}\r\n");
-        // The server may hang up before it has read all.
+        // The server may disconnect before it has read everything.
         let (mut read, mut write) = tokio::io::split(&mut raw);
         let mut reply = Vec::new();
         let (_, read) = tokio::join!(write.write_all(head.as_bytes()), read.read_to_end(&mut reply));

@@ -1,4 +1,4 @@
-//! Credentials for a registry are kept with the service, and are in nothing that anybody is shown.
+//! Tests that registry credentials are stored with the service and never exposed.
 
 use crate::log::LogCapture;
 use crate::support::{self, World, manager, minimal};
@@ -14,7 +14,7 @@ async fn send(world: &World, path: &str, spec: &Value, auth: &str) -> support::T
     world.send(request.body(Full::from(spec.to_string())).expect("a request")).await
 }
 
-/// The event stream up to the last change that was made.
+/// Creates the service `until`, and returns the event stream up to its event.
 async fn events(world: &World, until: &str) -> String {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(world.connect())).await.expect("a connection");
@@ -50,7 +50,7 @@ async fn registry_credentials_are_never_exposed() {
         let path = format!("/services/web/update?version={version}&{query}");
         outputs.push(send(&world, &path, &minimal("web", 2), &auth[1]).await.ok(200).body);
     }
-    // The ones before are the former spec's, and a rollback brings them back with it.
+    // The earlier credentials belong to the previous spec, from which they can be restored.
     assert_eq!(service().spec.task.container().unwrap().registry_auth, Some(RegistryAuth(auth[1].clone())));
     let version = world.version_of("/services/web").await;
     let path = format!("/services/web/update?version={version}&registryAuthFrom=previous-spec");
@@ -69,7 +69,7 @@ async fn registry_credentials_are_never_exposed() {
         outputs.push(world.get(path).await.ok(200).body);
     }
     outputs.push(world.post("/swarmlite/simulate", &json!({"Scale": {"web": 9}})).await.ok(200).body);
-    // A body that is refused is not repeated.
+    // An error does not echo the rejected input.
     outputs.push(send(&world, "/services/create", &minimal("a b", 1), &auth[0]).await.ok(400).body);
     outputs.push(send(&world, "/services/create", &minimal("x", 1), "aHVudGVyMg").await.ok(400).body);
     outputs.push(events(&world, "last").await.into());

@@ -1,4 +1,4 @@
-//! Why tasks are not where they should be, through HTTP.
+//! Tests of the `why` endpoints, which explain why tasks have not reached their desired state.
 
 use crate::support::{World, manager, minimal};
 use control::{Budget, ReconcileKey};
@@ -6,7 +6,7 @@ use model::Role;
 use serde_json::{Value, json};
 use store::StoreClient as _;
 
-/// Does once what the leader's control loops do.
+/// Runs one pass of the leader's control loops.
 async fn reconcile(world: &World) {
     let snapshot = world.store.local();
     let services = control::expand(
@@ -45,7 +45,7 @@ async fn pending_task_lists_rejected_nodes() {
         .collect();
     assert_eq!(rejected, [("host1", "constraints"), ("host2", "constraints")]);
     assert!(diagnosis["Lines"][0].as_str().expect("a line").starts_with("0 of 2 tasks run; web.1: "), "{diagnosis}");
-    // By its id, by its name, and by the beginning of its id.
+    // Look the task up by ID, name and ID prefix.
     let task = world.get(&format!("/tasks/{id}")).await.ok(200).json();
     for target in [id, task["Name"].as_str().expect("a name"), &id[..20]] {
         let one = world.get(&format!("/v1.47/swarmlite/tasks/{target}/why")).await.ok(200).json();
@@ -55,7 +55,7 @@ async fn pending_task_lists_rejected_nodes() {
     world.get("/swarmlite/tasks/none/why").await.is(404, "task none not found");
 }
 
-// The command line waits for a global service until it reads these lines.
+// The CLI waits for a global service until it reads these lines.
 #[tokio::test]
 async fn global_service_reports_no_eligible_nodes() {
     for (mode, first) in [("Global", "it runs on 0 of 0 nodes"), ("GlobalJob", "done on 0 of 0 nodes, 0 running")] {

@@ -1,11 +1,11 @@
-//! Plans and what-ifs through HTTP: what would come of a change, and that nothing comes of asking.
+//! Tests of dry runs and simulations: they predict the effect of a change, and never apply it.
 
 use crate::support::{World, id, manager, minimal};
 use model::Role;
 use serde_json::{Value, json};
 use store::{Snapshot, Store, StoreClient as _};
 
-/// The whole state; a request that only asks must leave it as it is.
+/// Returns the index and the encoded state, which a dry run must not change.
 fn state(world: &World) -> (u64, Vec<u8>) {
     let snapshot: Snapshot = world.store.local();
     (snapshot.index(), Store::encode(&snapshot))
@@ -35,7 +35,7 @@ async fn create_dry_run_predicts_placement() {
         report["Landing"].as_array().expect("a list").iter().filter_map(|n| n["Tasks"]["web"].as_u64()).sum();
     assert_eq!(placed, 2, "{report}");
     assert_eq!(report["Services"][0]["WantedAfter"], 2);
-    // The same question has the same answer.
+    // A repeated dry run gives the same result.
     let again = dry_run(&world, "POST", "/services/create?plan=1", Some(&minimal("web", 2))).await;
     assert_eq!(actions(&again), actions(&report));
     world.get("/services/web").await.is(404, "service web not found");
@@ -110,7 +110,7 @@ async fn only_state_changes_support_dry_run() {
     }
     assert_eq!(state(&world), before);
     assert!(world.swarm.leaves.lock().is_empty() && world.swarm.inits.lock().is_empty());
-    // A list is a list.
+    // Read routes ignore `plan`.
     world.get("/services?plan=1").await.ok(200);
 }
 

@@ -1,4 +1,4 @@
-//! What goes to the local engine, against a fake one on a Unix socket.
+//! Tests of the engine proxy, against a fake engine on a Unix socket.
 
 use crate::support::{self, World, escape};
 use bytes::Bytes;
@@ -22,7 +22,7 @@ type Body = BoxBody<Bytes, Infallible>;
 
 struct FakeEngine {
     tasks: Tasks,
-    /// Ends the event streams that stand, as a restart does.
+    /// Ends the open event streams, as an engine restart does.
     restarts: Arc<Notify>,
     path: std::path::PathBuf,
     _dir: tempfile::TempDir,
@@ -32,16 +32,17 @@ fn body(text: impl Into<Bytes>) -> Body {
     Full::new(text.into()).boxed()
 }
 
-/// An event of the engine, as a line.
+/// Formats an engine event as a JSON line.
 fn event(name: &str, at_unix_ns: u64) -> String {
     let event = json!({"Type": "container", "Action": name, "scope": "local", "timeNano": at_unix_ns});
     format!("{event}\n")
 }
 
-/// What was, or one event of now and then nothing until a restart. Each says in what version it was asked for.
+/// Serves past events, or one live event and then nothing until a restart. The live event contains the requested API
+/// version.
 fn events(tasks: &Tasks, restarts: &Arc<Notify>, uri: &str) -> Response<Body> {
     if uri.contains("until=") {
-        // Older than the swarm's events in this world, and newer.
+        // One event precedes the swarm's events in this test, and one follows them.
         return Response::new(body(event("old", 1_600_000_000_000_000_000) + &event("new", 1_700_000_000_000_000_001)));
     }
     let (lines, stream) = mpsc::channel(1);
@@ -56,7 +57,7 @@ fn events(tasks: &Tasks, restarts: &Arc<Notify>, uri: &str) -> Response<Body> {
     Response::new(StreamBody::new(ReceiverStream::new(stream)).boxed())
 }
 
-/// An engine of API 1.41 to 1.44 that says what it was asked, and echoes what it is sent over an upgraded connection.
+/// Handles a request as an engine with API 1.41 to 1.44. It echoes requests, and the input of upgraded connections.
 async fn handle(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().to_string();
     let json = |v: serde_json::Value| {
@@ -82,7 +83,7 @@ async fn handle(tasks: Tasks, restarts: Arc<Notify>, mut request: Request<Incomi
             tasks.spawn("exec", async move {
                 let mut io = TokioIo::new(upgrade.await.expect("an upgrade"));
                 io.write_all(b"hello\n").await.expect("written");
-                // Until the client has closed its side; then an answer, so that a half-closed connection is proven.
+                // Respond only after the client has closed its side, to prove that half-close works.
                 let mut all = Vec::new();
                 io.read_to_end(&mut all).await.expect("read");
                 all.reverse();
@@ -161,7 +162,7 @@ async fn engine_routes_are_proxied() {
     let world = engine.world();
     let reply = world.post("/v1.43/containers/create?name=x%2Fy", &json!({"Image": "a"})).await.ok(201);
     assert_eq!(reply.json(), json!({"method": "POST", "path": "/v1.43/containers/create?name=x%2Fy", "bytes": 13}));
-    // A version that the engine does not speak becomes the nearest that it does.
+    // A version that the engine does not support is clamped to its range.
     assert_eq!(world.get("/v1.47/images/json").await.json()["path"], "/v1.44/images/json");
     assert_eq!(world.get("/v1.24/images/json").await.json()["path"], "/v1.41/images/json");
     assert_eq!(world.delete("/volumes/v").await.json()["path"], "/volumes/v");
@@ -281,7 +282,7 @@ async fn swarm_routes_work_while_engine_is_down() {
     world.get("/services").await.ok(200);
 }
 
-/// A client's event stream: its lines of now, each with its end.
+/// A client's event stream, with a buffer for incomplete lines.
 struct Events(Incoming, Vec<u8>);
 
 impl Events {
@@ -293,7 +294,7 @@ impl Events {
         Events(sender.send_request(request).await.expect("a reply").into_body(), Vec::new())
     }
 
-    /// Type and action of the next event; `None` at the end.
+    /// Returns the type and action of the next event, or `None` at the end.
     async fn next(&mut self) -> Option<String> {
         while !self.1.contains(&b'\n') {
             let frame = self.0.frame().await?.expect("no error");
@@ -324,7 +325,7 @@ async fn events_are_merged_until_engine_restarts() {
 async fn past_events_are_merged_in_time_order() {
     let engine = FakeEngine::start();
     let world = engine.world();
-    // From here on there is a record.
+    // Opening a stream starts the event history.
     drop(Events::open(&world, "/events").await);
     world.service("web", 1).await;
     for period in ["since=0", "until=1700000000.5"] {
@@ -408,7 +409,7 @@ async fn images_are_pinned_for_old_clients() {
         ("/v1.29", "localhost:5000/app:1", "", format!("localhost:5000/app:1@sha256:{a}")),
         ("/v1.29", "nginx", &auth, format!("nginx:latest@sha256:{b}")),
         ("/v1.29", &pinned, "", pinned.clone()),
-        // Later clients ask the registry themselves.
+        // Newer clients query the registry themselves.
         ("/v1.30", "nginx", "", "nginx".to_owned()),
         ("", "nginx", "", "nginx".to_owned()),
         ("/v1.47", &pinned, "", pinned.clone()),

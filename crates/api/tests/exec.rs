@@ -1,4 +1,4 @@
-//! Exec anywhere: what Docker's client does on a container of another node.
+//! Tests of `docker exec` in containers on other nodes.
 
 use crate::support::{self, World, id, manager, node_id};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ impl Rand for CountingRng {
     }
 }
 
-/// A container of a task of the service `web`, on this node's own engine.
+/// Starts a container for task `n` of the service `web` on the given node's engine. Returns its ID and name.
 async fn container(world: &World, n: usize, node: usize) -> (String, String) {
     let engine = {
         let mut engines = world.swarm.engines.lock();
@@ -57,7 +57,7 @@ fn attached(command: &[&str]) -> Value {
     json!({"Cmd": command, "AttachStdin": true, "AttachStdout": true, "AttachStderr": true})
 }
 
-/// What Docker's client sends to be connected, and everything that comes back.
+/// Starts an exec on a hijacked connection, as Docker's client does. Returns the response head and the output.
 async fn hijack(world: &World, exec: &str, tty: bool, input: &[u8]) -> (String, Vec<u8>) {
     let mut io = world.connect();
     let body = json!({"Detach": false, "Tty": tty}).to_string();
@@ -139,7 +139,7 @@ async fn remote_inspect_shows_swarm_network_ids() {
     task.attachments = networks.iter().map(attachment).collect();
     let inspect_json = json!({
         "Config": {"Labels": {"com.docker.swarm.task.id": task.id.as_str()}},
-        // One name was taken there, and one network is the node's own.
+        // On that node, one network's name was taken, and another network is local.
         "NetworkSettings": {"Networks": {
             "front": {"NetworkID": "1"}, "back.backxx": {"NetworkID": "2"}, "own": {"NetworkID": "3"}, "odd": "4"
         }}
@@ -208,7 +208,7 @@ async fn invalid_exec_requests_return_docker_errors() {
     let (one, name) = container(&world, 1, 2).await;
     let (two, _) = container(&world, 2, 3).await;
     let path = |target: &str| format!("/containers/{target}/exec");
-    // Without an engine of its own this node knows no container by itself.
+    // This node has no engine API, so it knows no local containers.
     let none = "this node runs the embedded engine, which has no API of its own";
     for target in ["0000", "nosuch", "web.1", &format!("x{name}")] {
         let reply = world.post(&path(target), &attached(&["true"])).await;
@@ -230,7 +230,7 @@ async fn invalid_exec_requests_return_docker_errors() {
     world.swarm.engines.lock().remove(&node_id(3));
     let unavailable = format!("node {} is not available", node_id(3));
     world.post(&path(&two), &attached(&["true"])).await.is(503, &unavailable);
-    // Engine ids begin with the node's number times 16: 20… and 30…; two of one node begin alike.
+    // Container IDs start with the node's number times 16 (20…, 30…), so two on one node share a prefix.
     let (other, _) = container(&world, 3, 2).await;
     let shared: String = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(a, _)| a).collect();
     world
@@ -256,14 +256,14 @@ async fn attack_07_longer_id_cannot_shadow_a_container() {
     world.put(forged).await;
     let found = world.get(&format!("/v1.47/containers/{container}/json")).await.ok(200);
     assert_eq!(found.json()["Id"], json!(container));
-    // A beginning that both share is nobody's.
+    // A prefix that both share is ambiguous.
     world
         .get(&format!("/v1.47/containers/{}/json", &container[..12]))
         .await
         .is(400, &format!("multiple IDs found with provided prefix: {}", &container[..12]));
 }
 
-/// An engine that knows one container, and answers 404 to everything else.
+/// Starts an engine that knows one container and responds with 404 for everything else.
 fn local_engine(tasks: &Tasks, path: &std::path::Path, known: &'static str) {
     let listener = tokio::net::UnixListener::bind(path).expect("a socket");
     let all = tasks.clone();
@@ -286,7 +286,7 @@ fn local_engine(tasks: &Tasks, path: &std::path::Path, known: &'static str) {
     });
 }
 
-/// What the ids of commands on a node begin with.
+/// Returns the prefix of exec IDs on a node.
 fn digits_of_node(n: usize) -> String {
     node_id(n).as_str().bytes().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -309,7 +309,7 @@ async fn local_engine_takes_precedence() {
     assert!(world.swarm.exec_requests.lock().is_empty());
     assert!(create(&world, &remote, &sent).await.starts_with(&digits_of_node(2)));
     world.get("/containers/nosuch/json").await.is(404, "No such container: from the local engine");
-    // On a worker there is nobody else to ask.
+    // A worker cannot relay to other nodes.
     *world.swarm.store.lock() = Err(swarmlite_api::NotManager::Worker);
     world.get(&format!("/containers/{remote}/json")).await.is(404, "No such container: from the local engine");
     tasks.stop();
@@ -329,6 +329,6 @@ async fn client_disconnect_releases_the_tunnel() {
     io.write_all(head.as_bytes()).await.expect("sent");
     io.read_exact(&mut [0; 12]).await.expect("a head");
     drop(io);
-    // Every task of the API ends soon after it is asked to, which it would not were a stream left over.
+    // A leftover stream would keep the API's tasks from stopping promptly.
     assert!(world.tasks.shutdown(std::time::Duration::from_secs(5)).await);
 }

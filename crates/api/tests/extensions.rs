@@ -1,4 +1,4 @@
-//! What Docker has no fields for, through HTTP: labels of services and of the swarm, under the swarm's policy.
+//! Tests of Swarmlite's extensions: service labels, swarm labels and the host access policy.
 
 use crate::support::{TestResponse, World, id, manager, minimal};
 use model::{AllowedDevices, DependencyCondition, Device, Gpus, HostAccess, Rebalance, RebalancePolicy, Service};
@@ -19,7 +19,7 @@ fn service(world: &World, name: &str) -> Arc<Service> {
     world.store.local().service_named(&name.parse().expect("a name")).expect("the service").clone()
 }
 
-/// Sets the labels of the swarm, and leaves the rest as it is.
+/// Sets the swarm's labels and leaves its other settings unchanged.
 async fn label_swarm(world: &World, labels: Value) -> TestResponse {
     let swarm = world.get("/swarm").await.ok(200).json();
     let mut spec = swarm["Spec"].clone();
@@ -69,20 +69,20 @@ async fn attack_26_host_access_requires_swarm_policy() {
         label_swarm(&world, policy_labels.clone()).await.ok(200);
         world.post("/services/create", &spec).await.ok(201);
         assert_eq!(world.get("/services/web").await.json()["Spec"]["Labels"], service_labels);
-        // Closed again, it goes on; but no new spec passes, though it wants no more than before.
+        // After the policy is tightened, the service keeps running, but even an identical spec is rejected.
         label_swarm(&world, json!({})).await.ok(200);
         let before = service(&world, "web");
         assert_denied(update(&world, "web", "", &spec).await);
         assert_eq!(service(&world, "web"), before);
         update(&world, "web", "", &minimal("web", 1)).await.ok(200);
         assert_eq!(service(&world, "web").spec.task.container().unwrap().host_access, HostAccess::default());
-        // Nor does the one before come back.
+        // A rollback to the forbidden spec is also rejected.
         assert_denied(update(&world, "web", "&rollback=previous", &minimal("web", 1)).await);
         world.delete("/services/web").await.ok(200);
     }
 }
 
-/// A store in which somebody closes the policy between a look at it and the next change.
+/// A store that resets the policy between the validation of a change and its proposal.
 struct PolicyResettingStore {
     store: Arc<LocalStore>,
     open: AtomicBool,
@@ -227,7 +227,7 @@ async fn default_log_driver_is_set_kept_and_cleared() {
     };
     let syslog = json!({"LogDriver": {"Name": "syslog", "Options": {"tag": "x"}}});
     assert_eq!(set(syslog.clone()).await, syslog);
-    // What is left out stays; a driver without a name is the engine's own.
+    // An omitted driver is kept, and a driver without a name restores the engine's default.
     assert_eq!(set(json!({})).await, syslog);
     assert_eq!(set(json!({"LogDriver": {}})).await, json!({}));
 }

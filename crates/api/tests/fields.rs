@@ -1,5 +1,5 @@
-//! The fields of a service's spec, one by one: what they become when they are shown again, what is refused, and what clients of
-//! older versions of the API have of them.
+//! Tests of individual service spec fields: how they are returned, which values are rejected, and which API versions
+//! support them.
 
 use crate::support::{World, manager, minimal};
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const INVALID: &str = "rpc error: code = InvalidArgument desc = ";
 const UNKNOWN: &str = "rpc error: code = Unknown desc = ";
 
-/// A small service with one more thing in it, at a path such as `/TaskTemplate/Placement`.
+/// Returns a minimal service spec with one more value, at a path such as `/TaskTemplate/Placement`.
 fn with(path: &str, value: Value) -> Value {
     let mut spec = minimal("web", 1);
     let (parent, key) = path.rsplit_once('/').expect("a path");
@@ -19,7 +19,7 @@ fn in_container(field: &str, value: Value) -> Value {
     with(&format!("/TaskTemplate/ContainerSpec/{field}"), value)
 }
 
-/// Creates the service, and shows what is at the path then.
+/// Creates the service, and returns the value at `path` in its inspected spec.
 async fn round_trip(world: &World, api: &str, spec: &Value, path: &str) -> Value {
     world.post(&format!("{api}/services/create"), spec).await.ok(201);
     let back = world.get("/services/web").await.ok(200).json();
@@ -130,7 +130,7 @@ async fn invalid_fields_return_docker_errors() {
             format!("{INVALID}Total completed jobs must not be negative"),
         ),
         (job("UpdateConfig", json!({})), 400, format!("{INVALID}Jobs may not have an update config")),
-        // SwarmKit's parser of constraints forgets to say what kind of error it is.
+        // SwarmKit's constraint parser returns errors without a status code.
         (placement("disk"), 500, format!("{UNKNOWN}constraint expected one operator from ==, !=")),
         (placement("node.labels.a b==c"), 500, format!("{UNKNOWN}key 'node.labels.a b' is invalid")),
         (placement("node.role==a,b"), 500, format!("{UNKNOWN}value 'a,b' is invalid")),

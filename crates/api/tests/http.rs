@@ -1,4 +1,4 @@
-//! What clients of Go's HTTP server rely on, byte by byte.
+//! Wire-level tests of the behavior that clients of Go's HTTP server rely on.
 
 use crate::support::{World, manager, minimal};
 use serde_json::json;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-/// The API on a real socket: only there a client can close its half.
+/// The API on a real Unix socket, which is needed to test half-closed connections.
 struct Socket {
     world: World,
     dir: tempfile::TempDir,
@@ -23,7 +23,7 @@ impl Socket {
         UnixStream::connect(self.dir.path().join("s")).await.expect("a connection")
     }
 
-    /// Sends this and nothing more.
+    /// Sends a request and half-closes the connection.
     async fn send_and_half_close(&self, request: &str) -> UnixStream {
         let mut stream = self.connect().await;
         stream.write_all(request.as_bytes()).await.expect("sent");
@@ -38,7 +38,7 @@ async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
     String::from_utf8_lossy(&all).into_owned()
 }
 
-/// Reads until this has come, and returns all that came.
+/// Reads until `end` has been received, and returns all input.
 async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String {
     let mut all = Vec::new();
     while !String::from_utf8_lossy(&all).contains(end) {
@@ -50,7 +50,7 @@ async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &str) -> String 
     String::from_utf8_lossy(&all).into_owned()
 }
 
-/// Asks on a connection of its own, which both ends close, and reads all.
+/// Sends a request on a new connection, and reads until the server closes it.
 async fn request_raw(world: &World, request: &str) -> String {
     let mut stream = world.connect();
     stream.write_all(request.as_bytes()).await.expect("sent");
@@ -97,7 +97,7 @@ async fn half_closed_client_gets_its_response() {
         spec["Labels"] = json!({"long": "x".repeat(8192)});
         socket.world.post("/services/create", &spec).await.ok(201);
     }
-    // More than fits between the two, and read late.
+    // The response exceeds the socket buffers, and the client reads it late.
     let mut slow = socket.send_and_half_close("GET /services HTTP/1.1\r\nHost: x\r\n\r\n").await;
     read_until(&mut slow, "\r\n\r\n").await;
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -129,7 +129,7 @@ async fn stream_survives_half_close_but_not_disconnect() {
         held.push(events);
     }
     assert_eq!(held.len(), 511, "there is room for 512");
-    // Long enough for it to have been looked after.
+    // Wait until the server has checked for a disconnect.
     tokio::time::sleep(Duration::from_millis(1200)).await;
     socket.world.service("web", 1).await;
     read_until(&mut half, "\"Action\":\"create\"").await;
@@ -152,14 +152,14 @@ async fn http_1_0_and_pipelined_requests_are_served() {
     assert!(closing.starts_with("HTTP/1.1 200"), "{closing}");
     let head = request_raw(&world, "HEAD /_ping? HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
-    // Several at once: a body in chunks, one that waits to be asked for, and the last.
+    // Pipeline a chunked body, a request with `Expect: 100-continue`, and a final request.
     let mut stream = world.connect();
     let post = "POST /services/create HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n";
     let pipelined = format!(
         "{post}Transfer-Encoding: chunked\r\n\r\n2\r\n{{}}\r\n0\r\n\r\n{post}Expect: 100-continue\r\nContent-Length: 4\r\n\r\nnull\
          GET /services?filters={{\"name\":[\"x\"]}} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
     );
-    // In pieces, each of which ends somewhere.
+    // Write in small chunks, so that they end at arbitrary positions.
     let (mut reader, mut writer) = tokio::io::split(&mut stream);
     let write = async {
         for chunk in pipelined.as_bytes().chunks(7) {

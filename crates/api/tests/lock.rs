@@ -1,4 +1,4 @@
-//! Autolock through the API, in Docker's words and status codes.
+//! Tests of autolock, including Docker's messages and status codes.
 
 use crate::support::{World, manager};
 use serde_json::{Value, json};

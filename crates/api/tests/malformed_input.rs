@@ -1,10 +1,10 @@
-//! Noise at every door: an error of Docker's kind, never a panic, never a half-done change.
+//! Property tests with malformed input. It must produce a Docker-style error, never a panic or a partial change.
 
 use crate::support::{self, escape, manager};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-/// A spec with something wrong (or not) in one place.
+/// Generates a service spec in which one field has an arbitrary value.
 fn mutated_spec() -> impl Strategy<Value = Value> {
     let pointers = vec![
         "/Name",
@@ -39,7 +39,7 @@ fn mutated_spec() -> impl Strategy<Value = Value> {
     })
 }
 
-/// The labels of a service that say what Docker has no fields for.
+/// Swarmlite's service labels.
 const SERVICE_LABELS: [&str; 14] = [
     "swarmlite.cron.schedule",
     "swarmlite.cron.timezone",
@@ -56,11 +56,11 @@ const SERVICE_LABELS: [&str; 14] = [
     "swarmlite.gpus",
     "swarmlite.",
 ];
-/// Those of a swarm.
+/// Swarmlite's swarm labels.
 const SWARM_LABELS: [&str; 4] =
     ["swarmlite.policy.devices", "swarmlite.policy.shm-size", "swarmlite.autopilot.after", "swarmlite.autopilot"];
 
-/// Something like a value of one of them, or nothing like it.
+/// Generates label values, both plausible and arbitrary.
 fn label_value() -> impl Strategy<Value = String> {
     prop_oneof![
         ".{0,16}",
@@ -115,7 +115,7 @@ proptest! {
                 let Ok(uri) = path.parse::<http::Uri>() else { continue };
                 let reply = world.get(&uri.to_string()).await;
                 let status = reply.status.as_u16();
-                // A path with dots leads to another one.
+                // A path with dot segments is redirected.
                 assert!(matches!(status, 200 | 301 | 400..=499 | 501), "{path}: {status} {}", reply.message());
             }
         });
@@ -159,7 +159,7 @@ proptest! {
             let mut spec = support::minimal("web", 1);
             spec["TaskTemplate"]["Placement"] = json!({"Constraints": [text]});
             let reply = world.post("/services/create", &spec).await;
-            // As in Docker, a constraint that is none is an error without a kind.
+            // As in Docker, an invalid constraint is a 500 error.
             assert!(matches!(reply.status.as_u16(), 201 | 500), "{text:?}: {}", reply.message());
             let mut spec = support::minimal("db", 1);
             spec["TaskTemplate"]["ContainerSpec"]["Hostname"] = json!(text);
@@ -178,7 +178,7 @@ proptest! {
                 let request = http::Request::post(path).header("content-type", "application/json");
                 let request = request.body(http_body_util::Full::from(body.clone())).expect("a request");
                 let reply = world.send(request).await;
-                // Nothing at all is a part of a swarm's spec that changes nothing.
+                // An empty body is a valid partial spec that changes nothing.
                 if reply.status == 200 && path.starts_with("/swarm/update") {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Services of all modes through HTTP: how many tasks run, which run of a job it is, what tasks look like, filters.
+//! Tests of all service modes: task counts, job iterations, task JSON and filters.
 
 use crate::support::{self, World, escape, id, manager, minimal, node_id};
 use model::{GenericResource, NodeState, Service, Task, TaskState, TaskStatus, Timestamp};
@@ -21,7 +21,7 @@ fn service(world: &World, name: &str) -> Arc<Service> {
     world.store.local().service_named(&name.parse().expect("a name")).expect("the service").clone()
 }
 
-/// A task of the service on node 1, in its present run.
+/// Returns a task of the service on node 1, in the current job iteration.
 fn task_of(service: &Service, n: usize, state: TaskState, desired: TaskState) -> Task {
     let is_global = service.spec.mode.is_global();
     Task {
@@ -56,7 +56,7 @@ async fn task_counts_depend_on_the_mode() {
             &[(Running, Running), (Pending, Running), (Failed, Shutdown)][..],
             counts(1, 3, 0),
         ),
-        // One on each node that has one; a restart that is not due yet is not wanted yet.
+        // A global service counts its tasks that should run. A pending restart does not count yet.
         (
             "global",
             json!({"Global": {}}),
@@ -120,7 +120,7 @@ async fn job_update_starts_a_new_iteration() {
         world.post(&format!("/services/job/update?version={version}{query}"), spec).await.ok(200);
         assert_eq!(status().await, json!({"JobIteration": {"Index": iteration}, "LastExecution": now}));
     }
-    // What the first run completed is not this one's.
+    // Tasks that completed in the first iteration do not count in this one.
     assert_eq!(status_of(&world, "job").await, counts(0, 1, 0));
     assert!(world.get("/services/job").await.json()["UpdateStatus"]["State"] == "rollback_started");
     let plain = create(&world, "web", json!({"Global": {}})).await;
@@ -140,7 +140,7 @@ async fn updating_a_scheduled_job_does_not_run_it() {
     let version = world.version_of("/services/job").await;
     world.post(&format!("/services/job/update?version={version}"), &spec).await.ok(200);
     assert_eq!(service(&world, "job").progress, before.progress);
-    // Without its schedule it is a job like any other.
+    // Without its schedule, the update starts a new iteration as for any job.
     spec["Labels"] = json!({});
     let version = world.version_of("/services/job").await;
     world.post(&format!("/services/job/update?version={version}"), &spec).await.ok(200);
@@ -277,7 +277,7 @@ async fn boolean_parameters_parse_like_go() {
     world.get("/services/web?insertDefaults=x").await.is(400, &error("insertDefaults"));
     let has_status = async |path: &str| world.get(path).await.ok(200).json()[0].get("ServiceStatus").is_some();
     assert!(has_status("/v1.41/services?status=T").await);
-    // Older clients do not know it.
+    // Older clients do not know the parameter.
     assert!(!has_status("/v1.40/services?status=x").await);
     assert!(!has_status("/services?status=0").await);
 }

@@ -13,7 +13,7 @@ async fn network_check_probes_only_swarm_nodes() {
     world.add_node(3, Role::Worker).await;
     for n in 1..=3 {
         let others = (1..=3).filter(|other| *other != n).map(node_id);
-        // The second hears nobody.
+        // Node 2 receives no packets.
         let from = others.filter(|_| n != 2).map(|node| (node, 1500)).collect();
         let report = ProbeReport {
             unix_ms: 1_700_000_000_000,
@@ -34,14 +34,14 @@ async fn network_check_probes_only_swarm_nodes() {
         assert_eq!(tried, others.map(|n| (node_id(n), format!("10.0.0.{n}").parse().ok())).collect::<Vec<_>>());
     }
 
-    // A node is named by what the swarm calls it. An address is no name.
+    // Nodes are selected by hostname or ID, never by address.
     let one = world.post("/swarmlite/networks/check", &json!({"Nodes": ["host3", "host1"]})).await.ok(200).json();
     assert_eq!((&one["Faults"], one["Nodes"].as_array().map(Vec::len)), (&json!([]), Some(2)));
     for other in ["192.0.2.1", "10.0.0.2", "localhost", ""] {
         let response = world.post("/swarmlite/networks/check", &json!({"Nodes": [other]})).await;
         response.is(404, &format!("node {other} not found"));
     }
-    // One that has gone says so itself.
+    // An unavailable node is reported as such.
     world.swarm.reports.lock().remove(&node_id(3));
     let found = world.post("/swarmlite/networks/check", &json!({"Nodes": ["host3", "host1"]})).await.ok(200).json();
     let line = found["Faults"][0].as_str().expect("a line").to_owned();

@@ -1,5 +1,5 @@
-//! `network ls` and `network inspect` beside an engine that has its own part of each network. What is shown was taken from a real
-//! swarm, on its manager and on its worker.
+//! Tests of `network ls` and `network inspect` with an engine that has backing networks. The expected output was
+//! captured from the manager and the worker of a real Docker Swarm.
 
 use crate::support::{self, World, escape, manager_with_engine};
 use http::{Request, Response, StatusCode};
@@ -26,7 +26,7 @@ const AGENT: &str = "yvlvsibe85525c8uwbjo05ske";
 const AGENT_HERE: &str = "tqbkgxyq90rxzd59b41qh0kig";
 const AGENT_THERE: &str = "wg6rkn65kab3h3wb23js0i495";
 
-/// The engine's word on its own part of the network `private`.
+/// Returns the engine's JSON for the backing network of `private`.
 fn backing_network() -> Value {
     json!({
         "Name": "private", "Id": "5fec4ef1ff1d", "Driver": "swarmlite", "Scope": "local",
@@ -54,7 +54,7 @@ async fn handle(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
     Ok(reply.body(Full::new(body.to_string().into())).expect("a reply"))
 }
 
-/// A manager beside such an engine.
+/// Creates a manager with the fake engine.
 async fn with_engine() -> (World, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("engine.sock");
@@ -90,7 +90,7 @@ fn node(id: &str, data_path: &str) -> Node {
     node
 }
 
-/// The agent of the stack in the golden files: a task on each node, and one that is being made.
+/// Adds the agent service of the golden files: a running task on each node, and one that is still being prepared.
 async fn put_agent(world: &World) {
     let id: NetworkId = PRIVATE.parse().expect("an id");
     world.put(network()).await;
@@ -129,7 +129,8 @@ async fn put_agent(world: &World) {
     }
 }
 
-/// Of all that a real manager says of the network, what is not the same each time; its balancer's own address is in no network of ours.
+/// Returns the stable part of a real manager's output. Docker's load balancer endpoint is omitted, because Swarmlite
+/// has none.
 fn golden() -> Value {
     let here = format!("portainer_agent.{MANAGER}.{AGENT_HERE}");
     json!({
@@ -175,7 +176,7 @@ async fn inspect_shows_members_like_docker() {
     assert_eq!(without(verbose, &["Created", "Status"]), golden());
     let short = world.get(&format!("/v1.51/networks/{}", &PRIVATE[..9])).await.ok(200).json();
     assert_eq!(without(short, &["Created"]), without(golden(), &["Services"]));
-    // Before a service is made, clients look for its networks: the engine has no part in that.
+    // Clients look up networks this way before creating a service. The engine is not queried.
     let scoped = world.get("/networks/private?scope=swarm").await.ok(200).json();
     assert_eq!((&scoped["Containers"], &scoped["Peers"]), (&Value::Null, &Value::Null));
     let list = world.get("/networks").await.ok(200).json();
@@ -238,7 +239,7 @@ async fn worker_shows_networks_in_use() {
     let list = world.get("/networks").await.ok(200).json();
     let listed: Vec<_> = list.as_array().expect("a list").iter().map(|n| (&n["Id"], &n["Peers"])).collect();
     assert_eq!(listed, [(&json!(PRIVATE), &expected["Peers"]), (&json!("0d012c61a504"), &Value::Null)]);
-    // What it does not use is the engine's, or nobody's.
+    // A network that the worker does not use is either local or not found.
     assert_eq!(world.get("/networks/bridge").await.ok(200).json()["Driver"], "bridge");
     world.get("/networks/public").await.is(404, "network public not found");
 }

@@ -1,4 +1,4 @@
-//! Networks of services. What is shown was taken from a real swarm.
+//! Tests of service networks. The expected output was captured from a real Docker Swarm.
 
 use crate::support::{World, manager, minimal, node_id};
 use engine::{Networks as _, NewNetwork};
@@ -23,7 +23,7 @@ fn network(name: &str, id: &str, subnet: &str, vni: u32) -> Network {
     network
 }
 
-/// A manager of this release, with the networks of the golden files.
+/// Creates a manager that supports networks, with the networks of the golden files.
 pub(crate) async fn with_networks() -> World {
     let world = manager().await;
     let mut node = Node::clone(world.store.local().node(&node_id(1)).expect("the manager"));
@@ -62,7 +62,7 @@ async fn service_and_task_networks_match_docker() {
     world.post("/services/create", &on("web", sent)).await.ok(201);
     let networks: [NetworkId; 2] = [PRIVATE, PUBLIC].map(|id| id.parse().expect("an id"));
     let addresses = |texts: [&str; 2]| texts.map(|t| t.parse::<IpNet>().expect("an address"));
-    // What the control loops do.
+    // Allocate addresses, as the control loops would.
     let before = world.store.local().services().next().expect("the service").clone();
     let vips = networks.iter().cloned().zip(addresses(["10.0.5.2/24", "10.0.6.2/24"]));
     let vips = vips.map(|(network, address)| VirtualIp { network, address });
@@ -181,13 +181,13 @@ async fn invalid_attachments_and_ports_return_docker_errors() {
 async fn service_can_use_predefined_networks() {
     let world = with_networks().await;
     for name in ["host", "bridge", "none"] {
-        // A client looks for it first, and sends the id that it is told.
+        // A client looks the network up first, and sends the returned ID.
         let found = world.get(&format!("/networks/{name}?scope=swarm")).await.ok(200).json();
         assert_eq!((&found["Name"], &found["Scope"]), (&json!(name), &json!("swarm")));
         world.post("/services/create", &on(name, json!([{"Target": found["Id"]}]))).await.ok(201);
         let back = world.get(&format!("/services/{name}")).await.ok(200).json();
         assert_eq!(back["Spec"]["TaskTemplate"]["Networks"], json!([{"Target": name}]));
-        // Prometheus reads an address in each of the `VirtualIPs`, and finds no service at all where one has none.
+        // Prometheus expects an address in every entry of `VirtualIPs`, and discovers no services if one is missing.
         assert_eq!(back["Endpoint"], json!({"Spec": {"Mode": "vip"}}));
         let create = json!({"Name": name, "Driver": "overlay"});
         let (status, expected_message) = match name {
@@ -206,7 +206,7 @@ async fn invalid_network_returns_docker_error() {
     let ipam = |config: Value| json!({"Name": "n", "Driver": "overlay", "IPAM": {"Config": [config]}});
     for (sent, status, expected_message) in [
         (json!({"Name": "private", "Driver": "overlay"}), 409, "network with name private already exists".to_owned()),
-        // An engine has its own in the same list.
+        // Local and swarm networks share one namespace.
         (json!({"Name": "private", "Driver": "bridge"}), 409, "network with name private already exists".to_owned()),
         (
             json!({"Name": "n", "Driver": "overlay", "Scope": "local"}),

@@ -1,4 +1,4 @@
-//! What a caller is told when the store cannot say yes or no.
+//! Tests of the responses when the store has no leader, is stale, reports a conflict or cannot determine an outcome.
 
 use crate::support::{self, manager, minimal, node_id};
 use async_trait::async_trait;
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Changes, Conflict, LocalStore, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
 
-/// A store whose leader is in trouble.
+/// A store with injected failures.
 struct FaultyStore {
     store: Arc<LocalStore>,
     read: Mutex<Option<ReadError>>,
-    /// What the next proposals end in; after that they are applied.
+    /// The errors of the next proposals. Later proposals succeed.
     proposals: Mutex<Vec<ProposeError>>,
-    /// What this manager has applied, when it is behind.
+    /// The local snapshot, if this manager is lagging.
     stale: Mutex<Option<Snapshot>>,
 }
 
@@ -85,7 +85,7 @@ async fn stale_manager_rereads_before_rejecting() {
     world.post(&update, &minimal("web", 2)).await.ok(200);
     world.post(&update, &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
 
-    // It still sees the service that somebody has removed elsewhere and made anew.
+    // The stale snapshot still contains a service that was removed and recreated through another manager.
     *store.stale.lock() = Some(world.store.local());
     let removed = world.store.local().services().next().expect("a service").id.clone();
     let mut tx = Transaction::default();
@@ -93,7 +93,7 @@ async fn stale_manager_rereads_before_rejecting() {
     world.store.propose(tx).await.expect("removed");
     world.delete("/services/web").await.is(404, "service web not found");
     world.service("web", 1).await;
-    // The name is another service's by now.
+    // The name now belongs to a different service.
     world.delete("/services/web").await.ok(200);
     assert_eq!(world.store.local().services().len(), 0);
 }
@@ -145,18 +145,18 @@ async fn concurrent_user_update_is_out_of_sequence() {
         let lost = Conflict::Changed { id: (&service.id).into(), expected: version, actual: version + 1 };
         store.proposals.lock().push(lost.into());
     };
-    // Lost to the swarm, which has noted something: the user changes what he has seen.
+    // A conflict with the swarm's own status write is retried, because the user's part is unchanged.
     lost();
     write_status(&world, |s| s.progress.joins_considered = Timestamp(1)).await;
     let update = format!("/services/web/update?version={version}");
     world.post(&update, &minimal("web", 2)).await.ok(200);
-    // Lost to another user.
+    // A conflict with another user's update fails.
     lost();
     world.post(&update, &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
     assert_eq!(world.get("/services/web").await.json()["Spec"]["Mode"]["Replicated"]["Replicas"], 2);
 }
 
-/// The swarm notes something in the first service.
+/// Writes status to the first service, as the control loops would.
 async fn write_status(world: &support::World, f: impl FnOnce(&mut model::Service)) {
     let mut service = world.store.local().services().next().expect("a service").as_ref().clone();
     f(&mut service);
@@ -179,19 +179,19 @@ async fn service_status_writes_cause_no_conflict() {
         message: String::new(),
         spec_version,
     };
-    // What an update comes to, and runs of a job, are no changes of what a user says; but clients that wait for a change see one.
+    // Update progress and job runs do not change the user's spec, but they do advance the version that clients poll.
     for n in 1..4 {
         write_status(&world, |s| s.update_status = Some(status(UpdateState::Updating, s.spec_version))).await;
         write_status(&world, |s| s.progress.job = Some(JobRun { iteration: n, last_execution: Timestamp(n) })).await;
         assert_eq!(world.version_of("/services/web").await, read + 2 * n);
     }
     world.post(&update(read), &minimal("web", 2)).await.ok(200);
-    // Nobody has read what was never there, nor what is to come.
+    // Versions from before the last user change, and future versions, are rejected.
     let now = world.version_of("/services/web").await;
     for version in [0, read, now - 1, now + 1] {
         world.post(&update(version), &minimal("web", 3)).await.is(500, OUT_OF_SEQUENCE);
     }
-    // An update that the swarm has taken back is another spec than the one that was read.
+    // An automatic rollback changes the spec, so a version read before it is stale.
     write_status(&world, |s| {
         s.spec = s.previous_spec.take().expect("there was an update");
         s.spec_version += 1;
@@ -240,7 +240,7 @@ async fn node_and_swarm_status_writes_cause_no_conflict() {
     assert_eq!(world.get("/swarm").await.json()["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"], 2);
 }
 
-/// What the first has written down must go on to be worth something.
+/// The key or token that the first client received must remain valid.
 // Promise: api-sequence
 #[tokio::test]
 async fn concurrent_key_rotations_conflict() {
@@ -268,7 +268,7 @@ async fn concurrent_key_rotations_conflict() {
     world.post("/swarmlite/tokens", &json!({"Role": "worker", "Uses": 2})).await.ok(201);
     world.post(&format!("/swarm/update?version={read}"), &spec).await.is(500, OUT_OF_SEQUENCE);
 
-    // What the swarm makes of it by itself: a token is used, and the change of the root comes to its end.
+    // The swarm's own changes cause no conflict: a token is used, and the CA rotation completes.
     let read = world.version_of("/swarm").await;
     let mut cluster = world.store.local().cluster().expect("a cluster").as_ref().clone();
     cluster.security.tokens.values_mut().for_each(|t| t.uses_left = Some(1));

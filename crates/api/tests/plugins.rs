@@ -1,5 +1,5 @@
-//! Services whose tasks are plugins of the engine. The texts and what is shown were taken from a dockerd 20.10 that runs with
-//! `experimental`.
+//! Tests of plugin services. The messages and expected output were captured from dockerd 20.10 with `experimental`
+//! enabled.
 
 use crate::support::docker::DockerCli;
 use crate::support::{self, TestResponse, World, manager, minimal};
@@ -40,7 +40,7 @@ async fn update(world: &World, spec: &Value) -> TestResponse {
 async fn plugin_service_inspect_matches_docker() {
     let world = manager().await;
     let mut spec = plugin("net");
-    // It is one of each node, whether that was said or not.
+    // The mode defaults to global.
     spec.as_object_mut().expect("an object").remove("Mode");
     world.post("/services/create", &spec).await.ok(201);
     let back = world.get("/services/net").await.ok(200).json();
@@ -55,7 +55,7 @@ async fn plugin_service_inspect_matches_docker() {
         })
     );
     assert_eq!(back["Spec"]["Mode"], json!({"Global": {}}));
-    // What was shown is taken again; defaults are filled in without a container.
+    // The returned spec is accepted again, and inserting defaults adds no container spec.
     let defaults = world.get("/services/net?insertDefaults=1").await.ok(200).json();
     assert_eq!(defaults["Spec"]["TaskTemplate"]["RestartPolicy"]["Condition"], "any");
     assert!(defaults["Spec"]["TaskTemplate"].get("ContainerSpec").is_none());

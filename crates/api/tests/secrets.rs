@@ -1,4 +1,4 @@
-//! `/secrets` and `/configs` through HTTP, and what services have of them.
+//! Tests of `/secrets` and `/configs`, and of the references to them in services.
 
 use crate::support::{self, TestResponse, World, escape, manager, minimal};
 use base64::Engine as _;
@@ -7,7 +7,7 @@ use http_body_util::BodyExt as _;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-/// What must never be seen again once it was sent.
+/// Secret data that must never appear in a response.
 const MARKER: &str = "hunter2-marker";
 const RPC: &str = "rpc error: code = InvalidArgument desc =";
 
@@ -19,7 +19,7 @@ fn spec(name: &str, data: impl AsRef<[u8]>) -> Value {
     json!({"Name": name, "Labels": {}, "Data": base64(data)})
 }
 
-/// Creates one and returns its id. `kind` is `secrets` or `configs`.
+/// Creates a secret or config and returns its ID. `kind` is `secrets` or `configs`.
 async fn create(world: &World, kind: &str, name: &str, data: &str) -> String {
     let reply = world.post(&format!("/{kind}/create"), &spec(name, data)).await.ok(201);
     reply.json()["ID"].as_str().expect("an id").to_owned()
@@ -29,7 +29,7 @@ async fn update(world: &World, kind: &str, name: &str, version: u64, spec: &Valu
     world.post(&format!("/{kind}/{name}/update?version={version}"), spec).await
 }
 
-/// The version of the data that is handed out now.
+/// Returns the current version of a secret's data.
 async fn data_version(world: &World, name: &str) -> u64 {
     use store::StoreClient as _;
     world.store.local().secrets().find(|s| s.spec.name.as_str() == name).expect("a secret").data_version
@@ -192,7 +192,7 @@ async fn lists_are_filtered_and_prefixes_found() {
     for kind in ["secrets", "configs"] {
         world.get(&format!("/{kind}?filters={}", escape(r#"{"what":["x"]}"#))).await.is(400, "invalid filter 'what'");
     }
-    // Of two ids of 25 characters with one beginning, neither is meant.
+    // A prefix that two IDs share is ambiguous.
     let common = ids[0].bytes().zip(ids[1].bytes()).take_while(|(a, b)| a == b).count();
     let target = &ids[0][..common];
     if !target.is_empty() && ids.iter().filter(|id| id.starts_with(target)).count() == 2 {
@@ -257,7 +257,7 @@ async fn only_different_data_creates_a_new_version() {
 async fn data_versions_are_bounded() {
     let world = manager().await;
     create(&world, "secrets", "db", "0").await;
-    // Nobody prunes here, so every version stays.
+    // No control loop prunes old versions in this test.
     for n in 1..model::limits::DATA_VERSIONS_MAX {
         let now = world.version_of("/secrets/db").await;
         update(&world, "secrets", "db", now, &spec("db", n.to_string())).await.ok(200);
@@ -294,7 +294,7 @@ async fn total_data_size_is_bounded() {
     world.post("/secrets/create", &spec("more", &large)).await.is(400, expected);
     let now = world.version_of("/secrets/db").await;
     update(&world, "secrets", "db", now, &spec("db", &large)).await.is(400, expected);
-    // What is small still fits, and no data is no more data.
+    // Small objects still fit, and a label update needs no space.
     update(&world, "secrets", "db", now, &json!({"Name": "db", "Labels": {"a": "b"}})).await.ok(200);
     create(&world, "secrets", "small", "y").await;
 }
@@ -312,13 +312,13 @@ async fn service_references_round_trip() {
     world.post("/services/create", &using("web", secrets.clone(), configs.clone())).await.ok(201);
     let back = world.get("/services/web").await.json()["Spec"]["TaskTemplate"]["ContainerSpec"].clone();
     assert_eq!((&back["Secrets"], &back["Configs"]), (&secrets, &configs));
-    // And it is taken as it came: what Portainer and `service update` do.
+    // The returned spec is accepted unchanged, as Portainer and `service update` require.
     let whole = world.get("/services/web?insertDefaults=true").await.json();
     let version = whole["Version"]["Index"].as_u64().expect("a version");
     world.post(&format!("/services/web/update?version={version}"), &whole["Spec"]).await.ok(200);
 }
 
-/// The second one would bring the bad data back.
+/// The second rollback would restore the bad data.
 // Promise: api-sequence
 #[tokio::test]
 async fn concurrent_data_rollbacks_conflict() {
@@ -408,7 +408,7 @@ async fn invalid_references_return_docker_errors() {
     assert_eq!(world.get("/services").await.json(), json!([]));
 }
 
-/// Point 23 of the attack list: a target that climbs out of where secrets are put, or covers what is not the user's.
+/// Attack 23: a target that escapes the secrets directory or shadows a system path.
 // Promise: secret-target
 #[tokio::test]
 async fn attack_23_escaping_targets_are_rejected() {
@@ -459,7 +459,7 @@ async fn referenced_objects_cannot_be_removed() {
         world.delete("/services/api").await.ok(200);
         let expected = format!("{RPC} {one} 'db' is in use by the following service: web");
         world.delete(&format!("/{kind}/{id}")).await.is(400, &expected);
-        // Taken away from the service, it can go; and the service cannot go back to it.
+        // Once no service references the object, it can be removed, and a rollback to it fails.
         let version = world.version_of("/services/web").await;
         world.post(&format!("/services/web/update?version={version}"), &minimal("web", 1)).await.ok(200);
         assert!(world.delete(&format!("/{kind}/db")).await.ok(204).body.is_empty());
@@ -519,7 +519,7 @@ async fn events_contain_names_but_no_data() {
     }
 }
 
-/// Point 24 of the attack list, at the API: whatever is asked of it, a secret's data is in no answer.
+/// Attack 24: no API response contains a secret's data.
 // Promise: secret-hidden
 #[tokio::test]
 async fn attack_24_no_response_contains_secret_data() {

@@ -79,7 +79,7 @@ async fn all_supported_fields_round_trip() {
     let world = manager().await;
     world.post("/v1.52/services/create", &sent).await.ok(201);
     let mut back = world.get("/v1.52/services/all").await.json()["Spec"].clone();
-    // What Docker adds of its own.
+    // Remove the fields that Docker adds.
     assert_eq!(back["TaskTemplate"]["Runtime"].take(), "container");
     assert_eq!(back["TaskTemplate"]["ContainerSpec"]["Isolation"].take(), "default");
     back["TaskTemplate"].as_object_mut().expect("an object").remove("Runtime");
@@ -352,7 +352,7 @@ async fn credentials_are_stored_but_hidden() {
         service.spec.task.container().unwrap().registry_auth.clone()
     };
     assert_eq!(kept(), Some(RegistryAuth(auth.clone())));
-    // Without a header the stored ones stay; `{}` says nothing either.
+    // The stored credentials are kept without a header, and with an empty object (`{}`).
     for header in ["", "e30="] {
         let version = world.version_of("/services/web").await;
         send(&format!("/services/web/update?version={version}"), header).await.ok(200);
@@ -436,8 +436,8 @@ async fn non_json_bodies_are_rejected() {
     assert_eq!(world.get("/services").await.json(), json!([]));
 }
 
-/// What a client that shows services and scales them does: it sends back what it was shown. Nothing may be restarted for that,
-/// however little of the spec was ever said.
+/// A client scales a service by sending back the spec that it read. That must never restart tasks, however many fields
+/// were originally omitted.
 // Promise: api-unchanged
 #[tokio::test]
 async fn resubmitted_spec_leaves_task_spec_unchanged() {
@@ -505,8 +505,8 @@ async fn resubmitted_spec_leaves_task_spec_unchanged() {
     }
 }
 
-/// Older releases stored `any` and no limit as they were said, and left them out where they were not: a service of theirs is
-/// scaled without a restart too.
+/// Older releases stored the condition `any` and unlimited attempts only if they were explicit. Scaling such a service
+/// must not restart its tasks in either form.
 // Promise: api-unchanged
 #[tokio::test]
 async fn legacy_restart_policy_forms_are_equivalent() {
@@ -538,7 +538,7 @@ async fn legacy_restart_policy_forms_are_equivalent() {
         let version = async || format!("version={}", world.version_of(&format!("/services/{name}")).await);
         update(&world, &name, &version().await, &spec).await.ok(200);
         assert!(stored().spec.task.is_equivalent_to(&before));
-        // What differs is a change all the same.
+        // A real difference is still a change.
         spec["TaskTemplate"]["RestartPolicy"]["MaxAttempts"] = json!(3);
         update(&world, &name, &version().await, &spec).await.ok(200);
         assert!(!stored().spec.task.is_equivalent_to(&before));

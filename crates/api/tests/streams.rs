@@ -21,7 +21,7 @@ fn line(text: &'static str, stderr: bool) -> LogLine {
     }
 }
 
-/// A task of the first service; on node 1 unless `node` is false.
+/// Adds a task of the first service, on node 1 unless `node` is false.
 async fn add_task(world: &World, n: usize, node: bool) -> TaskId {
     let snapshot = world.store.local();
     let service = snapshot.services().next().expect("a service");
@@ -92,7 +92,7 @@ async fn log_details_and_timestamps_match_docker() {
         "2017-07-14T02:40:00.000000000Z com.docker.swarm.node.id={n1},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task} out\n"
     );
     assert_eq!(frames(&reply.body), [(Stream::Stdout, text)]);
-    // What the log options add stands in the same list, in the order of the keys; the swarm's own word counts.
+    // Attributes from the log options are merged in key order, and the swarm's take precedence.
     let own = [("a b", "c~d,e"), ("zone", "x"), ("com.docker.swarm.task.id", "forged")];
     let details = Arc::new(own.map(|(k, v)| (k.to_owned(), v.to_owned())).into());
     world.swarm.logs.lock().insert(task.clone(), Ok(vec![LogLine { details, ..line("out\n", false) }]));
@@ -122,7 +122,7 @@ async fn invalid_log_requests_are_rejected() {
         .is(400, "invalid since \"x\": it must be a Unix time in seconds");
 }
 
-/// Opens a stream that does not end, and waits for its head.
+/// Opens an endless stream and waits for the response head.
 async fn follow(world: &World, path: &str) -> hyper::body::Incoming {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(world.connect())).await.expect("a connection");
@@ -149,7 +149,7 @@ async fn follow_logs_includes_new_tasks() {
     let mut body = follow(&world, "/services/web/logs?stdout=1&follow=1&tail=1").await;
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "first\n".to_owned())]);
     add_task(&world, 2, true).await;
-    // The first task's stream ended while the task runs, so it is asked for again too; what counts is that the second's comes.
+    // The first task's stream is also reopened, because it ended while the task runs. Wait for the second task's line.
     loop {
         let received = frames(&next(&mut body).await);
         if received == [(Stream::Stdout, "second\n".to_owned())] {
@@ -172,19 +172,19 @@ async fn follow_logs_warns_once_then_resumes() {
     let expected_message = format!(
         "warning: incomplete log stream. some logs could not be retrieved for the following reasons: task {task}: its node is busy\n"
     );
-    // At a frame of the server's own clients would stop.
+    // The warning is a stderr line, because clients stop at a server error frame.
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stderr, expected_message)]);
     tokio::time::sleep(std::time::Duration::from_secs(10)).await;
     world.swarm.logs.lock().insert(task, Ok(vec![line("out\n", false)]));
     assert_eq!(frames(&next(&mut body).await), [(Stream::Stdout, "out\n".to_owned())]);
 }
 
-/// A line of the second `at`.
+/// Returns a line with the given timestamp.
 fn at(second: u64, text: &'static str) -> LogLine {
     LogLine { at_unix_ns: second * 1_000_000_000, ..line(text, false) }
 }
 
-/// Changes a task of the store.
+/// Modifies a task in the store.
 async fn change(world: &World, task: &TaskId, change: impl FnOnce(&mut model::Task)) {
     let mut task = model::Task::clone(world.store.local().task(task).expect("the task"));
     change(&mut task);
@@ -201,7 +201,7 @@ async fn tail_merges_newest_lines_of_all_tasks() {
     let (one, two) = (add_task(&world, 1, true).await, add_task(&world, 2, true).await);
     let dead = add_task(&world, 3, true).await;
     change(&world, &dead, |t| (t.desired, t.status.state) = (TaskState::Shutdown, TaskState::Failed)).await;
-    // The clock of the second one was put back in between: what it wrote stays in its order.
+    // The second task's clock was set back, but its lines stay in order.
     world.swarm.logs.lock().insert(one, Ok(vec![at(1, "a1\n"), at(4, "a4\n"), at(9, "a9\n")]));
     world.swarm.logs.lock().insert(two, Ok(vec![at(2, "b2\n"), at(8, "b8\n"), at(3, "b3\n")]));
     world.swarm.logs.lock().insert(dead, Ok(vec![at(5, "d5\n"), at(6, "d6\n")]));
@@ -233,7 +233,7 @@ async fn follow_resumes_after_each_tasks_last_line() {
         let requests = world.swarm.log_requests.lock();
         requests.iter().filter(|r| r.options.follow).map(|r| r.task.clone()).collect::<BTreeSet<_>>().len()
     };
-    // There is always a next one: this stream has an end each time, and is asked for again.
+    // More output always arrives, because the fake streams end and are reopened.
     while followed(&world) < 3 {
         next(&mut body).await;
     }
@@ -243,9 +243,9 @@ async fn follow_resumes_after_each_tasks_last_line() {
         (request.options.tail, request.options.since_unix_ns)
     };
     assert_eq!((of(&one, false), of(&one, true)), ((Some(1), 999_999_999), (None, 4_000_000_000)));
-    // Its line was too old to be shown, and is not shown later either.
+    // This task's line was outside the tail, and is not sent later either.
     assert_eq!(of(&two, true), (None, 2_000_000_000));
-    // Of a node that did not answer, the tail is still to come.
+    // The tail of an unresponsive node is requested again.
     assert_eq!(of(&unreachable, true), (Some(1), 999_999_999));
 }
 
@@ -266,7 +266,7 @@ async fn follow_logs_ends_with_its_task_or_service() {
         let reply = world.get(&format!("/tasks/{task}/logs?stdout=1&follow=1&tail={tail}")).await.ok(200);
         assert_eq!(frames(&reply.body), [(Stream::Stdout, "a1\n".to_owned())]);
     }
-    // The service may get another task at any time, until it is removed.
+    // The service can get another task at any time until it is removed.
     let later = add_task(&world, 2, true).await;
     world.swarm.logs.lock().insert(later, Ok(vec![at(2, "b2\n")]));
     while frames(&next(&mut service_stream).await) != [(Stream::Stdout, "b2\n".to_owned())] {}
@@ -284,7 +284,7 @@ async fn client_disconnect_ends_the_log_stream() {
     let mut body = follow(&world, "/services/web/logs?stdout=1&follow=1").await;
     next(&mut body).await;
     drop(body);
-    // Every task of the API ends soon after it is asked to, which it would not were a stream left over.
+    // A leftover stream would keep the API's tasks from stopping promptly.
     assert!(world.tasks.shutdown(std::time::Duration::from_secs(5)).await);
 }
 
@@ -297,7 +297,7 @@ async fn events_report_changes_and_apply_filters() {
     let event = async |body: &mut hyper::body::Incoming| -> Value {
         serde_json::from_slice(&next(body).await).expect("one line of JSON")
     };
-    // The stream listens once its head was sent; a change of a node is filtered out.
+    // The subscription is active once the head has been sent. The node event is filtered out.
     world.add_node(2, model::Role::Worker).await;
     let id = world.service("web", 1).await;
     let created = event(&mut body).await;
@@ -347,7 +347,7 @@ async fn reconnecting_client_replays_missed_events() {
     let describe = |e: &Value| {
         format!("{} {}", e["Action"].as_str().unwrap_or(""), e["Actor"]["Attributes"]["name"].as_str().unwrap_or(""))
     };
-    // From here on there is a record.
+    // Opening a stream starts the event history.
     let filters = escape(r#"{"type":["service"]}"#);
     let mut live = follow(&world, &format!("/events?filters={filters}")).await;
     world.service("a", 1).await;
@@ -356,7 +356,7 @@ async fn reconnecting_client_replays_missed_events() {
     assert_eq!([describe(&first), describe(&event(&mut live).await)], ["create a", "create b"]);
     drop(live);
     world.delete("/services/a").await.ok(200);
-    // All of them are of one moment here: the clock stands still.
+    // The test clock is fixed, so all events have the same timestamp.
     let at = first["timeNano"].as_u64().expect("a time");
     let since = format!("{}.{:09}", at / 1_000_000_000, at % 1_000_000_000);
     let mut again = follow(&world, &format!("/events?filters={filters}&since={since}")).await;
@@ -365,13 +365,13 @@ async fn reconnecting_client_replays_missed_events() {
     }
     world.delete("/services/b").await.ok(200);
     assert_eq!(describe(&event(&mut again).await), "remove b", "what comes is told after what was");
-    // What is over is told to its end.
+    // A time range in the past is replayed completely.
     let past = world.get(&format!("/events?filters={filters}&since=1&until={since}")).await.ok(200);
     assert_eq!(past.body.split(|b| *b == b'\n').filter(|l| !l.is_empty()).count(), 4);
     let later = at / 1_000_000_000 + 1;
     let none = world.get(&format!("/events?filters={filters}&since={later}&until={later}")).await.ok(200);
     assert!(none.body.is_empty());
-    // On a node that is no manager there is nothing to tell.
+    // A worker has no swarm events.
     *world.swarm.store.lock() = Err(swarmlite_api::NotManager::Worker);
     let worker = world.get(&format!("/events?since=1&until={since}")).await.ok(200);
     assert!(worker.body.is_empty());

@@ -1,4 +1,4 @@
-//! What `swarm ca --rotate`, `swarm update --cert-expiry` and `node ls` send and see of the certificate authority.
+//! Tests of the CA settings as `swarm ca --rotate`, `swarm update --cert-expiry` and `node ls` use them.
 
 use crate::support::{self, World, manager, node_id};
 use model::{Cluster, NodeTls, Role};
@@ -13,7 +13,7 @@ async fn cluster(world: &World) -> Cluster {
     Cluster::clone(world.store.current().await.expect("a state").cluster().expect("a cluster"))
 }
 
-/// Sends the spec that is shown, with a change, as Docker's clients do.
+/// Sends back the current spec with a change, as Docker's clients do.
 async fn update(world: &World, change: impl FnOnce(&mut Value)) -> support::TestResponse {
     let swarm = world.get("/swarm").await.ok(200).json();
     let mut spec = swarm["Spec"].clone();
@@ -26,7 +26,7 @@ async fn update(world: &World, change: impl FnOnce(&mut Value)) -> support::Test
 async fn only_increased_force_rotate_starts_a_rotation() {
     let world = manager().await;
     assert_eq!(world.get("/swarm").await.json()["RootRotationInProgress"], false);
-    // The spec as it is, and one without the field.
+    // The unchanged spec omits the field.
     update(&world, |_| {}).await.ok(200);
     assert!(world.swarm.rotations.lock().is_empty());
 
@@ -93,7 +93,7 @@ async fn external_cas_are_stored_and_checked_on_change() {
     assert_eq!(*world.swarm.checked_cas.lock(), [urls()]);
     let grants = cluster(&world).await.security.attestation.expect("certificates are marked from now on");
     assert!(!grants.required && !format!("{grants:?}").contains(&format!("{:?}", grants.key)));
-    // Sent back as they are they need not be there.
+    // Unchanged external CAs are not contacted.
     *world.swarm.outcome.lock() = Err(SwarmError::Invalid("there is none".into()));
     update(&world, |_| {}).await.ok(200);
     update(&world, |ca| ca["ExternalCAs"] = Value::Null).await.is(400, &format!("{INVALID}there is none"));
@@ -101,7 +101,7 @@ async fn external_cas_are_stored_and_checked_on_change() {
     update(&world, |ca| ca["ExternalCAs"] = json!([])).await.ok(200);
     assert_eq!(world.get("/swarm").await.json()["Spec"]["CAConfig"].get("ExternalCAs"), None);
     assert_eq!(cluster(&world).await.security.attestation, Some(grants), "the key stays");
-    // A certificate without its key is an authority's elsewhere.
+    // A certificate without a key belongs to an external CA.
     update(&world, |ca| (ca["SigningCACert"], ca["ExternalCAs"]) = (json!("CERT\n"), cas)).await.ok(200);
     assert_eq!(*world.swarm.rotations.lock(), [NewRoot::External { cert_pem: "CERT".into() }]);
 }
@@ -159,7 +159,7 @@ async fn shorter_expiry_accounts_for_issued_certificates() {
     let short = update(&world, |ca| ca["NodeCertExpiry"] = json!(1_000_000_000)).await.ok(400);
     assert!(short.message().contains("minimum certificate expiry time is: 1h0m0s"), "{}", short.message());
 
-    // A node that is removed now may have one of those.
+    // A node that is removed now may still hold a certificate with the longer validity.
     world.add_node(2, Role::Worker).await;
     world.delete(&format!("/nodes/{}?force=1", node_id(2))).await.ok(200);
     let after = self::cluster(&world).await;

@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use store::{StoreClient as _, Transaction};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream, Lines};
 
-/// Follows the swarm on a connection of its own.
+/// Starts a watch on a new connection.
 pub(crate) async fn watch(world: &World) -> Lines<BufReader<DuplexStream>> {
     let mut stream = world.connect();
     stream.write_all(b"GET /swarmlite/watch HTTP/1.1\r\nHost: x\r\n\r\n").await.expect("sent");
     BufReader::new(stream).lines()
 }
 
-/// The next line that is a picture: others are the head's, and say how long a piece is.
+/// Returns the next update, skipping header lines and chunk sizes.
 pub(crate) async fn next_update(lines: &mut Lines<BufReader<DuplexStream>>) -> Value {
     loop {
         let line = lines.next_line().await.expect("readable").expect("it goes on");
@@ -44,7 +44,7 @@ async fn watch_sends_each_change_once() {
     assert_eq!((&second["Tasks"][0]["Service"], &second["Tasks"][0]["State"]), (&json!(web), &json!("running")));
     assert_eq!(names(&second, "Nodes"), ["host1"], "it has less left");
 
-    // Several changes come together, and what has ended is history.
+    // Several changes are coalesced, and finished tasks are omitted.
     world.add_node(2, Role::Worker).await;
     world.add_task("web", 2, TaskState::Failed, TaskState::Shutdown).await;
     world.delete("/services/web").await.ok(200);

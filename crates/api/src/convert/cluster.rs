@@ -1,4 +1,4 @@
-//! The cluster, both ways.
+//! Conversion of the cluster object between the model and Docker's JSON.
 
 use super::policy::policy;
 use super::service_in::log_driver;
@@ -13,15 +13,15 @@ use model::limits::{EXTERNAL_CA_BYTES_MAX, EXTERNAL_CAS_MAX, SNAPSHOT_INTERVAL_M
 use model::{Cluster, ClusterSpec, ExternalCa, InvalidRaftSettings, RaftSettings, RaftTicks};
 use std::time::Duration;
 
-/// The one protocol of authorities elsewhere.
+/// The only supported protocol for external CAs.
 const CFSSL: &str = "cfssl";
 /// The shortest validity of a node's certificate (SwarmKit ca/certificates.go).
 const CERT_EXPIRY_MIN: Duration = Duration::from_secs(3600);
 
-/// A typo should not make every node send thousands of heartbeats a second.
+/// The lower limit, so that a typo cannot make every node send thousands of heartbeats per second.
 const HEARTBEAT_PERIOD_MIN: Duration = Duration::from_millis(100);
 
-/// The cluster without its tokens.
+/// Converts the cluster, omitting its join tokens.
 pub(crate) fn cluster_info(c: &Cluster, tls: &TlsInfo) -> ClusterInfo {
     ClusterInfo {
         id: c.id.to_string(),
@@ -42,7 +42,7 @@ pub(crate) fn cluster_info(c: &Cluster, tls: &TlsInfo) -> ClusterInfo {
     }
 }
 
-/// The cluster with its tokens.
+/// Converts the cluster, including its join tokens.
 pub(crate) fn swarm(c: &Cluster, tls: &TlsInfo) -> Swarm {
     let info = cluster_info(c, tls);
     Swarm {
@@ -63,8 +63,8 @@ pub(crate) fn swarm(c: &Cluster, tls: &TlsInfo) -> Swarm {
     }
 }
 
-/// The authority's settings. Its key is nobody's to see, and a certificate without one would be taken for a change of the root
-/// when the spec is sent back.
+/// Converts the CA settings. The key is never returned. Neither is the certificate, because a client that sent it back
+/// without the key would trigger a CA rotation.
 fn ca_config(c: &Cluster) -> CaConfig {
     CaConfig {
         node_cert_expiry: c.spec.node_cert_expiry.into(),
@@ -83,7 +83,7 @@ fn external_ca_out(ca: &ExternalCa) -> docker_api::ExternalCa {
     }
 }
 
-/// All of them: what is left out is gone, as in Docker.
+/// Validates the complete list of external CAs. As in Docker, a CA that is omitted is removed.
 fn external_cas(sent: Vec<docker_api::ExternalCa>) -> Result<Vec<ExternalCa>, Failure> {
     if sent.len() > EXTERNAL_CAS_MAX {
         return Err(Failure::invalid(format_args!("at most {EXTERNAL_CAS_MAX} external CAs are accepted")));
@@ -103,7 +103,7 @@ fn external_ca(sent: docker_api::ExternalCa) -> Result<ExternalCa, Failure> {
         )));
     }
     let uri = sent.url.parse::<http::Uri>().ok().filter(|uri| {
-        // A port that is none would be read over, and another one asked.
+        // The URI parser ignores an invalid port, so requests would go to the default port instead.
         let has_valid_port = |a: &http::uri::Authority| a.port().is_some() || a.as_str() == a.host();
         let plain =
             uri.authority().is_some_and(|a| !a.host().is_empty() && !a.as_str().contains('@') && has_valid_port(a));
@@ -141,7 +141,7 @@ fn spec_out(s: &ClusterSpec) -> SwarmSpec {
     }
 }
 
-/// What a user sends, over what there is: what is left out (or zero) stays as it was, as in SwarmKit.
+/// Applies a client's spec to the current one. As in SwarmKit, omitted or zero fields keep their value.
 pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<ClusterSpec, Failure> {
     if !matches!(sent.name.as_str(), "" | "default") {
         return Err(Failure::bad_request("swarm spec must be named \"default\""));
@@ -159,7 +159,7 @@ pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<C
     to.policy = policy(&sent.labels)?;
     to.labels = sent.labels;
     if let Some(driver) = sent.task_defaults.log_driver {
-        // One without a name and options is the engine's own again.
+        // A driver without a name and options restores the engine's default.
         let is_set = !driver.name.is_empty() || !driver.options.is_empty();
         to.task_log_driver = is_set.then(|| log_driver(driver));
     }
@@ -188,8 +188,8 @@ pub(crate) fn apply_swarm_spec(sent: SwarmSpec, mut to: ClusterSpec) -> Result<C
     Ok(to)
 }
 
-/// Raft's settings, over what there is. None of Docker's ticks is 0, so that 0 says nothing; of the old snapshots it is a number like
-/// any other.
+/// Applies a client's Raft settings to the current ones. A tick count of 0 is invalid in Docker and so means
+/// "unchanged", but 0 is a valid number of old snapshots.
 fn raft(sent: &RaftConfig, to: &RaftSettings) -> Result<RaftSettings, InvalidRaftSettings> {
     let or = |sent: i64, now: u32| if sent == 0 { i64::from(now) } else { sent };
     let settings = RaftSettings {

@@ -1,4 +1,4 @@
-//! What a user sends for a container, to the model.
+//! Validation and conversion of a container spec from Docker's JSON to the model.
 
 use super::mount::mount_in;
 use super::privileges::privileges_in;
@@ -9,7 +9,7 @@ use model::{ContainerSpec, DnsConfig, Healthcheck, HostAccess, Ulimit};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A container spec, without the registry's credentials.
+/// Converts a container spec. The caller adds the registry credentials.
 pub(super) fn container(c: docker_api::ContainerSpec) -> Result<ContainerSpec, Failure> {
     if c.image.is_empty() {
         return Err(Failure::invalid("ContainerSpec: image reference must be provided"));
@@ -53,14 +53,15 @@ pub(super) fn container(c: docker_api::ContainerSpec) -> Result<ContainerSpec, F
         configs: Vec::new(),
         oom_score_adj: c.oom_score_adj,
         privileges: c.privileges.map(privileges_in).transpose()?,
-        // From the labels of the service.
+        // The caller sets this from the service's labels.
         host_access: HostAccess::default(),
     };
     references_in(c.secrets, c.configs, &mut spec)?;
     Ok(spec)
 }
 
-/// What an engine on Linux would refuse on the node, in its words (moby `daemon/daemon_unix.go`, `runconfig`).
+/// Rejects settings that a Linux engine would reject on the node, with its messages (moby `daemon/daemon_unix.go`,
+/// `runconfig`).
 fn check_linux(isolation: &str, oom_score_adj: i64) -> Result<(), Failure> {
     if !isolation.is_empty() && !isolation.eq_ignore_ascii_case("default") {
         let shown: String = isolation.chars().take(64).collect();

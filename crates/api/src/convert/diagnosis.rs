@@ -1,12 +1,13 @@
-//! Why tasks are not where they should be, to its JSON.
+//! Conversion of service, task and network path diagnoses to JSON.
 
 use control::why::{ConnectionTrace, NodeRejection, ServiceExplanation, TaskExplanation, TraceStage, TraceStep};
 use docker_api::{DiagnosedService, NetworkPath, NetworkPathStep, RejectedNode, TaskDiagnosis};
 
-/// Tasks of one answer. Each may name every node; whoever wants to know of a certain task asks for that task.
+/// The maximum number of tasks in a response, because each may list every node. Other tasks can be queried
+/// individually.
 const TASKS_MAX: usize = 200;
 
-/// An answer.
+/// Converts a diagnosis.
 pub(crate) fn diagnosis(w: ServiceExplanation) -> docker_api::Diagnosis {
     let more = w.tasks.len().saturating_sub(TASKS_MAX);
     let mut lines = w.lines;
@@ -50,7 +51,7 @@ fn rejected(r: NodeRejection) -> RejectedNode {
     }
 }
 
-/// The way between two services.
+/// Converts the network path between two services.
 pub(crate) fn network_path(w: ConnectionTrace) -> NetworkPath {
     let part = |part| match part {
         TraceStage::Network => "network",

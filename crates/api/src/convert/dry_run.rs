@@ -1,10 +1,10 @@
-//! Forecasts, to their JSON.
+//! Conversion of dry-run results to JSON.
 
 use control::dry_run::{DryRun, DryRunStep, NodePlacement, ServiceImpact, UnschedulableTask};
 use docker_api::{DryRunNode, DryRunPendingTask, DryRunReportStep, DryRunService};
 use std::time::Duration;
 
-/// A forecast.
+/// Converts the result of a dry run.
 pub(crate) fn dry_run_report(f: DryRun) -> docker_api::DryRunReport {
     docker_api::DryRunReport {
         changes: f.changes,

@@ -1,5 +1,6 @@
-//! What the labels of a service say of things that Docker has no fields for: an unmodified client and a stack file can say them
-//! too. Labels that begin like ours and are none are refused: a typo in one would be a setting that silently is not there.
+//! Parsing of the `swarmlite.*` service labels, which carry settings that Docker has no fields for. Labels work with
+//! unmodified clients and stack files. Unknown labels with this prefix are rejected, so that a typo cannot silently
+//! drop a setting.
 
 use docker_api::{Failure, GoDuration, ram_in_bytes};
 use model::{
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-/// How the labels begin that are ours.
+/// The prefix of Swarmlite's labels.
 pub(super) const PREFIX: &str = "swarmlite.";
 
 const SCHEDULE: &str = "swarmlite.cron.schedule";
@@ -29,11 +30,12 @@ const DEVICES: &str = "swarmlite.devices";
 const SHM_SIZE: &str = "swarmlite.shm-size";
 const GPUS: &str = "swarmlite.gpus";
 const DOCKER_SOCKET: &str = "swarmlite.docker-socket";
-/// Whose API it reaches, in the words of services' and the swarm's labels.
+/// The values of the `docker-socket` labels of services and the swarm. They select which API a mounted Docker socket
+/// reaches.
 pub(super) const DOCKER_SOCKET_VALUES: [(&str, DockerSocket); 2] =
     [("swarm", DockerSocket::Swarm), ("engine", DockerSocket::Engine)];
 
-/// Those that only a service with a schedule may have.
+/// The labels that require a schedule.
 const SCHEDULE_OPTION_LABELS: [&str; 4] = [TIMEZONE, MISSED_RUN_WINDOW, CONCURRENCY, HISTORY];
 const OTHER_LABELS: [&str; 17] = [
     SCHEDULE,
@@ -55,12 +57,12 @@ const OTHER_LABELS: [&str; 17] = [
     OnNodeLoss::LABEL,
 ];
 
-/// How late a run may still start, unless the service says otherwise.
+/// The default for how late a scheduled run may still start.
 const MISSED_RUN_WINDOW_DEFAULT: Duration = Duration::from_secs(60);
-/// Finished runs that are kept, unless the service says otherwise.
+/// The default number of finished runs to keep.
 const HISTORY_DEFAULT: u32 = 3;
 
-/// What the labels of a service say.
+/// The settings parsed from a service's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Extensions {
     pub(super) cron: Option<CronSpec>,
@@ -74,13 +76,13 @@ pub(super) struct Extensions {
     pub(super) route_limits: Limits,
 }
 
-/// The labels of one object, of a kind that errors name.
+/// The labels of one object, and the object's kind for error messages.
 pub(super) struct Labels<'a> {
     kind: &'static str,
     all: &'a BTreeMap<String, String>,
 }
 
-/// Reads the labels of a service with this mode. Those for Traefik count where the swarm itself takes requests.
+/// Parses the labels of a service. Traefik labels apply only if the swarm's built-in proxy is enabled.
 pub(super) fn extensions(
     labels: &BTreeMap<String, String>,
     mode: &Mode,
@@ -105,13 +107,13 @@ pub(super) fn extensions(
         has_traefik_routes,
         route_limits: Limits {
             body_bytes: labels.parsed(BODY_LABEL, "a size such as 512k or 10m", size)?,
-            // They are counted in milliseconds.
+            // The timeout is stored in milliseconds.
             timeout: labels.duration(TIMEOUT_LABEL)?.map(|limit| limit.max(Duration::from_millis(1))),
         },
     })
 }
 
-/// Of a secret or config, and of a service: what newer data does says something that can be done.
+/// Validates the label of a secret, config or service that selects how new data is rolled out.
 pub(crate) fn check_update_label(labels: &BTreeMap<String, String>) -> Result<(), Failure> {
     UpdateBy::from_labels(labels).map(drop).map_err(Failure::invalid)
 }
@@ -174,7 +176,7 @@ fn depends_on(labels: &Labels<'_>) -> Result<BTreeMap<ServiceName, DependencyCon
     Ok(after.unwrap_or_default())
 }
 
-/// `db`, `db:running` or `migration:complete`.
+/// Parses `db`, `db:running` or `migration:complete`.
 fn dependency(text: &str) -> Option<(ServiceName, DependencyCondition)> {
     let (name, until) = text.split_once(':').unwrap_or((text, "running"));
     let until = match until {
@@ -185,7 +187,7 @@ fn dependency(text: &str) -> Option<(ServiceName, DependencyCondition)> {
     Some((name.parse().ok()?, until))
 }
 
-/// `app.example.org,app.example.org/api=8080`.
+/// Parses a list such as `app.example.org,app.example.org/api=8080`.
 fn own_routes(labels: &Labels<'_>, mode: &Mode) -> Result<Vec<NativeRoute>, Failure> {
     let Some(text) = labels.get(ROUTE_LABEL) else { return Ok(Vec::new()) };
     if mode.is_job() {
@@ -230,7 +232,7 @@ fn devices(labels: &Labels<'_>) -> Result<Vec<Device>, Failure> {
     Ok(devices.unwrap_or_default())
 }
 
-/// `/dev/x`, `/dev/x:/dev/y`, `/dev/x:rw` or `/dev/x:/dev/y:rw`, as `docker run --device` has it.
+/// Parses `/dev/x`, `/dev/x:/dev/y`, `/dev/x:rw` or `/dev/x:/dev/y:rw`, like `docker run --device`.
 fn device(text: &str) -> Option<Device> {
     let mut parts = text.split(':');
     let on_host = parts.next()?;
@@ -257,7 +259,7 @@ fn is_permissions(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| "rwm".contains(c) && once(c))
 }
 
-/// An absolute path with no way around: a policy compares it as text.
+/// Returns whether a path is absolute and normalized. This is required because the policy compares paths as text.
 pub(super) fn is_normalized_path(path: &str) -> bool {
     path.len() <= limits::TARGET_PATH_BYTES_MAX
         && !path.contains('\0')
@@ -275,12 +277,12 @@ fn gpus(text: &str) -> Option<Gpus> {
     text.parse().ok().filter(|n| *n > 0).map(Gpus::Count)
 }
 
-/// More than nothing.
+/// Parses a positive size.
 pub(super) fn size(text: &str) -> Option<u64> {
     ram_in_bytes(text).ok().filter(|n| *n > 0)
 }
 
-/// The parts of a list with commas.
+/// Splits a comma-separated list.
 pub(super) fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|p| !p.is_empty())
 }
@@ -292,7 +294,7 @@ impl<'a> Labels<'a> {
         Labels { kind, all }
     }
 
-    /// Refuses labels that begin like ours and are not known.
+    /// Rejects unknown labels that start with [`PREFIX`].
     pub(super) fn check_known(&self, known: &[&str]) -> Result<(), Failure> {
         let prefixed = self.all.range(PREFIX.to_owned()..).map(|(k, _)| k).take_while(|k| k.starts_with(PREFIX));
         match prefixed.into_iter().find(|k| !known.contains(&k.as_str())) {
@@ -312,7 +314,7 @@ impl<'a> Labels<'a> {
         self.all.get(label).map(String::as_str)
     }
 
-    /// A label's value, if there is one; an error says that it must be `what`.
+    /// Parses a label if it is present. `expected` describes the valid values in the error message.
     pub(super) fn parsed<T>(
         &self,
         label: &str,
@@ -332,7 +334,7 @@ impl<'a> Labels<'a> {
         }
     }
 
-    /// One of several words.
+    /// Parses a label that must have one of the given values.
     pub(super) fn one_of<T: Clone>(&self, label: &str, choices: &[(&str, T)]) -> Result<Option<T>, Failure> {
         let expected: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
         self.parsed(label, &expected.join(" or "), |text| {
@@ -340,7 +342,7 @@ impl<'a> Labels<'a> {
         })
     }
 
-    /// A duration in Go's form that is more than nothing.
+    /// Parses a positive duration in Go's format.
     pub(super) fn duration(&self, label: &str) -> Result<Option<Duration>, Failure> {
         self.parsed(label, "a duration such as 90s or 1h30m", |text| {
             text.parse::<GoDuration>().ok().and_then(GoDuration::to_std).filter(|d| *d > Duration::ZERO)

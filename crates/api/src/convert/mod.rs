@@ -1,4 +1,4 @@
-//! Docker's JSON to the model and back.
+//! Conversion between Docker's JSON and the model.
 
 mod cluster;
 mod container_in;

@@ -1,13 +1,13 @@
-//! Mounts, both ways.
+//! Conversion of mounts between Docker's JSON and the model.
 
 use docker_api::{Failure, MountDriver};
 use model::{Mount, MountKind};
 
 const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
-/// What a bind mount has that does not say, and what Docker then shows (SwarmKit's zero value).
+/// The default propagation of a bind mount, which Docker displays when none is set (SwarmKit's zero value).
 const PROPAGATION_DEFAULT: &str = "rprivate";
 
-/// A mount that a user sends.
+/// Validates and converts a client's mount.
 pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     let kind = match m.kind.to_ascii_lowercase().as_str() {
         // SwarmKit's zero value.
@@ -45,7 +45,8 @@ pub(super) fn mount_in(m: docker_api::Mount) -> Result<Mount, Failure> {
     })
 }
 
-/// A propagation that was left out is shown as its default beside other options, and must be the same when it comes back.
+/// Normalizes bind options. An omitted propagation is displayed as its default when other options are set, and must
+/// compare equal when a client sends it back.
 fn normalize_bind_options(bind: docker_api::BindOptions) -> docker_api::BindOptions {
     let without_propagation = docker_api::BindOptions { propagation: String::new(), ..bind.clone() };
     let has_other_options = without_propagation != docker_api::BindOptions::default();
@@ -56,7 +57,7 @@ fn normalize_bind_options(bind: docker_api::BindOptions) -> docker_api::BindOpti
     }
 }
 
-/// What the engine would refuse on the node, refused here (moby `volume/mounts/linux_parser.go`).
+/// Rejects mounts that the engine would reject on the node (moby `volume/mounts/linux_parser.go`).
 fn check(m: &docker_api::Mount, kind: MountKind) -> Result<(), Failure> {
     let invalid = |reason: String| {
         let kind = if m.kind.is_empty() { "bind" } else { &m.kind };
@@ -65,7 +66,7 @@ fn check(m: &docker_api::Mount, kind: MountKind) -> Result<(), Failure> {
     if m.target.is_empty() {
         return invalid("field Target must not be empty".into());
     }
-    // Where a template stands, nobody knows yet.
+    // A template's value is not known until a task is created.
     if !is_template(&m.target) {
         if !m.target.starts_with('/') {
             return invalid(format!("invalid mount path: '{}' mount path must be absolute", m.target));
@@ -103,7 +104,7 @@ fn is_template(text: &str) -> bool {
     text.contains("{{")
 }
 
-/// What is wrong with the options of the mount's own kind.
+/// Returns the error in the volume, image or tmpfs options, if any.
 fn options_error(m: &docker_api::Mount) -> Option<String> {
     let escapes = |path: &str| path.starts_with('/') || path.split('/').any(|c| c == "..");
     if let Some(volume) = &m.volume_options {
@@ -147,7 +148,7 @@ fn check_option_values(m: &docker_api::Mount) -> Result<(), Failure> {
     }
 }
 
-/// A mount of a service.
+/// Converts a mount to Docker's JSON.
 pub(super) fn mount_out(m: &Mount) -> docker_api::Mount {
     let mut bind = docker_api::BindOptions {
         propagation: m.bind_propagation.clone(),

@@ -1,4 +1,4 @@
-//! Networks between the model and Docker's JSON.
+//! Conversion of networks between Docker's JSON and the model.
 
 use super::{time, version};
 use crate::lookup;
@@ -14,24 +14,25 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use store::{Kind, Snapshot};
 
-/// The option in which Docker shows a network's number.
+/// The option in which Docker reports a network's VXLAN ID.
 const VXLAN_ID_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-/// The option for the longest packet, and the shortest that it may be.
+/// The option that sets the MTU.
 const MTU: &str = "com.docker.network.driver.mtu";
 const MTU_MIN: u32 = 576;
 
-/// The networks that every engine has, with their drivers. A service's tasks can be on these, too.
+/// The predefined networks of every engine, with their drivers. Tasks can also attach to these.
 static PREDEFINED_NETWORKS: [(&str, &str, NetworkTarget); 3] = [
     ("host", "host", NetworkTarget::Host),
     ("bridge", "bridge", NetworkTarget::Bridge),
     ("none", "null", NetworkTarget::None),
 ];
 
-/// The label by which Docker knows the swarm's own entry of such a network.
+/// The label that marks the swarm-scoped entry of a predefined network in Docker.
 const PREDEFINED_LABEL: &str = "com.docker.swarm.predefined";
 
-/// A network that every engine has, as the swarm's: clients look for it there before they give it to a service. Its name is its id.
+/// Returns a predefined network as a swarm-scoped one, because clients look it up in that scope before they attach a
+/// service. Its name is also its ID.
 pub(crate) fn predefined(name: &str) -> Option<docker_api::Network> {
     let (name, driver, _) = PREDEFINED_NETWORKS.iter().find(|(n, ..)| *n == name)?;
     Some(docker_api::Network {
@@ -46,7 +47,7 @@ pub(crate) fn predefined(name: &str) -> Option<docker_api::Network> {
     })
 }
 
-/// A network, without what is connected to it.
+/// Converts a network, without its members.
 pub(crate) fn network(n: &model::Network) -> docker_api::Network {
     let spec = &n.spec;
     let options = options(n);
@@ -68,14 +69,15 @@ pub(crate) fn network(n: &model::Network) -> docker_api::Network {
     }
 }
 
-/// What its driver is given.
+/// Returns the driver options, including the VXLAN ID.
 fn options(n: &model::Network) -> BTreeMap<String, String> {
     let mut options = n.spec.options.clone();
     options.insert(VXLAN_ID_OPTION.into(), n.vni.to_string());
     options
 }
 
-/// The places on networks of engines, with which a task is shown as with those of the swarm. It has no addresses there that the swarm knows.
+/// Converts a task's attachments to predefined networks. They have no addresses, because the swarm does not allocate
+/// any there.
 pub(super) fn predefined_attachments(networks: &[NetworkRequest]) -> impl Iterator<Item = NetworkAttachment> {
     let names = requests_out(networks).into_iter().map(|r| r.target);
     names.filter_map(|name| predefined(&name)).map(|n| {
@@ -93,7 +95,7 @@ pub(super) fn predefined_attachments(networks: &[NetworkRequest]) -> impl Iterat
     })
 }
 
-/// A task's place on a network. Of one that is gone no more than the id is known.
+/// Converts a task's attachment. For a removed network, only the ID is known.
 pub(super) fn attachment(state: &Snapshot, a: &Attachment) -> NetworkAttachment {
     let id = a.network.to_string();
     let removed = || SwarmNetwork { id, ..SwarmNetwork::default() };
@@ -110,7 +112,7 @@ fn swarm_network(n: &model::Network) -> SwarmNetwork {
         (!configs.is_empty()).then_some(IpamOptions { driver, configs })
     };
     let text = |subnet: Option<IpNet>| subnet.map(|s| s.to_string()).unwrap_or_default();
-    // Docker writes the gateway into what was asked for, too.
+    // Docker also reports the allocated gateway in the spec.
     let gateway =
         |requested: &SubnetSpec| n.subnets.iter().find(|s| Some(s.subnet) == requested.subnet).map(|s| s.gateway);
     let requested = spec.subnets.iter().map(|s| SwarmIpamConfig {
@@ -144,7 +146,7 @@ fn swarm_network(n: &model::Network) -> SwarmNetwork {
     }
 }
 
-/// The networks that tasks are on, with their ids.
+/// Converts the networks of a task spec, identifying them by ID.
 pub(super) fn requests_out(networks: &[NetworkRequest]) -> Vec<NetworkAttachmentConfig> {
     let name = |target: &NetworkTarget| match target {
         NetworkTarget::Swarm(id) => id.to_string(),
@@ -160,7 +162,7 @@ pub(super) fn requests_out(networks: &[NetworkRequest]) -> Vec<NetworkAttachment
     networks.iter().map(request).collect()
 }
 
-/// The networks that a service's tasks are to be on, which the user names by id or by name.
+/// Resolves the networks of a task spec, which the client identifies by ID or name.
 pub(super) fn requests_in(
     state: &Snapshot,
     sent: Vec<NetworkAttachmentConfig>,
@@ -169,7 +171,7 @@ pub(super) fn requests_in(
     let mut positions: BTreeMap<NetworkTarget, usize> = BTreeMap::new();
     for NetworkAttachmentConfig { target, aliases, driver_opts } in sent {
         let network = network_target(state, &target)?;
-        // Docker gives the tasks one place on a network that is named twice.
+        // Docker merges duplicate attachments to the same network.
         let position = *positions.entry(network.clone()).or_insert(requests.len());
         if let Some(same) = requests.get_mut(position) {
             let new: Vec<String> = aliases.into_iter().filter(|a| !same.aliases.contains(a)).collect();
@@ -211,7 +213,7 @@ fn network_target(state: &Snapshot, target: &str) -> Result<NetworkTarget, Chang
     }
     match lookup::network(state, target) {
         Ok(network) => Ok(NetworkTarget::Swarm(network.id.clone())),
-        // It may have been made a moment ago, elsewhere.
+        // Another manager may have just created the network, so this must be retried with the current state.
         Err(failure) if failure.status == 404 => {
             Err(Rejection::NotFound { kind: Kind::Network, names: vec![target.to_owned()] }.into())
         }
@@ -228,7 +230,7 @@ fn subnet(s: &Subnet) -> IpamConfig {
     }
 }
 
-/// What a user sends for a network of the swarm. Nothing is dropped: what is not supported is an error that says so.
+/// Validates and converts the spec of a new swarm network. Unsupported fields are rejected, never dropped.
 pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> {
     let name: NetworkName = sent.name.parse().map_err(Failure::invalid)?;
     match name.as_str() {
@@ -257,7 +259,7 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
     if sent.ingress && sent.internal {
         return Err(Failure::invalid("ingress network cannot be internal"));
     }
-    // Published ports go through tunnels of their own, which are not encrypted.
+    // Traffic to published ports uses separate tunnels, which are not encrypted.
     if sent.ingress && sent.options.contains_key(NetworkSpec::ENCRYPTED) {
         return Err(Failure::bad_request(
             "the network of published ports cannot be encrypted: leave --opt encrypted out, and encrypt in the containers",
@@ -292,7 +294,8 @@ pub(crate) fn network_spec(sent: NetworkCreate) -> Result<NetworkSpec, Failure> 
     })
 }
 
-/// What other drivers know by a name of their own is no concern of this one's. A short name is meant for it.
+/// Validates the driver options. Unknown dotted names belong to other drivers and are allowed; an unknown short name is
+/// meant for this driver and is rejected.
 fn check_options(options: &BTreeMap<String, String>) -> Result<(), Failure> {
     if let Some(unknown) = options.keys().find(|name| !name.contains('.') && *name != NetworkSpec::ENCRYPTED) {
         return Err(Failure::bad_request(format_args!(
@@ -338,7 +341,7 @@ fn subnet_spec(sent: &IpamConfig) -> Result<SubnetSpec, Failure> {
     let reserved = others.map(|(name, address)| Ok((name.clone(), read("auxiliary address", address)?)));
     let reserved: BTreeMap<String, Option<IpAddr>> = reserved.collect::<Result<_, Failure>>()?;
     let reserved: BTreeMap<String, IpAddr> = reserved.into_iter().filter_map(|(n, a)| Some((n, a?))).collect();
-    // Docker takes an address with its host's part set for the subnet around it.
+    // Docker accepts an address with host bits set and uses the subnet that contains it.
     let subnet = subnet.map(|s| s.trunc());
     let has_addresses = range.is_some() || gateway.is_some() || !reserved.is_empty();
     if subnet.is_none() && has_addresses {

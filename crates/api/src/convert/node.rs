@@ -1,4 +1,4 @@
-//! Nodes, both ways.
+//! Conversion of nodes between Docker's JSON and the model.
 
 use super::{time, version};
 use crate::swarm::{RaftView, Reachability};
@@ -8,7 +8,7 @@ use docker_api::{
 };
 use model::{Availability, GenericResource, NodeTls, Role, SPARE_MANAGER_LABEL};
 
-/// A node, as this manager knows it.
+/// Converts a node. `raft` supplies the leader and the reachability of managers.
 pub(crate) fn node(n: &model::Node, raft: Option<&RaftView>) -> Node {
     let description = n.description.as_ref().map(|d| NodeDescription {
         hostname: d.hostname.clone(),
@@ -57,7 +57,7 @@ fn manager_status(n: &model::Node, m: &model::ManagerStatus, raft: Option<&RaftV
     }
 }
 
-/// What a node said of its certificate, in Docker's form; empty when it said nothing.
+/// Converts the certificate information that a node reported. Empty if it reported none.
 fn node_tls(tls: Option<&NodeTls>) -> TlsInfo {
     use base64::Engine as _;
     let base64 = base64::engine::general_purpose::STANDARD;
@@ -68,7 +68,7 @@ fn node_tls(tls: Option<&NodeTls>) -> TlsInfo {
     })
 }
 
-/// What a user sends for a node.
+/// Validates and converts a client's node spec.
 pub(crate) fn node_spec(s: NodeSpec) -> Result<model::NodeSpec, Failure> {
     let role = Role::parse(&s.role.to_ascii_lowercase())
         .ok_or_else(|| Failure::bad_request(format_args!("invalid Role: {:?}", s.role)))?;
@@ -81,7 +81,7 @@ pub(crate) fn node_spec(s: NodeSpec) -> Result<model::NodeSpec, Failure> {
     Ok(model::NodeSpec { name: s.name, labels: s.labels, role, availability: availability(&s.availability)? })
 }
 
-/// An availability in Docker's words.
+/// Parses a node availability.
 pub(crate) fn availability(text: &str) -> Result<Availability, Failure> {
     Availability::parse(&text.to_ascii_lowercase())
         .ok_or_else(|| Failure::bad_request(format_args!("invalid Availability: {text:?}")))

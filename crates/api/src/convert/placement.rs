@@ -1,4 +1,4 @@
-//! Where tasks may run and what they need, both ways.
+//! Conversion of placement and resource requirements between Docker's JSON and the model.
 
 use super::node::{generic_out, platform, resources as amounts_out};
 use docker_api::{Failure, PlacementPreference, SpreadOver};
@@ -7,7 +7,7 @@ use model::{
     Resources, limits,
 };
 
-/// A placement that a user sends.
+/// Validates and converts a client's placement.
 pub(super) fn placement_in(p: docker_api::Placement) -> Result<Placement, Failure> {
     for (field, count) in [("constraints", p.constraints.len()), ("preferences", p.preferences.len())] {
         if count > limits::CONSTRAINTS_MAX {
@@ -27,7 +27,7 @@ pub(super) fn placement_in(p: docker_api::Placement) -> Result<Placement, Failur
     })
 }
 
-/// The placement of a service.
+/// Converts a placement to Docker's JSON.
 pub(super) fn placement_out(p: &Placement) -> docker_api::Placement {
     let preference = |Preference::Spread(over): &Preference| PlacementPreference {
         spread: Some(SpreadOver { spread_descriptor: over.clone() }),
@@ -40,7 +40,7 @@ pub(super) fn placement_out(p: &Placement) -> docker_api::Placement {
     }
 }
 
-/// Needs and limits that a user sends.
+/// Validates and converts a client's resource reservations and limits.
 pub(super) fn resources_in(r: docker_api::ResourceRequirements) -> Result<ResourceRequirements, Failure> {
     let limits = r.limits.map(limits_in).transpose()?;
     let (mut reservations, mut generic, mut named) = (None, Vec::new(), Vec::new());
@@ -77,7 +77,8 @@ fn limits_in(l: docker_api::Limit) -> Result<Limits, Failure> {
     Ok(Limits { nano_cpus: l.nano_cpus, memory_bytes: l.memory_bytes, pids: l.pids })
 }
 
-/// A task asks for so many of a kind; which ones it gets is not its to say. SwarmKit takes names, too, and finds no node for them.
+/// Converts generic resource requests. A task requests an amount of a kind and cannot choose specific ones. SwarmKit
+/// also accepts named requests, but never finds a node for them.
 fn generic_in(
     requested: Vec<docker_api::GenericResource>,
 ) -> Result<(Vec<GenericRequest>, Vec<GenericResource>), Failure> {
@@ -116,7 +117,7 @@ fn check_amounts(nano_cpus: i64, memory_bytes: i64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Needs and limits of a service.
+/// Converts resource reservations and limits to Docker's JSON.
 pub(super) fn resources_out(r: &ResourceRequirements) -> docker_api::ResourceRequirements {
     let discrete = |g: &GenericRequest| GenericResource::Discrete { kind: g.kind.clone(), amount: g.amount };
     let generic: Vec<GenericResource> = r.generic.iter().map(discrete).chain(r.named.iter().cloned()).collect();
@@ -132,7 +133,7 @@ pub(super) fn resources_out(r: &ResourceRequirements) -> docker_api::ResourceReq
     }
 }
 
-/// Generic resources that a task was given.
+/// Converts the generic resources assigned to a task.
 pub(super) fn assigned_resources(generic: &[GenericResource]) -> Vec<docker_api::GenericResource> {
     generic.iter().map(generic_out).collect()
 }

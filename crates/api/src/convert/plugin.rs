@@ -1,11 +1,13 @@
-//! Tasks that are plugins: Docker's JSON to the model and back. Docker takes such services only from daemons that run with
-//! `experimental`; the refusals are its words (moby `daemon/cluster/convert`), but that what a node would refuse, and what a
-//! plugin cannot have, is refused at once.
+//! Conversion of plugin tasks between Docker's JSON and the model.
+//!
+//! Docker accepts plugin services only on daemons with `experimental` enabled. The error messages are Docker's (moby
+//! `daemon/cluster/convert`). Unlike Docker, specs that a node would reject and settings that do not apply to plugins
+//! are rejected immediately.
 
 use docker_api::{Failure, Filters, NetworkAttachmentConfig, is_reference};
 use model::{HostAccess, PluginPrivilege, PluginSpec, RegistryAuth, TaskSpec};
 
-/// The mode of a service of plugins: one on each node, also when nothing was said.
+/// Returns the mode of a plugin service, which is global even if none is specified.
 pub(super) fn mode(mode: docker_api::ServiceMode) -> Result<docker_api::ServiceMode, Failure> {
     if mode.replicated.is_some() {
         return Err(Failure::bad_request("plugins must not use replicated mode"));
@@ -13,7 +15,7 @@ pub(super) fn mode(mode: docker_api::ServiceMode) -> Result<docker_api::ServiceM
     Ok(docker_api::ServiceMode { global: Some(docker_api::GlobalService {}), ..mode })
 }
 
-/// A plugin, with the registry's credentials.
+/// Validates and converts a plugin spec, and adds the registry credentials.
 pub(super) fn plugin_in(p: docker_api::PluginSpec, auth: Option<RegistryAuth>) -> Result<PluginSpec, Failure> {
     if p == docker_api::PluginSpec::default() {
         return Err(Failure::invalid("Generic runtime has an empty payload"));
@@ -31,7 +33,7 @@ pub(super) fn plugin_in(p: docker_api::PluginSpec, auth: Option<RegistryAuth>) -
         )));
     }
     if let Some(bad) = p.env.iter().position(|e| e.split_once('=').is_none_or(|(key, _)| key.is_empty())) {
-        // Not the text: it may be a password that lacks its name.
+        // Report only the index, because the entry may be a password without its variable name.
         return Err(Failure::invalid(format_args!("PluginSpec: entry {bad} of Env is not KEY=value")));
     }
     let privileges =
@@ -46,7 +48,7 @@ pub(super) fn plugin_in(p: docker_api::PluginSpec, auth: Option<RegistryAuth>) -
     })
 }
 
-/// Refuses what a service cannot have whose tasks are plugins.
+/// Rejects service settings that do not apply to plugins.
 pub(super) fn check(
     access: &HostAccess,
     endpoint: Option<&model::EndpointSpec>,
@@ -67,7 +69,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// A plugin, without credentials.
+/// Converts a plugin spec to Docker's JSON, without credentials.
 pub(super) fn plugin_out(p: &PluginSpec) -> docker_api::PluginSpec {
     let privileges = p.privileges.iter().map(|p| docker_api::PluginPrivilege {
         name: p.name.clone(),
@@ -83,8 +85,8 @@ pub(super) fn plugin_out(p: &PluginSpec) -> docker_api::PluginSpec {
     }
 }
 
-/// Whether the `runtime` filter lets it through. As in Docker, only containers are shown to those who do not ask: clients take it
-/// for granted that there is an image.
+/// Returns whether a task spec matches the `runtime` filter. As in Docker, only containers match by default, because
+/// clients assume that there is an image.
 pub(crate) fn matches_runtime(filters: &Filters, spec: &TaskSpec) -> bool {
     let runtime = spec.runtime.as_str();
     if filters.has("runtime") {

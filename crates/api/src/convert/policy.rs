@@ -1,4 +1,4 @@
-//! What the labels of the swarm say of things that Docker has no fields for.
+//! Parsing of the `swarmlite.*` swarm labels, which carry cluster settings that Docker has no fields for.
 
 use super::labels::{DOCKER_SOCKET_VALUES, Labels, is_normalized_path, list, size};
 use docker_api::Failure;
@@ -47,13 +47,13 @@ const KNOWN_LABELS: [&str; 18] = [
     ACME_EMAIL,
     ACME_CA,
 ];
-/// Authorities by name.
+/// The directory URLs of well-known ACME servers, by name.
 const ACME_SERVERS: [(&str, &str); 2] = [
     ("letsencrypt", "https://acme-v02.api.letsencrypt.org/directory"),
     ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
 ];
 
-/// Reads the labels of a swarm. What they do not say is closed, or off.
+/// Parses the labels of the swarm. By default, access is denied and features are off.
 pub(super) fn policy(labels: &BTreeMap<String, String>) -> Result<ClusterPolicy, Failure> {
     let labels = Labels::new("swarm", labels);
     labels.check_known(&KNOWN_LABELS)?;
@@ -108,7 +108,7 @@ fn acme(labels: &Labels<'_>) -> Result<Option<AcmePolicy>, Failure> {
 
 const EXPECTED_SUBNETS: &str = "addresses or subnets with commas between them, such as 10.0.0.5,10.1.0.0/24";
 
-/// An address is a subnet of one.
+/// Parses a list of subnets. A plain address is a single-host subnet.
 fn subnets(text: &str) -> Option<Vec<IpNet>> {
     let one = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
     list(text).map(one).collect()
@@ -128,7 +128,7 @@ fn reserved(text: &str) -> Option<Vec<ReservedHost>> {
 const EXPECTED_NODES: &str =
     "managers, all, off, or constraints with commas between them, such as node.labels.edge==true";
 
-/// `None` for no node.
+/// Parses the constraints that select proxy nodes. The inner `None` means no node.
 fn route_nodes(text: &str) -> Option<Option<Vec<Constraint>>> {
     match text {
         "off" | "" => Some(None),

@@ -1,9 +1,9 @@
-//! Security options of a container, both ways.
+//! Conversion of a container's security options between Docker's JSON and the model.
 
 use docker_api::{AppArmorOptions, Data, Failure, SeLinuxContext, SeccompOptions};
 use model::{AppArmor, Privileges, SeLinux, Seccomp};
 
-/// What a user sends. Credentials for Windows were refused before.
+/// Validates and converts a client's security options. A Windows credential spec has already been rejected.
 pub(super) fn privileges_in(p: docker_api::Privileges) -> Result<Privileges, Failure> {
     Ok(Privileges {
         selinux: p.selinux_context.map(|s| SeLinux {
@@ -39,7 +39,7 @@ fn seccomp(s: SeccompOptions) -> Result<Seccomp, Failure> {
     Ok(plain)
 }
 
-/// The engine would refuse what is no JSON, on the node, where nobody sees it.
+/// Validates a custom profile. Otherwise the engine would reject invalid JSON only later, on the node.
 fn custom_seccomp(profile: Data) -> Result<Seccomp, Failure> {
     let is_object = serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&profile.0).is_ok();
     match String::from_utf8(profile.0) {
@@ -63,7 +63,7 @@ fn apparmor(a: &AppArmorOptions) -> Result<AppArmor, Failure> {
     }
 }
 
-/// What a service has.
+/// Converts security options to Docker's JSON.
 pub(super) fn privileges_out(p: &Privileges) -> docker_api::Privileges {
     docker_api::Privileges {
         credential_spec: None,

@@ -1,4 +1,4 @@
-//! Secrets, configs, and what services have of them: both ways.
+//! Conversion of secrets, configs and the references to them between Docker's JSON and the model.
 
 use super::{time, version};
 use docker_api::{Driver, Failure, SecretOrConfig, SecretOrConfigSpec};
@@ -7,10 +7,10 @@ use model::{
     SecretReference, Templating,
 };
 
-/// Docker's word for Go's text/template.
+/// Docker's name for the templating driver based on Go's text/template.
 const GOLANG: &str = "golang";
 
-/// A secret or config, with the data that the client may see.
+/// Converts a secret or config. `data` is included in the result, so it must be visible to the client.
 pub(crate) fn dependency(object: &Dependency, data: Option<&Data>) -> SecretOrConfig {
     let driver = |t| match t {
         Templating::Golang => Driver { name: GOLANG.into(), ..Driver::default() },
@@ -32,7 +32,7 @@ pub(crate) fn dependency(object: &Dependency, data: Option<&Data>) -> SecretOrCo
     }
 }
 
-/// How data is filled in: not at all, or as the only driver there is does it.
+/// Parses the templating driver. Only `golang` is supported.
 pub(crate) fn templating(sent: Option<&Driver>) -> Result<Option<Templating>, Failure> {
     match sent {
         None => Ok(None),
@@ -50,7 +50,7 @@ pub(crate) fn templating(sent: Option<&Driver>) -> Result<Option<Templating>, Fa
     }
 }
 
-/// What a container is to be given, into its spec. Whether it is there is not looked at here.
+/// Adds a container's secret and config references to its spec. Does not check that the objects exist.
 pub(super) fn references_in(
     secrets: Vec<docker_api::SecretReference>,
     configs: Vec<docker_api::ConfigReference>,
@@ -87,7 +87,7 @@ fn config_reference(r: docker_api::ConfigReference) -> Result<ConfigReference, F
     Ok(ConfigReference { config_id, config_name, target, given: DataSelection::default() })
 }
 
-/// What can be no id or no name is nothing that there is.
+/// Parses the ID and name of a reference. If either is malformed, the object cannot exist and is reported as not found.
 fn parse_reference<I: std::str::FromStr, N: std::str::FromStr>(
     kind: &str,
     id: &str,
@@ -104,7 +104,7 @@ fn file_target(kind: &str, name: &str, file: docker_api::FileTarget) -> Result<F
         )));
     }
     let number = |field: &str, text: &str| match text {
-        // Docker's clients always say 0.
+        // Docker's clients always send 0.
         "" => Ok(0),
         _ => text.parse().map_err(|_| {
             let (name, text): (String, String) = (name.chars().take(128).collect(), text.chars().take(64).collect());
@@ -119,7 +119,7 @@ fn file_target(kind: &str, name: &str, file: docker_api::FileTarget) -> Result<F
     })
 }
 
-/// The secrets of a container.
+/// Converts a container's secret references.
 pub(super) fn secrets_out(c: &ContainerSpec) -> Vec<docker_api::SecretReference> {
     let reference = |r: &SecretReference| docker_api::SecretReference {
         file: Some(file_out(&r.target)),
@@ -129,7 +129,7 @@ pub(super) fn secrets_out(c: &ContainerSpec) -> Vec<docker_api::SecretReference>
     c.secrets.iter().map(reference).collect()
 }
 
-/// The configs of a container.
+/// Converts a container's config references.
 pub(super) fn configs_out(c: &ContainerSpec) -> Vec<docker_api::ConfigReference> {
     let reference = |r: &ConfigReference| docker_api::ConfigReference {
         file: match &r.target {

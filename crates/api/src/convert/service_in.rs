@@ -1,4 +1,5 @@
-//! What a user sends for a service, to the model: in the order and the words of SwarmKit's validation.
+//! Validation and conversion of a service spec from Docker's JSON to the model. The order of the checks and their
+//! messages follow SwarmKit.
 
 use super::container_in::container;
 use super::labels::{check_update_label, extensions};
@@ -17,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// A whole spec. Nothing is dropped: what is not supported is an error that says so. Whether the swarm's policy lets the
-/// service have what it wants of its nodes is not looked at here; the state is needed for the names of networks.
+/// Validates and converts a service spec. Unsupported fields are rejected, never dropped. `state` resolves network
+/// names; the swarm's host access policy is not checked here.
 pub(crate) fn service_spec(
     state: &Snapshot,
     mut spec: docker_api::ServiceSpec,
@@ -29,7 +30,7 @@ pub(crate) fn service_spec(
         return Err(Failure::bad_request(unsupported).into());
     }
     apply_host_ip_label(&mut spec)?;
-    // Old clients name the networks elsewhere.
+    // Old clients list the networks in the service spec instead of the task template.
     let networks = std::mem::take(&mut spec.task_template.networks);
     let networks = if networks.is_empty() { spec.networks } else { networks };
     check_update_label(&spec.labels)?;
@@ -72,7 +73,7 @@ pub(crate) fn service_spec(
         route_limits: extensions.route_limits,
     };
     let is_host_or_none = |r: &NetworkRequest| !r.network.has_own_interface();
-    // Traefik does not find it there either.
+    // Traefik cannot reach a service on these networks either.
     spec.has_traefik_routes &= !spec.task.networks.iter().any(is_host_or_none);
     if spec.task.networks.iter().any(is_host_or_none) && spec.mesh_ports().next().is_some() {
         return Err(Failure::invalid(
@@ -91,7 +92,7 @@ pub(crate) fn service_spec(
     Ok(spec)
 }
 
-/// What each task runs, without its networks.
+/// Converts a task template, without its networks.
 fn task_spec(task: docker_api::TaskSpec, auth: Option<RegistryAuth>) -> Result<TaskSpec, Failure> {
     let resources = task.resources.map(resources_in).transpose()?;
     let restart = task.restart_policy.map(restart_policy).transpose()?;
@@ -102,7 +103,7 @@ fn task_spec(task: docker_api::TaskSpec, auth: Option<RegistryAuth>) -> Result<T
     Ok(TaskSpec { runtime, resources, restart, placement, log_driver, networks: Vec::new(), force_update })
 }
 
-/// What a task is. The spec that goes with it must be there, and no other.
+/// Converts the task's runtime. Exactly the matching spec must be present.
 fn runtime(
     runtime_name: &str,
     container_spec: Option<docker_api::ContainerSpec>,
@@ -121,13 +122,13 @@ fn runtime(
     }
 }
 
-/// A logging driver.
+/// Converts a log driver.
 pub(super) fn log_driver(d: docker_api::Driver) -> LogDriver {
     LogDriver { name: d.name, options: d.options }
 }
 
 fn restart_policy(p: docker_api::RestartPolicy) -> Result<RestartPolicy, Failure> {
-    // What is left out is shown as its default, and must be the same when it comes back.
+    // An omitted field is displayed as its default, and must compare equal when a client sends it back.
     let condition = match p.condition.as_str() {
         "" | "any" => None,
         "none" => Some(RestartCondition::None),
@@ -143,12 +144,12 @@ fn restart_policy(p: docker_api::RestartPolicy) -> Result<RestartPolicy, Failure
     Ok(RestartPolicy { condition, delay, max_attempts: p.max_attempts.filter(|n| *n > 0), window })
 }
 
-/// A duration that must not be negative.
+/// Converts a duration, or fails with `message` if it is negative.
 pub(super) fn not_negative(d: GoDuration, message: &str) -> Result<Duration, Failure> {
     d.to_std().ok_or_else(|| Failure::invalid(message))
 }
 
-/// At most one, and so many replicas at most. SwarmKit means a negative number by one of 64 bits that is too large.
+/// Validates and converts the service mode. As in SwarmKit, a count above `i64::MAX` is reported as negative.
 fn mode(mode: &docker_api::ServiceMode) -> Result<Mode, Failure> {
     let given =
         [mode.replicated.is_some(), mode.global.is_some(), mode.replicated_job.is_some(), mode.global_job.is_some()];
@@ -246,7 +247,8 @@ fn endpoint_spec(e: docker_api::EndpointSpec) -> Result<EndpointSpec, Failure> {
             return Err(Failure::invalid("EndpointSpec: duplicate published ports provided"));
         }
     }
-    // A container that others reach on every node has its way out through there, where nobody but the user gives ports numbers.
+    // A container with ingress ports uses the ingress network as its gateway, where host ports are not assigned
+    // automatically.
     let automatic = ports.iter().find(|p| p.mode == PublishMode::Host && p.published_port == 0);
     if let Some(automatic) = automatic.filter(|_| ports.iter().any(|p| p.mode == PublishMode::Ingress)) {
         return Err(Failure::invalid(format_args!(

@@ -1,4 +1,4 @@
-//! Services, from the model to Docker's JSON.
+//! Conversion of services from the model to Docker's JSON.
 
 use super::mount::mount_out;
 use super::placement::{placement_out, resources_out};
@@ -13,16 +13,17 @@ use docker_api::{
 use model::{EndpointMode, FailureAction, Mode, PublishMode, RestartCondition, Timestamp, UpdateOrder, limits};
 use std::time::Duration;
 
-/// A service.
+/// Converts a service.
 pub(crate) fn service(s: &model::Service) -> Service {
     let spec = service_spec_out(&s.spec);
-    // Of a service that is on no network and publishes no port nothing is set up, and nothing is shown.
+    // A service without networks and published ports has no endpoint, so its endpoint spec is empty.
     let is_on_network = !s.spec.task.networks.is_empty();
     let has_endpoint = |requested: &EndpointSpec| !requested.ports.is_empty() || is_on_network;
     let endpoint_spec = spec.endpoint_spec.clone().filter(has_endpoint).unwrap_or_default();
     let virtual_ip =
         |a: &model::VirtualIp| EndpointVirtualIp { network_id: a.network.to_string(), addr: a.address.to_string() };
-    // On an engine's own network a service has no address. Docker lists the network all the same, and Prometheus then finds no service at all.
+    // A service has no VIP on a predefined network. Docker lists such a network anyway, which makes Prometheus discover
+    // no services at all.
     let virtual_ips = s.endpoint.addresses.iter().map(virtual_ip).collect();
     Service {
         id: s.id.to_string(),
@@ -39,7 +40,7 @@ pub(crate) fn service(s: &model::Service) -> Service {
         }),
         service_status: None,
         job_status: s.progress.job.map(|job| {
-            // One with a schedule does not run as soon as it is made.
+            // A scheduled job does not run when it is created.
             let has_run = s.spec.cron.is_none() || s.progress.cron.as_ref().is_some_and(|cron| cron.started.is_some());
             let last_execution = if has_run { job.last_execution } else { Timestamp::default() };
             JobStatus { job_iteration: version(job.iteration), last_execution: time(last_execution) }
@@ -48,7 +49,7 @@ pub(crate) fn service(s: &model::Service) -> Service {
     }
 }
 
-/// The ports that are published, each with its number.
+/// Returns the published ports with their allocated numbers.
 fn published(s: &model::Service) -> Vec<PortConfig> {
     let mut allocated = s.spec.match_mesh_ports(&s.endpoint.ports);
     let actual = |requested| match requested {
@@ -59,7 +60,7 @@ fn published(s: &model::Service) -> Vec<PortConfig> {
     s.spec.endpoint.iter().flat_map(|e| &e.ports).filter_map(actual).map(with_addresses).collect()
 }
 
-/// A service's spec.
+/// Converts a service spec.
 fn service_spec_out(s: &model::ServiceSpec) -> ServiceSpec {
     ServiceSpec {
         name: s.name.to_string(),
@@ -73,7 +74,7 @@ fn service_spec_out(s: &model::ServiceSpec) -> ServiceSpec {
     }
 }
 
-/// Fills in what the user left out, as `GET /services/{id}?insertDefaults=true` does (SwarmKit api/defaults).
+/// Fills in the defaults of omitted fields for `GET /services/{id}?insertDefaults=true` (SwarmKit api/defaults).
 pub(crate) fn insert_defaults(spec: &mut ServiceSpec) {
     let task = &mut spec.task_template;
     if let Some(c) = &mut task.container_spec {
@@ -118,7 +119,7 @@ fn mode(m: &Mode) -> ServiceMode {
     mode
 }
 
-/// A logging driver.
+/// Converts a log driver.
 pub(super) fn log_driver(d: &model::LogDriver) -> docker_api::Driver {
     docker_api::Driver { name: d.name.clone(), options: d.options.clone() }
 }
@@ -245,7 +246,7 @@ fn port(p: &model::PortConfig) -> PortConfig {
         target_port: p.target_port.into(),
         published_port: p.published_port.into(),
         publish_mode: mode.into(),
-        // A spec has them in its label.
+        // A spec carries the host IPs in its label.
         host_ips: Vec::new(),
     }
 }

@@ -1,4 +1,4 @@
-//! Tasks, from the model to Docker's JSON.
+//! Conversion of tasks from the model to Docker's JSON.
 
 use super::network::{attachment, predefined_attachments};
 use super::placement::assigned_resources;
@@ -8,7 +8,7 @@ use docker_api::{ContainerStatus, PortConfig, PortStatus, Task, TaskSpec, TaskSt
 use std::collections::BTreeMap;
 use store::Snapshot;
 
-/// A task, with the networks that it is on.
+/// Converts a task, including its network attachments.
 pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
     let networks = t.attachments.iter().map(|a| attachment(state, a)).chain(predefined_attachments(&t.spec.networks));
     Task {
@@ -17,11 +17,11 @@ pub(crate) fn task(state: &Snapshot, t: &model::Task) -> Task {
         created_at: time(t.meta.created_at),
         updated_at: time(t.meta.updated_at),
         name: t.name(),
-        // What kind of runtime it has, Docker says of services only.
+        // Docker reports the runtime only for services.
         spec: TaskSpec { runtime: String::new(), ..task_spec(&t.spec) },
         service_id: t.service_id.to_string(),
         slot: t.slot,
-        // Docker gives a global task its node when it makes it.
+        // Docker assigns a global task to its node at creation.
         node_id: t.node_id.as_ref().or(t.for_node.as_ref()).map(ToString::to_string).unwrap_or_default(),
         generic_resources: assigned_resources(&t.generic),
         job_iteration: t.job_iteration.map(version),

@@ -1,13 +1,13 @@
-//! Templates in a container's spec: whether they can be filled in, before any task is given one.
+//! Validation of the templates in a container spec, before any task expands them.
 
 use docker_api::Failure;
 use model::{ContainerSpec, TemplateValue};
 use std::collections::BTreeMap;
 
-/// What stands for a value that is not known yet.
+/// The stand-in for values that are not known until a task is created.
 const PLACEHOLDER: &str = "x";
 
-/// Refuses templates that no task could be given.
+/// Rejects templates that no task could expand.
 pub(super) fn check(c: &ContainerSpec, labels: &BTreeMap<String, String>) -> Result<(), Failure> {
     let value = |value: &TemplateValue| match value {
         TemplateValue::RequiredServiceLabel(label) if !labels.contains_key(label) => {

@@ -1,10 +1,10 @@
-//! What older versions of the API do not know: a field of a newer version is not there for a client of an older one, as in moby
-//! (`daemon/server/router/swarm/helpers.go`, `adjustForAPIVersion`).
+//! Support for older API versions. As in moby (`daemon/server/router/swarm/helpers.go`, `adjustForAPIVersion`), fields
+//! that are newer than the client's version are ignored.
 
 use crate::request::ApiVersion;
 use docker_api::ServiceSpec;
 
-/// Takes out of a spec what the version of the API does not know.
+/// Clears the fields of a spec that do not exist in the given API version.
 pub(crate) fn adjust_for_version(version: Option<ApiVersion>, spec: &mut ServiceSpec) {
     let Some(version) = version else { return };
     if version < ApiVersion(1, 52) {

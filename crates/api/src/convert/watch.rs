@@ -1,4 +1,4 @@
-//! The swarm in short.
+//! Builds the summaries that `GET /swarmlite/watch` streams.
 
 use super::protocol;
 use crate::swarm::{RaftView, Reachability};
@@ -8,24 +8,24 @@ use model::{Mode, NodeId, PortConfig, STACK_LABEL, ServiceId, TaskId, TaskState,
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Kind, ObjectId, Snapshot};
 
-/// Of what is wrong with a task: whoever wants to read all of it looks at the task.
+/// The maximum length of a task's error in a summary. Inspecting the task shows the full text.
 const ERROR_CHARS_MAX: usize = 200;
 
-/// What has changed.
+/// The objects that have changed since the last update.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeSet {
-    /// Everything may have.
+    /// Whether any object may have changed.
     pub(crate) all: bool,
     /// The route faults of any service may have changed.
     pub(crate) routes: bool,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) services: BTreeSet<ServiceId>,
     pub(crate) tasks: BTreeSet<TaskId>,
-    /// Objects of other kinds.
+    /// The other kinds of object that have changed.
     pub(crate) kinds: BTreeSet<Kind>,
 }
 
-/// What has changed of the swarm, as it is now.
+/// Builds an update with the current state of the changed objects.
 pub(crate) fn watch_update(state: &Snapshot, changed: &ChangeSet, raft: &RaftView, now: Timestamp) -> WatchUpdate {
     let lost = raft.managers.iter().filter(|(_, manager)| manager.reachability == Reachability::Unreachable);
     let mut update = WatchUpdate {
@@ -65,7 +65,7 @@ pub(crate) fn watch_update(state: &Snapshot, changed: &ChangeSet, raft: &RaftVie
     update
 }
 
-/// It runs, or is to: what has ended is history.
+/// Returns whether a task is running or should run. Finished tasks are omitted.
 fn is_shown(task: &model::Task) -> bool {
     !task.status.state.is_terminal() || task.desired <= TaskState::Running
 }
@@ -87,12 +87,12 @@ fn node(state: &Snapshot, n: &model::Node) -> NodeSummary {
         free_nano_cpus: free.nano_cpus,
         free_memory_bytes: free.memory_bytes,
         certificate_ends: millis(valid.1),
-        // Nodes renew theirs after 80 % of that time at the latest.
+        // Nodes renew their certificates after at most 80% of the validity period.
         certificate_is_old: millis(valid.0.plus(valid.1.since(valid.0) / 10 * 9)),
     }
 }
 
-/// What has become of a job's present run: tasks that are to complete, those that have, and those that have failed for good.
+/// Returns the total, completed and permanently failed task counts of a job's current iteration.
 fn job_progress(state: &Snapshot, s: &model::Service) -> Option<(u64, u64, u64)> {
     let total = match s.spec.mode {
         Mode::ReplicatedJob { total_completions, .. } => Some(total_completions),
@@ -100,7 +100,7 @@ fn job_progress(state: &Snapshot, s: &model::Service) -> Option<(u64, u64, u64)>
         Mode::Replicated { .. } | Mode::Global => return None,
     };
     let iteration = s.progress.job.map(|job| job.iteration);
-    // Of each place the best: a task that goes on may follow one that has failed.
+    // Count the best task of each slot, because a failed task may have a live replacement.
     let mut slots = BTreeMap::new();
     for task in state.tasks_of_service(&s.id).filter(|task| task.job_iteration == iteration) {
         let rank = match task.status.state {
@@ -163,7 +163,7 @@ fn millis(at: Timestamp) -> u64 {
 }
 
 impl ChangeSet {
-    /// Notes an object.
+    /// Marks an object as changed.
     pub(crate) fn add(&mut self, id: ObjectId) {
         match id {
             ObjectId::Node(id) => drop(self.nodes.insert(id)),

@@ -1,4 +1,4 @@
-//! The local engine's events, for one client.
+//! Reads the local engine's events on behalf of one client.
 
 use super::{EventLine, LineSender};
 use crate::Api;
@@ -13,34 +13,34 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc::error::SendError;
 
-/// How long the engine may take to tell what was: the swarm's events wait for it, to be told in order.
+/// How long to wait for the engine's past events. The swarm's events are delayed meanwhile, so that both can be sorted.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How soon an engine that is not there is asked again.
+/// The delay before reconnecting to an unreachable engine.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// An event may be told a moment after its time: for so long before the present, what was is looked for among what comes, too.
+/// An event may be delivered shortly after its timestamp, so the live stream overlaps the replay by this much.
 const OVERLAP_NS: u64 = 1_000_000_000;
 
-/// The local engine's events, for one client.
+/// One client's subscription to the local engine's events.
 pub(super) struct EngineEvents {
     api: Api,
-    /// What the client speaks: its events have fields that later ones have not.
+    /// The client's API version. Events in older versions have fields that were later removed.
     version: Option<ApiVersion>,
     filters: String,
-    /// What was told already, of the last moment.
+    /// The replayed events within the overlap, used to drop duplicates.
     replayed: BTreeSet<Bytes>,
 }
 
-/// Lines of a body.
+/// Splits a response body into lines.
 struct LineReader {
     body: Incoming,
     partial: BytesMut,
 }
 
-/// Why there are no events.
+/// The reason why the engine's event stream could not be opened.
 enum SubscribeError {
     /// The engine cannot be reached.
     Unreachable,
-    /// It does not tell them.
+    /// The engine rejected the request.
     Rejected,
 }
 
@@ -52,7 +52,7 @@ impl EngineEvents {
         EngineEvents { api: api.clone(), version, filters, replayed: BTreeSet::new() }
     }
 
-    /// What happened in this time.
+    /// Returns the events in the given time range.
     pub(super) async fn past(&mut self, since: u64, until: u64) -> Vec<EventLine> {
         let mut lines = Vec::new();
         let read = async {
@@ -69,8 +69,8 @@ impl EngineEvents {
         lines
     }
 
-    /// Passes on what comes from `now` on, until the engine ends it. One that is not there is waited for. `since` is from when on the
-    /// past was asked for.
+    /// Forwards live events from `now` until the engine ends the stream. Retries while the engine is unreachable.
+    /// `since` is the start of the replay, if any.
     pub(super) async fn follow(self, since: Option<u64>, now: u64, lines: &LineSender) -> Result<(), SendError<Bytes>> {
         let since = live_stream_start(since, now);
         let mut body = loop {
@@ -122,12 +122,12 @@ impl EngineEvents {
     }
 }
 
-/// From when on events are asked for again, when those since a time were told until `now`: none from before that time.
+/// Returns the start time of the live stream after a replay from `since` to `now`. It is never before `since`.
 fn live_stream_start(since: Option<u64>, now: u64) -> u64 {
     since.map_or(now, |since| since.max(now.saturating_sub(OVERLAP_NS)))
 }
 
-/// When an event was; 0 when it does not say.
+/// Returns an event's timestamp, or 0 if it has none.
 fn time_of(line: &[u8]) -> u64 {
     #[derive(Deserialize)]
     struct Event {
@@ -140,7 +140,7 @@ fn time_of(line: &[u8]) -> u64 {
 // === impl LineReader ===
 
 impl LineReader {
-    /// The next line with its end; `None` when there are no more.
+    /// Returns the next line including its newline, or `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         let mut scanned = 0;
         loop {

@@ -1,5 +1,5 @@
-//! The record of what happened in the swarm, as this manager has seen it since it started: in the order of the log, each event
-//! once, as many as there is room for. Whoever follows events reads them from here, so all see the same ones in the same order.
+//! A bounded history of the swarm events that this manager has seen since it started, each once and in log order. All
+//! subscribers read from it, so they see the same events in the same order.
 
 use super::message::{has_events, message};
 use crate::Swarm;
@@ -13,43 +13,43 @@ use std::time::Duration;
 use store::{Changes, Commit, Delta, Event, Kind, Object, ObjectId, Snapshot};
 use tokio::sync::{Notify, watch};
 
-/// Events that are kept (Docker keeps 256); of these, about 1.5 MiB.
+/// The number of events to keep, about 1.5 MiB in total. Docker keeps 256.
 pub(super) const EVENTS_MAX: usize = 4096;
-/// How soon a node that is no manager looks again whether it is one.
+/// How often a node that is not a manager checks whether it has become one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a manager may take to begin.
+/// How long to wait for recording to start on a new manager.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The record. Clones are one.
+/// The event history. Clones share it.
 #[derive(Clone)]
 pub(crate) struct EventHistory(Arc<Shared>);
 
 struct Shared {
     ring: Mutex<Ring>,
-    /// The number of the next event.
+    /// Publishes the sequence number of the next event.
     next_sequence: watch::Sender<u64>,
-    /// Whether changes are recorded.
+    /// Whether changes are being recorded.
     recording: watch::Sender<bool>,
-    /// That this node has become a manager.
+    /// Notified when this node may have become a manager.
     wake: Notify,
 }
 
 #[derive(Default)]
 struct Ring {
     events: VecDeque<Arc<HistoryEntry>>,
-    /// The number of the next event.
+    /// The sequence number of the next event.
     next: u64,
-    /// Rises each time that this node becomes a manager: log indexes are comparable within one only.
+    /// Incremented each time this node becomes a manager. Log indexes are comparable only within one epoch.
     epoch: u64,
     cluster: Option<ClusterId>,
-    /// No event is told an earlier time than the one before it, so that a client that has seen a time has seen all before.
+    /// The latest timestamp. Timestamps never decrease, so a client that has seen one has seen all earlier events.
     latest_unix_ns: u64,
 }
 
-/// An event in the record.
+/// An event in the history.
 pub(super) struct HistoryEntry {
-    /// As a line of JSON, and only so: taken apart it has five times the size.
+    /// The event as a JSON line. The parsed form is not kept, because it is five times as large.
     pub(super) line: Bytes,
     pub(super) at_unix_ns: u64,
     number: u64,
@@ -58,18 +58,18 @@ pub(super) struct HistoryEntry {
     index: u64,
 }
 
-/// Reads the record from some event on.
+/// A cursor into the history.
 pub(super) struct HistoryReader {
     history: EventHistory,
     next: u64,
-    /// What is older than the request, by number or by log index, is told only if it is wanted.
+    /// Events that precede the request, by sequence number or log index, are returned only if `since` includes them.
     replay_end: u64,
     epoch: u64,
     index: u64,
     since_unix_ns: Option<u64>,
 }
 
-/// What is known of the objects that are told of, at one log index.
+/// The objects that produce events, as of one log index.
 #[derive(Default)]
 struct TrackedObjects {
     index: u64,
@@ -94,14 +94,14 @@ impl Default for EventHistory {
 }
 
 impl EventHistory {
-    /// Records what the store's changes mean, for as long as this node is a manager, and again when it is one again.
+    /// Records the store's changes whenever this node is a manager.
     pub(crate) async fn run(self, swarm: Arc<dyn Swarm>) {
         loop {
             if let Ok(store) = swarm.store() {
-                // The changes from before the snapshot: none is missed between the two.
+                // Subscribe before taking the snapshot, so that no change is missed in between.
                 let changes = store.changes();
                 let snapshot = store.local();
-                // Its changes end only when nobody holds the store any more.
+                // The change stream closes only when the last reference to the store is dropped.
                 drop(store);
                 let tracked = TrackedObjects::of(&snapshot);
                 self.start_recording(&snapshot, &tracked);
@@ -117,8 +117,8 @@ impl EventHistory {
         }
     }
 
-    /// A reader from a request that is made now, at a state with this log index (`None` on a node that is no manager, which has
-    /// nothing to replay).
+    /// Creates a reader for a request made at log index `index`. The index is `None` on a node that is not a manager,
+    /// which has nothing to replay.
     pub(super) fn reader(&self, index: Option<u64>, since_unix_ns: Option<u64>) -> HistoryReader {
         let since_unix_ns = since_unix_ns.filter(|_| index.is_some());
         let ring = self.0.ring.lock();
@@ -137,30 +137,30 @@ impl EventHistory {
         let mut ring = self.0.ring.lock();
         let cluster = snapshot.cluster().map(|c| c.id.clone());
         if ring.cluster != cluster {
-            // What happened in another swarm is no news in this one.
+            // Discard the events of a previous swarm.
             ring.events.clear();
             (ring.cluster, ring.latest_unix_ns) = (cluster, 0);
         }
         ring.epoch += 1;
-        // As if the changes that made these objects had been seen: so times are the same as on managers that have seen them.
+        // Start from the newest object's time, so that timestamps match those on managers that saw the earlier changes.
         ring.latest_unix_ns = tracked.latest_unix_ns().max(ring.latest_unix_ns);
         drop(ring);
         self.0.recording.send_replace(true);
     }
 
-    /// Waits until a manager's changes are recorded, which would otherwise begin a moment after it has become one: whoever is
-    /// about to make a change, or to wait for one, makes sure that it is seen.
+    /// Waits until changes are being recorded, which otherwise starts shortly after the node becomes a manager. Call
+    /// this before making or awaiting a change, so that its event is not lost.
     pub(crate) async fn wait_until_recording(&self) {
         let mut recording = self.0.recording.subscribe();
         if *recording.borrow_and_update() {
             return;
         }
         self.0.wake.notify_one();
-        // After that long it is not one any more.
+        // A timeout means that the node is no longer a manager.
         let _ = tokio::time::timeout(START_TIMEOUT, recording.wait_for(|recording| *recording)).await;
     }
 
-    /// Until there are no more changes.
+    /// Records changes until the stream closes.
     async fn follow(&self, swarm: &dyn Swarm, mut changes: Changes, mut tracked: TrackedObjects) {
         loop {
             match changes.next().await {
@@ -169,7 +169,7 @@ impl EventHistory {
                     tracked.apply(&commit);
                     self.add(commit.index, commit.at.0, &commit.by, &commit.deltas);
                 }
-                // Commits were missed: what they came to is told, if not each step.
+                // Commits were missed, so record their net effect.
                 Event::Resync => {
                     let Ok(store) = swarm.store() else { return };
                     let now = TrackedObjects::of(&store.local());
@@ -199,7 +199,7 @@ impl EventHistory {
 // === impl Ring ===
 
 impl Ring {
-    /// The number of the oldest event that is kept.
+    /// Returns the sequence number of the oldest retained event.
     fn first(&self) -> u64 {
         self.events.front().map_or(self.next, |e| e.number)
     }
@@ -218,7 +218,7 @@ impl Ring {
         }
     }
 
-    /// The first event from this number on.
+    /// Returns the first retained event whose sequence number is at least `number`.
     fn get_from(&self, number: u64) -> Option<Arc<HistoryEntry>> {
         let skip = number.saturating_sub(self.first());
         self.events.get(usize::try_from(skip).ok()?).cloned()
@@ -228,7 +228,7 @@ impl Ring {
 // === impl HistoryReader ===
 
 impl HistoryReader {
-    /// The next event from before the request; `None` when there are no more.
+    /// Returns the next event that precedes the request, or `None` when the replay is complete.
     pub(super) fn next_replayed(&mut self) -> Option<Arc<HistoryEntry>> {
         while self.next < self.replay_end {
             let entry = self.history.0.ring.lock().get_from(self.next)?;
@@ -243,7 +243,7 @@ impl HistoryReader {
         None
     }
 
-    /// The next event. A reader that is slower than the record is long goes on with the oldest that is there.
+    /// Waits for the next event. A reader that has fallen behind the history continues with the oldest retained event.
     pub(super) async fn next(&mut self) -> Arc<HistoryEntry> {
         let mut next_sequence = self.history.0.next_sequence.subscribe();
         loop {
@@ -256,7 +256,7 @@ impl HistoryReader {
                         return entry;
                     }
                 }
-                // The sender lives as long as the record, of which this reader has a clone.
+                // This cannot fail, because the reader's clone of the history keeps the sender alive.
                 None => drop(next_sequence.changed().await),
             }
         }
@@ -288,12 +288,12 @@ impl TrackedObjects {
         }
     }
 
-    /// When the newest of the objects was changed.
+    /// Returns the time of the most recent change to any object.
     fn latest_unix_ns(&self) -> u64 {
         self.objects.values().map(|o| o.meta().updated_at.0).max().unwrap_or(0)
     }
 
-    /// What has changed, in the order of the log as far as it is known: removals last.
+    /// Returns the changes from `self` to `now`, in log order as far as it is known, with removals last.
     fn difference(&self, now: &TrackedObjects) -> Vec<Delta> {
         let mut changed: Vec<Delta> = now
             .objects
@@ -326,7 +326,7 @@ mod tests {
         Delta { before: None, after: Some(config(n, n, n)) }
     }
 
-    /// What a reader that asks at this state is told at once: what happened to what, and when.
+    /// Returns the description and time of each event that is replayed for a request at `index`.
     fn replayed(history: &EventHistory, index: u64, since: Option<u64>) -> Vec<(String, u64)> {
         let mut reader = history.reader(Some(index), since);
         let mut all = Vec::new();
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn replays_events_once_in_log_order() {
         let history = EventHistory::default();
-        // The clocks of two managers: the second change is made by one that is behind.
+        // The second change comes from a manager whose clock is behind.
         for (index, at) in [(5, 100), (6, 90), (7, 120)] {
             history.add(index, at, "", &[created(index)]);
         }
@@ -411,7 +411,7 @@ mod tests {
         tracked.objects.insert(config(1, 1, 500).id(), config(1, 1, 500));
         let history = EventHistory::default();
         history.start_recording(&Snapshot::default(), &tracked);
-        // A manager that has seen the first change tells this one no earlier either.
+        // The timestamp is clamped, as it would be on a manager that saw the first change.
         history.add(2, 400, "", &[created(2)]);
         assert_eq!(replayed(&history, 2, Some(0)), named(&[("create c2", 500)]));
         history.0.ring.lock().cluster = Some("c".repeat(25).parse().expect("an id"));

@@ -1,16 +1,16 @@
-//! What a change is to a user.
+//! Converts changes in the store to Docker event messages.
 
 use crate::convert;
 use docker_api::{Actor, EventMessage};
 use std::collections::BTreeMap;
 use store::{Delta, Kind, Object};
 
-/// Whether users are told of changes of such objects.
+/// Returns whether changes to objects of this kind produce events.
 pub(super) fn has_events(kind: Kind) -> bool {
     !matches!(kind, Kind::Cluster | Kind::Task | Kind::Payload | Kind::NetworkAttachment | Kind::Volume)
 }
 
-/// What a change is to a user, with the time that it is to have; nothing when it is not the user's business.
+/// Returns the event for a change, or `None` if its kind of object has no events.
 pub(super) fn message(delta: &Delta, at_unix_ns: u64, by: &str) -> Option<EventMessage> {
     let object = delta.after.as_ref().or(delta.before.as_ref()).filter(|o| has_events(o.kind()))?;
     let mut attributes: BTreeMap<String, String> = match object {

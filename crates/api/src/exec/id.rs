@@ -1,30 +1,31 @@
-//! Ids of commands that run on some node of the swarm: hexadecimal digits throughout, as Docker's are, since clients check that
-//! (Portainer's terminal).
+//! IDs of exec instances on any node of the swarm. Like Docker's, they consist only of hexadecimal digits, because some
+//! clients (Portainer's terminal) check that.
 
 use model::NodeId;
 use std::fmt;
 use std::str::FromStr;
 
-/// Characters of an engine's id of a command; Docker's have 64.
+/// The maximum length of an engine's exec ID. Docker's have 64 characters.
 const ENGINE_ID_MAX: usize = 128;
-/// Digits of a node's id, two for each of its characters. In an engine's own id so many never are one.
+/// The length of a hex-encoded node ID. The first digits of an engine's own ID practically never decode to a valid node
+/// ID.
 const NODE_DIGITS: usize = 50;
 
-/// Where a command runs, and what the engine there calls it.
+/// The node of an exec instance, and its ID in that node's engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ExecId {
     pub(super) node: NodeId,
     pub(super) exec: String,
 }
 
-/// Text that is no such id: perhaps one of the local engine's.
+/// The text is not a swarm exec ID. It may be an ID of the local engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct InvalidExecId;
 
 // === impl ExecId ===
 
 impl ExecId {
-    /// `None` when the engine's id is not like one.
+    /// Returns `None` if the engine's ID is malformed.
     pub(super) fn new(node: NodeId, exec: String) -> Option<ExecId> {
         let is_valid = !exec.is_empty() && exec.len() <= ENGINE_ID_MAX && exec.bytes().all(|b| b.is_ascii_hexdigit());
         is_valid.then_some(ExecId { node, exec })

@@ -1,4 +1,4 @@
-//! The connection of a client that is connected to a command.
+//! Connects a client to the streams of a command on another node.
 
 use crate::Api;
 use crate::reply::{Reply, empty, full, with_permit};
@@ -16,14 +16,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Bytes of input that are sent on in one piece at most.
+/// The maximum size of one input chunk.
 const INPUT_CHUNK_BYTES: usize = 32 << 10;
-/// Pieces of output that wait for a slow reader before the node does.
+/// The number of output chunks buffered for a slow client before backpressure reaches the node.
 const OUTPUT_BACKLOG: usize = 8;
-/// For the last bytes to reach the client.
+/// How long to wait for the remaining output to reach the client.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes the client's connection a tunnel to the command, for as long as its output lasts. `place` is held until then.
+/// Upgrades the client's connection to a tunnel to the command. The tunnel and `permit` last until the output ends.
 pub(super) fn hijacked(
     api: &Api,
     client: OnUpgrade,
@@ -45,7 +45,7 @@ pub(super) fn hijacked(
     reply
 }
 
-/// For a client that did not ask for a tunnel: the output. It cannot send anything.
+/// Streams only the output, for a client that did not request an upgrade.
 pub(super) fn output_only(api: &Api, tunnel: ExecTunnel, tty: bool, permit: Option<OwnedSemaphorePermit>) -> Reply {
     let (chunks, body) = mpsc::channel(OUTPUT_BACKLOG);
     let ExecTunnel { mut input, mut output } = tunnel;
@@ -68,7 +68,7 @@ pub(super) fn output_only(api: &Api, tunnel: ExecTunnel, tty: bool, permit: Opti
     with_permit(empty().map(|_| http_body_util::BodyExt::boxed(StreamBody::new(frames))), permit)
 }
 
-/// Passes bytes both ways until the output ends. The end of the client's input is passed on alone.
+/// Copies both directions until the output ends. The end of the client's input is forwarded as a half-close.
 async fn relay(client: impl AsyncRead + AsyncWrite + Send, tunnel: ExecTunnel, tty: bool) {
     let ExecTunnel { mut input, mut output } = tunnel;
     let (mut reader, mut writer) = tokio::io::split(client);
@@ -78,12 +78,12 @@ async fn relay(client: impl AsyncRead + AsyncWrite + Send, tunnel: ExecTunnel, t
             let next = match reader.read_buf(&mut chunk).await {
                 Ok(0) => ExecInput::End,
                 Ok(_) => ExecInput::Bytes(chunk.freeze()),
-                // The client is gone.
+                // The client disconnected.
                 Err(_) => return,
             };
             let is_end = next == ExecInput::End;
             if input.send(next).await.is_err() || is_end {
-                // What the command still has to say decides when it is over.
+                // Keep the tunnel open until the command's output ends.
                 std::future::pending::<()>().await;
             }
         }
@@ -104,7 +104,7 @@ async fn relay(client: impl AsyncRead + AsyncWrite + Send, tunnel: ExecTunnel, t
     }
 }
 
-/// Why the output ends early, for the user.
+/// Formats the error that ends the output early.
 fn error_frame(e: &ExecError, tty: bool) -> Bytes {
     let text = format!("{e}\r\n");
     if tty { text.into() } else { stdcopy::encode(stdcopy::Stream::SystemErr, text.as_bytes()) }

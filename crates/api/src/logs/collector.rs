@@ -1,4 +1,4 @@
-//! Gathers the output of many tasks into one stream.
+//! Merges the logs of many tasks into one stream.
 
 use super::format::LogFormat;
 use super::tail_buffer::{self, TailBuffer, TaskCursor};
@@ -18,45 +18,45 @@ use store::{Changes, Event, Object, Snapshot, StoreClient};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
-/// Tasks whose output one request may ask for.
+/// The maximum number of tasks in one request.
 const TASKS_MAX: usize = 1000;
-/// Tasks whose output is read to its end at once: a node serves 64 readers.
+/// The maximum number of concurrent reads without `follow`. A node serves up to 64 readers.
 const MAX_CONCURRENT_READS: usize = 50;
-/// How soon a stream that broke off while its task goes on is asked for again.
+/// The delay before reopening the broken stream of a task that is still running.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a node may be silent while the newest lines of all tasks are looked for.
+/// How long a node may send nothing while the tail of all tasks is being collected.
 const TAIL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the readers have to end once the request is over.
+/// How long to wait for the readers to stop after the request has ended.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 type LineResult = Result<LogLine, LogError>;
 
-/// Whose output.
+/// The resolved object whose logs are read.
 #[derive(Debug, Clone)]
 pub(super) enum LogSource {
     Service(ServiceId),
     Task(TaskId),
 }
 
-/// One log request.
+/// Collects the logs for one request.
 pub(super) struct LogCollector {
     shared: Arc<Shared>,
     source: LogSource,
-    /// The tasks that are read, or were.
+    /// The tasks whose logs have been opened.
     opened: BTreeSet<TaskId>,
     readers: Tasks,
     reading: FuturesUnordered<JoinHandle<()>>,
 }
 
-/// What the readers of a request share.
+/// The state shared by the readers of a request.
 struct Shared {
     api: Api,
     options: LogOptions,
     format: LogFormat,
     out: mpsc::Sender<Bytes>,
-    /// Each of those who do not follow waits for its turn.
+    /// Limits the number of concurrent readers that do not follow.
     permits: Semaphore,
-    /// What could not be had, and why.
+    /// The reasons why some logs could not be retrieved.
     missing: Mutex<BTreeSet<String>>,
 }
 
@@ -82,7 +82,7 @@ impl LogCollector {
         LogCollector { shared, source, opened: BTreeSet::new(), readers, reading: FuturesUnordered::new() }
     }
 
-    /// Reads until all output was read; with `follow`, until no more can come or the client has had enough.
+    /// Reads all logs. With `follow`, continues until no more output is possible or the client disconnects.
     pub(super) async fn run(mut self, store: Arc<dyn StoreClient>, snapshot: Snapshot, changes: Changes) {
         let shared = self.shared.clone();
         let work = async {
@@ -118,7 +118,8 @@ impl LogCollector {
         }
     }
 
-    /// The newest lines of all tasks together, the newest last. With `follow`, what comes after them is read from then on.
+    /// Sends the last `limit` lines of all tasks combined, oldest first. With `follow`, then starts reading the later
+    /// lines.
     async fn send_tail(&mut self, store: &Arc<dyn StoreClient>, snapshot: &Snapshot, limit: u64) {
         let history = LogOptions { follow: false, ..self.shared.options };
         let tasks = self.tasks(snapshot);
@@ -148,7 +149,7 @@ impl LogCollector {
                 None => self.open(store, task, options),
                 Some(_) if task.status.state.is_terminal() => {}
                 Some(Some(last)) => self.read(store, task, LogOptions { since_unix_ns: *last, ..options }),
-                // Its node may answer later.
+                // The task's node may respond later.
                 Some(None) => self.read(store, task, self.shared.options),
             }
         }
@@ -160,7 +161,7 @@ impl LogCollector {
         }
     }
 
-    /// Starts reading a task's output, once.
+    /// Starts reading a task's logs, unless they are already open.
     fn open(&mut self, store: &Arc<dyn StoreClient>, task: &Arc<Task>, options: LogOptions) {
         if self.admit(task, options) {
             self.read(store, task, options);
@@ -173,7 +174,7 @@ impl LogCollector {
         self.reading.push(reading);
     }
 
-    /// Whether there is output to be had of a task that has not been asked yet.
+    /// Returns whether a task has logs that are not open yet, and if so marks them as open.
     fn admit(&mut self, task: &Task, options: LogOptions) -> bool {
         if self.opened.contains(&task.id) {
             return false;
@@ -184,7 +185,7 @@ impl LogCollector {
             }
             return false;
         }
-        // Without a container there is no output; with `follow` there may come to be one.
+        // A task without a container has no logs, but with `follow` it may get a container later.
         let is_final = task.status.state.is_terminal() || !options.follow;
         if is_final && task.status.container.as_ref().is_none_or(|c| c.id.is_empty()) {
             return false;
@@ -197,7 +198,7 @@ impl LogCollector {
         true
     }
 
-    /// With `follow`: tasks that come later, from their beginning. Returns when nothing more can come.
+    /// Follows new tasks from their first line. Returns when no more output is possible.
     async fn follow_new_tasks(&mut self, store: &Arc<dyn StoreClient>, mut changes: Changes) {
         let options = LogOptions { tail: None, ..self.shared.options };
         while !self.reading.is_empty() || self.may_continue(&store.local()) {
@@ -222,7 +223,7 @@ impl LogCollector {
         }
     }
 
-    /// Whether there may still be output: of a task that has not ended, of a service that there is.
+    /// Returns whether more output is possible: the task has not ended, or the service still exists.
     fn may_continue(&self, snapshot: &Snapshot) -> bool {
         match &self.source {
             LogSource::Service(id) => snapshot.service(id).is_some(),
@@ -230,7 +231,7 @@ impl LogCollector {
         }
     }
 
-    /// Waits for all readers, and says what is missing.
+    /// Waits for all readers, then reports any missing logs.
     async fn finish(&mut self) {
         while self.reading.next().await.is_some() {}
         let missing = std::mem::take(&mut *self.shared.missing.lock());
@@ -254,7 +255,8 @@ impl Shared {
         self.api.deps().swarm.logs(request).await
     }
 
-    /// Reads what a task has written so far; up to which time, or `None` when its node did not say.
+    /// Reads a task's existing logs into the tail buffer. Returns the time up to which they were read, or `None` if the
+    /// node did not respond.
     async fn read_tail(
         &self,
         task: &Task,
@@ -293,8 +295,8 @@ impl Shared {
         }
     }
 
-    /// Passes on a task's output. With `follow` it asks again when the stream broke off while the task goes on (its node
-    /// lost its manager, say), and says so when that does not help.
+    /// Forwards a task's logs. With `follow`, reopens the stream if it breaks while the task is still running, for
+    /// example because its node lost its manager. Warns if the retry also fails.
     async fn read_task(&self, store: &dyn StoreClient, task: &Task, mut options: LogOptions) {
         let _permit = if options.follow { None } else { self.permits.acquire().await.ok() };
         let mut failures = 0_u32;
@@ -305,7 +307,7 @@ impl Shared {
                     while let Some(line) = lines.next().await {
                         match line {
                             Ok(line) => {
-                                // Only what comes after it, should we have to ask again.
+                                // If the stream must be reopened, resume after this line.
                                 options.since_unix_ns = options.since_unix_ns.max(line.at_unix_ns);
                                 options.tail = None;
                                 failures = 0;
@@ -336,7 +338,8 @@ impl Shared {
         self.record_missing(reason(task, e));
     }
 
-    /// Says, while the rest goes on, why a task is silent. It is a line like the task's: clients stop at a word of the server's own.
+    /// Reports in mid-stream that a task's logs are unavailable. The warning is sent as an ordinary log line, because
+    /// clients stop at a server error frame.
     async fn send_warning(&self, task: &Task, e: &LogError) {
         let data = incomplete(&reason(task, e)).into();
         let line = LogLine { stderr: true, at_unix_ns: self.api.now().0, data, ..LogLine::default() };
@@ -351,7 +354,7 @@ fn reason(task: &Task, e: &LogError) -> String {
     }
 }
 
-/// SwarmKit's words.
+/// Formats SwarmKit's warning about missing logs.
 fn incomplete(reasons: &str) -> String {
     format!("warning: incomplete log stream. some logs could not be retrieved for the following reasons: {reasons}\n")
 }

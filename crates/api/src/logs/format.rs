@@ -1,4 +1,4 @@
-//! A line of output as Docker sends it.
+//! Formats log lines as Docker sends them.
 
 use crate::swarm::LogLine;
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -7,24 +7,24 @@ use model::Task;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
-/// What Go escapes in a query, but for the space, which becomes a plus.
+/// The characters that Go escapes in a query, except the space, which becomes a plus sign.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b' ');
 
-/// How lines are written.
+/// The options for formatting log lines.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LogFormat {
-    /// Raw instead of in frames: there is only one stream.
+    /// Whether to write raw output instead of multiplexed frames.
     pub(super) tty: bool,
-    /// With the time in front.
+    /// Whether to prefix each line with its timestamp.
     pub(super) timestamps: bool,
-    /// With node, service and task in front.
+    /// Whether to prefix each line with its node, service and task.
     pub(super) details: bool,
 }
 
 // === impl LogFormat ===
 
 impl LogFormat {
-    /// One line of a task.
+    /// Formats one line of a task's output.
     pub(super) fn line(self, task: &Task, line: &LogLine) -> Bytes {
         let mut text = BytesMut::new();
         if self.timestamps {
@@ -40,7 +40,7 @@ impl LogFormat {
         if self.tty { text.freeze() } else { stdcopy::encode(stream, &text) }
     }
 
-    /// The server's own word, at the end.
+    /// Formats a server error that ends the stream.
     pub(super) fn error(self, text: &str) -> Bytes {
         if self.tty {
             Bytes::from(format!("{text}\r\n"))
@@ -50,12 +50,12 @@ impl LogFormat {
     }
 }
 
-/// RFC 3339 with nine digits, so that lines are as long as each other.
+/// Formats a time as RFC 3339 with nine fractional digits, so that lines align.
 fn fixed_nanos(unix_ns: u64) -> String {
     format!("{:.9}", GoTime::from_unix_ns(unix_ns).timestamp())
 }
 
-/// `KEY=VALUE,…` in the order of the keys: the container's own, and over them what the swarm says.
+/// Formats the details as `KEY=VALUE,…`, sorted by key. The swarm's attributes override the container's.
 fn details(task: &Task, own: &BTreeMap<String, String>) -> String {
     let node = task.node_id.as_ref().map_or("", |n| n.as_str());
     let mut all: BTreeMap<&str, &str> = own.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
@@ -68,7 +68,7 @@ fn details(task: &Task, own: &BTreeMap<String, String>) -> String {
     pairs.join(",")
 }
 
-/// As Go's `url.QueryEscape`.
+/// Equivalent to Go's `url.QueryEscape`.
 fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string().replace(' ', "+")
 }

@@ -1,29 +1,29 @@
-//! The newest lines of several tasks, as they come from many nodes at once.
+//! Keeps the most recent log lines of several tasks, which arrive concurrently from many nodes.
 
 use crate::swarm::LogLine;
 use model::Task;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// More lines than this are not put in order: then each task's are its own newest, as in Docker.
+/// The largest `tail` that is merged across tasks. Above it, `tail` applies to each task separately, as in Docker.
 pub(super) const LINES_MAX: u64 = 10_000;
-/// Bytes of lines that are kept until all tasks' are there.
+/// The maximum size of the buffered lines.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Where a line belongs: its time, then its task, then its turn.
+/// The sort key of a line: its time, its task's index, and its position in that task's log.
 type SortKey = (u64, usize, u64);
 
-/// Keeps the newest lines of all that it is given.
+/// Keeps the most recent of the lines that it receives.
 #[derive(Debug)]
 pub(super) struct TailBuffer {
     limit: usize,
     lines: BTreeMap<SortKey, (Arc<Task>, LogLine)>,
     bytes: usize,
-    /// Lines that were wanted had no room.
+    /// Whether requested lines were dropped because of the size limit.
     pub(super) is_truncated: bool,
 }
 
-/// The lines of one task, in their turn.
+/// The position in one task's log.
 #[derive(Debug)]
 pub(super) struct TaskCursor {
     task: Arc<Task>,
@@ -39,9 +39,9 @@ impl TailBuffer {
         TailBuffer { limit, lines: BTreeMap::new(), bytes: 0, is_truncated: false }
     }
 
-    /// Takes in the next line of a task.
+    /// Adds the next line of a task.
     pub(super) fn push(&mut self, cursor: &mut TaskCursor, line: LogLine) {
-        // A clock that was put back does not change the order in which a task has written.
+        // Preserve the order of a task's lines even if its clock was set back.
         cursor.last = (cursor.last.0.max(line.at_unix_ns), cursor.number, cursor.last.2 + 1);
         self.bytes += line.data.len();
         self.lines.insert(cursor.last, (cursor.task.clone(), line));
@@ -52,7 +52,7 @@ impl TailBuffer {
         }
     }
 
-    /// The lines, the newest last.
+    /// Returns the lines, oldest first.
     pub(super) fn into_lines(self) -> impl Iterator<Item = (Arc<Task>, LogLine)> {
         self.lines.into_values()
     }
@@ -61,7 +61,7 @@ impl TailBuffer {
 // === impl TaskCursor ===
 
 impl TaskCursor {
-    /// Of the task that was asked as the `number`th.
+    /// Creates the cursor of the task with the index `number`.
     pub(super) fn new(task: Arc<Task>, number: usize) -> TaskCursor {
         TaskCursor { task, number, last: (0, number, 0) }
     }

@@ -1,4 +1,5 @@
-//! Who is on a network of the swarm, as Docker shows it in `inspect`: containers of this node, nodes, and services with their tasks.
+//! The members of a swarm network as `inspect` shows them: this node's containers, the peer nodes, and the services
+//! with their tasks.
 
 use crate::attachable::SWARM_NETWORK_LABEL;
 use crate::swarm::networks::NetworkView;
@@ -10,16 +11,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 use store::{ObjectId, Snapshot};
 
-/// Characters of a node's id in the list of peers.
+/// The length of the node ID prefix in the peer list.
 const PEER_NAME_LEN: usize = 12;
-/// How long the engine may take to say which containers are there. Whoever asks wants to know the rest in any case.
+/// How long to wait for the engine's container list. After a timeout, the rest of the response is still returned.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Who is on a network.
+/// The services, tasks and nodes on a network.
 #[derive(Debug, Default)]
 pub(super) struct NetworkMembers {
     services: BTreeMap<ServiceId, MemberService>,
-    /// Those that take connections.
+    /// The tasks that accept connections.
     tasks: BTreeMap<ServiceId, Vec<MemberTask>>,
     nodes: BTreeMap<NodeId, IpAddr>,
 }
@@ -34,7 +35,7 @@ struct MemberService {
 #[derive(Debug)]
 struct MemberTask {
     id: String,
-    /// Its container's.
+    /// The container name.
     name: String,
     address: Option<IpAddr>,
     data_path: IpAddr,
@@ -45,7 +46,7 @@ type Containers = BTreeMap<String, EndpointResource>;
 // === impl NetworkMembers ===
 
 impl NetworkMembers {
-    /// As a manager knows it.
+    /// Collects the members from a manager's state.
     pub(super) fn from_state(state: &Snapshot, network: &Network) -> NetworkMembers {
         let mut members = NetworkMembers::default();
         for user in state.users_of(&ObjectId::from(&network.id)) {
@@ -82,7 +83,7 @@ impl NetworkMembers {
         Some(())
     }
 
-    /// As a node was told.
+    /// Collects the members from the view that a node received from its manager.
     pub(super) fn from_view(view: &NetworkView) -> NetworkMembers {
         let mut members = NetworkMembers::default();
         for s in &view.services {
@@ -102,7 +103,7 @@ impl NetworkMembers {
         members
     }
 
-    /// The nodes; `here` comes first.
+    /// Returns the peer nodes, with `local_node` first.
     pub(super) fn peers(&self, local_node: Option<&NodeId>) -> Vec<NetworkPeer> {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_key(|(id, _)| Some(*id) != local_node);
@@ -113,8 +114,8 @@ impl NetworkMembers {
         nodes.into_iter().map(peer).collect()
     }
 
-    /// The services by name, with their tasks. What joins a container of this node to the network has the engine's id, as it has
-    /// among the containers.
+    /// Returns the services by name, with their tasks. Tasks on this node use the engine's endpoint ID, to match the
+    /// container list.
     fn services(&self, network: &Network, local_containers: &Containers) -> BTreeMap<String, NetworkService> {
         let ids: BTreeMap<&str, &str> =
             local_containers.values().map(|c| (c.name.as_str(), c.endpoint_id.as_str())).collect();
@@ -130,7 +131,7 @@ impl NetworkMembers {
             let shown = NetworkService {
                 vip: text(service.address),
                 ports: ports.map(|p| format!("Target: {}, Publish: {}", p.target_port, p.published_port)).collect(),
-                // Docker's number of the service in IPVS, which has no part in this.
+                // Docker's IPVS index of the service. Swarmlite does not use IPVS.
                 local_lb_index: 0,
                 tasks: self.tasks.get(id).into_iter().flatten().map(task).collect(),
             };
@@ -143,7 +144,7 @@ impl NetworkMembers {
 // === impl Api ===
 
 impl Api {
-    /// A network with all that is known of who is there; with the services when `verbose`.
+    /// Converts a network with its members. Services are included only if `verbose` is set.
     pub(super) async fn describe_network(
         &self,
         network: &Network,
@@ -157,7 +158,7 @@ impl Api {
         docker_api::Network { containers, peers, services, ..convert::network(network) }
     }
 
-    /// The containers of this node that are on the network, by id; none when the engine does not say.
+    /// Returns this node's containers on the network, by ID. Empty if the engine does not respond.
     async fn containers_on(&self, network: &Network) -> Containers {
         let mut containers = self.containers_on_backing_network(network, network.spec.name.as_str()).await;
         // Each subnet that was added to the ingress network has its own network in the engine.
@@ -172,7 +173,7 @@ impl Api {
         let path = format!("/networks/{name}");
         let result = tokio::time::timeout(ENGINE_TIMEOUT, self.engine_json(&path)).await;
         let Ok(Ok(mut backing)) = result else { return Containers::new() };
-        // One of the engine's own may have the same name.
+        // A local network may have the same name.
         let is_backing = backing.get("Labels").is_some_and(|labels| labels[SWARM_NETWORK_LABEL] == network.id.as_str());
         let containers = backing.remove("Containers").filter(|_| is_backing);
         containers.and_then(|c| serde_json::from_value(c).ok()).unwrap_or_default()

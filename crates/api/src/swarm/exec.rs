@@ -1,4 +1,4 @@
-//! Commands in containers of any node, as the API asks [`Swarm`](super::Swarm) for them.
+//! The types of [`Swarm`](super::Swarm)'s exec calls on containers of any node.
 
 use bytes::Bytes;
 use docker_api::Failure;
@@ -8,90 +8,90 @@ use futures::stream::BoxStream;
 use model::NodeId;
 use std::pin::Pin;
 
-/// What is wanted of a container, and on which node.
+/// An exec call and the node that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecRequest {
-    /// The node that has it.
+    /// The node that runs the container.
     pub node: NodeId,
-    /// What is wanted.
+    /// The operation.
     pub call: ExecCall,
 }
 
-/// What is wanted of a container.
+/// An operation on a container or an exec instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExecCall {
-    /// The engine's description of it.
+    /// Inspects a container.
     Inspect {
         /// The container's id.
         container: String,
     },
-    /// A command is made ready.
+    /// Creates an exec instance.
     Create {
         /// The container's id.
         container: String,
         /// The command.
         exec: NewExec,
     },
-    /// It is run.
+    /// Starts an exec instance.
     Start {
-        /// The engine's id of the command.
+        /// The engine's exec ID.
         exec: String,
-        /// How.
+        /// The start options.
         start: ExecStart,
     },
-    /// What became of it.
+    /// Inspects an exec instance.
     InspectExec {
-        /// The engine's id of the command.
+        /// The engine's exec ID.
         exec: String,
     },
-    /// Its terminal has another size.
+    /// Resizes the terminal of an exec instance.
     Resize {
-        /// The engine's id of the command.
+        /// The engine's exec ID.
         exec: String,
-        /// The size.
+        /// The new size.
         size: TerminalSize,
     },
 }
 
-/// The answer to each [`ExecCall`].
+/// The response to an [`ExecCall`].
 #[derive(Debug)]
 pub enum ExecResponse {
-    /// JSON.
+    /// The container's inspect output, as JSON.
     Container(Bytes),
-    /// The engine's id of the command.
+    /// The engine's ID of the new exec instance.
     Created(String),
-    /// It runs. `None` when it is detached.
+    /// The streams of the started command, or `None` if it is detached.
     Started(Option<ExecTunnel>),
-    /// What became of it.
+    /// The state of the exec instance.
     State(ExecState),
-    /// The terminal has that size.
+    /// The terminal was resized.
     Resized,
 }
 
-/// The streams of a command on some node. Dropping it leaves the command to itself.
+/// The streams of a command on any node. Dropping them detaches from the command.
 pub struct ExecTunnel {
-    /// Its input.
+    /// The command's input.
     pub input: Pin<Box<dyn Sink<ExecInput, Error = ExecError> + Send>>,
-    /// Its output as the engine sends it: raw with a terminal, in frames otherwise.
+    /// The command's output as the engine sends it: raw with a terminal, and multiplexed otherwise.
     pub output: BoxStream<'static, Result<Bytes, ExecError>>,
 }
 
 /// Input for a command.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ExecInput {
-    /// Bytes.
+    /// Input data.
     Bytes(Bytes),
-    /// There will be no more.
+    /// The end of the input.
     End,
 }
 
-/// What was wanted of a container and did not happen. The text is for the user: the engine's own, where it has spoken.
+/// A failed exec call. The message is for the user, and is the engine's own if the engine returned the error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ExecError {
     /// An HTTP status.
     pub status: u16,
-    /// What, and why.
+    /// The error message.
     pub message: String,
 }
 
@@ -104,7 +104,7 @@ impl std::fmt::Debug for ExecTunnel {
 }
 
 impl std::fmt::Debug for ExecInput {
-    // What a user types is nobody else's business.
+    // User input may be sensitive.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ExecInput::Bytes(bytes) => write!(f, "Bytes({})", bytes.len()),

@@ -1,9 +1,9 @@
-//! What a node was told of the swarm's networks, as the API asks [`Swarm`](super::Swarm) for it: a worker has no store.
+//! A node's view of swarm networks, which [`Swarm`](super::Swarm) provides because workers have no store.
 
 use model::{EndpointRecord, Network, NodeRecord, ServiceRecord};
 use std::sync::Arc;
 
-/// A network that this node needs, and who is on it.
+/// A network that this node uses, with its members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkView {
     /// The network.
@@ -12,6 +12,6 @@ pub struct NetworkView {
     pub services: Vec<Arc<ServiceRecord>>,
     /// The containers.
     pub endpoints: Vec<Arc<EndpointRecord>>,
-    /// All nodes, where it is the ingress network.
+    /// All nodes if this is the ingress network, otherwise empty.
     pub nodes: Vec<Arc<NodeRecord>>,
 }

@@ -3,7 +3,7 @@
 use super::{World, manager};
 use model::Role;
 
-/// A manager and a worker behind a socket.
+/// A `docker` CLI connected to the socket of a swarm with one manager and one worker.
 pub struct DockerCli {
     pub world: World,
     socket: String,
@@ -24,7 +24,7 @@ impl DockerCli {
         DockerCli { world, socket: format!("unix://{}", path.display()), _dir: dir }
     }
 
-    /// Runs a command of words without spaces: whether it succeeded, and all that it said.
+    /// Runs `docker` with whitespace-separated arguments. Returns whether it succeeded, and its combined output.
     pub async fn run(&self, args: &str) -> (bool, String) {
         let run = tokio::process::Command::new("docker")
             .args(["-H", &self.socket])

@@ -1,11 +1,11 @@
-//! What is logged while a test runs.
+//! Captures log output during a test.
 
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use tracing::subscriber::DefaultGuard;
 
-/// All that this thread logs, from the finest level on.
+/// Everything that this thread logs, at all levels.
 #[derive(Clone, Default)]
 pub(crate) struct LogCapture(Arc<Mutex<Vec<u8>>>);
 

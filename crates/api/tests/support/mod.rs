@@ -1,5 +1,5 @@
-//! An API over a store without Raft and a swarm that does what the test says.
-#![allow(dead_code, missing_docs, unreachable_pub)] // each test binary uses its own part of it
+//! Test fixtures: an API with a local store instead of Raft, and a scriptable fake swarm.
+#![allow(dead_code, missing_docs, unreachable_pub)] // each test binary uses only part of this module
 
 pub mod docker;
 
@@ -34,7 +34,7 @@ use swarmlite_api::{
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixListener;
 
-/// A clock that stands still, and dice that always fall the same.
+/// A fixed clock and a deterministic random number generator.
 pub struct FixedEnv(Mutex<u64>);
 
 impl Clock for FixedEnv {
@@ -56,7 +56,7 @@ impl Rand for FixedEnv {
     }
 }
 
-/// A socket, as the node has one for the API.
+/// A Unix socket listener, like the node's API socket.
 struct Socket(UnixListener);
 
 #[async_trait]
@@ -71,34 +71,34 @@ impl Listener for Socket {
     }
 }
 
-/// A swarm that does what the test says.
+/// A scriptable implementation of `Swarm` that records its calls.
 pub struct FakeSwarm {
     pub view: Mutex<LocalView>,
     pub hostname: Mutex<Option<String>>,
     pub store: Mutex<Result<Arc<dyn StoreClient>, NotManager>>,
     pub raft: Mutex<Option<RaftView>>,
-    /// What init, join and leave answer.
+    /// The result of init, join and leave.
     pub outcome: Mutex<Result<(), SwarmError>>,
     pub inits: Mutex<Vec<InitOptions>>,
     pub joins: Mutex<Vec<JoinOptions>>,
     pub leaves: Mutex<Vec<bool>>,
-    /// In their text form.
+    /// The unlock keys received, as text.
     pub unlocks: Mutex<Vec<String>>,
     pub rotations: Mutex<Vec<NewRoot>>,
     /// The root certificate.
     pub trust_root: Mutex<String>,
-    /// The URLs of authorities elsewhere, each time that somebody wanted to know whether they are there.
+    /// The external CA URLs of each availability check.
     pub checked_cas: Mutex<Vec<Vec<String>>>,
     pub logs: Mutex<BTreeMap<TaskId, Result<Vec<LogLine>, LogError>>>,
     pub log_requests: Mutex<Vec<LogRequest>>,
     /// The engines of other nodes.
     pub engines: Mutex<BTreeMap<NodeId, EmbeddedEngine>>,
     pub exec_requests: Mutex<Vec<ExecRequest>>,
-    /// What other nodes say of any container, where that is not their engines' word.
+    /// If set, replaces the inspect output of every remote container.
     pub inspect_override: Mutex<Option<Bytes>>,
-    /// What this node was told of networks.
+    /// The networks that this node received from its manager.
     pub networks: Mutex<Vec<NetworkView>>,
-    /// What nodes find out of the ways between them, and what they were asked.
+    /// The probe report that each node returns.
     pub reports: Mutex<BTreeMap<NodeId, ProbeReport>>,
     pub probes: Mutex<Vec<(NodeId, ProbeRequest)>>,
 }
@@ -112,7 +112,7 @@ fn exec_error(e: EngineError) -> ExecError {
     ExecError { status, message: e.to_string() }
 }
 
-/// The streams of a command, as the way through a node's agent gives them.
+/// Wraps a command's streams as a tunnel through a node's agent.
 fn tunnel(io: ExecIo) -> ExecTunnel {
     let input = futures::sink::unfold(io.input, |mut input, next: ExecInput| async move {
         match next {
@@ -235,7 +235,7 @@ pub struct World {
     pub tasks: Tasks,
 }
 
-/// A reply, read to its end.
+/// A fully read response.
 #[derive(Debug)]
 pub struct TestResponse {
     pub status: StatusCode,
@@ -251,7 +251,7 @@ pub fn node_id(n: usize) -> NodeId {
     id('n', n).parse().expect("an id")
 }
 
-/// A task of a service that runs on the first node; ids and slots are numbered as one likes.
+/// Returns a running task of the service on the first node. `n` determines its ID and slot.
 pub fn task(service: &Service, n: usize) -> Task {
     Task {
         id: id('t', n).parse().expect("an id"),
@@ -290,12 +290,12 @@ impl TestResponse {
     }
 }
 
-/// A manager, the only one, with an embedded engine.
+/// Creates a single manager with the embedded engine.
 pub async fn manager() -> World {
     manager_with_engine(None).await
 }
 
-/// A manager, the only one, that sends on what is the engine's.
+/// Creates a single manager that proxies engine requests to `engine_api`.
 pub async fn manager_with_engine(engine_api: Option<Arc<dyn EngineDial>>) -> World {
     let world = World::new(engine_api);
     world.put(cluster()).await;
@@ -369,7 +369,7 @@ impl World {
         self.store.propose(tx).await.expect("a new object");
     }
 
-    /// A node that is ready; a manager is also a reachable voter.
+    /// Adds a ready node. A manager also becomes a reachable voter.
     pub async fn add_node(&self, n: usize, role: Role) {
         let addr = format!("10.0.0.{n}:2377");
         let mut description = NodeDescription { hostname: format!("host{n}"), ..NodeDescription::default() };
@@ -391,7 +391,7 @@ impl World {
         }
     }
 
-    /// A task of a service on the first node; ids and slots are numbered as one likes.
+    /// Adds a task of the service on the first node. `n` determines its ID and slot.
     pub async fn add_task(&self, service: &str, n: usize, state: TaskState, desired: TaskState) {
         let snapshot = self.store.local();
         let service = snapshot.services().find(|s| s.spec.name.as_str() == service).expect("a service of that name");
@@ -400,7 +400,7 @@ impl World {
         self.put(task).await;
     }
 
-    /// A new connection to the API.
+    /// Opens a connection to the API.
     pub fn connect(&self) -> tokio::io::DuplexStream {
         let (ours, theirs) = tokio::io::duplex(64 << 10);
         let api = self.api.clone();
@@ -457,7 +457,7 @@ impl World {
     }
 }
 
-/// What `docker service create --name NAME --replicas N IMAGE` sends.
+/// Returns the spec that `docker service create --name NAME --replicas N IMAGE` sends.
 pub fn minimal(name: &str, replicas: u64) -> Value {
     serde_json::json!({
         "Name": name, "Labels": {},
@@ -470,7 +470,7 @@ pub fn minimal(name: &str, replicas: u64) -> Value {
     })
 }
 
-/// A query value.
+/// Percent-encodes a query value.
 pub fn escape(text: &str) -> String {
     form_urlencoded::byte_serialize(text.as_bytes()).collect()
 }
