@@ -1,4 +1,4 @@
-//! Histograms drawn with characters.
+//! ASCII charts of histograms.
 
 use crate::Histogram;
 use crate::histogram::Range;
@@ -6,16 +6,16 @@ use std::fmt;
 
 /// Length of the longest bar, in characters.
 const BAR_WIDTH: u128 = 40;
-/// One mark for each series; they start over when there are more series.
+/// The bar character of each series. They repeat if there are more series.
 const MARKS: [char; 6] = ['#', '=', '+', 'o', '.', 'x'];
 
-/// Several histograms in one picture: a line for each bucket that is not empty, the series stacked along it.
+/// A chart of several histograms, with one line of stacked series per non-empty bucket.
 #[derive(Debug, Clone)]
 pub struct AsciiChart<T = ()> {
     series: Vec<(String, Histogram<T>)>,
 }
 
-/// What [`AsciiChart::detailed`] returns: the chart in the form that is printed.
+/// The printable form of a chart, returned by [`AsciiChart::detailed`].
 #[derive(Debug, Clone, Copy)]
 pub struct Detailed<'a, T = ()> {
     chart: &'a AsciiChart<T>,
@@ -30,18 +30,18 @@ impl<T> Default for AsciiChart<T> {
 }
 
 impl<T> AsciiChart<T> {
-    /// A chart of nothing.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         AsciiChart { series: Vec::new() }
     }
 
-    /// The chart with one more series.
+    /// Adds a series.
     pub fn add(mut self, name: &str, histogram: Histogram<T>) -> Self {
         self.series.push((name.to_owned(), histogram));
         self
     }
 
-    /// The chart with its legend. It prints nothing when nothing was recorded.
+    /// Returns the printable chart with its legend. It prints nothing if no values were recorded.
     pub fn detailed(&self) -> Detailed<'_, T> {
         Detailed { chart: self }
     }
@@ -72,7 +72,7 @@ impl<T> fmt::Display for Detailed<'_, T> {
         for (range, row) in &rows {
             write!(f, "{:>20}..={:<20} ", range.first, range.last)?;
             for (count, mark) in row.iter().zip(MARKS.iter().cycle()) {
-                // Rounded up, so that whatever was seen shows.
+                // Round up, so that every non-zero count is visible.
                 for _ in 0..(u128::from(*count) * BAR_WIDTH).div_ceil(longest) {
                     write!(f, "{mark}")?;
                 }

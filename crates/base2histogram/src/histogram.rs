@@ -1,19 +1,19 @@
-//! The buckets.
+//! The histogram and its bucket layout.
 
 use crate::PercentileStats;
 use std::marker::PhantomData;
 
-/// Buckets for each power of two: a bucket is then at most a quarter of its smallest value wide.
+/// The number of buckets per power of two. A bucket's width is then at most a quarter of its smallest value.
 const PER_POWER: usize = 4;
-/// Its logarithm: how many bits behind the leading one choose the bucket.
+/// The number of bits after the leading one that select the bucket.
 const PER_POWER_BITS: u32 = PER_POWER.trailing_zeros();
 
-/// How often values of each size were recorded.
+/// Counts recorded values by magnitude.
 ///
-/// Values up to 7 are told apart exactly; above, each power of two is cut into four buckets. Only the buckets up to the
-/// largest recorded value take memory: 8 bytes each, 320 bytes for values up to 1,024, 2 KB for any `u64`.
+/// Values up to 7 are exact. Above that, each power of two is split into four buckets. Only the buckets up to the
+/// largest recorded value use memory: 8 bytes each, 320 bytes for values up to 1,024, and 2 KB for any `u64`.
 ///
-/// `T` is what the published crate lets its callers attach to a time slot. There are no slots here.
+/// `T` is the metadata that the published crate attaches to a time slot. This crate has no slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     /// Counts by bucket. It ends with the bucket of the largest value, so equal contents are equal vectors.
@@ -23,7 +23,7 @@ pub struct Histogram<T = ()> {
     slots: PhantomData<T>,
 }
 
-/// The values that share a bucket, both ends included.
+/// The inclusive range of values in a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) first: u64,
@@ -39,7 +39,7 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// An empty one. It allocates nothing.
+    /// Creates an empty histogram without allocating.
     pub fn new() -> Self {
         Histogram { counts: Vec::new(), max: 0, slots: PhantomData }
     }
@@ -49,7 +49,7 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts `value` `count` times. A bucket that is full (2^64 - 1) stays full.
+    /// Counts `value` `count` times. A bucket's count saturates at `u64::MAX`.
     pub fn record_n(&mut self, value: u64, count: u64) {
         if count == 0 {
             return;
@@ -65,16 +65,16 @@ impl<T> Histogram<T> {
         self.max = self.max.max(value);
     }
 
-    /// How many values were recorded.
+    /// Returns the number of recorded values.
     pub fn total(&self) -> u64 {
         self.counts.iter().fold(0, |sum, n| sum.saturating_add(*n))
     }
 
-    /// A value that the share `p` of the recorded ones does not exceed: the largest that shares a bucket with the exact answer,
-    /// so at most a quarter above it, and never above the largest one recorded. 0 when nothing was recorded; `p` is taken as
-    /// 0 below 0 and when it is no number, and as 1 above 1.
+    /// Returns an upper bound of the percentile `p`: the largest value in the bucket of the exact result. It is at most
+    /// 25% too high and never exceeds the largest recorded value. Returns 0 if the histogram is empty. `p` is clamped
+    /// to 0..=1, and NaN is treated as 0.
     pub fn percentile(&self, p: f64) -> u64 {
-        // What is no number is 0 as an integer.
+        // NaN casts to 0.
         let rank = ((p.clamp(0.0, 1.0) * self.total() as f64).ceil() as u64).max(1);
         let mut seen = 0_u64;
         for (bucket, count) in self.counts.iter().enumerate() {
@@ -87,7 +87,7 @@ impl<T> Histogram<T> {
         self.max
     }
 
-    /// The usual percentiles at once.
+    /// Returns the standard set of percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total(),
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Values of every size, not only huge ones.
+    /// Generates values of every magnitude, not only large ones.
     fn values() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..64_u32).prop_map(|(value, shift)| value >> shift)
     }

@@ -1,27 +1,27 @@
-//! The percentiles openraft shows.
+//! The percentiles that openraft reports.
 
 use std::fmt;
 
 /// The usual percentiles of a [`Histogram`](crate::Histogram). All are 0 when nothing was recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
-    /// How many values were recorded.
+    /// The number of recorded values.
     pub samples: u64,
-    /// One value in a thousand is at most this.
+    /// The 0.1th percentile.
     pub p0_1: u64,
-    /// One value in a hundred is at most this.
+    /// The 1st percentile.
     pub p1: u64,
-    /// 5 % of the values are at most this.
+    /// The 5th percentile.
     pub p5: u64,
-    /// 10 % of the values are at most this.
+    /// The 10th percentile.
     pub p10: u64,
-    /// Half of the values are at most this.
+    /// The median.
     pub p50: u64,
-    /// 90 % of the values are at most this.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 % of the values are at most this.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 99.9 % of the values are at most this.
+    /// The 99.9th percentile.
     pub p99_9: u64,
 }
 
