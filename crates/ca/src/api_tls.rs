@@ -1,5 +1,5 @@
-//! TLS of the HTTP API on a TCP port. Its certificates are the operator's, of an authority that has nothing to do with the
-//! cluster's own: whoever shows one that this authority signed may use the API.
+//! TLS for the HTTP API on a TCP port. The operator provides its certificates, from a CA that is unrelated to the
+//! cluster's. Any client with a certificate from that CA may use the API.
 
 use crate::peer::{MANAGER_OU, WORKER_OU, parse, validity};
 use crate::times::validity_error;
@@ -13,46 +13,47 @@ use seams::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The organisational unit of a certificate whose holder may look and not touch.
+/// The organizational unit of a read-only client certificate.
 pub const VIEWER_OU: &str = "swarmlite-viewer";
 
-/// What the holder of a client certificate may do.
+/// The access level of a client certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiAccess {
-    /// Everything, as root on the API's socket.
+    /// Full access, like root on the API socket.
     Admin,
-    /// Look at what is no secret.
+    /// Read-only access to non-secret data.
     Viewer,
 }
 
-/// What a client certificate says. Only worth something when its chain was verified.
+/// The content of a client certificate. Trust it only after its chain has been verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiCertificate {
-    /// What its holder may do.
+    /// The access level.
     pub access: ApiAccess,
-    /// Its common name, for the log; empty when it has none.
+    /// The common name, for logging. Empty if there is none.
     pub name: String,
-    /// The end of its validity, since the Unix epoch.
+    /// The expiry time, since the Unix epoch.
     pub expires_at: Duration,
 }
 
 /// A client certificate that the API does not accept.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidApiCertificate {
-    /// A certificate of a node of the swarm: it proves a node, not a person.
+    /// The certificate identifies a swarm node, not a user.
     #[error(
         "the client certificate is a swarm node's (organisational unit {0}); sign certificates for the API with an authority of its own"
     )]
     NodeCertificate(&'static str),
-    /// Not readable.
+    /// The certificate cannot be parsed.
     #[error("the client certificate is {0}")]
     Client(#[from] crate::InvalidPeer),
 }
 
-/// Settings of the API's TCP server: TLS 1.2 or 1.3, HTTP/1.1, and a client certificate that one of `authorities` signed or no connection.
+/// Builds the TLS configuration of the API's TCP server: TLS 1.2 or 1.3, HTTP/1.1, and a mandatory client certificate
+/// from one of `client_cas`.
 ///
 /// # Errors
-/// The library takes none of the authorities.
+/// Fails if rustls rejects the CA certificates.
 pub fn api_server_config(
     client_cas: &[CertificateDer<'_>],
     server_key: CertifiedKey,
@@ -61,10 +62,11 @@ pub fn api_server_config(
     server_config(client_verifier(client_cas, false)?, server_key, clock)
 }
 
-/// The same for browsers: who has no certificate shows in another way who he is. Without `authorities` nobody is asked for one.
+/// Builds the TLS configuration of the dashboard. Client certificates are optional, because browsers can sign in
+/// instead. Without `client_cas`, none is requested.
 ///
 /// # Errors
-/// As [`api_server_config`].
+/// Same as [`api_server_config`].
 pub fn dashboard_server_config(
     client_cas: Option<&[CertificateDer<'_>]>,
     server_key: CertifiedKey,
@@ -77,7 +79,7 @@ pub fn dashboard_server_config(
     server_config(verifier, server_key, clock)
 }
 
-/// Knows clients by the certificates that an authority has signed.
+/// Builds a verifier that accepts client certificates from these CAs.
 fn client_verifier(
     client_cas: &[CertificateDer<'_>],
     allow_anonymous: bool,
@@ -103,13 +105,13 @@ fn server_config(
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(server_key)));
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    // As between nodes: no old verdict about a certificate is carried into a new connection.
+    // As between nodes, session resumption is off, so every connection verifies the certificate again.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 
-/// Why clients will not accept a server that shows this certificate; `None` when nothing speaks against it.
+/// Returns the reason why clients will reject this server certificate, if any.
 pub fn server_certificate_problem(certificate: &CertificateDer<'_>, now: Duration) -> Option<String> {
     let Ok(certificate) = parse(certificate) else { return Some("it cannot be read".into()) };
     let names = certificate.subject_alternative_name().ok().flatten();
@@ -125,21 +127,21 @@ pub fn server_certificate_problem(certificate: &CertificateDer<'_>, now: Duratio
     }
 }
 
-/// Why no client's certificate will lead to this one; `None` when nothing speaks against it.
+/// Returns the reason why this certificate cannot serve as a client CA, if any.
 pub fn ca_certificate_problem(certificate: &CertificateDer<'_>) -> Option<&'static str> {
     let is_ca = parse(certificate).is_ok_and(|certificate| certificate.is_ca());
     (!is_ca).then_some("it is no authority's: it can sign nothing")
 }
 
-/// Reads a client certificate of the API. The caller has verified its chain.
+/// Parses an API client certificate. The caller must have verified its chain.
 ///
 /// # Errors
-/// It is unreadable, or a node's.
+/// Fails if it cannot be parsed or is a node certificate.
 pub fn parse_api_certificate(leaf: &CertificateDer<'_>) -> Result<ApiCertificate, InvalidApiCertificate> {
     let leaf = parse(leaf)?;
     let mut access = ApiAccess::Admin;
     for unit in leaf.subject().iter_organizational_unit() {
-        // What is no text might be meant to say anything: the least right.
+        // A unit that is not valid text could mean anything, so grant the least privilege.
         match unit.as_str() {
             Ok(MANAGER_OU) => return Err(InvalidApiCertificate::NodeCertificate(MANAGER_OU)),
             Ok(WORKER_OU) => return Err(InvalidApiCertificate::NodeCertificate(WORKER_OU)),

@@ -1,8 +1,8 @@
-//! The mark that managers put into certificates which they grant (docs/internals/adr/0009).
+//! The attestation that managers put into the certificates that they approve (docs/internals/adr/0009).
 //!
-//! Where an authority elsewhere signs, a chain to the root says only that *it* signed. A mark says that a manager asked for
-//! this certificate, for this key, node and role, and from which state: a name among the certificate's names, with a code that
-//! only managers can make. An authority that signs what nobody asked for cannot make one.
+//! With an external CA, a valid chain proves only that the CA signed. An attestation proves that a manager requested
+//! this certificate for this key, node and role, and records the state that approved it. It is a subject alternative
+//! name with a MAC that only managers can compute, so a CA that signs on its own cannot forge it.
 
 use crate::peer::{InvalidPeer, Peer, parse, role_ou};
 use model::{AttestationKey, ClusterId, NodeId, Role};
@@ -14,14 +14,15 @@ use subtle::ConstantTimeEq as _;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::X509Certificate;
 
-/// What the name begins with; then 16 digits of the index, a hyphen, and 32 of the code. One label of a DNS name.
+/// The prefix of an attestation name. It is followed by 16 hex digits of the index, a hyphen and 32 hex digits of the
+/// MAC, which together form one DNS label.
 const PREFIX: &str = "swarm-grant-";
-/// Bytes of the code: half of an HMAC-SHA-256, since a label has room for no more than 63 characters.
+/// The MAC is half of an HMAC-SHA-256, because a DNS label has at most 63 characters.
 const MAC_BYTES: usize = 16;
-/// No other use of the key, should there ever be one, gives the same codes.
+/// A domain separator, in case the key is ever used for another purpose.
 const PURPOSE: &[u8] = b"swarmlite certificate grant 1";
 
-/// What a manager grants: everything that the code is about.
+/// The fields that the MAC covers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AttestedClaims<'a> {
     pub(crate) cluster_id: &'a ClusterId,
@@ -29,11 +30,11 @@ pub(crate) struct AttestedClaims<'a> {
     pub(crate) role: Role,
     /// The certificate's public key (SubjectPublicKeyInfo), DER.
     pub(crate) public_key_der: &'a [u8],
-    /// Log index of the state that grants it.
+    /// The log index of the approving state.
     pub(crate) state_index: u64,
 }
 
-/// Which state a certificate was granted from, as the certificate itself says. [`IssuanceClaim::verified_index`] judges it.
+/// A certificate's unverified claim about the state that approved it. [`IssuanceClaim::verified_index`] verifies it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuanceClaim {
     index: u64,
@@ -42,19 +43,19 @@ pub struct IssuanceClaim {
 
 #[derive(Clone, PartialEq, Eq)]
 struct Attestation {
-    /// What the code is about.
+    /// The message that the MAC covers.
     message: Vec<u8>,
     code: [u8; MAC_BYTES],
 }
 
-/// A new key for marks.
+/// Generates an attestation key.
 pub fn generate_attestation_key(rand: &dyn Rand) -> AttestationKey {
     let mut key = [0; 32];
     rand.fill(&mut key);
     AttestationKey { key, required: false }
 }
 
-/// The name that marks a certificate.
+/// Returns the attestation name for a certificate.
 pub(crate) fn attestation_name(key: &AttestationKey, claims: &AttestedClaims<'_>) -> String {
     let code = compute_mac(key, &claims.message());
     format!("{PREFIX}{:016x}-{}", claims.state_index, hex(&code))
@@ -71,7 +72,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// Index and code of a mark's name.
+/// Parses an attestation name into its index and MAC.
 fn parse_attestation_name(name: &str) -> Option<(u64, [u8; MAC_BYTES])> {
     let (index, digits) = name.strip_prefix(PREFIX)?.split_once('-')?;
     let is_hex = |text: &str| text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
@@ -85,13 +86,13 @@ fn parse_attestation_name(name: &str) -> Option<(u64, [u8; MAC_BYTES])> {
     Some((u64::from_str_radix(index, 16).ok()?, code))
 }
 
-/// The names of a certificate, beside its subject.
+/// Returns a certificate's subject alternative names.
 pub(crate) fn alt_names<'a>(cert: &'a X509Certificate<'a>) -> Result<&'a [GeneralName<'a>], InvalidPeer> {
     let names = cert.subject_alternative_name().map_err(|_| InvalidPeer::new("its names cannot be read"))?;
     Ok(names.map(|names| names.value.general_names.as_slice()).unwrap_or_default())
 }
 
-/// Those of them that are DNS names.
+/// Returns the DNS names among a certificate's subject alternative names.
 pub(crate) fn dns_names<'a>(cert: &'a X509Certificate<'a>) -> Result<Vec<&'a str>, InvalidPeer> {
     let dns = |name: &'a GeneralName<'a>| if let GeneralName::DNSName(name) = name { Some(*name) } else { None };
     Ok(alt_names(cert)?.iter().filter_map(dns).collect())
@@ -100,7 +101,7 @@ pub(crate) fn dns_names<'a>(cert: &'a X509Certificate<'a>) -> Result<Vec<&'a str
 // === impl AttestedClaims ===
 
 impl AttestedClaims<'_> {
-    /// Each part with its length before it, so that no two grants have the same bytes.
+    /// Encodes the fields with length prefixes, so that different claims never have the same bytes.
     fn message(&self) -> Vec<u8> {
         let index = self.state_index.to_be_bytes();
         let parts: [&[u8]; 6] = [
@@ -121,10 +122,10 @@ impl AttestedClaims<'_> {
 // === impl IssuanceClaim ===
 
 impl IssuanceClaim {
-    /// Reads what a certificate says. The caller has verified its chain.
+    /// Reads the claim from a certificate. The caller must have verified its chain.
     ///
     /// # Errors
-    /// [`InvalidPeer`] when it is not a node's certificate, or has more than one mark, or one that is none.
+    /// Fails if it is not a node certificate, or has a malformed attestation or more than one.
     pub fn from_certificate(leaf: &CertificateDer<'_>) -> Result<IssuanceClaim, InvalidPeer> {
         let peer = Peer::from_certificate(leaf)?;
         let cert = parse(leaf)?;
@@ -146,24 +147,26 @@ impl IssuanceClaim {
         Ok(IssuanceClaim { index: state_index, attestation: Some(Attestation { message: claims.message(), code }) })
     }
 
-    /// A certificate without a mark, whose serial number names this state.
+    /// Creates the claim of a certificate without an attestation, whose serial number holds `index`.
     pub fn unattested(index: u64) -> IssuanceClaim {
         IssuanceClaim { index, attestation: None }
     }
 
-    /// The log index that it claims.
+    /// Returns the claimed log index, unverified.
     pub fn claimed_index(&self) -> u64 {
         self.index
     }
 
-    /// Whether it has a mark, right or wrong.
+    /// Returns true if the certificate has an attestation, valid or not.
     pub fn is_attested(&self) -> bool {
         self.attestation.is_some()
     }
 
-    /// The log index of the state that granted the certificate; `None` when none did, by the key that the judging manager
-    /// knows. A manager that knows none has never seen an authority elsewhere, or is behind the state that made the key: then
-    /// what the certificate says is newer than what this manager knows.
+    /// Returns the log index of the approving state, or `None` if the attestation is invalid or is required but
+    /// missing.
+    ///
+    /// Without a key, every claim is accepted: either the cluster never had an external CA, or this manager has not yet
+    /// applied the state that created the key, and the certificate is newer than its state.
     pub fn verified_index(&self, key: Option<&AttestationKey>) -> Option<u64> {
         let is_valid = match (key, &self.attestation) {
             (None, _) => true,
@@ -208,7 +211,7 @@ mod tests {
             parse_attestation_name(&attestation).unwrap(),
             (u64::MAX - 1, compute_mac(&key(1), &claims.message()))
         );
-        // Whatever is another grant has another code.
+        // Changing any claim changes the MAC.
         let other_node = "m".repeat(25).parse().unwrap();
         for (case, other, by) in [
             ("another node", AttestedClaims { node_id: &other_node, ..claims }, key(1)),

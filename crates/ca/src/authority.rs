@@ -1,4 +1,4 @@
-//! The cluster's certificate authority.
+//! The cluster's built-in certificate authority.
 
 use crate::attestation::{self, AttestedClaims};
 use crate::csr::Csr;
@@ -18,46 +18,47 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 /// Common name of every root (SwarmKit ca/certificates.go).
 const ROOT_NAME: &str = "swarm-ca";
-/// Validity of a root: 20 years, as SwarmKit counts them (630720000 s).
+/// The validity of a root certificate: 20 years, as in SwarmKit (630720000 s).
 const ROOT_VALIDITY: Duration = Duration::from_secs(630_720_000);
-/// Certificates begin this long before now, for nodes whose clock is behind (SwarmKit `CertBackdate`).
+/// How far certificates are backdated, for nodes whose clock is behind (SwarmKit `CertBackdate`).
 pub(crate) const BACKDATE: Duration = Duration::from_secs(3600);
-/// First byte of a node certificate's serial number: positive, and none that a root of ours begins with by itself (theirs are
-/// shorter, too).
+/// The first byte of a node certificate's serial number. It keeps the number positive and differs from the first byte
+/// of a generated root's serial, which is also shorter.
 const INDEXED_SERIAL: u8 = 0x01;
 /// Shortest validity of a node certificate (SwarmKit `MinNodeCertExpiration`).
 pub const NODE_CERT_EXPIRY_MIN: Duration = Duration::from_secs(3600);
 
-/// Signs node certificates. Only managers have one. Never shown by `Debug`.
+/// Signs node certificates with the root key. Only managers have one. `Debug` omits the key.
 pub struct LocalCa {
-    /// What follows the leaf in a chain.
+    /// The certificates that follow the leaf in a chain.
     chain_pem: String,
     cluster_id: ClusterId,
     issuer: Issuer<'static, KeyPair>,
-    /// Marks what it signs.
+    /// The key for attesting issued certificates, if there is one.
     attestation_key: Option<AttestationKey>,
 }
 
-/// What a certificate will say. The caller has decided all of it from the store or a token, none of it from the request.
+/// The approved content of a node certificate. The caller derives it from the store or a token, never from the signing
+/// request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateGrant {
     /// Common name.
     pub node_id: NodeId,
-    /// Organisational unit.
+    /// Organizational unit.
     pub role: Role,
-    /// Validity from now on; the cluster spec's `node_cert_expiry`. At least [`NODE_CERT_EXPIRY_MIN`].
+    /// The validity period, from the cluster spec's `node_cert_expiry`. At least [`NODE_CERT_EXPIRY_MIN`].
     pub expiry: Duration,
 }
 
-/// A stored root that cannot sign.
+/// The error for a root CA that cannot sign.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster's root certificate or its key cannot be used: {0}")]
 pub struct InvalidRoot(pub(crate) String);
 
-/// A certificate could not be made.
+/// An error from creating a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The clock shows a time that a certificate cannot express.
+    /// The clock is outside the range that a certificate can express.
     #[error("cannot make a certificate: the system clock shows {0} seconds since 1970; set it right")]
     Clock(u64),
     /// The validity is too short.
@@ -66,20 +67,20 @@ pub enum IssueError {
     /// Signing failed.
     #[error("cannot make a certificate")]
     Signing(#[source] rcgen::Error),
-    /// The key is of no use.
+    /// The generated key could not be loaded.
     #[error("cannot use a new key")]
     Key(#[source] rustls::Error),
 }
 
-/// A new root certificate and key: ECDSA P-256, self-signed.
+/// Generates a self-signed ECDSA P-256 root certificate and key.
 ///
 /// # Errors
-/// [`IssueError`] when the clock is absurd or the system gives no randomness.
+/// Fails if the clock is out of range or the system provides no randomness.
 pub fn generate_root(now: Duration, rand: &dyn Rand) -> Result<RootCa, IssueError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IssueError::Signing)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    // As Go writes it: an authority elsewhere that vouches for this root must come to the same bytes.
+    // Encode the name as Go does, because an external CA that cross-signs this root must produce the same bytes.
     let name = ROOT_NAME.try_into().map_err(IssueError::Signing)?;
     params.distinguished_name.push(DnType::CommonName, DnValue::PrintableString(name));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -90,18 +91,18 @@ pub fn generate_root(now: Duration, rand: &dyn Rand) -> Result<RootCa, IssueErro
     Ok(RootCa { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
 }
 
-/// The one certificate of a root PEM.
+/// Parses a PEM text that holds exactly one root certificate.
 pub(crate) fn root_certificate(root_pem: &str) -> Result<CertificateDer<'static>, InvalidRoot> {
     root_from_der(parse_single_block(root_pem, "CERTIFICATE").map_err(|e| InvalidRoot(e.to_string()))?)
 }
 
-/// What follows a leaf in a chain: the root, or what leads to the old root while there are two.
+/// Returns the certificates that follow a leaf in a chain: the root, or the cross-signed certificate during a rotation.
 pub(crate) fn issuer_chain_pem(cluster: &Cluster) -> &str {
     let rotation = cluster.security.root_rotation.as_ref();
     rotation.map_or(&cluster.root_ca.cert_pem, |rotation| &rotation.cross_signed_pem)
 }
 
-/// A certificate that may be a root.
+/// Checks that a DER certificate is a CA certificate.
 pub(crate) fn root_from_der(der: Vec<u8>) -> Result<CertificateDer<'static>, InvalidRoot> {
     match X509Certificate::from_der(&der) {
         Ok(([], cert)) if cert.is_ca() => {}
@@ -111,17 +112,17 @@ pub(crate) fn root_from_der(der: Vec<u8>) -> Result<CertificateDer<'static>, Inv
     Ok(CertificateDer::from(der))
 }
 
-/// The serial number of a root.
+/// Generates the serial number of a root.
 pub(crate) fn serial(rand: &dyn Rand) -> SerialNumber {
     let mut bytes = [0; 16];
     rand.fill(&mut bytes);
-    // Positive and not zero, as RFC 5280 wants it.
+    // RFC 5280 requires a positive, non-zero number.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     SerialNumber::from_slice(&bytes)
 }
 
-/// The serial number of a node's certificate: the log index of the state that granted it, among random bytes. RFC 5280 allows
-/// 20 bytes.
+/// Generates the serial number of a node certificate: random bytes that embed the log index of the approving state. RFC
+/// 5280 allows 20 bytes.
 fn indexed_serial(index: u64, rand: &dyn Rand) -> SerialNumber {
     let mut bytes = [0; 20];
     rand.fill(&mut bytes);
@@ -130,7 +131,7 @@ fn indexed_serial(index: u64, rand: &dyn Rand) -> SerialNumber {
     SerialNumber::from_slice(&bytes)
 }
 
-/// The log index in a serial number of [`indexed_serial`]'s form; zero for any other.
+/// Extracts the log index from an [`indexed_serial`]. Returns zero for any other serial number.
 pub(crate) fn index_from_serial(serial: &[u8]) -> u64 {
     match serial {
         [INDEXED_SERIAL, index @ ..] if serial.len() == 20 => {
@@ -153,10 +154,10 @@ pub(crate) fn validity(now: Duration, lifetime: Duration) -> Result<(OffsetDateT
 // === impl LocalCa ===
 
 impl LocalCa {
-    /// The authority of a cluster.
+    /// Creates a CA from a root certificate and key.
     ///
     /// # Errors
-    /// [`InvalidRoot`] when certificate and key cannot be read or do not belong together.
+    /// Fails if the certificate or key cannot be parsed, or if they do not match.
     pub fn new(root: &RootCa, cluster_id: ClusterId) -> Result<LocalCa, InvalidRoot> {
         let cert = root_certificate(&root.cert_pem)?;
         if !root.has_key() {
@@ -172,11 +173,11 @@ impl LocalCa {
         Ok(LocalCa { chain_pem: root.cert_pem.clone(), cluster_id, issuer, attestation_key: None })
     }
 
-    /// The authority of a cluster as its state says: while the root is being changed, the new one signs, and chains lead to
-    /// the old one as well.
+    /// Creates the CA for a cluster's current state. During a rotation, the new root signs, and chains also lead to the
+    /// old root.
     ///
     /// # Errors
-    /// As [`LocalCa::new`].
+    /// Same as [`LocalCa::new`].
     pub fn for_cluster(cluster: &Cluster) -> Result<LocalCa, InvalidRoot> {
         let mut ca = LocalCa::new(cluster.signing_root(), cluster.id.clone())?;
         ca.chain_pem = issuer_chain_pem(cluster).to_owned();
@@ -184,10 +185,10 @@ impl LocalCa {
         Ok(ca)
     }
 
-    /// As [`LocalCa::issue_from`], for a grant that no state has decided: a founder's own.
+    /// Issues a certificate without a state index. The bootstrap node uses it for its own certificate.
     ///
     /// # Errors
-    /// As [`LocalCa::issue_from`].
+    /// Same as [`LocalCa::issue_from`].
     pub fn issue(
         &self,
         csr: &Csr,
@@ -198,14 +199,14 @@ impl LocalCa {
         self.issue_from(0, csr, grant, now, rand)
     }
 
-    /// Signs a certificate for the key of `csr` that says what `grant` says. Answers the chain: the leaf, then what leads from
-    /// it to the roots that nodes trust (or the root itself).
+    /// Signs a certificate for the key of `csr` with the content of `grant`. Returns the PEM chain: the leaf, followed
+    /// by the root or the certificates that lead to a trusted root.
     ///
-    /// `state_index` is the log index of the state that the grant was read from. It is in the certificate (in its serial
-    /// number), so that whoever sees it can tell whether what *its* state says of the node is newer than the certificate.
+    /// `state_index` is the log index of the state that `grant` was read from. It is embedded in the serial number, so
+    /// that a verifier can tell whether its own record of the node is newer than the certificate.
     ///
     /// # Errors
-    /// [`IssueError`] when the validity is too short, the clock is absurd, or signing fails.
+    /// Fails if the validity is too short, the clock is out of range, or signing fails.
     pub fn issue_from(
         &self,
         state_index: u64,

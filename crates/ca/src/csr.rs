@@ -1,4 +1,4 @@
-//! A node's key and its request for a certificate.
+//! A node's private key and its certificate signing request (CSR).
 
 use crate::encoding::parse_single_block;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, SubjectPublicKeyInfo};
@@ -6,30 +6,30 @@ use std::fmt;
 use x509_parser::prelude::{FromDer as _, X509CertificationRequest};
 use x509_parser::public_key::PublicKey;
 
-/// A request of ours has about 500 bytes.
+/// The maximum size of a CSR. A node's CSR has about 500 bytes.
 const CSR_BYTES_MAX: usize = 8 * 1024;
 
-/// A certificate request that proves possession of its key, an ECDSA P-256 one. Nothing else of it counts.
+/// A CSR that proves possession of an ECDSA P-256 key. Its other content is ignored.
 #[derive(Clone, Debug)]
 pub struct Csr {
     pub(crate) public_key: SubjectPublicKeyInfo,
-    /// The same (SubjectPublicKeyInfo), DER.
+    /// The public key as a DER SubjectPublicKeyInfo.
     pub(crate) public_key_der: Vec<u8>,
-    /// The whole request, DER: for an authority elsewhere, which is told what to read over.
+    /// The whole DER request, for an external CA. The signing request overrides its subject and names.
     pub(crate) der: Vec<u8>,
 }
 
-/// A certificate request that will not be signed.
+/// An error from validating a CSR.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid certificate request: {0}")]
 pub struct InvalidCsr(String);
 
-/// A node's private key, before there is a certificate for it. Never shown by `Debug`.
+/// A node's private key, before it has a certificate. `Debug` omits the key.
 pub struct NodeKey {
     key: KeyPair,
 }
 
-/// No key could be made.
+/// An error from generating a key or CSR.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot make a private key or a certificate request; the system's random source may be broken")]
 pub struct KeyError(#[source] rcgen::Error);
@@ -37,11 +37,11 @@ pub struct KeyError(#[source] rcgen::Error);
 // === impl Csr ===
 
 impl Csr {
-    /// Reads a certificate request (PEM). Its subject and extensions are read over: they are the issuer's to decide.
+    /// Parses a PEM CSR. Its subject and extensions are ignored, because the issuer decides them.
     ///
     /// # Errors
-    /// [`InvalidCsr`] when it is too long, is not exactly one PEM block, is not a request, has a key of another kind than
-    /// ECDSA P-256, or is not signed by that key.
+    /// Fails if the input is too long, is not exactly one PEM block, is not a CSR, has a key other than ECDSA P-256, or
+    /// is not signed by that key.
     pub fn parse(csr_pem: &str) -> Result<Csr, InvalidCsr> {
         let invalid = |reason: &str| InvalidCsr(reason.to_owned());
         if csr_pem.len() > CSR_BYTES_MAX {
@@ -69,18 +69,18 @@ impl Csr {
 // === impl NodeKey ===
 
 impl NodeKey {
-    /// A new ECDSA P-256 key.
+    /// Generates an ECDSA P-256 key.
     ///
     /// # Errors
-    /// [`KeyError`] when the system gives no randomness.
+    /// Fails if the system provides no randomness.
     pub fn generate() -> Result<NodeKey, KeyError> {
         KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(|key| NodeKey { key }).map_err(KeyError)
     }
 
-    /// A certificate request for this key. It names nobody: the issuer decides.
+    /// Creates a CSR for this key. Its subject is empty, because the issuer decides it.
     ///
     /// # Errors
-    /// [`KeyError`] when it cannot be signed.
+    /// Fails if the request cannot be signed.
     pub fn csr_pem(&self) -> Result<String, KeyError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -88,7 +88,7 @@ impl NodeKey {
         params.serialize_request(&self.key).and_then(|csr| csr.pem()).map_err(KeyError)
     }
 
-    /// The key, PKCS#8 PEM.
+    /// Returns the key as PKCS#8 PEM.
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
@@ -150,7 +150,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
-        // Damage to the encoding around the signed part may be read over; what counts is that no other key comes out.
+        // Corruption outside the signed part may go unnoticed. It must never yield a different key.
         #[test]
         fn corrupt_request_never_yields_another_key(at in 0..400_usize, flip in 1..=255_u8) {
             let key = NodeKey::generate().unwrap();

@@ -1,13 +1,13 @@
-//! PEM with limits, and base 36.
+//! Size-limited PEM parsing and base-36 encoding.
 
 use rustls_pki_types::CertificateDer;
 
-/// A PEM text that is longer than this is refused before it is parsed. A chain of ours has about 1.5 KiB.
+/// The maximum size of a PEM text, checked before parsing. A node's chain has about 1.5 KiB.
 pub(crate) const PEM_BYTES_MAX: usize = 64 * 1024;
 
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// What is wrong with a PEM text.
+/// An error from parsing a PEM text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PemError {
     #[error("it has {0} bytes, more than {PEM_BYTES_MAX}")]
@@ -22,7 +22,7 @@ pub(crate) enum PemError {
     SurroundingText,
 }
 
-/// All PEM blocks of a text, each of which must have the tag.
+/// Parses all PEM blocks of a text. Each must have the given tag.
 pub(crate) fn parse_blocks(text: &str, tag: &str) -> Result<Vec<Vec<u8>>, PemError> {
     if text.len() > PEM_BYTES_MAX {
         return Err(PemError::TooLong(text.len()));
@@ -34,7 +34,7 @@ pub(crate) fn parse_blocks(text: &str, tag: &str) -> Result<Vec<Vec<u8>>, PemErr
     Ok(blocks.into_iter().map(pem::Pem::into_contents).collect())
 }
 
-/// The one PEM block of a text, with nothing around it.
+/// Parses a text that holds exactly one PEM block and nothing else.
 pub(crate) fn parse_single_block(text: &str, tag: &str) -> Result<Vec<u8>, PemError> {
     let mut found = parse_blocks(text, tag)?;
     let trimmed = text.trim();
@@ -47,7 +47,7 @@ pub(crate) fn parse_single_block(text: &str, tag: &str) -> Result<Vec<u8>, PemEr
     Ok(found.remove(0))
 }
 
-/// The certificates of a chain, leaf first; at least one.
+/// Parses a non-empty certificate chain, leaf first.
 pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let found = parse_blocks(text, "CERTIFICATE")?;
     if found.is_empty() || found.len() > 4 {
@@ -56,7 +56,7 @@ pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, P
     Ok(found.into_iter().map(CertificateDer::from).collect())
 }
 
-/// A number (big-endian bytes) in base 36, with leading zeros up to `width` digits.
+/// Encodes a big-endian number in base 36, zero-padded to `width` digits.
 pub(crate) fn base36(bytes: &[u8], width: usize) -> String {
     let mut number = bytes.to_vec();
     let mut digits = Vec::with_capacity(width);

@@ -1,7 +1,7 @@
-//! Authorities elsewhere: what they are asked, and whether what they answer is what was asked for.
+//! Signing requests to external CAs, and validation of their responses.
 //!
-//! The protocol is the `sign` call of cfssl, as SwarmKit uses it (`ca/external.go`). An authority elsewhere is trusted to sign, and
-//! with nothing more: whatever it sends back must be the certificate that was asked for, or it is refused.
+//! The protocol is cfssl's `sign` call, as SwarmKit uses it (`ca/external.go`). An external CA is trusted only to sign:
+//! its response is rejected unless it is exactly the requested certificate.
 
 use crate::attestation::{self, AttestedClaims, alt_names, dns_names};
 use crate::authority::{CertificateGrant, InvalidRoot, LocalCa, issuer_chain_pem, root_certificate};
@@ -22,58 +22,58 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Of what an authority says when it refuses.
+/// The maximum length of an error message from an external CA.
 const ERROR_CHARS_MAX: usize = 300;
-/// A clock that is a little behind takes a certificate for one of the future.
+/// How far in the future a certificate's validity may start, to tolerate clock skew.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// Who signs a cluster's certificates.
+/// The signer of a cluster's certificates.
 #[derive(Debug)]
 pub enum Signer {
-    /// Any manager.
+    /// The managers sign with the root key.
     Local(Box<LocalCa>),
-    /// An authority elsewhere.
+    /// An external CA signs.
     External(ExternalSigner),
 }
 
-/// Authorities elsewhere that sign under the cluster's root.
+/// The external CAs that sign for the cluster's root.
 #[derive(Debug)]
 pub struct ExternalSigner {
     urls: Vec<String>,
     cluster_id: ClusterId,
-    /// The root that it signs under.
+    /// The root certificate that they sign for.
     root_pem: String,
-    /// What follows the leaf in a chain.
+    /// The certificates that follow the leaf in a chain.
     chain_pem: String,
     attestation_key: AttestationKey,
 }
 
-/// A certificate that is asked for.
+/// A certificate request to an external CA.
 #[derive(Debug)]
 pub struct SigningRequest<'a> {
     ca: &'a ExternalSigner,
     public_key_der: &'a [u8],
     grant: &'a CertificateGrant,
-    /// The names that it must have.
+    /// The subject alternative names that the certificate must have.
     names: [String; 3],
     body: String,
 }
 
-/// No certificate, or none that is what was asked for.
+/// The error for an external CA that did not return the requested certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExternalCaError {
-    /// It said no.
+    /// The CA rejected the request.
     #[error("it refused: {0}")]
     Rejected(String),
-    /// It did not answer as a certificate authority.
+    /// The response does not follow the cfssl protocol.
     #[error("its answer (HTTP status {status}) is none of cfssl's signing service: {reason}; is the URL right?")]
     InvalidResponse {
         /// The HTTP status.
         status: u16,
-        /// What is wrong.
+        /// The problem with the response.
         reason: String,
     },
-    /// It signed something else.
+    /// The certificate differs from the requested one.
     #[error("the certificate that it sent is not used: {0}")]
     Certificate(String),
 }
@@ -105,7 +105,7 @@ struct Name<'a> {
     organisation: &'a str,
 }
 
-/// An extension, beside the PKCS#10 request.
+/// An X.509 extension, sent alongside the PKCS#10 request.
 #[derive(Serialize)]
 pub(crate) struct Extension {
     pub(crate) id: &'static str,
@@ -114,7 +114,7 @@ pub(crate) struct Extension {
     pub(crate) value: &'static str,
 }
 
-/// cfssl's answer.
+/// cfssl's response.
 #[derive(Deserialize)]
 struct CfsslResponse {
     #[serde(default)]
@@ -136,11 +136,11 @@ struct CfsslError {
     message: String,
 }
 
-/// Settings of a manager's client to an authority elsewhere: shows the manager's certificate if there is one, and accepts only a
-/// server whose certificate the root signed under which the authority signs.
+/// Builds a manager's TLS client configuration for an external CA. It presents the manager's certificate, if any, and
+/// accepts only a server certificate from the root that the CA signs for.
 ///
 /// # Errors
-/// [`TlsError`] when root or identity cannot be used.
+/// Fails if the root or the identity is unusable.
 pub fn external_client_config(
     root_pem: &str,
     identity: Option<&Identity>,
@@ -159,7 +159,7 @@ pub fn external_client_config(
     Ok(Arc::new(config))
 }
 
-/// The certificate (PEM) in an answer.
+/// Extracts the PEM certificate from a response.
 pub(crate) fn parse_response(status: u16, body: &[u8]) -> Result<String, ExternalCaError> {
     let response: CfsslResponse = serde_json::from_slice(body).map_err(|_| ExternalCaError::InvalidResponse {
         status,
@@ -171,7 +171,7 @@ pub(crate) fn parse_response(status: u16, body: &[u8]) -> Result<String, Externa
     }
 }
 
-/// What it complains of, without what a terminal would take for commands.
+/// Formats the CA's errors, without control characters that a terminal would interpret.
 fn format_errors(errors: Vec<CfsslError>, status: u16) -> String {
     let message: Vec<String> = errors.iter().map(|e| format!("{} (code {})", e.message, e.code)).collect();
     let message: String = message.join("; ").chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect();
@@ -185,10 +185,10 @@ fn unusable(reason: impl Into<String>) -> ExternalCaError {
 // === impl Signer ===
 
 impl Signer {
-    /// Who signs in this cluster now.
+    /// Returns the cluster's current signer.
     ///
     /// # Errors
-    /// [`InvalidRoot`] when nobody can: the key is not here, and no authority elsewhere is named.
+    /// Fails if the managers do not hold the root key and no external CA is configured.
     pub fn for_cluster(cluster: &Cluster) -> Result<Signer, InvalidRoot> {
         match ExternalSigner::for_cluster(cluster)? {
             Some(external) => Ok(Signer::External(external)),
@@ -200,10 +200,10 @@ impl Signer {
 // === impl ExternalSigner ===
 
 impl ExternalSigner {
-    /// The authorities elsewhere that sign in this cluster now, if any do.
+    /// Returns the external CAs that currently sign for the cluster, if any.
     ///
     /// # Errors
-    /// [`InvalidRoot`] when the root is none, or certificates could not be marked.
+    /// Fails if the root certificate is invalid or the cluster has no attestation key.
     pub fn for_cluster(cluster: &Cluster) -> Result<Option<ExternalSigner>, InvalidRoot> {
         let root = cluster.signing_root();
         let urls: Vec<String> = cluster.external_cas_of(root).into_iter().map(|ca| ca.url.clone()).collect();
@@ -222,21 +222,21 @@ impl ExternalSigner {
         }))
     }
 
-    /// Where to ask, one after the other.
+    /// Returns the URLs to try, in order.
     pub fn urls(&self) -> &[String] {
         &self.urls
     }
 
-    /// The root that it signs under, and that its own certificate must be of.
+    /// Returns the root that the CAs sign for. It must also have issued their server certificates.
     pub fn root_pem(&self) -> &str {
         &self.root_pem
     }
 
-    /// What is asked for the key of a certificate request, which says what `grant` says. `state_index` is the log index of the
-    /// state that the grant was read from. How long the certificate is valid is the authority's to decide.
+    /// Builds the request for a certificate with the key of `csr` and the content of `grant`. `state_index` is the log
+    /// index of the state that `grant` was read from. The external CA decides the validity period.
     ///
     /// # Errors
-    /// When it cannot be written down.
+    /// Fails if the request cannot be serialized.
     pub fn request<'a>(
         &'a self,
         state_index: u64,
@@ -273,19 +273,20 @@ impl ExternalSigner {
 // === impl SigningRequest ===
 
 impl SigningRequest<'_> {
-    /// What to send, JSON.
+    /// Returns the JSON request body.
     pub fn body(&self) -> &str {
         &self.body
     }
 
-    /// The chain (PEM) that the node gets, when the answer holds the certificate that was asked for: the leaf, then what leads
-    /// from it to the roots that nodes trust.
+    /// Validates the CA's response and returns the node's PEM chain: the leaf, followed by the certificates that lead
+    /// to a trusted root.
     ///
     /// # Errors
-    /// [`ExternalCaError`].
+    /// Fails unless the response holds the requested certificate.
     pub fn validate_response(&self, status: u16, body: &[u8], now: Duration) -> Result<String, ExternalCaError> {
         let returned = certificates(&parse_response(status, body)?).map_err(|e| unusable(e.to_string()))?;
-        // What it may send along is not used: a node's certificate is the root's own work, or it would be renewed for ever.
+        // Ignore any intermediates. The root must sign the node certificate directly, or the node would renew it
+        // endlessly.
         let leaf = &returned[0];
         self.validate_leaf(leaf, now)?;
         Ok(format!("{}{}", pem_text("CERTIFICATE", leaf), self.ca.chain_pem))
@@ -303,7 +304,8 @@ impl SigningRequest<'_> {
             return Err(unusable("it names another node, role or swarm than the one that was asked for"));
         }
         let dns = dns_names(&cert).map_err(|e| unusable(e.to_string()))?;
-        // Addresses, too: the request is a joiner's, and an authority may copy into the certificate what that one would like to be.
+        // Count all names, including IP addresses: the CSR comes from the joining node, and the CA may copy names from
+        // it.
         let all = alt_names(&cert).map_err(|e| unusable(e.to_string()))?.len();
         if all != self.names.len() || !self.names.iter().all(|name| dns.contains(&name.as_str())) {
             return Err(unusable(format!(

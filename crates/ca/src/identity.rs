@@ -1,4 +1,4 @@
-//! What a node keeps of its identity.
+//! A node's TLS identity and its files on disk.
 
 use crate::attestation::IssuanceClaim;
 use crate::authority::BACKDATE;
@@ -16,32 +16,32 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use x509_parser::prelude::X509Certificate;
 
-/// The root certificates that the node trusts, below the data directory. Docker's name.
+/// The trusted root certificates, relative to the data directory. Docker uses the same name.
 pub const ROOT_CERT_FILE: &str = "certificates/swarm-root-ca.crt";
-/// The node's certificate chain, below the data directory. Docker's name.
+/// The node's certificate chain, relative to the data directory. Docker uses the same name.
 pub const NODE_CERT_FILE: &str = "certificates/swarm-node.crt";
-/// The node's private key (mode 0600), below the data directory. Docker's name.
+/// The node's private key (mode 0600), relative to the data directory. Docker uses the same name.
 pub const KEY_FILE: &str = "certificates/swarm-node.key";
-/// A new identity on its way (mode 0600), whole in one file: it is three files in the end, and a crash between them must not
-/// leave parts of two. There only while [`Identity::save`] runs, or after a crash in it.
+/// The staging file for a new identity (mode 0600). It holds the content of all three files, so that a crash between
+/// writing them cannot mix two identities. It exists only during [`Identity::save`] or after a crash in it.
 pub const NEXT_FILE: &str = "certificates/swarm-node.key.next";
-/// Between the chain and the roots in [`NEXT_FILE`].
+/// The separator between the chain and the roots in [`NEXT_FILE`].
 const TRUST_LINE: &str = "# trusted roots\n";
 
-/// A node's certificate, its key, and the roots that it trusts; checked to belong together. Never shows its key in `Debug`.
+/// A node's certificate, its key and its trusted roots, verified to match. `Debug` omits the key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Common name of the certificate.
     pub node_id: NodeId,
-    /// The role that the certificate gives.
+    /// The role in the certificate.
     pub role: Role,
-    /// The cluster that it is good for.
+    /// The cluster that the certificate belongs to.
     pub cluster_id: ClusterId,
-    /// The certificate, then what leads from it to a root (or the root), PEM.
+    /// The PEM certificate, followed by the root or the certificates that lead to a root.
     pub cert_chain_pem: String,
     /// The private key, PKCS#8 PEM.
     pub key_pem: String,
-    /// The root certificates that the node trusts, PEM: one, or two while the root is being changed.
+    /// The trusted PEM root certificates: one, or two during a CA rotation.
     pub root_pem: String,
     not_before: Duration,
     not_after: Duration,
@@ -49,26 +49,26 @@ pub struct Identity {
     issuer: RootDescription,
 }
 
-/// An identity that cannot be used.
+/// An error from building, loading or saving an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// Certificate, key or root are unreadable or do not belong together.
+    /// The certificate, key or root cannot be parsed, or they do not match.
     #[error("the node's identity cannot be used: {0}")]
     Invalid(String),
-    /// Some of the files are there, others are not.
+    /// Only some of the files exist.
     #[error("the node's identity is incomplete: {missing} is missing; restore it, or leave the swarm and join again")]
     Incomplete {
         /// The missing file.
         missing: PathBuf,
     },
-    /// The disk.
+    /// An I/O error.
     #[error("cannot {operation} {path}")]
     Disk {
-        /// `read` or `write`.
+        /// `read`, `write` or `remove`.
         operation: &'static str,
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -77,10 +77,12 @@ pub enum IdentityError {
 // === impl Identity ===
 
 impl Identity {
-    /// Puts an identity together. Its times of validity are not judged here: an expired one is still this node's.
+    /// Builds an identity from its parts. The validity period is not checked, because an expired certificate still
+    /// identifies this node.
     ///
     /// # Errors
-    /// [`IdentityError::Invalid`] when a part is unreadable, the key is not the certificate's, or the root did not sign it.
+    /// Fails if a part cannot be parsed, the key does not match the certificate, or the certificate does not chain to a
+    /// root.
     pub fn new(cert_chain_pem: String, key_pem: String, root_pem: String) -> Result<Identity, IdentityError> {
         let invalid = |part: &str, reason: &dyn fmt::Display| IdentityError::Invalid(format!("{part}: {reason}"));
         let chain = certificates(&cert_chain_pem).map_err(|e| invalid("certificate", &e))?;
@@ -111,35 +113,36 @@ impl Identity {
         })
     }
 
-    /// The same identity with other roots to trust.
+    /// Returns this identity with different trusted roots.
     ///
     /// # Errors
-    /// [`IdentityError::Invalid`] when its certificate does not lead to one of them: it has to be renewed first.
+    /// Fails if the certificate does not chain to one of them. It must be renewed first.
     pub fn with_trust(&self, roots_pem: String) -> Result<Identity, IdentityError> {
         Identity::new(self.cert_chain_pem.clone(), self.key_pem.clone(), roots_pem)
     }
 
-    /// The root that signed the certificate. Of a root that is not trusted itself yet, another one vouches for it.
+    /// Returns the root that signed the certificate. If that root is not trusted yet, a trusted root has cross-signed
+    /// it.
     pub fn issuer(&self) -> &RootDescription {
         &self.issuer
     }
 
-    /// The log index of the state that granted the certificate; zero when none did.
+    /// Returns the log index of the state that approved the certificate, or zero if there is none.
     pub fn state_index(&self) -> u64 {
         self.issuance.claimed_index()
     }
 
-    /// What the certificate says of the state that granted it, as managers judge it.
+    /// Returns the certificate's claim about the state that approved it, which managers verify.
     pub fn issuance(&self) -> &IssuanceClaim {
         &self.issuance
     }
 
-    /// How long the certificate is valid from its issue: what the authority was asked for.
+    /// Returns the validity period from the time of issue, as requested from the CA.
     pub fn expiry(&self) -> Duration {
         self.not_after.saturating_sub(self.issued_at())
     }
 
-    /// What the node says of its certificate to managers.
+    /// Returns the certificate information that the node reports to managers.
     pub fn tls(&self) -> NodeTls {
         NodeTls {
             trust_root_pem: self.root_pem.clone(),
@@ -150,19 +153,19 @@ impl Identity {
         }
     }
 
-    /// Certificates begin before they are issued. (Other authorities may begin them later than ours does: of a short one half
-    /// is left at least.)
+    /// Estimates the time of issue by undoing the backdating. An external CA may backdate less, so at least half of the
+    /// validity is kept.
     fn issued_at(&self) -> Duration {
         let lifetime = self.not_after.saturating_sub(self.not_before);
         self.not_before.saturating_add(BACKDATE.min(lifetime / 2))
     }
 
-    /// Begin and end of the certificate's validity, since the Unix epoch.
+    /// Returns the start and end of the validity period, since the Unix epoch.
     pub fn validity(&self) -> (Duration, Duration) {
         (self.not_before, self.not_after)
     }
 
-    /// When to renew, since the Unix epoch: a random point in 50–80 % of the time between issue and end (SwarmKit
+    /// Returns the time to renew, since the Unix epoch. It is a random point at 50–80% of the validity period (SwarmKit
     /// ca/renewer.go), so that nodes that joined together do not renew together.
     pub fn renew_at(&self, rand: &dyn Rand) -> Duration {
         let lifetime_s = self.expiry().as_secs();
@@ -170,15 +173,15 @@ impl Identity {
         self.issued_at().saturating_add(Duration::from_secs(from + rand.below(span)))
     }
 
-    /// Who this node is, as others see it.
+    /// Returns this node's identity as its peers see it.
     pub fn peer(&self) -> Peer {
         Peer { node_id: self.node_id.clone(), role: self.role, cluster_id: self.cluster_id.clone() }
     }
 
-    /// Writes the identity below the data directory. A crash in between leaves either the old one or the new one.
+    /// Writes the identity to the data directory. A crash leaves either the old identity or the new one.
     ///
     /// # Errors
-    /// [`IdentityError::Disk`].
+    /// Returns [`IdentityError::Disk`] on an I/O error.
     pub async fn save(&self, disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
         let staged = format!("{}{}{TRUST_LINE}{}", self.key_pem, self.cert_chain_pem, self.root_pem);
         for (file, text, mode) in [
@@ -195,12 +198,12 @@ impl Identity {
         disk.remove(&path).await.map_err(|source| IdentityError::Disk { operation: "remove", path, source })
     }
 
-    /// Reads the identity from below the data directory; `None` when there is none.
+    /// Loads the identity from the data directory. Returns `None` if there is none.
     ///
     /// # Errors
-    /// [`IdentityError`] when a file is missing, unreadable, or does not belong to the others.
+    /// Fails if a file is missing, unreadable, or does not match the others.
     pub async fn load(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Identity>, IdentityError> {
-        // It is written first and whole, so it is what the other files were about to become.
+        // The staging file is written first and atomically, so it holds what the other files were about to contain.
         if let Some(identity) = read(disk, data_dir, NEXT_FILE).await?.as_deref().and_then(parse_staged_identity) {
             identity.save(disk, data_dir).await?;
             return Ok(Some(identity));
@@ -217,14 +220,14 @@ impl Identity {
     }
 }
 
-/// Reads the form of [`NEXT_FILE`].
+/// Parses the content of [`NEXT_FILE`].
 fn parse_staged_identity(text: &str) -> Option<Identity> {
     let (key_and_chain, roots) = text.split_once(TRUST_LINE)?;
     let (key, chain) = key_and_chain.split_at(key_and_chain.find("-----BEGIN CERTIFICATE-----")?);
     Identity::new(chain.to_owned(), key.to_owned(), roots.to_owned()).ok()
 }
 
-/// Who signed a certificate: one of the roots, or an authority that came with it and that one of the roots vouches for.
+/// Finds the issuer of a certificate: a root, or a CA in the chain that a root has cross-signed.
 fn issuer_of(
     leaf: &X509Certificate<'_>,
     intermediates: &[CertificateDer<'static>],

@@ -1,14 +1,15 @@
-//! Certificates: who a node is, proved by the cluster's own authority.
+//! The cluster's certificate authority and the certificates that identify nodes.
 //!
-//! **Owns** the root certificate authority, join tokens, node certificates (subject, names, validity), what a node keeps
-//! of its identity on disk, the reading of a peer's certificate, and the TLS settings that follow from all of it.
+//! **Owns** the root CA, join tokens, node certificates (subject, names, validity), a node's identity files, the
+//! parsing of peer certificates, and the TLS configurations built from them.
 //!
-//! **Must never** trust a claim that it did not verify: of a certificate request only the public key is used; of a peer's
-//! certificate only what a verified chain says. It opens no connections, and it does not know which request needs which
-//! role (that is the `rpc` crate's table), or who gets a certificate (the `identity` crate's).
+//! **Must never** trust an unverified claim. It uses only the public key of a certificate signing request, and only
+//! verified chains of a peer. It opens no connections. The `rpc` crate decides which request needs which role, and the
+//! `identity` crate decides which node gets a certificate.
 //!
-//! Constants are SwarmKit's (`ca/certificates.go`, `ca/config.go`) unless said otherwise. Keys come from *ring*; serial
-//! numbers, token secrets and renewal times come from [`seams::Rand`], since they can reach a trace.
+//! Constants match SwarmKit's (`ca/certificates.go`, `ca/config.go`) unless noted otherwise. Keys come from *ring*.
+//! Serial numbers, token secrets and renewal times come from [`seams::Rand`], because they can appear in a simulation
+//! trace.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection.
+//! The identity of a connection's peer, parsed from its certificate.
 
 use model::{ClusterId, NodeId, Role};
 use rustls_pki_types::CertificateDer;
@@ -6,28 +6,28 @@ use std::str::FromStr;
 use std::time::Duration;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
 
-/// Organisational unit, and one of the names, of a manager's certificate (SwarmKit ca/config.go `ManagerRole`).
+/// The organizational unit, and one of the DNS names, of a manager certificate (SwarmKit ca/config.go `ManagerRole`).
 pub const MANAGER_OU: &str = "swarm-manager";
-/// Organisational unit, and one of the names, of a worker's certificate (SwarmKit ca/config.go `WorkerRole`).
+/// The organizational unit, and one of the DNS names, of a worker certificate (SwarmKit ca/config.go `WorkerRole`).
 pub const WORKER_OU: &str = "swarm-worker";
 
-/// What a node's certificate says. Only worth something when the certificate's chain was verified.
+/// The subject of a node certificate. Trust it only after the certificate's chain has been verified.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     /// Common name.
     pub node_id: NodeId,
-    /// Organisational unit.
+    /// Organizational unit.
     pub role: Role,
-    /// Organisation.
+    /// Organization.
     pub cluster_id: ClusterId,
 }
 
-/// A certificate that is not a node's.
+/// The error for a certificate that is not a node certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a node certificate: {0}")]
 pub struct InvalidPeer(String);
 
-/// The word for a role in certificates.
+/// Returns the organizational unit for a role.
 pub fn role_ou(role: Role) -> &'static str {
     match role {
         Role::Manager => MANAGER_OU,
@@ -35,15 +35,15 @@ pub fn role_ou(role: Role) -> &'static str {
     }
 }
 
-/// The end of a certificate's validity, since the Unix epoch.
+/// Returns a certificate's expiry time, since the Unix epoch.
 ///
 /// # Errors
-/// [`InvalidPeer`] when it is not a certificate.
+/// Fails if the certificate cannot be parsed.
 pub fn expires_at(cert: &CertificateDer<'_>) -> Result<Duration, InvalidPeer> {
     Ok(validity(&parse(cert)?).1)
 }
 
-/// Begin and end of validity, since the Unix epoch.
+/// Returns the start and end of the validity period, since the Unix epoch.
 pub(crate) fn validity(cert: &X509Certificate<'_>) -> (Duration, Duration) {
     let at = |t: x509_parser::time::ASN1Time| Duration::from_secs(u64::try_from(t.timestamp()).unwrap_or(0));
     (at(cert.validity().not_before), at(cert.validity().not_after))
@@ -93,19 +93,19 @@ impl InvalidPeer {
 // === impl Peer ===
 
 impl Peer {
-    /// Reads the first certificate of a PEM text: this node's own, say, whose chain nobody has to verify.
+    /// Parses the first certificate of a PEM text without verifying it, for example this node's own.
     ///
     /// # Errors
-    /// [`InvalidPeer`] when there is none, or it does not name exactly one node, role and cluster.
+    /// Fails if there is no certificate, or if it does not name exactly one node, role and cluster.
     pub fn from_pem(text: &str) -> Result<Peer, InvalidPeer> {
         let certificates = crate::encoding::certificates(text).map_err(|e| InvalidPeer(e.to_string()))?;
         Peer::from_certificate(&certificates[0])
     }
 
-    /// Reads a node's certificate. The caller has verified its chain.
+    /// Parses a node certificate. The caller must have verified its chain.
     ///
     /// # Errors
-    /// [`InvalidPeer`] when it does not name exactly one node, role and cluster.
+    /// Fails if it does not name exactly one node, role and cluster.
     pub fn from_certificate(cert: &CertificateDer<'_>) -> Result<Peer, InvalidPeer> {
         let cert = parse(cert)?;
         let subject: &X509Name<'_> = cert.subject();

@@ -1,5 +1,5 @@
-//! Files with certificates and keys in PEM, as people save them. What is wrong with one is said without a word of what it holds: that
-//! may be a key.
+//! Lenient parsing of user-provided PEM files with certificates and keys. Errors never quote the content, which may be
+//! a key.
 
 use crate::peer::parse;
 use crate::tls::provider;
@@ -7,20 +7,20 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::{PemObject as _, SectionKind};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The longest file.
+/// The maximum file size.
 const BYTES_MAX: usize = 1 << 20;
-/// Certificates in one: authorities, or a server's with those that lead to its authority.
+/// The maximum number of certificates in a CA bundle or a server chain.
 const CERTIFICATES_MAX: usize = 64;
 
-/// What a file holds.
+/// The certificates and private key in a PEM file.
 pub struct PemFile {
     certificates: Vec<CertificateDer<'static>>,
     key: Option<PrivateKeyDer<'static>>,
-    /// There is a key that only a password opens.
+    /// Whether the file has a password-protected key.
     has_encrypted_key: bool,
 }
 
-/// A file that is of no use.
+/// An error from parsing or using a PEM file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidPemFile(String);
@@ -28,16 +28,16 @@ pub struct InvalidPemFile(String);
 // === impl PemFile ===
 
 impl PemFile {
-    /// Reads a file. Blocks that are neither certificate nor key say nothing here, as the text around blocks.
+    /// Parses a file. Blocks other than certificates and keys are ignored, as is any text around blocks.
     ///
     /// # Errors
-    /// It is no text, or a block is damaged.
+    /// Fails if the file is not text or a block is corrupt.
     pub fn parse(bytes: &[u8]) -> Result<PemFile, InvalidPemFile> {
         let invalid = |reason: String| Err(InvalidPemFile(reason));
         if bytes.len() > BYTES_MAX {
             return invalid(format!("it is longer than {} MiB", BYTES_MAX >> 20));
         }
-        // A sequence that is longer than 127 bytes.
+        // The start of a DER SEQUENCE longer than 127 bytes.
         if matches!(bytes, [0x30, 0x80..=0xff, ..]) {
             return invalid(
                 "it is binary and has to be PEM: write it anew with `openssl x509 -inform der` (a certificate), `openssl pkey -inform der` (a key) or `openssl pkcs12 -nodes` (a .pfx or .p12)"
@@ -69,10 +69,10 @@ impl PemFile {
         Ok(PemFile { certificates, key, has_encrypted_key })
     }
 
-    /// Its certificates, at least one.
+    /// Returns the certificates.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if there are none.
     pub fn certificates(&self) -> Result<&[CertificateDer<'static>], InvalidPemFile> {
         match &self.certificates[..] {
             [] => Err(InvalidPemFile("it holds no certificate in PEM".into())),
@@ -80,10 +80,11 @@ impl PemFile {
         }
     }
 
-    /// Its certificates with the key of another file, or of the same one. The one that the key is for comes first, wherever it stands.
+    /// Pairs the certificates with the key in `other`, which may be the same file. The certificate that matches the key
+    /// is moved to the front.
     ///
     /// # Errors
-    /// One of the two is missing, or they do not go together.
+    /// Fails if the certificates or the key are missing, or if they do not match.
     pub fn with_key(&self, other: &PemFile) -> Result<CertifiedKey, InvalidPemFile> {
         let certificates = self.certificates()?;
         let key = other.key.as_ref().ok_or_else(|| {
@@ -106,8 +107,8 @@ impl PemFile {
     }
 }
 
-/// Each mark of a block on a line of its own: `cat` glues two files where the first has no last line end, and what went through a
-/// variable has lost its line ends, or has them as `\n`.
+/// Puts each `BEGIN` and `END` marker on its own line. `cat` joins two markers if the first file has no final newline,
+/// and text from a variable may have lost its newlines or have them as `\n`.
 pub(crate) fn normalize_markers(text: &str) -> String {
     let is_marker = |part: &str| (part.starts_with("BEGIN ") || part.starts_with("END ")) && !part.contains('\n');
     let text = text.replace("\\n", "\n");

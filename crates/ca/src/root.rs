@@ -1,4 +1,4 @@
-//! Root certificates: reading one or several, and what people and clients are shown of them.
+//! Parsing of root certificates, and their description for API clients.
 
 use crate::authority::{InvalidRoot, root_from_der};
 use crate::encoding::parse_blocks;
@@ -6,15 +6,15 @@ use crate::peer::parse;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::X509Certificate;
 
-/// Roots trusted at once: the old one and the new one. Twice as many leave room for what a later release may do.
+/// The maximum number of trusted roots. A rotation needs two, and the rest is headroom for later releases.
 const ROOTS_MAX: usize = 4;
 
-/// A root certificate's parts, in the form that Docker shows them.
+/// The parts of a root certificate that Docker's API shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RootDescription {
-    /// Its subject, DER.
+    /// The subject, DER.
     pub subject_der: Vec<u8>,
-    /// Its public key (SubjectPublicKeyInfo), DER.
+    /// The public key (SubjectPublicKeyInfo), DER.
     pub public_key_der: Vec<u8>,
 }
 
@@ -29,13 +29,13 @@ impl RootDescription {
     }
 }
 
-/// Takes a root certificate (PEM) apart; of several the last, which is the one that signs. `None` when there is none.
+/// Describes the last root certificate in a PEM text, which is the one that signs. Returns `None` if there is none.
 pub fn describe_root(roots_pem: &str) -> Option<RootDescription> {
     let der = root_certificates(roots_pem).ok()?.pop()?;
     parse(&der).ok().map(|cert| RootDescription::of(&cert))
 }
 
-/// The root certificates of a PEM text, at least one.
+/// Parses one or more root certificates from a PEM text.
 pub(crate) fn root_certificates(roots_pem: &str) -> Result<Vec<CertificateDer<'static>>, InvalidRoot> {
     let found = parse_blocks(roots_pem, "CERTIFICATE").map_err(|e| InvalidRoot(e.to_string()))?;
     if found.is_empty() || found.len() > ROOTS_MAX {

@@ -1,4 +1,4 @@
-//! Changing the root: taking one that a user brings, and making the old root vouch for the new one.
+//! Root CA rotation: validating a user-provided root, and cross-signing the new root with the old one.
 
 use crate::authority::{CertificateGrant, InvalidRoot, IssueError, LocalCa, root_certificate, serial};
 use crate::csr::{Csr, InvalidCsr, KeyError, NodeKey};
@@ -19,22 +19,22 @@ use time::OffsetDateTime;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::x509::X509Name;
 
-/// A root that a user brings must be valid for so long (SwarmKit controlapi/ca_rotation.go `minRootExpiration`).
+/// The minimum remaining validity of a user-provided root (SwarmKit controlapi/ca_rotation.go `minRootExpiration`).
 const VALIDITY_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The profile that an authority elsewhere signs other authorities under (SwarmKit `ExternalCrossSignProfile`).
+/// The external CA's signing profile for CA certificates (SwarmKit `ExternalCrossSignProfile`).
 const CROSS_SIGN_PROFILE: &str = "CA";
-/// `basicConstraints`: an authority. cfssl goes by the profile alone, and reads this over; other services that speak its protocol, as
-/// SwarmKit does, look here.
+/// `basicConstraints` with `CA:TRUE`. cfssl ignores it and uses only the profile, but other services that implement the
+/// protocol read it, so it is sent as in SwarmKit.
 const IS_CA: Extension = Extension { id: "2.5.29.19", critical: true, value: "30030101ff" };
 
-/// A root certificate and key that the cluster will not sign with. The texts are SwarmKit's where it has one.
+/// An error from validating a new root CA. The messages match SwarmKit's where it has one.
 #[derive(Debug, thiserror::Error)]
 pub enum RejectedRoot {
-    /// The text is more than one certificate.
+    /// The text has more than one certificate.
     #[error("the desired CA certificate cannot contain multiple certificates")]
     MultipleCertificates,
-    /// The text is no certificate.
+    /// The text is not a certificate.
     #[error("could not parse the desired CA certificate: {0}")]
     Certificate(String),
     /// The key cannot be read.
@@ -43,48 +43,48 @@ pub enum RejectedRoot {
          P-384, Ed25519 or RSA; `openssl pkcs8 -topk8 -nocrypt -in KEY` makes one of other forms"
     )]
     Key,
-    /// It ends within a year.
+    /// The certificate expires within a year.
     #[error("CA certificate expires too soon")]
     ExpiresTooSoon,
-    /// It is not valid yet.
+    /// The certificate is not valid yet.
     #[error("the CA certificate is valid from {from} on only; this node's clock shows {now}")]
     NotYetValid {
-        /// Its begin.
+        /// The start of its validity.
         from: String,
-        /// The clock.
+        /// The current time.
         now: String,
     },
-    /// Certificate and key are no authority together.
+    /// The certificate and key do not form a usable CA.
     #[error(transparent)]
     Root(#[from] InvalidRoot),
-    /// Its subject has a form that cannot be written into other certificates byte by byte.
+    /// The subject cannot be reproduced byte for byte in other certificates.
     #[error(
         "the CA certificate's subject cannot be used: each part of it must be there once, alone, and in UTF-8, printable or \
          IA5 characters"
     )]
     Subject,
-    /// A certificate that it signed was not accepted.
+    /// A certificate that the root signed failed verification.
     #[error("certificates that the CA signs would not be accepted: {0}")]
     Unusable(String),
-    /// A certificate could not be made.
+    /// A certificate could not be created.
     #[error(transparent)]
     Issue(#[from] IssueError),
-    /// No key for the trial could be made.
+    /// The key for the test certificate could not be generated.
     #[error(transparent)]
     TrialKey(#[from] KeyError),
-    /// The trial's request could not be read.
+    /// The CSR for the test certificate could not be parsed.
     #[error(transparent)]
     TrialCsr(#[from] InvalidCsr),
-    /// TLS could not be set up for the trial.
+    /// TLS could not be set up to verify the test certificate.
     #[error(transparent)]
     TrialTls(#[from] TlsError),
 }
 
-/// Takes a root certificate and key (PEM) that a user brings, when nodes will accept what they sign. The text around the PEM
-/// blocks is left out.
+/// Validates a user-provided PEM root certificate and key by checking that nodes will accept the certificates that it
+/// signs. Text around the PEM blocks is dropped.
 ///
 /// # Errors
-/// [`RejectedRoot`].
+/// Fails if the root is unusable.
 pub fn validate_root(cert_pem: &str, key_pem: &str, now: Duration, rand: &dyn Rand) -> Result<RootCa, RejectedRoot> {
     let cert_pem = validate_root_certificate(cert_pem, now)?;
     let key = parse_single_block(key_pem, "PRIVATE KEY").map_err(|_| RejectedRoot::Key)?;
@@ -95,10 +95,10 @@ pub fn validate_root(cert_pem: &str, key_pem: &str, now: Duration, rand: &dyn Ra
     Ok(root)
 }
 
-/// Takes a root certificate (PEM) that a user brings, whose key is an authority's elsewhere.
+/// Validates a user-provided PEM root certificate whose key is held by an external CA.
 ///
 /// # Errors
-/// [`RejectedRoot`].
+/// Fails if the certificate is unusable.
 pub fn validate_root_certificate(cert_pem: &str, now: Duration) -> Result<String, RejectedRoot> {
     let found = certificates(cert_pem).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
     if found.len() > 1 {
@@ -117,11 +117,11 @@ pub fn validate_root_certificate(cert_pem: &str, now: Duration) -> Result<String
     Ok(cert_pem)
 }
 
-/// The new root's name and key in a certificate (PEM) that the old root signed: with it, whoever trusts only the old root
-/// accepts what the new one signs.
+/// Signs the new root's name and key with the old root, and returns the PEM certificate. With it, nodes that trust only
+/// the old root accept certificates from the new one.
 ///
 /// # Errors
-/// [`RejectedRoot`] when either is unusable.
+/// Fails if either root is unusable.
 pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) -> Result<String, RejectedRoot> {
     let new_der = root_certificate(&new.cert_pem)?;
     let new_cert = parse(&new_der).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
@@ -150,11 +150,11 @@ pub fn cross_sign(new: &RootCa, old: &RootCa, now: Duration, rand: &dyn Rand) ->
     Ok(crossed_pem)
 }
 
-/// What an authority elsewhere is asked that has the old root's key, so that it vouches for the new root (SwarmKit
-/// `CrossSignRootCA`): JSON. The new root's key must be here.
+/// Builds the JSON request for an external CA that holds the old root's key to cross-sign the new root (SwarmKit
+/// `CrossSignRootCA`). The new root must include its key.
 ///
 /// # Errors
-/// [`RejectedRoot`] when the new root is unusable.
+/// Fails if the new root is unusable.
 pub fn cross_sign_request(new: &RootCa) -> Result<String, RejectedRoot> {
     let new_der = root_certificate(&new.cert_pem)?;
     let new_cert = parse(&new_der).map_err(|e| RejectedRoot::Certificate(e.to_string()))?;
@@ -165,7 +165,7 @@ pub fn cross_sign_request(new: &RootCa) -> Result<String, RejectedRoot> {
     let request = CfsslSignRequest {
         hosts: &[],
         certificate_request: &csr,
-        // The PKCS#10 request's own.
+        // Use the subject of the PKCS#10 request.
         subject: None,
         profile: CROSS_SIGN_PROFILE,
         extensions: &[IS_CA],
@@ -173,10 +173,10 @@ pub fn cross_sign_request(new: &RootCa) -> Result<String, RejectedRoot> {
     serde_json::to_string(&request).map_err(|e| RejectedRoot::Unusable(e.to_string()))
 }
 
-/// What [`cross_sign`] gives, from the answer to [`cross_sign_request`].
+/// Validates the response to [`cross_sign_request`] and returns the same result as [`cross_sign`].
 ///
 /// # Errors
-/// [`RejectedRoot`] when the answer is another one, or the certificate in it does not do what it is for.
+/// Fails if the response is an error or its certificate does not cross-sign the new root.
 pub fn parse_cross_sign_response(
     new: &RootCa,
     old: &RootCa,
@@ -207,7 +207,7 @@ pub fn parse_cross_sign_response(
     Ok(crossed_pem)
 }
 
-/// Lets a root sign a certificate and judges it as a node that trusts `trusted_pem` would.
+/// Signs a test certificate with `root` and verifies it as a node that trusts `trusted_pem` would.
 fn verify_test_certificate(
     root: &RootCa,
     intermediate_pem: Option<&str>,
@@ -215,7 +215,7 @@ fn verify_test_certificate(
     now: Duration,
     rand: &dyn Rand,
 ) -> Result<(), RejectedRoot> {
-    // Any ids: the certificate is thrown away.
+    // The IDs do not matter, because the certificate is discarded.
     let (cluster, node): (ClusterId, NodeId) = match ("0".repeat(25).parse(), "0".repeat(25).parse()) {
         (Ok(cluster), Ok(node)) => (cluster, node),
         _ => return Err(RejectedRoot::Unusable("no trial is possible".into())),
@@ -236,7 +236,7 @@ pub(crate) fn pem_text(tag: &str, der: &[u8]) -> String {
     pem::encode_config(&pem::Pem::new(tag, der), pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF))
 }
 
-/// A name, to be written again; `None` when it has a form that would come out differently.
+/// Copies a name. Returns `None` if the copy would be encoded differently.
 fn copy_name(name: &X509Name<'_>) -> Option<DistinguishedName> {
     let mut same = DistinguishedName::new();
     for part in name.iter() {

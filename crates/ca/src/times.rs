@@ -1,10 +1,10 @@
-//! Times in words: certificates that are not valid now, and clocks that differ.
+//! Error messages about certificate validity periods and clock skew.
 
 use rustls::{AlertDescription, CertificateError};
 use std::time::Duration;
 use time::OffsetDateTime;
 
-/// A time since the Unix epoch as people read it, in UTC: `2026-11-22T03:40:00Z`.
+/// Formats a time since the Unix epoch in UTC: `2026-11-22T03:40:00Z`.
 pub fn format_utc(unix: Duration) -> String {
     let time = i64::try_from(unix.as_secs()).ok().and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok());
     match time {
@@ -21,8 +21,8 @@ pub fn format_utc(unix: Duration) -> String {
     }
 }
 
-/// A certificate that is not valid at the time that this node's clock shows; `None` when it is. `whose` as in "the certificate
-/// of {whose}".
+/// Returns an error message if a certificate is not valid at `now`. `owner` completes the phrase "the certificate of
+/// …".
 pub fn validity_error(owner: &str, validity: (Duration, Duration), now: Duration) -> Option<String> {
     let (from, until) = validity;
     if now > until {
@@ -34,7 +34,8 @@ pub fn validity_error(owner: &str, validity: (Duration, Duration), now: Duration
     }
 }
 
-/// What rustls says of a certificate's time, in words; `None` when it says something else. `whose` is the other end.
+/// Describes a rustls error about a certificate's validity period, or returns `None` for other errors. `owner` names
+/// the peer.
 pub fn time_error(error: &rustls::Error, owner: &str) -> Option<String> {
     let at = |t: rustls_pki_types::UnixTime| Duration::from_secs(t.as_secs());
     match error {
@@ -55,7 +56,7 @@ pub fn time_error(error: &rustls::Error, owner: &str) -> Option<String> {
     }
 }
 
-/// The other end refused this node's certificate for its time.
+/// Describes the peer's rejection of this node's certificate as expired or not yet valid.
 fn rejected_as_expired(owner: &str) -> String {
     format!(
         "{owner} says that this node's certificate has expired, or is not valid yet; compare the clocks of the two, and if \

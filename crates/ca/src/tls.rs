@@ -1,5 +1,6 @@
-//! TLS settings that follow from an identity. All between nodes: TLS 1.3 only (both ends are ours), *ring*, HTTP/2, validity judged
-//! by [`Clock`], and no session resumption, which would carry an old verdict about a certificate into a new connection.
+//! TLS configurations built from a node's identity. Connections between nodes use only TLS 1.3 (both ends are
+//! Swarmlite), *ring* and HTTP/2, and check validity against [`Clock`]. Session resumption is off, so every connection
+//! verifies the certificate again.
 
 use crate::attestation::IssuanceClaim;
 use crate::encoding::{certificates, parse_single_block};
@@ -23,7 +24,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whom a client wants to find at the other end.
+/// The server that a client expects to reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExpectedServer {
     /// Any manager of the cluster.
@@ -32,18 +33,18 @@ pub enum ExpectedServer {
     Manager(NodeId),
 }
 
-/// TLS could not be set up.
+/// An error from building a TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A certificate or key is unreadable.
     #[error("cannot set up TLS: {0}")]
     Material(String),
-    /// rustls refused them.
+    /// rustls rejected the certificate or key.
     #[error("cannot set up TLS")]
     Rustls(#[from] rustls::Error),
 }
 
-/// A manager's certificate was verified, but it is not the one that was wanted.
+/// The error for a server certificate that has a valid chain but is not the expected one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum WrongServer {
     #[error("the other end is not a manager")]
@@ -58,38 +59,40 @@ enum WrongServer {
     Invalid(#[from] crate::InvalidPeer),
 }
 
-/// [`Clock`] for rustls.
+/// Adapts a [`Clock`] for rustls.
 pub(crate) struct ClockTime(pub(crate) Arc<dyn Clock>);
 
-/// Verifies the chain and the name with webpki, then what only we know: role, cluster, node.
+/// Verifies the chain and name with webpki, and then the role, cluster and node.
 #[derive(Debug)]
 struct ManagerVerifier {
     webpki: Arc<WebPkiServerVerifier>,
     cluster: Option<ClusterId>,
     node: Option<NodeId>,
-    /// The key of the marks, where this end knows it.
+    /// The attestation key, if this node has it.
     attestation_key: Option<AttestationKey>,
 }
 
-/// Verifies clients as webpki does, those whose certificate's time has not come included ([`begun`]).
+/// Verifies clients with webpki, but also accepts certificates that are not valid yet ([`verification_time`]).
 #[derive(Debug)]
 struct MemberVerifier(Arc<dyn ClientCertVerifier>);
 
-/// Verifies nothing about who is there. Only for fetching the root certificate, which is judged by its digest.
+/// Accepts any server certificate. It is used to fetch the root certificate, which is verified by its digest, and for
+/// backends inside the swarm.
 #[derive(Debug)]
 struct AcceptAnyServer(Arc<CryptoProvider>);
 
-/// The server name that every manager's certificate carries. Pass it to the TLS connector together with these settings.
+/// Returns the server name in every manager's certificate. Pass it to the TLS connector with these configurations.
 pub fn manager_server_name() -> ServerName<'static> {
-    // The word is a valid DNS name; the test below holds it to that.
+    // `MANAGER_OU` is a valid DNS name, as the test below asserts.
     ServerName::try_from(MANAGER_OU).unwrap_or_else(|_| ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()))
 }
 
-/// Settings of a manager's server. A client may come without a certificate (to join); one that it shows must be the
-/// root's and not be over, or the handshake fails. What a client without one may call is the authorisation table's matter.
+/// Builds a manager's server configuration. A joining client may connect without a certificate. A presented certificate
+/// must chain to a trusted root and not be expired, or the handshake fails. The authorization table decides what an
+/// anonymous client may call.
 ///
 /// # Errors
-/// [`TlsError`] when the identity cannot be used.
+/// Fails if the identity is unusable.
 pub fn server_config(identity: &Identity, clock: Arc<dyn Clock>) -> Result<Arc<ServerConfig>, TlsError> {
     let provider = provider();
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(&identity.root_pem)?, provider.clone())
@@ -107,10 +110,11 @@ pub fn server_config(identity: &Identity, clock: Arc<dyn Clock>) -> Result<Arc<S
     Ok(Arc::new(config))
 }
 
-/// Settings of a member's client: shows its certificate, accepts only a manager of its own cluster.
+/// Builds a member's client configuration. It presents the node's certificate and accepts only a manager of the same
+/// cluster.
 ///
 /// # Errors
-/// [`TlsError`] when the identity cannot be used.
+/// Fails if the identity is unusable.
 pub fn client_config(
     identity: &Identity,
     clock: Arc<dyn Clock>,
@@ -119,10 +123,11 @@ pub fn client_config(
     manager_client_config(identity, clock, expected, None)
 }
 
-/// As [`client_config`], of a manager, which knows the key of the marks that certificates carry (docs/internals/adr/0009) when there is one.
+/// Builds a manager's client configuration: like [`client_config`], but it also verifies the server's attestation if
+/// the cluster has an attestation key (docs/internals/adr/0009).
 ///
 /// # Errors
-/// [`TlsError`] when the identity cannot be used.
+/// Fails if the identity is unusable.
 pub fn manager_client_config(
     identity: &Identity,
     clock: Arc<dyn Clock>,
@@ -141,31 +146,32 @@ pub fn manager_client_config(
     Ok(finish_client(config))
 }
 
-/// Settings of a joiner's client that has checked the root against its token: shows no certificate, accepts only a manager
-/// whose certificate that root signed.
+/// Builds the client configuration of a joining node that has verified the root against its token. It presents no
+/// certificate and accepts only a manager whose certificate chains to that root.
 ///
 /// # Errors
-/// [`TlsError`] when the root is unreadable.
+/// Fails if the root cannot be parsed.
 pub fn anonymous_client_config(root_pem: &str, clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, TlsError> {
     let webpki = server_verifier(root_pem)?;
     let verifier = Arc::new(ManagerVerifier { webpki, cluster: None, node: None, attestation_key: None });
     Ok(finish_client(client_builder(clock, verifier)?.with_no_client_auth()))
 }
 
-/// Settings of a joiner's client that knows nothing yet. Whoever uses it fetches the root certificate with it and nothing
-/// else: the other end can be anybody.
+/// Builds the client configuration of a joining node that has no root yet. The server is not authenticated, so use it
+/// only to fetch the root certificate.
 ///
 /// # Errors
-/// [`TlsError`] when rustls refuses (it does not).
+/// Fails if rustls rejects the configuration, which does not happen in practice.
 pub fn unverified_client_config(clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier = Arc::new(AcceptAnyServer(provider()));
     Ok(finish_client(client_builder(clock, verifier)?.with_no_client_auth()))
 }
 
-/// Settings of a client that speaks this protocol with a web server in the swarm's own networks, whatever certificate that shows.
+/// Builds a client configuration for a web server inside the swarm's networks, with the given ALPN protocol. The
+/// server's certificate is not verified.
 ///
 /// # Errors
-/// [`TlsError`] when rustls refuses (it does not).
+/// Fails if rustls rejects the configuration, which does not happen in practice.
 pub fn unverified_web_config(clock: Arc<dyn Clock>, protocol: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier = Arc::new(AcceptAnyServer(provider()));
     let builder = tls12_compatible_client(clock)?.dangerous().with_custom_certificate_verifier(verifier);
@@ -175,7 +181,7 @@ pub fn unverified_web_config(clock: Arc<dyn Clock>, protocol: &[u8]) -> Result<A
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    // Passed everywhere explicitly: no process-wide default that somebody could forget or replace.
+    // The provider is always passed explicitly, because a process-wide default could be missing or replaced.
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
@@ -207,7 +213,7 @@ fn store_of(certs: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, Tls
     Ok(Arc::new(roots))
 }
 
-/// Whether a node that trusts these roots accepts a chain (leaf first) as a client's.
+/// Verifies a client chain (leaf first) against these roots.
 pub(crate) fn verify_client_chain(
     roots: &[CertificateDer<'static>],
     chain: &[CertificateDer<'static>],
@@ -222,7 +228,7 @@ pub(crate) fn verify_client_chain(
     Ok(verifier.verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(now)).map(drop))
 }
 
-/// Whether who trusts this root accepts a certificate as a server's of this name.
+/// Verifies a server certificate for `name` against this root.
 pub(crate) fn verify_server_certificate(
     root_pem: &str,
     leaf: &CertificateDer<'static>,
@@ -234,22 +240,23 @@ pub(crate) fn verify_server_certificate(
     Ok(server_verifier(root_pem)?.verify_server_cert(leaf, &[], &name, &[], now).map(drop))
 }
 
-/// Judges servers by webpki's rules alone: chain, name, time.
+/// Builds a plain webpki server verifier, which checks the chain, name and validity period.
 pub(crate) fn server_verifier(roots_pem: &str) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
     WebPkiServerVerifier::builder_with_provider(roots(roots_pem)?, provider())
         .build()
         .map_err(|e| TlsError::Material(e.to_string()))
 }
 
-/// The time at which a chain is judged between members: now, or, while that of one of its certificates has not come yet, when it has.
-/// The clock of who signed it was ahead then, which is no reason to lock anybody out until that day: its end counts all the same, and its
-/// node gets another one as soon as it can.
+/// Returns the time at which members verify a chain: now, or the latest `notBefore` if that is in the future.
+///
+/// A future `notBefore` means that the issuer's clock was ahead, which must not lock the node out until then. The
+/// expiry still applies, and the node renews its certificate as soon as it can.
 fn verification_time<'a>(chain: impl IntoIterator<Item = &'a CertificateDer<'a>>, now: UnixTime) -> UnixTime {
     let begins = chain.into_iter().filter_map(|cert| parse(cert).ok().map(|cert| validity(&cert).0));
     UnixTime::since_unix_epoch(Duration::from_secs(begins.map(|t| t.as_secs()).fold(now.as_secs(), u64::max)))
 }
 
-/// Settings for a server that is not ours, which may be older than TLS 1.3.
+/// Starts a client configuration for a third-party server, which may not support TLS 1.3.
 pub(crate) fn tls12_compatible_client(
     clock: Arc<dyn Clock>,
 ) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsError> {
@@ -257,8 +264,7 @@ pub(crate) fn tls12_compatible_client(
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?)
 }
 
-/// Judges a client's chain (leaf first) again, which a handshake has accepted before: the roots that this node trusts may have
-/// changed since.
+/// Verifies a client chain (leaf first) again after its handshake, because the trusted roots may have changed since.
 pub fn still_trusts(identity: &Identity, chain: &[CertificateDer<'static>], now: Duration) -> bool {
     let now = Duration::from_secs(verification_time(chain, UnixTime::since_unix_epoch(now)).as_secs());
     let verified = root_certificates(&identity.root_pem).ok().map(|roots| verify_client_chain(&roots, chain, now));
@@ -270,7 +276,7 @@ pub(crate) fn chain_and_key(
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let material = |e: crate::encoding::PemError| TlsError::Material(e.to_string());
     let mut chain = certificates(&identity.cert_chain_pem).map_err(material)?;
-    // The other end has the roots; sending them proves nothing and costs bytes.
+    // The peer already has the roots, so sending them only wastes bytes.
     let roots = root_certificates(&identity.root_pem).map_err(|e| TlsError::Material(e.to_string()))?;
     chain.retain(|cert| !roots.contains(cert));
     let key = parse_single_block(&identity.key_pem, "PRIVATE KEY").map_err(material)?;
@@ -321,7 +327,7 @@ impl ServerCertVerifier for ManagerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // A joiner is no member yet: a clock that differs is better told before it is one.
+        // A joining node gets no tolerance, so that clock skew is reported before it becomes a member.
         let now = if self.cluster.is_some() {
             verification_time([end_entity].into_iter().chain(intermediates), now)
         } else {

@@ -9,38 +9,38 @@ use std::fmt;
 use std::str::FromStr;
 use subtle::ConstantTimeEq as _;
 
-/// Characters of the digest: SHA-256 in base 36.
+/// The length of the digest: SHA-256 in base 36.
 const DIGEST_CHARS: usize = 50;
-/// Characters of the secret: 16 bytes in base 36.
+/// The length of the secret: 16 bytes in base 36.
 const SECRET_CHARS: usize = 25;
 
-/// A join token. It admits whoever shows it, so it never appears in a `Debug` output; [`fmt::Display`] is the whole token.
+/// A join token. It is a bearer credential, so `Debug` omits the secret. [`fmt::Display`] prints the whole token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     digest: String,
     secret: String,
 }
 
-/// A text that is not a join token.
+/// An error from parsing a join token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It has not the four parts.
+    /// The token does not have four parts.
     #[error(
         "invalid join token: a token has the form SWMTKN-1-<digest>-<secret>; copy it whole from `swarm join-token`"
     )]
     Malformed,
-    /// A later version.
+    /// The version is unsupported.
     #[error("invalid join token: its version is not 1, the only one that this release knows")]
     Version,
-    /// The digest.
+    /// The digest is malformed.
     #[error("invalid join token: its digest is not {DIGEST_CHARS} characters of 0-9 and a-z")]
     Digest,
-    /// The secret.
+    /// The secret is malformed.
     #[error("invalid join token: its secret is not {SECRET_CHARS} characters of 0-9 and a-z")]
     Secret,
 }
 
-/// The manager that answered has another root certificate than the token names. Nothing was sent to it.
+/// The manager's root certificate does not match the token. Nothing was sent to the manager.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "remote CA does not match fingerprint. Expected: {expected}, got: {got}. The token belongs to another cluster, or \
@@ -53,7 +53,7 @@ pub struct RootMismatch {
     pub got: String,
 }
 
-/// New tokens for both roles.
+/// Generates the worker and manager tokens.
 pub fn generate_join_tokens(root_pem: &str, rand: &dyn Rand) -> JoinTokens {
     JoinTokens {
         worker: JoinToken::generate(root_pem, rand).to_string(),
@@ -61,47 +61,47 @@ pub fn generate_join_tokens(root_pem: &str, rand: &dyn Rand) -> JoinTokens {
     }
 }
 
-/// What a right token gives to the node that shows it.
+/// The role and labels that a valid token gives to a joining node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinGrant {
     /// The role.
     pub role: Role,
-    /// Which of the tokens that users made it is; `None` for the two standing ones.
+    /// The ID of the user-created token. `None` for the two permanent tokens.
     pub token_id: Option<String>,
-    /// Labels that the node is born with.
+    /// The node's initial labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// A token that admits nobody.
+/// The reason why a join token is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRejection {
-    /// It is none of the cluster's, or not any more. (SwarmKit's words.)
+    /// The token is unknown or was revoked. The message matches SwarmKit's.
     #[error("A valid join token is necessary to join this cluster")]
     Unknown,
-    /// Its time is over. Only who knows the whole token learns this.
+    /// The token has expired. Only a client that knows the whole token gets this error.
     #[error("the join token has expired; ask a manager for a new one (`swarm join-token`)")]
     Expired,
-    /// Its uses are used up. Only who knows the whole token learns this.
+    /// The token has no uses left. Only a client that knows the whole token gets this error.
     #[error("the join token has been used as often as it may be; ask a manager for a new one (`swarm join-token`)")]
     UsedUp,
 }
 
-/// What a token that a joiner shows gives it. Takes the same time whether and where it differs from a right one: digests are
-/// compared, all of each, and each with every token of the cluster.
+/// Validates a presented token and returns what it grants. The time taken does not depend on whether or where it
+/// differs from a valid token, because its full digest is compared with every token of the cluster.
 ///
 /// # Errors
-/// [`TokenRejection`].
+/// Fails if the token is unknown, expired or used up.
 pub fn admit(presented: &str, cluster: &Cluster, now: Timestamp) -> Result<JoinGrant, TokenRejection> {
     let permanent = admitted_role(presented, &cluster.join_tokens);
     let presented = token_digest(presented);
-    // To the end, found or not.
+    // Compare all tokens, even after a match.
     let custom = cluster.security.tokens.iter().fold(None, |found, (id, token)| {
         let same = bool::from(presented.ct_eq(&token.digest));
         found.or(same.then_some((id, token)))
     });
     let (id, token) = match (permanent, custom) {
         (None, None) => return Err(TokenRejection::Unknown),
-        // No two tokens are equal; were they, the standing one decides.
+        // Tokens are never equal, but if they were, the permanent one would win.
         (Some(role), _) => return Ok(JoinGrant { role, token_id: None, labels: BTreeMap::new() }),
         (None, Some(custom)) => custom,
     };
@@ -114,13 +114,12 @@ pub fn admit(presented: &str, cluster: &Cluster, now: Timestamp) -> Result<JoinG
     Ok(JoinGrant { role: token.role, token_id: Some(id.clone()), labels: token.labels.clone() })
 }
 
-/// The role that one of the two standing tokens admits to, if it is one of them. Takes the same time whether and where it
-/// differs.
+/// Returns the role of the permanent token that matches, if any. Runs in constant time.
 pub fn admitted_role(presented: &str, tokens: &JoinTokens) -> Option<Role> {
     let presented = token_digest(presented);
     let is_worker = presented.ct_eq(&token_digest(&tokens.worker));
     let is_manager = presented.ct_eq(&token_digest(&tokens.manager));
-    // Two tokens are never equal; were they, the smaller right wins.
+    // The two tokens are never equal, but if they were, the less privileged role would win.
     if bool::from(is_worker) {
         Some(Role::Worker)
     } else if bool::from(is_manager) {
@@ -130,15 +129,16 @@ pub fn admitted_role(presented: &str, tokens: &JoinTokens) -> Option<Role> {
     }
 }
 
-/// The digest under which a token that a user made is kept ([`model::ExtraToken::digest`]): SHA-256 of its whole text.
+/// Returns the SHA-256 digest of a whole token, which is how user-created tokens are stored
+/// ([`model::CustomJoinToken::digest`]).
 pub fn token_digest(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 
-/// The id of the node that a joiner with this secret becomes: whoever comes again with it becomes the same one. Everybody may know the
-/// id, and learns nothing of the secret from it.
+/// Derives a joining node's ID from its secret, so that a retry yields the same node. The ID is public and reveals
+/// nothing about the secret.
 pub fn node_id_from_secret(secret: &str) -> Option<NodeId> {
-    // 16 bytes in 25 digits, as every id.
+    // 16 bytes in 25 digits, like every ID.
     base36(&Sha256::digest(secret.as_bytes())[..16], SECRET_CHARS).parse().ok()
 }
 
@@ -150,17 +150,17 @@ fn root_digest(root_pem: &str) -> String {
 // === impl JoinToken ===
 
 impl JoinToken {
-    /// A new token for the cluster with this root certificate.
+    /// Generates a token for the cluster with this root certificate.
     pub fn generate(root_pem: &str, rand: &dyn Rand) -> JoinToken {
         let mut secret = [0; 16];
         rand.fill(&mut secret);
         JoinToken { digest: root_digest(root_pem), secret: base36(&secret, SECRET_CHARS) }
     }
 
-    /// Checks that a root certificate, as presented by a manager, is the one that the token names.
+    /// Checks that the root certificate that a manager presents matches the token.
     ///
     /// # Errors
-    /// [`RootMismatch`]: the joiner must stop without sending anything.
+    /// Fails on a mismatch. The joining node must then stop without sending anything.
     pub fn check_root(&self, root_pem: &str) -> Result<(), RootMismatch> {
         let got = root_digest(root_pem);
         if got == self.digest { Ok(()) } else { Err(RootMismatch { expected: self.digest.clone(), got }) }

@@ -1,35 +1,36 @@
-//! How often a wrong join token may be tried.
+//! Rate limiting of invalid join tokens.
 //!
-//! A token's secret has 128 bits, so nobody finds one by trying. What the bound saves is the managers' time, and their log: each
-//! try costs a linearizable read.
+//! A token's secret has 128 bits, so it cannot be guessed. The limit protects the managers' time and log, because each
+//! attempt costs a linearizable read.
 
 use sources::network_of;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// One more wrong token from a source is forgiven after this time ...
+/// The interval at which a source regains one attempt.
 const SOURCE_PERIOD: Duration = Duration::from_secs(6);
-/// ... and this many may come at once: somebody who copies a token by hand has a few tries.
+/// The burst size per source. It gives a user who types a token a few attempts.
 const SOURCE_BURST: u32 = 10;
-/// The same for all sources together.
+/// The interval at which one attempt is regained across all sources.
 const TOTAL_PERIOD: Duration = Duration::from_millis(20);
-/// The same for all sources together.
+/// The burst size across all sources.
 const TOTAL_BURST: u32 = 500;
-/// Sources remembered at once. With more, the one that is forgiven next is forgotten; the bound for all still holds.
+/// The maximum number of tracked sources. Beyond it, the source closest to full recovery is evicted. The global limit
+/// still applies.
 const SOURCES_MAX: usize = 4096;
 
-/// Counts wrong tokens, in all and by source, and says when it is enough. One for each manager; it forgets with time.
+/// Rate-limits invalid join tokens, per source and globally. Each manager has one.
 #[derive(Debug, Default)]
 pub struct JoinTokenLimiter {
-    /// When each source will be forgiven everything. A source that is forgiven everything need not be remembered.
+    /// The time at which each source regains its full burst. Entries in the past can be dropped.
     by_source: BTreeMap<IpAddr, Duration>,
     total: Duration,
     failures: u64,
     rejected: u64,
 }
 
-/// Too many wrong tokens came from a source, or in all.
+/// The error for too many invalid join tokens, from one source or in total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "too many wrong join tokens came {}; try again in {} s",
@@ -37,19 +38,19 @@ pub struct JoinTokenLimiter {
     .retry_after.as_secs().max(1)
 )]
 pub struct TooManyInvalidTokens {
-    /// Whose; `None` when it is the sum of all.
+    /// The limited source. `None` for the global limit.
     pub source_addr: Option<IpAddr>,
-    /// When one more is forgiven.
+    /// The time until the next attempt is allowed.
     pub retry_after: Duration,
 }
 
 // === impl JoinTokenLimiter ===
 
 impl JoinTokenLimiter {
-    /// Whether a source may show a token now. Times are those of one clock that never goes back, from any point on.
+    /// Checks whether a source may present a token now. `now` must come from a monotonic clock, with any origin.
     ///
     /// # Errors
-    /// [`TooManyInvalidTokens`]: it is to be refused unseen, right or wrong.
+    /// Fails if a limit is reached. The caller must then reject the token without validating it.
     pub fn check(&mut self, source: IpAddr, now: Duration) -> Result<(), TooManyInvalidTokens> {
         let source = network_of(source);
         let source_until = self.by_source.get(&source).copied().unwrap_or_default();
@@ -69,7 +70,7 @@ impl JoinTokenLimiter {
         }
     }
 
-    /// Takes note of a wrong token.
+    /// Records an invalid token.
     pub fn record_failure(&mut self, source: IpAddr, now: Duration) {
         let source = network_of(source);
         self.failures += 1;
@@ -86,12 +87,12 @@ impl JoinTokenLimiter {
         *until = (*until).max(now) + SOURCE_PERIOD;
     }
 
-    /// How many wrong tokens there were, and how many were refused unseen, since the manager's start.
+    /// Returns the numbers of invalid tokens and of rate-limited attempts since the manager started.
     pub fn counts(&self) -> (u64, u64) {
         (self.failures, self.rejected)
     }
 
-    /// How many sources are remembered.
+    /// Returns the number of tracked sources.
     pub fn sources(&self) -> usize {
         self.by_source.len()
     }

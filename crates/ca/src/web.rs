@@ -1,4 +1,4 @@
-//! Certificates of web sites, which browsers are shown. Authorities that browsers trust sign them, never the swarm's own.
+//! TLS certificates for web sites. They are signed by public CAs, never by the swarm's own.
 
 use crate::authority::{IssueError, serial, validity as validity_from};
 use crate::peer::{parse, validity};
@@ -17,20 +17,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use x509_parser::extensions::GeneralName;
 
-/// What an authority speaks that looks at port 443 (RFC 8737, 6.2).
+/// The ALPN protocol of the TLS-ALPN-01 challenge (RFC 8737, 6.2).
 pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
-/// What follows a host's name where its answer for that port is kept.
+/// The suffix of the host name under which a TLS-ALPN-01 challenge response is stored.
 pub const ACME_PORT_SUFFIX: &str = ":443";
-/// How long one is valid that nobody trusts anyway.
+/// The validity of a self-signed certificate, which no client trusts anyway.
 const SELF_SIGNED_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// Ciphers for processors that know AES, with the shorter of its keys.
+/// The AES-128 cipher suites, for processors with AES instructions.
 const AES_128: [CipherSuite; 3] = [
     CipherSuite::TLS13_AES_128_GCM_SHA256,
     CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
     CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
 ];
-/// Those for all others.
+/// The ChaCha20 cipher suites, for processors without AES instructions.
 const CHACHA: [CipherSuite; 3] = [
     CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
     CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -40,36 +40,37 @@ const CHACHA: [CipherSuite; 3] = [
 /// A certificate with its chain and key.
 #[derive(Clone)]
 pub struct WebCertificate {
-    /// For the server.
+    /// The chain and key, for rustls.
     pub key: Arc<CertifiedKey>,
-    /// The hosts that it is for, in lower case; `*.example.org` stands for all with one part more.
+    /// The lowercase host names. `*.example.org` matches exactly one additional label.
     pub names: Vec<String>,
-    /// Since the Unix epoch: when it becomes valid, and when it ends.
+    /// The start and end of the validity period, since the Unix epoch.
     pub validity: (Duration, Duration),
-    /// Its authority gives it to try things out: browsers trust it no more than any.
+    /// Whether it comes from an ACME staging environment, which browsers do not trust.
     pub is_staging: bool,
 }
 
-/// Text that holds no certificate for a web site.
+/// An error from parsing a web site's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}: give the certificate, those that lead to its authority, and the private key in one file, all in PEM")]
 pub struct InvalidWebCertificate(String);
 
-/// Settings of a server for browsers: TLS 1.2 or 1.3, HTTP/2 or 1.1.
+/// TLS server configurations for browsers: TLS 1.2 or 1.3, with HTTP/2 or HTTP/1.1.
 pub struct WebServerConfigs {
-    /// Ciphers in the order in which the client has them: a phone may have no hardware for AES.
+    /// Follows the client's cipher order, because a phone may lack AES hardware.
     client_order: Arc<ServerConfig>,
-    /// For clients that want AES: with 128 bits, and the hash that processors know. It is as safe, and a connection begins sooner.
+    /// Prefers AES-128 with SHA-256 for clients that want AES. It is as secure, and hardware support makes the
+    /// handshake faster.
     aes_first: Arc<ServerConfig>,
 }
 
 // === impl WebServerConfigs ===
 
 impl WebServerConfigs {
-    /// With the certificate that `resolver` has for the name that is asked for.
+    /// Creates the configurations. `resolver` selects the certificate for the requested server name.
     ///
     /// # Errors
-    /// The library refuses them.
+    /// Fails if rustls rejects the configuration.
     pub fn new(
         resolver: Arc<dyn ResolvesServerCert>,
         clock: Arc<dyn Clock>,
@@ -83,7 +84,7 @@ impl WebServerConfigs {
                 .with_cert_resolver(Arc::clone(&resolver));
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), ACME_PROTOCOL.to_vec()];
             config.ticketer = Arc::clone(&ticketer);
-            // A browser that wants to come back needs one.
+            // One ticket is enough for a browser to resume its session.
             config.send_tls13_tickets = 1;
             Ok(config)
         };
@@ -95,7 +96,7 @@ impl WebServerConfigs {
         Ok(WebServerConfigs { client_order: Arc::new(client_order), aes_first: Arc::new(aes_first) })
     }
 
-    /// Those for a client.
+    /// Selects the configuration for a client.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
         let supported = &self.client_order.crypto_provider().cipher_suites;
         let first =
@@ -104,11 +105,11 @@ impl WebServerConfigs {
     }
 }
 
-/// Settings of a client of web servers: those whose certificates lead to one of these roots, in PEM. Roots that the library does not
-/// understand are passed over, as a machine has some of every kind.
+/// Builds an HTTPS client configuration that trusts these PEM roots. Roots that rustls cannot parse are skipped,
+/// because system trust stores contain some.
 ///
 /// # Errors
-/// There is none among them.
+/// Fails if no root is usable.
 pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut roots = RootCertStore::empty();
     let roots_pem = normalize_markers(&String::from_utf8_lossy(roots_pem));
@@ -123,18 +124,18 @@ pub fn web_client_config(roots_pem: &[u8], clock: Arc<dyn Clock>) -> Result<Arc<
     Ok(Arc::new(config))
 }
 
-/// A new key for a web site's certificate, in PEM.
+/// Generates a PEM private key for a web site's certificate.
 ///
 /// # Errors
-/// The system gives no randomness.
+/// Fails if the system provides no randomness.
 pub fn generate_web_key() -> Result<String, IssueError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(|key| key.serialize_pem()).map_err(IssueError::Signing)
 }
 
-/// Asks an authority for a certificate for a host: the request's DER.
+/// Creates a DER certificate signing request for a host.
 ///
 /// # Errors
-/// The key cannot be read, or the host is no name.
+/// Fails if the key cannot be parsed or the host name is invalid.
 pub fn web_csr(host: &str, key_pem: &str) -> Result<Vec<u8>, IssueError> {
     let key = KeyPair::from_pem(key_pem).map_err(IssueError::Signing)?;
     let mut params = CertificateParams::new([host.to_owned()]).map_err(IssueError::Signing)?;
@@ -142,10 +143,10 @@ pub fn web_csr(host: &str, key_pem: &str) -> Result<Vec<u8>, IssueError> {
     Ok(params.serialize_request(&key).map_err(IssueError::Signing)?.der().to_vec())
 }
 
-/// A certificate that no browser trusts, for hosts that have none yet: PEM, with its key.
+/// Generates a self-signed PEM certificate and key, as a placeholder for hosts without a certificate.
 ///
 /// # Errors
-/// The system gives no randomness.
+/// Fails if the system provides no randomness.
 pub fn self_signed(name: &str, now: Duration, rand: &dyn Rand) -> Result<String, IssueError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IssueError::Signing)?;
     let mut params = CertificateParams::new([name.to_owned()]).map_err(IssueError::Signing)?;
@@ -155,10 +156,10 @@ pub fn self_signed(name: &str, now: Duration, rand: &dyn Rand) -> Result<String,
     Ok(format!("{}{}", certificate.pem(), key.serialize_pem()))
 }
 
-/// What an authority wants to be shown at port 443 before it gives a certificate for a host (RFC 8737, 3).
+/// Creates the certificate for a TLS-ALPN-01 challenge (RFC 8737, 3).
 ///
 /// # Errors
-/// The host's name is none.
+/// Fails if the host name is invalid.
 pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Arc<CertifiedKey>, IssueError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IssueError::Signing)?;
     let mut params = CertificateParams::new([host.to_owned()]).map_err(IssueError::Signing)?;
@@ -166,7 +167,7 @@ pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Arc<
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest.as_ref())];
     let certificate = params.self_signed(&key).map_err(IssueError::Signing)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    // Whoever compares it with its key first does not know the extension.
+    // Skip rustls's check that the key matches the certificate, because it rejects the ACME extension.
     let key = provider().key_provider.load_private_key(key).map_err(IssueError::Key)?;
     Ok(Arc::new(CertifiedKey::new(vec![certificate.der().clone()], key)))
 }
@@ -174,10 +175,10 @@ pub fn challenge_certificate(host: &str, key_authorization: &str) -> Result<Arc<
 // === impl WebCertificate ===
 
 impl WebCertificate {
-    /// Reads a certificate, its chain and its key.
+    /// Parses a certificate, its chain and its key.
     ///
     /// # Errors
-    /// Something is missing, or does not belong together.
+    /// Fails if a part is missing or the parts do not match.
     pub fn parse(pem: &[u8]) -> Result<WebCertificate, InvalidWebCertificate> {
         let invalid = |reason: String| InvalidWebCertificate(reason);
         let key = PemFile::parse(pem).and_then(|file| file.with_key(&file));
@@ -194,7 +195,7 @@ impl WebCertificate {
         if names.is_empty() {
             return Err(invalid("its first certificate is for no host".into()));
         }
-        // As Let's Encrypt calls those of its staging environment.
+        // Let's Encrypt puts this in the issuer names of its staging environment.
         let is_staging = leaf.issuer().to_string().contains("(STAGING)");
         let validity = validity(&leaf);
         Ok(WebCertificate { key: Arc::new(key), names, validity, is_staging })

@@ -1,4 +1,4 @@
-//! Attacks on join tokens and on the API's TLS, named after the points of the attack list.
+//! Attacks on join tokens and on the API's TLS, numbered as in the attack list.
 
 use model::{Cluster, CustomJoinToken, JoinTokens, Role, RootCa, Timestamp, testing};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -61,7 +61,7 @@ fn attack_01_partial_or_wrong_tokens_fail_alike() {
         }
         admit(whole, &cluster, Timestamp(2)).unwrap();
     }
-    // What is stored of a token is no token.
+    // The stored digest cannot be used as a token.
     let stored: String = token_digest(&custom).iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(admit(&stored, &cluster, Timestamp(2)), Err(TokenRejection::Unknown));
 }
@@ -115,7 +115,7 @@ fn attack_05_foreign_root_aborts_the_join() {
 
 // --- the API's TLS ---
 
-/// An authority of an operator's.
+/// An operator's CA.
 struct OperatorCa {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -147,7 +147,7 @@ impl OperatorCa {
     }
 }
 
-/// A handshake: what the server makes of the client's certificate, or which side said what.
+/// Performs a handshake and returns the parsed client certificate or the server's error.
 async fn handshake(
     operator: &OperatorCa,
     client: Option<&Credentials>,
@@ -205,7 +205,7 @@ async fn attack_29_api_requires_certificate_from_its_ca() {
 
 #[tokio::test]
 async fn attack_29_api_rejects_node_certificates() {
-    // The mistake of an operator: the swarm's root as --api-tls-ca.
+    // The operator mistakenly passes the swarm's root as --api-tls-ca.
     let root = generate_root(NOW, &OsRand).unwrap();
     let key = NodeKey::generate().unwrap();
     let csr = Csr::parse(&key.csr_pem().unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! What an authority elsewhere is asked, and which of its answers are taken.
+//! Tests of requests to an external CA and of the validation of its responses.
 
 use crate::common::{FixedClock, HOUR, NOW, handshake, id, root};
 use model::{AttestationKey, Cluster, ClusterSpec, ExternalCa, Role, RootCa, RootRotation, Timestamp, testing};
@@ -32,7 +32,7 @@ fn at(t: Duration) -> time::OffsetDateTime {
     time::OffsetDateTime::from_unix_timestamp(t.as_secs() as i64).unwrap()
 }
 
-/// Signs a request as cfssl does, with a change.
+/// Signs a request as cfssl does, after applying `change` to the certificate.
 fn sign(root: &RootCa, request: &str, change: impl FnOnce(&mut CertificateParams)) -> String {
     let request: Value = serde_json::from_str(request).unwrap();
     let csr = CertificateSigningRequestParams::from_pem(request["certificate_request"].as_str().unwrap()).unwrap();
@@ -48,7 +48,7 @@ fn sign(root: &RootCa, request: &str, change: impl FnOnce(&mut CertificateParams
     let hosts = request["hosts"].as_array().unwrap();
     let hosts = hosts.iter().map(|host| SanType::DnsName(host.as_str().unwrap().try_into().unwrap()));
     params.subject_alt_names = hosts.collect();
-    // By the profile, which has a `ca_constraint`; whatever the request wants.
+    // cfssl follows the profile's `ca_constraint` and ignores the request.
     params.is_ca = if request["profile"] == "CA" {
         IsCa::Ca(rcgen::BasicConstraints::Unconstrained)
     } else {
@@ -104,11 +104,11 @@ fn cfssl_request_and_response_yield_an_identity() {
         let identity = Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem()).unwrap();
         assert_eq!((identity.role, identity.state_index(), identity.tls().attested), (role, 77, true));
         assert_eq!(identity.issuer(), &swarmlite_ca::describe_root(&cluster.root_ca.cert_pem).unwrap());
-        // Only who has the key can have made the mark.
+        // Only the cluster's key verifies the attestation.
         let attestation_key = cluster.security.attestation.as_ref();
         assert_eq!(issuance(&identity).verified_index(attestation_key), Some(77));
         assert_eq!(issuance(&identity).verified_index(Some(&generate_attestation_key(&OsRand))), None);
-        // Renewal is due in time, though it was not valid for an hour before.
+        // Renewal is due on time, although the certificate was backdated by less than an hour.
         let due = identity.renew_at(&OsRand);
         assert!(due > NOW + 11 * HOUR && due < NOW + 20 * HOUR, "{due:?}");
     }
@@ -127,7 +127,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
     let granted =
         genuine.validate_response(200, &response(&sign(&cluster.root_ca, genuine.body(), |_| {})), NOW).unwrap();
     let caller = Identity::new(granted, manager.key.key_pem(), cluster.trusted_roots_pem()).unwrap();
-    // It has seen a manager's request, and has a key of its own.
+    // The malicious CA has seen a manager's request and has its own key.
     let own = node_request(Role::Manager);
     let forged = |key: &NodeKey, change: &dyn Fn(&mut Value), also: &dyn Fn(&mut CertificateParams)| {
         let mut request: Value = serde_json::from_str(genuine.body()).unwrap();
@@ -138,7 +138,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
         Identity::new(chain, key.key_pem(), cluster.trusted_roots_pem())
     };
     let serial = |params: &mut CertificateParams| {
-        // The form in which the swarm's own authority names a state: one far in the future.
+        // Imitate the built-in CA's serial format, with an index far in the future.
         let mut serial = [0xff; 20];
         serial[0] = 1;
         params.serial_number = Some(rcgen::SerialNumber::from_slice(&serial));
@@ -159,14 +159,14 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
         let identity = identity.unwrap_or_else(|e| panic!("{case}: {e}"));
         assert_eq!(issuance(&identity).verified_index(Some(&required)), None, "{case}");
     }
-    // A worker's request, of which it makes a manager.
+    // The CA turns a worker's request into a manager certificate.
     let request = ca.request(77, &worker.csr, &worker.grant).unwrap();
     let as_manager = sign(&cluster.root_ca, &request.body().replace("swarm-worker", "swarm-manager"), |_| {});
     let chain = format!("{as_manager}{}", cluster.root_ca.cert_pem);
     let identity = Identity::new(chain, worker.key.key_pem(), cluster.trusted_roots_pem()).unwrap();
     assert_eq!(identity.role, Role::Manager);
     assert_eq!(issuance(&identity).verified_index(Some(&required)), None);
-    // Nor does a manager take such a one for the manager that it wants to call.
+    // A manager also rejects that certificate when it connects as a client.
     let (at, any) = (|| Arc::new(FixedClock(NOW)) as Arc<dyn seams::Clock>, swarmlite_ca::ExpectedServer::AnyManager);
     let connect = |server: &Identity| {
         let client = manager_client_config(&caller, at(), &any, Some(required.clone())).unwrap();
@@ -175,7 +175,7 @@ async fn attack_09_external_ca_cannot_forge_a_manager() {
     assert!(connect(&caller).await.is_ok());
     let rejected = connect(&identity).await.unwrap_err().to_string();
     assert!(rejected.contains("NotGranted"), "{rejected}");
-    // Two marks, one of them right.
+    // Two attestations, one of which is valid.
     let two = forged(
         &manager.key,
         &|r| r["hosts"][1] = json!(format!("swarm-grant-{:016x}-{}", 1, "0".repeat(32))),
@@ -287,7 +287,7 @@ fn signer_is_derived_from_cluster_state() {
     let mut cluster = cluster(root());
     let is_local = |cluster: &Cluster| matches!(Signer::for_cluster(cluster), Ok(Signer::Local(_)));
     assert!(!is_local(&cluster));
-    // A root that is on its way, which nobody elsewhere knows.
+    // A rotation to a root that no external CA signs for.
     let new = root();
     let cross_signed_pem = cross_sign(&new, &cluster.root_ca, NOW, &OsRand).unwrap();
     cluster.security.root_rotation = Some(RootRotation { new, cross_signed_pem, started_at: Timestamp(1) });

@@ -1,5 +1,5 @@
-//! Certificates from root to peer, identities on disk, and TLS handshakes between honest and dishonest ends.
-#![allow(clippy::disallowed_methods)] // a test may look at real files
+//! Tests of certificate issuance, identity files, and TLS handshakes with valid and invalid peers.
+#![allow(clippy::disallowed_methods)] // tests may access real files
 
 use crate::common::{FixedClock, HOUR, NOW, handshake, id, issue, root};
 use model::{NodeId, Role, RootCa};
@@ -17,7 +17,7 @@ use swarmlite_ca::{
 #[test]
 fn certificate_follows_grant_and_ignores_csr() {
     let root = root();
-    // A request that asks for everything.
+    // A CSR that requests manager and CA privileges.
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["swarm-manager".to_owned()]).unwrap();
     params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, "swarm-manager");
@@ -94,7 +94,8 @@ async fn identity_survives_a_crash_during_renewal() {
         std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(dir.path().join(KEY_FILE)).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
 
-    // A renewal during a change of the root: all three files are others. Wherever the crash comes, it is one or the other.
+    // A renewal during a CA rotation changes all three files. A crash at any point leaves the old identity or the new
+    // one.
     let next_root = generate_root(NOW, &OsRand).unwrap();
     let new = issue(&next_root, 'c', 'w', Role::Manager);
     let writes = {
@@ -120,7 +121,7 @@ async fn identity_survives_a_crash_during_renewal() {
     }
 }
 
-/// Writes nothing, and remembers what would have been written.
+/// A disk that records writes instead of performing them.
 #[derive(Default)]
 struct RecordingDisk(std::sync::Mutex<Vec<RecordedWrite>>);
 
@@ -188,7 +189,7 @@ async fn handshake_succeeds_only_with_expected_peers() {
     let manager = issue(&root, 'c', 'm', Role::Manager);
     let worker = issue(&root, 'c', 'w', Role::Worker);
     let foreign = issue(&foreign_root, 'c', 'm', Role::Manager);
-    // The same root under another cluster id cannot happen by itself, but must not open anything either.
+    // The same root with another cluster ID cannot occur normally, but must also be rejected.
     let other_cluster = issue(&root, 'd', 'm', Role::Manager);
     let any = ExpectedServer::AnyManager;
     let server = |identity: &Identity| server_config(identity, now.clone()).unwrap();

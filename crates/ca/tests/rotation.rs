@@ -1,4 +1,4 @@
-//! A change of the root, seen from both ends of a connection, and certificates that must not open one.
+//! Tests of root CA rotation from both ends of a connection, and of certificates that must be rejected.
 
 use crate::common::{self, FixedClock, HOUR, NOW, handshake, id, issue, root};
 use model::{Cluster, Role, RootCa, RootRotation, Timestamp, testing};
@@ -69,14 +69,14 @@ async fn nodes_in_adjacent_rotation_phases_can_connect() {
         assert_eq!(can_connect(a, b).await, expected, "{case}");
         assert_eq!(can_connect(b, a).await, expected, "{case}, the other way");
     }
-    // A joiner knows the root of its token only.
+    // A joining node trusts only the root in its token.
     let joining_client = |root: &RootCa| anonymous_client_config(&root.cert_pem, clock()).unwrap();
     let served_by = |identity: &Identity| server_config(identity, clock()).unwrap();
     assert!(handshake(served_by(&renewed), joining_client(&before.root_ca)).await.is_ok());
     assert!(handshake(served_by(&done), joining_client(&after.root_ca)).await.is_ok());
     assert!(handshake(served_by(&newcomer), joining_client(&before.root_ca)).await.is_err());
 
-    // What a node says of itself.
+    // The information that a node reports.
     assert_eq!(renewed.issuer(), &swarmlite_ca::describe_root(&during.signing_root().cert_pem).unwrap());
     assert_eq!(renewed.issuer(), done.issuer());
     assert_ne!(renewed.issuer(), trusts_both.issuer());
@@ -92,12 +92,12 @@ async fn attack_08_old_root_is_rejected_after_rotation() {
     let after = cluster(during.signing_root().clone());
     let stale = identity_of(&before, 'o', Role::Manager);
     let server = identity_of(&after, 'm', Role::Manager);
-    // Its holder may trust whatever it likes.
+    // The holder of the stale certificate controls its own trusted roots.
     let lenient =
         Identity::new(stale.cert_chain_pem.clone(), stale.key_pem.clone(), during.trusted_roots_pem()).unwrap();
     assert!(!can_connect(&lenient, &server).await);
 
-    // A connection that stood is judged again.
+    // An established connection is verified again.
     let chain = |identity: &Identity| -> Vec<_> {
         let pems = pem::parse_many(&identity.cert_chain_pem).unwrap();
         pems.into_iter().map(|p| rustls_pki_types::CertificateDer::from(p.into_contents())).collect()
@@ -165,7 +165,7 @@ async fn members_accept_not_yet_valid_certificates() {
     let year = 24 * 365 * HOUR;
     for (client, server) in [
         (identity_of(&before, 'w', Role::Worker), identity_of(&before, 'm', Role::Manager)),
-        // The root of now is from the future as well, and what vouches for it.
+        // The current root and the cross-signed certificate are also not valid yet.
         (identity_of(&before, 'o', Role::Manager), identity_of(&during, 'n', Role::Manager)),
         (identity_of(&during, 'n', Role::Manager), identity_of(&before, 'o', Role::Manager)),
     ] {
@@ -192,14 +192,14 @@ async fn attack_09_self_signed_wrongly_named_and_older_handshakes_fail() {
     let any = ExpectedServer::AnyManager;
     let client = client_config(&worker, clock(), &any).unwrap();
 
-    // Self-signed, with all the right words in it, at either end.
+    // A self-signed certificate with the right names, at either end.
     let own = RootCa { ..common::root() };
     let forged = issue(&own, 'c', 'm', Role::Manager);
     assert!(handshake(server_config(&forged, clock()).unwrap(), client.clone()).await.is_err());
     let forged_client = client_config(&forged, clock(), &any).unwrap();
     assert!(handshake(server_config(&manager, clock()).unwrap(), forged_client).await.is_err());
 
-    // Signed by the root, but for another name: whoever is no manager has not the manager's name.
+    // Signed by the root but for another name: only managers have the manager name.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     let der = pem::parse(&root.cert_pem).unwrap().into_contents();
@@ -223,7 +223,7 @@ fn attack_13_only_the_key_is_taken_from_a_csr() {
     let cluster = cluster(root());
     let ca = LocalCa::for_cluster(&cluster).unwrap();
     let grant = CertificateGrant { node_id: id('w'), role: Role::Worker, expiry: 2 * HOUR };
-    // A request that wants to be a manager, an authority, and valid for ever.
+    // A CSR that requests manager and CA privileges.
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(vec!["swarm-manager".to_owned()]).unwrap();
     for (kind, value) in [
@@ -266,12 +266,12 @@ fn certificate_embeds_the_state_index() {
         let issued = IssuanceClaim::from_certificate(&rustls_pki_types::CertificateDer::from(leaf)).unwrap();
         assert_eq!((issued.claimed_index(), issued.is_attested()), (index, false));
     }
-    // A root is no node's certificate.
+    // A root is not a node certificate.
     let der = rustls_pki_types::CertificateDer::from(pem::parse(&cluster.root_ca.cert_pem).unwrap().into_contents());
     assert!(IssuanceClaim::from_certificate(&der).is_err());
 }
 
-/// Roots as operators make them.
+/// Creates a root CA as an operator would.
 fn operator_root(key: &rcgen::KeyPair, subject: &[(rcgen::DnType, &str)], years: i32) -> RootCa {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();

@@ -1,4 +1,4 @@
-//! A root, identities, a clock that stands still, and a handshake.
+//! Test helpers: a root CA, identities, a fixed clock and a TLS handshake.
 
 use model::{ClusterId, NodeId, Role, RootCa};
 use seams::Clock;
@@ -12,7 +12,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 pub(crate) const NOW: Duration = Duration::from_secs(1_800_000_000);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
-/// A clock that stands still.
+/// A clock that always returns the same time.
 pub(crate) struct FixedClock(pub(crate) Duration);
 
 impl Clock for FixedClock {
@@ -41,7 +41,8 @@ pub(crate) fn root() -> RootCa {
     generate_root(NOW, &OsRand).unwrap()
 }
 
-/// Shakes hands and sends a byte each way; the peer that the server saw, or the first error of either end.
+/// Performs a handshake and sends one byte each way. Returns the peer that the server saw, or the first error from
+/// either end.
 pub(crate) async fn handshake(
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
