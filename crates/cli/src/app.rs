@@ -1,4 +1,4 @@
-//! The command tree, and the way from a command line to a command.
+//! The command tree, and dispatch from a parsed command line to its command.
 
 use crate::client::{Client, DEFAULT_HOST, Host};
 use crate::commands::{
@@ -15,7 +15,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Docker Swarm, built again: keeps services running on a group of Docker hosts.
+/// A reimplementation of Docker Swarm that keeps services running on a cluster of Docker hosts.
 #[derive(Parser, Debug)]
 #[command(
     name = "swarmlite",
@@ -45,12 +45,12 @@ struct GlobalArgs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Run the Swarmlite daemon: one on every node
+    /// Run the Swarmlite daemon (one per node)
     Daemon(Box<daemon::DaemonArgs>),
-    /// Keep this machine's part of the swarm's networks: the daemon starts it, and it outlives the daemon
+    /// Run this node's data path for swarm networks (started by the daemon, and outlives it)
     #[command(hide = true)]
     DataPath(Box<daemon::DataPathArgs>),
-    /// Answer HTTP requests for services with a route: the daemon starts it, and it outlives the daemon
+    /// Run the HTTP reverse proxy for services with routes (started by the daemon, and outlives it)
     #[command(hide = true)]
     Proxy(Box<daemon::ProxyArgs>),
     /// Manage the swarm
@@ -77,51 +77,51 @@ enum Command {
     /// Manage services
     #[command(subcommand)]
     Service(service::ServiceCommand),
-    /// Manage stacks: services, networks, secrets and configs of Compose files
+    /// Manage stacks deployed from Compose files
     #[command(subcommand)]
     Stack(stack::StackCommand),
-    /// Look at tasks
+    /// Diagnose tasks
     #[command(subcommand)]
     Task(why::TaskCommand),
-    /// Show where everything would land if nodes were lost or drained, or services scaled; changes nothing
+    /// Preview task placement after losing or draining nodes or scaling services, without changing anything
     Simulate(simulate::SimulateArgs),
     /// Display system-wide information
     Info(info::InfoArgs),
-    /// Show the version of the command line and of the daemon
+    /// Show the version of the CLI and the daemon
     Version(version::VersionArgs),
-    /// Show the swarm in a browser
+    /// Open the web dashboard
     Dashboard(dashboard::DashboardArgs),
     /// Get real time events from the daemon
     Events(events::EventsArgs),
-    /// Save the swarm's state in a file
+    /// Create and verify backups of the swarm state
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Make a manager out of a backup, after the swarm was lost
+    /// Restore a lost swarm from a backup onto a new manager
     Restore(backup::RestoreArgs),
-    /// Look at the system
+    /// Show system information and events
     #[command(subcommand)]
     System(system::SystemCommand),
-    /// Run a cluster on this machine, for trying things out
+    /// Run a local cluster on this host for development and testing
     Dev(dev::DevArgs),
     /// Print a completion script for a shell
     Completion(completion::CompletionArgs),
-    /// Write the man pages into a directory
+    /// Write the man pages to a directory
     #[command(hide = true)]
     Man(completion::ManArgs),
 }
 
-/// For what still runs when a command is done: the last words of a connection.
+/// How long background tasks, such as closing connections, may keep running after a command ends.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The command tree as everything uses it: parsing, completion scripts and man pages.
+/// Returns the command tree used for parsing, completion scripts and man pages.
 pub(crate) fn command() -> clap::Command {
     with_go_flag_rules(Cli::command())
 }
 
-/// Makes flags behave as Docker's users know them: a switch may be given a value (`--detach=false`), and the last of several
-/// wins.
+/// Makes flags behave like Docker's: a boolean flag accepts a value (`--detach=false`), and the last occurrence of a
+/// repeated flag wins.
 fn with_go_flag_rules(command: clap::Command) -> clap::Command {
-    // One display order for all: the help lists flags by their names, as Docker's.
+    // With equal display order, the help sorts flags by name, as Docker's does.
     let command =
         command.args_override_self(true).mut_args(|arg| arg.display_order(0)).mut_args(|arg| match arg.get_action() {
             ArgAction::SetTrue => arg
@@ -182,7 +182,7 @@ fn run(cli: Cli) -> ExitCode {
 
 async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let Cli { global, command } = cli;
-    // What needs no daemon comes first, so that a wrong SWARMLITE_HOST is not in its way.
+    // Commands that need no daemon run first, so that an invalid SWARMLITE_HOST does not affect them.
     match command {
         Command::Daemon(args) => return Ok(daemon::run(*args, global.debug).await),
         Command::DataPath(args) => return Ok(daemon::run_data_path(*args, global.debug).await),
@@ -195,7 +195,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode, CliError> {
     let host = Host::parse(&global.host, files.is_some()).map_err(|e| CliError::text(e.to_string()))?;
     let env = seams::real::env();
     let tasks = Tasks::new();
-    // As with docker, the certificates do not matter to a socket.
+    // Like `docker`, ignore the TLS files for a Unix socket.
     let tls = match (&host, &files) {
         (Host::Tls { .. }, Some(files)) => Some(Tls::load(files, &*env.disk).await?),
         _ => None,

@@ -18,37 +18,37 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where the daemon listens unless told otherwise.
+/// The daemon's default address.
 pub(crate) const DEFAULT_HOST: &str = "unix:///run/swarmlite.sock";
-/// The API version that we speak.
+/// The API version that the client requests.
 pub(crate) const API_VERSION: &str = "1.52";
-/// How long a user waits without a word.
+/// How long to wait before telling the user that the daemon has not responded yet.
 const SLOW_RESPONSE_NOTICE_DELAY: Duration = Duration::from_secs(5);
-/// For opening the connection, TLS handshake included.
+/// Timeout for opening a connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For an answer to begin, and for a whole one that is no stream. The daemon's own longest waits (joining: 20 s; a write
-/// without a leader) end before it, so that it is the one who says what happened.
+/// Timeout for the start of a streamed response, and for the whole of any other. It exceeds the daemon's own longest
+/// waits (20 s for a join; a write without a leader), so that the daemon's more specific error arrives first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest answer that we keep in memory.
+/// The largest response that the client buffers in memory.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// Where a daemon listens.
+/// The address of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Host {
     /// A Unix socket.
     Unix(PathBuf),
-    /// A TCP port of this machine.
+    /// A loopback TCP port, without TLS.
     Tcp(SocketAddr),
-    /// A TCP port with TLS, anywhere.
+    /// A TCP port with TLS, on any host.
     Tls {
-        /// Host name or IP address; the server's certificate must be for it.
+        /// The hostname or IP address, which the server's certificate must match.
         name: String,
-        /// Port.
+        /// The TCP port.
         port: u16,
     },
 }
 
-/// A text that is not a [`Host`].
+/// The error for a string that is not a valid [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidHost {
     /// Neither `unix://` nor `tcp://`.
@@ -56,7 +56,7 @@ pub(crate) enum InvalidHost {
         "invalid host `{0}`: it must be unix:///path/to/socket, or tcp://HOST:PORT (with --tlsverify, unless it is this machine)"
     )]
     Syntax(String),
-    /// TCP to another machine would be neither encrypted nor authenticated.
+    /// Plain TCP to a remote host would be neither encrypted nor authenticated.
     #[error(
         "invalid host `{0}`: without --tlsverify tcp:// is for this machine only (127.0.0.1, [::1], localhost), as the \
          connection is not encrypted; use --tlsverify with the daemon's --api-addr, or forward the remote socket, for example \
@@ -65,70 +65,70 @@ pub(crate) enum InvalidHost {
     Remote(String),
 }
 
-/// A request that failed.
+/// The error of a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClientError {
-    /// Nobody listens.
+    /// No daemon is listening at the address.
     #[error("Cannot connect to the Swarmlite daemon at {0}. Is the swarmlite daemon running?")]
     NoDaemon(Host),
-    /// The socket is not for this user.
+    /// The user has no permission to use the socket.
     #[error(
         "permission denied while trying to connect to the Swarmlite daemon socket at {0}. Run the command as root, or as a \
          user who may write to that socket"
     )]
     Denied(Host),
-    /// Somebody listens, and TLS does not come to stand.
+    /// The connection was accepted, but the TLS handshake failed.
     #[error(
         "cannot connect to the Swarmlite daemon at {host}: {reason}. Both ends need certificates: --tlscacert must be the \
          authority of the daemon's, --tlscert and --tlskey signed by the authority in its --api-tls-ca"
     )]
     Tls {
-        /// Where.
+        /// The daemon's address.
         host: Host,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// No answer in time.
+    /// The daemon did not respond in time.
     #[error(
         "the Swarmlite daemon at {host} did not answer {operation} within {after:?}; the request may or may not have taken effect"
     )]
     Timeout {
-        /// Where.
+        /// The daemon's address.
         host: Host,
-        /// Method and path.
+        /// The request's method and path.
         operation: String,
-        /// How long it had.
+        /// The timeout that expired.
         after: Duration,
     },
-    /// The daemon said no.
+    /// The daemon returned an error.
     #[error("Error response from daemon: {message}")]
     Daemon {
         /// HTTP status.
         status: u16,
-        /// The daemon's words.
+        /// The daemon's error message.
         message: String,
     },
-    /// The connection broke, or what came over it was no HTTP.
+    /// The connection failed, or the response was not valid HTTP.
     #[error("error during connect to {host}: {operation}: {reason}")]
     Connection {
-        /// Where.
+        /// The daemon's address.
         host: Host,
-        /// Method and path.
+        /// The request's method and path.
         operation: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// The answer is not what the API says it should be.
+    /// The response does not match the API.
     #[error("the daemon's answer to {operation} cannot be read: {reason}")]
     InvalidResponse {
-        /// Method and path.
+        /// The request's method and path.
         operation: String,
-        /// What is wrong with it.
+        /// Why the response is invalid.
         reason: String,
     },
 }
 
-/// Sends requests to one daemon. Every request has a connection of its own, which is cheap on one machine.
+/// Sends requests to one daemon. Each request opens a new connection, which is cheap on the same host.
 #[derive(Clone)]
 pub(crate) struct Client {
     host: Host,
@@ -140,7 +140,7 @@ pub(crate) struct Client {
 /// The query part of a URL.
 pub(crate) type Query<'a> = &'a [(&'a str, String)];
 
-/// An answer that goes on.
+/// A streamed response body.
 pub(crate) struct ResponseStream {
     /// The `Content-Type`.
     pub(crate) content_type: String,
@@ -152,7 +152,7 @@ pub(crate) struct ResponseStream {
 // === impl Host ===
 
 impl Host {
-    /// Reads a host; `tls` when the connection will be encrypted and both ends authenticated.
+    /// Parses a daemon address. `tls` is whether the connection will use mutual TLS.
     pub(crate) fn parse(text: &str, tls: bool) -> Result<Host, InvalidHost> {
         let form = || InvalidHost::Syntax(text.to_owned());
         match text.split_once("://") {
@@ -188,7 +188,7 @@ impl fmt::Display for Host {
     }
 }
 
-/// What a TLS server has said against this client; `None` when something else has gone wrong.
+/// Returns the TLS alert with which the server rejected this client, or `None` for any other error.
 fn tls_alert(error: &hyper::Error) -> Option<String> {
     let io = error.source()?.downcast_ref::<std::io::Error>()?;
     match io.get_ref()?.downcast_ref()? {
@@ -200,22 +200,23 @@ fn tls_alert(error: &hyper::Error) -> Option<String> {
 // === impl Client ===
 
 impl Client {
-    /// A client of the daemon at `host`, with `tls` where the host wants it. Its connections end with `tasks`.
+    /// Creates a client for the daemon at `host`. `tls` is used if the host requires it. Stopping `tasks` closes the
+    /// connections.
     pub(crate) fn new(host: Host, tls: Option<Tls>, net: Arc<dyn Net>, tasks: Tasks) -> Client {
         Client { host, tls, net, tasks }
     }
 
-    /// `GET`, read as JSON.
+    /// Sends a `GET` request and decodes the JSON response.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str, query: Query<'_>) -> Result<T, ClientError> {
         decode(&format!("GET {path}"), &self.get_raw(path, query).await?)
     }
 
-    /// `GET`, as it came.
+    /// Sends a `GET` request and returns the raw response body.
     pub(crate) async fn get_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
         self.request_buffered("GET", path, query, Bytes::new(), &[], RESPONSE_TIMEOUT).await
     }
 
-    /// `GET` with more headers and another patience than usual.
+    /// Like `get`, with extra headers and a custom timeout.
     pub(crate) async fn get_with_timeout<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -225,12 +226,12 @@ impl Client {
         decode(&format!("GET {path}"), &self.request_buffered("GET", path, &[], Bytes::new(), headers, timeout).await?)
     }
 
-    /// `POST` of JSON; the answer as it came (it may be empty).
+    /// Sends a JSON `POST` request and returns the raw response body, which may be empty.
     pub(crate) async fn post(&self, path: &str, query: Query<'_>, body: &impl Serialize) -> Result<Bytes, ClientError> {
         self.post_with(path, query, body, &[]).await
     }
 
-    /// `POST` of JSON with more headers.
+    /// Like `post`, with extra headers.
     pub(crate) async fn post_with(
         &self,
         path: &str,
@@ -244,17 +245,17 @@ impl Client {
         self.request_buffered("POST", path, query, body.into(), headers, RESPONSE_TIMEOUT).await
     }
 
-    /// `DELETE`.
+    /// Sends a `DELETE` request.
     pub(crate) async fn delete(&self, path: &str, query: Query<'_>) -> Result<(), ClientError> {
         self.delete_raw(path, query).await.map(drop)
     }
 
-    /// `DELETE`, with the answer as it came.
+    /// Sends a `DELETE` request and returns the raw response body.
     pub(crate) async fn delete_raw(&self, path: &str, query: Query<'_>) -> Result<Bytes, ClientError> {
         self.request_buffered("DELETE", path, query, Bytes::new(), &[], RESPONSE_TIMEOUT).await
     }
 
-    /// What the daemon calls itself, such as `Swarmlite/0.1.0 (linux)`; empty when it does not say.
+    /// Returns the daemon's `Server` header, such as `Swarmlite/0.1.0 (linux)`, or an empty string if there is none.
     pub(crate) async fn server_name(&self) -> Result<String, ClientError> {
         let send = self.send("GET", "/_ping", &[], Bytes::new(), &[]);
         let response = self.with_timeout(RESPONSE_TIMEOUT, "GET /_ping", send).await?;
@@ -267,12 +268,12 @@ impl Client {
         Ok(self.server_name().await?.starts_with("Swarmlite/"))
     }
 
-    /// `GET` whose answer goes on: it is read piece by piece.
+    /// Sends a `GET` request and streams the response.
     pub(crate) async fn stream(&self, path: &str, query: Query<'_>) -> Result<ResponseStream, ClientError> {
         self.request_streamed("GET", path, query, Bytes::new()).await
     }
 
-    /// `POST` of JSON whose answer may be long: it is read piece by piece.
+    /// Sends a JSON `POST` request and streams the response.
     pub(crate) async fn post_stream(&self, path: &str, body: &impl Serialize) -> Result<ResponseStream, ClientError> {
         let operation = format!("POST {path}");
         let body =
@@ -323,7 +324,7 @@ impl Client {
         let done = match tokio::time::timeout(SLOW_RESPONSE_NOTICE_DELAY, &mut work).await {
             Ok(done) => done,
             Err(_) => {
-                // A service manager holds the socket open for a daemon that does not start.
+                // With socket activation, the service manager accepts connections even if the daemon fails to start.
                 if std::io::stderr().is_terminal() {
                     eprintln!(
                         "The daemon has yet to answer. If it does not start, `journalctl -u swarmlite` says why."
@@ -352,7 +353,7 @@ impl Client {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(io).await.map_err(|e| broken(e.to_string()))?;
         self.tasks.spawn("http connection", async move {
-            // Whoever waits for the answer learns of the same error.
+            // The pending request receives the same error.
             let _ = connection.await;
         });
         let mut request = http::Request::builder()
@@ -368,9 +369,9 @@ impl Client {
         }
         let request = request.body(Full::new(body)).map_err(|e| broken(e.to_string()))?;
         let response = sender.send_request(request).await.map_err(|e| match (&self.host, tls_alert(&e)) {
-            // What a TLS port says to this is an alert.
+            // A TLS port responds to plain HTTP with an alert, which does not parse as HTTP.
             (Host::Tcp(_), _) if e.is_parse() => broken(format!("{e}; if the port wants TLS, use --tlsverify")),
-            // A server looks at the client's certificate when the handshake is over for the client.
+            // The server verifies the client certificate only after the client has finished its side of the handshake.
             (_, Some(reason)) => ClientError::Tls { host: self.host.clone(), reason },
             _ => broken(e.to_string()),
         })?;
@@ -383,7 +384,7 @@ impl Client {
         Err(ClientError::Daemon { status: status.as_u16(), message })
     }
 
-    /// A connection to the daemon.
+    /// Opens a connection to the daemon.
     pub(crate) async fn connect(&self) -> Result<BoxStream, ClientError> {
         let connecting = async {
             match &self.host {
@@ -407,7 +408,7 @@ impl Client {
         }
     }
 
-    /// Tries each address of a name.
+    /// Tries each address that `name` resolves to.
     async fn connect_by_name(&self, name: &str, port: u16) -> std::io::Result<BoxStream> {
         let mut last = std::io::Error::from(std::io::ErrorKind::NotFound);
         for address in tokio::net::lookup_host((name, port)).await? {
@@ -442,7 +443,7 @@ impl Client {
 // === impl ResponseStream ===
 
 impl ResponseStream {
-    /// The next piece; `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the body.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         while let Some(frame) = self.body.frame().await {
             let broken = |e: hyper::Error| ClientError::Connection {
@@ -458,7 +459,7 @@ impl ResponseStream {
     }
 }
 
-/// Reads an answer as JSON.
+/// Decodes a JSON response. `what` names the request in errors.
 pub(crate) fn decode<T: DeserializeOwned>(operation: &str, bytes: &[u8]) -> Result<T, ClientError> {
     serde_json::from_slice(bytes)
         .map_err(|e| ClientError::InvalidResponse { operation: operation.to_owned(), reason: e.to_string() })
@@ -482,7 +483,7 @@ fn with_swarmlite_commands(message: &str) -> String {
     [NO_SWARM, ALREADY_IN_SWARM, LOCKED, JOIN_TIMEOUT].iter().fold(message.to_owned(), replace)
 }
 
-/// Escapes a part of a URL: all but RFC 3986's unreserved characters.
+/// Percent-encodes a URL component, except for the unreserved characters of RFC 3986.
 pub(crate) fn escape(part: &str) -> String {
     part.bytes().fold(String::with_capacity(part.len()), |mut out, b| {
         match b {

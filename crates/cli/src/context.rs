@@ -1,4 +1,4 @@
-//! What every command works with: the daemon, the terminal, the clock.
+//! The shared context of all commands: the daemon client, the terminal and the clock.
 
 use crate::client::Client;
 use crate::error::{CliError, EXIT_PIPE};
@@ -11,18 +11,18 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The longest file that a flag may name, or a file that it names.
+/// The size limit for a file given in a flag, and for files that such a file references.
 pub(crate) const MAX_FILE_BYTES: usize = 4 << 20;
-/// The longest answer to a question.
+/// The read limit for the answer to a prompt.
 const MAX_ANSWER_BYTES: u64 = 256;
 
-/// The surroundings of a command.
+/// The environment in which a command runs.
 pub(crate) struct Context {
-    /// The daemon.
+    /// The client for the daemon.
     pub(crate) client: Client,
     /// Wall-clock time.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Files that flags name.
+    /// Access to the files given in flags.
     pub(crate) disk: Arc<dyn Disk>,
     /// Consecutive timeouts of each registry during this command.
     pub(crate) registry_timeouts: parking_lot::Mutex<std::collections::BTreeMap<String, u32>>,
@@ -31,7 +31,7 @@ pub(crate) struct Context {
 // === impl Context ===
 
 impl Context {
-    /// Writes to standard output, as it is.
+    /// Writes text to standard output, without adding a newline.
     pub(crate) fn out(&self, text: &str) -> Result<(), CliError> {
         self.out_bytes(text.as_bytes())
     }
@@ -54,15 +54,15 @@ impl Context {
 
     /// Writes a line to standard error.
     pub(crate) fn note(&self, text: impl std::fmt::Display) {
-        // There is nobody left to tell that standard error is closed.
+        // If stderr is closed, there is nowhere to report that.
         let _ = writeln!(std::io::stderr().lock(), "{text}");
     }
 
-    /// Asks a question, and takes anything but `y` for a no: the end of standard input, too. Ctrl-C ends the
-    /// command, and as in Docker that is no failure.
+    /// Prompts for confirmation. Anything but `y`, including end of input, means no. Ctrl-C ends the command with exit
+    /// code 0, as in Docker.
     pub(crate) async fn confirm(&self, question: &str) -> Result<bool, CliError> {
         let failed = |e: std::io::Error| CliError::text(format!("cannot read the answer: {e}"));
-        // From before the question is there to be interrupted.
+        // Install the handler before the prompt appears.
         let mut interrupted = signal(SignalKind::interrupt()).map_err(failed)?;
         self.out(&format!("{question} [y/N] "))?;
         let mut input = BufReader::new(tokio::io::stdin().take(MAX_ANSWER_BYTES));
@@ -80,7 +80,7 @@ impl Context {
         }
     }
 
-    /// True when a person looks at standard output.
+    /// Returns whether standard output is a terminal.
     pub(crate) fn is_terminal(&self) -> bool {
         std::io::stdout().is_terminal()
     }
@@ -90,13 +90,13 @@ impl Context {
         self.clock.unix_now()
     }
 
-    /// Reads a small text file that a flag names, in whichever way it was saved.
+    /// Reads a small text file, detecting its encoding.
     pub(crate) async fn read_text(&self, path: &Path) -> Result<String, CliError> {
         let bytes = self.read_file(path).await.map_err(|reason| cannot_read(path, reason))?;
         text::decode(&bytes).map_err(|reason| cannot_read(path, reason))
     }
 
-    /// Reads a small file, or says why not.
+    /// Reads a file of at most [`MAX_FILE_BYTES`].
     pub(crate) async fn read_file(&self, path: &Path) -> Result<Bytes, String> {
         let bytes = self.disk.read(path).await.map_err(|e| e.to_string())?;
         let bytes = bytes.ok_or("no such file or directory")?;
@@ -118,8 +118,8 @@ fn map_write_error(result: std::io::Result<()>) -> Result<(), CliError> {
     })
 }
 
-/// Runs `one` for each name, tells every failure, and fails at the end if there was any: one bad name does not keep the
-/// others from their turn. A failure's exit code wins over that of a plan.
+/// Runs `one` for each name, continuing after failures. Prints every error, and fails at the end if there was any. An
+/// error's exit code takes precedence over a plan's.
 macro_rules! each {
     ($ctx:expr, $names:expr, $one:expr) => {{
         let mut code = 0;

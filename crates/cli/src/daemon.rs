@@ -1,5 +1,5 @@
-//! `swarmlite daemon`: its settings from flags, environment, file and defaults (in this order), and the process around a
-//! node: limits, signals, systemd.
+//! The `swarmlite daemon` command. It resolves settings from flags, environment, configuration file and defaults (in
+//! that order of precedence), and sets up the process: resource limits, signals and systemd integration.
 
 use crate::logging::{self, LogFormat};
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
@@ -20,51 +20,51 @@ use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Where the daemon looks for its file when it is not told.
+/// The default configuration file.
 const DEFAULT_CONFIG_PATH: &str = "/etc/swarmlite/daemon.toml";
-/// The exit code of a data path that another program is to take over.
+/// The exit code of a data path process that is to be replaced by a new binary.
 const EXIT_REPLACED: u8 = 3;
-/// Where browsers look for web servers.
+/// The default ports of the HTTP proxy.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
-/// The longest configuration file.
+/// The size limit for the configuration file.
 const MAX_CONFIG_BYTES: usize = 1 << 20;
-/// Where Docker listens unless told otherwise.
+/// The Docker Engine's default socket.
 const DEFAULT_DOCKER_HOST: &str = "unix:///var/run/docker.sock";
-/// Where it looks for the driver that has our name.
+/// The socket at which the Docker Engine looks for the `swarmlite` network driver.
 const DEFAULT_NETWORK_SOCKET: &str = "/run/docker/plugins/swarmlite.sock";
 
-/// `daemon`: where the file is, and what is set on the command line or in the environment.
+/// Arguments of `daemon`: the configuration file, and the settings from flags and the environment.
 #[derive(Args, Debug, Default)]
 pub(crate) struct DaemonArgs {
-    /// Configuration file (TOML, the same names as the flags) [default: /etc/swarmlite/daemon.toml, if it is there]
+    /// Configuration file (TOML, with the same names as the flags) [default: /etc/swarmlite/daemon.toml, if it exists]
     #[arg(long, env = "SWARMLITE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
 }
 
-/// `data-path`.
+/// Arguments of `data-path`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct DataPathArgs {
-    /// End the one that is there, and take back what it has done: for a machine that has no daemon any more
+    /// Stop the running data path and undo its network configuration (use after removing the daemon from this host)
     #[arg(long)]
     retire: bool,
     #[command(flatten)]
     daemon: DaemonArgs,
 }
 
-/// `proxy`.
+/// Arguments of `proxy`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct ProxyArgs {
-    /// End the one that is there: for a machine that has no daemon any more
+    /// Stop the running proxy (use after removing the daemon from this host)
     #[arg(long)]
     retire: bool,
     #[command(flatten)]
     daemon: DaemonArgs,
 }
 
-/// What can be set, each in every place.
+/// The daemon's settings. Each can be set by a flag, an environment variable or the configuration file.
 #[derive(Args, Debug, Default, Clone, Deserialize, PartialEq)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 struct Settings {
@@ -74,77 +74,78 @@ struct Settings {
     /// Unix socket of the API [default: /run/swarmlite.sock]
     #[arg(long, env = "SWARMLITE_SOCKET", value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// Group that may use the socket, by name or number [default: swarmlite if there is such a group, else root alone]
+    /// Group allowed to use the socket, by name or ID [default: swarmlite if that group exists, otherwise root only]
     #[arg(long, env = "SWARMLITE_SOCKET_GROUP", value_name = "GROUP")]
     socket_group: Option<String>,
-    /// TCP port of the API, as <ip>:<port>; with mutual TLS only: the three --api-tls flags are needed [default: none]
+    /// TCP address of the API, as <ip>:<port>; requires mutual TLS (all three --api-tls flags) [default: none]
     #[arg(long, env = "SWARMLITE_API_ADDR", value_name = "ADDR")]
     api_addr: Option<String>,
-    /// Certificate authority of the API's clients, PEM (not the swarm's own)
+    /// CA certificate (PEM) for verifying API clients; separate from the swarm's CA
     #[arg(long, env = "SWARMLITE_API_TLS_CA", value_name = "FILE")]
     api_tls_ca: Option<PathBuf>,
-    /// Certificate of the API's TCP port, PEM
+    /// TLS certificate (PEM) for the API's TCP port
     #[arg(long, env = "SWARMLITE_API_TLS_CERT", value_name = "FILE")]
     api_tls_cert: Option<PathBuf>,
-    /// Key of that certificate, PEM
+    /// Private key (PEM) for --api-tls-cert
     #[arg(long, env = "SWARMLITE_API_TLS_KEY", value_name = "FILE")]
     api_tls_key: Option<PathBuf>,
-    /// TCP port of the dashboard, as <ip>:<port>; with TLS only: --api-tls-cert and --api-tls-key are needed [default: none]
+    /// TCP address of the dashboard, as <ip>:<port>; requires --api-tls-cert and --api-tls-key [default: none]
     #[arg(long, env = "SWARMLITE_DASHBOARD_ADDR", value_name = "ADDR")]
     dashboard_addr: Option<String>,
-    /// TCP port that tells anybody how this node is (/health, /metrics), as <ip>:<port>; without TLS [default: none]
+    /// TCP address for /health and /metrics, as <ip>:<port>; unauthenticated and without TLS [default: none]
     #[arg(long, env = "SWARMLITE_HEALTH_ADDR", value_name = "ADDR")]
     health_addr: Option<String>,
-    /// Address that other nodes' connections are accepted on, as <ip|interface>[:port] [default: 0.0.0.0:2377]
+    /// Listen address for connections from other nodes, as <ip|interface>[:port] [default: 0.0.0.0:2377]
     #[arg(long, env = "SWARMLITE_LISTEN_ADDR", value_name = "ADDR")]
     listen_addr: Option<String>,
-    /// Address that other nodes reach this one at, as <ip|interface>[:port] [default: found out]
+    /// Address advertised to other nodes, as <ip|interface>[:port] [default: detected]
     #[arg(long, env = "SWARMLITE_ADVERTISE_ADDR", value_name = "ADDR")]
     advertise_addr: Option<String>,
-    /// UDP port of gossip, on the listen address, the same on all nodes [default: 7946]
+    /// UDP port for gossip, on the listen address; must be the same on all nodes [default: 7946]
     #[arg(long, env = "SWARMLITE_GOSSIP_PORT", value_name = "PORT")]
     gossip_port: Option<u16>,
-    /// UDP port of the data path, on the advertised address, when this node founds a swarm [default: 4789]
+    /// UDP port for data path traffic, on the advertised address; used when this node initializes a swarm [default:
+    /// 4789]
     #[arg(long, env = "SWARMLITE_DATA_PATH_PORT", value_name = "PORT")]
     data_path_port: Option<u16>,
-    /// Host name that the node gives, instead of its engine's: for several nodes on one machine
+    /// Hostname of the node, for running several nodes on one host [default: the engine's hostname]
     #[arg(long, env = "SWARMLITE_HOSTNAME", value_name = "NAME")]
     hostname: Option<String>,
-    /// What the machine has beyond CPU and memory, as KIND=NUMBER or KIND=NAME; once for each [default: what its engine says]
+    /// Generic resource of this node, as KIND=NUMBER or KIND=NAME (repeatable) [default: as reported by the engine]
     #[arg(long, env = "SWARMLITE_GENERIC_RESOURCE", value_name = "KIND=VALUE", value_delimiter = ',')]
     generic_resource: Option<Vec<String>>,
-    /// What runs the containers: a Docker Engine, or nothing (embedded: containers are pretended, in memory) [default: docker]
+    /// Container engine: docker, or embedded, which only simulates containers in memory [default: docker]
     #[arg(long, env = "SWARMLITE_ENGINE", value_enum, hide_possible_values = true, value_name = "docker|embedded")]
     engine: Option<EngineName>,
     /// The Docker Engine's socket [default: unix:///var/run/docker.sock]
     #[arg(long, env = "SWARMLITE_DOCKER_HOST", value_name = "HOST")]
     docker_host: Option<String>,
-    /// Directory in which secrets and configs are put for containers, in memory [default: /run/swarmlite]
+    /// Directory for the in-memory secrets and configs of containers [default: /run/swarmlite]
     #[arg(long, env = "SWARMLITE_RUN_DIR", value_name = "DIR")]
     run_dir: Option<PathBuf>,
-    /// Unix socket where the engine looks for the driver of the swarm's networks; empty for a node without them [default:
+    /// Unix socket of the swarm network driver, which the engine connects to; empty disables swarm networks [default:
     /// /run/docker/plugins/swarmlite.sock]
     #[arg(long, env = "SWARMLITE_NETWORK_SOCKET", value_name = "PATH")]
     #[arg(value_parser = OsStringValueParser::new().map(PathBuf::from))]
     network_socket: Option<PathBuf>,
-    /// Directory of the machine's data path, which nodes that share a machine and its engine share [default: the data directory]
+    /// Directory of the host's data path, shared by nodes on the same host and engine [default: the data directory]
     #[arg(long, hide = true, env = "SWARMLITE_NETWORK_DIR", value_name = "DIR")]
     network_dir: Option<PathBuf>,
-    /// Port for HTTP requests to services with a route, on nodes that take them (swarm update --route-nodes) [default: 80]
+    /// HTTP port for routes, on nodes that serve them (swarm update --route-nodes) [default: 80]
     #[arg(long, env = "SWARMLITE_HTTP_PORT", value_name = "PORT")]
     http_port: Option<u16>,
-    /// The same for HTTPS [default: 443]
+    /// HTTPS port for routes, on nodes that serve them [default: 443]
     #[arg(long, env = "SWARMLITE_HTTPS_PORT", value_name = "PORT")]
     https_port: Option<u16>,
-    /// What is logged: error, warn, info, debug, trace, or a filter such as info,swarmlite_raft=debug [default: info]
+    /// Log level: error, warn, info, debug, trace, or a filter such as info,swarmlite_raft=debug [default: info]
     #[arg(long, env = "SWARMLITE_LOG_LEVEL", value_name = "LEVEL")]
     log_level: Option<String>,
-    /// How it is logged [default: text]
+    /// Log format [default: text]
     #[arg(long, env = "SWARMLITE_LOG_FORMAT", value_enum, hide_possible_values = true, value_name = "text|json")]
     log_format: Option<LogFormat>,
 }
 
-/// What runs the containers.
+/// The container engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum EngineName {
@@ -152,7 +153,7 @@ enum EngineName {
     Embedded,
 }
 
-/// Settings that a daemon cannot start with.
+/// An invalid setting that prevents the daemon from starting.
 #[derive(Debug, thiserror::Error)]
 enum SettingsError {
     #[error("cannot read the configuration file {path}: {reason}")]
@@ -191,13 +192,13 @@ enum SettingsError {
     SocketActivation(String),
 }
 
-/// Everything, with the defaults filled in.
+/// The validated settings, with defaults applied.
 #[derive(Debug)]
 struct ResolvedSettings {
     node: DaemonConfig,
-    /// Where the engine looks for its driver, and where the data path is kept; `None` for a node without networks of the swarm.
+    /// The network driver's socket and the data path's directory. `None` if swarm networks are disabled.
     data_path: Option<(PathBuf, PathBuf)>,
-    /// Where the machine's HTTP proxy is kept, and its port.
+    /// The directory and ports of the host's HTTP proxy.
     proxy: ProxyOptions,
     log_level: String,
     log_format: LogFormat,
@@ -206,7 +207,7 @@ struct ResolvedSettings {
 // === impl Settings ===
 
 impl Settings {
-    /// `self` where it says something, `other` elsewhere.
+    /// Merges two layers of settings, preferring `self`.
     fn or(self, other: Settings) -> Settings {
         Settings {
             data_dir: self.data_dir.or(other.data_dir),
@@ -301,7 +302,7 @@ impl Settings {
 }
 
 impl Settings {
-    /// The dashboard's port.
+    /// Returns the dashboard's listener configuration.
     fn dashboard(&self) -> Result<Option<DashboardTcp>, SettingsError> {
         let Some(addr) = self.dashboard_addr.as_deref().filter(|a| !a.is_empty()) else { return Ok(None) };
         let addr = address("dashboard-addr", addr, "0.0.0.0:8443")?;
@@ -310,7 +311,7 @@ impl Settings {
         Ok(Some(DashboardTcp { addr, ca: self.api_tls_ca.clone(), cert, key }))
     }
 
-    /// The API's TCP port: all of it, or none.
+    /// Returns the API's TCP configuration, which requires the address and all TLS files together.
     fn api_tcp(&self) -> Result<Option<ApiTcp>, SettingsError> {
         let files = [
             ("--api-tls-ca", &self.api_tls_ca),
@@ -341,7 +342,7 @@ fn address(name: &'static str, given: &str, example: &'static str) -> Result<std
     given.parse().map_err(|_| SettingsError::Address(name, given.to_owned(), example))
 }
 
-/// Services name it in constraints: what cannot be seen must not be in it.
+/// Validates a hostname. Constraints refer to it, so it must not contain invisible characters.
 fn hostname(given: &str) -> Result<String, SettingsError> {
     let name = given.trim();
     match name.contains(|c: char| c.is_whitespace() || c.is_control()) {
@@ -350,13 +351,13 @@ fn hostname(given: &str) -> Result<String, SettingsError> {
     }
 }
 
-/// How a daemon starts its machine's data path, with this program.
+/// Returns the command line that starts the host's data path process with this binary.
 fn data_path_command(socket: &Path, dir: &Path, log_level: &str, log_format: LogFormat) -> Vec<OsString> {
     let settings = ["--data-dir".into(), dir.into(), "--network-socket".into(), socket.into()];
     self_command("data-path", &settings, log_level, log_format)
 }
 
-/// How it starts the HTTP proxy.
+/// Returns the command line that starts the HTTP proxy.
 fn proxy_command(proxy: &ProxyOptions, log_level: &str, log_format: LogFormat) -> Vec<OsString> {
     let ports = [("--http-port", proxy.http_port), ("--https-port", proxy.https_port)];
     let ports = ports.into_iter().flat_map(|(flag, port)| [flag.into(), port.to_string().into()]);
@@ -376,26 +377,26 @@ fn self_command(name: &str, settings: &[OsString], log_level: &str, log_format: 
     command
 }
 
-/// Runs a daemon until it is told to stop (SIGTERM, SIGINT).
+/// Runs the daemon until SIGTERM or SIGINT.
 pub(crate) async fn run(args: DaemonArgs, debug: bool) -> ExitCode {
     exit_code("daemon", start(args, debug).await)
 }
 
-/// Keeps the machine's data path until it is told to stop, or nobody needs it any more.
+/// Runs the host's data path until it is signaled or no longer needed.
 pub(crate) async fn run_data_path(args: DataPathArgs, debug: bool) -> ExitCode {
     match start_data_path(args, debug, || notify_systemd(sd_notify::NotifyState::Ready)).await {
-        // swarmlite-network.service has systemd start the new program then.
+        // With this code, swarmlite-network.service makes systemd start the new binary.
         Ok(DataPathExit::Replaced) => ExitCode::from(EXIT_REPLACED),
         ended => exit_code("data-path", ended.map(drop)),
     }
 }
 
-/// Keeps the machine's HTTP proxy until it is told to stop, or no node needs it any more.
+/// Runs the host's HTTP proxy until it is signaled or no node needs it.
 pub(crate) fn run_proxy(args: ProxyArgs, debug: bool) -> ExitCode {
     exit_code("proxy", serve_proxy(args, debug))
 }
 
-/// Privileges are a thread's own: they are dropped before there are others.
+/// Opens the ports and serves. Privileges are per thread, so they are dropped while no other thread exists.
 fn serve_proxy(args: ProxyArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
     let setup_runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let open = setup_runtime.block_on(open_proxy(args, debug))?;
@@ -423,7 +424,7 @@ async fn start_data_path(
 ) -> Result<DataPathExit, Box<dyn std::error::Error>> {
     let resolved = set_up(args.daemon, debug).await?;
     let Some((driver_socket, dir)) = resolved.data_path else {
-        // To systemd, a service that ends before it is ready has failed.
+        // systemd treats a service that exits before it is ready as failed.
         ready();
         return Ok(DataPathExit::Done);
     };
@@ -449,7 +450,7 @@ async fn open_proxy(args: ProxyArgs, debug: bool) -> Result<Option<BoundProxy>, 
 async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::Error>> {
     let activated = activated_socket()?;
     let resolved = set_up(args, debug).await?;
-    // Fails only when there is one already, which serves as well.
+    // This fails only if a provider is already installed, which works equally well.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let stop = shutdown_signal()?;
     let socket = resolved.node.socket.clone();
@@ -461,7 +462,7 @@ async fn start(args: DaemonArgs, debug: bool) -> Result<(), Box<dyn std::error::
     Ok(())
 }
 
-/// What the daemon, the data path and the proxy do first.
+/// The common startup of the daemon, the data path and the proxy: settings, logging and limits.
 async fn set_up(args: DaemonArgs, debug: bool) -> Result<ResolvedSettings, SettingsError> {
     let file = read_file(args.config.as_deref()).await?;
     let resolved = args.settings.or(file).resolve(debug)?;
@@ -471,8 +472,8 @@ async fn set_up(args: DaemonArgs, debug: bool) -> Result<ResolvedSettings, Setti
     Ok(resolved)
 }
 
-/// Shells and most service managers allow 1,024 until a program asks for more, for the sake of those that use `select`. Each node
-/// takes one of a manager's, and each client two of a proxy's.
+/// Raises the soft limit on open files to the hard limit. Shells and most service managers default to 1,024 for
+/// programs that use `select`, but a manager needs one descriptor per node, and the proxy two per client.
 fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
@@ -480,7 +481,7 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Resolves with SIGTERM or SIGINT.
+/// Returns a future that completes on SIGTERM or SIGINT.
 fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     Ok(async move {
@@ -494,7 +495,7 @@ fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// The API's socket, when systemd holds it (swarmlite.socket).
+/// Returns the API socket passed by systemd socket activation (swarmlite.socket), if any.
 fn activated_socket() -> Result<Option<UnixListener>, SettingsError> {
     let mut given = ListenFd::from_env();
     match given.len() {
@@ -509,13 +510,14 @@ fn notify_systemd(state: sd_notify::NotifyState<'_>) {
         Some(name) if name.as_bytes().starts_with(b"@") => notify_abstract_socket(&name.as_bytes()[1..], &state),
         _ => sd_notify::notify(&[state]),
     };
-    // Nothing happens without systemd; with it, a lost message shows as a start that never ends.
+    // Without systemd this is a no-op. With it, a lost notification makes the start hang.
     if let Err(error) = result {
         tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
-/// sd_notify(3): a name that begins with `@` is one of Linux's abstract sockets, which `sd_notify` takes for a file.
+/// Notifies an abstract socket (a name starting with `@`, see sd_notify(3)), which the `sd_notify` crate would treat as
+/// a file.
 fn notify_abstract_socket(name: &[u8], state: &sd_notify::NotifyState<'_>) -> io::Result<()> {
     let address = SocketAddr::from_abstract_name(name)?;
     UnixDatagram::unbound()?.send_to_addr(state.to_string().as_bytes(), &address).map(drop)

@@ -1,41 +1,41 @@
-//! What can go wrong with a command, and the exit code it gives.
+//! Command errors and their exit codes.
 
 use crate::client::ClientError;
 use crate::format::template::TemplateError;
 
-/// A command that failed.
+/// The error of a command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CliError {
-    /// The daemon refused, or could not be asked.
+    /// The daemon returned an error or could not be reached.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// A `--format` that is no template.
+    /// `--format` is not a valid template.
     #[error(transparent)]
     Template(#[from] TemplateError),
-    /// Something else, told in full.
+    /// Any other error, as a complete message.
     #[error("{0}")]
     Text(String),
-    /// All has been said; only the exit code is left.
+    /// Exit with this code and print nothing more.
     #[error("exit code {0}")]
     Silent(u8),
 }
 
 /// Docker's code for flags that cannot be parsed.
 pub(crate) const EXIT_USAGE: u8 = 125;
-/// Docker's code for a template that cannot be parsed (`EX_USAGE`).
+/// Docker's exit code for an invalid template (`EX_USAGE`).
 const EXIT_TEMPLATE: u8 = 64;
-/// What a shell reports of a process that SIGPIPE ended, which is how Docker ends when its reader goes away.
+/// The shell's exit code for SIGPIPE, which is how Docker exits when its output is closed.
 pub(crate) const EXIT_PIPE: u8 = 141;
 
 // === impl CliError ===
 
 impl CliError {
-    /// An error told in full.
+    /// Creates an error from a complete message.
     pub(crate) fn text(text: impl Into<String>) -> CliError {
         CliError::Text(text.into())
     }
 
-    /// Whether the object was changed by somebody else after it was read: reading it again and going on may help.
+    /// Returns whether another writer changed the object after it was read, in which case a retry may succeed.
     pub(crate) fn is_version_conflict(&self) -> bool {
         matches!(self, CliError::Client(error) if error.to_string().ends_with(docker_api::errors::OUT_OF_SEQUENCE))
     }

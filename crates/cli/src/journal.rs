@@ -1,4 +1,4 @@
-//! The daemon's log in systemd's journal: each line with its priority, so that `journalctl -p warning` finds warnings.
+//! Logs to systemd's journal with a priority on each line, so that `journalctl -p warning` finds warnings.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -7,17 +7,17 @@ use std::os::unix::fs::MetadataExt as _;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Whether standard error is the journal's, as systemd says (`$JOURNAL_STREAM` in systemd.exec(5)).
+/// Returns whether stderr is connected to the journal (`$JOURNAL_STREAM` in systemd.exec(5)).
 pub(crate) fn is_stderr() -> bool {
     let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
     let stderr = io::stderr().as_fd().try_clone_to_owned().and_then(|stderr| File::from(stderr).metadata());
     stderr.is_ok_and(|stderr| stream == format!("{}:{}", stderr.dev(), stderr.ino()))
 }
 
-/// Makes the writers of log lines.
+/// Creates a writer for each log line.
 pub(crate) struct JournalWriter;
 
-/// Writes one line, with its priority in front (sd-daemon(3)).
+/// Writes one line, prefixed with its priority (sd-daemon(3)).
 pub(crate) struct JournalLine(&'static str);
 
 impl<'a> MakeWriter<'a> for JournalWriter {
@@ -38,7 +38,7 @@ impl<'a> MakeWriter<'a> for JournalWriter {
 }
 
 impl Write for JournalLine {
-    /// The library gives a line as a whole.
+    /// `tracing_subscriber` passes each line in a single call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         io::stderr().write_all(&[self.0.as_bytes(), line].concat())?;
         Ok(line.len())

@@ -1,4 +1,4 @@
-//! What the daemon, the data path and the proxy log, how, and where.
+//! Logging setup for the daemon, the data path and the proxy.
 
 use crate::journal::{self, JournalWriter};
 use clap::ValueEnum;
@@ -7,14 +7,14 @@ use std::io::IsTerminal as _;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-/// What libraries log with `info`: only what goes wrong. To openraft a manager that is down is worth a warning with every try, several
-/// times a second.
+/// The filter for libraries at level `info`: problems only. openraft would otherwise warn on every retry to a manager
+/// that is down, several times per second.
 const LIBRARY_FILTER: &str = "openraft=error,chitchat=warn,sled=warn";
-/// The same with `debug`: their every frame and lock would bury our own words.
+/// The filter for libraries at level `debug`. Their messages about every frame and lock would bury ours.
 const LIBRARY_FILTER_DEBUG: &str = "openraft=info,chitchat=info,sled=info,h2=info,\
     hyper=info,hyper_util=info,tonic=info,tower=info,rustls=info,bollard=info";
 
-/// How it is logged.
+/// The log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum LogFormat {
@@ -22,7 +22,7 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// What the user wants logged, and less of the libraries unless they are named.
+/// Prepends the library defaults to the user's filter, which can override them.
 fn with_libraries(filter: &str) -> String {
     let level = filter.split(',').find_map(|word| word.trim().parse::<LevelFilter>().ok());
     let libraries = match level {
@@ -34,9 +34,9 @@ fn with_libraries(filter: &str) -> String {
     format!("{libraries},{filter}")
 }
 
-/// Logs from now on; the error says what is wrong with the level.
+/// Initializes logging. Fails if `level` is invalid.
 pub(crate) fn start(level: &str, format: LogFormat) -> Result<(), String> {
-    // The library takes a word that it does not know for a program's part, and shows nothing of the others.
+    // `EnvFilter` treats an unknown word as a target name and would silently hide all other messages.
     let is_known = |word: &str| word.contains(['=', '[', ':', '_']) || word.parse::<LevelFilter>().is_ok();
     if let Some(word) = level.split(',').map(str::trim).find(|word| !word.is_empty() && !is_known(word)) {
         return Err(format!("`{word}` is no level"));
@@ -46,7 +46,7 @@ pub(crate) fn start(level: &str, format: LogFormat) -> Result<(), String> {
     let writer =
         if journal::is_stderr() { BoxMakeWriter::new(JournalWriter) } else { BoxMakeWriter::new(std::io::stderr) };
     let logging = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
-    // What cannot be logged, as the terminal is gone, must not end anything.
+    // A failed write, for example to a closed terminal, must not stop the process.
     let logging = logging.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
     match format {
         LogFormat::Text => logging.try_init(),

@@ -1,9 +1,9 @@
-//! `swarmlite`: the daemon, and the command line that talks to it.
+//! The `swarmlite` binary: the daemon and its command-line client.
 //!
-//! **Owns** argument parsing, tables, templates, progress, and the start of a daemon.
+//! **Owns** argument parsing, tables, templates, progress output and daemon startup.
 //!
-//! **Must never** speak anything but the Docker Engine HTTP API to a daemon: what this command line can do, `docker` with
-//! the same socket can do too.
+//! **Must never** talk to a daemon through anything but the Docker Engine HTTP API, so that `docker` can do everything
+//! through the same socket that this CLI can.
 #![forbid(unsafe_code)]
 
 mod app;

@@ -1,20 +1,20 @@
-//! The terminal that the command line runs in.
+//! Terminal detection, size and raw mode.
 
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use std::io::{IsTerminal as _, Stdin};
 
-/// While it lives, every key goes through as it is typed: no echo, no lines, no signals.
+/// Keeps the terminal in raw mode (no echo, line buffering or signals) until it is dropped.
 pub(crate) struct RawModeGuard {
     terminal: Stdin,
     before: Termios,
 }
 
-/// True when someone types into standard input.
+/// Returns whether standard input is a terminal.
 pub(crate) fn stdin_is_terminal() -> bool {
     std::io::stdin().is_terminal()
 }
 
-/// Rows and columns; nothing when standard output is no terminal.
+/// Returns the rows and columns, or `None` if standard output is not a terminal.
 pub(crate) fn size() -> Option<[u16; 2]> {
     let size = tcgetwinsize(std::io::stdout()).ok()?;
     (size.ws_row > 0 && size.ws_col > 0).then_some([size.ws_row, size.ws_col])
@@ -23,7 +23,7 @@ pub(crate) fn size() -> Option<[u16; 2]> {
 // === impl RawModeGuard ===
 
 impl RawModeGuard {
-    /// Begins it.
+    /// Enters raw mode.
     pub(crate) fn begin() -> std::io::Result<RawModeGuard> {
         let terminal = std::io::stdin();
         let before = tcgetattr(&terminal)?;
@@ -36,7 +36,7 @@ impl RawModeGuard {
 
 impl Drop for RawModeGuard {
     fn drop(&mut self) {
-        // Nothing can be done about a terminal that is gone.
+        // The terminal may be gone, in which case there is nothing to restore.
         let _gone = tcsetattr(&self.terminal, OptionalActions::Now, &self.before);
     }
 }

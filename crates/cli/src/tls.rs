@@ -1,4 +1,4 @@
-//! TLS towards a daemon on a TCP port, with Docker's flags and environment.
+//! Mutual TLS for connecting to a daemon over TCP, configured with Docker's flags and environment variables.
 
 use crate::error::CliError;
 use ca::PemFile;
@@ -29,7 +29,7 @@ pub(crate) struct TlsArgs {
     tlskey: Option<PathBuf>,
 }
 
-/// Where the three files are.
+/// The paths of the CA certificate, client certificate and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TlsFiles {
     ca: PathBuf,
@@ -44,7 +44,7 @@ pub(crate) struct Tls(TlsConnector);
 // === impl TlsArgs ===
 
 impl TlsArgs {
-    /// Which files to use; `None` without TLS. Docker's environment counts where there is no flag.
+    /// Returns the files to use, or `None` if TLS is off. Flags override Docker's environment variables.
     pub(crate) fn files(&self, env: impl Fn(&str) -> Option<String>) -> Option<TlsFiles> {
         let env = |name: &str| env(name).filter(|value| !value.is_empty());
         if !self.tlsverify && env("DOCKER_TLS_VERIFY").is_none() {
@@ -94,7 +94,7 @@ impl Tls {
         Ok(Tls(TlsConnector::from(Arc::new(config))))
     }
 
-    /// The TLS handshake, with a server that must be `name` (a host name or an IP address).
+    /// Performs the TLS handshake and verifies the server against `name`, a hostname or IP address.
     pub(crate) async fn connect(&self, name: &str, stream: BoxStream) -> io::Result<BoxStream> {
         let name = ServerName::try_from(name.to_owned())
             .map_err(|_| io::Error::other(format!("`{name}` is neither a host name nor an IP address")))?;

@@ -1,4 +1,4 @@
-//! What is said about a command line that cannot be parsed: in Docker's words, with Docker's exit codes.
+//! Reports invalid command lines with Docker's messages and exit codes.
 
 use crate::error::EXIT_USAGE;
 use clap::Command;
@@ -6,17 +6,17 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// A message and an exit code.
+/// A usage error's message and exit code.
 #[derive(Debug, PartialEq, Eq)]
 struct UsageError {
     message: String,
     code: u8,
 }
 
-/// Prints what is wrong with a command line (or the help that was asked for).
+/// Prints a usage error, or the requested help.
 pub(crate) fn report(error: &clap::Error, command: &mut Command, args: &[OsString]) -> ExitCode {
     match error.kind() {
-        // Docker prints a group's help when its verb is missing, and calls that success.
+        // If the subcommand is missing, Docker prints the group's help and exits with 0.
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             let text = error.render();
             let text = if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
@@ -35,7 +35,7 @@ pub(crate) fn report(error: &clap::Error, command: &mut Command, args: &[OsStrin
     }
 }
 
-/// What is wrong with a command line, without the usage.
+/// Returns a usage error's message, without the usage text.
 #[cfg(test)]
 pub(crate) fn message(error: &clap::Error, command: &mut Command, args: &[OsString]) -> String {
     classify(error, command, args).message
@@ -43,29 +43,30 @@ pub(crate) fn message(error: &clap::Error, command: &mut Command, args: &[OsStri
 
 fn print_help(text: &str) -> ExitCode {
     use std::io::Write as _;
-    // Whoever closed the pipe has seen enough.
+    // A closed pipe is not an error here.
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
     ExitCode::SUCCESS
 }
 
-/// `Usage: …` of the command that was meant, and where to read on.
+/// Returns the `Usage: …` line of the intended command, and a pointer to `--help`.
 fn usage_of(command: &mut Command, args: &[OsString]) -> String {
     let (path, target) = locate(command, args);
     let usage = target.render_usage().to_string();
     let usage = usage.trim().trim_start_matches("Usage:").trim();
-    // The usage of a command that was not reached by parsing has no parents in it.
+    // clap omits the parent commands from the usage of a command that parsing did not reach.
     let name = target.get_name().to_owned();
     let rest = usage.strip_prefix(&path).or_else(|| usage.strip_prefix(&name)).unwrap_or(usage);
     format!("Usage:  {path}{rest}\n\nRun '{path} --help' for more information")
 }
 
-/// The deepest command that the arguments name, and its full name.
+/// Returns the full name of the innermost subcommand in the arguments, and that subcommand.
 fn locate<'a>(command: &'a mut Command, args: &[OsString]) -> (String, &'a mut Command) {
     let mut path = command.get_name().to_owned();
     let mut target = command;
     for arg in args.iter().skip(1).filter_map(|a| a.to_str()) {
         let Some(name) = target.find_subcommand(arg).map(|c| c.get_name().to_owned()) else {
-            // A flag or its value may stand before the verb at the top level only; below it, anything else ends the path.
+            // Only at the top level can a flag or its value precede the subcommand. Below it, any other argument ends
+            // the path.
             if path.contains(' ') { break } else { continue }
         };
         path = format!("{path} {name}");
@@ -81,7 +82,7 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
     let (path, target) = locate(command, args);
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(s)) => Some(s.clone()),
-        // The nearest is the last.
+        // clap lists the best suggestion last.
         Some(ContextValue::Strings(s)) => Some(s.iter().rev().cloned().collect::<Vec<_>>().join(", ")),
         _ => None,
     };
@@ -103,7 +104,7 @@ fn classify(error: &clap::Error, command: &mut Command, args: &[OsString]) -> Us
         ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument | ErrorKind::TooManyValues => {
             general(format!("'{path}' {}", expected_arguments(target)))
         }
-        // A value that is missing, not one that is empty: nothing has looked at it.
+        // The value is missing rather than empty, because no parser has rejected it.
         ErrorKind::InvalidValue | ErrorKind::NoEquals
             if value.is_empty() && std::error::Error::source(error).is_none() =>
         {
@@ -132,7 +133,7 @@ fn suggestion(near: Option<String>) -> String {
     near.map(|near| format!("\nDid you mean: {near}")).unwrap_or_default()
 }
 
-/// `-f, --filter` for a flag that has a short form.
+/// Returns both forms of a flag, such as `-f, --filter`, if it has a short form.
 fn both_names(command: &Command, flag: &str) -> String {
     let known = command.get_arguments().find(|a| a.get_long().is_some_and(|l| flag.strip_prefix("--") == Some(l)));
     match known.and_then(clap::Arg::get_short) {
@@ -141,7 +142,7 @@ fn both_names(command: &Command, flag: &str) -> String {
     }
 }
 
-/// `--mount <mount>` without its value's name.
+/// Strips the value name from `--mount <mount>`.
 fn name_of(flag: &str) -> &str {
     flag.split([' ', '[', '=']).next().unwrap_or(flag)
 }

@@ -1,4 +1,4 @@
-//! The real binary against a scripted daemon: output, requests and exit codes.
+//! Tests of output, requests and exit codes, with the real binary against a fake daemon.
 
 use crate::support::{FakeDaemon, Reply, finish, swarmlite};
 use docker_api::stdcopy::{Stream, encode};
@@ -159,7 +159,7 @@ async fn ctrl_c_detaches_from_progress() {
     let mut command = daemon.command(&["service", "scale", "web=1"]);
     let child = command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn().unwrap();
     let pid = child.id().unwrap().to_string();
-    // Once it has asked for the tasks it is watching.
+    // Once it has requested the tasks, it is watching the service.
     while !daemon.requests().iter().any(|(line, _)| line.contains("/tasks")) {
         tokio::task::yield_now().await;
     }
@@ -218,7 +218,7 @@ async fn same_tag_keeps_digest_if_registry_is_down() {
     for (image, response, sent, expected) in [
         ("nginx:1", unreachable(), "nginx:1@sha256:aa", "service web keeps the version that it has\n"),
         ("nginx:2", unreachable(), "nginx:2", "versions of the image.\n\n"),
-        // Nodes may find a newer version with their login.
+        // Nodes may pull a newer version with their stored credentials.
         ("nginx:1", Reply::error(401, "unauthorized"), "nginx:1", "versions of the image.\n\n"),
     ] {
         let daemon = FakeDaemon::start()
@@ -453,7 +453,7 @@ async fn env_files_support_bom_and_utf16() {
         assert_eq!(run.code, Some(0), "{run:?}");
         let env = &daemon.body_of("POST /v1.52/services/create")["TaskTemplate"]["ContainerSpec"]["Env"];
         assert_eq!(*env, json!(["FIRST=1", "Ü=ü"]), "{name}");
-        // A secret is no text: it stays what it is.
+        // A secret is binary data and is not decoded.
         assert_eq!(daemon.run(&["secret", "create", "s", path]).await.code, Some(0));
         let data: docker_api::Data =
             serde_json::from_value(daemon.body_of("POST /v1.52/secrets/create")["Data"].take()).unwrap();

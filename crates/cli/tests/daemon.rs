@@ -1,4 +1,4 @@
-//! The real daemon's process.
+//! Tests of the real daemon process.
 
 use crate::support::{finish, start_daemon};
 use tokio::process::Command;

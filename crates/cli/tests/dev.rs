@@ -1,21 +1,21 @@
-//! `swarmlite dev` as a user sees it: real processes on loopback addresses, with the engine in memory.
+//! End-to-end tests of `swarmlite dev`, with real processes on loopback addresses and the embedded engine.
 
-#![allow(clippy::disallowed_methods)] // starts processes of the real machine
+#![allow(clippy::disallowed_methods)] // starts real processes
 
 use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::{Mutex, MutexGuard};
 
-/// Two clusters that come up at once may both find the same addresses free.
+/// Serializes the tests, because two clusters that start concurrently could pick the same addresses.
 static ADDRESSES: Mutex<()> = Mutex::new(());
 
 struct DevCluster {
     dir: tempdir::Dir,
-    /// Held to the end, after the cluster is down.
+    /// Held until the cluster is down.
     _guard: MutexGuard<'static, ()>,
 }
 
-/// A directory that is gone afterwards.
+/// A temporary directory that is removed on drop.
 mod tempdir {
     use std::path::PathBuf;
 
@@ -38,7 +38,7 @@ mod tempdir {
 
 impl DevCluster {
     fn new(name: &str) -> DevCluster {
-        // A test that failed leaves nothing behind that another one could not do with.
+        // A failed test leaves nothing behind that affects others, so ignore poisoning.
         let guard = ADDRESSES.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         DevCluster { dir: tempdir::Dir::new(name), _guard: guard }
     }
@@ -64,7 +64,7 @@ impl DevCluster {
     }
 }
 
-/// What a command gave: its output, what it said besides, and its exit code.
+/// A command's stdout, stderr and exit code.
 type CommandOutput = (String, String, Option<i32>);
 
 impl DevCluster {
@@ -136,7 +136,7 @@ fn up_fails_without_an_engine() {
 #[test]
 fn nodes_ignore_host_configuration() {
     let dev = DevCluster::new("dev-settings");
-    // It takes the place of /etc/swarmlite/daemon.toml, and a daemon that looked for it would not start.
+    // This replaces /etc/swarmlite/daemon.toml. A daemon that tried to read it would fail to start.
     let settings = dev.dir.0.join("missing.toml");
     let mut up = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
     up.args(["dev", "--dir"]).arg(&dev.dir.0).args(["up", "--managers", "1", "--workers", "1", "--engine", "embedded"]);
@@ -164,7 +164,7 @@ fn extension_commands_work_on_real_cluster() {
     let count = ["service", "ls", "--format", "{{.Name}} {{.Replicas}}"];
     assert_eq!(dev.swarmlite(&count).0, "web 3/3\n");
 
-    // A command runs in the container of any node.
+    // Exec works on any node.
     for slot in 1..=3 {
         let (out, err, code) = dev.swarmlite(&["service", "exec", &format!("web.{slot}"), "echo", "here"]);
         assert_eq!((out.as_str(), code), ("here\n", Some(0)), "{slot}: {err}");
@@ -172,7 +172,7 @@ fn extension_commands_work_on_real_cluster() {
     let exit = dev.swarmlite(&["service", "exec", "web", "sh", "-c", "exit 7"]);
     assert_eq!(exit.2, Some(7), "{exit:?}");
 
-    // What cannot be is explained.
+    // Unschedulable and forbidden services are explained.
     dev.swarmlite(&[&create[..], &["big", "-d", "--reserve-cpu", "4000", "nginx:1"]].concat());
     let (why, err, code) = dev.swarmlite(&["service", "why", "big"]);
     assert!(why.contains("big.1") && why.contains("worker1") && why.contains("4000") && code == Some(0), "{why}{err}");

@@ -1,16 +1,16 @@
-//! `swarmlite backup`, `restore` and `init --force-new-cluster` as a user calls them: real processes, the engine in memory.
+//! End-to-end test of `backup`, `restore` and `init --force-new-cluster`, with real processes and the embedded engine.
 
-#![allow(clippy::disallowed_methods)] // starts processes of the real machine, and waits for them
+#![allow(clippy::disallowed_methods)] // starts real processes and waits for them
 
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// Generous: the machine may be busy.
+/// Generous, because the host may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A directory with a cluster in it; both are gone afterwards.
+/// A cluster in a temporary directory. Both are removed on drop.
 struct TestCluster {
     dir: PathBuf,
     daemon: Option<Child>,
@@ -86,7 +86,8 @@ fn restore_recovers_services_and_secrets() {
         let args = at(host, args);
         cluster.ok(&args.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    // All tasks on the worker, which outlives the manager: nobody has to wait until the manager counts as lost.
+    // Run all tasks on the worker, which outlives the manager, so that the test need not wait for the manager to be
+    // marked down.
     on(&cluster, &host, &["node", "update", "--availability", "drain", "manager1"]);
     on(&cluster, &host, &["service", "create", "--detach", "--name", "web", "--replicas", "4", "web:1"]);
     let mut create = cluster.command(&["-H", &host, "secret", "create", "password", "-"]);
@@ -94,7 +95,7 @@ fn restore_recovers_services_and_secrets() {
     create.stdin.take().expect("piped").write_all(b"swordfish").expect("written");
     assert!(create.wait().expect("ends").success());
 
-    // The backup, and what is wrong with others.
+    // Create a backup, and check the error cases.
     let output = on(&cluster, &host, &["backup", "create", "b.bak"]);
     assert!(output.contains("1 secret,") && output.contains("verified"), "{output}");
     let key = output.split_whitespace().find(|w| w.starts_with("SWMBAK-1-")).expect("the key is shown").to_owned();
@@ -106,7 +107,7 @@ fn restore_recovers_services_and_secrets() {
     cluster.ok(&["backup", "verify", "--key-file", "key", "b.bak"]);
     cluster.fails_with(&["backup", "verify", "--key-file", "other", "b.bak"], "the key does not fit this backup");
     cluster.fails_with(&["backup", "verify", "b.bak"], "the backup's key is needed");
-    // The environment counts where there is no flag, and is in no flag's way.
+    // The environment supplies the key if there is no flag, and a flag overrides it.
     for (variable, args) in [
         (key.as_str(), &["backup", "verify", "b.bak"] as &[_]),
         ("of another backup", &["backup", "verify", "--key-file", "key", "b.bak"]),
@@ -124,18 +125,18 @@ fn restore_recovers_services_and_secrets() {
     );
     assert!(!cluster.dir.join("new").exists(), "a refused restore leaves nothing");
 
-    // The manager is lost with its disk; the worker goes on.
+    // Lose the manager and its disk. The worker keeps running.
     let listed = cluster.ok(&["dev", "ls"]);
     let address = listed.lines().find(|l| l.starts_with("manager1")).and_then(|l| l.split_whitespace().nth(2));
     let address = address.expect("its address").to_owned();
     cluster.ok(&["dev", "kill", "manager1"]);
     std::fs::remove_dir_all(&running).expect("wiped");
-    // As a daemon leaves it that was installed and never in a swarm.
+    // Leave the files of a daemon that was installed but never joined a swarm.
     std::fs::create_dir(cluster.dir.join("new")).expect("created");
     for left in ["lock", "networks.lock", "proxy.lock"] {
         std::fs::write(cluster.dir.join("new").join(left), "").expect("written");
     }
-    // And as a new disk has it.
+    // A newly formatted disk has this directory.
     std::fs::create_dir(cluster.dir.join("new/lost+found")).expect("created");
     let output = cluster.ok(&["restore", "--key", &key, "--data-dir", "new", "--listen-addr", &address, "b.bak"]);
     assert!(output.contains("its only manager") && output.contains("swarmlite daemon --data-dir"), "{output}");
@@ -157,7 +158,7 @@ fn restore_recovers_services_and_secrets() {
     });
     assert!(on(&cluster, &new, &["secret", "ls"]).contains("password"));
 
-    // A cluster of one can always be forced anew.
+    // `--force-new-cluster` always works with a single manager.
     let output = on(&cluster, &new, &["init", "--force-new-cluster"]);
     assert!(output.contains("is now a manager"), "{output}");
     cluster

@@ -1,4 +1,5 @@
-//! What Swarm never had: why, plans, simulations, moves, commands in any container. The real binary against a scripted daemon.
+//! Tests of commands that Docker Swarm lacks (`why`, `--plan`, `simulate`, `rebalance`, `exec`), with the real binary
+//! against a fake daemon.
 
 use crate::support::{FakeDaemon, Reply, finish};
 use docker_api::stdcopy::{Stream, encode};
@@ -41,7 +42,7 @@ fn dry_run_reply(changes: bool) -> Reply {
 const PLANNED: &str =
     "service web: replicas 2 -> 5\n\nIn the end everything is settled. Nothing was changed: this is a plan.\n";
 
-/// A daemon that answers every change with a forecast.
+/// Starts a daemon that responds to every change with a dry run result.
 fn planner(changes: bool) -> FakeDaemon {
     let daemon = FakeDaemon::start()
         .on("GET /services/web", Reply::json(service()))
@@ -184,7 +185,7 @@ async fn why_lists_rejected_nodes() {
     assert_eq!((run.stderr.as_str(), run.code), ("Error response from daemon: not here\n", Some(1)));
 }
 
-/// A service with a task that waits until the daemon was asked why; then it runs.
+/// Scales a service whose task stays pending until the client has requested an explanation.
 async fn watched(why: Reply) -> (String, Option<i32>) {
     let task = |state: &str| {
         Reply::json(
@@ -219,7 +220,7 @@ async fn progress_explains_a_stall() {
     let start = "web scaled to 1\noverall progress: 0 out of 1 tasks\n1/1: pending\nwhy: 1 of 2 tasks has no node\n";
     assert!(text.starts_with(start) && text.ends_with("converged\n"), "{text}");
     assert_eq!(code, Some(0));
-    // Docker itself, for example, has no answer.
+    // Docker, for example, does not have this endpoint.
     let (text, code) = watched(Reply::error(404, "page not found")).await;
     assert!(!text.contains("why") && text.ends_with("converged\n"), "{text}");
     assert_eq!(code, Some(0));

@@ -1,4 +1,5 @@
-//! `network`: the real binary against a scripted daemon. What is expected is what `docker` 28.2 was seen to send and print.
+//! Tests of `network`, with the real binary against a fake daemon. The expected requests and output were recorded from
+//! `docker` 28.2.
 
 use crate::support::{FakeDaemon, Reply, finish, swarmlite, with_input};
 use serde_json::{Value, json};
@@ -202,7 +203,7 @@ async fn ctrl_c_at_prompt_changes_nothing() {
     let daemon = FakeDaemon::start();
     let mut command = daemon.command(&["network", "prune"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    // Who gives up has not typed anything: standard input stays open.
+    // Keep stdin open, as for a user who has typed nothing.
     let _input = child.stdin.take().unwrap();
     let (mut output, mut shown) = (child.stdout.take().unwrap(), Vec::new());
     while !shown.ends_with(b"[y/N] ") {

@@ -1,11 +1,11 @@
-//! `secret`, `config` and what services have of them: the real binary against a scripted daemon.
+//! Tests of `secret`, `config` and services' references to them, with the real binary against a fake daemon.
 
 use crate::support::{self, FakeDaemon, Reply, swarmlite, with_input};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 
 const ID: &str = "ddddddddddddddddddddddddd";
-/// What must never be seen again once it was read.
+/// Secret content that must never appear in any output.
 const MARKER: &str = "hunter2-marker";
 
 fn object(name: &str, more: &Value) -> Value {
@@ -18,7 +18,7 @@ fn created() -> Reply {
     Reply::raw(201, "application/json", json!({"ID": ID}).to_string())
 }
 
-/// A file with these bytes, in a directory that is gone when it is dropped.
+/// Writes `bytes` to a file in a temporary directory.
 async fn file(bytes: &[u8]) -> (tempfile::TempDir, String) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("content");
@@ -173,7 +173,7 @@ fn service() -> Value {
 async fn service_references_resolve_to_ids() {
     let daemon = FakeDaemon::start()
         .on("POST /services/create", created())
-        // The filter is a prefix: more may come than was asked for.
+        // The name filter matches prefixes, so the response can contain other secrets.
         .on("GET /secrets", Reply::json(json!([object("db2", &json!({})), object("db", &json!({}))])))
         .on("GET /configs", Reply::json(json!([object("site", &json!({}))])))
         .on("GET /services/web", Reply::json(service()))

@@ -1,4 +1,4 @@
-//! `stack deploy`: the real binary against a scripted daemon.
+//! Tests of `stack deploy`, with the real binary against a fake daemon.
 
 use crate::support::{FakeDaemon, Reply, finish_with_input, with_input};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 const FILE: &[u8] = b"services:\n  web:\n    image: nginx:1\n    deploy:\n      replicas: 3\n";
 const OUT_OF_SEQUENCE: &str = "rpc error: code = Unknown desc = update out of sequence";
 
-/// A service of the stack, as somebody else has just left it.
+/// Returns a service of the stack, as last written by another client.
 fn service(version: u64, replicas: u64) -> Value {
     let labels = json!({"com.docker.stack.namespace": "shop", "com.docker.stack.image": "nginx:1"});
     json!({
@@ -116,7 +116,7 @@ async fn config_update_is_retried_after_conflict() {
     assert_eq!(sent, [false, true]);
 }
 
-/// The stack `shop` as it is: `web` has port 8001.
+/// Starts a daemon with the stack `shop`, in which `web` publishes port 8001.
 fn daemon_with_port() -> FakeDaemon {
     let mut web = service(7, 1);
     web["Spec"]["EndpointSpec"] = json!({"Ports": [
@@ -125,7 +125,7 @@ fn daemon_with_port() -> FakeDaemon {
     daemon_with(&web)
 }
 
-/// The stack `shop` with this service.
+/// Starts a daemon with the stack `shop` and this service.
 fn daemon_with(web: &Value) -> FakeDaemon {
     let id = "w".repeat(25);
     daemon_of(web.clone())
@@ -180,7 +180,7 @@ async fn plan_treats_released_port_as_free() {
         let daemon = daemon_with_port();
         let mut args = vec!["stack", "deploy", "--plan", "--resolve-image", "never", "-c", "-", "shop"];
         args.extend(prune.then_some("--prune"));
-        // What a plan says is not the matter here.
+        // Only the request matters here, not the plan's output.
         with_input(&daemon, &args, file).await;
         let request = daemon.body_of("POST /v1.52/services/create?plan=1");
         let port = &request["EndpointSpec"]["Ports"][0];
@@ -233,7 +233,7 @@ async fn unchanged_job_is_not_rerun() {
     };
     let daemon = with(json!([]));
     with_input(&daemon, &["stack", "deploy", "--resolve-image", "never", "-c", "-", "shop"], JOB).await;
-    // As a daemon shows it whose registry has said what the image stands for.
+    // The spec as the daemon returns it after the image was resolved.
     let mut spec = daemon.body_of("POST /v1.52/services/create");
     let task = &mut spec["TaskTemplate"];
     task["ContainerSpec"]["Image"] = json!("nginx:1@sha256:aa");
@@ -267,9 +267,9 @@ async fn digest_is_kept_unless_nodes_can_pull_newer() {
         (unreachable(), None, &config, "keeps the version that it has", pinned),
         (unauthorized(), None, &config, "deploy with --with-registry-auth", "nginx:1"),
         (unreachable(), with_login, &config, "keeps the version that it has", pinned),
-        // The login has expired, say.
+        // For example, the credentials have expired.
         (unauthorized(), with_login, &config, "keeps the version that it has; run `docker login`", pinned),
-        // As with sudo: root has never logged in.
+        // As under sudo, where root has never logged in.
         (unauthorized(), with_login, &no_login, "nginx:1", "nginx:1"),
     ] {
         let created = Reply::json(json!({"ID": "n".repeat(25)}));

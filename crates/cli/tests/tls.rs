@@ -1,4 +1,4 @@
-//! The real daemon and the real command line over TCP with mutual TLS, and join tokens with an end.
+//! Tests of the real daemon and CLI over TCP with mutual TLS, and of expiring join tokens.
 
 use crate::support::{FakeDaemon, Reply, RunOutput, finish, start_daemon, swarmlite};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -55,7 +55,7 @@ impl Daemon {
         self.dir.path().join(user)
     }
 
-    /// The command line as somebody: with flags, or with docker's environment.
+    /// Runs the CLI with the certificate of `user`.
     async fn run(&self, user: &str, args: &[&str]) -> RunOutput {
         let (host, dir) = (format!("tcp://{IP}:2376"), self.certificates(user));
         let file = |name: &str| dir.join(name).display().to_string();
@@ -80,7 +80,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
     by_env.env("SWARMLITE_HOST", &host).env("DOCKER_TLS_VERIFY", "1").env("DOCKER_CERT_PATH", &dir);
     assert_eq!(expect_success(finish(by_env).await).trim().len(), 25);
 
-    // A token with an end, from making to revoking.
+    // Create, list and revoke an expiring token.
     let create = ["swarm", "join-token", "create", "--ttl", "1h", "--uses", "1", "--label", "zone=a", "worker"];
     let created = expect_success(daemon.run("admin", &create).await);
     assert!(
@@ -99,7 +99,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
     expect_success(daemon.run("admin", &["swarm", "join-token", "revoke", id.trim()]).await);
     let again = daemon.run("admin", &["swarm", "join-token", "revoke", id.trim()]).await;
     assert!(again.code == Some(1) && again.stderr.contains(&format!("token {} not found", id.trim())), "{again:?}");
-    // And Docker's own, beside.
+    // Docker's permanent tokens still work.
     let permanent = expect_success(daemon.run("admin", &["swarm", "join-token", "-q", "worker"]).await);
     assert_ne!(
         permanent,
@@ -114,7 +114,7 @@ async fn cli_uses_mutual_tls_with_docker_settings() {
 
     let denied = daemon.run("viewer", &["swarm", "join-token", "revoke", "x"]).await;
     assert!(denied.code == Some(1) && denied.stderr.contains("permission denied"), "{denied:?}");
-    // Certificates of somebody else's authority, and none.
+    // Connect without TLS, and to an unreachable host.
     let mut plain = swarmlite(&["-H", &format!("tcp://{IP}:2376"), "node", "ls"]);
     plain.env_remove("DOCKER_TLS_VERIFY");
     let plain = finish(plain).await;
@@ -153,7 +153,7 @@ async fn join_token_request_matches_flags() {
         daemon.body_of("POST /v1.52/swarmlite/tokens"),
         json!({"Role": "manager", "Uses": 3, "Labels": {"a": "b", "c": ""}})
     );
-    // In no swarm, or locked: the daemon says so.
+    // If the node is locked or not in a swarm, the daemon's error is printed.
     let locked = FakeDaemon::start()
         .on("GET /swarm", Reply::raw(503, "application/json", r#"{"message":"unlock it"}"#))
         .on("GET /info", Reply::json(json!({"Swarm": {"NodeID": ""}})));

@@ -1,4 +1,5 @@
-//! Which engine `docker` asks where a node ends, by the package's scripts or by the manual: this machine's, however the shell is set.
+//! Checks that the package's removal scripts and the manual's reset steps run `docker` against the local engine,
+//! whatever the shell's environment.
 
 use tokio::process::Command;
 
@@ -6,19 +7,20 @@ const PRERM: &str = include_str!("../contrib/debian/prerm");
 const POSTRM: &str = include_str!("../contrib/debian/postrm");
 const MANUAL: &str = include_str!("../../../docs/guides/recovery.md");
 
-/// What a script does before anything else: it sets its own shell.
+/// Returns a script's preamble, which sets its environment.
 fn preamble(script: &str) -> &str {
     script.split_once("\nif ").expect("it goes on").0
 }
 
-/// The first line that root types to start over.
+/// Returns the first command of the manual's "Starting over" section.
 fn first_step() -> &'static str {
     let example = MANUAL.split_once("\n## Starting over\n").expect("the heading").1.split("```console\n").nth(1);
     let line = example.and_then(|example| example.lines().next()).expect("an example");
     line.strip_prefix("# ").expect("root types it")
 }
 
-/// Host, TLS and context of `docker` after these lines, in a shell that leads to another machine.
+/// Returns Docker's host, TLS and context variables after running `lines` in a shell that is configured for another
+/// host.
 async fn docker_env_after(lines: &str, host: &str) -> String {
     let script = format!("{lines}\necho \"$DOCKER_HOST,$DOCKER_TLS_VERIFY,$DOCKER_CONTEXT\"");
     let mut shell = Command::new("/bin/sh");

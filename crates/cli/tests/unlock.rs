@@ -1,4 +1,4 @@
-//! `swarm unlock`, `swarm unlock-key` and `--autolock`, with the real binary against a scripted daemon.
+//! Tests of `swarm unlock`, `swarm unlock-key` and `--autolock`, with the real binary against a fake daemon.
 
 use crate::support::{FakeDaemon, Reply, RunOutput};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ async fn unlock(daemon: &FakeDaemon, input: &str) -> RunOutput {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
-    // It may have ended without reading.
+    // The command may exit without reading.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let output = child.wait_with_output().await.unwrap();

@@ -1,4 +1,4 @@
-//! Connections that HTTP opens and then hands over: what is typed goes one way, what is printed the other.
+//! Hijacked connections: HTTP connections upgraded to a raw, bidirectional byte stream for stdin and output.
 
 use super::{API_VERSION, Client, ClientError, RESPONSE_TIMEOUT, error_message};
 use bytes::Bytes;
@@ -7,11 +7,11 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 
-/// Both directions of a connection that was handed over.
+/// A hijacked connection.
 pub(crate) type Hijacked = TokioIo<Upgraded>;
 
 impl Client {
-    /// `POST` of JSON that turns the connection into a stream of bytes (Docker's `Upgrade: tcp`).
+    /// Sends a JSON `POST` request that upgrades the connection to a byte stream (Docker's `Upgrade: tcp`).
     pub(crate) async fn hijack(&self, path: &str, body: &impl Serialize) -> Result<Hijacked, ClientError> {
         let operation = format!("POST {path}");
         let invalid = |reason: String| ClientError::InvalidResponse { operation: operation.clone(), reason };
@@ -38,7 +38,7 @@ impl Client {
         let io = TokioIo::new(self.connect().await?);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.map_err(broken)?;
         self.tasks.spawn("http connection", async move {
-            // Whoever waits for the answer learns of the same error.
+            // The pending request receives the same error.
             let _ = connection.with_upgrades().await;
         });
         let response = sender.send_request(request).await.map_err(broken)?;

@@ -1,4 +1,4 @@
-//! `swarmlite backup`, `swarmlite restore`, and `swarm rotate-gossip-key`.
+//! The `backup`, `restore` and `swarm rotate-gossip-key` commands.
 
 use crate::client::decode;
 use crate::context::Context;
@@ -13,80 +13,80 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long `rotate-gossip-key` watches. A node that says nothing holds each of the two waits up for ten minutes.
+/// How long `rotate-gossip-key` waits. An unresponsive node delays each of the two phases by ten minutes.
 const ROTATION_WAIT_TIMEOUT: Duration = Duration::from_secs(25 * 60);
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The verbs of `backup`.
+/// Subcommands of `backup`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum BackupCommand {
-    /// Write the swarm's whole state into a sealed file, while the swarm runs (on a manager)
+    /// Write the swarm's state to an encrypted file while the swarm is running (run on a manager)
     Create(CreateArgs),
-    /// Open a backup and check that it can be restored; needs no daemon
+    /// Check that a backup can be restored (needs no daemon)
     Verify(VerifyArgs),
 }
 
-/// `backup create`.
+/// Arguments of `backup create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
-    /// File with the key (SWMBAK-1-…) to seal it under; without it a new key is made, and shown once
+    /// File with the encryption key (SWMBAK-1-…); by default, a new key is generated and shown once
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// The file to write; it must not be there yet
+    /// File to write; must not exist yet
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
-/// Where the key to open a backup with may be, besides the flags.
+/// The environment variable that supplies the backup key if no flag does.
 const KEY_ENV: &str = "SWARMLITE_BACKUP_KEY";
 
-/// Where the key to open a backup with is.
+/// The flags that supply the key of an existing backup.
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 pub(crate) struct KeyArgs {
-    /// The backup's key (SWMBAK-1-…); other users of this machine can see it here, unlike in a file [env: SWARMLITE_BACKUP_KEY]
+    /// Backup key (SWMBAK-1-…); visible to other users of this host, so prefer --key-file [env: SWARMLITE_BACKUP_KEY]
     #[arg(long, value_name = "KEY")]
     key: Option<String>,
-    /// File with the backup's key
+    /// File with the backup key
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
 
-/// `backup verify`.
+/// Arguments of `backup verify`.
 #[derive(Args, Debug)]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// The backup
+    /// Backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
-/// `restore`.
+/// Arguments of `restore`.
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// Directory for the new manager's state; it must be empty or not there
+    /// Data directory for the new manager; must be empty or not exist
     #[arg(long, env = "SWARMLITE_DATA_DIR", value_name = "DIR", default_value = "/var/lib/swarmlite")]
     data_dir: PathBuf,
-    /// Address that other nodes' connections are accepted on, as <ip|interface>[:port]
+    /// Listen address for connections from other nodes, as <ip|interface>[:port]
     #[arg(long, env = "SWARMLITE_LISTEN_ADDR", value_name = "ADDR", default_value = "0.0.0.0:2377")]
     listen_addr: String,
-    /// Address that other nodes reach the new manager at, as <ip|interface>[:port]; with that of a former manager, workers come back by themselves
+    /// Address advertised to other nodes, as <ip|interface>[:port]; workers reconnect automatically if it is the
+    /// address of a former manager
     #[arg(long, env = "SWARMLITE_ADVERTISE_ADDR", value_name = "ADDR", default_value = "", hide_default_value = true)]
     advertise_addr: String,
-    /// UDP port of gossip, on the listen address
+    /// UDP port for gossip, on the listen address
     #[arg(long, env = "SWARMLITE_GOSSIP_PORT", value_name = "PORT", default_value_t = GOSSIP_PORT)]
     gossip_port: u16,
-    /// The backup
+    /// Backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
-/// `swarm rotate-gossip-key`.
+/// Arguments of `swarm rotate-gossip-key`.
 #[derive(Args, Debug)]
 pub(crate) struct RotateGossipKeyArgs {
     /// Exit immediately instead of waiting until every node uses the new key
@@ -106,7 +106,7 @@ struct GossipKeyRotation {
     replaces: u32,
 }
 
-/// Runs a verb of `backup`.
+/// Runs a subcommand of `backup`.
 pub(crate) async fn run(ctx: &Context, command: BackupCommand) -> Result<(), CliError> {
     match command {
         BackupCommand::Create(args) => create(ctx, &args).await,
@@ -137,7 +137,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
         file.extend_from_slice(&chunk);
     }
     ctx.disk.write_atomic(&path, file.freeze(), 0o600).await.map_err(disk)?;
-    // What is on the disk counts, not what was sent.
+    // Verify the file on disk, not the bytes that were received.
     let written = ctx.disk.read(&path).await.map_err(disk)?.unwrap_or_default();
     let backup = Backup::decrypt(&written, &key).map_err(|e| {
         CliError::text(format!("{} was written and cannot be used: {e}; remove it and try again", path.display()))
@@ -158,7 +158,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Prepares a data directory from a backup. Needs no daemon; none may run on the directory.
+/// Prepares a data directory from a backup. No daemon is needed, and none may be using the directory.
 pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliError> {
     let key = args.key.read(ctx).await?;
     let file = read(ctx, &args.file).await?;
@@ -176,7 +176,7 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
         let hint = if text.contains("IP address to advertise") { " - specify one with --advertise-addr" } else { "" };
         CliError::text(format!("{text}{hint}"))
     })?;
-    // As the file has it: in what was restored the new manager is the only one.
+    // Describe the state in the file, because the restored state lists only the new manager.
     let backup = Backup::decrypt(&file, &key).map_err(|e| CliError::text(e.to_string()))?;
     ctx.line(describe(&backup))?;
     ctx.line(format_args!(
@@ -197,7 +197,7 @@ pub(crate) async fn restore(ctx: &Context, args: RestoreArgs) -> Result<(), CliE
 // === impl KeyArgs ===
 
 impl KeyArgs {
-    /// The key; the environment counts where there is no flag.
+    /// Reads the key from a flag or, if there is none, from the environment.
     async fn read(&self, ctx: &Context) -> Result<BackupKey, CliError> {
         match (&self.key, &self.key_file) {
             (Some(text), _) => parse_key(text),
@@ -246,7 +246,7 @@ fn describe(backup: &Backup) -> String {
     )
 }
 
-/// `swarm rotate-gossip-key`
+/// Runs `swarm rotate-gossip-key`.
 pub(crate) async fn rotate_gossip_key(ctx: &Context, args: &RotateGossipKeyArgs) -> Result<(), CliError> {
     let response = ctx.client.post("/swarmlite/gossip/rotate", &[], &serde_json::json!({})).await?;
     let rotation: GossipKeyRotation = decode("POST /swarmlite/gossip/rotate", &response)?;

@@ -1,22 +1,22 @@
-//! Completion scripts and man pages, from the one definition of the command line.
+//! Completion scripts and man pages, generated from the command tree.
 
 use crate::error::CliError;
 use clap::Args;
 use clap_complete::Shell;
 use std::path::PathBuf;
 
-/// `completion`.
+/// Arguments of `completion`.
 #[derive(Args, Debug)]
 pub(crate) struct CompletionArgs {
-    /// For which shell
+    /// Shell to generate the script for
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// `man`.
+/// Arguments of `man`.
 #[derive(Args, Debug)]
 pub(crate) struct ManArgs {
-    /// Directory that the pages are written to
+    /// Output directory
     directory: PathBuf,
 }
 

@@ -1,4 +1,4 @@
-//! `swarmlite config`.
+//! The `swarmlite config` command.
 
 use super::LsArgs;
 use super::inspect::InspectFlags;
@@ -10,7 +10,7 @@ use crate::format::view::TableView;
 use crate::opts;
 use clap::{Args, Subcommand};
 
-/// The verbs of `config`.
+/// Subcommands of `config`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum ConfigCommand {
@@ -24,11 +24,11 @@ pub(crate) enum ConfigCommand {
     /// Remove one or more configs
     #[command(visible_alias = "remove")]
     Rm(RmArgs),
-    /// Change a config's labels or, from a file or STDIN, its content
+    /// Update a config's labels, or its content from a file or STDIN
     Update(UpdateArgs),
 }
 
-/// `config create`.
+/// Arguments of `config create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
@@ -39,35 +39,35 @@ pub(crate) struct CreateArgs {
     /// Template driver
     #[arg(long, value_name = "string")]
     template_driver: Option<String>,
-    /// Its name
+    /// Config name
     #[arg(value_name = "CONFIG")]
     config: String,
-    /// Its content; `-` for STDIN
+    /// File with the content, or `-` to read from STDIN
     #[arg(value_name = "file|-")]
     file: String,
 }
 
-/// `config inspect`.
+/// Arguments of `config inspect`.
 #[derive(Args, Debug)]
 pub(crate) struct InspectArgs {
     #[command(flatten)]
     flags: InspectFlags,
-    /// Configs
+    /// Config names or IDs
     #[arg(required = true, value_name = "CONFIG")]
     configs: Vec<String>,
 }
 
-/// `config rm`.
+/// Arguments of `config rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
     plan: PlanFlag,
-    /// Configs
+    /// Config names or IDs
     #[arg(required = true, value_name = "CONFIG")]
     configs: Vec<String>,
 }
 
-/// `config update`.
+/// Arguments of `config update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     /// Add or update a label ("key=value")
@@ -78,10 +78,10 @@ pub(crate) struct UpdateArgs {
     label_rm: Vec<String>,
     #[command(flatten)]
     plan: PlanFlag,
-    /// The config
+    /// Config name or ID
     #[arg(value_name = "CONFIG")]
     config: String,
-    /// Its new content; `-` for STDIN
+    /// File with the new content, or `-` to read from STDIN
     #[arg(value_name = "file|-")]
     file: Option<String>,
 }
@@ -103,7 +103,7 @@ const CONFIG: ObjectType = ObjectType {
     pretty: both::pretty_config,
 };
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: ConfigCommand) -> Result<(), CliError> {
     match command {
         ConfigCommand::Create(CreateArgs { plan, label, template_driver, config, file }) => {

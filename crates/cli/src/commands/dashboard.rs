@@ -1,4 +1,5 @@
-//! `swarmlite dashboard`: the swarm's page for a browser, on this machine alone; and logins for the page that nodes serve.
+//! The `swarmlite dashboard` command, which serves the dashboard on the loopback interface and manages logins for the
+//! dashboard that nodes serve.
 
 use super::ShowArgs;
 use super::join_token::ttl;
@@ -19,30 +20,30 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Where the page is unless told otherwise: the same each time, so that an `ssh -L` finds it.
+/// The default port. It is fixed so that an existing `ssh -L` tunnel keeps working.
 const DEFAULT_PORT: u16 = 8377;
-/// Connections of browsers at once: each has six.
+/// The limit on concurrent connections. A browser opens up to six.
 const MAX_CONNECTIONS: usize = 128;
 
-/// `dashboard`.
+/// Arguments of `dashboard`.
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct DashboardArgs {
     #[command(subcommand)]
     verb: Option<DashboardCommand>,
-    /// Port of this machine (default 8377, or any that is free)
+    /// Local port to listen on (default 8377, or a free port if that is in use)
     #[arg(long, value_name = "port")]
     port: Option<u16>,
 }
 
 #[derive(Subcommand, Debug)]
 enum DashboardCommand {
-    /// Manage who may use the dashboard that nodes serve with --dashboard-addr
+    /// Manage logins for the dashboard that nodes serve with --dashboard-addr
     #[command(subcommand)]
     Login(LoginCommand),
 }
 
-/// `dashboard login`.
+/// Subcommands of `dashboard login`.
 #[derive(Subcommand, Debug)]
 enum LoginCommand {
     /// Create a login
@@ -50,7 +51,7 @@ enum LoginCommand {
     /// List logins
     #[command(visible_alias = "list")]
     Ls(ShowArgs),
-    /// Revoke one or more logins, at once
+    /// Revoke one or more logins, with immediate effect
     Revoke(RevokeArgs),
 }
 
@@ -59,20 +60,20 @@ struct CreateArgs {
     /// Only display the login
     #[arg(short, long)]
     quiet: bool,
-    /// How long it lets them in (ns|us|ms|s|m|h) (default without end)
+    /// How long the login is valid (ns|us|ms|s|m|h) (default no expiry)
     #[arg(long, value_parser = ttl, value_name = "duration")]
     ttl: Option<GoDuration>,
-    /// They may only look
+    /// Grant read-only access
     #[arg(long)]
     viewer: bool,
-    /// Whose it is
+    /// Name of the user
     #[arg(value_name = "NAME")]
     name: String,
 }
 
 #[derive(Args, Debug)]
 struct RevokeArgs {
-    /// Their names, or ids
+    /// Login names or IDs
     #[arg(value_name = "LOGIN", required = true)]
     logins: Vec<String>,
 }
@@ -83,7 +84,7 @@ const VIEW: TableView = TableView {
     headers: &[("ID", "ID"), ("Name", "NAME"), ("Right", "RIGHT"), ("Created", "CREATED"), ("Expires", "EXPIRES")],
 };
 
-/// Runs it.
+/// Runs the command.
 pub(crate) async fn run(ctx: &Context, args: DashboardArgs) -> Result<(), CliError> {
     match args.verb {
         None => serve(ctx, args.port).await,
@@ -127,9 +128,9 @@ fn login_row(login: &LoginSummary, now: Duration) -> Row {
     }
 }
 
-/// Serves the page on this machine, until the command is ended.
+/// Serves the dashboard on the loopback interface until the command is interrupted.
 async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
-    // What the page would say a moment later, the command says at once.
+    // Report an unreachable daemon now, rather than later in the browser.
     ctx.client.server_name().await?;
     let net = seams::real::TokioNet;
     let listen = async |port| net.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await;
@@ -151,7 +152,7 @@ async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
     ))?;
     let (tasks, permits) = (Tasks::new(), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
     loop {
-        // One too many waits in the kernel.
+        // Connections over the limit wait in the kernel's accept queue.
         let permit =
             Arc::clone(&permits).acquire_owned().await.map_err(|error| listen_error(io::Error::other(error)))?;
         let (stream, _) = accept_with_retry("a browser's connection", || listener.accept()).await;
@@ -163,7 +164,7 @@ async fn serve(ctx: &Context, port: Option<u16>) -> Result<(), CliError> {
     }
 }
 
-/// The swarm, for whoever has a link that this command has printed.
+/// Gives access to the daemon to browsers that opened a link printed by this command.
 struct LocalDashboard {
     client: Client,
     port: u16,
@@ -172,16 +173,16 @@ struct LocalDashboard {
 
 #[derive(Default)]
 struct AccessTokens {
-    /// Of the link that was printed last, until somebody has followed it.
+    /// The token of the most recently printed link. Empty once it has been used.
     link: String,
-    /// Of those who have.
+    /// The session tokens of browsers that have signed in.
     sessions: BTreeSet<String>,
 }
 
 // === impl LocalDashboard ===
 
 impl LocalDashboard {
-    /// Another link, in place of the one before it.
+    /// Creates a single-use link and invalidates the previous one.
     fn new_link(&self) -> String {
         let token = seams::real::OsRand.id25();
         let link = format!("http://127.0.0.1:{}/#{token}", self.port);
@@ -203,7 +204,7 @@ impl DashboardBackend for LocalDashboard {
             tokens.sessions.insert(session.clone());
             session
         };
-        // For another browser, or the same one once more.
+        // Print a new link, so that the user can sign in again or from another browser.
         eprintln!("The link was followed. Another one: {}", self.new_link());
         Some(DashboardSession { token: session, name: String::new(), is_viewer: false })
     }

@@ -1,4 +1,4 @@
-//! `swarmlite system events`.
+//! The `swarmlite system events` command.
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -7,7 +7,7 @@ use crate::opts;
 use clap::Args;
 use docker_api::{EventMessage, GoTime};
 
-/// `events`.
+/// Arguments of `events`.
 #[derive(Args, Debug)]
 pub(crate) struct EventsArgs {
     /// Filter output based on conditions provided
@@ -24,10 +24,10 @@ pub(crate) struct EventsArgs {
     until: String,
 }
 
-/// The longest event: what is longer is no event.
+/// The size limit for one event.
 const MAX_EVENT_BYTES: usize = 1 << 20;
 
-/// Prints events as they come, until the daemon ends the stream (`--until`) or the user has seen enough.
+/// Prints events as they arrive, until the daemon ends the stream (`--until`) or the user interrupts the command.
 pub(crate) async fn run(ctx: &Context, args: EventsArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
     let template = if format.is_empty() || format == "json" { None } else { Some(GoTemplate::new(format)?) };
@@ -42,7 +42,7 @@ pub(crate) async fn run(ctx: &Context, args: EventsArgs) -> Result<(), CliError>
     let mut buffer = Vec::new();
     while let Some(bytes) = stream.next().await? {
         buffer.extend_from_slice(&bytes);
-        // Docker separates events by nothing that can be relied on: each is a JSON value, and the next one follows.
+        // Docker has no reliable separator between events, so parse consecutive JSON values.
         let mut events = serde_json::Deserializer::from_slice(&buffer).into_iter::<serde_json::Value>();
         let mut used = 0;
         while let Some(event) = events.next() {
@@ -84,7 +84,7 @@ fn format_event(event: serde_json::Value, json: bool, template: Option<&GoTempla
     Ok(line)
 }
 
-/// A template knows the fields by Go's names, which differ from JSON's here.
+/// Renames the fields whose Go names, which templates use, differ from their JSON names.
 fn with_go_names(mut event: serde_json::Value) -> serde_json::Value {
     if let Some(fields) = event.as_object_mut() {
         for (json, go) in [("scope", "Scope"), ("time", "Time"), ("timeNano", "TimeNano")] {

@@ -1,4 +1,4 @@
-//! `swarmlite info`.
+//! The `swarmlite info` command.
 
 use super::node::format_spare_managers;
 use crate::context::Context;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-/// `info`.
+/// Arguments of `info`.
 #[derive(Args, Debug)]
 pub(crate) struct InfoArgs {
     /// Format output using a custom template: 'json' or a Go template
@@ -21,7 +21,7 @@ pub(crate) struct InfoArgs {
     format: Option<String>,
 }
 
-/// The parts of `/info` that are shown: the engine's, and ours.
+/// The fields of `/info` that the command prints, from both the engine and Swarmlite.
 #[derive(Debug, Deserialize, Default)]
 #[serde(default, rename_all = "PascalCase")]
 struct Info {
@@ -53,7 +53,7 @@ struct Info {
     warnings: Option<Vec<String>>,
 }
 
-/// Prints what the daemon says of itself, its engine and its swarm.
+/// Prints information about the daemon, its engine and its swarm.
 pub(crate) async fn run(ctx: &Context, args: InfoArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
     let template = if format.is_empty() || format == "json" { None } else { Some(GoTemplate::new(format)?) };
@@ -69,7 +69,7 @@ pub(crate) async fn run(ctx: &Context, args: InfoArgs) -> Result<(), CliError> {
     write_info(&mut out, &info).map_err(|e| CliError::text(format!("cannot show the information: {e}")))?;
     ctx.out(&out)?;
     let warnings = info.warnings.unwrap_or_default();
-    // The daemon says the swarm's in both places.
+    // The daemon lists the swarm's warnings in both fields.
     let more = info.swarm.warnings.iter().filter(|w| !warnings.contains(w));
     for warning in warnings.iter().chain(more) {
         ctx.note(warning);

@@ -1,4 +1,4 @@
-//! `inspect`, for every noun: what the daemon says, as it says it.
+//! The `inspect` subcommand shared by all object types. It prints the daemon's JSON without changing it.
 
 use crate::client::{ClientError, decode};
 use crate::context::Context;
@@ -20,17 +20,17 @@ pub(crate) struct InspectFlags {
     pub(crate) pretty: bool,
 }
 
-/// What the daemon leaves out where there is none. For Docker's templates it is nil then, and they can ask for it.
+/// Fields that the daemon omits when they are unset. Docker's templates see them as nil and can test them.
 const OPTIONAL_FIELDS: [(&str, &[&str]); 3] = [
     ("service", &["PreviousSpec", "UpdateStatus", "ServiceStatus", "JobStatus"]),
     ("node", &["ManagerStatus"]),
     ("network", &["Peers", "Services"]),
 ];
 
-/// How `--pretty` shows an object.
+/// Formats an object for `--pretty`.
 pub(crate) type PrettyPrinter<'a> = &'a dyn Fn(&[u8]) -> Result<String, CliError>;
 
-/// Inspects the objects at `paths` (name and API path). What is found is printed even when something else is not.
+/// Inspects the objects in `paths` (pairs of name and API path). Prints the objects that exist even if others do not.
 pub(crate) async fn run(
     ctx: &Context,
     kind: &str,
@@ -44,7 +44,7 @@ pub(crate) async fn run(
     show(ctx, kind, paths, flags.format.as_deref(), flags.pretty.then_some(&pretty as PrettyPrinter<'_>)).await
 }
 
-/// The same for a noun that has flags of its own. With `pretty` there is no format.
+/// Like [`run`], for object types with their own flags. `pretty` overrides `format`.
 pub(crate) async fn show(
     ctx: &Context,
     kind: &str,
@@ -59,7 +59,7 @@ pub(crate) async fn show(
     for (name, path) in paths {
         match ctx.client.get_raw(path, &[]).await {
             Ok(bytes) => found.push(bytes),
-            // Docker's own words for a service alone; for a node it passes on the daemon's.
+            // Docker has its own message only for services. For nodes it prints the daemon's.
             Err(ClientError::Daemon { status: 404, .. }) if kind == "service" => {
                 failures.push(format!("Error: no such service: {name}"));
             }
@@ -68,7 +68,7 @@ pub(crate) async fn show(
     }
     let text = found.iter().map(|b| std::str::from_utf8(b).map(str::trim)).collect::<Result<Vec<_>, _>>();
     let text = text.map_err(|e| CliError::text(format!("the daemon's answer is not text: {e}")))?;
-    // Whatever is printed below was JSON to begin with.
+    // Make sure that everything printed below is valid JSON.
     for object in &found {
         decode::<serde::de::IgnoredAny>("inspect", object)?;
     }
@@ -92,7 +92,7 @@ pub(crate) async fn show(
     if failures.is_empty() { Ok(()) } else { Err(CliError::text(failures.join("\n"))) }
 }
 
-/// Templates know more fields than JSON has: a network's `Id` has the name `ID` in Docker's own code.
+/// Renders a template, adding fields that Docker's Go types have and the JSON lacks, such as `ID` for a network's `Id`.
 fn render_template(template: &GoTemplate, kind: &str, mut object: Value) -> Result<String, TemplateError> {
     let rendered = match (template.render(&object), object.get("Id").cloned()) {
         (Err(_), Some(id)) => {

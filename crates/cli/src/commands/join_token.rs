@@ -1,4 +1,4 @@
-//! `swarmlite swarm join-token`: Docker's two standing tokens, and tokens with an end.
+//! The `swarmlite swarm join-token` command: Docker's two permanent tokens, and tokens that expire.
 
 use super::ShowArgs;
 use super::swarm::{self, Info};
@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use docker_api::{GoDuration, Node, Swarm, TokenCreateRequest, TokenCreateResponse, TokenSummary};
 use std::time::Duration;
 
-/// `swarm join-token`.
+/// Arguments of `swarm join-token`.
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct JoinTokenArgs {
@@ -24,47 +24,47 @@ pub(crate) struct JoinTokenArgs {
     /// Rotate join token
     #[arg(long)]
     rotate: bool,
-    /// For which role: worker or manager
+    /// Role of the joining node: worker or manager
     #[arg(value_name = "worker|manager", required = true)]
     role: Option<String>,
 }
 
-/// What there is beyond Docker's.
+/// Subcommands that Docker does not have.
 #[derive(Subcommand, Debug)]
 enum JoinTokenCommand {
-    /// Create a token with an end: by time, by uses, or by being revoked
+    /// Create a revocable token, optionally limited by time or number of uses
     Create(CreateArgs),
-    /// List the tokens that were created and still admit nodes
+    /// List the created tokens that are still valid
     #[command(visible_alias = "list")]
     Ls(ShowArgs),
-    /// Revoke one or more tokens; nodes that have joined with them stay
+    /// Revoke one or more tokens; nodes that joined with them are not affected
     Revoke(RevokeArgs),
 }
 
-/// `swarm join-token create`.
+/// Arguments of `swarm join-token create`.
 #[derive(Args, Debug)]
 struct CreateArgs {
-    /// Label that nodes which join with it are born with
+    /// Label to set on nodes that join with this token
     #[arg(long, value_parser = opts::label, value_name = "list")]
     label: Vec<(String, String)>,
     /// Only display token
     #[arg(short, long)]
     quiet: bool,
-    /// How long it admits nodes (ns|us|ms|s|m|h) (default without end)
+    /// How long the token is valid (ns|us|ms|s|m|h) (default no expiry)
     #[arg(long, value_parser = ttl, value_name = "duration")]
     ttl: Option<GoDuration>,
-    /// How many nodes it admits (default any number)
+    /// Number of nodes that can join with the token (default unlimited)
     #[arg(long, value_parser = uses, value_name = "uint")]
     uses: Option<u64>,
-    /// For which role: worker or manager
+    /// Role of the joining node: worker or manager
     #[arg(value_name = "worker|manager")]
     role: String,
 }
 
-/// `swarm join-token revoke`.
+/// Arguments of `swarm join-token revoke`.
 #[derive(Args, Debug)]
 struct RevokeArgs {
-    /// Their ids, or beginnings of them
+    /// Token IDs or ID prefixes
     #[arg(value_name = "TOKEN", required = true)]
     ids: Vec<String>,
 }
@@ -83,7 +83,7 @@ const VIEW: TableView = TableView {
     ],
 };
 
-/// How long something lasts.
+/// Parses a `--ttl` value, which must be positive.
 pub(super) fn ttl(text: &str) -> Result<GoDuration, String> {
     match opts::duration(text)? {
         GoDuration(0) => Err("must be more than 0; leave it out for one without an end".to_owned()),
@@ -99,7 +99,7 @@ fn uses(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Runs it.
+/// Runs the command.
 pub(crate) async fn run(ctx: &Context, args: JoinTokenArgs) -> Result<(), CliError> {
     match args.verb {
         Some(JoinTokenCommand::Create(create)) => self::create(ctx, create).await,
@@ -119,7 +119,7 @@ fn check_role(role: &str) -> Result<(), CliError> {
     }
 }
 
-/// Docker's `join-token`.
+/// Prints, and optionally rotates, a permanent token, like `docker swarm join-token`.
 async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) -> Result<(), CliError> {
     check_role(role)?;
     if rotate {
@@ -135,7 +135,7 @@ async fn show_permanent(ctx: &Context, role: &str, rotate: bool, quiet: bool) ->
             ctx.line(format!("Successfully rotated {role} join token.\n"))?;
         }
     }
-    // Also where the token is not printed by itself: a node that is no manager, or locked, says so here.
+    // Fetch the swarm even without `--quiet`, so that a worker or a locked manager reports its error here.
     let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
     let token = swarm::token(&swarm, role)?;
     if quiet {

@@ -1,4 +1,4 @@
-//! One module for each noun.
+//! The CLI commands, with one module per object type or top-level command.
 
 pub(crate) mod backup;
 pub(crate) mod completion;
@@ -42,13 +42,13 @@ pub(crate) struct LsArgs {
     pub(crate) quiet: bool,
 }
 
-/// The flags of an `ls` that has nothing to choose from.
+/// The flags of an `ls` that has no filters.
 #[derive(clap::Args, Debug)]
 pub(crate) struct ShowArgs {
     /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template
     #[arg(long, value_name = "string")]
     pub(crate) format: Option<String>,
-    /// Only display ids
+    /// Only display IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }

@@ -1,4 +1,4 @@
-//! `swarmlite node`.
+//! The `swarmlite node` command.
 
 use super::LsArgs;
 use super::inspect::{self, InspectFlags};
@@ -18,7 +18,7 @@ use docker_api::{GenericResource, Node, NodeSpec};
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-/// The verbs of `node`.
+/// Subcommands of `node`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum NodeCommand {
@@ -33,7 +33,7 @@ pub(crate) enum NodeCommand {
     Promote(RoleChangeArgs),
     /// List tasks running on one or more nodes, defaults to current node
     Ps(PsArgs),
-    /// Move tasks to the nodes that have fewer, one of each service at a time
+    /// Move tasks to less loaded nodes, one task per service at a time
     Rebalance(rebalance::RebalanceArgs),
     /// Remove one or more nodes from the swarm
     #[command(visible_alias = "remove")]
@@ -42,37 +42,37 @@ pub(crate) enum NodeCommand {
     Update(UpdateArgs),
 }
 
-/// `node promote`, `node demote`.
+/// Arguments of `node promote` and `node demote`.
 #[derive(Args, Debug)]
 pub(crate) struct RoleChangeArgs {
     #[command(flatten)]
     plan: PlanFlag,
-    /// Nodes
+    /// Node hostnames or IDs
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
 
-/// `node inspect`.
+/// Arguments of `node inspect`.
 #[derive(Args, Debug)]
 pub(crate) struct InspectArgs {
     #[command(flatten)]
     flags: InspectFlags,
-    /// Nodes; `self` for this one
+    /// Node hostnames or IDs, or `self` for this node
     #[arg(required = true, value_name = "self|NODE")]
     nodes: Vec<String>,
 }
 
-/// `node ps`.
+/// Arguments of `node ps`.
 #[derive(Args, Debug)]
 pub(crate) struct PsArgs {
     #[command(flatten)]
     flags: PsFlags,
-    /// Nodes; `self` for this one
+    /// Node hostnames or IDs, or `self` for this node
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 }
 
-/// `node rm`.
+/// Arguments of `node rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
     /// Force remove a node from the swarm
@@ -80,12 +80,12 @@ pub(crate) struct RmArgs {
     force: bool,
     #[command(flatten)]
     plan: PlanFlag,
-    /// Nodes
+    /// Node hostnames or IDs
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
 
-/// `node update`.
+/// Arguments of `node update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     /// Availability of the node ("active", "pause", "drain")
@@ -102,7 +102,7 @@ pub(crate) struct UpdateArgs {
     role: Option<String>,
     #[command(flatten)]
     plan: PlanFlag,
-    /// Node
+    /// Node hostname or ID
     node: String,
 }
 
@@ -121,7 +121,7 @@ const VIEW: TableView = TableView {
     ],
 };
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: NodeCommand) -> Result<(), CliError> {
     match command {
         NodeCommand::Ls(args) => ls(ctx, &args).await,
@@ -151,14 +151,14 @@ pub(crate) async fn run(ctx: &Context, command: NodeCommand) -> Result<(), CliEr
     }
 }
 
-/// `self` is the node that the daemon is.
+/// Resolves `self` to the ID of the daemon's own node.
 async fn resolve(ctx: &Context, name: &str) -> Result<String, CliError> {
     if name != "self" {
         return Ok(name.to_owned());
     }
     let info: Info = ctx.client.get("/info", &[]).await?;
     if info.swarm.node_id.is_empty() {
-        // Whatever is asked of the swarm gives the daemon's reason why there is none here.
+        // Any swarm request returns the daemon's own error explaining why it is not in a swarm.
         let _: Vec<Node> = ctx.client.get("/nodes", &[]).await?;
         return Err(CliError::text("this node is not part of a swarm"));
     }
@@ -172,7 +172,7 @@ async fn ls(ctx: &Context, args: &LsArgs) -> Result<(), CliError> {
     let root = info.swarm.cluster.as_ref().map(|c| &c.tls_info);
     let rows: Vec<Row> = nodes.iter().map(|n| node_row(n, &info.swarm.node_id, root)).collect();
     ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)?;
-    // Beside the table, not in it: whoever reads the output by program reads standard output.
+    // Printed to stderr, so that scripts that parse stdout are not affected.
     if !args.quiet && args.format.is_none() && args.filter.is_empty() {
         ctx.note(format!("\n{}", quorum_summary(&nodes)));
     }
@@ -200,7 +200,7 @@ fn node_row(node: &Node, own_id: &str, root: Option<&docker_api::TlsInfo>) -> Ro
     }
 }
 
-/// How many more managers may fail.
+/// Describes how many more managers the cluster can lose without losing quorum.
 pub(crate) fn quorum_summary(nodes: &[Node]) -> String {
     let managers: Vec<_> = nodes.iter().filter_map(|n| n.manager_status.as_ref()).collect();
     let count_of = |reachability: &str| managers.iter().filter(|m| m.reachability == reachability).count();
@@ -211,7 +211,7 @@ fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize) -> S
     let quorum = managers / 2 + 1;
     let count = format!("{managers} manager{}, {reachable} reachable", if managers == 1 { "" } else { "s" });
     match reachable.checked_sub(quorum) {
-        // This one has only just begun to listen.
+        // This manager has just started and has no status for its peers yet.
         None if reachable + unknown >= quorum => {
             format!("{count}, {unknown} not heard from yet: look again in a moment.")
         }
@@ -222,7 +222,7 @@ fn format_quorum_summary(managers: usize, reachable: usize, unknown: usize) -> S
     }
 }
 
-/// `no more managers`, `1 more manager`, `2 more managers`.
+/// Formats a number of managers as `no more managers`, `1 more manager` or `2 more managers`.
 pub(crate) fn format_spare_managers(spare: u64) -> String {
     match spare {
         0 => "no more managers".to_owned(),
@@ -246,8 +246,8 @@ async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
     if missing.is_empty() { Ok(()) } else { Err(CliError::text(missing.join("\n"))) }
 }
 
-/// Reads a node, changes its spec, writes it back, or shows what that would do. `change` says whether there is anything to
-/// write.
+/// Reads a node, modifies its spec, and writes it back or prints the plan for doing so. `change` returns whether there
+/// is anything to write.
 async fn modify_node(
     ctx: &Context,
     name: &str,
@@ -356,12 +356,12 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
         )?;
     }
     writeln!(out, "Platform:\n Operating System:\t{}\n Architecture:\t\t{}", d.platform.os, d.platform.architecture)?;
-    // Whole ones, as in Docker.
+    // Whole CPUs, as in Docker.
     let cpus = d.resources.nano_cpus / 1_000_000_000;
     writeln!(out, "Resources:\n CPUs:\t\t\t{cpus}\n Memory:\t\t{}", size::binary(d.resources.memory_bytes))?;
     let generic = format_generic_resources(&d.resources.generic_resources);
     if !generic.is_empty() {
-        // Docker does not show them.
+        // Docker does not show generic resources.
         writeln!(out, " Generic:\t\t{generic}")?;
     }
     let mut plugins: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -383,7 +383,7 @@ fn write_node(out: &mut String, node: &Node) -> fmt::Result {
     Ok(())
 }
 
-/// `ssd=3, gpu=a, gpu=b`.
+/// Formats generic resources as `ssd=3, gpu=a, gpu=b`.
 fn format_generic_resources(resources: &[GenericResource]) -> String {
     let one = |r: &GenericResource| match (&r.discrete, &r.named) {
         (Some(d), _) => Some(format!("{}={}", d.kind, d.value)),
@@ -436,7 +436,7 @@ cxxxxxxxxxxxxxxxxxxxxxxxx     host3      Ready     Active                       
         );
     }
 
-    /// Pairs of a node and what Docker 28.2.2 was recorded to show of it.
+    /// The golden file pairs each node with the recorded output of Docker 28.2.2.
     #[test]
     fn pretty_output_matches_docker() {
         for part in include_str!("../../tests/golden/node.txt").split("=== ").skip(1) {

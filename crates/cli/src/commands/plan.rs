@@ -1,5 +1,5 @@
-//! `--plan`: what a change would do, asked of the daemon instead of doing it. The exit code says whether it would do
-//! anything.
+//! The `--plan` flag, which asks the daemon for a dry run of a change. The exit code indicates whether anything would
+//! change.
 
 use crate::client::{Query, decode};
 use crate::context::Context;
@@ -9,20 +9,20 @@ use clap::Args;
 use docker_api::{DryRunNode, DryRunPendingTask, DryRunReport, DryRunReportStep, DryRunService, GoDuration};
 use serde::Serialize;
 
-/// The exit code of a plan with changes in it, as Terraform and others have it; 0 is a plan without.
+/// The exit code of a plan that contains changes, as in Terraform. A plan without changes exits with 0.
 pub(crate) const EXIT_CHANGES: u8 = 2;
-/// How our daemon names itself.
+/// The prefix of a Swarmlite daemon's `Server` header.
 const SERVER_PREFIX: &str = "Swarmlite/";
 
-/// The flag of every command that changes something.
+/// The `--plan` flag of commands that change the swarm.
 #[derive(Args, Debug, Clone, Copy, Default)]
 pub(crate) struct PlanFlag {
-    /// Change nothing; print what would happen (exit code 0: nothing, 2: something)
+    /// Show what would happen without changing anything (exit code 0: no changes, 2: changes)
     #[arg(long)]
     pub(crate) plan: bool,
 }
 
-/// Asks what a `POST` would do, and shows it.
+/// Requests and prints the plan for a `POST`.
 pub(crate) async fn post(
     ctx: &Context,
     path: &str,
@@ -33,7 +33,7 @@ pub(crate) async fn post(
     show(ctx, &request(ctx, path, query, body, headers).await?)
 }
 
-/// Asks what a `POST` would do.
+/// Requests the plan for a `POST`.
 pub(crate) async fn request(
     ctx: &Context,
     path: &str,
@@ -46,22 +46,22 @@ pub(crate) async fn request(
     Ok(decode(&format!("POST {path}?plan=1"), &response)?)
 }
 
-/// Asks what a `DELETE` would do, and shows it.
+/// Requests and prints the plan for a `DELETE`.
 pub(crate) async fn delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<(), CliError> {
     show(ctx, &request_delete(ctx, path, query).await?)
 }
 
-/// Asks what a `DELETE` would do.
+/// Requests the plan for a `DELETE`.
 pub(crate) async fn request_delete(ctx: &Context, path: &str, query: Query<'_>) -> Result<DryRunReport, CliError> {
     ensure_plan_support(ctx).await?;
     let response = ctx.client.delete_raw(path, &with_plan(query)).await?;
     Ok(decode(&format!("DELETE {path}?plan=1"), &response)?)
 }
 
-/// Adds the forecast of one more change. What runs where in the end is left out, as is what only some of them note: each knows of its
-/// own change alone.
+/// Merges the plan of another change into `merged`. Each plan covers only its own change, so the final placement is
+/// omitted, and so are notes that not all plans share.
 pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
-    // At first it has only objects in it.
+    // Before the first merge, it contains only objects.
     if merged.ends.is_empty() {
         merged.notes = other.notes;
     } else {
@@ -71,7 +71,7 @@ pub(crate) fn merge(merged: &mut DryRunReport, other: DryRunReport) {
     merged.changes |= other.changes;
     merged.objects.extend(other.objects);
     for step in other.steps {
-        // Two changes may concern one service.
+        // Two changes can affect the same service.
         if !merged.steps.contains(&step) {
             merged.steps.push(step);
         }
@@ -94,7 +94,7 @@ fn with_plan<'a>(query: Query<'a>) -> Vec<(&'a str, String)> {
     query.iter().cloned().chain([("plan", "1".to_owned())]).collect()
 }
 
-/// A daemon that does not know `plan` would make the change.
+/// Checks that the daemon is Swarmlite's. Any other would ignore `plan` and apply the change.
 async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
     let server = ctx.client.server_name().await?;
     if server.starts_with(SERVER_PREFIX) {
@@ -105,13 +105,13 @@ async fn ensure_plan_support(ctx: &Context) -> Result<(), CliError> {
     )))
 }
 
-/// Prints a forecast. One with changes ends in [`EXIT_CHANGES`].
+/// Prints a plan, and returns [`EXIT_CHANGES`] as an error if it contains changes.
 pub(crate) fn show(ctx: &Context, dry_run: &DryRunReport) -> Result<(), CliError> {
     ctx.out(&format_plan(dry_run))?;
     if dry_run.changes { Err(CliError::Silent(EXIT_CHANGES)) } else { Ok(()) }
 }
 
-/// The forecast, as people read it.
+/// Formats a plan for the terminal.
 pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
     let mut parts = Vec::new();
     if !dry_run.changes {
@@ -137,7 +137,7 @@ pub(crate) fn format_plan(dry_run: &DryRunReport) -> String {
 }
 
 fn align_table(rows: Vec<String>) -> Option<String> {
-    // The first is the header.
+    // The first row is the header.
     (rows.len() > 1).then(|| table::align(&rows.concat(), table::MIN_WIDTH, table::PADDING))
 }
 
@@ -163,7 +163,7 @@ fn millis(ms: u64) -> GoDuration {
     GoDuration(i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000))
 }
 
-/// `web.1`, or `web` for a task of a global service, which its node tells apart.
+/// Returns `web.1`, or just `web` for a global service's task, which is identified by its node.
 fn task_name(service: &str, slot: u64) -> String {
     if slot == 0 { service.to_owned() } else { format!("{service}.{slot}") }
 }
@@ -188,7 +188,7 @@ fn services_table(services: &[DryRunService]) -> Option<String> {
             (before, after) if before == after => after.to_string(),
             (before, after) => format!("{before} -> {after}"),
         };
-        // Fewer than wanted is a dip only below what is wanted all the time.
+        // A dip counts only below the task count that is desired both before and after the change.
         let dip = if s.dip_ms == 0 { "none".to_owned() } else { format!("for {}", millis(s.dip_ms)) };
         format!("{}\t{desired}\t{}\t{dip}\n", s.service, s.least_running)
     });

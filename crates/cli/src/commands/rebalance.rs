@@ -1,4 +1,5 @@
-//! `node rebalance`: moves tasks to the nodes that have fewer, which the swarm never does by itself unless told so.
+//! The `node rebalance` command, which moves tasks to less loaded nodes. The swarm rebalances only on request or by
+//! policy.
 
 use crate::client::decode;
 use crate::commands::plan::{self, PlanFlag};
@@ -9,17 +10,17 @@ use docker_api::RebalanceRequest;
 
 const PATH: &str = "/swarmlite/rebalance";
 
-/// `node rebalance`.
+/// Arguments of `node rebalance`.
 #[derive(Args, Debug)]
 pub(crate) struct RebalanceArgs {
     #[command(flatten)]
     plan: PlanFlag,
-    /// Services whose tasks are moved; all, when none is given
+    /// Services to rebalance (default all)
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
 }
 
-/// Starts to rebalance. It goes on in the background, one task of a service at a time.
+/// Starts rebalancing, which continues in the background, one task per service at a time.
 pub(crate) async fn run(ctx: &Context, args: RebalanceArgs) -> Result<(), CliError> {
     let request = RebalanceRequest { services: args.services };
     if args.plan.plan {

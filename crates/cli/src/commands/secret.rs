@@ -1,4 +1,4 @@
-//! `swarmlite secret`.
+//! The `swarmlite secret` command.
 
 use super::LsArgs;
 use super::inspect::InspectFlags;
@@ -10,7 +10,7 @@ use crate::format::view::TableView;
 use crate::opts;
 use clap::{Args, Subcommand};
 
-/// The verbs of `secret`.
+/// Subcommands of `secret`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum SecretCommand {
@@ -24,11 +24,11 @@ pub(crate) enum SecretCommand {
     /// Remove one or more secrets
     #[command(visible_alias = "remove")]
     Rm(RmArgs),
-    /// Change a secret's labels or, from a file or STDIN, its content
+    /// Update a secret's labels, or its content from a file or STDIN
     Update(UpdateArgs),
 }
 
-/// `secret create`.
+/// Arguments of `secret create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
@@ -42,35 +42,35 @@ pub(crate) struct CreateArgs {
     /// Template driver
     #[arg(long, value_name = "string")]
     template_driver: Option<String>,
-    /// Its name
+    /// Secret name
     #[arg(value_name = "SECRET")]
     secret: String,
-    /// Its content; `-` for STDIN
+    /// File with the content, or `-` to read from STDIN
     #[arg(value_name = "file|-")]
     file: Option<String>,
 }
 
-/// `secret inspect`.
+/// Arguments of `secret inspect`.
 #[derive(Args, Debug)]
 pub(crate) struct InspectArgs {
     #[command(flatten)]
     flags: InspectFlags,
-    /// Secrets
+    /// Secret names or IDs
     #[arg(required = true, value_name = "SECRET")]
     secrets: Vec<String>,
 }
 
-/// `secret rm`.
+/// Arguments of `secret rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
     plan: PlanFlag,
-    /// Secrets
+    /// Secret names or IDs
     #[arg(required = true, value_name = "SECRET")]
     secrets: Vec<String>,
 }
 
-/// `secret update`.
+/// Arguments of `secret update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     /// Add or update a label ("key=value")
@@ -81,10 +81,10 @@ pub(crate) struct UpdateArgs {
     label_rm: Vec<String>,
     #[command(flatten)]
     plan: PlanFlag,
-    /// The secret
+    /// Secret name or ID
     #[arg(value_name = "SECRET")]
     secret: String,
-    /// Its new content; `-` for STDIN
+    /// File with the new content, or `-` to read from STDIN
     #[arg(value_name = "file|-")]
     file: Option<String>,
 }
@@ -107,7 +107,7 @@ const SECRET: ObjectType = ObjectType {
     pretty: both::pretty_secret,
 };
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: SecretCommand) -> Result<(), CliError> {
     match command {
         SecretCommand::Create(CreateArgs { plan, driver, label, template_driver, secret, file }) => {

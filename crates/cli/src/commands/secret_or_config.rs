@@ -1,5 +1,5 @@
-//! What `secret` and `config` have in common, which is nearly all. A secret's content goes in and never comes out again:
-//! no message here quotes what was read.
+//! The implementation shared by the `secret` and `config` commands. No message here quotes the content that was read,
+//! because it may be a secret.
 
 use super::LsArgs;
 use super::inspect::{self, InspectFlags};
@@ -17,22 +17,23 @@ use std::fmt::{self, Write as _};
 use std::path::Path;
 use tokio::io::AsyncReadExt as _;
 
-/// More than the daemon takes of either: it is the one to say what is too much.
+/// The read limit. It exceeds the daemon's limits for secrets and configs, so that the daemon reports oversized
+/// content.
 const MAX_CONTENT_BYTES: u64 = 2 << 20;
 
-/// Which of the two.
+/// The differences between secrets and configs.
 pub(crate) struct ObjectType {
     /// `secret` or `config`.
     pub(crate) name: &'static str,
-    /// Its endpoint.
+    /// The API path.
     pub(crate) path: &'static str,
-    /// How `ls` shows it.
+    /// The table layout for `ls`.
     pub(crate) view: TableView,
-    /// How `inspect --pretty` shows it.
+    /// The formatter for `inspect --pretty`.
     pub(crate) pretty: fn(&[u8]) -> Result<String, CliError>,
 }
 
-/// What `create` was told.
+/// The options of `create`.
 pub(crate) struct CreateOptions {
     pub(crate) name: String,
     pub(crate) labels: Vec<(String, String)>,
@@ -42,7 +43,7 @@ pub(crate) struct CreateOptions {
     pub(crate) driver: Option<String>,
 }
 
-/// What `update` was told.
+/// The options of `update`.
 pub(crate) struct UpdateOptions {
     pub(crate) name: String,
     pub(crate) label_add: Vec<(String, String)>,
@@ -51,7 +52,7 @@ pub(crate) struct UpdateOptions {
     pub(crate) file: Option<String>,
 }
 
-/// `create`
+/// Runs `create`.
 pub(crate) async fn create(ctx: &Context, kind: &ObjectType, args: CreateOptions) -> Result<(), CliError> {
     let driver = |name: String| Driver { name, ..Driver::default() };
     let data = match (&args.driver, &args.file) {
@@ -75,7 +76,7 @@ pub(crate) async fn create(ctx: &Context, kind: &ObjectType, args: CreateOptions
     ctx.line(created.id)
 }
 
-/// What is in a file, or comes over standard input.
+/// Reads the content from a file, or from stdin for `-`.
 async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
     let (source, bytes) = if file == "-" {
         let mut bytes = Vec::new();
@@ -98,7 +99,7 @@ async fn read_content(ctx: &Context, file: &str) -> Result<Vec<u8>, CliError> {
     }
 }
 
-/// `update`: labels, and the content where a file is named.
+/// Updates the labels and, if a file is given, the content.
 pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateOptions) -> Result<(), CliError> {
     let data = match &args.file {
         Some(file) => read_content(ctx, file).await?,
@@ -112,7 +113,7 @@ pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateOptions
     };
     let current: SecretOrConfig = ctx.client.get(&format!("{}/{}", kind.path, escape(&args.name)), &[]).await?;
     let mut spec = current.spec;
-    // No data is no change of it.
+    // Empty data leaves the content unchanged.
     spec.data = Data(data);
     for label in &args.label_rm {
         if spec.labels.remove(opts::key(label)).is_none() {
@@ -129,7 +130,7 @@ pub(crate) async fn update(ctx: &Context, kind: &ObjectType, args: UpdateOptions
     ctx.line(args.name)
 }
 
-/// `rm`
+/// Runs `rm`.
 pub(crate) async fn rm(ctx: &Context, kind: &ObjectType, names: &[String], plan: PlanFlag) -> Result<(), CliError> {
     each!(ctx, names, async |name: &String| {
         let path = format!("{}/{}", kind.path, escape(name));
@@ -141,7 +142,7 @@ pub(crate) async fn rm(ctx: &Context, kind: &ObjectType, names: &[String], plan:
     })
 }
 
-/// `inspect`
+/// Runs `inspect`.
 pub(crate) async fn inspect(
     ctx: &Context,
     kind: &ObjectType,
@@ -152,7 +153,7 @@ pub(crate) async fn inspect(
     inspect::run(ctx, kind.name, &paths, flags, kind.pretty).await
 }
 
-/// `ls`
+/// Runs `ls`.
 pub(crate) async fn ls(ctx: &Context, kind: &ObjectType, args: &LsArgs) -> Result<(), CliError> {
     let mut found: Vec<SecretOrConfig> = ctx.client.get(kind.path, &opts::filters_query(&args.filter)).await?;
     found.sort_by(|a, b| natural_cmp(&a.spec.name, &b.spec.name));
@@ -173,7 +174,7 @@ fn to_row(s: &SecretOrConfig, now: std::time::Duration) -> Row {
     }
 }
 
-/// `secret inspect --pretty`
+/// Formats a secret for `inspect --pretty`.
 pub(crate) fn pretty_secret(raw: &[u8]) -> Result<String, CliError> {
     let s: SecretOrConfig = decode("secret inspect", raw)?;
     let driver = s.spec.driver.as_ref().map(|d| d.name.as_str()).unwrap_or_default();
@@ -185,7 +186,7 @@ pub(crate) fn pretty_secret(raw: &[u8]) -> Result<String, CliError> {
     })
 }
 
-/// `config inspect --pretty`
+/// Formats a config for `inspect --pretty`.
 pub(crate) fn pretty_config(raw: &[u8]) -> Result<String, CliError> {
     let s: SecretOrConfig = decode("config inspect", raw)?;
     write_to_string(|out| {

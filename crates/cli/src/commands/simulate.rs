@@ -1,4 +1,4 @@
-//! `swarmlite simulate`: where everything would land if nodes were lost or drained, or services had other sizes.
+//! The `swarmlite simulate` command, which previews task placement after losing or draining nodes or scaling services.
 
 use crate::client::decode;
 use crate::commands::plan;
@@ -10,16 +10,16 @@ use docker_api::SimulateRequest;
 
 const PATH: &str = "/swarmlite/simulate";
 
-/// `simulate`.
+/// Arguments of `simulate`.
 #[derive(Args, Debug)]
 pub(crate) struct SimulateArgs {
-    /// A node that is suddenly gone (may be given several times)
+    /// Simulate the sudden loss of a node (repeatable)
     #[arg(long, value_name = "NODE")]
     kill: Vec<String>,
-    /// A node that is drained (may be given several times)
+    /// Simulate draining a node (repeatable)
     #[arg(long, value_name = "NODE")]
     drain: Vec<String>,
-    /// How many replicas a service has (may be given several times)
+    /// Simulate scaling a service to N replicas (repeatable)
     #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
     scale: Vec<(String, u64)>,
     /// Format output: 'json'
@@ -33,7 +33,7 @@ fn parse_scale(text: &str) -> Result<(String, u64), String> {
     Ok((service.to_owned(), opts::uint(replicas)?))
 }
 
-/// Asks what would come of it, and shows it. Nothing is changed. The exit code is that of a plan.
+/// Requests and prints the simulation, without changing anything. The exit code is the same as for `--plan`.
 pub(crate) async fn run(ctx: &Context, args: SimulateArgs) -> Result<(), CliError> {
     if args.kill.is_empty() && args.drain.is_empty() && args.scale.is_empty() {
         return Err(CliError::text("nothing to simulate: give at least one of --kill, --drain and --scale"));

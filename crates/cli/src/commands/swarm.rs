@@ -1,4 +1,4 @@
-//! `swarmlite swarm`.
+//! The `swarmlite swarm` command.
 
 use crate::client::{ClientError, decode};
 use crate::commands::plan::{self, PlanFlag};
@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use docker_api::{GoDuration, InitRequest, JoinRequest, Node, Swarm, SwarmInfo, SwarmSpec};
 use serde::Deserialize;
 
-/// The verbs of `swarm`.
+/// Subcommands of `swarm`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum SwarmCommand {
@@ -25,7 +25,7 @@ pub(crate) enum SwarmCommand {
     JoinToken(join_token::JoinTokenArgs),
     /// Leave the swarm
     Leave(LeaveArgs),
-    /// Replace the key that seals gossip between the nodes
+    /// Rotate the key that encrypts gossip between nodes
     RotateGossipKey(backup::RotateGossipKeyArgs),
     /// Unlock swarm
     Unlock(unlock::UnlockArgs),
@@ -35,7 +35,7 @@ pub(crate) enum SwarmCommand {
     Update(Box<UpdateArgs>),
 }
 
-/// What `init` and `update` can both set.
+/// The flags that `init` and `update` share.
 #[derive(Args, Debug)]
 pub(crate) struct SpecFlags {
     /// Change manager autolocking setting (true|false)
@@ -64,7 +64,7 @@ pub(crate) struct SpecFlags {
     task_history_limit: Option<i64>,
 }
 
-/// `swarm init`.
+/// Arguments of `swarm init`.
 #[derive(Args, Debug)]
 pub(crate) struct InitArgs {
     /// Advertised address (format: "<ip|interface>[:port]")
@@ -76,7 +76,7 @@ pub(crate) struct InitArgs {
     /// Address or interface to use for data path traffic (format: "<ip|interface>")
     #[arg(long, value_name = "string", default_value = "", hide_default_value = true)]
     data_path_addr: String,
-    /// Port number to use for data path traffic (1024 - 49151); 0 for the daemon's own
+    /// Port number to use for data path traffic (1024 - 49151); 0 uses the daemon's setting
     #[arg(long, value_name = "uint32", default_value = "0", value_parser = data_path_port)]
     data_path_port: u32,
     /// Default address pool in CIDR format
@@ -88,14 +88,14 @@ pub(crate) struct InitArgs {
     /// Force create a new cluster from current state
     #[arg(long)]
     force_new_cluster: bool,
-    /// Listen address (format: "<ip|interface>[:port]"); the daemon's own when not given
+    /// Listen address (format: "<ip|interface>[:port]"); defaults to the daemon's setting
     #[arg(long, value_name = "node-addr", default_value = "", hide_default_value = true)]
     listen_addr: String,
     #[command(flatten)]
     spec: SpecFlags,
 }
 
-/// `swarm join`.
+/// Arguments of `swarm join`.
 #[derive(Args, Debug)]
 pub(crate) struct JoinArgs {
     /// Advertised address (format: "<ip|interface>[:port]")
@@ -107,18 +107,18 @@ pub(crate) struct JoinArgs {
     /// Address or interface to use for data path traffic (format: "<ip|interface>")
     #[arg(long, value_name = "string", default_value = "", hide_default_value = true)]
     data_path_addr: String,
-    /// Listen address (format: "<ip|interface>[:port]"); the daemon's own when not given
+    /// Listen address (format: "<ip|interface>[:port]"); defaults to the daemon's setting
     #[arg(long, value_name = "node-addr", default_value = "", hide_default_value = true)]
     listen_addr: String,
     /// Token for entry into the swarm
     #[arg(long, value_name = "string", default_value = "", hide_default_value = true)]
     token: String,
-    /// A manager of the swarm
+    /// Address of a manager
     #[arg(value_name = "HOST:PORT")]
     remote: String,
 }
 
-/// `swarm leave`.
+/// Arguments of `swarm leave`.
 #[derive(Args, Debug)]
 pub(crate) struct LeaveArgs {
     /// Force this node to leave the swarm, ignoring warnings
@@ -126,7 +126,7 @@ pub(crate) struct LeaveArgs {
     force: bool,
 }
 
-/// `swarm update`.
+/// Arguments of `swarm update`.
 #[derive(Args, Debug)]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
@@ -137,7 +137,7 @@ pub(crate) struct UpdateArgs {
     plan: PlanFlag,
 }
 
-/// The part of `/info` that we need.
+/// The swarm section of `/info`.
 #[derive(Debug, Deserialize, Default)]
 #[serde(default)]
 pub(crate) struct Info {
@@ -153,7 +153,7 @@ fn data_path_port(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: SwarmCommand) -> Result<(), CliError> {
     match command {
         SwarmCommand::Init(args) => init(ctx, *args).await,
@@ -175,7 +175,8 @@ pub(crate) async fn run(ctx: &Context, command: SwarmCommand) -> Result<(), CliE
 // === impl SpecFlags ===
 
 impl SpecFlags {
-    /// `root` is the swarm's root certificate of now, empty when there is none yet.
+    /// Applies the flags to `spec`. `root` is the current root CA certificate, or empty if the swarm does not exist
+    /// yet.
     async fn apply(&self, ctx: &Context, spec: &mut SwarmSpec, root: &str) -> Result<(), CliError> {
         if !self.external_ca.is_empty() {
             spec.ca_config.external_cas = opts::external_cas(ctx, &self.external_ca, root).await?;
@@ -230,7 +231,8 @@ async fn init(ctx: &Context, args: InitArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The daemon says that it cannot tell its own address; which flag helps is the client's to know, as with Docker.
+/// Adds a hint about `--advertise-addr` if the daemon cannot determine its address. As in Docker, only the client knows
+/// the flag.
 fn with_address_hint(error: ClientError) -> CliError {
     let text = error.to_string();
     let matches = ["could not choose an IP address to advertise", "could not find the system's IP address"]
@@ -256,7 +258,7 @@ async fn join(ctx: &Context, args: JoinArgs) -> Result<(), CliError> {
     ctx.line(format!("This node joined a swarm as a {role}."))
 }
 
-/// The standing token of a role. The daemon shows it to administrators only.
+/// Returns a role's permanent join token, which the daemon shows only to administrators.
 pub(crate) fn token<'a>(swarm: &'a Swarm, role: &str) -> Result<&'a str, CliError> {
     let tokens = &swarm.join_tokens;
     let token = if role == "worker" { &tokens.worker.0 } else { &tokens.manager.0 };

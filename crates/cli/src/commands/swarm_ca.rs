@@ -1,4 +1,4 @@
-//! `swarmlite swarm ca`: shows the root certificate, and changes it.
+//! The `swarmlite swarm ca` command, which prints or rotates the root CA certificate.
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -9,12 +9,11 @@ use sha2::{Digest as _, Sha256};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How often the daemon is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Nodes named in the line of those that are waited for.
+/// How many pending nodes the progress output lists by name.
 const MAX_LISTED_NODES: usize = 5;
 
-/// `swarm ca`.
+/// Arguments of `swarm ca`.
 #[derive(Args, Debug)]
 pub(crate) struct CaArgs {
     /// Path to the PEM-formatted root CA certificate to use for the new cluster
@@ -40,19 +39,19 @@ pub(crate) struct CaArgs {
     rotate: bool,
 }
 
-/// How far a change of the root has come.
+/// The progress of a CA rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct RotationProgress {
     digest: String,
     certificates: usize,
     roots: usize,
     nodes: usize,
-    /// Names of nodes that are not there yet, and how they are.
+    /// The names of the nodes that have not rotated yet, with their state if they are not ready.
     pending: Vec<String>,
     done: bool,
 }
 
-/// Runs the verb.
+/// Runs the command.
 pub(crate) async fn run(ctx: &Context, args: &CaArgs) -> Result<(), CliError> {
     args.check()?;
     let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
@@ -75,8 +74,8 @@ pub(crate) async fn run(ctx: &Context, args: &CaArgs) -> Result<(), CliError> {
     if args.detach { Ok(()) } else { wait(ctx, args.quiet).await }
 }
 
-/// What is sent for a change of the root: the given one (without its key when that is an authority's elsewhere), or the wish for a
-/// new one.
+/// Requests a CA rotation in `spec`: to the given certificate and key (empty for an external CA), or else to a newly
+/// generated CA.
 fn request_rotation(spec: &mut SwarmSpec, expiry: Option<GoDuration>, given: Option<(String, String)>) {
     let config = &mut spec.ca_config;
     config.node_cert_expiry = expiry.unwrap_or(config.node_cert_expiry);
@@ -97,7 +96,7 @@ fn show_root(ctx: &Context, swarm: &Swarm) -> Result<(), CliError> {
     ctx.line(root)
 }
 
-/// Watches until every node has moved over, or the user has seen enough (Ctrl-C).
+/// Waits until every node has rotated or the user presses Ctrl-C.
 async fn wait(ctx: &Context, quiet: bool) -> Result<(), CliError> {
     let interrupted = tokio::signal::ctrl_c();
     tokio::pin!(interrupted);
@@ -129,8 +128,8 @@ async fn wait(ctx: &Context, quiet: bool) -> Result<(), CliError> {
     }
 }
 
-/// How far it is, as Docker counts it: first every node has to have a certificate of the wanted root, then the old root goes,
-/// then every node has to trust the new one alone.
+/// Computes the progress as Docker does: first every node gets a certificate from the new root CA, then the old root CA
+/// is removed, and finally every node trusts only the new one.
 fn progress(desired: &TlsInfo, rotating: bool, nodes: &[Node]) -> RotationProgress {
     let has_certificate = |node: &Node| {
         let tls = &node.description.tls_info;
@@ -140,7 +139,7 @@ fn progress(desired: &TlsInfo, rotating: bool, nodes: &[Node]) -> RotationProgre
     let has_root = |node: &Node| node.description.tls_info.trust_root == desired.trust_root;
     let certificates = nodes.iter().filter(|n| has_certificate(n)).count();
     let moved = certificates == nodes.len() && !rotating;
-    // Before, a node that trusts both roots is right, and counts for nothing yet.
+    // Until then, nodes correctly trust both roots, so none is counted.
     let roots = if moved { nodes.iter().filter(|n| has_root(n)).count() } else { 0 };
     let pending = nodes.iter().filter(|n| !has_certificate(n) || (moved && !has_root(n)));
     RotationProgress {
@@ -165,11 +164,11 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// The lines, over the old ones on a terminal.
+/// Formats the progress lines. On a terminal, they overwrite the previous ones.
 fn paint(now: &RotationProgress, before: Option<&RotationProgress>, in_place: bool) -> String {
     let mut text = String::new();
     if in_place && before.is_some() {
-        // Up over the lines of before, and clear what is below.
+        // Move the cursor up over the previous lines and clear them.
         text.push_str("\x1b[4A\x1b[J");
     }
     let mut pending = now.pending.iter().take(MAX_LISTED_NODES).cloned().collect::<Vec<_>>().join(", ");
@@ -190,7 +189,7 @@ fn paint(now: &RotationProgress, before: Option<&RotationProgress>, in_place: bo
 // === impl CaArgs ===
 
 impl CaArgs {
-    /// Flags that make no sense together, in Docker's words.
+    /// Rejects invalid flag combinations, with Docker's messages.
     fn check(&self) -> Result<(), CliError> {
         let given = [
             ("ca-cert", self.ca_cert.is_some()),

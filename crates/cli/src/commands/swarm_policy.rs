@@ -1,5 +1,5 @@
-//! What `swarm update` says of the swarm's own policies. They are labels of the swarm, so that the unmodified Docker CLI's
-//! API can set them too; without one, what they are about is closed or off.
+//! The policy flags of `swarm update`. Policies are stored as swarm labels, so that they can also be set through the
+//! unmodified Docker API. Without its label, a feature is denied or off.
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -23,19 +23,19 @@ const ACME_SERVER: &str = "swarmlite.acme.server";
 const ACME_EMAIL: &str = "swarmlite.acme.email";
 const ACME_CA: &str = "swarmlite.acme.ca";
 
-/// The flags.
+/// The policy flags of `swarm update`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct PolicyFlags {
-    /// Add or update a label of the swarm ("key=value")
+    /// Add or update a swarm label ("key=value")
     #[arg(long, value_parser = opts::label, value_name = "list")]
     label_add: Vec<(String, String)>,
-    /// Remove a label of the swarm if exists
+    /// Remove a swarm label if exists
     #[arg(long, value_name = "list")]
     label_rm: Vec<String>,
-    /// What services may ask for beyond Docker Swarm: privileged=allow|deny, devices=PATH,PATH or *, shm-size=BYTES,
-    /// gpus=allow|deny; docker-socket=swarm|engine, what containers that mount Docker's socket reach;
-    /// volume-on-node-loss=wait|start-empty, what a task does when the node of its volume is down or drained; an empty value takes
-    /// the policy away
+    /// Set a swarm policy; an empty value removes it. Extra container permissions: privileged=allow|deny,
+    /// devices=PATH,PATH or *, shm-size=BYTES, gpus=allow|deny. The API behind a mounted Docker socket:
+    /// docker-socket=swarm|engine. Behavior of a task whose volume's node is down or drained:
+    /// volume-on-node-loss=wait|start-empty
     #[arg(long, value_parser = policy, value_name = "key=value")]
     policy: Vec<(String, String)>,
     /// Promote spare managers when a manager is lost ("on", "off")
@@ -44,43 +44,42 @@ pub(crate) struct PolicyFlags {
     /// How long a manager must be lost before it is replaced (ns|us|ms|s|m|h) (default 10m)
     #[arg(long, value_name = "duration", value_parser = |text: &str| opts::duration(text).map(|d| (text.to_owned(), d)))]
     autopilot_after: Option<(String, GoDuration)>,
-    /// Move tasks by themselves to nodes that joined ("off", "on-join")
+    /// Automatically move tasks to nodes that join ("off", "on-join")
     #[arg(long, value_name = "string", value_parser = ["off", "on-join"], hide_possible_values = true)]
     rebalance: Option<String>,
-    /// The nodes that take HTTP requests for services with a --route: "managers", "all", "off", or constraints such as
-    /// node.labels.edge==true, with commas between them (default "off")
+    /// Nodes that serve HTTP routes (--route): "managers", "all", "off", or comma-separated constraints such as
+    /// node.labels.edge==true (default "off")
     #[arg(long, value_name = "nodes")]
     route_nodes: Option<String>,
-    /// Read the labels that services have for Traefik as well ("on", "off") (default "on")
+    /// Also create routes from services' Traefik labels ("on", "off") (default "on")
     #[arg(long, value_name = "string", value_parser = ["on", "off"], hide_possible_values = true)]
     route_traefik_labels: Option<String>,
-    /// Log each request that is for a route ("on", "off") (default "off")
+    /// Write an access log of routed requests ("on", "off") (default "off")
     #[arg(long, value_name = "string", value_parser = ["on", "off"], hide_possible_values = true)]
     route_log: Option<String>,
-    /// Balancers in front of these nodes, which say by the PROXY protocol who their clients are: addresses or subnets, with
-    /// commas between them
+    /// Comma-separated addresses or subnets of load balancers that send the client address using the PROXY protocol
     #[arg(long, value_name = "addresses")]
     route_proxy_protocol: Option<String>,
-    /// HTTP proxies in front of these nodes, such as a CDN's, whose X-Forwarded-For and X-Forwarded-Proto are believed: addresses or
-    /// subnets, with commas between them
+    /// Comma-separated addresses or subnets of HTTP proxies, such as a CDN, whose X-Forwarded-For and X-Forwarded-Proto
+    /// headers are trusted
     #[arg(long, value_name = "addresses")]
     route_trusted_proxies: Option<String>,
-    /// Hosts that only services with a label may have routes for, such as *.pay.example.org:team=pay, with commas between them
+    /// Comma-separated hosts that are reserved for services with a given label, such as *.pay.example.org:team=pay
     #[arg(long, value_name = "host:key=value")]
     route_reserved: Option<String>,
-    /// Who gives certificates for the hosts of routes: "letsencrypt", "letsencrypt-staging", "off", or the https:// address of an
-    /// ACME directory (default "off"). Whoever names one agrees to its terms of service
+    /// ACME server that issues TLS certificates for routes: "letsencrypt", "letsencrypt-staging", "off", or the
+    /// https:// URL of an ACME directory (default "off"). Setting a server accepts its terms of service
     #[arg(long, value_name = "server")]
     acme_server: Option<String>,
-    /// Whom it writes to when something is wrong with a certificate
+    /// Contact email address for the ACME account
     #[arg(long, value_name = "email")]
     acme_email: Option<String>,
-    /// Certificate authority of that server itself (PEM), where managers do not trust it anyway
+    /// CA certificate (PEM) for verifying the ACME server, if the managers do not already trust it
     #[arg(long, value_name = "file")]
     acme_ca: Option<PathBuf>,
 }
 
-/// A policy by its short name, with a value that it can have.
+/// Parses and validates a `--policy` value.
 fn policy(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("it is a policy and its value, such as privileged=allow")?;
     let bad = |want: &str| Err(format!("invalid value {value:?} for the policy {name}: it must be {want}"));
@@ -104,7 +103,7 @@ fn policy(text: &str) -> Result<(String, String), String> {
 // === impl PolicyFlags ===
 
 impl PolicyFlags {
-    /// True when nothing was said.
+    /// Returns whether no flag was given.
     pub(crate) fn is_empty(&self) -> bool {
         self.label_add.is_empty()
             && self.label_rm.is_empty()
@@ -123,7 +122,7 @@ impl PolicyFlags {
             && self.acme_ca.is_none()
     }
 
-    /// Changes the labels of a swarm as the flags say.
+    /// Applies the flags to the swarm's labels.
     pub(crate) async fn apply(&self, ctx: &Context, labels: &mut BTreeMap<String, String>) -> Result<(), CliError> {
         let acme_ca = match &self.acme_ca {
             Some(path) => Some(ctx.read_text(path).await?),

@@ -1,9 +1,9 @@
-//! `swarmlite system`.
+//! The `swarmlite system` command.
 
 use super::{events, info};
 use clap::Subcommand;
 
-/// The verbs of `system`.
+/// Subcommands of `system`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum SystemCommand {

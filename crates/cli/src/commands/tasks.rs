@@ -1,4 +1,4 @@
-//! Tasks as `service ps` and `node ps` list them.
+//! The task table of `service ps`, `node ps` and `stack ps`.
 
 use crate::client::{Query, escape};
 use crate::context::Context;
@@ -47,24 +47,24 @@ const VIEW: TableView = TableView {
     ],
 };
 
-/// The longest error in a table.
+/// The maximum length of an error in the table.
 const MAX_ERROR_CHARS: usize = 30;
 
-/// Names of the services and nodes that tasks mention.
+/// The names of the tasks' services and nodes, by ID.
 #[derive(Debug, Default)]
 struct ObjectNames {
     services: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
 }
 
-/// Lists the tasks that match.
+/// Lists the tasks that match `query`.
 pub(crate) async fn list(ctx: &Context, flags: &PsFlags, query: Query<'_>) -> Result<(), CliError> {
     let tasks: Vec<Task> = ctx.client.get("/tasks", query).await?;
     let names = if flags.quiet || flags.no_resolve { ObjectNames::default() } else { resolve(ctx, &tasks).await };
     ctx.out(&render(tasks, &names, flags, ctx.now())?)
 }
 
-/// Looks the names up; an object that is gone keeps its id.
+/// Looks up the names. An object that no longer exists is shown by its ID.
 async fn resolve(ctx: &Context, tasks: &[Task]) -> ObjectNames {
     let mut names = ObjectNames::default();
     for task in tasks {
@@ -86,7 +86,7 @@ async fn resolve(ctx: &Context, tasks: &[Task]) -> ObjectNames {
 
 fn render(tasks: Vec<Task>, names: &ObjectNames, flags: &PsFlags, now: Duration) -> Result<String, CliError> {
     let mut named: Vec<(String, Task)> = tasks.into_iter().map(|t| (task_name(&t, names), t)).collect();
-    // Of one slot, the newest first.
+    // Within a slot, the newest task comes first.
     named.sort_by(|(a, x), (b, y)| {
         natural_cmp(a, b).then_with(|| y.created_at.cmp(&x.created_at)).then_with(|| x.id.cmp(&y.id))
     });
@@ -143,7 +143,7 @@ fn task_name(task: &Task, names: &ObjectNames) -> String {
     }
 }
 
-/// `nginx:1@sha256:…` as `nginx:1`. A reference with a digest alone keeps it.
+/// Shortens `nginx:1@sha256:…` to `nginx:1`. A reference without a tag keeps its digest.
 pub(crate) fn without_digest(image: &str) -> &str {
     match image.split_once('@') {
         Some((name, _)) if name.rsplit('/').next().is_some_and(|last| last.contains(':')) => name,
@@ -177,7 +177,7 @@ mod tests {
             task("b", 2, "n1", ("failed", "shutdown"), "task: non-zero exit (1)", 1),
             task("a", 2, "n1", ("running", "running"), "", 2),
         ];
-        // An hour past midnight of New Year's day 2026.
+        // 2026-01-01T01:00:00Z.
         render(tasks, &names, &flags, Duration::from_secs(1_767_229_200)).unwrap()
     }
 

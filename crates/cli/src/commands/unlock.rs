@@ -1,4 +1,4 @@
-//! `swarmlite swarm unlock` and `swarmlite swarm unlock-key`.
+//! The `swarm unlock` and `swarm unlock-key` commands.
 
 use crate::commands::swarm::Info;
 use crate::context::Context;
@@ -10,16 +10,16 @@ use std::io::{IsTerminal as _, Stdin, Write as _};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Longer than any key with its line end; the rest of a file that was given by mistake is not read.
+/// The read limit for a key. It exceeds any valid key, and bounds the read if the wrong file is piped in.
 const MAX_KEY_BYTES: u64 = 256;
-/// The shells' code for what Ctrl-C has ended.
+/// The shell's exit code for a process ended by Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// `swarm unlock`.
+/// Arguments of `swarm unlock`.
 #[derive(Args, Debug)]
 pub(crate) struct UnlockArgs {}
 
-/// `swarm unlock-key`.
+/// Arguments of `swarm unlock-key`.
 #[derive(Args, Debug)]
 pub(crate) struct UnlockKeyArgs {
     /// Only display token
@@ -30,13 +30,13 @@ pub(crate) struct UnlockKeyArgs {
     rotate: bool,
 }
 
-/// While it lives, what is typed is not shown.
+/// Disables terminal echo until it is dropped.
 struct NoEchoGuard<'a> {
     terminal: &'a Stdin,
     before: Termios,
 }
 
-/// Asks for the key, or reads it from a pipe, and unlocks this manager.
+/// Prompts for the unlock key, or reads it from a pipe, and unlocks this manager.
 pub(crate) async fn unlock(ctx: &Context, _args: &UnlockArgs) -> Result<(), CliError> {
     let info: Info = ctx.client.get("/info", &[]).await?;
     match info.swarm.local_node_state.as_str() {
@@ -52,7 +52,7 @@ pub(crate) async fn unlock(ctx: &Context, _args: &UnlockArgs) -> Result<(), CliE
     Ok(())
 }
 
-/// Shows the key that unlocks managers, or makes a new one first.
+/// Prints the unlock key, optionally rotating it first.
 pub(crate) async fn unlock_key(ctx: &Context, args: &UnlockKeyArgs) -> Result<(), CliError> {
     if args.rotate {
         let swarm: Swarm = ctx.client.get("/swarm", &[]).await?;
@@ -77,7 +77,7 @@ pub(crate) async fn unlock_key(ctx: &Context, args: &UnlockKeyArgs) -> Result<()
     if args.quiet { ctx.line(key) } else { instructions(ctx, &key) }
 }
 
-/// What `init --autolock` and `update --autolock` end with.
+/// Prints the unlock key with instructions, after `init --autolock` or `update --autolock`.
 pub(crate) async fn show(ctx: &Context) -> Result<(), CliError> {
     let key = current(ctx).await?;
     instructions(ctx, &key)
@@ -95,13 +95,13 @@ fn instructions(ctx: &Context, key: &str) -> Result<(), CliError> {
     ))
 }
 
-/// A line of standard input; `None` when the user gave up (Ctrl-C).
+/// Reads a line from stdin. Returns `None` on Ctrl-C.
 async fn read_key(prompt: &str) -> std::io::Result<Option<String>> {
     let terminal = std::io::stdin();
     let mut input = BufReader::new(tokio::io::stdin().take(MAX_KEY_BYTES));
     let mut line = String::new();
     if !terminal.is_terminal() {
-        // Blank lines before it, and the mark that some editors put first, are no part of it.
+        // Skip leading blank lines and a byte order mark.
         while input.read_line(&mut line).await? > 0 && line.trim().is_empty() {
             line.clear();
         }
@@ -110,7 +110,7 @@ async fn read_key(prompt: &str) -> std::io::Result<Option<String>> {
     let mut screen = std::io::stderr();
     write!(screen, "{prompt}")?;
     screen.flush()?;
-    // From before the echo goes: who is killed by the signal leaves a terminal behind that shows nothing.
+    // Handle SIGINT before disabling echo. Otherwise the signal would kill the process and leave echo off.
     let mut interrupted = signal(SignalKind::interrupt())?;
     let no_echo = NoEchoGuard::begin(&terminal)?;
     let read = tokio::select! {
@@ -119,7 +119,7 @@ async fn read_key(prompt: &str) -> std::io::Result<Option<String>> {
         read = input.read_line(&mut line) => Some(read),
     };
     drop(no_echo);
-    // The line end that was not shown.
+    // Print the newline that was not echoed.
     writeln!(screen)?;
     read.transpose().map(|read| read.map(|_| line))
 }
@@ -138,7 +138,7 @@ impl<'a> NoEchoGuard<'a> {
 
 impl Drop for NoEchoGuard<'_> {
     fn drop(&mut self) {
-        // Nothing can be done about a terminal that is gone.
+        // The terminal may be gone, in which case there is nothing to restore.
         let _gone = tcsetattr(self.terminal, OptionalActions::Flush, &self.before);
     }
 }

@@ -1,4 +1,4 @@
-//! `swarmlite version`.
+//! The `swarmlite version` command.
 
 use crate::client::API_VERSION;
 use crate::context::Context;
@@ -8,7 +8,7 @@ use clap::Args;
 use docker_api::Version;
 use serde_json::json;
 
-/// `version`.
+/// Arguments of `version`.
 #[derive(Args, Debug)]
 pub(crate) struct VersionArgs {
     /// Format output using a custom template: 'json' or a Go template
@@ -16,7 +16,7 @@ pub(crate) struct VersionArgs {
     format: Option<String>,
 }
 
-/// Prints both versions. That of the command line is printed even when there is no daemon.
+/// Prints the client and server versions. The client version is printed even if the daemon is unreachable.
 pub(crate) async fn run(ctx: &Context, args: VersionArgs) -> Result<(), CliError> {
     let template = match args.format.as_deref() {
         None | Some("" | "json") => None,
@@ -59,7 +59,7 @@ fn server_text(server: &Version) -> String {
     out
 }
 
-/// Go's name of an architecture, which Docker's users know.
+/// Returns Go's name for an architecture, which Docker also uses.
 fn go_arch(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",

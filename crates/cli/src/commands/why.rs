@@ -1,4 +1,4 @@
-//! `service why` and `task why`: what keeps tasks from being where they should be.
+//! The `service why` and `task why` commands, which explain why tasks are not in their desired state.
 
 use crate::client::{Client, decode, escape};
 use crate::context::Context;
@@ -9,26 +9,26 @@ use clap::{Args, Subcommand};
 use docker_api::{Diagnosis, RejectedNode, TaskDiagnosis};
 use std::time::Duration;
 
-/// `service why`, `task why`.
+/// Arguments of `service why` and `task why`.
 #[derive(Args, Debug)]
 pub(crate) struct WhyArgs {
     /// Format output: 'json' or a Go template
     #[arg(short, long, value_name = "string")]
     format: Option<String>,
-    /// Name or id
+    /// Name or ID
     #[arg(value_name = "NAME|ID")]
     name: String,
 }
 
-/// The verbs of `task`.
+/// Subcommands of `task`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum TaskCommand {
-    /// Explain why a task is not where it should be
+    /// Explain why a task is not in its desired state
     Why(WhyArgs),
 }
 
-/// Explains a service (`of` is `services`) or a task (`tasks`).
+/// Explains a service or a task. `collection` is `services` or `tasks`.
 pub(crate) async fn run(ctx: &Context, collection: &str, args: WhyArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
     let template = if matches!(format, "" | "json") { None } else { Some(GoTemplate::new(format)?) };
@@ -46,29 +46,29 @@ fn path(collection: &str, name: &str) -> String {
     format!("/swarmlite/{collection}/{}/why", escape(name))
 }
 
-/// With more nodes than this, they are grouped by what they say.
+/// With more rejected nodes than this, nodes with the same reason share a row.
 const MAX_ROWS: usize = 20;
-/// So many nodes of a group are named.
+/// How many nodes of a group are listed by name.
 const MAX_LISTED_NODES: usize = 3;
-/// How long the progress display waits for its line.
+/// How long the progress display waits for an explanation.
 const WHY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What is said of nodes that run tasks again when they are back.
+/// Marks an excluded node that is only down, and will run tasks again when it returns.
 const NODE_DOWN_MARKER: &str = ": down";
-/// What the first line begins with of a global service, and of a global job, that no node may run.
+/// The start of the first line for a global service or global job without eligible nodes.
 const NO_ELIGIBLE_NODES_PREFIXES: [&str; 2] = ["it runs on 0 of 0 nodes", "done on 0 of 0 nodes"];
 
-/// What the daemon says of a service; nothing when there is none to be had, whatever the reason.
+/// Requests the explanation for a service. Returns `None` on any error.
 pub(crate) async fn request(client: &Client, service_id: &str) -> Option<Diagnosis> {
     client.get_with_timeout(&path("services", service_id), &[], WHY_TIMEOUT).await.ok()
 }
 
-/// The same, as the one line that says most.
+/// Requests the explanation and returns its most relevant line.
 pub(crate) async fn request_summary(client: &Client, service_id: &str) -> Option<String> {
     summary(&request(client, service_id).await?)
 }
 
-/// The one line that says most.
+/// Returns the most relevant line of an explanation.
 pub(crate) fn summary(why: &Diagnosis) -> Option<String> {
     let task = || why.tasks.iter().map(|t| t.line.as_str()).find(|l| !l.is_empty());
     let update = || Some(why.update.as_str()).filter(|l| !l.is_empty());
@@ -76,12 +76,13 @@ pub(crate) fn summary(why: &Diagnosis) -> Option<String> {
     Some(exclusions(why).map_or_else(|| line.to_owned(), |excluded| format!("{line}; {excluded}")))
 }
 
-/// Which nodes a global service leaves out, and why, when that is all of them and stays so. While an update waits, nothing is said of what comes.
+/// Returns the line that lists a global service's excluded nodes, if all nodes are excluded and none is merely down.
+/// Returns `None` while an update is waiting, because the outcome is not known yet.
 pub(crate) fn permanent_exclusions(why: &Diagnosis) -> Option<&str> {
     exclusions(why).filter(|line| !line.contains(NODE_DOWN_MARKER))
 }
 
-/// The same, whether it stays so or not.
+/// Like [`permanent_exclusions`], but also if some nodes are only down.
 fn exclusions(why: &Diagnosis) -> Option<&str> {
     let first = why.lines.first()?;
     let has_no_nodes =
@@ -89,7 +90,7 @@ fn exclusions(why: &Diagnosis) -> Option<&str> {
     why.lines.iter().map(String::as_str).find(|line| has_no_nodes && line.starts_with("left out: "))
 }
 
-/// The answer, as people read it.
+/// Formats an explanation for the terminal.
 fn format_explanation(why: &Diagnosis) -> String {
     let mut out = format!("{} ({})\n", why.service.name, short_id(&why.service.id));
     if why.lines.is_empty() && why.update.is_empty() && why.tasks.is_empty() {
@@ -120,7 +121,7 @@ fn format_task(task: &TaskDiagnosis) -> String {
     out
 }
 
-/// Nodes, filter, and reason. In a large swarm, the nodes that say the same share a row.
+/// Returns rows of nodes, filter and reason. In a large swarm, nodes with the same reason share a row.
 fn rejections(rejected: &[RejectedNode]) -> Vec<(String, &str, &str)> {
     let host = |r: &'_ RejectedNode| {
         if r.hostname.is_empty() { short_id(&r.node_id).to_owned() } else { r.hostname.clone() }

@@ -1,11 +1,11 @@
-//! The nodes' APIs, by socket.
+//! A client for the APIs of a dev cluster's nodes.
 
 use super::state::DevNode;
 use crate::client::{Client, ClientError, Host};
 use seams::Tasks;
 use serde_json::Value;
 
-/// What a request needs besides a node.
+/// Sends requests to any node of a dev cluster, through its Unix socket.
 #[derive(Clone)]
 pub(crate) struct DevClient {
     net: std::sync::Arc<dyn seams::Net>,
@@ -15,7 +15,7 @@ pub(crate) struct DevClient {
 // === impl DevClient ===
 
 impl DevClient {
-    /// Connections are owned by `tasks`.
+    /// Creates a client whose connections run on `tasks`.
     pub(crate) fn new(net: std::sync::Arc<dyn seams::Net>, tasks: Tasks) -> Self {
         Self { net, tasks }
     }
@@ -24,23 +24,23 @@ impl DevClient {
         Client::new(Host::Unix(node.socket()), None, self.net.clone(), self.tasks.clone())
     }
 
-    /// Whether the node's API answers; if not, why.
+    /// Checks that the node's API responds.
     pub(super) async fn ping(&self, node: &DevNode) -> Result<(), String> {
         self.client(node).get_raw("/_ping", &[]).await.map(drop).map_err(error_message)
     }
 
-    /// Asks a node for something.
+    /// Sends a `GET` request to a node.
     pub(super) async fn get(&self, node: &DevNode, path: &str) -> Result<Value, String> {
         self.client(node).get(path, &[]).await.map_err(error_message)
     }
 
-    /// Asks a node to do something.
+    /// Sends a `POST` request to a node.
     pub(super) async fn post(&self, node: &DevNode, path: &str, body: &Value) -> Result<(), String> {
         self.client(node).post(path, &[], body).await.map(drop).map_err(error_message)
     }
 }
 
-/// The daemon's own words, where it is the one who says no.
+/// Returns an error's message, without the prefix for errors that the daemon returned.
 fn error_message(error: ClientError) -> String {
     match error {
         ClientError::Daemon { message, .. } => message,

@@ -1,4 +1,4 @@
-//! `swarmlite dev down`, and what becomes of a node's containers.
+//! The `swarmlite dev down` command, and cleanup of a node's containers.
 
 use super::state::{Cluster, ClusterDir, DevNode};
 use super::{DevClient, DevError, EngineKind, show};
@@ -7,21 +7,21 @@ use engine::{ContainerSummary, DockerEngine, DockerOptions, Engine as _, EngineE
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// The label by which a container is its node's.
+/// The label that identifies a container's node.
 const NODE_LABEL: &str = "com.docker.swarm.node.id";
-/// The same of a network.
+/// The label that identifies the node that created a network.
 const NETWORK_OWNER_LABEL: &str = "com.swarmlite.node";
-/// On a task's container, the name that both have.
+/// The label with a task's name, which is also its container's name.
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
-/// How long a killed process may take to be gone.
+/// How long to wait for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What to do with containers.
+/// How to clean up containers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CleanupAction {
-    /// Kill what runs, and leave it lying there.
+    /// Kill running containers, but keep them.
     Kill,
-    /// Remove all, running or not.
+    /// Remove all containers, running or not.
     Remove,
 }
 
@@ -42,9 +42,9 @@ pub(super) async fn down(api: &DevClient, cluster_dir: &ClusterDir) -> Result<()
     Ok(())
 }
 
-/// As much of that as can be done, for a cluster that did not come up. Logs and data stay.
+/// Best-effort cleanup of a cluster that failed to start. Logs and data are kept.
 pub(super) async fn stop_everything(cluster: &Cluster) {
-    // Whatever cannot be cleaned up here is named by the error that brought us here, or found by the next `dev up`.
+    // Errors are ignored: the original error is reported instead, and the next `dev up` finds any leftovers.
     let _ = kill_all(cluster).await;
     if cluster.engine == EngineKind::Docker {
         for node in &cluster.nodes {
@@ -77,7 +77,7 @@ async fn kill_all(cluster: &Cluster) -> Result<(), DevError> {
     Ok(())
 }
 
-/// Kills or removes the containers of one node; returns how many there were.
+/// Kills or removes a node's containers, and returns their number.
 pub(super) async fn clean_up_containers(
     cluster: &Cluster,
     node: &DevNode,
@@ -100,19 +100,20 @@ pub(super) async fn clean_up_containers(
         }
         .map_err(failed)?;
     }
-    // What was in the machine's memory for them goes with the machine.
+    // Secrets and configs are in memory, so losing the host would clear them too.
     engine.files().clear(&node.node_id).await.map_err(failed)?;
     Ok(found.len())
 }
 
-/// True for the container of a task on the node. What users run of an image that `docker commit` made of one has its
-/// labels, and another name.
+/// Returns whether a container belongs to a task on the node. A container from an image made with `docker commit`
+/// inherits the labels, but has a different name.
 fn is_task_of(container: &ContainerSummary, node: &str) -> bool {
     let has_label = |label: &str, text: &str| container.labels.get(label).is_some_and(|found| found == text);
     has_label(NODE_LABEL, node) && has_label(TASK_NAME_LABEL, &container.name)
 }
 
-/// Takes the cluster's networks from the engine and from the machine. Containers that somebody has put there run on without them.
+/// Removes the cluster's networks from the engine and the host. Standalone containers are disconnected and keep
+/// running.
 async fn remove_networks(cluster: &Cluster) -> Result<(), DevError> {
     let failed = |reason: String| DevError::CleanUp { name: "the cluster's networks".into(), reason };
     let engine_failed = |error: EngineError| failed(error.to_string());
@@ -134,7 +135,7 @@ async fn remove_networks(cluster: &Cluster) -> Result<(), DevError> {
     Ok(())
 }
 
-/// The Docker Engine at this address, which need not answer.
+/// Creates a client for the Docker Engine at `host`, without contacting it.
 pub(super) fn engine_at(host: &str) -> Result<DockerEngine, DevError> {
     let options = DockerOptions { host: host.to_string(), ..DockerOptions::default() };
     DockerEngine::new(&options)

@@ -1,9 +1,9 @@
-//! How `swarmlite dev` fails. Each says what, why, and what to do.
+//! The errors of `swarmlite dev`.
 
 use std::io;
 use std::path::PathBuf;
 
-/// A `swarmlite dev` command that did not do what it should.
+/// The error of a `swarmlite dev` command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevError {
     #[error("no directory for the cluster: neither XDG_STATE_HOME nor HOME is set; name one with --dir")]
@@ -61,7 +61,7 @@ pub(crate) enum DevError {
 // === impl DevError ===
 
 impl DevError {
-    /// For `map_err` on what happens to `path`.
+    /// Returns a `map_err` function for I/O errors on `path`.
     pub(super) fn io(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { path, source }

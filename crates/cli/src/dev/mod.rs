@@ -1,9 +1,9 @@
-//! `swarmlite dev`: a cluster on this machine, for trying things out.
+//! The `swarmlite dev` commands, which run a cluster on this host for development and testing.
 //!
-//! Real `swarmlite daemon` processes, each on a loopback address, a socket and a data directory of its own, all with one
-//! Docker Engine: a node tells its containers from the others' by their label. Everything is under one directory.
+//! Each node is a real `swarmlite daemon` process with its own loopback address, socket and data directory. All nodes
+//! share one Docker Engine and identify their containers by label. All files are under one directory.
 
-// This supervises processes of the real machine; no part of a node, and nothing that the simulation could reach.
+// This module supervises real processes. It is not part of a node, and the simulation never runs it.
 #![allow(clippy::disallowed_methods)]
 
 mod api;
@@ -24,7 +24,7 @@ use seams::Tasks;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// `swarmlite dev …`.
+/// Arguments of `swarmlite dev`.
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
     /// Directory of the cluster [default: $XDG_STATE_HOME/swarmlite/dev]
@@ -34,24 +34,24 @@ pub(crate) struct DevArgs {
     command: DevCommand,
 }
 
-/// What to do with the cluster.
+/// Subcommands of `dev`.
 #[derive(Debug, Subcommand)]
 enum DevCommand {
-    /// Bring up a cluster on this machine
+    /// Create and start a cluster on this host
     Up(UpArgs),
     /// List the nodes of the cluster
     Ls(LsArgs),
-    /// Kill a node's daemon at once; with --containers, as a power cut would
+    /// Kill a node's daemon; with --containers, simulate a power failure
     Kill(KillArgs),
-    /// Stop a node in good order; its containers keep running
+    /// Stop a node gracefully; its containers keep running
     Stop(NodeArgs),
-    /// Start a stopped or killed node again (all of them when none is named)
+    /// Restart a stopped or killed node (default all)
     Start(StartArgs),
     /// Kill all nodes, and remove their containers and data
     Down,
 }
 
-/// `swarmlite dev up`.
+/// Arguments of `swarmlite dev up`.
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
     /// Number of managers
@@ -60,7 +60,7 @@ pub(crate) struct UpArgs {
     /// Number of workers
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=50))]
     workers: u8,
-    /// Container engine of the nodes: Docker, or one in memory that runs nothing
+    /// Container engine: docker, or embedded, which only simulates containers in memory
     #[arg(long, default_value = "docker")]
     engine: EngineKind,
     /// The Docker Engine's socket
@@ -68,7 +68,7 @@ pub(crate) struct UpArgs {
     docker_host: String,
 }
 
-/// `swarmlite dev ls`.
+/// Arguments of `swarmlite dev ls`.
 #[derive(Debug, Args)]
 pub(crate) struct LsArgs {
     /// Only display names
@@ -76,29 +76,29 @@ pub(crate) struct LsArgs {
     quiet: bool,
 }
 
-/// `swarmlite dev kill`.
+/// Arguments of `swarmlite dev kill`.
 #[derive(Debug, Args)]
 pub(crate) struct KillArgs {
-    /// A node's name, or `leader`
+    /// Node name, or `leader`
     #[arg(value_name = "NODE")]
     node: String,
-    /// Kill its containers too, as when the machine is gone
+    /// Also kill the node's containers, as if its host had failed
     #[arg(long)]
     containers: bool,
 }
 
-/// A node.
+/// Arguments of `swarmlite dev stop`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// A node's name, or `leader`
+    /// Node name, or `leader`
     #[arg(value_name = "NODE")]
     node: String,
 }
 
-/// `swarmlite dev start`.
+/// Arguments of `swarmlite dev start`.
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
-    /// A node's name
+    /// Node name
     #[arg(value_name = "NODE")]
     node: Option<String>,
 }
@@ -109,11 +109,11 @@ pub(crate) struct StartArgs {
 pub(crate) enum EngineKind {
     /// The Docker Engine.
     Docker,
-    /// In memory.
+    /// An in-memory simulation.
     Embedded,
 }
 
-/// Runs `swarmlite dev …`; what it says goes to standard output, signs of progress to standard error.
+/// Runs a `swarmlite dev` command. Results go to stdout, and progress to stderr.
 pub(crate) async fn command(args: DevArgs) -> Result<ExitCode, CliError> {
     let tasks = Tasks::new();
     let api = DevClient::new(seams::real::env().net, tasks.clone());
@@ -141,7 +141,7 @@ async fn run(api: &DevClient, args: DevArgs) -> Result<(), DevError> {
 // === impl EngineKind ===
 
 impl EngineKind {
-    /// As the daemon's flag takes it.
+    /// Returns the value for the daemon's `--engine` flag.
     fn as_str(self) -> &'static str {
         match self {
             Self::Docker => "docker",

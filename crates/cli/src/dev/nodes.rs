@@ -1,4 +1,4 @@
-//! `swarmlite dev kill|stop|start`.
+//! The `swarmlite dev kill`, `stop` and `start` commands.
 
 use super::state::{Cluster, ClusterDir, DevNode};
 use super::{DevClient, DevError, EngineKind, down, process, show, up};
@@ -7,14 +7,14 @@ use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a killed process may take to be gone.
+/// How long to wait for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a started node's surroundings have to notice it.
+/// How long to wait for the cluster to report a restarted node as ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a daemon has to stop in good order, handing over leadership.
+/// How long a daemon has to shut down gracefully, including handing over leadership.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Kills a node at once.
+/// Kills a node with SIGKILL.
 pub(super) async fn kill(
     api: &DevClient,
     cluster_dir: &ClusterDir,
@@ -33,7 +33,7 @@ pub(super) async fn kill(
     Ok(())
 }
 
-/// Stops a node in good order.
+/// Stops a node gracefully.
 pub(super) async fn stop(api: &DevClient, cluster_dir: &ClusterDir, name: &str) -> Result<(), DevError> {
     let node = terminate(api, cluster_dir, name, Signal::TERM, "stop", STOP_TIMEOUT).await?;
     println!("{}", node.name);
@@ -80,7 +80,7 @@ async fn find(api: &DevClient, cluster: &Cluster, name: &str) -> Result<usize, D
     cluster.position(name)
 }
 
-/// Starts one node, or all that do not run.
+/// Starts one node, or all that are not running.
 pub(super) async fn start(api: &DevClient, cluster_dir: &ClusterDir, name: Option<&str>) -> Result<(), DevError> {
     let mut cluster = cluster_dir.cluster()?;
     let chosen = match name {
@@ -106,7 +106,8 @@ pub(super) async fn start(api: &DevClient, cluster_dir: &ClusterDir, name: Optio
     for index in &chosen {
         up::wait_for_membership(api, &cluster.nodes[*index]).await?;
     }
-    // What other nodes think of it takes a moment longer, and may have other reasons: no ground to fail.
+    // Other nodes take a moment to see it as ready, and may be unready for unrelated reasons, so a timeout is not an
+    // error.
     let _ = tokio::time::timeout(READY_TIMEOUT, up::wait_until_all_ready(api, &cluster)).await;
     for index in chosen {
         println!("{}", cluster.nodes[index].name);

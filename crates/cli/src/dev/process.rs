@@ -1,4 +1,4 @@
-//! Processes that outlive the command that started them.
+//! Daemon processes that outlive the command that started them.
 
 use super::DevError;
 use super::state::{Cluster, DevNode};
@@ -10,10 +10,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a process that should end is looked at.
+/// The interval for checking whether a process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A process, told from a later one with the same number by the time it started.
+/// Identifies a process by its PID and start time, because PIDs are reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessId {
     pub(super) pid: i32,
@@ -21,7 +21,7 @@ pub(super) struct ProcessId {
     started: u64,
 }
 
-/// Starts a node's daemon, in a process group of its own so that Ctrl-C at the terminal does not reach it.
+/// Starts a node's daemon in a new process group, so that Ctrl-C in the terminal does not reach it.
 pub(super) fn spawn(cluster: &Cluster, node: &DevNode) -> Result<(Child, ProcessId), DevError> {
     fs::create_dir_all(&node.dir).map_err(DevError::io(&node.dir))?;
     let path = node.log();
@@ -30,7 +30,7 @@ pub(super) fn spawn(cluster: &Cluster, node: &DevNode) -> Result<(Child, Process
     let mut command = Command::new(&cluster.program);
     command
         .arg("daemon")
-        // The machine's settings are those of its own node: two cannot have one port.
+        // Ignore the host's configuration file: it belongs to the host's own node, and the ports would conflict.
         .args(["--config", "/dev/null"])
         .arg("--data-dir")
         .arg(node.data_dir())
@@ -38,10 +38,10 @@ pub(super) fn spawn(cluster: &Cluster, node: &DevNode) -> Result<(Child, Process
         .arg(node.socket())
         .args(["--listen-addr", &node.remote(), "--advertise-addr", &node.address, "--hostname", &node.name])
         .args(["--engine", cluster.engine.as_str(), "--docker-host", &cluster.docker_host])
-        // The engine has one driver for all of them.
+        // All nodes share the engine's single network driver.
         .arg("--network-dir")
         .arg(node.network_dir())
-        // Service managers' variables are meant for another process.
+        // The service manager's variables are meant for another process.
         .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
         .stdout(log)
@@ -52,7 +52,7 @@ pub(super) fn spawn(cluster: &Cluster, node: &DevNode) -> Result<(Child, Process
     Ok((child, ProcessId { pid, started: start_time(pid).unwrap_or_default() }))
 }
 
-/// The end of a node's log.
+/// Returns the last lines of a node's log.
 pub(super) fn log_tail(node: &DevNode, lines: usize) -> String {
     let text = fs::read(node.log()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
     let all: Vec<&str> = text.lines().collect();
@@ -62,12 +62,12 @@ pub(super) fn log_tail(node: &DevNode, lines: usize) -> String {
 // === impl ProcessId ===
 
 impl ProcessId {
-    /// Whether it is there, and no zombie.
+    /// Returns whether the process exists and is not a zombie.
     pub(super) fn is_alive(&self) -> bool {
         start_time(self.pid).is_some_and(|started| started == self.started)
     }
 
-    /// Sends a signal; no error when it is gone.
+    /// Sends a signal. Succeeds if the process has already exited.
     pub(super) fn signal(&self, name: &str, signal: Signal) -> Result<(), DevError> {
         let Some(pid) = Pid::from_raw(self.pid).filter(|_| self.is_alive()) else { return Ok(()) };
         match kill_process(pid, signal) {
@@ -76,7 +76,7 @@ impl ProcessId {
         }
     }
 
-    /// Waits until it is gone; false when it is still there after `limit`.
+    /// Waits for the process to exit. Returns false if it is still running after `timeout`.
     pub(super) async fn wait_for_exit(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         while self.is_alive() {
@@ -89,10 +89,10 @@ impl ProcessId {
     }
 }
 
-/// When a living process started; `None` when there is none, or only its zombie.
+/// Returns the start time of a process, or `None` if it does not exist or is a zombie.
 fn start_time(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything; what follows the last one is fields from the third on.
+    // The name in parentheses can contain any character. The third field starts after the last `)`.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     if matches!(fields.next()?, "Z" | "X") {
         return None;

@@ -1,4 +1,4 @@
-//! `swarmlite dev ls`, and what a new cluster's user is told.
+//! The `swarmlite dev ls` command, and the hints printed for a new cluster.
 
 use super::state::{Cluster, ClusterDir, DevNode};
 use super::{DevClient, DevError, EngineKind};
@@ -6,13 +6,13 @@ use serde_json::Value;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// For a node's word on itself; one that hangs must not hold up the others.
+/// The timeout for a node's `/info`, so that one hung node does not block the command.
 const INFO_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the swarm says of its nodes; empty when no manager answers.
+/// The swarm's node list. Empty if no manager responds.
 pub(super) struct NodeList(Vec<Value>);
 
-/// Asks the managers, one after the other, until one answers.
+/// Fetches the node list from the first manager that responds.
 pub(super) async fn fetch_nodes(api: &DevClient, cluster: &Cluster) -> NodeList {
     for node in cluster.nodes.iter().filter(|node| node.is_running()) {
         if let Ok(Value::Array(nodes)) = api.get(node, "/nodes").await {
@@ -22,7 +22,7 @@ pub(super) async fn fetch_nodes(api: &DevClient, cluster: &Cluster) -> NodeList 
     NodeList(Vec::new())
 }
 
-/// Learns the ids that the nodes have now: one may have left the swarm since, and joined again.
+/// Refreshes the node IDs, because a node may have left the swarm and rejoined.
 pub(super) async fn refresh_ids(api: &DevClient, cluster: &mut Cluster) {
     let fetch_id = async |node: &DevNode| {
         let info = tokio::time::timeout(INFO_TIMEOUT, api.get(node, "/info")).await.ok()?.ok()?;
@@ -93,13 +93,13 @@ fn aligned(rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Prints what to do with a new cluster.
+/// Prints example commands for a new cluster.
 pub(super) fn print_next_steps(cluster_dir: &ClusterDir, cluster: &Cluster) {
     let program = cluster.program.display();
     let socket = cluster.nodes[0].socket();
     let socket = socket.display();
     let dir = cluster_dir.dir().display();
-    // Not DOCKER_HOST: the next `dev up` would take it for its engine.
+    // Do not suggest DOCKER_HOST, because the next `dev up` would use it as its engine.
     println!("\nTry:\n  export SWARMLITE_HOST=unix://{socket}");
     println!("  {program} node ls                   (or: docker -H $SWARMLITE_HOST node ls)");
     println!("  {program} service create --name web --replicas 3 IMAGE");
@@ -118,7 +118,7 @@ impl NodeList {
         self.0.iter().find(|node| node["ID"] == node_id && !node_id.is_empty())
     }
 
-    /// As `docker node ls` shows it.
+    /// Returns the manager status as `docker node ls` shows it.
     fn manager_status(&self, node_id: &str) -> String {
         let Some(status) = self.get(node_id).map(|node| &node["ManagerStatus"]).filter(|status| status.is_object())
         else {

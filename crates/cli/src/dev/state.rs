@@ -1,25 +1,25 @@
-//! What is remembered between two commands: a directory with a file that describes the cluster.
+//! The persistent state of a dev cluster: a directory with a file that describes the cluster.
 
 use super::{DevError, EngineKind};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
-/// Longest path that a Unix socket's address can hold (108 bytes with the closing zero).
+/// The longest path of a Unix socket (108 bytes including the terminating zero).
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
-/// The cluster's directory, locked: two commands at once would undo each other's work.
+/// The cluster's directory, locked so that concurrent commands cannot overwrite each other's changes.
 pub(super) struct ClusterDir {
     dir: PathBuf,
     _lock: File,
 }
 
-/// The cluster.
+/// The stored description of a dev cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Cluster {
     /// Engine of all nodes.
     pub(super) engine: EngineKind,
-    /// Where that engine is.
+    /// The engine's address.
     pub(super) docker_host: String,
     /// The binary that the nodes run.
     pub(super) program: PathBuf,
@@ -30,9 +30,9 @@ pub(super) struct Cluster {
 /// A node of the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct DevNode {
-    /// `manager1`, `worker2`.
+    /// The name, such as `manager1` or `worker2`.
     pub(super) name: String,
-    /// Brought up as a manager. (Its role may have changed since.)
+    /// Whether it was created as a manager. Its role may have changed since.
     pub(super) manager: bool,
     /// Its loopback address.
     pub(super) address: String,
@@ -40,11 +40,11 @@ pub(super) struct DevNode {
     pub(super) dir: PathBuf,
     /// Its id in the swarm, once it has joined.
     pub(super) node_id: String,
-    /// Its process, while it should run.
+    /// Its process, unless it was stopped.
     pub(super) process: Option<super::process::ProcessId>,
 }
 
-/// The directory of the cluster when none is named.
+/// Returns the default cluster directory.
 pub(super) fn default_dir() -> Result<PathBuf, DevError> {
     let state_home = std::env::var_os("XDG_STATE_HOME").filter(|value| !value.is_empty()).map(PathBuf::from);
     let home = || {
@@ -56,7 +56,7 @@ pub(super) fn default_dir() -> Result<PathBuf, DevError> {
 // === impl ClusterDir ===
 
 impl ClusterDir {
-    /// Takes the directory for this command.
+    /// Creates and locks the directory.
     pub(super) fn open(dir: &Path) -> Result<Self, DevError> {
         let dir = std::path::absolute(dir).map_err(DevError::io(dir))?;
         fs::create_dir_all(&dir).map_err(DevError::io(&dir))?;
@@ -78,7 +78,7 @@ impl ClusterDir {
         self.dir.join("cluster.json")
     }
 
-    /// The cluster that is here, if there is one.
+    /// Loads the cluster, if there is one.
     pub(super) fn find(&self) -> Result<Option<Cluster>, DevError> {
         let path = self.file();
         match fs::read(&path) {
@@ -90,12 +90,12 @@ impl ClusterDir {
         }
     }
 
-    /// The cluster that must be here.
+    /// Loads the cluster, and fails if there is none.
     pub(super) fn cluster(&self) -> Result<Cluster, DevError> {
         self.find()?.ok_or_else(|| DevError::NoCluster(self.dir.clone()))
     }
 
-    /// Writes it down, whole or not at all.
+    /// Saves the cluster atomically.
     pub(super) fn save(&self, cluster: &Cluster) -> Result<(), DevError> {
         let path = self.file();
         let temp_path = self.dir.join("cluster.json.new");
@@ -104,9 +104,9 @@ impl ClusterDir {
         fs::write(&temp_path, text).and_then(|()| fs::rename(&temp_path, &path)).map_err(DevError::io(&path))
     }
 
-    /// Forgets the cluster and removes its files.
+    /// Removes the cluster's files and its description.
     pub(super) fn clear(&self, cluster: &Cluster) -> Result<(), DevError> {
-        // First the nodes: a command that is cut off here finds the description, and can be given again.
+        // Remove the description last, so that an interrupted command can be repeated.
         for dir in cluster.nodes.iter().flat_map(|node| [node.dir.clone(), node.network_dir()]) {
             match fs::remove_dir_all(&dir) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -118,7 +118,7 @@ impl ClusterDir {
         self.remove_cluster_file()
     }
 
-    /// Forgets the cluster; its files stay.
+    /// Removes the cluster's description and keeps its other files.
     pub(super) fn remove_cluster_file(&self) -> Result<(), DevError> {
         let path = self.file();
         match fs::remove_file(&path) {
@@ -131,7 +131,7 @@ impl ClusterDir {
 // === impl Cluster ===
 
 impl Cluster {
-    /// The node of this name, by position.
+    /// Returns the index of the node with this name.
     pub(super) fn position(&self, name: &str) -> Result<usize, DevError> {
         self.nodes.iter().position(|node| node.name == name).ok_or_else(|| DevError::NoNode {
             name: name.to_string(),
@@ -139,7 +139,7 @@ impl Cluster {
         })
     }
 
-    /// How many of its processes live.
+    /// Returns the number of running nodes.
     pub(super) fn running(&self) -> usize {
         self.nodes.iter().filter(|node| node.is_running()).count()
     }
@@ -148,7 +148,7 @@ impl Cluster {
 // === impl DevNode ===
 
 impl DevNode {
-    /// A node that is to be started in `dir`. Fails when its socket's path would be too long.
+    /// Creates a node under `dir`. Fails if its socket path would be too long.
     pub(super) fn new(dir: &Path, name: String, manager: bool, address: String) -> Result<Self, DevError> {
         let node = Self { dir: dir.join(&name), name, manager, address, node_id: String::new(), process: None };
         let length = node.socket().as_os_str().len();
@@ -165,12 +165,12 @@ impl DevNode {
         self.dir.join("data")
     }
 
-    /// Where all nodes of the cluster have their machine's data path.
+    /// The data path directory, which all nodes of the cluster share.
     pub(super) fn network_dir(&self) -> PathBuf {
         self.dir.with_file_name("network")
     }
 
-    /// What it says.
+    /// Its log file.
     pub(super) fn log(&self) -> PathBuf {
         self.dir.join("daemon.log")
     }
@@ -180,7 +180,7 @@ impl DevNode {
         format!("{}:{}", self.address, super::up::CONTROL_PORT)
     }
 
-    /// Whether its process lives.
+    /// Returns whether its process is running.
     pub(super) fn is_running(&self) -> bool {
         self.process.as_ref().is_some_and(super::process::ProcessId::is_alive)
     }

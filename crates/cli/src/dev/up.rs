@@ -1,4 +1,5 @@
-//! `swarmlite dev up`: start the daemons, make the first one a swarm, let the others join, wait until all are ready.
+//! The `swarmlite dev up` command, which starts the daemons, initializes a swarm on the first, joins the others and
+//! waits until all are ready.
 
 use super::state::{Cluster, ClusterDir, DevNode};
 use super::{DevClient, DevError, EngineKind, UpArgs, down, process, show};
@@ -11,18 +12,17 @@ use std::process::Child;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The control port of every node; they differ in their addresses.
+/// The control port of every node. Nodes differ by address.
 pub(super) const CONTROL_PORT: u16 = 2377;
-/// Third byte of the loopback networks that are tried, in order.
+/// The third octet of the loopback networks to try, in order.
 const NETWORKS: std::ops::RangeInclusive<u8> = 77..=99;
-/// How long a daemon has until its API answers.
+/// How long to wait for a daemon's API to respond.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a node has to become an active member.
+/// How long to wait for a node to become an active member.
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a condition is looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Brings a cluster up. What was started is gone again when it fails; the logs stay.
+/// Creates a cluster. On failure, stops everything that it started and keeps the logs.
 pub(super) async fn up(api: &DevClient, cluster_dir: &ClusterDir, args: &UpArgs) -> Result<(), DevError> {
     if let Some(cluster) = cluster_dir.find()? {
         let (running, nodes) = (cluster.running(), cluster.nodes.len());
@@ -32,7 +32,7 @@ pub(super) async fn up(api: &DevClient, cluster_dir: &ClusterDir, args: &UpArgs)
         check_engine(&args.docker_host).await?;
     }
     let mut cluster = plan(cluster_dir.dir(), args)?;
-    // Left over from a cluster that did not come up.
+    // Remove leftovers of a cluster that failed to start.
     cluster_dir.clear(&cluster)?;
     let started = Instant::now();
     match bring_up(api, cluster_dir, &mut cluster).await {
@@ -71,11 +71,11 @@ fn plan(dir: &Path, args: &UpArgs) -> Result<Cluster, DevError> {
     Ok(Cluster { engine: args.engine, docker_host: args.docker_host.clone(), program, nodes })
 }
 
-/// Whether nobody listens on the control port of the addresses that are needed.
+/// Returns whether the control and gossip ports are free on all required addresses.
 fn is_free(network: u8, nodes: u8) -> bool {
     (1..=nodes).all(|host| {
         let at = |port| SocketAddr::from(([127, 0, network, host], port));
-        // Workers have the second alone.
+        // Workers listen only on the gossip port.
         TcpListener::bind(at(CONTROL_PORT)).is_ok() && std::net::UdpSocket::bind(at(node::GOSSIP_PORT)).is_ok()
     })
 }
@@ -112,7 +112,7 @@ async fn bring_up(api: &DevClient, cluster_dir: &ClusterDir, cluster: &mut Clust
     wait_until_all_ready(api, cluster).await
 }
 
-/// Waits until a node's API answers. Fails at once when its process has ended.
+/// Waits until a node's API responds. Fails immediately if its process has exited.
 pub(super) async fn wait_for_api(api: &DevClient, node: &DevNode, child: Option<&mut Child>) -> Result<(), DevError> {
     let mut child = child;
     let deadline = Instant::now() + START_TIMEOUT;
@@ -137,7 +137,7 @@ pub(super) async fn wait_for_api(api: &DevClient, node: &DevNode, child: Option<
     }
 }
 
-/// Waits until a node is an active member of the swarm, or locked; returns its id.
+/// Waits until a node is an active member of the swarm or is locked, and returns its ID.
 pub(super) async fn wait_for_membership(api: &DevClient, node: &DevNode) -> Result<String, DevError> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
@@ -159,7 +159,7 @@ pub(super) async fn wait_for_membership(api: &DevClient, node: &DevNode) -> Resu
     }
 }
 
-/// Waits until a manager sees every node that runs ready, and every manager reachable.
+/// Waits until a manager reports all running nodes as ready and all running managers as reachable.
 pub(super) async fn wait_until_all_ready(api: &DevClient, cluster: &Cluster) -> Result<(), DevError> {
     let Some(first) = cluster.nodes.iter().find(|node| node.manager && node.is_running()) else { return Ok(()) };
     let deadline = Instant::now() + JOIN_TIMEOUT;
@@ -175,7 +175,7 @@ pub(super) async fn wait_until_all_ready(api: &DevClient, cluster: &Cluster) -> 
     }
 }
 
-/// The first of these nodes that is not ready yet.
+/// Returns the first of `candidates` that is not ready.
 fn not_ready<'a>(nodes: &Value, mut candidates: impl Iterator<Item = &'a DevNode>) -> Option<&'a str> {
     let ready = |node: &&DevNode| {
         nodes.as_array().into_iter().flatten().any(|listed| {
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn addresses_in_use_are_skipped() {
-        // Port 2377 of an address that no plan would pick first.
+        // Use a network that a real cluster is unlikely to pick.
         let _taken = TcpListener::bind(SocketAddr::from(([127, 0, 98, 2], CONTROL_PORT))).expect("free");
         assert!(!is_free(98, 3));
         assert!(is_free(98, 1));

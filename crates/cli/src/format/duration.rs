@@ -1,9 +1,9 @@
-//! Durations and times, as Docker tells them to people.
+//! Formats durations and times as Docker does.
 
 use docker_api::GoTime;
 use std::time::Duration;
 
-/// Tells a duration as Docker does (docker/go-units `HumanDuration`): `About a minute`, `3 hours`.
+/// Formats a duration like `HumanDuration` in docker/go-units: `About a minute`, `3 hours`.
 pub(crate) fn human(d: Duration) -> String {
     let seconds = d.as_secs();
     let (minutes, hours) = (seconds / 60, (d.as_secs_f64() / 3600.0).round() as u64);
@@ -22,19 +22,19 @@ pub(crate) fn human(d: Duration) -> String {
     }
 }
 
-/// How long ago `then` was, as Docker tells it: `3 hours ago`. A time in the future (clocks differ) was just now.
+/// Formats the time since `then`, such as `3 hours ago`. A future time, caused by clock skew, counts as now.
 pub(crate) fn ago(then: GoTime, now: Duration) -> String {
     let nanos = i128::try_from(now.as_nanos()).unwrap_or(i128::MAX) - then.unix_ns();
     format!("{} ago", human(Duration::from_nanos(u64::try_from(nanos.max(0)).unwrap_or(u64::MAX))))
 }
 
-/// `About an hour`, within a sentence.
+/// Lowercases the first letter, for use inside a sentence.
 pub(crate) fn lowercase_first(text: &str) -> String {
     let mut chars = text.chars();
     chars.next().map(|c| c.to_lowercase().chain(chars).collect()).unwrap_or_default()
 }
 
-/// When something ends, such as `in 2 hours`.
+/// Formats an expiry time, such as `in 2 hours`.
 pub(crate) fn expiry(end: Option<GoTime>, now: Duration) -> String {
     let unix = |t: GoTime| Duration::from_nanos(u64::try_from(t.unix_ns()).unwrap_or(0));
     end.map_or("never".to_owned(), |end| match unix(end).checked_sub(now) {
@@ -43,7 +43,7 @@ pub(crate) fn expiry(end: Option<GoTime>, now: Duration) -> String {
     })
 }
 
-/// A time as Go's `time.Time` prints itself with Docker's long layout: `2026-11-22 00:30:46.123456789 +0000 utc`.
+/// Formats a time like Go's `time.Time` in Docker's long layout: `2026-11-22 00:30:46.123456789 +0000 utc`.
 pub(crate) fn pretty(time: GoTime) -> String {
     let text = time.timestamp().strftime("%Y-%m-%d %H:%M:%S%.f").to_string();
     format!("{text} +0000 utc")

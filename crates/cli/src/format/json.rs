@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-/// Indents a JSON text with four spaces and keeps its order, as `docker inspect` prints what the daemon said. `level` is
-/// the indentation of the surrounding text. The input must be valid JSON.
+/// Indents JSON with four spaces and preserves its key order, as `docker inspect` does. `level` is the indentation of
+/// the surrounding text. The input must be valid JSON.
 pub(crate) fn indent(raw: &str, level: usize) -> String {
     let mut out = String::with_capacity(raw.len() * 2);
     let mut depth = level;
@@ -52,7 +52,7 @@ pub(crate) fn indent(raw: &str, level: usize) -> String {
     out
 }
 
-/// One line, with `<`, `>` and `&` escaped as Go's encoder does.
+/// Formats JSON on one line, escaping `<`, `>` and `&` as Go's encoder does.
 pub(crate) fn compact(value: &Value) -> String {
     value.to_string().replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
 }

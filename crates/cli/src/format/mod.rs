@@ -1,4 +1,4 @@
-//! How things look: tables, Go templates, durations, sizes, JSON.
+//! Output formatting: tables, Go templates, durations, sizes and JSON.
 
 pub(crate) mod duration;
 pub(crate) mod json;
@@ -7,23 +7,23 @@ pub(crate) mod table;
 pub(crate) mod template;
 pub(crate) mod view;
 
-/// The first twelve characters, which is how Docker shows an id in a table.
+/// Returns the first twelve characters of an ID, as Docker shows it in tables.
 pub(crate) fn short_id(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }
 
-/// `1 node`, `3 nodes`.
+/// Formats a count with its noun: `1 node`, `3 nodes`.
 pub(crate) fn count(n: usize, noun: &str) -> String {
     format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
-/// First letter in upper case, the rest as it is: Docker's way to show an enumeration's word.
+/// Uppercases the first letter, as Docker does for enum values.
 pub(crate) fn capitalized(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().map(|c| c.to_uppercase().chain(chars).collect()).unwrap_or_default()
 }
 
-/// Compares as people count: `web.2` before `web.10`.
+/// Compares in natural order, so that `web.2` sorts before `web.10`.
 pub(crate) fn natural_cmp(a: &str, b: &str) -> std::cmp::Ordering {
     use std::cmp::Ordering;
     let (mut a, mut b) = (a, b);

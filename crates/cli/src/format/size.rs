@@ -2,7 +2,7 @@
 
 use docker_api::{InvalidSize, ram_in_bytes};
 
-/// Parses `64m`, `1.5GiB`, `1024`, as the API counts bytes.
+/// Parses a size such as `64m`, `1.5GiB` or `1024` into bytes.
 pub(crate) fn parse(text: &str) -> Result<i64, InvalidSize> {
     i64::try_from(ram_in_bytes(text)?).map_err(|_| InvalidSize(text.to_owned()))
 }

@@ -1,7 +1,7 @@
-//! Columns that line up, as Go's `text/tabwriter` makes them with Docker's settings: a cell is at least ten wide, three
-//! spaces keep it from the next, and the last cell of a line is left as it is.
+//! Aligns columns like Go's `text/tabwriter` with Docker's settings: cells are at least ten characters wide and three
+//! spaces apart, and the last cell of a line is not padded.
 
-/// Docker's smallest column.
+/// Docker's minimum column width.
 pub(crate) const MIN_WIDTH: usize = 10;
 /// Docker's space between columns.
 pub(crate) const PADDING: usize = 3;

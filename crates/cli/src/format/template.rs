@@ -14,18 +14,19 @@ pub(crate) struct GoTemplate(Template);
 
 type FuncResult = Result<Value, FuncError>;
 
-/// The field in which a row of a list has its labels one by one, for `{{.Label "name"}}`. It is not shown itself.
+/// The hidden row field that holds the labels as a map, for `{{.Label "name"}}`.
 pub(crate) const LABELS: &str = "Label";
 
 // === impl GoTemplate ===
 
 impl GoTemplate {
-    /// Parses a template. `\t` and `\n` beside actions mean a tab and a line's end: in Docker only in lists.
+    /// Parses a template. Outside actions, `\t` and `\n` mean tab and newline. Docker supports this only for lists.
     pub(crate) fn new(text: &str) -> Result<GoTemplate, TemplateError> {
         GoTemplate::with_functions(text, &FUNCTIONS)
     }
 
-    /// The same template with functions that leave a header as it is: `{{json .ID}}` has the header `ID`.
+    /// Parses a template for the header row, in which functions return their argument: `{{json .ID}}` has the header
+    /// `ID`.
     pub(crate) fn for_headers(text: &str) -> Result<GoTemplate, TemplateError> {
         GoTemplate::with_functions(
             text,
@@ -44,8 +45,8 @@ impl GoTemplate {
         Ok(GoTemplate(template))
     }
 
-    /// Fills the template in. A field that is not there is an error at the top level (where Docker has a struct), and
-    /// `<no value>` deeper down.
+    /// Renders the template. A missing field is an error at the top level, where Docker has a struct, and `<no value>`
+    /// below it.
     pub(crate) fn render(&self, data: &Json) -> Result<String, TemplateError> {
         let top = match data {
             Json::Object(fields) => Value::Object(fields.iter().map(|(k, v)| (k.clone(), to_value(v))).collect()),
@@ -55,8 +56,8 @@ impl GoTemplate {
     }
 }
 
-/// Objects have no methods here: `{{.Label "name"}}` becomes `{{label . "name"}}`. Nor have they bytes, of which
-/// Docker's `printf` makes text: there `.Spec.Data` becomes `(data .)`.
+/// Rewrites Go features that the template engine lacks. The method call `{{.Label "name"}}` becomes `{{label .
+/// "name"}}`, and in `printf` the byte slice `.Spec.Data` becomes `(data .)`.
 fn rewrite_calls(text: &str) -> String {
     let actions = text.split("{{").enumerate().map(|(n, chunk)| {
         let end = if n == 0 { 0 } else { chunk.find("}}").unwrap_or(chunk.len()) };
@@ -73,7 +74,7 @@ fn unescaped(text: &str) -> String {
     text.replace("\\t", "\t").replace("\\n", "\n")
 }
 
-/// The engine's error quotes the whole data; the part before it says what is wrong.
+/// Removes the dump of the data from a template engine error.
 fn without_data_dump(error: &str) -> String {
     error.split(" in map[").next().unwrap_or(error).to_owned()
 }
@@ -127,7 +128,7 @@ const FUNCTIONS: [(&str, Func); 12] = [
     ("println", gtmpl_ng::funcs::println),
 ];
 
-/// Longest padding that is asked for in earnest.
+/// The upper limit for padding.
 const MAX_PADDING: i64 = 1000;
 
 fn argument(args: &[Value], at: usize, function: &str) -> Result<Value, FuncError> {
@@ -204,7 +205,7 @@ fn truncate(args: &[Value]) -> FuncResult {
     Ok(Value::from(s.chars().take(usize::try_from(length).unwrap_or(0)).collect::<String>()))
 }
 
-/// A label's value; empty when there is no such label.
+/// Returns a label's value, or an empty string if it is not set.
 fn label(args: &[Value]) -> FuncResult {
     let name = text(args, 1, "label")?;
     let Value::Object(row) = argument(args, 0, "label")? else { return Ok(Value::from("")) };
@@ -214,7 +215,7 @@ fn label(args: &[Value]) -> FuncResult {
     Ok(labels.get(&name).cloned().unwrap_or_else(|| Value::from("")))
 }
 
-/// What a config holds, as text. Of a secret nothing is known.
+/// Returns a config's data as text. A secret's data is never available.
 fn data(args: &[Value]) -> FuncResult {
     let Value::Object(object) = argument(args, 0, "data")? else { return Ok(Value::from("")) };
     let Some(Value::Map(spec)) = object.get("Spec") else {
@@ -227,7 +228,8 @@ fn data(args: &[Value]) -> FuncResult {
     Ok(Value::from(text))
 }
 
-/// A map of texts, such as labels, has an empty one for what is not there, as in Go. An empty map may be missing.
+/// Like Go's `index`, returns an empty string for a missing key in a string map such as labels. An empty map may itself
+/// be missing.
 fn index(args: &[Value]) -> FuncResult {
     let is_text = |value: &Value| matches!(value, Value::String(_));
     match args {

@@ -1,13 +1,13 @@
-//! Lists of objects, shown as `--format`, `--quiet` and `--no-trunc` want them.
+//! Renders lists of objects according to `--format`, `--quiet` and `--no-trunc`.
 
 use super::table;
 use super::template::{GoTemplate, LABELS, TemplateError};
 use serde_json::{Map, Value as Json};
 
-/// One object of a list: what `{{.Field}}` gives.
+/// One object in a list, as the fields available to `{{.Field}}`.
 pub(crate) type Row = Map<String, Json>;
 
-/// How a list of one kind looks.
+/// The table layout for one type of object.
 pub(crate) struct TableView {
     /// The template of the default table.
     pub(crate) table: &'static str,
@@ -20,7 +20,8 @@ pub(crate) struct TableView {
 // === impl TableView ===
 
 impl TableView {
-    /// Renders rows. `format` is the user's: nothing or `table` (the default table), `table TEMPLATE`, `json`, `TEMPLATE`.
+    /// Renders rows. `format` is the `--format` value: empty or `table` for the default table, `table TEMPLATE`, `json`
+    /// or `TEMPLATE`.
     pub(crate) fn render(&self, rows: &[Row], format: Option<&str>, quiet: bool) -> Result<String, TemplateError> {
         let format = format.unwrap_or_default().trim();
         let is_table = format.is_empty() || format == "table" || format.starts_with("table ");

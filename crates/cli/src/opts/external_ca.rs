@@ -1,4 +1,4 @@
-//! `--external-ca`: an authority elsewhere that signs certificates.
+//! Parses `--external-ca`, which configures an external CA that signs node certificates.
 
 use super::mount::fields;
 use crate::context::Context;
@@ -6,7 +6,7 @@ use crate::error::CliError;
 use docker_api::ExternalCa;
 use std::path::PathBuf;
 
-/// One authority, before its certificate is read.
+/// A parsed `--external-ca` value whose certificate file has not been read yet.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ExternalCaFlag {
     ca: ExternalCa,
@@ -41,7 +41,7 @@ pub(crate) fn external_ca(text: &str) -> Result<ExternalCaFlag, String> {
     }
 }
 
-/// What is sent for these flags. One that names no certificate signs under `ca_cert`.
+/// Converts the flags for the API. A flag without `cacert` uses `ca_cert`.
 pub(crate) async fn external_cas(
     ctx: &Context,
     flags: &[ExternalCaFlag],

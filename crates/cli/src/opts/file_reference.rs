@@ -1,10 +1,10 @@
-//! `--secret` and `--config`: which one, and as which file in the container.
+//! Parses `--secret` and `--config`: the source object and its target file in the container.
 
 use super::mount::fields;
 use super::uint;
 use docker_api::{ConfigReference, FileTarget, SecretReference};
 
-/// Mode of the file unless the flag says otherwise.
+/// The default file mode.
 const DEFAULT_MODE: u32 = 0o444;
 
 /// Parses `NAME` or `source=NAME,target=FILE,uid=0,gid=0,mode=0444`. The id is not known yet.
@@ -13,13 +13,14 @@ pub(crate) fn secret(text: &str) -> Result<SecretReference, String> {
     Ok(SecretReference { file: Some(file), secret_name, secret_id: String::new() })
 }
 
-/// The same of a config.
+/// Parses a config reference, with the same syntax as [`secret`].
 pub(crate) fn config(text: &str) -> Result<ConfigReference, String> {
     let (config_name, file) = reference(text, "config")?;
     Ok(ConfigReference { file: Some(file), config_name, ..ConfigReference::default() })
 }
 
-/// Whether `--secret-rm` or `--config-rm` means the reference of this name, id and file: by its name or id, or as `--secret-add` takes it.
+/// Returns whether a `--secret-rm` or `--config-rm` value matches a reference. The value is a name, an ID, or in the
+/// syntax of `--secret-add`.
 pub(crate) fn matches_reference(text: &str, name_and_id: [&str; 2], file: Option<&FileTarget>) -> bool {
     let Ok((named, target)) = reference(text, "secret") else { return name_and_id.contains(&text) };
     let has_target = text.to_ascii_lowercase().split(',').any(|field| field.trim().starts_with("target="));
@@ -62,7 +63,7 @@ fn reference(text: &str, kind: &str) -> Result<(String, FileTarget), String> {
     Ok((source, file))
 }
 
-/// A number as Go reads one with a prefix: `0444` and `0o444` are octal, `444` is not.
+/// Parses a mode as Go parses prefixed numbers: `0444` and `0o444` are octal, `444` is decimal.
 fn mode(text: &str) -> Result<u32, String> {
     let range = || format!("strconv.ParseUint: parsing {text:?}: value out of range");
     let number = uint(text).and_then(|n| u32::try_from(n).map_err(|_| range()));
@@ -86,7 +87,7 @@ mod tests {
                 json!({"Name": "/a/b", "UID": "33", "GID": "44", "Mode": 0o400}),
             ),
             ("Source=db,MODE=0o440", "db", json!({"Name": "db", "UID": "0", "GID": "0", "Mode": 0o440})),
-            // Docker reads it so, too: a mode without a leading zero is decimal.
+            // As in Docker, a mode without a leading zero is decimal.
             ("source=db,mode=444", "db", json!({"Name": "db", "UID": "0", "GID": "0", "Mode": 444})),
             ("source=db,mode=0", "db", json!({"Name": "db", "UID": "0", "GID": "0", "Mode": 0})),
         ] {

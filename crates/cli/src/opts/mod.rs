@@ -1,4 +1,4 @@
-//! Values of flags: from a word on the command line to what the API wants, with Docker's words for what is wrong.
+//! Parsers that convert flag values to API types, with Docker's error messages.
 
 mod external_ca;
 mod file_reference;
@@ -23,12 +23,12 @@ use docker_api::{GoDuration, PlacementPreference, SpreadOver, Ulimit};
 use routes::NativeRoute;
 use std::collections::BTreeMap;
 
-/// Any text.
+/// Accepts any string.
 pub(crate) fn text(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// A text that is one of a few.
+/// Returns a parser that accepts only the given choices.
 pub(crate) fn one_of(
     choices: &'static [&'static str],
 ) -> impl Fn(&str) -> Result<String, String> + Clone + Send + Sync + 'static {
@@ -41,7 +41,7 @@ pub(crate) fn one_of(
     }
 }
 
-/// A text that can be read as something, as it was written; or nothing.
+/// Returns a parser that validates a string with `parse` and keeps it unchanged. It also accepts the empty string.
 pub(crate) fn or_empty<T>(
     parse: impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static,
 ) -> impl Fn(&str) -> Result<String, String> + Clone + Send + Sync + 'static {
@@ -53,7 +53,7 @@ pub(crate) fn or_empty<T>(
     }
 }
 
-/// `HOST[/PATH][=PORT]`, as it will be compared; a comma would part two of them.
+/// Parses and normalizes `HOST[/PATH][=PORT]`. Commas are rejected, because they separate routes in the label.
 pub(crate) fn route(text: &str) -> Result<String, String> {
     if text.contains(',') {
         return Err(format!("`{text}` has a comma: give each route a flag of its own, and write %2C in a path"));
@@ -75,21 +75,21 @@ pub(crate) fn go_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// A number from 0 on, as Go's `strconv.ParseUint` reads it where the base is the text's to say: `0x10` is 16, `010` is 8.
+/// Parses an unsigned integer like Go's `strconv.ParseUint` with base 0: `0x10` is 16 and `010` is 8.
 pub(crate) fn uint(text: &str) -> Result<u64, String> {
     let lower = text.to_ascii_lowercase();
     let prefixed = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8)]
         .into_iter()
         .find_map(|(prefix, radix)| lower.strip_prefix(prefix).filter(|d| !d.is_empty()).map(|d| (d, radix)));
     let (digits, radix) = prefixed.unwrap_or((&lower, 10));
-    // Rust's own parser would take a sign.
+    // Rust's integer parser would accept a plus sign.
     let are_digits = !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
     let reason = if are_digits { "value out of range" } else { "invalid syntax" };
     let number = if are_digits { u64::from_str_radix(digits, radix).ok() } else { None };
     number.ok_or_else(|| format!("strconv.ParseUint: parsing {text:?}: {reason}"))
 }
 
-/// A whole number, as Go's `strconv.ParseInt` reads it.
+/// Parses an integer like Go's `strconv.ParseInt`.
 pub(crate) fn int(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| format!("strconv.ParseInt: parsing {text:?}: invalid syntax"))
 }
@@ -112,7 +112,7 @@ pub(crate) fn duration(text: &str) -> Result<GoDuration, String> {
     }
 }
 
-/// A duration of a health check: Docker wants at least a millisecond, or 0 to inherit.
+/// Parses a health check duration. Docker requires at least a millisecond, or 0 to inherit.
 pub(crate) fn health_duration(text: &str) -> Result<GoDuration, String> {
     match duration(text)? {
         GoDuration(1..1_000_000) => Err("duration must be at least 1ms".to_owned()),
@@ -120,7 +120,7 @@ pub(crate) fn health_duration(text: &str) -> Result<GoDuration, String> {
     }
 }
 
-/// CPUs, as billionths of one.
+/// Parses a number of CPUs into nano-CPUs.
 pub(crate) fn cpus(text: &str) -> Result<i64, String> {
     let rational = || format!("failed to parse {text} as a rational number");
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -137,12 +137,12 @@ pub(crate) fn cpus(text: &str) -> Result<i64, String> {
     whole.checked_mul(1_000_000_000).and_then(|nanos| nanos.checked_add(fraction)).ok_or_else(rational)
 }
 
-/// Bytes.
+/// Parses a size in bytes.
 pub(crate) fn bytes(text: &str) -> Result<i64, String> {
     size::parse(text).map_err(|e| e.to_string())
 }
 
-/// `key` or `key=value`. A label may not be without a key.
+/// Parses a label, `key` or `key=value`. The key must not be empty.
 pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     if key.trim().is_empty() {
@@ -154,24 +154,24 @@ pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// `key` or `key=value`, as it was written.
+/// Splits `key` or `key=value`, without validation.
 pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// The values of a flag that takes several, with commas between. As in Go, an empty text has none.
+/// Drops the empty values of a comma-separated flag, as Go does.
 pub(crate) fn non_empty(mut values: Vec<String>) -> Vec<String> {
     values.retain(|value| !value.is_empty());
     values
 }
 
-/// What stands before the value in `KEY=value`.
+/// Returns the key of `KEY=value`.
 pub(crate) fn key(text: &str) -> &str {
     text.split('=').next().unwrap_or_default()
 }
 
-/// `KEY=value`, or `KEY` for the value it has here (and to unset it when it has none).
+/// Parses `KEY=value`, or `KEY` to take the value from this process's environment (or unset it if there is none).
 pub(crate) fn env(text: &str) -> Result<String, String> {
     let name = text.split('=').next().unwrap_or_default();
     if name.is_empty() {
@@ -183,7 +183,7 @@ pub(crate) fn env(text: &str) -> Result<String, String> {
     Ok(std::env::var(name).map(|value| format!("{name}={value}")).unwrap_or_else(|_| name.to_owned()))
 }
 
-/// The variables of an `--env-file`, as Docker reads it: quotes, and blanks behind a value, are part of the value.
+/// Parses an `--env-file` as Docker does: quotes and trailing spaces are part of the value.
 pub(crate) fn env_file(text: &str) -> Result<Vec<String>, String> {
     let lines = text.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line).trim_start());
     let entries = lines.enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
@@ -194,11 +194,11 @@ pub(crate) fn env_file(text: &str) -> Result<Vec<String>, String> {
         }
         env(line).map_err(|e| format!("line {}: {e}", n + 1))
     };
-    // One that has no value, here or there, is not set.
+    // Omit a variable that has no value in either the file or the environment.
     entries.map(read).filter(|line| line.as_ref().map_or(true, |l| l.contains('='))).collect()
 }
 
-/// `host:ip`, as the line of `/etc/hosts` that the API wants.
+/// Converts `host:ip` to the `/etc/hosts` line that the API expects.
 pub(crate) fn host(text: &str) -> Result<String, String> {
     let (name, ip) = text
         .split_once(['=', ':'])
@@ -242,14 +242,14 @@ pub(crate) fn ulimit(text: &str) -> Result<Ulimit, String> {
     }
     let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
     let (soft, hard) = (int(soft)?, int(hard)?);
-    // -1 is no limit.
+    // -1 means unlimited.
     if hard != -1 && (soft > hard || soft == -1) {
         return Err(format!("ulimit soft limit must be less than or equal to hard limit: {soft} > {hard}"));
     }
     Ok(Ulimit { name: name.to_owned(), soft, hard })
 }
 
-/// A capability, in the one form in which it can be compared.
+/// Normalizes a capability name.
 pub(crate) fn capability(text: &str) -> Result<String, String> {
     let name = text.trim().to_ascii_uppercase();
     match name.as_str() {
@@ -271,7 +271,7 @@ pub(crate) fn preference(text: &str) -> Result<PlacementPreference, String> {
     }
 }
 
-/// A constraint without blanks around its parts, so that it can be compared.
+/// Removes the whitespace around a constraint's parts, for comparison.
 pub(crate) fn normalize_constraint(text: &str) -> String {
     let operator = ["==", "!="].iter().filter_map(|operator| text.find(operator)).min();
     operator.map_or_else(
@@ -288,13 +288,13 @@ pub(crate) fn availability(text: &str) -> Result<String, String> {
     }
 }
 
-/// `name=value` of a filter.
+/// Parses a `name=value` filter.
 pub(crate) fn filter(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("bad format of filter (expected name=value)")?;
     Ok((name.trim().to_ascii_lowercase(), value.trim().to_owned()))
 }
 
-/// Filters as the API takes them, in a query; nothing when there is none.
+/// Encodes filters as a query parameter. The result is empty if there are none.
 pub(crate) fn filters_query(filters: &[(String, String)]) -> Vec<(&'static str, String)> {
     let mut wire: BTreeMap<&str, BTreeMap<&str, bool>> = BTreeMap::new();
     for (name, value) in filters {
@@ -304,7 +304,7 @@ pub(crate) fn filters_query(filters: &[(String, String)]) -> Vec<(&'static str, 
     if filters.is_empty() { Vec::new() } else { vec![("filters", wire)] }
 }
 
-/// Adds labels to a map; the last of a key wins.
+/// Collects pairs into a map. The last value of a key wins.
 pub(crate) fn to_map<'a>(pairs: impl IntoIterator<Item = &'a (String, String)>) -> BTreeMap<String, String> {
     pairs.into_iter().cloned().collect()
 }

@@ -1,4 +1,4 @@
-//! `--mount`: file systems in a container.
+//! Parses `--mount`.
 
 use super::{bytes, go_bool};
 use docker_api::{BindOptions, Mount, MountDriver, TmpfsOptions, VolumeOptions};
@@ -18,7 +18,7 @@ pub(crate) fn mount(text: &str) -> Result<Mount, String> {
     Ok(mount)
 }
 
-/// The target of the mount that `--mount-rm` names: a path, or what `--mount-add` takes.
+/// Returns the target from a `--mount-rm` value, which is a path or in the syntax of `--mount-add`.
 pub(crate) fn mount_target(text: &str) -> String {
     let fields = if text.starts_with('/') { Vec::new() } else { fields(text).unwrap_or_default() };
     let target = fields
@@ -28,7 +28,7 @@ pub(crate) fn mount_target(text: &str) -> String {
     target.map_or_else(|| text.to_owned(), |(_, path)| path.trim().to_owned())
 }
 
-/// Comma-separated fields; a field in double quotes may contain commas, and `""` for a quote.
+/// Splits comma-separated fields. A field in double quotes can contain commas, and `""` for a quote.
 pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     let mut chars = text.chars().peekable();
@@ -45,7 +45,7 @@ pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
 }
 
 fn set(mount: &mut Mount, key: &str, value: Option<&str>, field: &str) -> Result<(), String> {
-    // A key alone means true.
+    // A key without a value means true.
     let flag = || {
         go_bool(value.unwrap_or("true")).map_err(|_| format!("invalid value for {key}: {}", value.unwrap_or_default()))
     };
@@ -107,7 +107,7 @@ fn bind(mount: &mut Mount) -> &mut BindOptions {
     mount.bind_options.get_or_insert_default()
 }
 
-/// Docker sends a driver, though an empty one, with whatever is said of a volume.
+/// Returns the volume options. Like Docker, always includes a driver, even an empty one.
 fn volume(mount: &mut Mount) -> &mut VolumeOptions {
     mount.volume_options.get_or_insert_with(|| VolumeOptions {
         driver_config: Some(MountDriver::default()),
@@ -123,7 +123,7 @@ fn tmpfs(mount: &mut Mount) -> &mut TmpfsOptions {
     mount.tmpfs_options.get_or_insert_default()
 }
 
-/// A path that begins with a dot is one from here.
+/// Resolves a path that starts with a dot against the current directory.
 fn absolute(source: String) -> Result<String, String> {
     if !source.starts_with('.') {
         return Ok(source);

@@ -1,9 +1,9 @@
-//! `--network` and `--dns-search`.
+//! Parses `--network` and `--dns-search`.
 
 use super::mount::fields;
 use docker_api::NetworkAttachmentConfig;
 
-/// Longest name of a domain (RFC 1035).
+/// The maximum length of a domain name (RFC 1035).
 const MAX_DOMAIN_LEN: usize = 255;
 
 /// Parses `NAME`, or `name=NAME,alias=A,alias=B,driver-opt=KEY=VALUE`. Names are not resolved yet.
@@ -23,7 +23,7 @@ pub(crate) fn network(text: &str) -> Result<NetworkAttachmentConfig, String> {
                 let (key, value) = value.split_once('=').ok_or("invalid key value pair format in driver options")?;
                 network.driver_opts.insert(key.trim().to_owned(), value.trim().to_owned());
             }
-            // Known to Docker, but only `docker run` does something with them.
+            // Docker parses these, but only `docker run` uses them.
             "ip" | "ip6" | "link-local-ip" | "mac-address" | "gw-priority" => {
                 return Err(format!("{} is for containers: a service's tasks cannot share an address", key.trim()));
             }
@@ -33,13 +33,13 @@ pub(crate) fn network(text: &str) -> Result<NetworkAttachmentConfig, String> {
     if network.target.is_empty() { Err("network name/id is not specified".to_owned()) } else { Ok(network) }
 }
 
-/// True for a text with `word=word` in it, which is how Docker tells the long form.
+/// Returns whether the text contains `word=word`, which is how Docker detects the long syntax.
 fn is_long(text: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.match_indices('=').any(|(at, _)| text[..at].ends_with(word) && text[at + 1..].starts_with(word))
 }
 
-/// A domain to search in; `.` for none.
+/// Parses a DNS search domain. `.` means none.
 pub(crate) fn dns_search(text: &str) -> Result<String, String> {
     let domain = text.trim();
     if domain == "." {

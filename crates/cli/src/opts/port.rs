@@ -1,24 +1,25 @@
-//! `--publish`: published ports, in the short and in the long form.
+//! Parses `--publish` in its short and long syntax.
 
 use docker_api::{PortConfig, parse_host_ip};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// The ports that one flag publishes: a range gives several.
+/// The ports that one flag publishes. A range yields several.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Ports(pub(crate) Vec<PortConfig>);
 
-/// What `--publish-rm` names: ports as `--publish-add` takes them, or a number alone, which may be either port's.
+/// A `--publish-rm` value: ports in the syntax of `--publish-add`, or a single number, which can be a target or a
+/// published port.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PortSelector {
     text: String,
     ports: Vec<PortConfig>,
-    /// The short form has no word for the mode.
+    /// Whether any publish mode matches, because the value does not specify one.
     any_mode: bool,
 }
 
-/// Parses what `--publish-rm` names.
+/// Parses a `--publish-rm` value.
 pub(crate) fn port_selector(text: &str) -> Result<PortSelector, String> {
     let any_mode = !text.to_ascii_lowercase().split(',').any(|field| field.trim().starts_with("mode"));
     Ok(PortSelector { text: text.to_owned(), ports: port(text)?.0, any_mode })
@@ -27,13 +28,13 @@ pub(crate) fn port_selector(text: &str) -> Result<PortSelector, String> {
 // === impl PortSelector ===
 
 impl PortSelector {
-    /// As it was written.
+    /// Returns the value as the user wrote it.
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
-    /// Takes the ports out of a service's; true when there were any. A number alone is a target port, as in Docker; where no
-    /// target port has it, it is a published one.
+    /// Removes the matching ports from `published`, and returns whether there were any. A single number means a target
+    /// port, as in Docker, or a published port if no target port matches.
     pub(crate) fn remove_from(&self, published: &mut Vec<PortConfig>) -> bool {
         // Positions by target and by published port.
         let mut positions: BTreeMap<u32, BTreeSet<usize>> = BTreeMap::new();
@@ -49,7 +50,7 @@ impl PortSelector {
                     && (self.any_mode || p.publish_mode == selected.publish_mode)
                     && selected.host_ips.iter().all(|address| p.host_ips.contains(address))
             };
-            // Where the swarm chose the published port, the spec has none.
+            // The spec has no published port if the swarm assigned it.
             let either_unset = |p: &PortConfig| selected.published_port == 0 || p.published_port == 0;
             let is_target = |p: &PortConfig| {
                 is_compatible(p)
@@ -65,7 +66,7 @@ impl PortSelector {
             matches.retain(|at| if by_target { is_target(&published[*at]) } else { is_published(&published[*at]) });
             for at in matches {
                 is_changed = true;
-                // Naming an address removes only that one. The port goes with its last address.
+                // Specifying an address removes only that address. The port is removed with its last address.
                 published[at]
                     .host_ips
                     .retain(|address| !selected.host_ips.is_empty() && !selected.host_ips.contains(address));
@@ -79,7 +80,7 @@ impl PortSelector {
         is_changed
     }
 
-    /// Whether a port has one of the numbers, whatever else is said of it.
+    /// Returns whether `port` has one of the selected numbers, regardless of protocol and mode.
     pub(crate) fn shares_number(&self, port: &PortConfig) -> bool {
         // The named ports are one range on each side.
         let (Some(first), Some(last)) = (self.ports.first(), self.ports.last()) else { return false };
@@ -96,7 +97,7 @@ pub(crate) fn host_prefixes(port: &PortConfig) -> Vec<String> {
     port.host_ips.iter().copied().map(docker_api::host_prefix).collect()
 }
 
-/// A port in the long form of `--publish`.
+/// Formats a port in the long syntax of `--publish`.
 pub(crate) fn long_form(port: &PortConfig) -> String {
     let published =
         if port.published_port == 0 { String::new() } else { format!("published={},", port.published_port) };

@@ -1,12 +1,12 @@
-//! What a task may use: generic resources, swap, devices, GPUs, credentials.
+//! Parses generic resources, swap, devices, GPUs and credential specs.
 
 use super::{bytes, int, uint};
 use docker_api::{CredentialSpec, DiscreteGenericResource, GenericResource};
 
-/// The most devices of one service: a host has fewer.
+/// The limit on a service's GPU count, higher than any host has.
 const MAX_GPUS: u64 = 1024;
 
-/// `KIND=N`, looked at one by one; [`generic_resources`] looks at all together, as Docker does.
+/// Checks the syntax of a single `KIND=N`. [`generic_resources`] validates all values together, as Docker does.
 pub(crate) fn generic_resource(text: &str) -> Result<String, String> {
     match text.split_once('=') {
         Some(_) => Ok(text.to_owned()),
@@ -14,7 +14,7 @@ pub(crate) fn generic_resource(text: &str) -> Result<String, String> {
     }
 }
 
-/// The resources that several flags name: counted ones only, each once.
+/// Parses all `--generic-resource` values. Only discrete resources are allowed, and each kind only once.
 pub(crate) fn generic_resources(texts: &[String]) -> Result<Vec<GenericResource>, String> {
     let parse_error =
         |why: String| format!("invalid generic resource specification: could not parse GenericResource: {why}");
@@ -31,7 +31,7 @@ pub(crate) fn generic_resources(texts: &[String]) -> Result<Vec<GenericResource>
     seen.iter().map(|(kind, values)| discrete_resource(kind, values).map_err(|e| e.into_message(parse_error))).collect()
 }
 
-/// One counted resource. An error is a whole text, or a reason why the flags cannot be read.
+/// Parses the values of one kind as a discrete resource.
 fn discrete_resource(kind: &str, values: &[&str]) -> Result<GenericResource, ResourceError> {
     let counts = || values.iter().filter_map(|v| int(v).ok());
     match (values, counts().next()) {
@@ -56,7 +56,7 @@ fn discrete_resource(kind: &str, values: &[&str]) -> Result<GenericResource, Res
     }
 }
 
-/// An error's text, or a part of one.
+/// An error that is either a complete message or a reason that still needs a prefix.
 enum ResourceError {
     Message(String),
     Reason(String),
@@ -73,12 +73,13 @@ impl ResourceError {
     }
 }
 
-/// Bytes of swap; -1 for any amount.
+/// Parses a swap size in bytes. -1 means unlimited.
 pub(crate) fn swap_bytes(text: &str) -> Result<i64, String> {
     if text == "-1" { Ok(-1) } else { bytes(text) }
 }
 
-/// `config://NAME`, `file://PATH` or `registry://VALUE`; nothing for none. A config's name stands where its id belongs.
+/// Parses `config://NAME`, `file://PATH` or `registry://VALUE`, or an empty string for none. A config's name stands in
+/// for its ID until it is resolved.
 pub(crate) fn credential_spec(text: &str) -> Result<CredentialSpec, String> {
     let mut spec = CredentialSpec::default();
     match text.split_once("://") {
@@ -96,7 +97,8 @@ pub(crate) fn credential_spec(text: &str) -> Result<CredentialSpec, String> {
     Ok(spec)
 }
 
-/// `/dev/x[:/dev/y[:rwm]]`, as it was written: it goes into a label, where a comma parts two of them.
+/// Validates `/dev/x[:/dev/y[:rwm]]` and returns it unchanged. Commas are rejected, because they separate devices in
+/// the label.
 pub(crate) fn device(text: &str) -> Result<String, String> {
     let bad = || format!("bad format for path: {text}: it is /dev/x, /dev/x:/dev/y or /dev/x:/dev/y:rwm");
     let parts: Vec<&str> = text.split(':').collect();

@@ -1,12 +1,11 @@
-//! Moments, as `--since` and `--until` take them.
+//! Parses the timestamps of `--since` and `--until`.
 
 use chrono::{DateTime, Local};
 use docker_api::parse_time_arg;
 use jiff::tz::Offset;
 use std::time::Duration;
 
-/// A moment as the API takes it (`SECONDS.NANOSECONDS`), from a time, seconds since the epoch, or how long ago; empty for an
-/// empty text.
+/// Converts a date, a Unix time or a relative duration to the API's `SECONDS.NANOSECONDS`. An empty string stays empty.
 pub(crate) fn timestamp(flag: &str, text: &str, now: Duration) -> Result<String, String> {
     parse_time_arg(text, now, local_offset(now)).ok_or_else(|| {
         format!(
@@ -16,7 +15,8 @@ pub(crate) fn timestamp(flag: &str, text: &str, now: Duration) -> Result<String,
     })
 }
 
-/// How far this machine's zone is from UTC now. As in Docker, that counts for times of another season too.
+/// Returns the host's current UTC offset. As in Docker, it is also applied to dates with different daylight saving
+/// time.
 fn local_offset(now: Duration) -> Offset {
     let now = DateTime::from_timestamp(i64::try_from(now.as_secs()).unwrap_or_default(), 0).unwrap_or_default();
     Offset::from_seconds(now.with_timezone(&Local).offset().local_minus_utc()).unwrap_or(Offset::UTC)
@@ -26,7 +26,7 @@ fn local_offset(now: Duration) -> Offset {
 mod tests {
     use super::*;
 
-    /// What Docker 28.2.2 was recorded to send, in a zone two hours ahead of UTC.
+    /// The expected values were recorded from Docker 28.2.2 at UTC+2.
     // Promise: cli-time
     #[test]
     fn all_time_formats_match_docker() {
@@ -54,7 +54,7 @@ mod tests {
             ("2026-01-02T03:04-05:00", "1767341040.000000000"),
             ("2026-01-02T03:04:05.123456789+02:00", "1767315845.123456789"),
             ("1970-01-01", "-7200.000000000"),
-            // Docker takes no space; people do.
+            // Unlike Docker, accept a space between date and time.
             ("2026-01-02 03:04", "1767315840.000000000"),
         ] {
             assert_eq!(parse_time_arg(text, now, local).as_deref(), Some(want), "{text}");

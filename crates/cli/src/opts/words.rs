@@ -1,7 +1,7 @@
 //! Splits a text into words as a shell does.
 
-/// Splits by blanks; single quotes keep all, double quotes keep all but backslash escapes, a backslash keeps the next
-/// character.
+/// Splits on whitespace. Single quotes preserve everything, double quotes everything except backslash escapes, and a
+/// backslash escapes the next character.
 pub(crate) fn words(text: &str) -> Result<Vec<String>, String> {
     let mut out = Vec::new();
     let mut word: Option<String> = None;

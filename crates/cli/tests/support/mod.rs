@@ -1,4 +1,4 @@
-//! A daemon that answers as it is told, on a Unix socket, and the real command line against it.
+//! A fake daemon with scripted responses on a Unix socket, and helpers that run the real CLI against it.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -15,11 +15,11 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-/// An answer: status, content type, body.
+/// A response: status, content type and body.
 #[derive(Clone)]
 pub(crate) struct Reply(u16, &'static str, Bytes);
 
-/// A scripted daemon. Each route has answers, given one after the other; the last one stays.
+/// A fake daemon. Each route returns its responses in order, and then repeats the last one.
 pub(crate) struct FakeDaemon {
     pub(crate) socket: PathBuf,
     state: Arc<Mutex<DaemonState>>,
@@ -32,22 +32,22 @@ struct DaemonState {
     replies: BTreeMap<String, VecDeque<Reply>>,
     requests: Vec<(String, String)>,
     registry_auth: Vec<String>,
-    /// What it calls itself; `Swarmlite/test` when nothing is said.
+    /// The `Server` header, if not the default `Swarmlite/test (linux)`.
     server: Option<&'static str>,
     hijacks: BTreeMap<String, Hijack>,
-    /// What came over connections that were handed over.
+    /// The input received on hijacked connections.
     stdin: Vec<u8>,
 }
 
-/// What is said over a connection that is handed over.
+/// The scripted output of a hijacked connection.
 #[derive(Clone)]
 struct Hijack {
     output: Bytes,
-    /// Only once all that is typed has come.
+    /// Whether to wait for the end of the input first.
     after_input: bool,
 }
 
-/// What a run of the command line gave.
+/// The result of running the CLI.
 #[derive(Debug)]
 pub(crate) struct RunOutput {
     pub(crate) stdout: String,
@@ -83,7 +83,7 @@ impl FakeDaemon {
                 let service = service_fn(move |request| respond(state.clone(), streams.clone(), request));
                 connections.spawn("connection", async move {
                     let server = hyper::server::conn::http1::Builder::new();
-                    // A client that goes away early is not this side's concern.
+                    // A client that disconnects early is not an error.
                     let _ = server.serve_connection(TokioIo::new(stream), service).with_upgrades().await;
                 });
             }
@@ -91,26 +91,26 @@ impl FakeDaemon {
         FakeDaemon { socket, state, tasks, _directory: directory }
     }
 
-    /// Adds an answer to `route`, such as `GET /nodes` (no version, no query).
+    /// Adds a response for `route`, such as `GET /nodes` (without version or query).
     pub(crate) fn on(self, route: &str, reply: Reply) -> FakeDaemon {
         self.state.lock().unwrap().replies.entry(route.to_owned()).or_default().push_back(reply);
         self
     }
 
-    /// Hands the connection of `route` over, and says `output` on it: at once, or after the end of what is typed.
+    /// Makes `route` hijack the connection and write `output`, either immediately or after the end of the input.
     pub(crate) fn hijack(self, route: &str, output: impl Into<Bytes>, after_input: bool) -> FakeDaemon {
         let hijack = Hijack { output: output.into(), after_input };
         self.state.lock().unwrap().hijacks.insert(route.to_owned(), hijack);
         self
     }
 
-    /// Has it call itself something else.
+    /// Sets the `Server` header.
     pub(crate) fn named(self, server: &'static str) -> FakeDaemon {
         self.state.lock().unwrap().server = Some(server);
         self
     }
 
-    /// What was typed so far.
+    /// Returns the input received on hijacked connections so far.
     pub(crate) fn stdin(&self) -> String {
         String::from_utf8_lossy(&self.state.lock().unwrap().stdin).into_owned()
     }
@@ -125,7 +125,7 @@ impl FakeDaemon {
         self.state.lock().unwrap().registry_auth.clone()
     }
 
-    /// The body of the only request whose line starts so.
+    /// Returns the body of the only request whose line starts with `start`.
     pub(crate) fn body_of(&self, start: &str) -> serde_json::Value {
         let requests = self.requests();
         let mut found = requests.iter().filter(|(line, _)| line.starts_with(start));
@@ -134,14 +134,14 @@ impl FakeDaemon {
         serde_json::from_str(body).unwrap()
     }
 
-    /// The command line, to be run against this daemon.
+    /// Returns a CLI command that targets this daemon.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = swarmlite(args);
         command.env("SWARMLITE_HOST", format!("unix://{}", self.socket.display()));
         command
     }
 
-    /// Runs the command line against this daemon.
+    /// Runs the CLI against this daemon.
     pub(crate) async fn run(&self, args: &[&str]) -> RunOutput {
         finish(self.command(args)).await
     }
@@ -153,7 +153,7 @@ impl Drop for FakeDaemon {
     }
 }
 
-/// The command line alone.
+/// Returns a CLI command without a daemon address.
 pub(crate) fn swarmlite(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_swarmlite"));
     command.args(args).env_remove("SWARMLITE_HOST").env_remove("DOCKER_HOST").kill_on_drop(true);
@@ -175,13 +175,13 @@ pub(crate) async fn start_daemon(mut command: Command) -> Child {
         panic!("it ended: {log}");
     };
     tokio::time::timeout(Duration::from_secs(60), ready).await.expect("it is ready in time");
-    // It goes on writing, and must not block.
+    // Keep draining the log, so that the daemon does not block on it.
     let tasks = Tasks::new();
     tasks.spawn("the daemon's log", async move { while let Ok(Some(_)) = lines.next_line().await {} });
     process
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) async fn finish(mut command: Command) -> RunOutput {
     run_of(&command.output().await.unwrap())
 }
@@ -194,12 +194,12 @@ fn run_of(output: &std::process::Output) -> RunOutput {
     }
 }
 
-/// Runs the command line against `daemon` with something on standard input.
+/// Runs the CLI against `daemon` with `input` on stdin.
 pub(crate) async fn with_input(daemon: &FakeDaemon, args: &[&str], input: &[u8]) -> RunOutput {
     finish_with_input(daemon.command(args), input).await
 }
 
-/// Runs a command to its end, with something on standard input.
+/// Runs a command to completion with `input` on stdin.
 pub(crate) async fn finish_with_input(mut command: Command, input: &[u8]) -> RunOutput {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input).await.unwrap();

@@ -1,4 +1,4 @@
-//! `network check`: which ways between nodes are blocked.
+//! The `network check` command, which tests connectivity between nodes.
 
 use crate::client::decode;
 use crate::context::Context;
@@ -7,23 +7,23 @@ use crate::format::{json, table};
 use clap::Args;
 use docker_api::{CheckedNode, NetworkCheck, NetworkCheckRequest, PathCounts};
 
-/// `network check`.
+/// Arguments of `network check`.
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
     /// Format output: 'json'
     #[arg(short, long, value_name = "string")]
     format: Option<String>,
-    /// Nodes to try the ways between, by host name or id: all when none is named; of one, its ways to and from all others
+    /// Hostnames or IDs of the nodes to test (default all); a single node is tested against all others
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 }
 
-/// So many nodes without a fault have a row.
+/// The usual limit on table rows. Nodes with problems can raise it to twice this number.
 const MAX_ROWS: usize = 15;
-/// So many faults have a line.
+/// The limit on listed problems.
 const MAX_FAULTS: usize = 20;
 
-/// Has the nodes try. It fails when something is wrong.
+/// Runs the connectivity check. Exits with status 1 if it finds a problem.
 pub(super) async fn run(ctx: &Context, args: CheckArgs) -> Result<(), CliError> {
     let is_json = match args.format.as_deref() {
         None | Some("") => false,

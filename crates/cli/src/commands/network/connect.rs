@@ -1,4 +1,4 @@
-//! `network connect` and `network disconnect`.
+//! The `network connect` and `network disconnect` commands.
 
 use super::path;
 use crate::context::Context;
@@ -7,7 +7,7 @@ use crate::opts;
 use clap::Args;
 use docker_api::{EndpointIpamConfig, EndpointSettings, NetworkConnect, NetworkDisconnect};
 
-/// `network connect`.
+/// Arguments of `network connect`.
 #[derive(Args, Debug)]
 pub(crate) struct ConnectArgs {
     /// Add network-scoped alias for the container
@@ -31,24 +31,24 @@ pub(crate) struct ConnectArgs {
     /// Add a link-local address for the container
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     link_local_ip: Vec<String>,
-    /// The network
+    /// Network name or ID
     #[arg(value_name = "NETWORK")]
     network: String,
-    /// The container
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
 }
 
-/// `network disconnect`.
+/// Arguments of `network disconnect`.
 #[derive(Args, Debug)]
 pub(crate) struct DisconnectArgs {
     /// Force the container to disconnect from a network
     #[arg(short, long)]
     force: bool,
-    /// The network
+    /// Network name or ID
     #[arg(value_name = "NETWORK")]
     network: String,
-    /// The container
+    /// Container name or ID
     #[arg(value_name = "CONTAINER")]
     container: String,
 }
@@ -89,7 +89,7 @@ fn driver_option(text: &str) -> Result<(String, String), CliError> {
     }
 }
 
-/// `container` or `container:alias`.
+/// Validates a `--link` value: `container` or `container:alias`.
 fn link(text: &str) -> Result<String, String> {
     match text.matches(':').count() {
         _ if text.is_empty() => Err("empty string specified for links".to_owned()),

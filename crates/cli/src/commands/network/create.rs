@@ -1,4 +1,4 @@
-//! `network create`.
+//! The `network create` command.
 
 use super::ipam;
 use crate::client::decode;
@@ -8,7 +8,7 @@ use crate::opts;
 use clap::Args;
 use docker_api::{ConfigFrom, Ipam, NetworkCreate, NetworkCreateResponse};
 
-/// `network create`.
+/// Arguments of `network create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
     /// Enable manual container attachment
@@ -58,7 +58,7 @@ pub(crate) struct CreateArgs {
     scope: String,
     #[command(flatten)]
     subnets: ipam::SubnetFlags,
-    /// Its name
+    /// Network name
     #[arg(value_name = "NETWORK")]
     network: String,
 }

@@ -1,11 +1,11 @@
-//! The addresses of a new network: which range, gateway and other address belongs to which subnet.
+//! Builds the IPAM configuration of a new network by matching each range, gateway and auxiliary address to its subnet.
 
 use crate::opts;
 use clap::Args;
 use docker_api::IpamConfig;
 use std::net::IpAddr;
 
-/// The flags of `network create` that are about subnets. Each may be repeated, or have several values with commas between.
+/// The subnet flags of `network create`. Each can be repeated or given comma-separated values.
 #[derive(Args, Debug)]
 pub(super) struct SubnetFlags {
     /// Auxiliary IPv4 or IPv6 addresses used by Network driver
@@ -22,14 +22,14 @@ pub(super) struct SubnetFlags {
     subnet: Vec<String>,
 }
 
-/// An address and how many of its bits are the network's.
+/// An IP address with a prefix length.
 struct Cidr {
     address: IpAddr,
     length: u32,
 }
 
-/// Gives each subnet what lies in it. As with `docker`, a single subnet goes to the daemon as it was written, which says
-/// what is wrong with it.
+/// Assigns ranges, gateways and auxiliary addresses to the subnets that contain them. As in `docker`, a single subnet
+/// is sent unchanged, and the daemon validates it.
 pub(super) fn subnets(flags: SubnetFlags) -> Result<Vec<IpamConfig>, String> {
     let (subnets, ranges) = (opts::non_empty(flags.subnet), opts::non_empty(flags.ip_range));
     let gateways = opts::non_empty(flags.gateway);
@@ -75,7 +75,7 @@ pub(super) fn subnets(flags: SubnetFlags) -> Result<Vec<IpamConfig>, String> {
     Ok(configs)
 }
 
-/// The subnet that an address or range lies in. There is only one, as they do not overlap.
+/// Finds the subnet that contains an address or range. There is at most one, because subnets do not overlap.
 fn find<'a>(configs: &'a mut [IpamConfig], text: &str) -> Result<Option<&'a mut IpamConfig>, String> {
     for config in configs {
         if contains(&config.subnet, text)? {
@@ -85,7 +85,7 @@ fn find<'a>(configs: &'a mut [IpamConfig], text: &str) -> Result<Option<&'a mut 
     Ok(None)
 }
 
-/// True when an address, or that of a range, lies in a subnet. What is no address lies in none.
+/// Returns whether a subnet contains an address, or the base address of a range. An invalid address is in no subnet.
 fn contains(subnet: &str, text: &str) -> Result<bool, String> {
     let subnet = Cidr::parse(subnet).map_err(|e| format!("invalid subnet: {e}"))?;
     let address = if text.contains('/') { Some(Cidr::parse(text)?.address) } else { text.parse().ok() };
@@ -100,7 +100,7 @@ impl Cidr {
             let (address, length) = text.split_once('/')?;
             let address: IpAddr = address.parse().ok()?;
             let bits = if address.is_ipv4() { 32 } else { 128 };
-            // Rust's own parser would take a sign.
+            // Rust's integer parser would accept a plus sign.
             let length = if length.starts_with('+') { None } else { length.parse().ok() };
             Some(Cidr { address, length: length.filter(|l| *l <= bits)? })
         };
@@ -108,7 +108,7 @@ impl Cidr {
     }
 
     fn contains(&self, other: IpAddr) -> bool {
-        // All bits may be the host's, and that is one shift too far.
+        // With a prefix length of 0, a plain shift would overflow.
         match (self.address, other) {
             (IpAddr::V4(a), IpAddr::V4(b)) => {
                 (a.to_bits() ^ b.to_bits()).checked_shr(32 - self.length).unwrap_or(0) == 0
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What the words of a command line give; `-s` for a subnet, `-r` a range, `-g` a gateway, `-a` another address.
+    /// Builds the configuration from short flags: `-s` subnet, `-r` range, `-g` gateway, `-a` auxiliary address.
     fn parse_flags(line: &str) -> Result<serde_json::Value, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let all = |flag: &str| -> Vec<String> {

@@ -1,4 +1,4 @@
-//! `network ls`.
+//! The `network ls` command.
 
 use crate::commands;
 use crate::context::Context;
@@ -11,7 +11,7 @@ use clap::Args;
 use docker_api::Network;
 use serde_json::json;
 
-/// `network ls`.
+/// Arguments of `network ls`.
 #[derive(Args, Debug)]
 pub(crate) struct ListArgs {
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `swarmlite network`: the swarm's networks, and those of the engine that the daemon runs beside.
+//! The `swarmlite network` commands, for both swarm networks and those of the local engine.
 
 mod check;
 mod connect;
@@ -14,11 +14,11 @@ use crate::context::Context;
 use crate::error::CliError;
 use clap::{Args, Subcommand};
 
-/// The verbs of `network`.
+/// Subcommands of `network`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum NetworkCommand {
-    /// Try the ways between nodes, and say what is blocked, which MTU fits and where clocks differ
+    /// Test connectivity between nodes, and report blocked ports, the usable MTU and clock skew
     Check(check::CheckArgs),
     /// Connect a container to a network
     Connect(connect::ConnectArgs),
@@ -36,25 +36,25 @@ pub(crate) enum NetworkCommand {
     /// Remove one or more networks
     #[command(visible_alias = "remove")]
     Rm(remove::RmArgs),
-    /// Follow the way of a connection from one service to another, to where it ends
+    /// Trace a connection from one service to another and show where it fails
     Why(why::WhyArgs),
 }
 
-/// `network inspect`.
+/// Arguments of `network inspect`.
 #[derive(Args, Debug)]
 pub(crate) struct InspectArgs {
     /// Format output using a custom template: 'json' or a Go template
     #[arg(short, long, value_name = "string")]
     format: Option<String>,
-    /// Verbose output for diagnostics: the services in the network, and their tasks
+    /// Verbose output for diagnostics, including the network's services and tasks
     #[arg(short, long)]
     verbose: bool,
-    /// Networks
+    /// Network names or IDs
     #[arg(required = true, value_name = "NETWORK")]
     networks: Vec<String>,
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: NetworkCommand) -> Result<(), CliError> {
     match command {
         NetworkCommand::Check(args) => check::run(ctx, args).await,
@@ -73,7 +73,7 @@ pub(crate) async fn run(ctx: &Context, command: NetworkCommand) -> Result<(), Cl
     }
 }
 
-/// Where the API has a network.
+/// Returns the API path of a network.
 fn path(name: &str) -> String {
     format!("/networks/{}", escape(name))
 }

@@ -1,4 +1,4 @@
-//! `network rm` and `network prune`.
+//! The `network rm` and `network prune` commands.
 
 use super::path;
 use crate::client::{ClientError, decode};
@@ -14,18 +14,18 @@ const INGRESS_WARNING: &str = "WARNING! Before removing the routing-mesh network
 const PRUNE_WARNING: &str = "WARNING! This will remove all custom networks not used by at least one container.\n\
      Are you sure you want to continue?";
 
-/// `network rm`.
+/// Arguments of `network rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
     /// Do not error if the network does not exist
     #[arg(short, long)]
     force: bool,
-    /// Networks
+    /// Network names or IDs
     #[arg(required = true, value_name = "NETWORK")]
     networks: Vec<String>,
 }
 
-/// `network prune`.
+/// Arguments of `network prune`.
 #[derive(Args, Debug)]
 pub(crate) struct PruneArgs {
     /// Provide filter values (e.g. "until=<timestamp>")
@@ -36,7 +36,7 @@ pub(crate) struct PruneArgs {
     force: bool,
 }
 
-/// Removes networks. One that cannot be removed does not keep the others.
+/// Removes networks, continuing after a failure.
 pub(super) async fn rm(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
     let mut result = Ok(());
     for name in &args.networks {
@@ -56,7 +56,7 @@ pub(super) async fn rm(ctx: &Context, args: &RmArgs) -> Result<(), CliError> {
     result
 }
 
-/// Removes the networks that nothing uses.
+/// Removes unused networks.
 pub(super) async fn prune(ctx: &Context, args: &PruneArgs) -> Result<(), CliError> {
     if !args.force && !ctx.confirm(PRUNE_WARNING).await? {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `network why`: where a connection from one service to another ends.
+//! The `network why` command, which traces a connection from one service to another.
 
 use crate::client::{decode, escape};
 use crate::context::Context;
@@ -8,21 +8,21 @@ use crate::format::{json, table};
 use clap::Args;
 use docker_api::NetworkPath;
 
-/// `network why`.
+/// Arguments of `network why`.
 #[derive(Args, Debug)]
 pub(crate) struct WhyArgs {
     /// Format output: 'json' or a Go template
     #[arg(short, long, value_name = "string")]
     format: Option<String>,
-    /// The service whose containers connect
+    /// Source service
     #[arg(value_name = "SERVICE")]
     from: String,
-    /// The service that they connect to, by its name, or as its containers are called on a network
+    /// Destination service, by name or network alias
     #[arg(value_name = "SERVICE|ALIAS")]
     to: String,
 }
 
-/// Follows the way. It fails when there is none.
+/// Traces the connection. Exits with status 1 if it would fail.
 pub(super) async fn run(ctx: &Context, args: WhyArgs) -> Result<(), CliError> {
     let format = args.format.as_deref().unwrap_or_default();
     let template = if matches!(format, "" | "json") { None } else { Some(GoTemplate::new(format)?) };

@@ -1,10 +1,12 @@
-//! `--with-registry-auth`: the credentials that `docker login` stored, for the engines that pull the image.
+//! The `--with-registry-auth` flag, which forwards the credentials stored by `docker login` to the engines that pull
+//! the image.
 
 use crate::context::Context;
 use crate::error::CliError;
 use engine::logins;
 
-/// The value of `X-Registry-Auth` for an image. A user who never logged in sends an empty login, as with Docker.
+/// Returns the `X-Registry-Auth` header for an image. As in Docker, the credentials are empty if the user never logged
+/// in.
 pub(crate) async fn header(ctx: &Context, image: &str) -> Result<String, CliError> {
     let path = logins::config_path().ok_or_else(|| {
         CliError::text("--with-registry-auth: neither DOCKER_CONFIG nor HOME says where Docker's logins are")

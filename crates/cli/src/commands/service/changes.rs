@@ -1,5 +1,4 @@
-//! What flags change in a spec that are no plain values: lists with an order or a key of their own, and flags that say
-//! something together.
+//! Applies the flags that are more than a single value: ordered or keyed lists, and flags that interact.
 
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
@@ -9,7 +8,7 @@ use crate::opts::{self, PortSelector, Ports, key, to_map};
 use docker_api::{Driver, GenericResource, HealthConfig, Mount, PlacementPreference, PortConfig, ServiceSpec, Ulimit};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Puts each new entry in the place of the one with the same key, or at the end.
+/// Replaces the entry with the same key for each new entry, or appends it.
 fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     for new in add {
         match list.iter_mut().find(|entry| key(entry) == key(&new)) {
@@ -19,7 +18,7 @@ fn upsert<T>(list: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) -> String) {
     }
 }
 
-/// `--env`: the last value of each variable, where the first one stood.
+/// Applies `--env`. A variable keeps its first position and takes its last value.
 pub(super) fn env(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let env = &mut container(spec).env;
     removals.remove_each(flags, "env-rm", |named| remove_matching(env, |entry| key(entry) == key(named)));
@@ -31,7 +30,7 @@ pub(super) fn upsert_env(env: &mut Vec<String>, add: Vec<String>) {
     upsert(env, add, |entry| key(entry).to_owned());
 }
 
-/// `--ulimit`
+/// Applies `--ulimit`.
 pub(super) fn ulimits(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let ulimits = &mut container(spec).ulimits;
     removals.remove_each(flags, "ulimit-rm", |named| remove_matching(ulimits, |u| u.name == key(named)));
@@ -40,7 +39,7 @@ pub(super) fn ulimits(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// `--mount`: a mount is known by its target. An update sorts them by source and target.
+/// Applies `--mount`. Mounts are identified by target, and an update sorts them by source and target.
 pub(super) fn mounts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let mounts = &mut container(spec).mounts;
     let add = flags.many::<Mount>("mount");
@@ -63,11 +62,12 @@ pub(super) fn mounts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     Ok(())
 }
 
-/// `--host`: the lines of `/etc/hosts`. `--host-rm NAME` takes a name from every address, `--host-rm NAME:IP` from one.
+/// Applies `--host`, which sets lines of `/etc/hosts`. `--host-rm NAME` removes a name from every address, and
+/// `--host-rm NAME:IP` from one.
 pub(super) fn hosts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let lines = &mut container(spec).hosts;
     let words = |line: &String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    // An address, and a name that it has.
+    // Line index, address and hostname.
     let mut pairs: Vec<(usize, String, String)> = Vec::new();
     for (n, line) in lines.iter().map(words).enumerate() {
         pairs.extend(line.iter().skip(1).map(|name| (n, line[0].clone(), name.clone())));
@@ -91,17 +91,17 @@ pub(super) fn hosts(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSp
     Ok(())
 }
 
-/// An address in the one form in which it can be compared; another text as it is.
+/// Normalizes an IP address for comparison. Any other text is returned unchanged.
 pub(super) fn normalize_ip(text: &str) -> String {
     opts::ip(text).unwrap_or_else(|_| text.to_owned())
 }
 
-/// A domain in the one form in which it can be compared; another text as it is.
+/// Normalizes a domain for comparison. Any other text is returned unchanged.
 pub(super) fn normalize_domain(text: &str) -> String {
     opts::dns_search(text).unwrap_or_else(|_| text.to_owned())
 }
 
-/// `--placement-pref`
+/// Applies `--placement-pref`.
 pub(super) fn preferences(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let preferences = &mut placement(spec).preferences;
     for named in flags.many::<PlacementPreference>("placement-pref-rm") {
@@ -112,7 +112,7 @@ pub(super) fn preferences(flags: &Flags, removals: &mut Removals, spec: &mut Ser
     Ok(())
 }
 
-/// `--publish`
+/// Applies `--publish`.
 pub(super) fn ports(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     endpoint(spec);
     spec.edit_ports(|ports| change_ports(flags, removals, ports))
@@ -129,7 +129,7 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
     let named = flags.many::<PortSelector>("publish-rm");
     let unmatched: Vec<&PortSelector> = named.iter().filter(|named| !named.remove_from(ports)).collect();
     for named in unmatched {
-        // What this very command wants published is meant to stay.
+        // Ports that this same command adds are meant to stay, so do not suggest them.
         if let Some(port) = ports.iter().find(|p| named.shares_number(p) && !added.contains(&key(p))) {
             return Err(CliError::text(format!(
                 "--publish-rm {}: the service publishes no such port, but it does publish {port}; to remove that one, name it so",
@@ -164,7 +164,7 @@ fn change_ports(flags: &Flags, removals: &mut Removals, ports: &mut Vec<PortConf
     Ok(())
 }
 
-/// `--generic-resource`: what is to be removed has to be there, as in Docker.
+/// Applies `--generic-resource`. As in Docker, removing a resource that does not exist is an error.
 pub(super) fn generic_resources(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let list = &mut resources(spec).reservations.get_or_insert_default().generic_resources;
     let kind = |r: &GenericResource| r.discrete.as_ref().map(|d| d.kind.clone()).unwrap_or_default();
@@ -177,8 +177,8 @@ pub(super) fn generic_resources(flags: &Flags, _: &mut Removals, spec: &mut Serv
     Ok(())
 }
 
-/// `--log-driver` and `--log-opt`: a new driver comes with its own options only. Options alone are for the driver that
-/// is there; Docker drops them.
+/// Applies `--log-driver` and `--log-opt`. A new driver discards the old options. Options without a driver apply to the
+/// current driver, whereas Docker ignores them.
 pub(super) fn log_driver(flags: &Flags, spec: &mut ServiceSpec) {
     let options = || to_map(&flags.many("log-opt"));
     match (flags.text("log-driver").as_str(), &mut spec.task_template.log_driver) {
@@ -188,9 +188,9 @@ pub(super) fn log_driver(flags: &Flags, spec: &mut ServiceSpec) {
     }
 }
 
-/// `--health-cmd`, `--health-retries`, and `--no-healthcheck`, which contradicts all the others.
+/// Applies `--health-cmd`, `--health-retries` and `--no-healthcheck`, which conflicts with all `--health-*` flags.
 pub(super) fn healthcheck(flags: &Flags, spec: &mut ServiceSpec) -> Result<(), CliError> {
-    // To `create`, no command and no retries are as good as not given.
+    // For `create`, an empty command and zero retries are treated as unset.
     let command = flags.one::<String>("health-cmd").filter(|command| !flags.is_create() || !command.is_empty());
     let retries = flags.one::<i64>("health-retries").filter(|retries| !flags.is_create() || *retries != 0);
     let is_time = |flag: &str| flag.starts_with("health-") && !["health-cmd", "health-retries"].contains(&flag);
@@ -209,8 +209,7 @@ pub(super) fn healthcheck(flags: &Flags, spec: &mut ServiceSpec) -> Result<(), C
     Ok(())
 }
 
-/// `--cap-add` and `--cap-drop`: to add a capability that was dropped takes it off the dropped ones, and the other way
-/// round.
+/// Applies `--cap-add` and `--cap-drop`. Adding a dropped capability removes it from the dropped list, and vice versa.
 pub(super) fn capabilities(flags: &Flags, spec: &mut ServiceSpec) {
     if !flags.any_given(|flag| ["cap-add", "cap-drop"].contains(&flag)) {
         return;
@@ -234,7 +233,8 @@ pub(super) fn capabilities(flags: &Flags, spec: &mut ServiceSpec) {
     (c.capability_add, c.capability_drop) = normalize_capabilities(added, dropped);
 }
 
-/// What is added and dropped: to add wins over to drop, `ALL` over the rest, and both are sorted.
+/// Normalizes the added and dropped capabilities: adding overrides dropping, `ALL` replaces all others, and both lists
+/// are sorted.
 fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
     let normalize = |mut list: Vec<String>| {
         list.sort();

@@ -1,5 +1,5 @@
-//! `service exec`: a command in a container of a service, wherever that container is. The daemon finds the node; to this
-//! side it is Docker's own `exec`.
+//! The `service exec` command, which runs a command in a service's container on any node. The daemon routes the
+//! request, so the client uses Docker's ordinary exec API.
 
 use super::{get, list::find_task};
 use crate::client::{ClientError, decode, escape};
@@ -15,13 +15,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// How often, and after what pause each, the engine is asked for the exit code of a command whose output has ended.
+/// How many times to poll the engine for the exit code after the output has ended.
 const EXIT_POLL_ATTEMPTS: u32 = 20;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Bytes that are read at once.
+/// The read buffer size.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// `service exec`.
+/// Arguments of `service exec`.
 #[derive(Args, Debug)]
 #[command(override_usage = "swarmlite service exec [OPTIONS] SERVICE|TASK COMMAND [ARG...]")]
 pub(crate) struct ExecArgs {
@@ -37,7 +37,7 @@ pub(crate) struct ExecArgs {
     /// Keep STDIN open even if not attached
     #[arg(short, long)]
     interactive: bool,
-    /// Give extended privileges to the command (on another node: if the swarm's policy allows it)
+    /// Give extended privileges to the command (on other nodes, only if the swarm policy allows it)
     #[arg(long)]
     privileged: bool,
     /// Allocate a pseudo-TTY
@@ -49,12 +49,12 @@ pub(crate) struct ExecArgs {
     /// Working directory inside the container
     #[arg(short, long, value_name = "string", default_value = "", hide_default_value = true)]
     workdir: String,
-    /// A service (the first of its tasks that runs), a task such as web.2, or a task's id; then the command
+    /// Service (uses its first running task), task name such as web.2, or task ID, followed by the command
     #[arg(required = true, num_args = 2.., trailing_var_arg = true, allow_hyphen_values = true, value_names = ["SERVICE|TASK", "COMMAND"])]
     words: Vec<String>,
 }
 
-/// Runs a command, and ends with its exit code.
+/// Runs the command and exits with its exit code.
 pub(crate) async fn run(ctx: &Context, args: ExecArgs) -> Result<(), CliError> {
     let Some((name, command)) = args.words.split_first() else {
         return Err(CliError::text("a service or task and a command are required"));
@@ -104,7 +104,7 @@ async fn environment(ctx: &Context, args: &ExecArgs) -> Result<Vec<String>, CliE
     Ok(env)
 }
 
-/// The container of the task that is meant.
+/// Returns the container ID for a service name, task name or task ID.
 async fn find_container(ctx: &Context, name: &str) -> Result<String, CliError> {
     if let Some(service) = find_service(ctx, name).await? {
         let tasks = tasks_of(ctx, &service).await?;
@@ -116,7 +116,7 @@ async fn find_container(ctx: &Context, name: &str) -> Result<String, CliError> {
         });
     }
     let not_running = || CliError::text(format!("the task {name} does not run; `swarmlite task why {name}` says why"));
-    // `web.2`, as `service ps` shows it; a service may have a dot in its name, so that comes second.
+    // A task name such as `web.2`. Service names can contain dots, so they were tried first.
     if let Some((service_name, slot)) = name.rsplit_once('.')
         && let Some(service) = find_service(ctx, service_name).await?
     {
@@ -146,8 +146,8 @@ async fn tasks_of(ctx: &Context, service: &Service) -> Result<Vec<Task>, CliErro
     Ok(ctx.client.get("/tasks", &opts::filters_query(&filters)).await?)
 }
 
-/// The container of the running task with the lowest slot (or node, of a global service); of those of one slot, or of the
-/// node whose id begins so, when `which` says.
+/// Returns the container of the running task with the lowest slot, or the lowest node ID for a global service.
+/// `selector` restricts the choice to a slot number or a node ID prefix.
 fn first_running(tasks: &[Task], selector: Option<&str>) -> Option<String> {
     let is_selected = |t: &Task| match selector {
         None => true,
@@ -164,17 +164,17 @@ fn container_of(task: &Task) -> Option<&str> {
     id.filter(|id| task.status.state == "running" && !id.is_empty())
 }
 
-/// Passes on what is typed and what is printed, until the command has ended.
+/// Forwards stdin and the command's output until the command exits.
 async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive: bool) -> Result<(), CliError> {
     let terminal_error = |e: std::io::Error| CliError::text(format!("cannot prepare the terminal: {e}"));
-    // Before the raw mode begins, and so before there is something to miss.
+    // Subscribe before entering raw mode, so that no resize is missed.
     let mut resized = signal(SignalKind::window_change()).map_err(terminal_error)?;
     let stream = ctx.client.hijack(&format!("{path}/start"), start).await?;
     let raw = if start.tty && interactive { Some(RawModeGuard::begin().map_err(terminal_error)?) } else { None };
     let (mut from, mut to) = tokio::io::split(stream);
     let input = async {
         if interactive {
-            // The command may end before it has read all.
+            // The command may exit before it has read all input.
             let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to).await;
             let _ = to.shutdown().await;
         }
@@ -184,7 +184,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
         while start.tty && resized.recv().await.is_some() {
             if let Some([rows, columns]) = terminal::size() {
                 let query = [("h", rows.to_string()), ("w", columns.to_string())];
-                // The command may have ended.
+                // The command may already have exited.
                 let _ = ctx.client.post(&format!("{path}/resize"), &query, &serde_json::json!({})).await;
             }
         }
@@ -210,7 +210,7 @@ async fn attach(ctx: &Context, path: &str, start: &ExecStartRequest, interactive
     result
 }
 
-/// A terminal's output is as it is; otherwise each frame says whether it is of standard output or error.
+/// Prints output: unchanged with a TTY, otherwise demultiplexed into stdout and stderr.
 fn print(ctx: &Context, tty: bool, decoder: &mut Decoder, bytes: &[u8]) -> Result<(), CliError> {
     if tty {
         return ctx.out_bytes(bytes);
@@ -225,7 +225,7 @@ fn print(ctx: &Context, tty: bool, decoder: &mut Decoder, bytes: &[u8]) -> Resul
     Ok(())
 }
 
-/// The engine may learn a moment after us that the command has ended.
+/// Polls for the exit code, because the engine may record the exit slightly after the output ends.
 async fn exit_code(ctx: &Context, path: &str) -> Result<i64, CliError> {
     for _ in 0..EXIT_POLL_ATTEMPTS {
         let state: ExecInspect = ctx.client.get(&format!("{path}/json"), &[]).await?;

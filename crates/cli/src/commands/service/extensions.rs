@@ -1,4 +1,4 @@
-//! Flags that Docker does not have, beyond those whose text becomes a label as it is.
+//! Flags that Docker does not have and that need more than copying their value into a label.
 
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
@@ -6,17 +6,17 @@ use crate::error::CliError;
 use docker_api::ServiceSpec;
 use routes::{NativeRoute, ROUTE_LABEL};
 
-/// When a job runs by itself.
+/// The label that holds a job's cron schedule.
 pub(super) const SCHEDULE: &str = "swarmlite.cron.schedule";
-/// In which time zone that is meant.
+/// The label that holds the schedule's time zone.
 pub(super) const TIMEZONE: &str = "swarmlite.cron.timezone";
 const DEVICES: &str = "swarmlite.devices";
 const PRIVILEGED: &str = "swarmlite.privileged";
 
-/// Flags that mean something beside a schedule only.
+/// Flags that require a schedule.
 const SCHEDULE_FLAGS: [&str; 4] = ["timezone", "missed-run-window", "concurrency-policy", "run-history"];
 
-/// `--privileged`
+/// Applies `--privileged`.
 pub(super) fn privileged(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     spec.labels.remove(PRIVILEGED);
     if flags.switch("privileged") {
@@ -25,7 +25,7 @@ pub(super) fn privileged(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec
     Ok(())
 }
 
-/// `--device`: a list in one label. A device is known by its path on the host.
+/// Applies `--device`. All devices are stored in one label and identified by their host path.
 pub(super) fn devices(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     fn host(device: &str) -> &str {
         device.split(':').next().unwrap_or_default()
@@ -43,10 +43,10 @@ pub(super) fn devices(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// `--route`: a list in one label. A route is known by its host and path.
+/// Applies `--route`. All routes are stored in one label and identified by host and path.
 pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let text = spec.labels.remove(ROUTE_LABEL).unwrap_or_default();
-    // What others have written there, and is none, the swarm refuses with a reason.
+    // Invalid entries written by other clients are kept, and the daemon rejects them with a reason.
     let route_key = |route: &str| {
         route.parse::<NativeRoute>().map_or(route.to_owned(), |r| NativeRoute { port: None, ..r }.to_string())
     };
@@ -64,7 +64,7 @@ pub(super) fn routes(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     Ok(())
 }
 
-/// Refuses a schedule of what is no job (`is_job`), and what means nothing without one.
+/// Rejects a schedule on a service that is not a job, and schedule options without a schedule.
 pub(super) fn check(flags: &Flags, is_job: bool, spec: &ServiceSpec) -> Result<(), CliError> {
     let scheduled = spec.labels.contains_key(SCHEDULE);
     if flags.text("mode") == "cron-job" && !scheduled {

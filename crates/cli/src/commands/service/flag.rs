@@ -1,4 +1,4 @@
-//! A flag of `service create` and `service update`: how it is read, and what it changes in a spec.
+//! The definition of one flag of `service create` and `service update`: how it is parsed and applied to a spec.
 
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
@@ -9,19 +9,19 @@ use clap::{Arg, ArgAction};
 use docker_api::ServiceSpec;
 use std::collections::BTreeMap;
 
-/// What a flag changes in a spec. It is asked only when the flag, or its `--…-rm`, was given.
+/// Applies a flag to a spec. Called only if the flag or its `--…-rm` counterpart was given.
 type ApplyFn = dyn Fn(&Flags, &mut Removals, &mut ServiceSpec) -> Result<(), CliError>;
 
-/// A flag. The functions below make those of a common kind.
+/// A service flag. The free functions in this module construct the common kinds.
 pub(super) struct Flag {
-    /// As `create` has it.
+    /// The argument in its `create` form.
     arg: Arg,
-    /// For a list, how its `--…-rm` is read: `update` has `--…-add` and `--…-rm` in its place.
+    /// The parser of `--…-rm`, for a list. `update` replaces a list flag with `--…-add` and `--…-rm`.
     rm_parser: Option<ValueParser>,
     change: Box<ApplyFn>,
 }
 
-/// A flag with one value, which has a place of its own in the spec.
+/// Creates a single-valued flag that sets one field of the spec.
 pub(super) fn value<T: Clone + Send + Sync + 'static>(
     name: &'static str,
     value: &'static str,
@@ -36,7 +36,7 @@ pub(super) fn value<T: Clone + Send + Sync + 'static>(
     })
 }
 
-/// A switch that has a place of its own in the spec.
+/// Creates a boolean flag that sets one field of the spec.
 pub(super) fn switch(name: &'static str, field: fn(&mut ServiceSpec) -> &mut bool) -> Flag {
     Flag::switch(name).on_apply(move |flags, _, spec| {
         *field(spec) = flags.switch(name);
@@ -44,7 +44,7 @@ pub(super) fn switch(name: &'static str, field: fn(&mut ServiceSpec) -> &mut boo
     })
 }
 
-/// Pairs of a key and a value.
+/// Creates a flag for key-value pairs.
 pub(super) fn map(name: &'static str, field: fn(&mut ServiceSpec) -> &mut BTreeMap<String, String>) -> Flag {
     Flag::new(name, "list", opts::label).list().on_apply(move |flags, removals, spec| {
         let map = field(spec);
@@ -54,8 +54,8 @@ pub(super) fn map(name: &'static str, field: fn(&mut ServiceSpec) -> &mut BTreeM
     })
 }
 
-/// A list whose order means nothing: an update sorts it, so that the order of the flags is no change of the service.
-/// `plain` gives entries the form in which they can be compared.
+/// Creates a flag for an unordered list. An update sorts the list, so that reordering flags does not change the
+/// service. `normalize` prepares entries for comparison.
 pub(super) fn sorted(
     name: &'static str,
     parser: impl TypedValueParser<Value = String>,
@@ -76,8 +76,8 @@ pub(super) fn sorted(
     })
 }
 
-/// What Docker does not have: the text becomes a label of the service, so that the unmodified Docker CLI and stack files
-/// can say the same. An empty one takes the label away.
+/// Creates a flag that Docker does not have. Its value is stored as a service label, so that the unmodified Docker CLI
+/// and stack files can set it too. An empty value removes the label.
 pub(super) fn label(
     name: &'static str,
     value: &'static str,
@@ -96,14 +96,15 @@ pub(super) fn label(
 // === impl Flag ===
 
 impl Flag {
-    /// One that changes nothing by itself.
+    /// Creates a flag that takes a value and does not change the spec.
     pub(super) fn new(name: &'static str, value: &'static str, parser: impl TypedValueParser) -> Flag {
         let arg = Arg::new(name).long(name).value_name(value).value_parser(ValueParser::new(parser));
-        // A number may be negative, and a word may begin with a dash: Docker takes what follows, whatever it is.
+        // Like Docker, accept any following argument as the value, including negative numbers and words that start with
+        // a dash.
         Flag { arg: arg.allow_hyphen_values(true), rm_parser: None, change: Box::new(|_, _, _| Ok(())) }
     }
 
-    /// A switch that changes nothing by itself.
+    /// Creates a boolean flag that does not change the spec.
     pub(super) fn switch(name: &'static str) -> Flag {
         let arg = Arg::new(name).long(name).action(ArgAction::SetTrue);
         Flag { arg, rm_parser: None, change: Box::new(|_, _, _| Ok(())) }
@@ -117,17 +118,17 @@ impl Flag {
         Flag { arg: self.arg.help(help), ..self }
     }
 
-    /// It may be given several times, and is called the same in both commands.
+    /// Makes the flag repeatable, with the same name in both commands.
     pub(super) fn repeated(self) -> Flag {
         Flag { arg: self.arg.action(ArgAction::Append), ..self }
     }
 
-    /// It is a list, from which an update can remove.
+    /// Makes the flag a list, from which an update can remove entries.
     pub(super) fn list(self) -> Flag {
         self.list_with_rm_parser(ValueParser::string())
     }
 
-    /// The same, where what is removed is read in a way of its own.
+    /// Like `list`, with a custom parser for `--…-rm`.
     pub(super) fn list_with_rm_parser(self, rm_parser: impl Into<ValueParser>) -> Flag {
         Flag { rm_parser: Some(rm_parser.into()), ..self.repeated() }
     }
@@ -139,14 +140,14 @@ impl Flag {
         Flag { change: Box::new(change), ..self }
     }
 
-    /// Changes the spec, if the user gave the flag.
+    /// Applies the flag to the spec if the user gave it.
     pub(super) fn apply(&self, flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
         let name = self.arg.get_id().as_str();
         let given = flags.any_given(|given| given == name || given.strip_suffix("-rm") == Some(name));
         if given { (self.change)(flags, removals, spec) } else { Ok(()) }
     }
 
-    /// What `create`, or `update`, has of it.
+    /// Returns the clap arguments for `create` or for `update`.
     pub(super) fn args(self, is_create: bool) -> Vec<Arg> {
         let Some(rm_parser) = self.rm_parser.filter(|_| !is_create) else { return vec![self.arg] };
         let name = self.arg.get_id().to_string();

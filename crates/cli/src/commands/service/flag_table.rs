@@ -1,9 +1,9 @@
-//! The flags of `service create` and `service update`, a row each: how it is read, where it stands in the spec, and
-//! what the help says. One that is no plain value, switch, map or sorted list names the function that changes the spec;
-//! one that changes nothing by itself is of the command, or says something together with others (`spec.rs`).
+//! The flags of `service create` and `service update`. Each row gives the parser, the spec field and the help text. A
+//! flag that is not a simple value, boolean, map or sorted list names the function that applies it. A flag with neither
+//! a field nor a function controls the command itself, or is applied together with other flags in `spec.rs`.
 //!
-//! How `service inspect --pretty` shows it is in `pretty.rs`: Docker shows about half of them, in an order and in forms
-//! of its own.
+//! `service inspect --pretty` is implemented separately in `pretty.rs`, because Docker shows only about half of these
+//! settings, in its own order and format.
 
 use super::flag::{Flag, label, map, sorted, switch, value};
 use super::spec_fields::{
@@ -12,7 +12,7 @@ use super::spec_fields::{
 use super::{changes, extensions, references};
 use crate::opts::{self, one_of, or_empty, text};
 
-/// The flags of `service create` (`creates`) or of `service update`.
+/// Returns the flags of `service create` if `is_create`, otherwise those of `service update`.
 pub(super) fn flags(is_create: bool) -> Vec<Flag> {
     let mut flags = common_flags();
     flags.extend(if is_create { create_flags() } else { update_flags() });
@@ -41,14 +41,14 @@ fn update_flags() -> Vec<Flag> {
 
 fn common_flags() -> Vec<Flag> {
     vec![
-        // Of the command itself.
+        // Command behavior.
         Flag::switch("detach").short('d').help("Exit immediately instead of waiting for the service to converge"),
         Flag::switch("quiet").short('q').help("Suppress progress output"),
         Flag::switch("plan").help("Change nothing; print what would happen (exit code 0: nothing, 2: something)"),
         Flag::switch("no-resolve-image")
             .help("Do not query the registry to resolve image digest and supported platforms"),
         Flag::switch("with-registry-auth").help("Send registry authentication details to swarm agents"),
-        // How many tasks, and where.
+        // Replicas and placement.
         map("label", |s| &mut s.labels).short('l').help("Service label"),
         Flag::new("replicas", "uint", opts::uint).help("Number of tasks"),
         Flag::new("max-concurrent", "uint", opts::uint)
@@ -103,13 +103,13 @@ fn common_flags() -> Vec<Flag> {
             .list()
             .on_apply(references::secrets)
             .help("Secret to expose to the service"),
-        // After the configs, of which it may need one more.
+        // Must follow `config`, because it can add a config reference.
         Flag::new("credential-spec", "credential-spec", |text: &str| {
             opts::credential_spec(text).map(|spec| (!text.is_empty()).then_some(spec))
         })
         .on_apply(references::credentials)
         .help("Credential spec for managed service account (Windows only)"),
-        // Names and networks.
+        // DNS and networking.
         Flag::new("host", "list", opts::host)
             .list()
             .on_apply(changes::hosts)
@@ -161,7 +161,7 @@ fn common_flags() -> Vec<Flag> {
             .help("Swap Bytes (-1 for unlimited)"),
         value("memory-swappiness", "int", opts::int, |s| resources(s).memory_swappiness.get_or_insert_default())
             .help("Tune memory swappiness (0-100), -1 to reset to default"),
-        // Output.
+        // Logging.
         Flag::new("log-driver", "string", text).help("Logging driver for service"),
         Flag::new("log-opt", "list", opts::label).repeated().help("Logging driver options"),
         // Restarts and updates.
@@ -201,7 +201,7 @@ fn common_flags() -> Vec<Flag> {
             .help("Rollback order (\"start-first\", \"stop-first\") (default \"stop-first\")"),
         value("rollback-parallelism", "uint", opts::uint, |s| &mut rollbacks(s).parallelism)
             .help("Maximum number of tasks rolled back simultaneously (0 to roll back all at once) (default 1)"),
-        // What Docker does not have. After the labels, which can say the same.
+        // Swarmlite extensions. They follow `label`, which can set the same labels.
         label("schedule", "cron", text, extensions::SCHEDULE)
             .help("When a job runs: five fields (\"0 3 * * *\"), or @hourly, @daily, @weekly, @monthly, @yearly"),
         label("timezone", "zone", text, extensions::TIMEZONE)

@@ -1,18 +1,18 @@
-//! The flags of `service create` and `service update`: from their table to clap, and from clap to their values.
+//! Registers the flag table of `service create` and `service update` with clap, and reads the parsed values.
 
 use super::flag_table;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 
-/// The values of the flags, by name. Of a list, `--X` and `--X-add` are both `X`.
+/// The parsed flag values, by name. For a list, both `--X` and `--X-add` are named `X`.
 #[derive(Debug, Clone)]
 pub(crate) struct Flags {
     matches: ArgMatches,
     is_create: bool,
 }
 
-/// `service create` (`CREATES`): the flags, then image, command and arguments. Or `service update`: the flags, and the
-/// service.
+/// Arguments of `service create` (flags, image, command and arguments) if `CREATES`, otherwise of `service update`
+/// (flags and service).
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceArgs<const CREATES: bool>(pub(crate) Flags);
 
@@ -57,38 +57,39 @@ impl<const CREATES: bool> clap::FromArgMatches for ServiceArgs<CREATES> {
 // === impl Flags ===
 
 impl Flags {
-    /// True for those of `create`.
+    /// Returns whether the command is `create`.
     pub(crate) fn is_create(&self) -> bool {
         self.is_create
     }
 
-    /// True when the user gave the flag.
+    /// Returns whether the user gave the flag.
     pub(crate) fn given(&self, name: &str) -> bool {
         self.any_given(|given| given == name)
     }
 
-    /// True when the user gave a flag whose name is such.
+    /// Returns whether the user gave any flag whose name matches.
     pub(crate) fn any_given(&self, predicate: impl Fn(&str) -> bool) -> bool {
         let mut names = self.matches.ids().map(clap::Id::as_str);
         names.any(|name| predicate(name) && self.matches.value_source(name) == Some(ValueSource::CommandLine))
     }
 
-    /// The value of a flag with one, if the command has it and the user gave it. `T` is what the flag is read as.
+    /// Returns the value of a single-valued flag, if the command has it and the user gave it. `T` is the flag's parsed
+    /// type.
     pub(crate) fn one<T: Clone + Send + Sync + 'static>(&self, name: &str) -> Option<T> {
         self.matches.try_get_one::<T>(name).ok().flatten().cloned()
     }
 
-    /// A text; empty when not given.
+    /// Returns a string flag, or an empty string if it was not given.
     pub(crate) fn text(&self, name: &str) -> String {
         self.one::<String>(name).unwrap_or_default()
     }
 
-    /// A switch.
+    /// Returns a boolean flag.
     pub(crate) fn switch(&self, name: &str) -> bool {
         self.one::<bool>(name).unwrap_or(false)
     }
 
-    /// The values of a flag that may be given several times, in the order in which they were.
+    /// Returns the values of a repeatable flag, in command-line order.
     pub(crate) fn many<T: Clone + Send + Sync + 'static>(&self, name: &str) -> Vec<T> {
         self.matches.try_get_many::<T>(name).ok().flatten().map(|values| values.cloned().collect()).unwrap_or_default()
     }

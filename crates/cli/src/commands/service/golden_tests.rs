@@ -1,9 +1,9 @@
-//! Flags to JSON, side by side with what Docker's own command line was recorded to send (`tests/golden`).
+//! Compares the JSON that flags produce with recorded requests of the Docker CLI (`tests/golden`).
 
 use super::spec_tests::{created, updated};
 use serde_json::{Map, Value};
 
-/// A line of a recording: the flags, and what comes of them.
+/// One line of a recording: the flags and their result.
 struct RecordedCase {
     flags: String,
     result: Result<Vec<(String, Value)>, String>,
@@ -23,7 +23,7 @@ fn recorded(text: &str) -> Vec<RecordedCase> {
         .collect()
 }
 
-/// Puts `value` where the pointer says, making objects on the way; `null` takes away what is there.
+/// Sets the value at a JSON pointer, creating parent objects as needed. `null` removes the value.
 fn set_pointer(into: &mut Value, pointer: &str, value: Value) {
     let (parent, key) = pointer.rsplit_once('/').unwrap();
     let mut at = into;
@@ -39,7 +39,7 @@ fn unescaped(part: &str) -> String {
     part.replace("~1", "/").replace("~0", "~")
 }
 
-/// Without what says nothing: to Go, `null` is the same as absent.
+/// Removes `null` fields, which Go treats as absent.
 fn without_nulls(value: Value) -> Value {
     match value {
         Value::Object(map) => {
@@ -50,7 +50,7 @@ fn without_nulls(value: Value) -> Value {
     }
 }
 
-/// Compares ours with the recording; the differences, one line each.
+/// Compares our output with the recording and returns one entry per mismatch.
 fn compare(text: &str, before: &Value, ours: impl Fn(&[&str]) -> Result<Value, String>) -> Vec<String> {
     let mut mismatches = Vec::new();
     for case in recorded(text) {

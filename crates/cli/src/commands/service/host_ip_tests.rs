@@ -1,10 +1,10 @@
-//! `--publish` with a host IP.
+//! Tests of `--publish` with a host IP.
 
 use super::spec_tests::{created, updated};
 use docker_api::HOST_IP_LABEL;
 use serde_json::Value;
 
-/// The label, and the number of ports.
+/// Returns the host IP label and the number of ports.
 fn binding(spec: &Value) -> (&str, usize) {
     assert!(!spec.to_string().contains("HostIPs"), "an older daemon would ignore that field");
     let ports = spec["EndpointSpec"]["Ports"].as_array().map_or(0, Vec::len);

@@ -1,4 +1,4 @@
-//! `service ls` and `service ps`.
+//! The `service ls` and `service ps` commands.
 
 use crate::commands::LsArgs;
 use crate::commands::tasks::{self, PsFlags, without_digest};
@@ -10,12 +10,12 @@ use crate::opts;
 use clap::Args;
 use docker_api::{PortConfig, Service, Task};
 
-/// `service ps`.
+/// Arguments of `service ps`.
 #[derive(Args, Debug)]
 pub(crate) struct PsArgs {
     #[command(flatten)]
     flags: PsFlags,
-    /// Services
+    /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
 }
@@ -43,7 +43,7 @@ pub(crate) async fn ls(ctx: &Context, args: LsArgs) -> Result<(), CliError> {
     ctx.out(&VIEW.render(&rows, args.format.as_deref(), args.quiet)?)
 }
 
-/// Lists the tasks of services. Those that are there are shown even when another is not.
+/// Lists the tasks of services. Existing services are listed even if another is not found.
 pub(crate) async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
     let (mut filters, mut missing) = (Vec::new(), Vec::new());
     for name in &args.services {
@@ -59,7 +59,7 @@ pub(crate) async fn ps(ctx: &Context, args: PsArgs) -> Result<(), CliError> {
     if missing.is_empty() { Ok(()) } else { Err(CliError::text(missing.join("\n"))) }
 }
 
-/// The service with this id, name, or (only one) beginning of an id.
+/// Finds a service by ID, name or unique ID prefix.
 async fn find(ctx: &Context, name: &str) -> Result<Option<Service>, CliError> {
     match ctx.client.get(&format!("/services/{}", crate::client::escape(name)), &[]).await {
         Ok(service) => Ok(Some(service)),
@@ -82,8 +82,8 @@ fn service_row(service: &Service) -> Row {
     }
 }
 
-/// The mode, and how many tasks run and shall run. Of a job, how many of its tasks are done stands in the place of the most
-/// for a node: there is no room for both.
+/// Returns the mode and the running and desired task counts. For a job, the completed count replaces the per-node
+/// maximum, because there is no space for both.
 fn mode_and_replicas(service: &Service) -> (&'static str, String) {
     let mode = &service.spec.mode;
     let status = service.service_status.clone().unwrap_or_default();
@@ -92,7 +92,7 @@ fn mode_and_replicas(service: &Service) -> (&'static str, String) {
     match (&mode.global, &mode.replicated_job, &mode.global_job) {
         (Some(_), _, _) => ("global", count),
         (_, Some(job), _) => ("replicated job", done(job.total_completions.unwrap_or(1))),
-        // What is desired of a global job is what is not completed yet.
+        // A global job's desired count includes only tasks that have not completed.
         (_, _, Some(_)) => ("global job", done(status.desired_tasks + status.completed_tasks)),
         _ => match service.spec.task_template.placement.as_ref().map_or(0, |p| p.max_replicas) {
             0 => ("replicated", count),
@@ -101,7 +101,7 @@ fn mode_and_replicas(service: &Service) -> (&'static str, String) {
     }
 }
 
-/// Published ports of the routing mesh; neighbours in one go: `*:8000-8002->80-82/tcp`.
+/// Formats the routing mesh's published ports, merging consecutive ones: `*:8000-8002->80-82/tcp`.
 fn format_ports(ports: &[PortConfig]) -> String {
     let mesh = ports.iter().filter(|p| p.publish_mode == "ingress");
     let mut mesh: Vec<(String, &PortConfig)> =
@@ -130,7 +130,7 @@ fn format_ports(ports: &[PortConfig]) -> String {
     shown.collect::<Vec<_>>().join(", ")
 }
 
-/// True when the API knows the task: for what takes a service or a task.
+/// Finds a task by ID, for commands that accept a service or a task.
 pub(crate) async fn find_task(ctx: &Context, id: &str) -> Result<Option<Task>, CliError> {
     match ctx.client.get(&format!("/tasks/{}", crate::client::escape(id)), &[]).await {
         Ok(task) => Ok(Some(task)),

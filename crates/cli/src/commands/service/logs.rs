@@ -1,4 +1,4 @@
-//! `service logs`.
+//! The `service logs` command.
 
 use super::list::find_task;
 use crate::client::{ClientError, Query, escape};
@@ -12,7 +12,7 @@ use docker_api::stdcopy::{Decoder, Stream as From};
 use docker_api::{Node, Service, Task};
 use std::collections::BTreeMap;
 
-/// `service logs`.
+/// Arguments of `service logs`.
 #[derive(Args, Debug)]
 pub(crate) struct LogsArgs {
     /// Show extra details provided to logs
@@ -48,7 +48,7 @@ pub(crate) struct LogsArgs {
 }
 
 impl LogsArgs {
-    /// The last lines of a service, and no more.
+    /// Returns the arguments for printing only the last `lines` lines of a service.
     pub(crate) fn last(name: &str, lines: usize) -> LogsArgs {
         LogsArgs {
             details: false,
@@ -69,7 +69,7 @@ fn tail(text: &str) -> Result<String, String> {
     if text == "all" { Ok(text.to_owned()) } else { opts::uint(text).map(|n| n.to_string()) }
 }
 
-/// What a line's details say of its origin.
+/// A log line, with the origin parsed from its details.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct LogLine<'a> {
     time: Option<&'a str>,
@@ -83,7 +83,7 @@ struct LogLine<'a> {
 struct LogPrinter<'a> {
     ctx: &'a Context,
     args: &'a LogsArgs,
-    /// Prefix of each task's lines.
+    /// The line prefix for each task ID.
     prefixes: BTreeMap<String, String>,
     padding: usize,
 }
@@ -99,7 +99,7 @@ pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
         ("follow", flag(args.follow)),
         ("timestamps", flag(args.timestamps)),
         ("tail", args.tail.clone()),
-        // The details say which task a line is from; what a terminal shows is passed on as it is.
+        // The details identify a line's task. TTY output is passed through unchanged.
         ("details", flag(args.details || !args.raw && !tty)),
     ];
     if !since.is_empty() {
@@ -109,7 +109,7 @@ pub(crate) async fn run(ctx: &Context, args: LogsArgs) -> Result<(), CliError> {
     printer.print(&path, &query, tty).await
 }
 
-/// The API path, whether there is a terminal in the container, and how many replicas there are at most.
+/// Returns the API path, whether the container has a TTY, and the highest slot number.
 async fn source(ctx: &Context, name: &str) -> Result<(String, bool, u64), CliError> {
     let tty = |spec: &docker_api::TaskSpec| spec.container_spec.as_ref().is_some_and(|c| c.tty);
     match get(ctx, name).await {
@@ -173,7 +173,7 @@ impl LogPrinter<'_> {
         if from == From::Stderr { self.ctx.err_bytes(&out) } else { self.ctx.out_bytes(&out) }
     }
 
-    /// `web.1.abcdefghijkl@host1`, with room for the longest slot.
+    /// Returns a prefix such as `web.1.abcdefghijkl@host1`, padded for the widest slot number.
     async fn prefix(&mut self, line: &LogLine<'_>) -> String {
         if let Some(prefix) = self.prefixes.get(&line.task) {
             return prefix.clone();
@@ -201,7 +201,7 @@ impl LogPrinter<'_> {
     }
 }
 
-/// Takes a line apart: `[TIME ]KEY=VALUE,KEY=VALUE MESSAGE`. `None` when it has no details, as an old daemon's.
+/// Parses `[TIME ]KEY=VALUE,KEY=VALUE MESSAGE`. Returns `None` if the line has no details, as with an old daemon.
 fn parse(data: &[u8], timestamps: bool) -> Option<LogLine<'_>> {
     let cut = |bytes: &'_ [u8]| bytes.iter().position(|b| *b == b' ');
     let mut rest = data;

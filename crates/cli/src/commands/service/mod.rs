@@ -1,4 +1,4 @@
-//! `swarmlite service`.
+//! The `swarmlite service` command.
 
 pub(crate) mod auth;
 mod changes;
@@ -34,13 +34,13 @@ use clap::{Args, Subcommand};
 use docker_api::{Service, ServiceCreateResponse, ServiceSpec, ServiceUpdateResponse};
 use std::collections::BTreeMap;
 
-/// The verbs of `service`.
+/// Subcommands of `service`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum ServiceCommand {
     /// Create a new service
     Create(Box<flags::CreateArgs>),
-    /// Run a command in a container of a service, on whatever node it is
+    /// Run a command in a service's container, on any node
     Exec(exec::ExecArgs),
     /// Display detailed information on one or more services
     Inspect(InspectArgs),
@@ -60,31 +60,31 @@ pub(crate) enum ServiceCommand {
     Scale(ScaleArgs),
     /// Update a service
     Update(Box<flags::UpdateArgs>),
-    /// Explain why tasks of a service are not where they should be
+    /// Explain why a service's tasks are not in their desired state
     Why(why::WhyArgs),
 }
 
-/// `service inspect`.
+/// Arguments of `service inspect`.
 #[derive(Args, Debug)]
 pub(crate) struct InspectArgs {
     #[command(flatten)]
     flags: inspect::InspectFlags,
-    /// Services
+    /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
 }
 
-/// `service rm`.
+/// Arguments of `service rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
     plan: PlanFlag,
-    /// Services
+    /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
 }
 
-/// `service rollback`.
+/// Arguments of `service rollback`.
 #[derive(Args, Debug)]
 pub(crate) struct RollbackArgs {
     /// Exit immediately instead of waiting for the service to converge
@@ -95,11 +95,11 @@ pub(crate) struct RollbackArgs {
     quiet: bool,
     #[command(flatten)]
     plan: PlanFlag,
-    /// Service
+    /// Service name or ID
     service: String,
 }
 
-/// `service scale`.
+/// Arguments of `service scale`.
 #[derive(Args, Debug)]
 pub(crate) struct ScaleArgs {
     /// Exit immediately instead of waiting for the service to converge
@@ -107,12 +107,12 @@ pub(crate) struct ScaleArgs {
     detach: bool,
     #[command(flatten)]
     plan: PlanFlag,
-    /// Service and how many tasks it shall have
+    /// Service and its desired number of replicas
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
     services: Vec<String>,
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: ServiceCommand) -> Result<(), CliError> {
     match command {
         ServiceCommand::Create(args) => create(ctx, &args.0).await,
@@ -148,7 +148,7 @@ async fn get(ctx: &Context, name: &str) -> Result<Service, CliError> {
     Ok(ctx.client.get(&format!("/services/{}", escape(name)), &[]).await?)
 }
 
-/// What `--with-registry-auth` adds to a request.
+/// Returns the request headers for `--with-registry-auth`.
 async fn registry_auth(
     ctx: &Context,
     flags: &flags::Flags,
@@ -164,11 +164,11 @@ async fn registry_auth(
     }
 }
 
-/// An update of a service, ready to be sent or planned.
+/// A service update that is ready to be sent or planned.
 pub(crate) struct ServiceUpdate<'a> {
     pub(crate) service: &'a Service,
     pub(crate) spec: &'a ServiceSpec,
-    /// What the query says beside the version.
+    /// Query parameters in addition to the version.
     pub(crate) extra_query: &'a [(&'a str, &'a str)],
     pub(crate) auth: &'a [(&'a str, String)],
 }
@@ -183,7 +183,7 @@ impl ServiceUpdate<'_> {
         [("version", self.service.version.index.to_string())].into_iter().chain(extra_query).collect()
     }
 
-    /// Sends it, and passes on what the daemon warns of.
+    /// Sends the update and prints the daemon's warnings.
     pub(crate) async fn send(&self, ctx: &Context) -> Result<(), CliError> {
         let path = self.path();
         let bytes = ctx.client.post_with(&path, &self.query(), self.spec, self.auth).await?;
@@ -194,7 +194,7 @@ impl ServiceUpdate<'_> {
         Ok(())
     }
 
-    /// Shows what it would do.
+    /// Prints the plan for the update.
     async fn plan(&self, ctx: &Context) -> Result<(), CliError> {
         plan::post(ctx, &self.path(), &self.query(), self.spec, self.auth).await
     }
@@ -303,7 +303,7 @@ async fn scale(ctx: &Context, args: &ScaleArgs) -> Result<(), CliError> {
         return result;
     }
     let converged = each!(ctx, &scaled, async |(name, id): &(String, String)| {
-        // With several services, each one's lines need its name above them.
+        // With several services, label each one's progress output.
         if scaled.len() > 1 {
             ctx.line(format!("{name}:"))?;
         }

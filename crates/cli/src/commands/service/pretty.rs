@@ -1,4 +1,5 @@
-//! `service inspect --pretty`: what Docker's template shows, to the last blank, and what it leaves out.
+//! The output of `service inspect --pretty`. It matches Docker's template, including whitespace, and adds settings that
+//! Docker omits.
 
 use crate::client::decode;
 use crate::error::CliError;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::time::Duration;
 
-/// The human form of a service at `now` (time since the Unix epoch), with the names of networks where they are known.
+/// Formats a service as of `now` (time since the Unix epoch), showing network names where they are known.
 pub(crate) fn service(raw: &[u8], networks: &BTreeMap<String, String>, now: Duration) -> Result<String, CliError> {
     let mut service: Service = decode("service inspect", raw)?;
     for network in &mut service.spec.task_template.networks {
@@ -46,7 +47,7 @@ fn write_service(out: &mut String, service: &Service, now: Duration) -> fmt::Res
     if let Some(c) = &spec.task_template.container_spec {
         container(out, c)?;
     }
-    // Docker's own command fails on a service that has no container.
+    // Docker's command fails for a service without a container spec.
     if let Some(p) = &spec.task_template.plugin_spec {
         writeln!(out, "PluginSpec:\n Name:\t\t{}\n Remote:\t{}\n Disabled:\t{}", p.name, p.remote, p.disabled)?;
     }
@@ -65,7 +66,7 @@ fn write_service(out: &mut String, service: &Service, now: Duration) -> fmt::Res
     Ok(())
 }
 
-/// Of a job, Docker's template has no more than the title.
+/// Writes the service mode. For a job, Docker's template prints only the heading.
 fn mode(out: &mut String, mode: &ServiceMode) -> fmt::Result {
     match (&mode.global, &mode.replicated_job, &mode.global_job) {
         (Some(_), _, _) => writeln!(out, "Service Mode:\tGlobal"),
@@ -131,7 +132,7 @@ fn update_config(out: &mut String, title: &str, config: Option<&UpdateConfig>) -
 
 fn container(out: &mut String, c: &ContainerSpec) -> fmt::Result {
     writeln!(out, "ContainerSpec:\n Image:\t\t{}", c.image)?;
-    // Docker leaves a blank after each word of a list, and does not show the command.
+    // Docker prints a space after each list item, and omits the command.
     let words = |list: &[String]| list.iter().map(|w| format!("{w} ")).collect::<String>();
     for (title, list) in [("Command:\t", &c.command), ("Args:\t\t", &c.args), ("Env:\t\t", &c.env)] {
         if !list.is_empty() {
@@ -286,8 +287,8 @@ mod tests {
     /// 2026-11-22.
     const NOW: Duration = Duration::from_secs(1_795_305_600);
 
-    /// Pairs of a service and what Docker 28.2.2 was recorded to show of it. Blanks and tabs at the ends of lines have signs
-    /// of their own there.
+    /// The golden file pairs each service with the recorded output of Docker 28.2.2. Trailing spaces and tabs are
+    /// written as visible symbols.
     // Promise: cli-words
     #[test]
     fn pretty_output_matches_docker() {

@@ -1,4 +1,5 @@
-//! `--secret`, `--config`, `--credential-spec` and `--network`: the daemon wants ids beside the names.
+//! Applies `--secret`, `--config`, `--credential-spec` and `--network`, and resolves their names to the IDs that the
+//! daemon requires.
 
 use super::flags::Flags;
 use super::removal::{Removals, remove_matching};
@@ -12,7 +13,7 @@ use docker_api::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `--secret`. What is removed goes first, so that one flag each can replace a reference.
+/// Applies `--secret`. Removals come first, so that one `-rm` and one `-add` can replace a reference.
 pub(super) fn secrets(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let secrets = &mut container(spec).secrets;
     removals.remove_each(flags, "secret-rm", |named| {
@@ -22,7 +23,7 @@ pub(super) fn secrets(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// `--config`. One for the engine itself goes with what it is for, which is the credentials alone.
+/// Applies `--config`. A runtime config is removed only together with the credential spec that uses it.
 pub(super) fn configs(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let configs = &mut container(spec).configs;
     removals.remove_each(flags, "config-rm", |named| {
@@ -34,8 +35,8 @@ pub(super) fn configs(flags: &Flags, removals: &mut Removals, spec: &mut Service
     Ok(())
 }
 
-/// `--credential-spec`; an empty one takes the credentials away. Those in a config need it, and until that is resolved,
-/// its name stands for its id.
+/// Applies `--credential-spec`. An empty value removes it. A spec stored in a config also needs a reference to that
+/// config, whose name stands in for its ID until it is resolved.
 pub(super) fn credentials(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let new = flags.one::<Option<CredentialSpec>>("credential-spec").flatten();
     let c = container(spec);
@@ -50,7 +51,7 @@ pub(super) fn credentials(flags: &Flags, _: &mut Removals, spec: &mut ServiceSpe
     Ok(())
 }
 
-/// Attaches the networks, and puts ids beside the names of what the flags brought.
+/// Attaches the networks and resolves the names that the flags added to IDs.
 pub(crate) async fn resolve(
     ctx: &Context,
     flags: &Flags,
@@ -68,7 +69,7 @@ pub(crate) async fn resolve(
     resolve_secret_and_config_ids(ctx, spec).await
 }
 
-/// Puts ids beside all names of a spec that has been written by hand.
+/// Resolves all names in a spec from a Compose file to IDs.
 pub(crate) async fn resolve_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
     for network in &mut spec.task_template.networks {
         network.target = network_id(ctx, &network.target).await;
@@ -76,7 +77,7 @@ pub(crate) async fn resolve_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result
     resolve_secret_and_config_ids(ctx, spec).await
 }
 
-/// Puts ids beside the names of secrets and configs.
+/// Resolves the names of secrets and configs to IDs.
 async fn resolve_secret_and_config_ids(ctx: &Context, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let Some(c) = &mut spec.task_template.container_spec else { return Ok(()) };
     let secrets = c.secrets.iter_mut().map(|r| (r.secret_name.as_str(), r.file.as_ref(), &mut r.secret_id));
@@ -91,8 +92,7 @@ async fn resolve_secret_and_config_ids(ctx: &Context, spec: &mut ServiceSpec) ->
     Ok(())
 }
 
-/// The id of a network. One that the daemon does not show keeps its name: the daemon is the one to say what is wrong
-/// with it.
+/// Returns a network's ID, or its name if the lookup fails, so that the daemon reports the error.
 async fn network_id(ctx: &Context, name: &str) -> String {
     #[derive(serde::Deserialize)]
     struct Found {
@@ -104,13 +104,13 @@ async fn network_id(ctx: &Context, name: &str) -> String {
     found.map(|f| f.id).ok().filter(|id| !id.is_empty()).unwrap_or_else(|| name.to_owned())
 }
 
-/// The names of networks by id, for people; none when the daemon does not say.
+/// Returns network names by ID, for display. The map is empty if the request fails.
 pub(super) async fn network_names(ctx: &Context) -> BTreeMap<String, String> {
     let networks: Vec<Network> = ctx.client.get("/networks", &[]).await.unwrap_or_default();
     networks.into_iter().map(|n| (n.id, n.name)).collect()
 }
 
-/// `--network`. `ids` has the networks whose ids are known, by name.
+/// Applies `--network`. `ids` maps network names to the known IDs.
 pub(super) fn networks(
     flags: &Flags,
     removals: &mut Removals,
@@ -137,15 +137,15 @@ pub(super) fn networks(
     Ok(())
 }
 
-/// The network that `--network-rm` names: by its name, or as `--network-add` takes it.
+/// Parses the network name from `--network-rm`, which accepts a name or the syntax of `--network-add`.
 fn named_network(text: &str) -> String {
     opts::network(text).map_or_else(|_| text.to_owned(), |network| network.target)
 }
 
-/// The name of a secret or config, the file that it becomes, and the place of its id.
+/// A reference to a secret or config: its name, its target file and its ID field.
 type Reference<'a> = (&'a str, Option<&'a FileTarget>, &'a mut String);
 
-/// Fills in the ids that are not known yet, having asked for all of them at once.
+/// Fills in the missing IDs with a single request.
 async fn find_ids(ctx: &Context, kind: &str, mut references: Vec<Reference<'_>>) -> Result<(), CliError> {
     references.retain(|(_, _, id)| id.is_empty());
     let mut targets = BTreeSet::new();

@@ -1,13 +1,13 @@
-//! `service update --…-rm`: what the user named goes, or the user is told that it was not there.
+//! The `--…-rm` flags of `service update`, which remove an entry or warn that it does not exist.
 //!
-//! A flag names a thing by its key, or in any form in which the matching `--…-add` takes it. What is not there needs no
-//! removal: the exit code is 0, as in Docker, whose users run such commands again and again, and a line on standard error says
-//! so. Two flags fail instead: `--generic-resource-rm`, as in Docker, and `--publish-rm` when the service goes on publishing
-//! that port in another way, since nobody shall take an open port for a closed one.
+//! A flag identifies an entry by its key, or in any form that the matching `--…-add` accepts. Removing a missing entry
+//! prints a warning to stderr and exits with 0, as in Docker, so that commands can be repeated. Two flags fail instead:
+//! `--generic-resource-rm`, as in Docker, and `--publish-rm` if the service still publishes that port in another form,
+//! so that an open port is not mistaken for a closed one.
 
 use super::flags::Flags;
 
-/// What the `--…-rm` flags of an update named in vain.
+/// The `--…-rm` values of an update that matched nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
     unmatched: Vec<String>,
@@ -16,21 +16,21 @@ pub(crate) struct Removals {
 // === impl Removals ===
 
 impl Removals {
-    /// Has `remove` take away each thing that the flag names; it says whether there was one.
+    /// Calls `remove` for each value of the flag. `remove` returns whether the entry existed.
     pub(super) fn remove_each(&mut self, flags: &Flags, flag: &str, mut remove: impl FnMut(&str) -> bool) {
         for value in flags.many::<String>(flag) {
             self.record(flag, &value, remove(&value));
         }
     }
 
-    /// Remembers a thing that was not there.
+    /// Records a value if it matched nothing.
     pub(super) fn record(&mut self, flag: &str, value: &str, existed: bool) {
         if !existed {
             self.unmatched.push(format!("--{flag} {value}"));
         }
     }
 
-    /// A line for each thing that was not there.
+    /// Returns a warning for each value that matched nothing.
     pub(super) fn warnings<'a>(&'a self, service: &'a str) -> impl Iterator<Item = String> + 'a {
         self.unmatched
             .iter()
@@ -38,7 +38,7 @@ impl Removals {
     }
 }
 
-/// Takes entries out of a list; true when there were any.
+/// Removes the matching entries from a list, and returns whether there were any.
 pub(super) fn remove_matching<T>(list: &mut Vec<T>, predicate: impl Fn(&T) -> bool) -> bool {
     let before = list.len();
     list.retain(|entry| !predicate(entry));

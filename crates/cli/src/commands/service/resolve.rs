@@ -1,4 +1,4 @@
-//! Digest pinning: every node shall run the same image, though its tag may move on meanwhile.
+//! Pins an image to its digest, so that all nodes run the same image even if its tag is moved.
 
 use super::flags::Flags;
 use crate::client::ClientError;
@@ -8,12 +8,12 @@ use engine::logins::{is_login, registry_of};
 use serde::Deserialize;
 use std::time::Duration;
 
-/// How long the registry has: without an answer the service is created all the same.
+/// The timeout for the registry lookup. After a timeout, the service is created without a digest.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeouts in a row after which a command stops querying a registry, so that a stack does not wait once for each service.
 const MAX_TIMEOUTS: u32 = 2;
 
-/// `GET /distribution/{image}/json`.
+/// The response of `GET /distribution/{image}/json`.
 #[derive(Debug, Deserialize)]
 struct Distribution {
     #[serde(rename = "Descriptor")]
@@ -36,7 +36,7 @@ struct ImagePlatform {
     os: String,
 }
 
-/// An image that goes without its digest.
+/// The error for an image whose digest could not be resolved.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} \
@@ -44,11 +44,12 @@ struct ImagePlatform {
 )]
 pub(crate) struct UnpinnedImage {
     image: String,
-    /// The registry has answered, and wants a login, or another one.
+    /// Whether the registry rejected the request because credentials were missing or wrong.
     pub(crate) is_unauthorized: bool,
 }
 
-/// Does so unless the user says not to. Returns what the user should know of it. `there` is what the service was so far.
+/// Pins the image unless `--no-resolve-image` is set, and returns a warning if that fails. `existing` is the service's
+/// current spec.
 pub(super) async fn pin(
     ctx: &Context,
     flags: &Flags,
@@ -64,7 +65,7 @@ pub(super) async fn pin(
     Some(kept.unwrap_or_else(|| unpinned.to_string()))
 }
 
-/// Puts the image's digest and platforms into the spec.
+/// Writes the image's digest and platforms into the spec.
 pub(crate) async fn pin_image(
     ctx: &Context,
     auth: &[(&str, String)],
@@ -97,7 +98,7 @@ pub(crate) async fn pin_image(
     }
 }
 
-/// Gives a service the image that it has, with the platforms that a registry has said beside the digest.
+/// Copies the existing image into the spec, together with the platforms that were resolved with its digest.
 pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
     let (task, existing) = (&mut spec.task_template, &existing.task_template);
     let (Some(container), Some(kept)) = (&mut task.container_spec, &existing.container_spec) else { return };
@@ -111,8 +112,8 @@ pub(crate) fn keep_image(spec: &mut ServiceSpec, existing: &ServiceSpec) {
     }
 }
 
-/// Whether the registry has said no. What moby learns while it logs in comes as a failure of its own (500), with these
-/// words behind an address.
+/// Returns whether the registry rejected the credentials. moby reports errors during authentication as its own (500),
+/// with one of these phrases after the URL.
 fn is_auth_error(error: &ClientError) -> bool {
     const PHRASES: [&str; 3] = ["unauthorized", "denied", "no basic auth credentials"];
     let ClientError::Daemon { status, message } = error else { return false };
@@ -120,7 +121,7 @@ fn is_auth_error(error: &ClientError) -> bool {
     matches!(*status, 401 | 403) || message.split([':', '\n']).any(is_rejection)
 }
 
-/// What registries call `arm` says too little of its variant to be matched.
+/// Converts a platform. `arm` is dropped because, without its variant, it cannot be matched against nodes.
 fn platform(p: ImagePlatform) -> Platform {
     let architecture = if p.architecture.eq_ignore_ascii_case("arm") { String::new() } else { p.architecture };
     Platform { architecture, os: p.os }
@@ -129,15 +130,16 @@ fn platform(p: ImagePlatform) -> Platform {
 // === impl UnpinnedImage ===
 
 impl UnpinnedImage {
-    /// Gives a service the version that it has of the same tag, and says so: a registry that does not answer says nothing newer than it has
-    /// said before. `None` where there is none to keep.
+    /// Keeps the digest that the service already has for the same tag, as the latest one known, and returns a warning.
+    /// Returns `None` if there is no digest to keep.
     pub(crate) fn keep_digest(
         &self,
         auth: &[(&str, String)],
         spec: &mut ServiceSpec,
         existing: &ServiceSpec,
     ) -> Option<String> {
-        // With the login of an earlier deployment nodes may find a newer version, with one that is refused they find none.
+        // Without credentials, nodes may still pull a newer version with those of an earlier deployment. With rejected
+        // credentials they cannot.
         if self.is_unauthorized && !auth.iter().any(|(_, header)| is_login(header)) {
             return None;
         }

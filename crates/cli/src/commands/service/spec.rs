@@ -1,5 +1,5 @@
-//! From flags to the JSON that Docker would send: `service create` changes a new spec, `service update` the one that is
-//! there.
+//! Converts flags to the JSON that Docker would send. `service create` applies them to a new spec, and `service update`
+//! to the existing one.
 
 use super::flags::Flags;
 use super::removal::Removals;
@@ -14,10 +14,10 @@ use docker_api::{
 };
 use std::path::Path;
 
-/// What is said of `--max-concurrent` elsewhere.
+/// The error for `--max-concurrent` in any mode other than replicated job.
 const ONLY_JOBS_CONCURRENT: &str = "max-concurrent can only be used with replicated-job mode";
 
-/// What `--env-file` brings.
+/// Reads the variables from the `--env-file` files.
 pub(crate) async fn env_files(ctx: &Context, flags: &Flags) -> Result<Vec<String>, CliError> {
     let mut env = Vec::new();
     for path in flags.many::<String>("env-file") {
@@ -27,7 +27,7 @@ pub(crate) async fn env_files(ctx: &Context, flags: &Flags) -> Result<Vec<String
     Ok(env)
 }
 
-/// The spec of a new service. `--env` goes before `env`, which is from files.
+/// Builds the spec of a new service. `--env` overrides `env`, which comes from files.
 pub(crate) fn create(flags: &Flags, env: Vec<String>) -> Result<ServiceSpec, CliError> {
     let words = flags.many::<String>("words");
     let (image, args) = words.split_first().ok_or_else(|| CliError::text("an image is required"))?;
@@ -59,7 +59,7 @@ pub(crate) fn create(flags: &Flags, env: Vec<String>) -> Result<ServiceSpec, Cli
     Ok(spec)
 }
 
-/// Changes the spec of a service, and notes in `gone` what the flags remove.
+/// Applies the flags to an existing spec, and records unmatched removals in `removals`.
 pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     if let Some(replicas) = flags.one::<u64>("replicas") {
         let replicated = spec.mode.replicated.as_mut();
@@ -77,7 +77,7 @@ pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     apply_flags(flags, removals, spec)?;
     let task = &mut spec.task_template;
     let Some(plugin) = &task.plugin_spec else { return Ok(()) };
-    // What was made on the way to something that is not there.
+    // Drop the empty container spec that the accessors created for a plugin service.
     if task.container_spec.take().is_none_or(|container| container == ContainerSpec::default()) {
         return Ok(());
     }
@@ -87,7 +87,7 @@ pub(crate) fn update(flags: &Flags, removals: &mut Removals, spec: &mut ServiceS
     )))
 }
 
-/// What both commands have in common.
+/// Applies the flags that both commands share.
 fn apply_flags(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -> Result<(), CliError> {
     for flag in flag_table::flags(flags.is_create()) {
         flag.apply(flags, removals, spec)?;
@@ -98,7 +98,7 @@ fn apply_flags(flags: &Flags, removals: &mut Removals, spec: &mut ServiceSpec) -
     extensions::check(flags, is_job(&spec.mode), spec)
 }
 
-/// `service scale`: sets how many tasks there shall be.
+/// Sets the number of tasks, for `service scale`.
 pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) -> Result<(), CliError> {
     match (&mut spec.mode.replicated, &mut spec.mode.replicated_job) {
         (Some(replicated), _) => replicated.replicas = Some(replicas),
@@ -108,8 +108,8 @@ pub(crate) fn set_replicas(spec: &mut ServiceSpec, replicas: u64) -> Result<(), 
     Ok(())
 }
 
-/// An image reference with a tag: Docker adds `latest` where there is neither tag nor digest. One that cannot be a
-/// reference is refused here: the daemon would only learn so from every node's engine.
+/// Adds the tag `latest` to an image without tag or digest, as Docker does. Invalid references are rejected here,
+/// because otherwise only each node's engine would detect them.
 pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
     let bad = || CliError::text(format!("invalid reference format: {image:?} is not an image reference"));
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:@[]".contains(c);
@@ -132,7 +132,7 @@ pub(super) fn with_default_tag(image: &str) -> Result<String, CliError> {
     Ok(if image.contains('@') || last.contains(':') { image.to_owned() } else { format!("{image}:latest") })
 }
 
-/// How many tasks a new service has.
+/// Builds the mode and task count of a new service.
 fn mode(flags: &Flags) -> Result<ServiceMode, CliError> {
     let mode = flags.one::<String>("mode").unwrap_or_else(|| "replicated".to_owned());
     let replicas = flags.one::<u64>("replicas");
@@ -153,7 +153,7 @@ fn mode(flags: &Flags) -> Result<ServiceMode, CliError> {
             desired.global = Some(GlobalService {});
             reject_counts()
         }
-        // The daemon knows what is meant when nothing is said.
+        // The daemon fills in the defaults.
         "replicated-job" | "cron-job" => {
             let max_concurrent = max_concurrent.or(replicas);
             desired.replicated_job = Some(ReplicatedJob { max_concurrent, total_completions: replicas });
@@ -175,7 +175,7 @@ fn mode(flags: &Flags) -> Result<ServiceMode, CliError> {
     }
 }
 
-/// True for a mode whose tasks end.
+/// Returns whether the mode is a replicated or global job.
 pub(super) fn is_job(mode: &ServiceMode) -> bool {
     mode.replicated_job.is_some() || mode.global_job.is_some()
 }

@@ -1,13 +1,13 @@
-//! Where things stand in a spec. What is missing on the way there is made, as Docker makes it.
+//! Mutable accessors for the parts of a service spec. Missing parts are created with Docker's defaults.
 
 use docker_api::{
     ContainerSpec, DnsConfig, EndpointSpec, GoDuration, HealthConfig, Limit, Placement, Ratio, ResourceRequirements,
     Resources, RestartPolicy, ServiceSpec, UpdateConfig,
 };
 
-/// Docker's pause before a restart.
+/// Docker's default restart delay.
 const DEFAULT_RESTART_DELAY: GoDuration = GoDuration(5_000_000_000);
-/// Docker's time in which a new task is watched.
+/// Docker's default period for monitoring an updated task.
 const DEFAULT_MONITOR: GoDuration = GoDuration(5_000_000_000);
 
 pub(super) fn container(spec: &mut ServiceSpec) -> &mut ContainerSpec {
@@ -18,7 +18,7 @@ pub(super) fn dns(spec: &mut ServiceSpec) -> &mut DnsConfig {
     container(spec).dns_config.get_or_insert_default()
 }
 
-/// The health check. NONE is all there is to say, and whatever is said after it takes it back.
+/// Returns the health check. Setting any health option re-enables a check that was disabled with `NONE`.
 pub(super) fn health(spec: &mut ServiceSpec) -> &mut HealthConfig {
     let check = container(spec).healthcheck.get_or_insert_default();
     if check.test == ["NONE"] {
@@ -39,7 +39,7 @@ pub(super) fn resources(spec: &mut ServiceSpec) -> &mut ResourceRequirements {
     spec.task_template.resources.get_or_insert_default()
 }
 
-/// Where there are limits, there are reservations.
+/// Returns the limits. As in Docker, limits and reservations are always created together.
 pub(super) fn limits(spec: &mut ServiceSpec) -> &mut Limit {
     reservations(spec);
     resources(spec).limits.get_or_insert_default()

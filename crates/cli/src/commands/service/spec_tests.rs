@@ -1,4 +1,4 @@
-//! Flags to JSON: what Docker's own command line (28.2) sends for the same flags.
+//! Tests that flags produce the same JSON as the Docker CLI (28.2).
 
 use super::flags::{CreateArgs, Flags, UpdateArgs};
 use super::removal::Removals;
@@ -7,7 +7,7 @@ use clap::FromArgMatches as _;
 use docker_api::ServiceSpec;
 use serde_json::{Value, json};
 
-/// The matches of the command that the arguments name.
+/// Returns the matches of the innermost subcommand.
 fn leaf(args: &[&str]) -> Result<clap::ArgMatches, clap::Error> {
     let mut matches = crate::app::command().try_get_matches_from(args)?;
     while let Some((_, deeper)) = matches.remove_subcommand() {
@@ -16,13 +16,13 @@ fn leaf(args: &[&str]) -> Result<clap::ArgMatches, clap::Error> {
     Ok(matches)
 }
 
-/// What is said of a command line that cannot be parsed.
+/// Returns the error message for a command line that fails to parse.
 fn usage_message(error: &clap::Error, args: &[&str]) -> String {
     let args: Vec<std::ffi::OsString> = args.iter().map(Into::into).collect();
     crate::usage::message(error, &mut crate::app::command(), &args)
 }
 
-/// What `service create` sends, or what is said instead.
+/// Returns the JSON that `service create` sends, or its error message.
 pub(super) fn created(args: &[&str]) -> Result<Value, String> {
     let args = [&["swarmlite", "service", "create"], args].concat();
     let matches = leaf(&args).map_err(|e| usage_message(&e, &args))?;
@@ -33,13 +33,13 @@ pub(super) fn created(args: &[&str]) -> Result<Value, String> {
     Ok(serde_json::to_value(spec).unwrap())
 }
 
-/// What `service update` sends of a service, or what is said instead. There is no daemon that knows networks: the names
-/// are the ids.
+/// Returns the JSON that `service update` sends, or its error message. There is no daemon, so network names serve as
+/// IDs.
 pub(super) fn updated(spec: &Value, args: &[&str]) -> Result<Value, String> {
     updated_with_warnings(spec, args).map(|(spec, _)| spec)
 }
 
-/// The same, and what is told of removals.
+/// Like [`updated`], and also returns the removal warnings.
 fn updated_with_warnings(spec: &Value, args: &[&str]) -> Result<(Value, Vec<String>), String> {
     let args = [&["swarmlite", "service", "update"], args, &["web"]].concat();
     let matches = leaf(&args).map_err(|e| usage_message(&e, &args))?;
@@ -52,14 +52,14 @@ fn updated_with_warnings(spec: &Value, args: &[&str]) -> Result<(Value, Vec<Stri
     Ok((serde_json::to_value(spec).unwrap(), removals.warnings("web").collect()))
 }
 
-/// What `create nginx` sends.
+/// The JSON that `create nginx` sends.
 fn base_spec() -> Value {
     json!({"Labels": {}, "TaskTemplate": {"ContainerSpec": {"Image": "nginx:latest", "Init": false, "DNSConfig": {}},
         "Resources": {"Limits": {}, "Reservations": {}}, "Placement": {}, "ForceUpdate": 0},
         "Mode": {"Replicated": {}}, "EndpointSpec": {"Mode": "vip"}})
 }
 
-/// `base_spec()` with values put at JSON pointers.
+/// Returns `base_spec()` with values set at JSON pointers.
 fn base_spec_with(changes: &[(&str, Value)]) -> Value {
     let mut spec = base_spec();
     for (pointer, value) in changes {
@@ -69,7 +69,7 @@ fn base_spec_with(changes: &[(&str, Value)]) -> Value {
     spec
 }
 
-/// Flags, and what they change in [`plain`].
+/// Flags, and their changes to [`base_spec`].
 type Case = (&'static [&'static str], Vec<(String, Value)>);
 
 #[test]
@@ -151,7 +151,7 @@ fn each_flag_matches_docker_json() {
     }
 }
 
-/// The command line whose JSON Docker 28.2 sent as below.
+/// A command line for which Docker 28.2 sent the JSON below.
 const EVERYTHING: &str = "--name full --replicas 3 -l a=b --label c --container-label x=y --hostname h1 -e A=1 -e B=2 -w /w \
     -u 1000:1000 --group g1 --mount type=bind,src=/a,dst=/b,readonly --stop-signal SIGINT --stop-grace-period 30s --limit-cpu 0.5 \
     --limit-memory 64m --limit-pids 10 --reserve-cpu 0.25 --reserve-memory 32m --health-cmd curl --health-interval 5s \
@@ -297,7 +297,7 @@ fn update_changes_only_the_given_fields() {
     );
 }
 
-/// Each thing, removed in every form in which it can be added; then once more.
+/// Removes each entry in every form in which it can be added, and then a second time.
 // Promise: cli-removal
 #[test]
 fn rm_flags_accept_all_forms_and_warn_if_missing() {
@@ -356,7 +356,7 @@ fn publish_rm_fails_if_port_stays_open() {
     for other in ["80/udp", "9090:80", "mode=ingress,target=80"] {
         assert_eq!(updated(&before, &["--publish-rm", other]), Err(format!("--publish-rm {other}: {still_open}")));
     }
-    // A command that has been run before changes nothing, and succeeds.
+    // Repeating the command changes nothing and succeeds.
     let moved = ["--publish-rm", "8080:80", "--publish-add", "mode=host,published=9090,target=80"];
     let (after, warnings) = updated_with_warnings(&before, &moved).unwrap();
     assert_eq!((&after["EndpointSpec"]["Ports"], warnings.len()), (&json!([port(9090)]), 0));
@@ -493,7 +493,7 @@ fn swap_and_generic_resources_are_sent_and_changed() {
     );
 }
 
-/// Docker's own command ends with a panic.
+/// Docker's command panics in this case.
 // Promise: plugin-api
 #[test]
 fn plugin_service_accepts_non_container_updates() {

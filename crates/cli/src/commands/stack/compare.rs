@@ -1,13 +1,13 @@
-//! Whether a service is what a file says of it. Any difference is an update, and another run of a job.
+//! Compares a service with its definition in a Compose file. Any difference causes an update, which reruns a job.
 
 use docker_api::{Mount, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
 
-/// Whether a service is what it should be.
+/// Returns whether two specs are equal once defaults are applied.
 pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bool {
     let [mut existing, mut desired] = [existing, desired].map(|spec| with_defaults(spec.clone()));
     if desired.mode.replicated_job.is_some() || desired.mode.global_job.is_some() {
-        // It would run again, only because `docker` leaves this out.
+        // `docker` omits this label, and that difference alone must not rerun the job.
         for spec in [&mut existing, &mut desired] {
             spec.labels.remove(DEPENDS_ON_LABEL);
         }
@@ -15,7 +15,7 @@ pub(super) fn is_equivalent(existing: &ServiceSpec, desired: &ServiceSpec) -> bo
     existing == desired
 }
 
-/// What the daemon says of a service where nobody has said anything.
+/// Fills in the defaults that the daemon reports for unset fields.
 fn with_defaults(mut spec: ServiceSpec) -> ServiceSpec {
     let fill = |text: &mut String, default: &str| {
         if text.is_empty() {
@@ -45,7 +45,8 @@ fn with_defaults(mut spec: ServiceSpec) -> ServiceSpec {
     spec
 }
 
-/// Takes away what says nothing of a mount: the daemon shows no empty options, and its own propagation beside others.
+/// Removes default values from a mount. The daemon omits empty options, and adds its default propagation to non-empty
+/// bind options.
 fn without_defaults(mount: &mut Mount) {
     fn clear_if_default<T: Default + PartialEq>(options: &mut Option<T>) {
         if *options == Some(T::default()) {
@@ -57,7 +58,7 @@ fn without_defaults(mount: &mut Mount) {
     {
         bind.propagation.clear();
     }
-    // Engines mount each tmpfs so (moby `daemon/oci_linux.go`), and the first release kept the word.
+    // Engines mount every tmpfs with `noexec` (moby `daemon/oci_linux.go`), and the first release stored the option.
     if let Some(tmpfs) = &mut mount.tmpfs_options
         && tmpfs.options == [["noexec"]]
     {
@@ -89,7 +90,7 @@ mod tests {
         assert!(!is_equivalent(&job(Some(2), Some(2)), &job(None, None)));
     }
 
-    // The first is what the daemon shows, the second what a file says.
+    // The first argument is the daemon's spec, and the second is the file's.
     #[test]
     fn default_mount_options_are_ignored() {
         let with = |mount: Mount| {

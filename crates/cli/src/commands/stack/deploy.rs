@@ -1,4 +1,4 @@
-//! `stack deploy`: makes a swarm's objects those of Compose files.
+//! The `stack deploy` and `stack rollback` commands, which reconcile a stack's objects with Compose files.
 
 mod dry_run;
 mod undo;
@@ -22,16 +22,16 @@ use docker_api::{
 use stack::{IMAGE_LABEL, STACK_LABEL, Stack, StackService};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The engine's own networks, which are on every node.
+/// The engine's predefined networks, which exist on every node.
 const PREDEFINED_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
 
-/// How much of its output is shown of a service that is not well.
+/// How many log lines to show for a service that fails to converge.
 const LOG_TAIL_LINES: usize = 10;
 
-/// How often a change is sent again because another one came first.
+/// How many times to retry an update after a version conflict.
 const MAX_CONFLICT_RETRIES: u32 = 10;
 
-/// `stack deploy`.
+/// Arguments of `stack deploy`.
 #[derive(Args, Debug)]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
@@ -47,22 +47,22 @@ pub(crate) struct DeployArgs {
     /// Send registry authentication details to Swarm agents
     #[arg(long)]
     with_registry_auth: bool,
-    /// Stack
+    /// Stack name
     #[arg(value_parser = stack_name)]
     stack: String,
 }
 
-/// `stack rollback`.
+/// Arguments of `stack rollback`.
 #[derive(Args, Debug)]
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
     flags: DeployFlags,
-    /// Stack
+    /// Stack name
     #[arg(value_parser = stack_name)]
     stack: String,
 }
 
-/// Whether to do it, and what to wait for.
+/// The flags that control planning and waiting.
 #[derive(Args, Debug)]
 struct DeployFlags {
     #[command(flatten)]
@@ -71,10 +71,10 @@ struct DeployFlags {
     #[arg(short, long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true",
         hide_possible_values = true, value_parser = opts::go_bool, value_name = "bool")]
     detach: bool,
-    /// Wait until all services are well, or say what is not (the same as --detach=false)
+    /// Wait until all services converge, and report those that do not (same as --detach=false)
     #[arg(long)]
     wait: bool,
-    /// How long to wait for each service at most
+    /// Maximum time to wait for each service
     #[arg(long, default_value = "10m", value_parser = opts::duration, value_name = "duration")]
     timeout: GoDuration,
     /// Suppress progress output
@@ -82,39 +82,39 @@ struct DeployFlags {
     quiet: bool,
 }
 
-/// When the registry is asked for an image's digest.
+/// When to query the registry for an image's digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ResolveImage {
-    /// Each time.
+    /// On every deployment
     Always,
-    /// When the file names another image.
+    /// Only if the image in the file has changed
     Changed,
-    /// Not at all.
+    /// Never query the registry
     Never,
 }
 
-/// A deployment under way.
+/// A deployment in progress.
 struct Deployment<'a> {
     ctx: &'a Context,
     stack: &'a str,
     flags: &'a DeployFlags,
-    /// Names of the services that go.
+    /// The names of the services to remove.
     to_remove: BTreeSet<String>,
     resolve_image: ResolveImage,
     with_registry_auth: bool,
-    /// The stack's services as they are, by name.
+    /// The stack's existing services, by name.
     existing: BTreeMap<String, Service>,
-    /// Ids of its services.
+    /// The IDs of the deployed services, by name.
     ids: BTreeMap<String, String>,
-    /// Names of those that were made or changed.
+    /// The names of the services that were created or updated.
     changed: BTreeSet<String>,
 }
 
-/// A service as it is sent: with the ids of what it names, and the digest of its image.
+/// A service that is ready to be sent, with its references resolved to IDs and its image pinned.
 struct ResolvedService {
     spec: ServiceSpec,
     auth: Vec<(&'static str, String)>,
-    /// What the user should know of its image.
+    /// A warning about its image.
     warning: Option<String>,
     /// Whether it refers to an object that is yet to be created. Until then `spec` has names instead of ids.
     needs_new_objects: bool,
@@ -160,7 +160,7 @@ pub(super) async fn run(ctx: &Context, args: &DeployArgs) -> Result<(), CliError
     Deployment { to_remove, resolve_image, with_registry_auth, ..new }.run(stack).await
 }
 
-/// Deploys what was deployed before.
+/// Redeploys the previous deployment.
 pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), CliError> {
     let record = DeploymentRecord::read(ctx, &args.stack).await?.unwrap_or_default();
     let none = || {
@@ -170,7 +170,7 @@ pub(super) async fn rollback(ctx: &Context, args: &RollbackArgs) -> Result<(), C
         ))
     };
     let before = record.before.ok_or_else(none)?;
-    // Others were there all the time.
+    // Remove only the services that the last deployment added.
     let to_remove = &names(&record.now.services) - &names(&before.services);
     let new = Deployment::new(ctx, &args.stack, &args.flags).await?;
     Deployment { to_remove, ..new }.run(before.into()).await
@@ -180,7 +180,7 @@ fn names<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<Strin
     specs.into_iter().map(|spec| spec.name.clone()).collect()
 }
 
-/// Whether a service has this `secret` or `config`.
+/// Returns whether a service uses the given `secret` or `config`.
 fn uses(spec: &ServiceSpec, kind: &str, name: &str) -> bool {
     let container = spec.task_template.container_spec.as_ref();
     container.is_some_and(|container| match kind {
@@ -189,19 +189,19 @@ fn uses(spec: &ServiceSpec, kind: &str, name: &str) -> bool {
     })
 }
 
-/// What a service mounts of volumes with a name.
+/// Returns a service's mounts of named volumes.
 pub(super) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let mounts = spec.task_template.container_spec.iter().flat_map(|container| &container.mounts);
     mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty())
 }
 
-/// What makes a volume. The daemon may name Docker's own driver, which a file leaves out.
+/// Returns a volume's normalized driver. The daemon may report the default `local` driver, which a file omits.
 fn driver(mount: &Mount) -> MountDriver {
     let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.clone()).unwrap_or_default();
     if driver.name == "local" { MountDriver { name: String::new(), ..driver } } else { driver }
 }
 
-/// An image as Docker's client names it: without the registry that is meant anyway, and with a tag.
+/// Returns an image's familiar name, as the Docker CLI does: without the default registry, and with a tag.
 fn familiar_name(image: &str) -> String {
     let name = ["docker.io/", "index.docker.io/"].iter().find_map(|registry| image.strip_prefix(registry));
     let name = name.unwrap_or(image);
@@ -236,7 +236,7 @@ fn new_objects<'s>(
 // === impl ResolvedService ===
 
 impl ResolvedService {
-    /// What was asked for, with the image that it stands for now.
+    /// Returns the requested spec with the resolved image and platforms.
     fn pinned(&self, requested: &ServiceSpec) -> ServiceSpec {
         let mut pinned = requested.clone();
         let sent = self.spec.task_template.container_spec.as_ref();
@@ -253,7 +253,7 @@ impl ResolvedService {
 // === impl Deployment ===
 
 impl<'a> Deployment<'a> {
-    /// Changes what is to be changed, and nothing more.
+    /// Creates a deployment that prunes nothing and resolves no images.
     async fn new(ctx: &'a Context, stack: &'a str, flags: &'a DeployFlags) -> Result<Deployment<'a>, CliError> {
         let existing = list_in_stack::<Service>(ctx, "/services", stack).await?;
         Ok(Deployment {
@@ -283,7 +283,7 @@ impl<'a> Deployment<'a> {
         self.wait(&stack).await
     }
 
-    /// Whether an object with these labels is of this stack.
+    /// Returns whether an object with these labels belongs to this stack.
     fn owns(&self, labels: &BTreeMap<String, String>) -> bool {
         labels.get(STACK_LABEL).is_some_and(|stack| stack == self.stack)
     }
@@ -302,7 +302,7 @@ impl<'a> Deployment<'a> {
             for object in objects {
                 let existing = find_secret_or_config(self.ctx, kind, &object.name).await?;
                 if let Some(existing) = existing.as_ref().filter(|existing| !self.owns(&existing.spec.labels)) {
-                    // Whether the swarm would refuse it is found out before anything is changed that needs it.
+                    // Detect a rejected update before changing anything that depends on it.
                     self.check_secret_or_config_update(kind, object, existing).await?;
                 }
                 files.push((kind, object, existing));
@@ -368,7 +368,7 @@ impl<'a> Deployment<'a> {
         for service in resolved.iter_mut().filter(|service| service.needs_new_objects) {
             references::resolve_ids(self.ctx, &mut service.spec).await?;
         }
-        // From now on the stack is another one, whatever comes of it.
+        // Record the deployment now, because the stack changes from here on even if a later step fails.
         DeploymentRecord::add(self.ctx, self.stack, deployed).await?;
         created.push(("config", DeploymentRecord::name(self.stack)));
         self.prune().await?;
@@ -376,7 +376,8 @@ impl<'a> Deployment<'a> {
             self.update_service(&self.existing[&spec.name].id, &spec, &[]).await?;
         }
         for (service, resolved) in order.into_iter().map(|at| (&stack.services[at], &resolved[at])) {
-            // Newer data comes with the rest of a change. Where that has to wait, it comes second, and waits as well.
+            // New secret or config data is rolled out with the service update. If that update must wait for a
+            // dependency, the data is updated second, so that it waits too.
             let waits = service.depends_on.keys().any(|name| self.changed.contains(name));
             let own = to_update.extract_if(.., |(kind, object, _)| uses(&service.spec, kind, &object.name)).collect();
             if waits {
@@ -412,7 +413,7 @@ impl<'a> Deployment<'a> {
         })
     }
 
-    /// Waits until a service is well, or says why it is not, with its last lines.
+    /// Waits for a service to converge. On failure, returns the reason and prints its last log lines.
     async fn wait_for_service(&self, name: &str, id: &str) -> Result<(), CliError> {
         let (ctx, limit) = (self.ctx, self.flags.timeout.to_std().unwrap_or_default());
         if !self.flags.quiet {
@@ -440,7 +441,7 @@ impl<'a> Deployment<'a> {
         Err(error)
     }
 
-    /// A service that went back during this deployment is well, and is not what the files say.
+    /// Fails if the service was rolled back during this deployment. It is then healthy, but does not match the files.
     async fn check_not_rolled_back(&self, name: &str, id: &str) -> Result<(), CliError> {
         let Some(before) = self.existing.get(name) else { return Ok(()) };
         let now: Service = self.ctx.client.get(&format!("/services/{id}"), &[]).await?;
@@ -454,7 +455,7 @@ impl<'a> Deployment<'a> {
         }
     }
 
-    /// Removes the services that the files do not name any more.
+    /// Removes the services that are no longer in the files.
     async fn prune(&self) -> Result<(), CliError> {
         for service in self.services_to_remove() {
             self.ctx.line(format!("Removing service {}", service.spec.name))?;
@@ -467,7 +468,7 @@ impl<'a> Deployment<'a> {
         self.existing.values().filter(|service| self.to_remove.contains(&service.spec.name))
     }
 
-    /// Whether the stack has this network already. Says so where that is not what the file wants.
+    /// Returns whether the stack already has this network, and prints a note if it differs from the file.
     async fn has_network(&self, network: &NetworkCreate) -> Result<bool, CliError> {
         let Some(existing) = find_network(self.ctx, &network.name).await? else { return Ok(false) };
         if !existing.labels.as_ref().is_some_and(|labels| self.owns(labels)) {
@@ -501,14 +502,14 @@ impl<'a> Deployment<'a> {
         created.map(drop).map_err(|error| CliError::text(format!("failed to create network {}: {error}", network.name)))
     }
 
-    /// Says which volumes are to be made otherwise than they were: a node that has one never makes it again.
+    /// Prints a note for each volume whose driver settings changed, because a node never re-creates an existing volume.
     fn note_volumes(&self, stack: &Stack) {
         let mut existing: BTreeMap<&String, Vec<MountDriver>> = BTreeMap::new();
         for mount in self.existing.values().flat_map(|service| volumes(&service.spec)) {
             let drivers = existing.entry(&mount.source).or_default();
             drivers.push(driver(mount));
             drivers.dedup();
-            // Of two that differ, one differs from any other.
+            // Two distinct drivers are enough: at least one of them differs from any new driver.
             drivers.truncate(2);
         }
         let is_own = |mount: &Mount| mount.volume_options.as_ref().is_some_and(|options| self.owns(&options.labels));
@@ -541,7 +542,8 @@ impl<'a> Deployment<'a> {
         created.map(drop).map_err(|error| CliError::text(format!("failed to create {kind} {}: {error}", desired.name)))
     }
 
-    /// Gives secrets and configs (kind, what is wanted, what is there) their newer data: services that use them follow as they are told to.
+    /// Updates secrets and configs, given as (kind, desired, existing). Services that use them follow according to
+    /// their update settings.
     async fn update_secrets_and_configs(
         &self,
         files: Vec<(&str, &SecretOrConfigSpec, SecretOrConfig)>,
@@ -589,7 +591,7 @@ impl<'a> Deployment<'a> {
         Ok(created.id)
     }
 
-    /// Returns whether it was anything else: a job would run again.
+    /// Updates a service unless it already matches, because any update reruns a job. Returns whether it was updated.
     async fn update_service(
         &self,
         id: &str,
@@ -598,7 +600,7 @@ impl<'a> Deployment<'a> {
     ) -> Result<bool, CliError> {
         let mut conflicts = 0;
         loop {
-            // As it is by now: others, and the swarm itself, may have changed it meanwhile.
+            // Fetch it again, because another client or the swarm may have changed it.
             let existing = self.ctx.client.get::<Service>(&format!("/services/{id}"), &[]).await?;
             let mut spec = spec.clone();
             spec.task_template.force_update = existing.spec.task_template.force_update;
@@ -624,7 +626,7 @@ impl<'a> Deployment<'a> {
         if auth.is_empty() { vec![("registryAuthFrom", "spec")] } else { Vec::new() }
     }
 
-    /// What Docker has no key for in a file stays as it is.
+    /// Resolves a service's references and image. Fields that a Compose file cannot set keep their current values.
     async fn resolve_service(&self, spec: &ServiceSpec, new: &NewObjects<'_>) -> Result<ResolvedService, CliError> {
         let (mut spec, existing) = (spec.clone(), self.existing.get(&spec.name));
         let needs_new_objects = remove_references(&mut spec.task_template.clone(), new);
@@ -644,7 +646,7 @@ impl<'a> Deployment<'a> {
         Ok(ResolvedService { spec, auth, warning, needs_new_objects })
     }
 
-    /// Gives a service the version of its image that it is to run. Returns what the user should know of that.
+    /// Pins a service's image according to `--resolve-image`, and returns any warning.
     async fn pin(&self, spec: &mut ServiceSpec, image: &str, auth: &[(&'static str, String)]) -> Option<String> {
         let existing = self.existing.get(&spec.name).map(|existing| &existing.spec);
         let same = existing.filter(|existing| existing.labels.get(IMAGE_LABEL).is_some_and(|before| before == image));

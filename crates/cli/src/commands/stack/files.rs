@@ -1,4 +1,4 @@
-//! Compose files from the disk: the crate `stack` says which files it needs, and they are read for it.
+//! Reads Compose files, and the files that they reference, from disk for the `stack` crate.
 
 use super::validate;
 use crate::context::{Context, MAX_FILE_BYTES, cannot_read};
@@ -17,28 +17,28 @@ pub(super) struct FileFlags {
     /// Path to a Compose file, or "-" to read from stdin
     #[arg(short, long, value_name = "strings", value_delimiter = ',')]
     compose_file: Vec<String>,
-    /// Deploy services with this profile, too (default: those in COMPOSE_PROFILES)
+    /// Enable a Compose profile (default: the profiles in COMPOSE_PROFILES)
     #[arg(long, value_name = "strings", value_delimiter = ',')]
     profile: Vec<String>,
 }
 
-/// `stack config`.
+/// Arguments of `stack config`.
 #[derive(Args, Debug)]
 pub(crate) struct ConfigArgs {
     #[command(flatten)]
     files: FileFlags,
 }
 
-/// The disk and the environment. Each path is read once, because it may be a pipe.
+/// Gives the loader access to the disk and the environment. Each path is read once, because it may be a pipe.
 #[derive(Default)]
 struct DiskFiles(RefCell<BTreeMap<String, io::Result<Vec<u8>>>>);
 
-/// Prints what the files say together.
+/// Prints the merged Compose configuration.
 pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliError> {
     let files = DiskFiles::default();
     let loaded = load(ctx, &args.files, None, &files).await?;
     let directory = directory(&loaded)?;
-    // Wherever it is read next, the files are where they are.
+    // Use absolute paths, so that the output is valid in any directory.
     ctx.out(&stack::to_yaml(&stack::with_absolute_paths(&loaded.tree, &directory)))?;
     let errors = match stack::convert("stack", &loaded, &directory, &files) {
         Ok((stack, notes)) => {
@@ -54,7 +54,7 @@ pub(super) async fn config(ctx: &Context, args: &ConfigArgs) -> Result<(), CliEr
     Err(CliError::Silent(1))
 }
 
-/// What the files ask of the swarm.
+/// Loads the files and converts them to a stack.
 pub(super) async fn read(ctx: &Context, name: &str, flags: &FileFlags) -> Result<Stack, CliError> {
     let files = DiskFiles::default();
     let loaded = load(ctx, flags, Some(name), &files).await?;
@@ -109,7 +109,7 @@ async fn sources(ctx: &Context, flags: &FileFlags) -> Result<Vec<Source>, CliErr
     Ok(sources)
 }
 
-/// The first file's directory, with its whole path: nodes have no other one to begin at.
+/// Returns the absolute path of the first file's directory. Nodes cannot resolve relative paths.
 fn directory(loaded: &LoadedProject) -> Result<ProjectDirectory, CliError> {
     let parent = Path::new(&loaded.first_file).parent().map(Path::to_path_buf).unwrap_or_default();
     let cwd =
@@ -118,7 +118,7 @@ fn directory(loaded: &LoadedProject) -> Result<ProjectDirectory, CliError> {
     Ok(ProjectDirectory { path: path.display().to_string(), home: std::env::var("HOME").unwrap_or_default() })
 }
 
-/// As the user's shell calls it, where links lead there.
+/// Returns the working directory, keeping symlinks as the user's shell does (`$PWD`).
 fn working_directory() -> std::io::Result<PathBuf> {
     let real = std::env::current_dir()?;
     let logical = std::env::var_os("PWD").map(PathBuf::from).filter(|logical| logical.is_absolute());

@@ -1,4 +1,4 @@
-//! `stack ls`.
+//! The `stack ls` command.
 
 use crate::context::Context;
 use crate::error::CliError;
@@ -8,7 +8,7 @@ use clap::Args;
 use docker_api::Service;
 use std::collections::BTreeMap;
 
-/// `stack ls`.
+/// Arguments of `stack ls`.
 #[derive(Args, Debug)]
 pub(crate) struct LsArgs {
     /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template

@@ -1,4 +1,4 @@
-//! `swarmlite stack`.
+//! The `swarmlite stack` command.
 
 mod compare;
 mod deploy;
@@ -22,11 +22,11 @@ use clap::{Args, Subcommand};
 use docker_api::{Network, SecretOrConfig};
 use serde::de::DeserializeOwned;
 
-/// The verbs of `stack`.
+/// Subcommands of `stack`.
 #[derive(Subcommand, Debug)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) enum StackCommand {
-    /// Show what Compose files say together, with variables filled in
+    /// Print the final configuration, after merging files and interpolating variables
     Config(files::ConfigArgs),
     /// Deploy a new stack or update an existing stack
     #[command(visible_alias = "up")]
@@ -39,33 +39,33 @@ pub(crate) enum StackCommand {
     /// Remove one or more stacks
     #[command(visible_aliases = ["remove", "down"])]
     Rm(remove::RmArgs),
-    /// Deploy the stack again as it was before the last change
+    /// Roll back a stack to its previous deployment
     Rollback(deploy::RollbackArgs),
     /// List the services in the stack
     Services(ServicesArgs),
 }
 
-/// `stack ps`.
+/// Arguments of `stack ps`.
 #[derive(Args, Debug)]
 pub(crate) struct PsArgs {
     #[command(flatten)]
     flags: PsFlags,
-    /// Stack
+    /// Stack name
     #[arg(value_parser = stack_name)]
     stack: String,
 }
 
-/// `stack services`.
+/// Arguments of `stack services`.
 #[derive(Args, Debug)]
 pub(crate) struct ServicesArgs {
     #[command(flatten)]
     flags: LsArgs,
-    /// Stack
+    /// Stack name
     #[arg(value_parser = stack_name)]
     stack: String,
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliError> {
     match command {
         StackCommand::Config(args) => files::config(ctx, &args).await,
@@ -83,7 +83,7 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
         StackCommand::Services(args) => {
             let filter = with_stack(&args.stack, &args.flags.filter);
             if is_empty(ctx, "/services", &filter).await? {
-                // With Docker this is no failure, and the same for `ps` is one.
+                // As in Docker, this succeeds here but is an error for `ps`.
                 ctx.note(format_args!("Nothing found in stack: {}", args.stack));
                 return Ok(());
             }
@@ -92,7 +92,7 @@ pub(crate) async fn run(ctx: &Context, command: StackCommand) -> Result<(), CliE
     }
 }
 
-/// A stack's name: it begins the names of its services.
+/// Validates a stack name, which becomes the prefix of its service names.
 fn stack_name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
     if text.is_empty() || !text.chars().all(is_allowed) || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
@@ -103,13 +103,13 @@ fn stack_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// The filters that the user gave, and the one for a stack.
+/// Adds the stack's label filter to the user's filters.
 fn with_stack(stack: &str, filters: &[(String, String)]) -> Vec<(String, String)> {
     let stack_filter = ("label".to_owned(), format!("{}={stack}", stack::STACK_LABEL));
     filters.iter().cloned().chain([stack_filter]).collect()
 }
 
-/// The objects of a stack.
+/// Lists the objects of a stack.
 async fn list_in_stack<T: DeserializeOwned>(ctx: &Context, path: &str, stack: &str) -> Result<Vec<T>, ClientError> {
     ctx.client.get(path, &opts::filters_query(&with_stack(stack, &[]))).await
 }
@@ -119,12 +119,12 @@ async fn is_empty(ctx: &Context, path: &str, filters: &[(String, String)]) -> Re
     Ok(found.is_empty())
 }
 
-/// A network by its name; `None` when there is none.
+/// Finds a network by exact name.
 async fn find_network(ctx: &Context, name: &str) -> Result<Option<Network>, CliError> {
     find(ctx, "networks", name, |network: &Network| &network.name).await
 }
 
-/// A `secret` or `config` by its name; `None` when there is none.
+/// Finds a `secret` or `config` by exact name.
 async fn find_secret_or_config(ctx: &Context, kind: &str, name: &str) -> Result<Option<SecretOrConfig>, CliError> {
     find(ctx, &format!("{kind}s"), name, |object: &SecretOrConfig| &object.spec.name).await
 }
@@ -136,7 +136,7 @@ async fn find<T: DeserializeOwned>(
     name_of: impl Fn(&T) -> &String,
 ) -> Result<Option<T>, CliError> {
     match ctx.client.get(&format!("/{kind}/{}", escape(name)), &[]).await {
-        // Another one's id may begin so.
+        // The name may instead have matched the ID prefix of another object.
         Ok(found) => Ok(Some(found).filter(|found| name_of(found) == name)),
         Err(ClientError::Daemon { status: 404, .. }) => Ok(None),
         Err(error) => Err(error.into()),

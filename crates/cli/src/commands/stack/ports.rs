@@ -1,11 +1,11 @@
-//! Published ports that go from one service of a stack to another.
+//! Handles published ports that move from one service of a stack to another.
 
 use docker_api::{PortConfig, Service, ServiceSpec};
 use stack::DEPENDS_ON_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The order in which services are to be changed, as their places among `wanted`: who gives up a port comes before who gets it, as far
-/// as `depends_on` lets it. Otherwise they stay as they were.
+/// Returns the order in which to apply services, as indexes into `desired`. A service that releases a port comes before
+/// the one that takes it, as far as `depends_on` allows. Otherwise the order is unchanged.
 pub(super) fn order(desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {
     let positions: BTreeMap<&str, usize> = desired.iter().map(|spec| spec.name.as_str()).zip(0..).collect();
     let holders = PortHolders::of(desired.iter().filter_map(|spec| existing.get(&spec.name)));
@@ -56,7 +56,8 @@ impl<'a> PortHolders<'a> {
     }
 }
 
-/// Returns those of `ordered` that take a port from another one or give one up, which are the only ones that [`in_the_way`] needs.
+/// Returns the services in `ordered` that take a port from, or release one to, another service. [`early_releases`]
+/// needs only these.
 pub(super) fn with_moving_ports<'a>(
     ordered: &[&'a ServiceSpec],
     existing: &BTreeMap<String, Service>,
@@ -69,8 +70,8 @@ pub(super) fn with_moving_ports<'a>(
     ordered.iter().copied().filter(|spec| involved.contains(&spec.name)).collect()
 }
 
-/// Services that have to give up ports before their turn, as they are without these: of two that swap ports, one; and those whose own
-/// change may wait for others. Jobs keep theirs, since every change of them is another run.
+/// Returns interim specs for services that must release ports before their turn: one of two services that swap ports,
+/// and services whose own update may wait for a dependency. Jobs keep their ports, because any update reruns them.
 pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<ServiceSpec> {
     let without = |(at, late): (usize, &&ServiceSpec)| {
         let mut spec = existing.get(&late.name)?.spec.clone();
@@ -85,8 +86,8 @@ pub(super) fn early_releases(ordered: &[&ServiceSpec], existing: &BTreeMap<Strin
     ordered.iter().enumerate().filter_map(without).collect()
 }
 
-/// Has the swarm choose in place of the ports that these services give up. A plan is asked about one service at a time, where they still
-/// have them, and a port's number changes nothing in where tasks go.
+/// Replaces the ports that `holders` will release with automatically assigned ones. A plan is requested per service,
+/// while the holders still have their ports, and a port's number does not affect placement.
 pub(super) fn unpin_released_ports<'a>(spec: &mut ServiceSpec, holders: impl Iterator<Item = &'a Service>) {
     let own = spec.name.clone();
     let released = PortSet::of(holders.filter(|s| s.spec.name != own).flat_map(|s| ports(&s.spec)));
@@ -105,7 +106,7 @@ fn has_conflict(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     ports(a).any(|port| other.conflicts(port))
 }
 
-/// Those whose number somebody has named.
+/// Returns the ports with an explicit published port number.
 fn ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortConfig> {
     spec.endpoint_spec.iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.published_port != 0)
 }
@@ -152,7 +153,7 @@ mod tests {
         specs.iter().map(|spec| (spec.name.clone(), service(spec))).collect()
     }
 
-    /// The names in order, and who has to give up ports first, with what is left.
+    /// Returns the ordered names, and the services that release ports early with the ports that they keep.
     fn changed(desired: &[ServiceSpec], before: &[ServiceSpec]) -> (String, Vec<(String, Vec<u32>)>) {
         let services = by_name(before);
         let ordered: Vec<&ServiceSpec> = order(desired, &services).into_iter().map(|at| &desired[at]).collect();

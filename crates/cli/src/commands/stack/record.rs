@@ -1,5 +1,5 @@
-//! What was deployed last, and before that, for `stack rollback`. The swarm keeps it as a config of the stack, so that any machine knows
-//! it, and it goes with the stack.
+//! Records the last two deployments of a stack, for `stack rollback`. The record is stored as a config of the stack, so
+//! that it is available from any host and is removed with the stack.
 
 use super::find_secret_or_config;
 use crate::context::Context;
@@ -8,19 +8,19 @@ use docker_api::{Data, NetworkCreate, SecretOrConfigSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 use stack::{STACK_LABEL, Stack, StackService};
 
-/// The largest record that the swarm takes as a config.
+/// The size limit of a config.
 const MAX_RECORD_BYTES: usize = 500 << 10;
-/// The longest name of a config.
+/// The length limit of a config name.
 const MAX_NAME_LEN: usize = 64;
 
-/// A deployment: networks and services, as the API was asked for them, and what they refer to by name.
+/// The networks and services of a deployment as sent to the API, but with references by name.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct DeployedSpecs {
     pub(super) networks: Vec<NetworkCreate>,
     pub(super) services: Vec<ServiceSpec>,
 }
 
-/// The last two deployments that differ.
+/// The last two distinct deployments.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct DeploymentRecord {
     pub(super) now: DeployedSpecs,
@@ -34,7 +34,7 @@ impl DeploymentRecord {
         format!("swarmlite.stack.{stack}")
     }
 
-    /// What is known of a stack; `None` of one that only `docker` has deployed.
+    /// Reads a stack's record. Returns `None` if only `docker` has deployed the stack.
     pub(super) async fn read(ctx: &Context, stack: &str) -> Result<Option<DeploymentRecord>, CliError> {
         let Some(config) = find_secret_or_config(ctx, "config", &DeploymentRecord::name(stack)).await? else {
             return Ok(None);
@@ -48,7 +48,7 @@ impl DeploymentRecord {
         })
     }
 
-    /// Remembers a deployment, unless it is the one that is known.
+    /// Records a deployment, unless it equals the current one.
     pub(super) async fn add(ctx: &Context, stack: &str, now: DeployedSpecs) -> Result<(), CliError> {
         let known = DeploymentRecord::read(ctx, stack).await?.map(|record| record.now);
         if known.as_ref() == Some(&now) {

@@ -1,4 +1,4 @@
-//! `stack rm`.
+//! The `stack rm` command.
 
 use super::{list_in_stack, stack_name};
 use crate::context::{Context, each};
@@ -7,17 +7,17 @@ use clap::Args;
 use docker_api::{Network, SecretOrConfig, Service, Task};
 use std::time::Duration;
 
-/// Between two looks for tasks that still run.
+/// The interval for polling for running tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// `stack rm`.
+/// Arguments of `stack rm`.
 #[derive(Args, Debug)]
 pub(crate) struct RmArgs {
-    /// Do not wait for the stack's tasks to end
+    /// Do not wait for the stack's tasks to stop
     #[arg(short, long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true",
         hide_possible_values = true, value_parser = crate::opts::go_bool, value_name = "bool")]
     detach: bool,
-    /// Stacks
+    /// Stack names
     #[arg(required = true, value_name = "STACK", value_parser = stack_name)]
     stacks: Vec<String>,
 }
@@ -38,7 +38,7 @@ async fn remove(ctx: &Context, stack: &str, detach: bool) -> Result<(), CliError
     let networks: Vec<Network> = list_in_stack(ctx, "/networks", stack).await?;
     objects.extend(networks.into_iter().map(|network| ("network", network.name, network.id)));
     if objects.is_empty() {
-        // As with Docker, this is no failure.
+        // As in Docker, this is not an error.
         ctx.note(format_args!("Nothing found in stack: {stack}"));
         return Ok(());
     }

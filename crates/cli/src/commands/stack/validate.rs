@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 const PATH: &str = "/swarmlite/validate";
 
-/// Returns the faults for which every swarm would reject the stack.
+/// Returns the errors for which any swarm would reject the stack.
 pub(super) fn validate_offline(ctx: &Context, stack: &Stack) -> Vec<Diagnostic> {
     let changes = ValidateRequest {
         networks: stack.networks.clone(),

@@ -7,8 +7,8 @@ use super::deploy::volumes;
 use docker_api::{Service, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Rearranges `order`, a list of indexes into `wanted`. Each group of new services that are linked by volumes starts with its most
-/// constrained service, and every later one shares a volume with an earlier one.
+/// Rearranges `order`, a list of indexes into `desired`. Each group of new services that are linked by volumes starts
+/// with its most constrained service, and every later one shares a volume with an earlier one.
 ///
 /// A rearranged group takes the position of its last member, so no service moves ahead of an update that it depends on.
 pub(super) fn order(order: Vec<usize>, desired: &[ServiceSpec], existing: &BTreeMap<String, Service>) -> Vec<usize> {

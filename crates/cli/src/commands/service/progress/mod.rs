@@ -1,5 +1,5 @@
-//! How a service converges, as Docker shows it: an overall line, a line for each task, and a while in which the tasks must
-//! stay up. Where it does not converge, one more line says why.
+//! Shows a service's convergence as Docker does: an overall line, a line per task, and a countdown during which the
+//! tasks must stay up. If the service does not converge, an extra line explains why.
 
 mod modes;
 mod painter;
@@ -17,25 +17,26 @@ use painter::Painter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How often the daemon is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long tasks must stay up when the service does not say.
+/// How long tasks must stay up if the service sets no monitor period.
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
-/// When nothing has happened for so long, the daemon is asked why, and so often from then on.
+/// After this long without progress, ask the daemon for the reason, and repeat at this interval.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a service must look as if nothing more could come of it: what it was told a moment ago takes a moment.
+/// How long a service must appear finished before that is reported, because a recent change takes a moment to have
+/// effect.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// The longest error of a task in a line: it must not run over on a narrow terminal.
+/// The maximum length of a task error, so that its line does not wrap on a narrow terminal.
 const MAX_ERROR_CHARS: usize = 75;
-/// The line that says why nothing happens.
+/// The name of the line that explains a lack of progress.
 const WHY_LINE: &str = "why";
-/// Its longest text, where no terminal is too narrow for it.
+/// The maximum length of that line when there is no terminal width to limit it.
 const MAX_WHY_CHARS: usize = 1000;
 
-/// In the message of an update that is over, though new tasks have failed to take over from old ones.
+/// Marks the status message of a completed update in which some new tasks failed to replace old ones. It also matches
+/// the wording of earlier releases.
 const OLD_TASKS_KEPT_MARKER: &str = ", but for ";
 
-/// What the watcher concluded from a look.
+/// The watcher's conclusion from one poll.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     InProgress,
@@ -43,54 +44,54 @@ enum Outcome {
     Failed(String),
 }
 
-/// A line: what happens, and how far it is (steps done, and of how many).
+/// A progress line: its text and, optionally, the completed and total steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ProgressLine {
     text: String,
     step: Option<(u64, u64)>,
 }
 
-/// What is on the screen, without I/O. A line without a name is its text alone.
+/// The lines on the screen, without I/O. A line with an empty name shows only its text.
 #[derive(Debug, Default)]
 struct ProgressLines {
-    /// In the order in which they appeared.
+    /// Line names in order of first appearance.
     names: Vec<String>,
     lines: BTreeMap<String, ProgressLine>,
     changed: BTreeSet<String>,
 }
 
-/// Follows one service, without I/O.
+/// Tracks the convergence of one service, without I/O.
 #[derive(Debug, Default)]
 struct ProgressWatcher {
     lines: ProgressLines,
     tracker: modes::ProgressTracker,
     rolling_back: bool,
     converged_at: Option<Duration>,
-    /// Since when nothing more can come of it: a task failed for good, or all have ended well.
+    /// When the service reached a final state: a task failed permanently, or all tasks exited successfully.
     finished_at: Option<Duration>,
-    /// When the last line changed, and what the time is.
+    /// When a line last changed.
     last_progress_at: Duration,
     now: Duration,
     rollback_message: Option<String>,
-    /// Columns of the terminal, when there is one.
+    /// The terminal width, if there is a terminal.
     columns: Option<usize>,
-    /// A scheduled job was told to run now.
+    /// Whether a scheduled job was triggered to run now.
     runs_now: bool,
-    /// An update that is over is not enough: all tasks must run.
+    /// Whether all tasks must be running even after the update has completed.
     require_all_running: bool,
 }
 
-/// Watches a service until it has converged, an update has stopped, or the user has seen enough (Ctrl-C).
+/// Watches a service until it converges, its update stops, or the user presses Ctrl-C.
 pub(crate) async fn wait(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
     watch(ctx, id, quiet, ProgressWatcher::default()).await
 }
 
-/// The same after `--force`, which has a job run now that has a schedule for it.
+/// Like [`wait`], after `--force`, which runs a scheduled job immediately.
 pub(crate) async fn wait_for_run(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
     watch(ctx, id, quiet, ProgressWatcher { runs_now: true, ..ProgressWatcher::default() }).await
 }
 
-/// The same for a deployment, whose services are to run whatever became of their updates.
+/// Like [`wait`], for a stack deployment, which requires all tasks to run whatever the outcome of the update.
 pub(crate) async fn wait_for_all(ctx: &Context, id: &str, quiet: bool) -> Result<(), CliError> {
     watch(ctx, id, quiet, ProgressWatcher { require_all_running: true, ..ProgressWatcher::default() }).await
 }
@@ -103,7 +104,7 @@ async fn watch(ctx: &Context, id: &str, quiet: bool, mut watcher: ProgressWatche
     let interrupted = tokio::signal::ctrl_c();
     tokio::pin!(interrupted);
     loop {
-        // Whether a global service gets any task decides how long to wait, also where nothing is shown.
+        // Even in quiet mode, the explanation is needed to detect a global service that gets no tasks.
         let needs_explanation = !quiet || !watcher.tracker.started;
         let should_explain =
             needs_explanation && watcher.is_stuck() && started.elapsed() - last_explained_at >= watcher.stall_timeout();
@@ -151,7 +152,7 @@ fn print_detached(ctx: &Context, id: &str) -> Result<(), CliError> {
 // === impl ProgressWatcher ===
 
 impl ProgressWatcher {
-    /// Takes in what the daemon says at `now` (time since the start).
+    /// Processes the state polled at `now` (time since the start).
     fn observe(&mut self, service: &Service, tasks: &[Task], nodes: &[Node], now: Duration) -> Outcome {
         self.now = now;
         if let Some(schedule) = service.spec.labels.get(SCHEDULE).filter(|_| !self.runs_now) {
@@ -161,12 +162,12 @@ impl ProgressWatcher {
         }
         let finished = modes::finished_tasks(service, tasks, nodes);
         let is_completed = match self.update_status(service) {
-            // It may have gone on after failures, and left a task behind that nothing follows.
+            // The update may have continued past failures and left a failed task that is not replaced.
             Some(Outcome::Converged) if finished.failed.is_some() || self.require_all_running => true,
             Some(outcome) => return outcome,
             None => false,
         };
-        // While there is an update, it decides what follows from a failure.
+        // During an update, its failure action decides what happens after a failure.
         let is_updating = service
             .update_status
             .as_ref()
@@ -201,11 +202,11 @@ impl ProgressWatcher {
         }
         self.finished_at = None;
         if up && is_completed {
-            // The update has watched them.
+            // The update has already monitored the tasks.
             return Outcome::Converged;
         }
         if up && super::spec::is_job(&service.spec.mode) {
-            // What is done stays done: there is nothing to verify.
+            // Completed tasks stay completed, so there is nothing to verify.
             self.explain(None);
             self.lines.set("", "job complete".to_owned(), None);
             return Outcome::Converged;
@@ -230,7 +231,7 @@ impl ProgressWatcher {
         let status = service.update_status.as_ref()?;
         match status.state.as_str() {
             "updating" => self.rolling_back = false,
-            // An update that goes on after failures may end without all tasks up.
+            // An update that continues after failures can complete without all tasks running.
             "completed" if self.converged_at.is_none() => return Some(Outcome::Converged),
             "paused" => return Some(Outcome::Failed(format!("service update paused: {}", status.message))),
             "rollback_paused" => return Some(Outcome::Failed(format!("service rollback paused: {}", status.message))),
@@ -251,18 +252,19 @@ impl ProgressWatcher {
         None
     }
 
-    /// True when it is time to ask why nothing happens.
+    /// Returns whether it is time to ask the daemon why there is no progress.
     fn is_stuck(&self) -> bool {
         let idle = self.now.saturating_sub(self.last_progress_at);
         self.converged_at.is_none() && !self.tracker.job_running && idle >= self.stall_timeout()
     }
 
-    /// After how long without news the daemon is asked. No task at all may be the end of it.
+    /// Returns how long to wait without progress before asking. It is shorter while there are no tasks, because that
+    /// may be the final state.
     fn stall_timeout(&self) -> Duration {
         if self.tracker.started { STALL_TIMEOUT } else { SETTLE_TIME }
     }
 
-    /// Takes in what the daemon says of why nothing happens. A service that no node may run is as it should be.
+    /// Processes the daemon's explanation. A service for which no node is eligible has converged.
     fn apply_explanation(&mut self, explanation: Option<&Diagnosis>) -> Outcome {
         let Some(excluded) = explanation.filter(|_| !self.tracker.started).and_then(why::permanent_exclusions) else {
             self.explain(explanation.and_then(why::summary));
@@ -273,14 +275,14 @@ impl ProgressWatcher {
         Outcome::Converged
     }
 
-    /// Says why nothing happens, or no longer.
+    /// Shows, or removes, the line that explains a lack of progress.
     fn explain(&mut self, reason: Option<String>) {
         match reason {
             Some(reason) => {
-                // The line's name, and the last column, where some terminals begin a new line.
+                // Leave space for the line's name and for the last column, at which some terminals wrap.
                 let width = self.columns.map_or(MAX_WHY_CHARS, |columns| columns.saturating_sub(WHY_LINE.len() + 3));
                 let text = truncate(&reason, width);
-                // A countdown is told once where it is not painted over.
+                // Without a terminal, lines are not overwritten, so print a countdown only once.
                 let has_changed = |line: &ProgressLine| {
                     self.columns.is_some() || without_numbers(&line.text) != without_numbers(&text)
                 };
@@ -329,7 +331,7 @@ fn permanent_failure_message(service: &Service, task: &Task) -> String {
     format!("service {name} cannot converge: task {id} ended ({state}: {error}){then}")
 }
 
-/// A text without line ends, and not longer than there is room for.
+/// Joins a text into one line and truncates it to `width` characters.
 fn truncate(text: &str, width: usize) -> String {
     let text = text.replace('\n', " ");
     if text.chars().count() <= width {

@@ -1,44 +1,46 @@
-//! What the tasks of a service have come to, mode by mode.
+//! Computes the progress of a service's tasks, for each service mode.
 
 use super::{MAX_ERROR_CHARS, ProgressLines, truncate};
 use crate::format::short_id;
 use docker_api::{Node, Service, Task};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With more tasks than this there is only the overall line.
+/// With more tasks than this, only the overall line is shown.
 const MAX_BARS: u64 = 20;
-/// Steps of a task that fill a bar.
+/// The task states that make up a progress bar.
 const STATES: [&str; 9] =
     ["new", "allocated", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running"];
-/// Of a job, whose tasks end, this is one step more.
+/// The additional, final step for a job's task.
 const COMPLETE: &str = "complete";
 const TERMINAL_STATES: [&str; 6] = [COMPLETE, "shutdown", "failed", "rejected", "remove", "orphaned"];
 
-/// The places (slots, or nodes) whose last task has ended and is followed by none: its restart policy, or its being a job, says so.
+/// The slots or nodes whose last task has ended and is not replaced, because of the restart policy or because the
+/// service is a job.
 #[derive(Debug, Default)]
 pub(super) struct FinishedTasks<'a> {
-    /// Where it ended well.
+    /// The slots or nodes whose task completed successfully.
     succeeded: BTreeSet<String>,
-    /// One that did not.
+    /// A task that did not complete successfully, if any.
     pub(super) failed: Option<&'a Task>,
 }
 
-/// What is remembered from look to look.
+/// The progress state that is kept between polls.
 #[derive(Debug, Default)]
 pub(super) struct ProgressTracker {
-    /// False of a global service, or job, as long as it has had no task.
+    /// False while a global service or global job has not had any task.
     pub(super) started: bool,
     done: bool,
     bar_of_slot: BTreeMap<u64, u64>,
-    /// Of a global job: the nodes it began with. It will run on those that join later too, and they are not waited for.
+    /// The nodes on which a global job started. It also runs on nodes that join later, but the command does not wait
+    /// for those.
     nodes: BTreeSet<String>,
-    /// Of a job: a task is at its work, however long that takes.
+    /// Whether a job has a running task, which may take arbitrarily long.
     pub(super) job_running: bool,
-    /// Of a service that is no job: every task has ended well, and none is started again.
+    /// Whether all tasks of a service that is not a job have completed successfully and are not restarted.
     pub(super) ended: bool,
 }
 
-/// What all tasks of a look have in common.
+/// The tasks and shared context of one poll.
 struct PollState<'a> {
     tasks: Vec<&'a Task>,
     active: BTreeSet<&'a str>,
@@ -46,8 +48,8 @@ struct PollState<'a> {
     succeeded: &'a BTreeSet<String>,
 }
 
-/// Looks for the places that get no other task. The swarm asks for the end of a task that ended and makes the one that follows
-/// in a single change, so that there is no moment at which a place only seems to be given up.
+/// Finds the slots or nodes that will get no further task. The leader shuts down an ended task and creates its
+/// replacement in one transaction, so a slot never merely appears abandoned.
 pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[Node]) -> FinishedTasks<'a> {
     let mode = &service.spec.mode;
     let is_job = super::super::spec::is_job(mode);
@@ -61,7 +63,7 @@ pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[
             last.insert(key, task);
         }
     }
-    // A global service has no place on a node that takes no tasks.
+    // A global service is not expected to run on a node that accepts no tasks.
     let takes_tasks =
         |id: &str| nodes.iter().any(|n| n.id == id && n.status.state == "ready" && n.spec.availability == "active");
     let counts = |t: &Task| is_numbered || is_job || t.status.state != "shutdown" && takes_tasks(&t.node_id);
@@ -72,7 +74,7 @@ pub(super) fn finished_tasks<'a>(service: &Service, tasks: &'a [Task], nodes: &[
 }
 
 impl ProgressTracker {
-    /// Takes a look's tasks in; true when all is as it shall be.
+    /// Updates the progress from one poll, and returns whether the service is in its desired state.
     pub(super) fn update(
         &mut self,
         lines: &mut ProgressLines,
@@ -105,7 +107,7 @@ impl ProgressTracker {
                 lines,
                 &PollState { tasks: known.filter(in_iteration).collect(), active, rolling_back, succeeded },
             ),
-            // Nothing is known of it, and so there is nothing to wait for.
+            // The mode is unknown, so there is nothing to wait for.
             (None, None, None, None) => true,
         }
     }
@@ -134,7 +136,8 @@ impl ProgressTracker {
         self.overall_until_done(lines, running + ended, replicas, poll.rolling_back)
     }
 
-    /// It is not known here how many nodes may have a task; but all tasks are made at once, so those that are there are all.
+    /// The client does not know how many nodes are eligible, but all tasks are created together, so the existing tasks
+    /// are the full set.
     fn global(&mut self, lines: &mut ProgressLines, poll: &PollState<'_>) -> bool {
         let on_active = poll.tasks.iter().filter(|t| t.node_id.is_empty() || poll.active.contains(t.node_id.as_str()));
         let current = current_by_key(on_active.copied(), node_key);
@@ -182,7 +185,7 @@ impl ProgressTracker {
         }
         let current = least_advanced_by_key(&poll.tasks, |t| t.slot);
         self.job_running = current.values().any(|t| t.status.state == "running");
-        // Slots of jobs begin at 0.
+        // Job slots start at 0.
         if total <= MAX_BARS {
             current.values().for_each(|t| show_job_task_state(lines, &format!("{}/{total}", t.slot + 1), t));
         }
@@ -226,7 +229,7 @@ fn show_job_overall(lines: &mut ProgressLines, complete: u64, total: u64) {
     lines.set("job progress", format!("{complete:width$} out of {total} complete"), Some((complete, total)));
 }
 
-/// Both numbers are padded: towards the end fewer tasks are wanted at once.
+/// Pads both numbers, because the desired concurrency shrinks toward the end of the job.
 fn show_job_active(lines: &mut ProgressLines, active: u64, desired: u64, max_concurrent: u64) {
     let width = max_concurrent.to_string().len();
     lines.set("active tasks", format!("{active:width$} out of {desired:width$} tasks"), None);
@@ -250,7 +253,7 @@ fn show_job_task_state(lines: &mut ProgressLines, name: &str, task: &Task) {
     }
 }
 
-/// What tells the tasks of a global service apart: the node. One that has none yet is told by its own id.
+/// Returns the key of a global service's task: its node ID, or its own ID if it has no node yet.
 fn node_key(task: &Task) -> String {
     if task.node_id.is_empty() { task.id.clone() } else { task.node_id.clone() }
 }
@@ -259,12 +262,12 @@ fn is_running(task: &Task) -> bool {
     !is_terminal(&task.desired_state) && task.status.state == "running"
 }
 
-/// It shall run, or has done what a job wanted of it.
+/// Returns whether the task is meant to run or, for a job, to complete.
 fn is_desired(task: &Task) -> bool {
     task.desired_state == COMPLETE || !is_terminal(&task.desired_state)
 }
 
-/// The run that a job is in.
+/// Returns the job's current iteration.
 fn current_iteration(service: &Service) -> u64 {
     service.job_status.as_ref().map(|s| s.job_iteration.index).unwrap_or_default()
 }
@@ -277,13 +280,14 @@ fn is_terminal(state: &str) -> bool {
     TERMINAL_STATES.contains(&state)
 }
 
-/// The order of states, of those that are wanted and those that are; 0 for a word that is none.
+/// Returns the position of a desired or observed state in the lifecycle, or 0 for an unknown state.
 fn rank(state: &str) -> usize {
     let at = STATES.iter().chain(&TERMINAL_STATES).position(|s| *s == state);
     at.map_or(0, |at| at + 1)
 }
 
-/// Of several tasks of a slot, the one that shall run; of several of those (start-first updates), the one behind.
+/// Picks, for each slot, the task that is meant to run. If there are several (start-first updates), picks the least
+/// advanced.
 fn current_by_key<'a, K: Ord>(
     tasks: impl Iterator<Item = &'a Task>,
     key: impl Fn(&Task) -> K,
@@ -292,7 +296,7 @@ fn current_by_key<'a, K: Ord>(
     min_per_key(tasks, key, order)
 }
 
-/// Of several tasks of a job's slot, the one that is least far: the others failed.
+/// Picks the least advanced task of each job slot. The others have failed.
 fn least_advanced_by_key<'a, K: Ord>(tasks: &[&'a Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &'a Task> {
     min_per_key(tasks.iter().copied(), key, |t: &Task| rank(&t.status.state))
 }

@@ -1,25 +1,25 @@
-//! Writes the lines of a watcher: in place on a terminal, one after the other elsewhere.
+//! Renders progress lines: in place on a terminal, and appended elsewhere.
 
 use super::ProgressLines;
 
 /// Width of a bar between its brackets.
 const BAR_WIDTH: u64 = 50;
-/// Room for the longest state, so that the bars stand below each other.
+/// The width of the longest state, so that the bars line up.
 const STATE_WIDTH: usize = 9;
 
-/// Where the lines go.
+/// Renders progress lines as text.
 pub(super) struct Painter {
     in_place: bool,
     painted: usize,
 }
 
 impl Painter {
-    /// One that moves the cursor, when there is a terminal.
+    /// Creates a painter. `in_place` enables cursor movement, for terminals.
     pub(super) fn new(in_place: bool) -> Painter {
         Painter { in_place, painted: 0 }
     }
 
-    /// What is to be written now.
+    /// Returns the output for the lines that changed since the last call.
     pub(super) fn paint(&mut self, lines: &mut ProgressLines) -> String {
         let changed = std::mem::take(&mut lines.changed);
         if changed.is_empty() {
@@ -39,7 +39,7 @@ impl Painter {
             let width = if line.step.is_some() { STATE_WIDTH } else { 0 };
             out.push_str(&format!("\x1b[2K\r{}{:width$}{bar}\n", prefix(name), line.text));
         }
-        // A line may be gone.
+        // Clear the rest of the screen, because a line may have been removed.
         out.push_str("\x1b[J");
         self.painted = lines.names.len();
         out
@@ -50,7 +50,7 @@ fn prefix(name: &str) -> String {
     if name.is_empty() { String::new() } else { format!("{name}: ") }
 }
 
-/// `[=====>     ]`.
+/// Formats a bar such as `[=====>     ]`.
 fn bar(done: u64, total: u64) -> String {
     let filled = (BAR_WIDTH * done).checked_div(total).map_or(BAR_WIDTH, |filled| filled.min(BAR_WIDTH));
     let arrow = if filled < BAR_WIDTH { ">" } else { "" };

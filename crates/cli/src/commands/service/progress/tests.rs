@@ -1,4 +1,4 @@
-//! What a log would show of services that converge, or do not.
+//! Tests of the progress output for services that do and do not converge.
 
 use super::*;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ fn nodes() -> Vec<Node> {
     serde_json::from_value(json!([node("n", "ready"), node("m", "ready"), node("gone", "down")])).unwrap()
 }
 
-/// Looks at each of the states, a second apart, and returns what a log would show.
+/// Polls each state, one second apart, and returns the non-terminal output and the outcome.
 fn replay(polls: &[(Service, Vec<Task>)]) -> (String, Outcome) {
     let (mut watcher, mut painter) = (ProgressWatcher::default(), Painter::new(false));
     let (mut text, mut outcome) = (String::new(), Outcome::InProgress);
@@ -209,7 +209,7 @@ fn global_job_waits_only_for_initial_nodes() {
     assert_eq!(replay(&polls), (want.to_owned(), Outcome::Converged));
 }
 
-/// A task that has ended, and gets a successor or not.
+/// Returns a task with the given observed and desired states.
 fn ended(slot: u64, state: &str, desired: &str) -> Task {
     let mut task = task(slot, state, if state == "failed" { "task: non-zero exit (1)" } else { "" });
     task.desired_state = desired.to_owned();
@@ -228,15 +228,15 @@ fn wait_ends_when_tasks_are_not_restarted() {
     let failed = Outcome::Failed(message.to_owned());
     let tasks = [ended(1, "running", "running"), ended(2, "failed", "shutdown")];
     assert_eq!(repeat(&service, &tasks).1, failed);
-    // An update goes on after such a failure, or stops, or is taken back: that is for it to say, until it is done.
+    // Until an update completes, it decides whether to continue, pause or roll back after such a failure.
     assert_eq!(repeat(&replicated(2, json!({"State": "updating"})), &tasks).1, Outcome::InProgress);
     assert_eq!(repeat(&replicated(2, json!({"State": "completed"})), &tasks).1, failed);
-    // What is about to be started again, or has only just ended, is not lost.
+    // A task that is about to be restarted, or has only just ended, has not failed permanently.
     for more in [ended(2, "ready", "ready"), ended(2, "failed", "running")] {
         let tasks = [ended(1, "running", "running"), ended(2, "failed", "shutdown"), more];
         assert_eq!(repeat(&service, &tasks).1, Outcome::InProgress);
     }
-    // One that ended well beside one that runs is as it should be.
+    // One completed task and one running task count as converged.
     let polls =
         [(); 7].map(|()| (service.clone(), vec![ended(1, "running", "running"), ended(2, "complete", "shutdown")]));
     assert_eq!(replay(&polls).1, Outcome::Converged);
@@ -283,7 +283,7 @@ fn explanation_is_shown_only_while_stalled() {
     watcher.columns = None;
     watcher.explain(Some("no node has 1 GiB\nto spare".to_owned()));
     assert!(painter.paint(&mut watcher.lines).contains("why: no node has 1 GiB to spare\n"));
-    // To say why is not to move.
+    // Showing the explanation does not count as progress.
     assert!(poll(&mut watcher, "pending", 3));
     assert!(!poll(&mut watcher, "running", 4));
     let text = painter.paint(&mut watcher.lines);

@@ -1,4 +1,4 @@
-//! `stack deploy --plan`: the forecasts of a deployment's steps, as one.
+//! `stack deploy --plan`, which merges the dry runs of a deployment's steps into one plan.
 
 use super::{DeploySteps, Deployment, ResolvedService, is_equivalent, names, new_objects, ports, remove_references};
 use crate::commands::plan;
@@ -9,7 +9,7 @@ use stack::{DEPENDS_ON_LABEL, Stack};
 use std::collections::BTreeSet;
 
 impl Deployment<'_> {
-    /// Shows what a deployment would do.
+    /// Prints the plan for a deployment.
     pub(super) async fn plan(&self, stack: &Stack, steps: DeploySteps<'_>) -> Result<(), CliError> {
         let mut merged = DryRunReport::default();
         let new = new_objects(&steps.new_networks, &steps.files);
@@ -23,11 +23,11 @@ impl Deployment<'_> {
             plan::merge(&mut merged, plan::request(self.ctx, &path, &[("version", version)], object, &[]).await?);
         }
         let mut changed = BTreeSet::new();
-        // The others are left alone.
+        // The deployment does not touch other services.
         let affected = &names(stack.services.iter().map(|service| &service.spec)) | &self.to_remove;
         let holders = ports::PortHolders::of(self.existing.values().filter(|s| affected.contains(&s.spec.name)));
         for (service, ResolvedService { mut spec, auth, warning, .. }) in stack.services.iter().zip(steps.resolved) {
-            // What is still to be made cannot be referred to yet, and changes nothing in where tasks go.
+            // Objects that do not exist yet cannot be referenced, and they do not affect placement.
             if remove_references(&mut spec.task_template, &new) {
                 references::resolve_ids(self.ctx, &mut spec).await?;
                 if self.existing.contains_key(&spec.name) {
@@ -36,7 +36,7 @@ impl Deployment<'_> {
                         .push(format!("service {}: gets what is new, so all its tasks are replaced", spec.name));
                 }
             }
-            // Each is asked about alone, and would wait for what is to come before it.
+            // Each service is planned separately, and would wait indefinitely for a dependency that does not exist yet.
             if service.depends_on.keys().any(|name| !self.existing.contains_key(name)) {
                 spec.labels.remove(DEPENDS_ON_LABEL);
             }
