@@ -1,6 +1,7 @@
-//! How long the scheduler takes in memory: `cargo bench -p swarmlite-control`. The figures to reach are 100,000 tasks on 1,000
-//! nodes within half a second, linear in tasks, and 100 lost nodes of 1,000 with 20,000 tasks replanned within two seconds; each
-//! figure is from the change to the last commit, with each plan encoded and decoded as for the log.
+//! In-memory benchmark of the scheduler: `cargo bench -p swarmlite-control`. The targets are to place 100,000 tasks on
+//! 1,000 nodes within half a second, in time linear in the tasks, and to reschedule the 20,000 tasks of 100 lost nodes
+//! (out of 1,000) within two seconds. Each measurement runs from the change to the last commit, and encodes and decodes
+//! each plan as the Raft log does.
 #![allow(clippy::disallowed_methods)] // a benchmark measures real time
 
 use model::*;
@@ -28,7 +29,7 @@ fn main() {
         assert!(batch.transaction.is_empty());
         start.elapsed()
     });
-    // A change of one task costs a look at its whole service.
+    // A change to one task triggers a pass over its whole service.
     for tasks in [1_000, 10_000] {
         let running = running(&orchestrate(&cluster(1_000, tasks)).1);
         report(&format!("one of {tasks} tasks of a service runs"), 1, || one_runs(&running));
@@ -37,7 +38,7 @@ fn main() {
     large();
 }
 
-/// One of the tasks says that it runs, as after each step of an update: nothing is to be done.
+/// Measures a task reporting that it runs, as after each step of an update. This requires no action.
 fn one_runs(running: &Snapshot) -> Duration {
     let store: Arc<Store> = running.clone().into();
     let mut task = running.tasks().next().expect("there are tasks").as_ref().clone();
@@ -50,7 +51,7 @@ fn one_runs(running: &Snapshot) -> Duration {
     commit(&store, Transaction::new(Timestamp(2)).update(task))
 }
 
-/// What one change costs in a cluster of 1,000 nodes and 100,000 tasks, and what it costs to lose a zone.
+/// Measures single changes and the loss of a zone in a cluster of 1,000 nodes and 100,000 tasks.
 fn large() {
     let running = running(&orchestrate(&services(1_000, 1_000, 100)).1);
     assert_eq!(running.tasks().len(), 100_000);
@@ -63,7 +64,7 @@ fn large() {
     report("1000 nodes, 200000 tasks: 100 nodes of 20000 tasks lost", 20_000, || lost(&many, 100));
 }
 
-/// One of the tasks ends badly: until its successor is committed.
+/// Measures the time from a task's failure to the commit of its replacement.
 fn one_failed(running: &Snapshot) -> Duration {
     let store: Arc<Store> = running.clone().into();
     let mut task = running.tasks().next().expect("there are tasks").as_ref().clone();
@@ -78,7 +79,7 @@ fn one_scaled(running: &Snapshot) -> Duration {
     commit(&store, Transaction::new(Timestamp(2)).update(service))
 }
 
-/// The first so many nodes are down: until all that ran there is assigned elsewhere.
+/// Measures the time from the failure of the first `nodes` nodes until all their tasks are reassigned.
 fn lost(running: &Snapshot, nodes: usize) -> Duration {
     let store: Arc<Store> = running.clone().into();
     let mut transaction = Transaction::new(Timestamp(2));
@@ -97,7 +98,7 @@ fn lost(running: &Snapshot, nodes: usize) -> Duration {
     time
 }
 
-/// Commits a change, and then does what the driver does until the loops have nothing more to do.
+/// Commits a change, and then reconciles as the driver does until no work is left.
 fn commit(store: &Store, transaction: &Transaction) -> Duration {
     let mut changes = store.changes();
     let start = Instant::now();
@@ -125,7 +126,7 @@ fn commit(store: &Store, transaction: &Transaction) -> Duration {
     }
 }
 
-/// All tasks run.
+/// Returns the state with all tasks running.
 fn running(snapshot: &Snapshot) -> Snapshot {
     let store: Arc<Store> = snapshot.clone().into();
     let mut transaction = Transaction::new(Timestamp(1));
@@ -140,7 +141,7 @@ fn running(snapshot: &Snapshot) -> Snapshot {
     store.snapshot()
 }
 
-/// The best of five.
+/// Prints the best time of five runs.
 fn report(what: &str, tasks: usize, f: impl Fn() -> Duration) {
     let best = (0..5).map(|_| f()).min().unwrap_or_default();
     let rate = tasks as f64 / best.as_secs_f64();
@@ -167,7 +168,7 @@ fn spec() -> TaskSpec {
     }
 }
 
-/// The scheduler alone, as SwarmKit's benchmark: from the nodes to an assignment for each task.
+/// Measures only the scheduler, as SwarmKit's benchmark does: from the nodes to an assignment for each task.
 fn place(nodes: usize, tasks: usize) -> Duration {
     let store = cluster(nodes, 0);
     let (snapshot, spec) = (store.snapshot(), spec());
@@ -179,7 +180,7 @@ fn place(nodes: usize, tasks: usize) -> Duration {
     time
 }
 
-/// Everything from the service to the last committed assignment, without Raft.
+/// Measures the time from a new service to the last committed assignment, without Raft.
 fn orchestrate(empty: &Store) -> (Duration, Snapshot) {
     let store: Arc<Store> = empty.snapshot().into();
     let start = Instant::now();
@@ -198,7 +199,7 @@ fn cluster(nodes: usize, replicas: usize) -> Store {
     services(nodes, 1, replicas)
 }
 
-/// So many services of as many replicas each.
+/// Creates a store with these numbers of nodes, services and replicas per service.
 fn services(nodes: usize, services: usize, replicas: usize) -> Store {
     let store = Store::new();
     let mut transaction = Transaction::new(Timestamp(1));

@@ -1,10 +1,12 @@
-//! Which subnets networks get, and which addresses whoever is on them. Pure: the caller says what is taken.
+//! Pure functions that allocate subnets to networks and addresses within subnets. The caller specifies which ones are
+//! in use.
 
 use ipnet::IpNet;
 use model::Subnet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The first subnet of this prefix length in the pools that overlaps nothing that is taken. `None` when the pools have no such one.
+/// Returns the first subnet with this prefix length in `pools` that does not overlap `taken`, or `None` if the pools
+/// are exhausted.
 pub(crate) fn first_free_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     pools.iter().find_map(|pool| subnet_in(pool, prefix, taken))
 }
@@ -17,7 +19,7 @@ fn subnet_in(pool: &IpNet, prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     loop {
         let candidate = IpNet::new(address(start, pool), prefix).ok()?;
         let Some(conflict) = taken.iter().find(|t| overlap(t, &candidate)) else { return Some(candidate) };
-        // On behind the larger of the two: both are aligned to their sizes, and so is what follows.
+        // Continue after the larger of the two. Both are aligned to their size, so the next candidate is aligned too.
         let next = span(conflict).1.max(span(&candidate).1).checked_add(1)?;
         if next > end {
             return None;
@@ -26,7 +28,7 @@ fn subnet_in(pool: &IpNet, prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     }
 }
 
-/// Like [`subnet`], but searches from the end of the last pool.
+/// Like [`first_free_subnet`], but searches from the end of the last pool.
 pub(crate) fn last_free_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> Option<IpNet> {
     pools.iter().rev().filter(|pool| prefix >= pool.prefix_len()).find_map(|pool| {
         let (start, mut end) = span(pool);
@@ -38,7 +40,8 @@ pub(crate) fn last_free_subnet(pools: &[IpNet], prefix: u8, taken: &[IpNet]) -> 
     })
 }
 
-/// Like [`next`], but treats several subnets as one range, so that a freed address rests until all of them have had their turn.
+/// Like [`next_free`], but treats several subnets as one range, so that a freed address is reused only after a pass
+/// through all of them.
 pub(crate) fn next_free_across(
     mut subnets: Vec<&Subnet>,
     last: Option<IpAddr>,
@@ -50,8 +53,8 @@ pub(crate) fn next_free_across(
     found.or_else(|| subnets.iter().find_map(|s| Some((*s, next_free(s, None, &is_held)?))))
 }
 
-/// The next address behind `last` that may be given and is not held, and from the beginning again at the end: one that was just
-/// freed rests, for somebody may still remember whose it was. `None` when there is none.
+/// Returns the first free, assignable address after `last`, wrapping around at the end, or `None` if the subnet is
+/// full. This delays the reuse of a freed address, which peers may still associate with its previous holder.
 pub(crate) fn next_free(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(&IpAddr) -> bool) -> Option<IpAddr> {
     let (first, end) = assignable(subnet)?;
     let after = last.map(bits).filter(|last| (first..end).contains(last)).map_or(first, |last| last + 1);
@@ -62,13 +65,15 @@ pub(crate) fn next_free(subnet: &Subnet, last: Option<IpAddr>, is_held: impl Fn(
     (after..=end).chain(first..after).find(free).map(|bits| address(bits, &subnet.subnet))
 }
 
-/// An address anywhere in the subnet: behind it one is looked for that need not follow those which the control loops give.
+/// Returns a random address of the subnet, as the starting point for an allocation that is independent of the control
+/// loops' cursor.
 pub(crate) fn random_address(subnet: &Subnet, random: u64) -> Option<IpAddr> {
     let (first, last) = assignable(subnet)?;
     Some(address(first + u128::from(random) % (last - first + 1), &subnet.subnet))
 }
 
-/// The first and the last address that may be given, in numbers: not the subnet's own, nor, of IPv4, the one that is everybody's.
+/// Returns the first and last assignable address as integers. This excludes the network address and the IPv4 broadcast
+/// address.
 fn assignable(subnet: &Subnet) -> Option<(u128, u128)> {
     let (first, last) = span(&subnet.subnet);
     let inner = (first + 1, if subnet.subnet.addr().is_ipv4() { last - 1 } else { last });
@@ -77,12 +82,12 @@ fn assignable(subnet: &Subnet) -> Option<(u128, u128)> {
     (both.0 <= both.1).then_some(both)
 }
 
-/// True when the two have an address in common.
+/// Returns true if the two subnets share an address.
 pub(crate) fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(&b.network()) || b.contains(&a.network())
 }
 
-/// The first and the last address, in numbers.
+/// Returns the first and last address of a subnet as integers.
 fn span(net: &IpNet) -> (u128, u128) {
     (bits(net.network()), bits(net.broadcast()))
 }
@@ -94,7 +99,7 @@ fn bits(address: IpAddr) -> u128 {
     }
 }
 
-/// The address with this number, in the family of `like`.
+/// Converts an integer to an address of the same family as `like`.
 fn address(bits: u128, like: &IpNet) -> IpAddr {
     match like {
         IpNet::V4(_) => Ipv4Addr::from_bits(bits as u32).into(),
@@ -127,7 +132,7 @@ mod tests {
         assert_eq!(first_free_subnet(&pools, 24, &[]), Some(net("10.0.0.0/24")));
         assert_eq!(first_free_subnet(&pools, 24, &nets(&["10.0.0.0/24", "10.0.1.0/25"])), Some(net("10.0.2.0/24")));
         assert_eq!(first_free_subnet(&pools, 24, &nets(&["0.0.0.0/0"])), None);
-        // A network of the user's own that covers half of the pool.
+        // A user-defined network covers half of the pool.
         assert_eq!(first_free_subnet(&pools, 24, &nets(&["10.0.0.0/9"])), Some(net("10.128.0.0/24")));
         let small = nets(&["192.168.1.0/25", "192.168.9.0/24", "fd00::/48"]);
         assert_eq!(first_free_subnet(&small, 25, &nets(&["192.168.1.0/25"])), Some(net("192.168.9.0/25")));

@@ -1,36 +1,37 @@
-//! Which loops a change concerns.
+//! Maps a change in the store to the services that must be reconciled.
 
 use model::{Node, OnNodeLoss, RebalancePolicy, Role, ServiceId, Task, TaskState, VirtualIp};
 use std::collections::BTreeSet;
 use store::{Delta, Object, ObjectId, Snapshot};
 
-/// What a control loop is run for.
+/// A unit of work for the control loops, which stands for a set of services.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReconcileKey {
-    /// A service, or the tasks of one that is gone; and the services that wait for it.
+    /// A service (or the remaining tasks of a removed one), and the services that are waiting for it.
     Service(model::ServiceId),
-    /// The tasks on a node, which may be gone.
+    /// The services with tasks on a node, which may have been removed.
     Node(model::NodeId),
-    /// The tasks that have found no node.
+    /// The services with unassigned tasks.
     Unplaced,
-    /// The services with a task for each node.
+    /// The global services and global jobs.
     Global,
-    /// The services that the cluster's policy spreads anew when a node comes to take tasks.
+    /// The services that the cluster's policy rebalances when a node starts to accept tasks.
     NodeJoined,
-    /// The services that name a secret or config, which may be gone.
+    /// The services that reference a secret or config, which may have been removed.
     Dependency(ObjectId),
-    /// Everything: at the start, and when changes were missed.
+    /// All services. Used at startup and after missed changes.
     All,
 }
 
-/// The keys whose outcome the change may affect.
+/// Returns the keys whose reconciliation the change may affect.
 pub fn affected(delta: &Delta) -> BTreeSet<ReconcileKey> {
     let mut keys = affected_by_kind(delta);
     keys.extend(affected_by_volumes(delta));
     keys
 }
 
-/// The key for a change that adds evidence of a volume's location, or that may end the wait for a volume's node.
+/// Returns the key for a change that adds evidence of a volume's location, or that may end the wait for a volume's
+/// node.
 fn affected_by_volumes(delta: &Delta) -> Option<ReconcileKey> {
     let blocks_records = |n: &Node| (n.manager.is_some() || n.spec.role == Role::Manager) && !n.supports_volumes();
     let policy = |cluster| OnNodeLoss::from_labels(None, Some(cluster));
@@ -66,16 +67,17 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
             service_keys(&a.id, freed)
         }
         (Some(Object::Service(s)), None) => service_keys(&s.id, !s.endpoint.addresses.is_empty()),
-        // Who is to be on a network comes after it, and goes before it. Only of the ingress network nobody says that.
+        // A network exists before and after the services that reference it. Only the ingress network is used
+        // implicitly.
         (_, Some(Object::Network(n))) | (Some(Object::Network(n)), None) if !n.spec.ingress => BTreeSet::new(),
         (_, Some(Object::Secret(_) | Object::Config(_))) | (Some(Object::Secret(_) | Object::Config(_)), None) => {
             [ReconcileKey::Dependency(delta.id())].into()
         }
-        // Its address may be what a task waits for.
+        // A task may be waiting for the freed address.
         (Some(Object::NetworkAttachment(_)), None) => [ReconcileKey::Unplaced].into(),
         (_, Some(Object::NetworkAttachment(_))) => BTreeSet::new(),
         (_, Some(Object::Volume(_))) | (Some(Object::Volume(_)), None) => [ReconcileKey::Unplaced].into(),
-        // Data comes with its secret or config, and goes when it concerns nobody.
+        // A payload is created with its secret or config, and is removed only when it is unused.
         (_, Some(Object::Payload(_))) | (Some(Object::Payload(_)), None) => BTreeSet::new(),
         (Some(Object::Cluster(b)), Some(Object::Cluster(a)))
             if b.spec.task_history_retention_limit == a.spec.task_history_retention_limit =>
@@ -90,7 +92,7 @@ fn affected_by_kind(delta: &Delta) -> BTreeSet<ReconcileKey> {
     }
 }
 
-/// The services that the keys stand for in this snapshot.
+/// Returns the services that the keys stand for in this snapshot.
 pub fn expand<'a>(snapshot: &Snapshot, keys: impl IntoIterator<Item = &'a ReconcileKey>) -> BTreeSet<ServiceId> {
     let mut services = BTreeSet::new();
     let and_waiting = |id: &ServiceId| {
@@ -123,7 +125,7 @@ fn holds_resources(task: &Task) -> bool {
     task.node_id.is_some() && !task.status.state.is_terminal()
 }
 
-/// `freed`: something that others may wait for.
+/// Returns the key of the service, plus `Unplaced` if the change `freed` a resource that pending tasks may need.
 fn service_keys(service: &ServiceId, freed: bool) -> BTreeSet<ReconcileKey> {
     let mut keys = BTreeSet::from([ReconcileKey::Service(service.clone())]);
     if freed {
@@ -134,7 +136,7 @@ fn service_keys(service: &ServiceId, freed: bool) -> BTreeSet<ReconcileKey> {
 
 fn task_changed(before: &Task, after: &Task) -> BTreeSet<ReconcileKey> {
     let (b, a) = (before.status.state, after.status.state);
-    // The steps between are the agent's own business, except that an old task waits for its standby to be ready.
+    // Intermediate states matter only to the agent, except that an old task waits for its standby to be ready.
     let is_prepared = a == TaskState::Ready && after.is_held_back();
     let is_significant = a != b && (a.is_terminal() || a == TaskState::Running || is_prepared);
     if is_significant || before.desired != after.desired || before.node_id != after.node_id {
@@ -155,8 +157,8 @@ fn node_changed(before: &Node, after: &Node) -> BTreeSet<ReconcileKey> {
     keys
 }
 
-/// All of a node that a filter or a constraint may ask for. What else changes (its certificate, its part in the Raft group)
-/// moves no task.
+/// Returns the node properties that filters and constraints can read. Other changes, such as to its certificate or Raft
+/// membership, never move a task.
 fn scheduling_properties(node: &Node) -> impl PartialEq + '_ {
     let description = node.description.as_ref().map(|d| {
         let (engine, platform) = (&d.engine, &d.platform);

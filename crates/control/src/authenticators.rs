@@ -1,4 +1,5 @@
-//! Connects the services that `forwardauth` middlewares name to the ingress network, where the proxies reach them. Pure.
+//! Pure functions that attach the auth services named by `forwardauth` middlewares to the ingress network, where the
+//! proxies can reach them.
 
 use crate::change::service::with_spec;
 use crate::endpoint::{ingress, is_in_mesh};
@@ -28,7 +29,8 @@ pub fn connect(snapshot: &Snapshot, now: Timestamp) -> Option<Transaction> {
     Some(tx)
 }
 
-/// An update or rollback that is waiting, running or paused finishes first.
+/// Returns true if the service's tasks must be replaced to join the ingress network. A deferred, running or paused
+/// update or rollback must finish first.
 fn needs_new_tasks(snapshot: &Snapshot, service: &Service) -> bool {
     let is_finished = |state| matches!(state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let is_idle = service.revision_before_pending_change().is_none()

@@ -1,12 +1,12 @@
-//! Autopilot: a spare node takes the place of a manager that is lost.
+//! Autopilot: automatically replaces a lost manager with a spare node.
 //!
-//! A manager counts as lost when it is down for longer than the cluster's policy says. Then a spare (a ready worker with the
-//! label [`SPARE_MANAGER_LABEL`]) is promoted, and once it votes and can be reached, the lost one is demoted. Only one manager
-//! is replaced at a time, and none is demoted without whom too few would be left. How far a replacement has come stands in
-//! the spare's [`stands_in_for`](model::NodeStatus::stands_in_for), so that another leader goes on where one stopped. A
-//! manager that comes back before it is replaced stays, and its stand-in is a worker again.
+//! A manager is lost once it has been down for longer than the cluster's policy allows. Autopilot then promotes a spare
+//! (a ready worker with the label [`SPARE_MANAGER_LABEL`]), and demotes the lost manager once the spare is a reachable
+//! voter. It replaces one manager at a time, and never demotes a manager that the quorum needs. Progress is stored in
+//! the spare's [`stands_in_for`](model::NodeStatus::stands_in_for), so a new leader can resume it. If the lost manager
+//! returns before it is demoted, it stays and its replacement becomes a worker again.
 //!
-//! It is off by default; what it would do can be asked all the same.
+//! Autopilot is off by default, but users can still query what it would do.
 
 use crate::RaftGroup;
 use crate::change::node::invalidate_old_manager_certs;
@@ -16,55 +16,55 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Check, Snapshot, Transaction};
 
-/// What is to be done about the managers.
+/// Autopilot's assessment of the managers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AutopilotAdvice {
-    /// The next step, if it is time for one. It is given whether or not autopilot is on.
+    /// The next action, if one is due. It is set even if autopilot is off.
     pub step: Option<AutopilotAction>,
-    /// When to ask again though nothing changed.
+    /// When to evaluate again if the state does not change.
     pub wake_at: Option<Timestamp>,
-    /// What there is to say, a sentence each; empty where nobody has anything to do with autopilot.
+    /// Status messages for the user, one sentence each. Empty if autopilot is off and would do nothing.
     pub lines: Vec<String>,
 }
 
-/// A step of a replacement.
+/// One step in the replacement of a manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AutopilotAction {
-    /// Make a spare a manager.
+    /// Promotes a spare to manager.
     Promote {
         /// The spare.
         spare: NodeId,
-        /// The lost manager that it is to replace.
+        /// The lost manager that the spare replaces.
         lost: NodeId,
     },
-    /// Make a lost manager a worker: its stand-in votes.
+    /// Demotes a lost manager, now that its replacement is a voter.
     Demote {
         /// The lost manager.
         lost: NodeId,
-        /// Who stands in for it.
+        /// The replacement.
         spare: NodeId,
     },
-    /// Make a stand-in a worker again: it is not needed any more, or lost itself.
+    /// Demotes a replacement that is no longer needed, or that is down itself.
     Revert {
-        /// The stand-in.
+        /// The replacement.
         spare: NodeId,
     },
-    /// The lost manager is a manager no more, or no node of the swarm: its stand-in is a manager like any other. Or the
-    /// stand-in is a worker, because somebody wanted it so.
+    /// Clears the replacement marker, because the lost manager was demoted or removed, or because a user demoted the
+    /// replacement.
     Finish {
-        /// The stand-in.
+        /// The replacement.
         spare: NodeId,
     },
 }
 
-/// What autopilot would do now.
+/// Returns the action that autopilot would take now.
 pub fn advise(snapshot: &Snapshot, group: &RaftGroup, now: Timestamp) -> AutopilotAdvice {
     let Some(cluster) = snapshot.cluster() else { return AutopilotAdvice::default() };
     let policy = cluster.spec.policy.autopilot;
     let mut advice = AutopilotAdvice::default();
     let lost = lost_managers(snapshot, policy, now, &mut advice);
     let replacement = snapshot.nodes().find(|n| is_manager(n) && n.status.stands_in_for.is_some());
-    // Somebody made a stand-in a worker again. Should they promote it one day, it is a manager like any other.
+    // A user demoted the replacement. Clear its marker, so that it is an ordinary manager if it is promoted later.
     let demoted = snapshot.nodes().find(|n| !is_manager(n) && n.status.stands_in_for.is_some());
     advice.step = match (replacement, demoted) {
         (Some(spare), _) => continue_replacement(snapshot, group, spare, policy, now, &mut advice.lines),
@@ -84,10 +84,10 @@ pub fn advise(snapshot: &Snapshot, group: &RaftGroup, now: Timestamp) -> Autopil
     advice
 }
 
-/// The changes of a step, with the checks that make them safe; `None` when the nodes are not there any more.
+/// Builds the transaction for an action, including its safety checks. Returns `None` if a node no longer exists.
 pub fn transaction(snapshot: &Snapshot, step: &AutopilotAction, now: Timestamp) -> Option<Transaction> {
     let mut tx = Transaction::new(now);
-    // Of two changes of managers at once, the second is judged again.
+    // If two changes to the managers race, the second conflicts and is evaluated again.
     for manager in snapshot.nodes().filter(|n| is_manager(n)) {
         tx.check(Check::Unchanged { id: (&manager.id).into(), version: manager.meta.version });
     }
@@ -127,7 +127,8 @@ fn name(node: &Node) -> String {
     hostname.unwrap_or(node.id.as_str()).to_owned()
 }
 
-/// The managers that are lost, the longest first. One that is down, but not for long enough, is only spoken of.
+/// Returns the lost managers, longest down first. A manager that has not been down for long enough only gets a status
+/// message.
 fn lost_managers(
     snapshot: &Snapshot,
     policy: Autopilot,
@@ -138,7 +139,7 @@ fn lost_managers(
     for node in snapshot.nodes().filter(|n| is_manager(n) && n.status.state == NodeState::Down) {
         let since = down_since(node);
         let at = since.plus(policy.after);
-        // A clock that went back by more than that says nothing; the node is down all the same.
+        // If the clock jumped back by more than the timeout, the timestamp is meaningless, but the node is still down.
         if at <= now || since.since(now) > policy.after {
             lost.push((since, node.clone()));
         } else {
@@ -153,7 +154,7 @@ fn lost_managers(
     lost.into_iter().map(|(_, node)| node).collect()
 }
 
-/// Nodes that may be promoted, by id. One that was a manager has to be out of the Raft group first.
+/// Returns the nodes that can be promoted, ordered by ID. A former manager must have left the Raft group first.
 fn spares(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Node>> {
     snapshot.nodes().filter(|n| {
         let labeled = n.spec.labels.get(SPARE_MANAGER_LABEL).is_some_and(|v| v == "true");
@@ -162,7 +163,7 @@ fn spares(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Node>> {
     })
 }
 
-/// The first step of a replacement.
+/// Returns the first step of a replacement.
 fn start_replacement(
     snapshot: &Snapshot,
     group: &RaftGroup,
@@ -190,7 +191,7 @@ fn start_replacement(
     Some(AutopilotAction::Promote { spare: spare.id.clone(), lost: lost.id.clone() })
 }
 
-/// The next step of a replacement that was begun.
+/// Returns the next step of a replacement that is in progress.
 fn continue_replacement(
     snapshot: &Snapshot,
     group: &RaftGroup,
@@ -247,7 +248,7 @@ fn revert_replacement(
     Some(AutopilotAction::Revert { spare: spare.id.clone() })
 }
 
-/// A span, for people.
+/// Formats a duration for a status message.
 fn format_duration(span: Duration) -> String {
     match span.as_secs() {
         s @ 0..120 => format!("{s} s"),

@@ -4,7 +4,7 @@ use crate::plural::pluralize;
 use model::{CertificateOrder, Timestamp};
 use store::Snapshot;
 
-/// Hosts that get a warning of their own in `info`.
+/// The maximum number of hosts that get an individual warning in `info`.
 const WARNINGS_MAX: usize = 3;
 
 /// Returns the hosts whose last order failed. Renewals come first, by the expiry of the current certificate.

@@ -12,9 +12,9 @@ use store::{Kind, Snapshot};
 pub struct CertificateScope {
     /// Its host names, which may be wildcards.
     pub hosts: Vec<Host>,
-    /// When it expires.
+    /// The expiry time.
     pub expires_at: Timestamp,
-    /// It is from a staging CA, which browsers do not trust.
+    /// Whether it was issued by a staging CA, which browsers do not trust.
     pub is_staging: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Which hosts need a certificate that the swarm orders for them, and when. Pure; the `acme` crate orders them.
+//! Pure functions that decide which hosts need an ACME certificate, and when. The `acme` crate places the orders.
 
 use crate::change::Rejection;
 use crate::change::secret::{self, SecretUpdate};
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::{Kind, Snapshot, Transaction};
 
-/// Between two tries. Authorities allow few failures an hour.
+/// The delays between attempts. ACME servers allow only a few failures per hour.
 const RETRY_DELAYS: [Duration; 5] = [
     Duration::from_secs(60),
     Duration::from_secs(10 * 60),
@@ -21,29 +21,30 @@ const RETRY_DELAYS: [Duration; 5] = [
     Duration::from_secs(6 * 3600),
     Duration::from_secs(24 * 3600),
 ];
-/// The shortest one that the end of a certificate asks for.
+/// The lower bound to which an approaching expiry can shorten the retry delay.
 const MIN_URGENT_RETRY_DELAY: Duration = RETRY_DELAYS[1];
-/// The longest that an authority can have an order wait: Let's Encrypt counts a week.
+/// The longest `Retry-After` that is honored. The rate limits of Let's Encrypt last up to a week.
 pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(8 * 24 * 3600);
-/// Orders at a time.
+/// The maximum number of concurrent orders.
 const MAX_CONCURRENT_ORDERS: usize = 8;
-/// Whose directories are public: they know no names within a company (RFC 6761, RFC 6762, RFC 8375).
+/// Identifies the directories of public CAs, which do not issue certificates for private names (RFC 6761, RFC 6762, RFC
+/// 8375).
 const PUBLIC_CA_MARKER: &str = "letsencrypt.org/";
 const PRIVATE_SUFFIXES: [&str; 8] =
     [".localhost", ".local", ".internal", ".test", ".invalid", ".example", ".home.arpa", ".lan"];
 
-/// A certificate that there is.
+/// A certificate that is stored in the swarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// The secret that it is in.
+    /// The secret that contains it.
     pub secret: SecretId,
-    /// The hosts that it is for; `*.example.org` stands for all with one part more.
+    /// The host names that it covers. `*.example.org` matches exactly one additional label.
     pub names: Vec<String>,
-    /// When it becomes valid, and when it ends.
+    /// The start and end of its validity period.
     pub validity: (Timestamp, Timestamp),
-    /// The directory of the authority that the swarm has ordered it from; `None` for one of its users.
+    /// The directory URL of the ACME server that issued it, or `None` if a user supplied it.
     pub ordered_from: Option<String>,
-    /// When its authority wants it replaced; `None` where it has no name to ask by.
+    /// The ACME renewal information (ARI), or `None` if the certificate has no ARI identifier.
     pub renewal: Option<RenewalInfo>,
 }
 
@@ -56,18 +57,18 @@ impl Certificate {
     }
 }
 
-/// What is to be done.
+/// The ACME work that is due.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DueWork {
-    /// Hosts whose certificates are to be ordered now: some of them, those first that have failed least.
+    /// A batch of hosts to order certificates for now, those with the fewest failures first.
     pub hosts: Vec<String>,
-    /// Certificates whose authority is to be asked now when it wants them replaced: some of them.
+    /// A batch of certificates whose renewal information must be fetched now.
     pub renewal_queries: Vec<RenewalInfo>,
-    /// When something is to be done next.
+    /// When the next work is due.
     pub next: Option<Timestamp>,
 }
 
-/// Why a host has no certificate yet, or no new one, in one sentence.
+/// Explains in one sentence why a host's certificate has not been issued or renewed yet.
 pub(crate) fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> Option<String> {
     let order = cluster.acme.orders.get(&host.to_string())?;
     match order.error.as_str() {
@@ -76,18 +77,19 @@ pub(crate) fn describe_order(cluster: &Cluster, host: &Host, now: Timestamp) -> 
     }
 }
 
-/// What the label [`DependencySpec::CERTIFICATE`] says of where the swarm has ordered a certificate; `None` for one of its users.
+/// Returns the ACME directory URL from the label [`DependencySpec::CERTIFICATE`], or `None` for a certificate that a
+/// user supplied.
 pub fn ordered_from(spec: &DependencySpec) -> Option<&String> {
     spec.labels.get(DependencySpec::CERTIFICATE).filter(|value| value.starts_with("https://"))
 }
 
-/// What is due now, by the certificates that there are.
+/// Returns the work that is due now, given the existing certificates.
 pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> DueWork {
     let Some((cluster, policy)) = acme_policy(snapshot) else { return DueWork::default() };
     let (mut hosts, mut renewal_queries, mut later) = (Vec::new(), Vec::new(), Vec::new());
     let with_route = eligible_hosts(snapshot, policy);
     let account = cluster.acme.account.as_ref().filter(|account| account.directory == policy.directory);
-    // Nobody asks about one that has ended or is replaced (RFC 9773, 4.3).
+    // Do not query renewal information for an expired or replaced certificate (RFC 9773, section 4.3).
     let counts = |cert: &&Certificate| {
         cert.ordered_from.as_ref() == account.map(|account| &account.directory)
             && cert.validity.1 > now
@@ -102,7 +104,7 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
     renewal_queries.truncate(MAX_CONCURRENT_ORDERS);
     for host in with_route {
         let order = cluster.acme.orders.get(&host);
-        // What lies further ahead was noted by a clock that was wrong.
+        // A retry time further in the future was written by an incorrect clock.
         let longest = if order.is_some_and(|order| order.is_limited) {
             MAX_RETRY_AFTER
         } else {
@@ -122,8 +124,8 @@ pub fn due(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Due
     DueWork { hosts, renewal_queries, next: later.into_iter().min() }
 }
 
-/// Forgets what has lost its reason: orders for hosts that have no route any more, or a certificate; and certificates that have ended, of
-/// hosts without a route.
+/// Removes the orders for hosts that have no route or already have a certificate, and the expired certificates of hosts
+/// without a route.
 pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> Option<Transaction> {
     let cluster = snapshot.cluster()?;
     let policy = acme_policy(snapshot).map(|(_, policy)| policy);
@@ -142,7 +144,7 @@ pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> O
     };
     for cert in existing.iter().filter(has_ended) {
         let secret = snapshot.dependency(&DependencyId::Secret(cert.secret.clone()));
-        // One that a service has come to use stays.
+        // A secret that a service references is kept.
         if let Some(removal) = secret.and_then(|secret| secret::remove(snapshot, &secret, now).ok()) {
             tx.checks.extend(removal.checks);
             tx.changes.extend(removal.changes);
@@ -151,14 +153,14 @@ pub fn prune(snapshot: &Snapshot, existing: &[Certificate], now: Timestamp) -> O
     (!tx.changes.is_empty()).then_some(tx)
 }
 
-/// The cluster and its authority, where certificates are ordered at all.
+/// Returns the cluster and its ACME policy, if certificate ordering is enabled.
 fn acme_policy(snapshot: &Snapshot) -> Option<(&Cluster, &AcmePolicy)> {
     let cluster = snapshot.cluster()?;
     let policy = cluster.spec.policy.acme.as_ref().filter(|_| cluster.spec.policy.route_nodes.is_some())?;
     Some((cluster, policy))
 }
 
-/// The hosts of all routes that the authority may know.
+/// Returns the routed hosts that the ACME server can issue certificates for.
 fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy) -> BTreeSet<String> {
     let is_eligible = |host: &String| {
         let is_private = !host.contains('.') || PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end));
@@ -173,10 +175,10 @@ fn eligible_hosts(snapshot: &Snapshot, policy: &AcmePolicy) -> BTreeSet<String> 
     hosts.map(ToString::to_string).filter(is_eligible).collect()
 }
 
-/// When the swarm has to order a certificate for a host: when that of its users ends; when the authority of its own wants it to, or a third
-/// before its end.
+/// Returns the time at which to order a certificate for a host. A user's certificate is replaced when it expires. An
+/// ACME certificate is renewed when the server suggests, or else with a third of its lifetime left.
 fn needed_at(host: &str, policy: &AcmePolicy, existing: &[Certificate]) -> Timestamp {
-    // One that was ordered to try things out does not count afterwards, and while things are tried out the real one does.
+    // A staging certificate does not count in production, but a production certificate counts in staging.
     let is_staging = policy.directory.contains("staging");
     let counts = |cert: &&Certificate| {
         cert.ordered_from.as_ref().is_none_or(|directory| is_staging || *directory == policy.directory)
@@ -191,7 +193,7 @@ fn needed_at(host: &str, policy: &AcmePolicy, existing: &[Certificate]) -> Times
     at.max().unwrap_or(Timestamp(0))
 }
 
-/// With a third of its time left, and not all hosts at the same hour.
+/// Returns the time at which a third of the lifetime remains, with per-host jitter to spread the renewals.
 fn renew_at(host: &str, (from, until): (Timestamp, Timestamp)) -> Timestamp {
     let lifetime = until.since(from);
     let part = u32::try_from(hash(host) % 1000).unwrap_or_default();
@@ -199,7 +201,7 @@ fn renew_at(host: &str, (from, until): (Timestamp, Timestamp)) -> Timestamp {
     Timestamp(until.0).since(Timestamp(0)).checked_sub(early).map_or(Timestamp(0), Timestamp::from_unix)
 }
 
-/// The cluster after something has become of a host's order. `None` for the order that is done.
+/// Returns the cluster with a host's order updated, or removed if `order` is `None`.
 pub fn with_order(cluster: &Cluster, host: &str, order: Option<CertificateOrder>) -> Cluster {
     let mut cluster = cluster.clone();
     match order {
@@ -209,20 +211,21 @@ pub fn with_order(cluster: &Cluster, host: &str, order: Option<CertificateOrder>
     cluster
 }
 
-/// What the authority with this directory calls the certificate that another one for the host replaces.
+/// Returns the ARI identifier of the certificate that a new order for the host replaces on this ACME server.
 pub fn replaced_id<'a>(host: &str, directory: &str, existing: &'a [Certificate]) -> Option<&'a str> {
     let is_from_server = |cert: &&Certificate| cert.ordered_from.as_deref() == Some(directory) && cert.covers(host);
     let last = existing.iter().filter(is_from_server).max_by_key(|cert| cert.validity.1)?;
     last.renewal.as_ref().map(|renewal| renewal.id.as_str())
 }
 
-/// When the certificate ends that a host has, or has ended.
+/// Returns the latest expiry time, past or future, among a host's certificates.
 pub fn expiry_of(host: &str, existing: &[Certificate]) -> Option<Timestamp> {
     existing.iter().filter(|cert| cert.covers(host)).map(|cert| cert.validity.1).max()
 }
 
-/// An order that has failed once more. One that is not `over` goes on later. An authority may ask for more patience. Around the end of the
-/// host's present certificate there is less of it: some live for a day.
+/// Returns the order with one more failure recorded. Unless `is_final` is set, the order stays open and is resumed
+/// later. The server's `Retry-After` can lengthen the delay. The delay is shorter near the expiry of the current
+/// certificate, because some certificates are valid for only a day.
 pub fn record_failure(
     order: &CertificateOrder,
     error: String,
@@ -255,10 +258,10 @@ pub fn record_postponement(
     CertificateOrder { error, try_at, is_limited: true, postponements, expires_at, ..order.clone() }
 }
 
-/// Keeps a certificate from the authority with this directory, and ends its order.
+/// Stores a certificate issued by the ACME server with this directory URL, and completes its order.
 ///
 /// # Errors
-/// There is no room for it.
+/// Fails if the secret cannot be written, for example because a size limit is reached.
 pub fn store_certificate(
     state: &Snapshot,
     host: &str,
@@ -270,7 +273,7 @@ pub fn store_certificate(
     let labels = BTreeMap::from([(DependencySpec::CERTIFICATE.to_owned(), directory.to_owned())]);
     let named = |name: &DependencyName| state.named(Kind::Secret, name.as_str()).and_then(|object| object.dependency());
     let is_free = |name: &DependencyName| named(name).is_none_or(|old| ordered_from(&old.spec).is_some());
-    // A name that is too long, or a user's.
+    // The fallback for a name that is too long or that belongs to a user's secret.
     let short = || format!("certificate.{:016x}", hash(host)).parse().expect("letters and digits");
     let name = format!("certificate.{host}").parse().ok().filter(is_free).unwrap_or_else(short);
     let result = match named(&name) {
@@ -426,7 +429,7 @@ mod tests {
             DueWork { hosts: vec!["b.org".into()], next: Some(at(7)), ..DueWork::default() }
         );
         assert_eq!(due(&state, &[], at(7)).hosts, ["b.org", "a.org"], "those first that have not failed");
-        // The clock was a year ahead, and the authority's own certificate had ended by it.
+        // The clock was a year ahead, so the ACME server's own certificate appeared to be expired.
         let ahead = record_failure(&CertificateOrder::default(), "no".into(), false, None, None, at(365));
         assert_eq!(due(&self::state(DIRECTORY, &["a.org"], &[("a.org", ahead)]), &[], at(1)).hosts, ["a.org"]);
     }

@@ -1,4 +1,4 @@
-//! What the loops of one service see and ask for.
+//! The state shared by the control loops while they reconcile one service.
 
 use crate::dirty::SpecMatchCache;
 use crate::eligibility::{Eligibility, eligibility};
@@ -10,44 +10,44 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// What the loops of one service see and ask for.
+/// The inputs and requested wake-ups of one service's reconcile pass.
 pub(crate) struct ServiceContext<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Timestamp,
     pub(crate) service: &'a Service,
-    /// Slots that may be opened, closed or updated: more would not fit the transaction.
+    /// The number of slots that can be created, removed or updated within the transaction's budget.
     pub(crate) slot_budget: usize,
     pub(crate) wakes: Vec<Timestamp>,
-    /// Of a job: the runs that go on.
+    /// For a job, the iterations that are in progress.
     pub(crate) runs: BTreeSet<u64>,
-    /// Simulation only: all off unless it turns one on.
+    /// Injected bugs, which only the simulation turns on.
     pub(crate) bugs: InjectedBugs,
-    /// What the specs of its tasks mean.
+    /// Cached comparisons of task specs with the service's spec.
     pub(crate) spec_cache: SpecMatchCache,
-    /// Why no task gets a node: the service is new, and comes after others.
+    /// If the service is new and waits for its dependencies, the reason why its tasks are not scheduled.
     pub(crate) blocked_reason: Option<&'a str>,
-    /// What new tasks take from the service and the cluster besides the task's spec.
+    /// The settings that new tasks inherit from the service and the cluster, in addition to their spec.
     pub(crate) inherited: OnceCell<Option<Arc<Inherited>>>,
 }
 
 // === impl ServiceContext ===
 
 impl ServiceContext<'_> {
-    /// What a new task takes over besides the spec.
+    /// Returns the settings that a new task inherits in addition to its spec.
     pub(crate) fn inherited(&self) -> Option<Arc<Inherited>> {
-        // Most looks make no task.
+        // Computed lazily, because most passes create no task.
         self.inherited.get_or_init(|| inherit::inherited(self.snapshot, &self.service.spec)).clone()
     }
 
-    /// True when `span` has passed since `start`; otherwise asks to be woken then. A clock that went back by more than the
-    /// span counts as passed: better early than never.
+    /// Returns true if `span` has passed since `start`, and otherwise requests a wake-up for that time. If the clock
+    /// jumped back by more than `span`, it returns true: acting early is better than never acting.
     pub(crate) fn has_elapsed(&mut self, start: Timestamp, span: Duration) -> bool {
         self.is_due(start.plus(span), span)
     }
 
-    /// The same, when only the end is known.
+    /// Like [`ServiceContext::has_elapsed`], when only the deadline is known.
     pub(crate) fn is_due(&mut self, at: Timestamp, span: Duration) -> bool {
-        // A start that lies a little ahead is another machine's, or the clock went back by as much.
+        // Tolerate a start slightly in the future, which clock skew between hosts or a small backward jump can cause.
         let due = at <= self.now || at.since(self.now) > span.saturating_mul(2);
         if !due {
             self.wakes.push(at);
@@ -55,12 +55,12 @@ impl ServiceContext<'_> {
         due
     }
 
-    /// The task need not be replaced: it is what the service says.
+    /// Returns true if the task matches the service's spec and needs no replacement.
     pub(crate) fn is_up_to_date(&self, task: &Task) -> bool {
         self.spec_cache.is_up_to_date(self.snapshot, self.service, task)
     }
 
-    /// Another task may come to this place: it is of a run that goes on, and not of a node that gets none.
+    /// Returns true if the slot may get a new task: its job iteration is in progress, and its node is eligible.
     pub(crate) fn accepts_tasks(&self, key: &SlotKey) -> bool {
         let of_run = key.run.is_none_or(|run| self.runs.contains(&run));
         of_run

@@ -1,7 +1,8 @@
-//! Jobs with a schedule: when their runs begin.
+//! Scheduled jobs: decides when each run starts.
 //!
-//! Up to when the schedule was followed stands in the service, and rises in the commit that begins a run. So no time is run
-//! twice, whoever leads, and a leader that comes late finds the times that nobody has looked at.
+//! The service stores the time up to which its schedule has been processed, and the commit that starts a run advances
+//! it. No scheduled time therefore runs twice, whichever manager leads, and a new leader finds the times that were
+//! missed.
 
 use crate::job;
 use crate::slot::Slots;
@@ -10,21 +11,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Snapshot;
 
-/// Times that are counted one by one when they were missed. Of a longer gap not every minute matters.
+/// The maximum number of missed times that are counted individually. The rest of a longer gap is skipped without
+/// counting.
 const MAX_COUNTED_MISSES: usize = 1000;
-/// A schedule cannot have been followed further ahead than this: the clock that said so was wrong, and is right again. Managers'
-/// clocks differ by less; and a job that is run twice is better than one that is silent for as long as a clock was wrong.
+/// If the schedule was processed further ahead than this, the clock was wrong and has since been corrected. Clock skew
+/// between managers is smaller, and running a job twice is better than not running it for as long as the clock was
+/// ahead.
 const MAX_CLOCK_AHEAD: Duration = Duration::from_secs(600);
 
-/// What the schedule asks for now.
+/// The result of advancing a schedule.
 pub(crate) struct CronOutcome {
-    /// The service with another run, or with times that were left out; `None` when it stays.
+    /// The service with a new run or with skipped times recorded, or `None` if it is unchanged.
     pub(crate) service: Option<Service>,
-    /// When to look at the schedule again; `now` when there is more already.
+    /// When to check the schedule again. It is `now` if more times may already be due.
     pub(crate) wake_at: Option<Timestamp>,
 }
 
-/// Follows the service's schedule by at most one run.
+/// Advances the service's schedule by at most one run.
 pub(crate) fn advance(snapshot: &Snapshot, service: &Service, slots: &Slots, now: Timestamp) -> CronOutcome {
     let Some(cron) = service.spec.cron.as_ref().filter(|_| service.spec.mode.is_job()) else {
         let stale = service.progress.cron.is_some().then(|| {
@@ -66,7 +69,7 @@ pub(crate) fn advance(snapshot: &Snapshot, service: &Service, slots: &Slots, now
     CronOutcome { service: Some(service), wake_at }
 }
 
-/// How far the schedule was followed. A new one begins with the change that brought it.
+/// Returns the schedule's progress. A new schedule starts at the time of the update that set it.
 fn current_state(service: &Service, cron: &CronSpec, now: Timestamp) -> CronState {
     let followed = format!("{} {}", cron.schedule, cron.timezone);
     let began = service.meta.updated_at.min(now);
@@ -84,7 +87,7 @@ fn current_state(service: &Service, cron: &CronSpec, now: Timestamp) -> CronStat
     state
 }
 
-/// Leaves out what is too late.
+/// Skips the scheduled times before `oldest`.
 fn skip_missed(cron: &CronSpec, state: &mut CronState, oldest: Timestamp) {
     for _ in 0..MAX_COUNTED_MISSES {
         let Some(at) = cron.next_after(state.considered_until).filter(|at| *at < oldest) else { return };
@@ -106,14 +109,14 @@ fn may_start(snapshot: &Snapshot, service: &Service, cron: &CronSpec, state: &Cr
     }
 }
 
-/// The runs that are not over, and how many of their tasks have to end well.
+/// Returns the unfinished runs and the number of completions that each requires.
 fn unfinished_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeMap<u64, u64> {
     let runs = job::active_runs(snapshot, service, slots).into_iter();
     let is_running = runs.filter(|run| !job::is_finished(snapshot, service, slots, *run));
     is_running.map(|run| (run, service.completions_of(run))).collect()
 }
 
-/// The number of the next run. An update of the service has raised it already when no run has it.
+/// Returns the next iteration number. If no run has used the current number, a service update has already advanced it.
 fn next_iteration(service: &Service, slots: &Slots) -> u64 {
     let Some(job) = service.progress.job else { return 0 };
     let started = service.progress.cron.as_ref().and_then(|c| c.started);

@@ -1,12 +1,12 @@
-//! Secrets and configs: which version of their data a service is given, and when a version is forgotten.
+//! Secrets and configs: decides which version of their data a service uses, and when an old version is deleted.
 //!
-//! A service names what it is granted, and its spec also says which version of the data its tasks are made with (`given`). So an update of
-//! the data is a change of the service like any other: the same updater rolls it out, pauses it, or takes it back. [`pin`] makes that
-//! change when the data is newer than what the service has and nobody asked to keep it.
+//! A service's spec names its secrets and configs, and also the data version that its tasks use (`given`). A data
+//! update is therefore an ordinary service change, which the updater rolls out, pauses or rolls back. [`pin_versions`]
+//! makes that change when newer data exists and the update policy does not keep the old version.
 //!
-//! Why nothing in use is ever removed: whoever puts a service checks that what it names exists ([`check_references`]); whoever
-//! removes a secret or config checks that no service names it (`Check::Unreferenced`). Both are decided at the log, where one
-//! of two is first, and then the other fails.
+//! Nothing in use is ever removed. A transaction that stores a service checks that its references exist
+//! ([`check_references`]), and a removal checks that no service references the object (`Check::Unreferenced`). Both
+//! checks run when the log is applied, so the later of two racing transactions fails.
 
 use crate::context::ServiceContext;
 use crate::dirty::is_up_to_date;
@@ -16,8 +16,8 @@ use model::{DataSelection, DependencyId, PayloadId, Service, ServiceSpec, Signal
 use std::sync::Arc;
 use store::{Check, ObjectId, Snapshot, Transaction};
 
-/// Adds the checks that what the spec names exists. To be added to every transaction that puts a service with a spec that came
-/// from outside (a new one, or the previous one).
+/// Adds checks that the spec's secrets, configs and networks exist. Every transaction that stores a service with a new
+/// or restored spec needs them.
 pub fn check_references(tx: &mut Transaction, spec: &ServiceSpec) {
     for of in spec.task.dependencies() {
         tx.check(Check::Exists { id: (&of).into() });
@@ -27,23 +27,23 @@ pub fn check_references(tx: &mut Transaction, spec: &ServiceSpec) {
     }
 }
 
-// === Which version a service is given ===
+// === Selecting data versions ===
 
-/// What becomes of the version of some data that a service gives its tasks.
+/// The change to the data version that a service uses for one secret or config.
 enum VersionChange {
-    /// It stays.
+    /// Keep the current version.
     Keep,
-    /// There was none: no task has it yet.
+    /// Set the first version, which no task uses yet.
     Initial(u64),
-    /// The tasks get it in place.
+    /// Update the data in running tasks and send them a signal.
     Signal(u64, Signal),
-    /// The tasks are replaced, once no update is under way.
+    /// Replace the tasks, once no update is in progress.
     Roll(u64),
-    /// The tasks are replaced: what they have is gone.
+    /// Replace the tasks now, because their version no longer exists.
     Replace(u64),
 }
 
-/// The service with the versions of data that its next tasks are made with; `None` when it has them already.
+/// Returns the service with the data versions that its next tasks must use, or `None` if it already has them.
 pub(crate) fn pin_versions(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Option<Service> {
     let old = service.spec.task.container()?;
     if old.secrets.is_empty() && old.configs.is_empty() {
@@ -84,13 +84,13 @@ pub(crate) fn pin_versions(snapshot: &Snapshot, service: &Service, slots: &Slots
 /// When newer data is rolled out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RolloutTiming {
-    /// Now: it is an update of its own.
+    /// Now, as a separate update.
     Now,
-    /// Now, with what a user has just changed, or instead of the older data that is just being rolled out. What was before that is
-    /// still what a rollback goes back to.
+    /// Now, merged into a user's recent change or into a data rollout that is in progress. The rollback target stays
+    /// the same.
     Merged,
-    /// When the update that goes on is over, or when the user has seen to the one that is paused: it could go back no further than
-    /// to the half of the one that it interrupts.
+    /// After the current update has finished, or after the user has resolved a paused one. Otherwise a rollback could
+    /// only return to the half-finished update.
     Later,
 }
 
@@ -112,7 +112,7 @@ fn rollout_timing(snapshot: &Snapshot, service: &Service, slots: &Slots) -> Roll
 }
 
 fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, given: &DataSelection) -> VersionChange {
-    // Removed in spite of all checks: the tasks will say so.
+    // The object was removed despite all checks. The tasks will report the error.
     let Some(current) = snapshot.dependency(of) else { return VersionChange::Keep };
     let version = current.data_version;
     let Some(pinned) = given.version else { return VersionChange::Initial(version) };
@@ -120,7 +120,7 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
         return VersionChange::Keep;
     }
     if snapshot.payload(&PayloadId { of: of.clone(), version: pinned }).is_none() {
-        // A rollback to data that is gone: what there is has to do.
+        // The service was rolled back to data that no longer exists, so use the current version.
         return VersionChange::Replace(version);
     }
     match UpdateBy::effective(&service.spec.labels, &current.spec.labels) {
@@ -131,8 +131,8 @@ fn version_change(snapshot: &Snapshot, service: &Service, of: &DependencyId, giv
     }
 }
 
-/// Gives a spec that comes back what there is of the data that was forgotten meanwhile: while the service did not name the
-/// secret or config, nothing kept the old version.
+/// Replaces the deleted data versions in a restored spec with the current ones. Nothing retained the old versions while
+/// the service did not reference the secret or config.
 pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpec) {
     let is_pruned = |id: &PayloadId| snapshot.payload(id).is_none();
     if !spec.task.payloads().any(|id| is_pruned(&id)) {
@@ -147,7 +147,8 @@ pub(crate) fn replace_pruned_versions(snapshot: &Snapshot, spec: &mut ServiceSpe
     }
 }
 
-/// True when the service was rolled back from this very version, and not changed since: it is not tried again.
+/// Returns true if the service was rolled back from this data version and has not changed since. That version is not
+/// tried again.
 fn was_rolled_back(service: &Service, of: &DependencyId, version: u64) -> bool {
     use model::UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
     let back = |u: &model::UpdateStatus| matches!(u.state, RollbackStarted | RollbackPaused | RollbackCompleted);
@@ -155,8 +156,8 @@ fn was_rolled_back(service: &Service, of: &DependencyId, version: u64) -> bool {
     before.is_some_and(|spec| spec.task.payloads().any(|p| p.of == *of && p.version == version))
 }
 
-/// What the service comes to be given must still be there when the plan is applied: another leader, or a user, may just be
-/// removing it.
+/// Adds checks that the service's data and networks still exist at commit time. Another leader or a user may be
+/// removing them.
 pub(crate) fn check_still_exist(planner: &mut Planner<'_>, service: &Service) {
     let task = &service.spec.task;
     task.dependencies().for_each(|of| planner.check(Check::Exists { id: (&of).into() }));
@@ -165,7 +166,8 @@ pub(crate) fn check_still_exist(planner: &mut Planner<'_>, service: &Service) {
     networks.for_each(|id| planner.check(Check::Exists { id: id.into() }));
 }
 
-/// Gives the service's data to tasks that take it in place: their spec differs in nothing else that matters to them.
+/// Updates the data versions of tasks that accept new data in place, if their spec differs in nothing else that
+/// matters.
 pub(crate) fn update_in_place(context: &ServiceContext<'_>, slots: &mut Slots) {
     let service = context.service;
     let desired = &service.spec.task;
@@ -185,8 +187,8 @@ pub(crate) fn update_in_place(context: &ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// The task's spec with the data that is wanted; `None` when more than the data differs. A task keeps the credentials that its
-/// image was pulled with.
+/// Returns the task's spec with the desired data versions, or `None` if more than the data differs. A task keeps the
+/// credentials that its image was pulled with.
 fn with_data_of(current: &TaskSpec, desired: &Arc<TaskSpec>) -> Option<Arc<TaskSpec>> {
     let mut like = desired.as_ref().clone();
     like.set_registry_auth(current.registry_auth().cloned());
@@ -205,9 +207,9 @@ fn all_by_signal(current: &TaskSpec, desired: &TaskSpec) -> bool {
             .all(|g| g.payload().is_none_or(|p| had.contains(&p)) || g.selection.signal.is_some())
 }
 
-// === When a version is forgotten ===
+// === Pruning old versions ===
 
-/// Removes versions of data that are not current and that nobody has: no service that names the thing, no task that may run.
+/// Removes the outdated data versions that no referencing service and no active task uses.
 pub(crate) fn prune(planner: &mut Planner<'_>) {
     let snapshot = planner.snapshot;
     for payload in snapshot.outdated_payloads() {
@@ -215,7 +217,7 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
         if snapshot.is_payload_in_use(&payload.id) || planner.remaining_changes() == 0 {
             continue;
         }
-        // A service that named it no more is just being rolled back to it.
+        // This plan rolls a service back to this version.
         if planner.relies_on(&(&payload.id).into()) {
             continue;
         }
@@ -225,7 +227,8 @@ pub(crate) fn prune(planner: &mut Planner<'_>) {
         if named_by().any(|s| s.specs().any(uses_version)) {
             continue;
         }
-        // A service that comes to have it changes; one that comes to name it is given what is current.
+        // A referencing service could start to use this version only by changing. A service that newly references the
+        // object gets the current version.
         for service in named_by() {
             planner.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
         }

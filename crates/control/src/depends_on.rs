@@ -1,9 +1,10 @@
-//! Services that come after others (`depends_on`): what a user has changed of them waits until those have come far enough.
+//! Service dependencies (`depends_on`): a change to a service is deferred until its dependencies are running or
+//! complete.
 //!
-//! A new service gets no nodes until then. Of one that was there, the loops go on to see and to do what it was before the change, so
-//! that it comes back when a node is lost, with the data, the networks and the ports that it had. It waits once for each change: what
-//! has begun needs nobody any more, and neither a finished migration that was removed nor an ailing database keeps it from coming
-//! back.
+//! Until then, the tasks of a new service are not assigned to nodes. For an existing service, the control loops keep
+//! using the spec from before the change, so the service recovers from a node failure with its previous data, networks
+//! and ports. Each change waits only once. After the change has started, neither a removed migration job nor an
+//! unhealthy database prevents the service from recovering.
 
 use crate::dirty::SpecMatchCache;
 use crate::eligibility::{Eligibility, eligibility, is_down};
@@ -16,20 +17,20 @@ use model::{
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-// === What a user's change brings about ===
+// === Handling a user's change ===
 
-/// Has a new service wait, or one that was changed, if it comes after others. What a rollback goes back to is what it was before all that
-/// waits.
+/// Defers a new or updated service if it has dependencies. The rollback target remains the spec from before all
+/// deferred changes.
 pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
     let earlier = old.and_then(Service::revision_before_pending_change);
     let is_same_as = |spec: &ServiceSpec| spec.task == new.spec.task && spec.endpoint == new.spec.endpoint;
     let waits = match old {
-        // A schedule has its times, and waits for nothing else.
+        // A scheduled job waits only for its schedule.
         _ if new.spec.after.is_empty() || new.spec.cron.is_some() => None,
         None => Some(PendingChange { before: None }),
-        // Each change of a job is another run.
+        // Each update of a job starts a new run.
         Some(_) if new.spec.mode.is_job() => Some(PendingChange { before: None }),
-        // The change was taken back.
+        // The deferred change was reverted.
         Some(_) if earlier.is_some_and(|earlier| is_same_as(&earlier.spec)) => {
             new.previous_spec = earlier.and_then(|earlier| earlier.previous_spec.clone());
             None
@@ -53,7 +54,8 @@ pub(crate) fn defer_change(old: Option<&Service>, new: &mut Service) {
     new.progress.waits = waits;
 }
 
-/// Whether a change does nothing but give up ports of all nodes. It starts nothing that could wait, and somebody else may want them.
+/// Returns true if a change only removes ingress ports. It starts nothing that could wait, and another service may need
+/// the ports.
 fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let [mut was, is] = [old, new].map(|spec| spec.endpoint.clone().unwrap_or_default());
     let kept = BTreeSet::from_iter(&is.ports);
@@ -61,7 +63,7 @@ fn only_closes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     old.task == new.task && was == is
 }
 
-/// Takes from what a service was the ports that a change gives up.
+/// Removes the ports that a change closes from the spec that is still in effect.
 fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) {
     let [old, new]: [BTreeSet<&PortConfig>; 2] =
         [old, new].map(|spec| spec.endpoint.iter().flat_map(|e| &e.ports).collect());
@@ -70,7 +72,7 @@ fn close_ports(earlier: &mut ServiceSpec, old: &ServiceSpec, new: &ServiceSpec) 
     }
 }
 
-/// What a service was before waits for nobody, unless it was nothing.
+/// Ends the wait on a rollback, unless the service has never started.
 pub(crate) fn roll_back(service: &mut Service) {
     if service.progress.waits != Some(PendingChange { before: None }) || service.spec.mode.is_job() {
         clear_wait(service);
@@ -78,23 +80,23 @@ pub(crate) fn roll_back(service: &mut Service) {
 }
 
 fn clear_wait(service: &mut Service) {
-    // Tasks that were made meanwhile are not what the service says now, whatever their version.
+    // Tasks created during the wait use the old spec, so the new spec needs a higher version than theirs.
     let min_version = service.revision_before_pending_change().map_or(0, |earlier| earlier.spec_version + 1);
     service.spec_version = service.spec_version.max(min_version);
     service.progress.waits = None;
 }
 
-// === What the loops see ===
+// === The control loops' view ===
 
-/// How a service stands to those before it.
+/// The state of a service with respect to its dependencies.
 pub(crate) enum DependencyStatus {
-    /// It waits for nobody.
+    /// The service is not waiting.
     NotWaiting,
-    /// It has waited, and goes on so.
+    /// The dependencies are now satisfied. Contains the service with its wait cleared.
     Satisfied(Service),
-    /// Until its change can be made it is what it was.
+    /// An update is deferred. Contains the service with the spec from before the update.
     Deferred(Service),
-    /// It is new, and why it waits.
+    /// The service is new and must not start yet. Contains the reason.
     Blocked(String),
 }
 
@@ -109,7 +111,7 @@ pub(crate) fn status(snapshot: &Snapshot, service: &Service) -> DependencyStatus
         (Some(why), None) => DependencyStatus::Blocked(why),
         (Some(_), Some(earlier)) => {
             let ServiceRevision { spec, spec_version, previous_spec, update_status } = earlier.as_ref().clone();
-            // How many there are waits for nobody.
+            // Scaling is never deferred.
             let spec = ServiceSpec { mode: service.spec.mode.clone(), ..spec };
             let progress = ServiceProgress { waits: None, ..service.progress.clone() };
             DependencyStatus::Deferred(Service {
@@ -124,20 +126,20 @@ pub(crate) fn status(snapshot: &Snapshot, service: &Service) -> DependencyStatus
     }
 }
 
-/// The service as it is to be kept, after the loops have changed what it was before.
+/// Merges the control loops' changes to the pre-update view of a service back into the stored service.
 pub(crate) fn merge_deferred(service: &Service, changed: Service) -> Service {
     let (endpoint, progress) = (changed.endpoint.clone(), changed.progress.clone());
     let mut earlier = ServiceRevision::from(changed);
     if let Some(was) = service.revision_before_pending_change() {
         earlier.spec.mode.clone_from(&was.spec.mode);
     }
-    // The loops may have taken it back themselves.
+    // The control loops may have rolled back the earlier spec.
     let previous_spec = Some(earlier.spec.clone());
     let waits = Some(PendingChange { before: Some(Box::new(earlier)) });
     Service { endpoint, previous_spec, progress: ServiceProgress { waits, ..progress }, ..service.clone() }
 }
 
-/// What was never on a node and is not what a new service says any more goes, so that what follows waits in its place.
+/// Removes the outdated, unassigned tasks of a new service, so that up-to-date replacements wait instead.
 pub(crate) fn remove_outdated(snapshot: &Snapshot, service: &Service, slots: &mut Slots) {
     let spec_cache = SpecMatchCache::default();
     let outdated =
@@ -147,9 +149,9 @@ pub(crate) fn remove_outdated(snapshot: &Snapshot, service: &Service, slots: &mu
     }
 }
 
-// === How far the others are ===
+// === Progress of the dependencies ===
 
-/// What the services before this one have not come to yet: for that, its change waits.
+/// Describes the first unsatisfied dependency of a service, or returns `None` if all are satisfied.
 pub fn unmet_dependency(snapshot: &Snapshot, service: &Service) -> Option<String> {
     service.spec.after.iter().find_map(|(name, until)| check_dependency(snapshot, name, *until))
 }
@@ -173,14 +175,14 @@ fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCo
             runs || task.status.state == TaskState::Complete
         };
         match run {
-            // What its run is made of is the job's own matter.
+            // The job's orchestrator decides which spec a run uses, so outdated tasks count too.
             Some(_) => slot.present().any(|item| has_progressed(&item.task)),
             None => slot
                 .newest()
                 .is_some_and(|i| has_progressed(&i.task) && spec_cache.is_up_to_date(snapshot, service, &i.task)),
         }
     };
-    // Nothing new comes to a node that is paused or away.
+    // A paused or unavailable node gets no new tasks, so do not wait for it.
     let can_be_satisfied = |slot: &Slot| {
         let open = |node| eligibility(snapshot, node, &service.spec.task) == Eligibility::Eligible;
         slot.key.node().is_none_or(open) || is_satisfied(slot)
@@ -189,7 +191,7 @@ fn check_dependency(snapshot: &Snapshot, name: &ServiceName, until: DependencyCo
     let satisfied = slots.iter().filter(|slot| is_satisfied(slot)).count() as u64;
     let required = match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
-        // A job has begun with its first task.
+        // A job is running as soon as its first task is.
         Mode::ReplicatedJob { .. } | Mode::GlobalJob if until == DependencyCondition::Running => 1,
         Mode::ReplicatedJob { .. } => service.spec.mode.completions(),
         Mode::Global | Mode::GlobalJob => (slots.len() as u64).max(1),

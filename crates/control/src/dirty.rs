@@ -1,4 +1,4 @@
-//! Whether a task is what its service says.
+//! Decides whether a task still matches its service's spec.
 
 use crate::endpoint::is_in_mesh;
 use model::{Service, Task, TaskSpec, TaskState, are_same_ports};
@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Which specs of tasks mean what the service's does. The tasks of a service share theirs, so that it is asked once for many.
+/// Caches, by pointer, which task specs are equivalent to the service's. Tasks share their specs, so one comparison
+/// serves many tasks.
 #[derive(Default)]
 pub(crate) struct SpecMatchCache(RefCell<BTreeMap<*const TaskSpec, (Arc<TaskSpec>, bool)>>);
 
-/// True when the task need not be replaced for the service's spec to be brought about (SwarmKit's `IsTaskDirty`, the other way
-/// round). Specs that mean the same are the same whatever their version. Two differences do not matter to a task that is there:
-/// credentials for a registry once the image (or the plugin) is, and placement while its node is such as the service now wants.
+/// Returns true if the task needs no replacement to match the service's spec (the negation of SwarmKit's
+/// `IsTaskDirty`). Equivalent specs match whatever their version. Two differences do not matter for an existing task:
+/// registry credentials, once the image or plugin has been pulled, and placement, as long as the task's node satisfies
+/// the new placement.
 pub fn is_up_to_date(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     SpecMatchCache::default().is_up_to_date(snapshot, service, task)
 }
@@ -21,9 +23,9 @@ pub fn is_up_to_date(snapshot: &Snapshot, service: &Service, task: &Task) -> boo
 // === impl SpecMatchCache ===
 
 impl SpecMatchCache {
-    /// The same as [`is_up_to_date`], for many tasks of one service.
+    /// Like [`is_up_to_date`], but caches results for the tasks of one service.
     pub(crate) fn is_up_to_date(&self, snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
-        // While a change waits, what goes on may have come to have its version.
+        // While an update is deferred, tasks with the earlier spec can have the same version number.
         if task.spec_version == service.spec_version && service.revision_before_pending_change().is_none() {
             return true;
         }
@@ -36,7 +38,7 @@ impl SpecMatchCache {
 
     fn are_same(&self, spec: &Arc<TaskSpec>, desired: &Arc<TaskSpec>) -> bool {
         let mut cache = self.0.borrow_mut();
-        // Kept with the answer, so that no other spec comes to be at its address.
+        // The cache holds the `Arc`, so that no other spec can be allocated at the same address.
         let compare = || (spec.clone(), spec.is_equivalent_to(desired));
         Arc::ptr_eq(spec, desired) || cache.entry(Arc::as_ptr(spec)).or_insert_with(compare).1
     }

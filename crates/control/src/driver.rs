@@ -1,5 +1,6 @@
-//! The shell that runs the loops on the leader: it follows the changes, runs the loops that they concern, and proposes
-//! what comes out. All it remembers is what it still has to look at; a new leader starts by looking at everything.
+//! The driver, which runs the control loops on the leader. It follows the change stream, reconciles the affected
+//! services and proposes the result. Its only state is the work queue, and a new leader starts by reconciling
+//! everything.
 
 use crate::{Batch, Budget, InjectedBugs, ReconcileKey, affected, expand, reconcile_with_bugs};
 use model::{ServiceId, Timestamp};
@@ -11,45 +12,47 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, Delta, Event, ObjectId, ProposeError, ReadError, Snapshot, StoreClient, Transaction};
 
-/// Services that are looked at in one transaction: enough to save commits, few enough that a conflict spoils little.
+/// The number of services per transaction: enough to save commits, and few enough that a conflict wastes little work.
 const SERVICES_PER_BATCH: usize = 64;
-/// After a failed proposal or read.
+/// The backoff after a failed proposal or read.
 const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(10), max: Duration::from_secs(2) };
-/// The longest sleep for a timer: wall-clock times are looked at anew, in case the clock was set.
+/// The longest sleep. Wall-clock deadlines are then checked again, in case the clock was changed.
 const MAX_SLEEP: Duration = Duration::from_secs(30);
-/// A loop that did nothing is not run again sooner than this without a change, whatever it asked for.
+/// The minimum delay before a service whose last pass did nothing is reconciled again without a change, whatever
+/// wake-up it requested.
 const MIN_IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// After a look that took so long and found nothing to do the driver rests ...
+/// The driver pauses after a pass that took at least this long and found nothing to do.
 const SLOW_PASS: Duration = Duration::from_millis(20);
-/// ... for so many times as long. Each task that comes to run asks for a look at all the others of its service: while a hundred thousand
-/// start, that would take a whole processor ...
+/// The length of that pause, as a multiple of the pass. Each task that starts triggers a pass over all tasks of its
+/// service, which would occupy a whole CPU while 100,000 tasks start.
 const THROTTLE_FACTOR: u32 = 3;
-/// ... but never for longer than this, which is how late it may be for a task that has failed.
+/// The longest pause, and therefore the longest added delay before a failed task is handled.
 const MAX_THROTTLE: Duration = Duration::from_millis(500);
 
-/// How the driver waits. It sleeps on tokio's clock; a simulation that has no tokio runtime brings its own.
+/// The function that the driver sleeps with. The default uses tokio's timer; a simulation without a tokio runtime
+/// supplies its own.
 pub type SleepFn = fn(Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What only the simulation sets otherwise.
+/// Driver settings that only the simulation overrides.
 #[derive(Debug, Clone, Copy)]
 pub struct DriverSettings {
-    /// How the driver waits.
+    /// The sleep function.
     pub sleep: SleepFn,
-    /// Deliberate bugs.
+    /// Injected bugs.
     pub bugs: InjectedBugs,
 }
 
-/// Runs the control loops until `stop` resolves, the node leads no more, or it is no manager any more. To be started when the
-/// node becomes the leader, and stopped when it is not. Stopping is safe at any point.
+/// Runs the control loops until `stop` resolves, or until the node is no longer the leader or a manager. Start it when
+/// the node becomes the leader. It is safe to stop at any point.
 ///
-/// The client must take proposals in the term in which the driver was started, and in no other ([`ProposeError::Deposed`], which
-/// ends the driver): of two drivers the later one then knows all that the earlier one has brought about, and is not contradicted
-/// by it afterwards. Checks alone do not see to that: two plans may replace different tasks, and together too many.
+/// The client must accept proposals only in the term in which the driver was started ([`ProposeError::Deposed`] ends
+/// the driver). A later driver then sees all effects of an earlier one, and none can arrive afterward. Checks alone
+/// cannot ensure this: two plans can each replace different tasks, and together replace too many.
 pub async fn run(client: Arc<dyn StoreClient>, clock: Arc<dyn Clock>, stop: impl Future<Output = ()>) {
     run_with(client, clock, DriverSettings::default(), stop).await;
 }
 
-/// As [`run`], with other settings.
+/// Like [`run`], with custom settings.
 pub async fn run_with(
     client: Arc<dyn StoreClient>,
     clock: Arc<dyn Clock>,
@@ -69,26 +72,27 @@ struct Driver {
     clock: Arc<dyn Clock>,
     settings: DriverSettings,
     changes: Changes,
-    /// Keys that changes have touched.
+    /// The keys affected by changes that have not been processed yet.
     touched: BTreeSet<ReconcileKey>,
-    /// Services to look at now, in turn: a large one that needs many transactions does not hold up the others.
+    /// The services to reconcile now, in round-robin order, so that a large service that needs many transactions does
+    /// not block the others.
     due: VecDeque<ServiceId>,
-    /// When to look at which service though nothing changed.
+    /// When to reconcile each service even if nothing changes.
     timers: BTreeMap<ServiceId, Timestamp>,
-    /// When the timers were looked at last.
+    /// When the timers were last checked.
     timers_checked_at: Timestamp,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     failures: u32,
     budget: Budget,
 }
 
-/// Why the driver ends.
+/// Signals that the driver must stop.
 struct Stopped;
 
 // === impl DriverSettings ===
 
 impl Default for DriverSettings {
-    /// Production's: tokio's clock, and no bugs but our own.
+    /// Returns the production settings: tokio's timer and no injected bugs.
     fn default() -> Self {
         DriverSettings { sleep: |pause| Box::pin(tokio::time::sleep(pause)), bugs: InjectedBugs::default() }
     }
@@ -114,14 +118,14 @@ impl Driver {
     }
 
     async fn run(&mut self) {
-        // What the last leader committed has to be applied here first, or its work would be done again (and refused).
+        // Apply the previous leader's commits first, or this driver would repeat that work and conflict with it.
         if self.catch_up().await.is_err() {
             return;
         }
         while let Ok(()) = self.step().await {}
     }
 
-    /// Waits until the local state is as new as any acknowledged write.
+    /// Waits until the local state includes every acknowledged write.
     async fn catch_up(&mut self) -> Result<(), Stopped> {
         loop {
             match self.client.current().await {
@@ -132,8 +136,7 @@ impl Driver {
         }
     }
 
-    /// Waits until a proposal whose outcome was unknown can no longer be applied after one that is yet to come: an empty one
-    /// that was committed is behind it in the log.
+    /// Commits an empty transaction. Afterward, an earlier proposal with an unknown outcome can no longer be applied.
     async fn barrier(&mut self) -> Result<(), Stopped> {
         loop {
             match self.client.propose(Transaction::new(self.now())).await {
@@ -147,7 +150,7 @@ impl Driver {
         }
     }
 
-    /// One look at whatever needs one; waits first when nothing does.
+    /// Reconciles one batch of services, or waits if there is no work.
     async fn step(&mut self) -> Result<(), Stopped> {
         while let Some(event) = self.changes.try_next() {
             self.handle_event(event)?;
@@ -172,8 +175,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Moves the services whose time has come to those that are due. When the clock went back, no timer means what it meant:
-    /// all are looked at.
+    /// Queues the services whose timers have expired. If the clock went back, all deadlines are unreliable and all
+    /// timers fire.
     fn fire_timers(&mut self) {
         let now = self.now();
         let went_back = now < std::mem::replace(&mut self.timers_checked_at, now);
@@ -200,7 +203,8 @@ impl Driver {
         self.handle_event(event)
     }
 
-    /// The next few; after a conflict only one, so that one service under constant change does not hold up the others.
+    /// Takes the next batch. After a conflict it takes only one service, so that a service under constant change does
+    /// not block the others.
     fn take_due(&mut self) -> Vec<ServiceId> {
         let count = if self.failures == 0 { SERVICES_PER_BATCH } else { 1 };
         self.due.drain(..count.min(self.due.len())).collect()
@@ -232,7 +236,8 @@ impl Driver {
         }
     }
 
-    /// Until something else than a task changes, at the latest: neither users nor lost nodes wait for it.
+    /// Pauses after a slow pass. A change to anything but a task ends the pause, so user requests and node failures are
+    /// not delayed.
     async fn throttle(&mut self, pass_time: Duration) -> Result<(), Stopped> {
         if pass_time < SLOW_PASS {
             return Ok(());
@@ -255,7 +260,7 @@ impl Driver {
 
     async fn handle_propose_error(&mut self, error: ProposeError, services: Vec<ServiceId>) -> Result<(), Stopped> {
         if services.is_empty() {
-            // What concerns no service (data that nobody has any more) is found again with everything else.
+            // Work that belongs to no service, such as pruning unused data, is found again by a full pass.
             self.touched.insert(ReconcileKey::All);
         }
         self.add_due(services);
@@ -263,12 +268,12 @@ impl Driver {
             ProposeError::NotManager | ProposeError::Deposed { .. } => return Err(Stopped),
             ProposeError::Conflict(conflict) => {
                 tracing::debug!(%conflict, "the state changed under a control loop; looking again");
-                // Most conflicts are with a change that is applied here already: look again at once.
+                // Most conflicts are with a change that is already applied locally, so retry immediately.
                 if self.failures == 0 {
                     self.failures = 1;
                     return Ok(());
                 }
-                // Of thousands of tasks that are starting, one always changes while a plan is made.
+                // When thousands of tasks are starting, one of them always changes while a large plan is computed.
                 self.budget = self.budget.halved();
             }
             ProposeError::TooLarge(error) => {

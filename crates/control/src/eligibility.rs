@@ -1,24 +1,24 @@
-//! How a node stands to what runs there: whether it is there, and whether it is to have a task of a global service.
+//! Decides whether a node is available, and whether it should run a task of a global service.
 
 use model::{Availability, Node, NodeId, NodeState, TaskSpec, Timestamp};
 use std::sync::Arc;
 use store::Snapshot;
 
-/// How a node stands to a global service.
+/// The eligibility of a node for a global service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Eligibility {
-    /// It is to run a task.
+    /// The node should run a task.
     Eligible,
-    /// It goes on with what it has and gets nothing new: it is paused, or has not been heard of since it joined.
+    /// The node keeps its task but gets no new one: it is paused, or has sent no heartbeat since it joined.
     KeepExisting,
-    /// It is to run nothing: it is away, drained, or not what the constraints say.
+    /// The node must not run a task: it is down or drained, or violates the constraints.
     Ineligible,
-    /// There is no such node any more.
+    /// The node has been removed.
     Removed,
 }
 
-/// How the node stands to a global service with this spec. Whether the node has room for the task is for the scheduler to say:
-/// a task that does not fit waits there, and says so.
+/// Returns a node's eligibility for a global service with this spec. The scheduler checks capacity separately: a task
+/// that does not fit stays pending and reports why.
 pub(crate) fn eligibility(snapshot: &Snapshot, id: &NodeId, spec: &TaskSpec) -> Eligibility {
     let Some(node) = snapshot.node(id) else { return Eligibility::Removed };
     let drained = node.spec.availability == Availability::Drain;
@@ -31,13 +31,15 @@ pub(crate) fn eligibility(snapshot: &Snapshot, id: &NodeId, spec: &TaskSpec) -> 
     }
 }
 
-/// True when nothing on the node counts as running: it is gone, or down. One whose daemon has said goodbye is neither: its containers go
-/// on, and most daemons are back in a moment. If not, it is down soon.
+/// Returns true if the node is removed or down, so that none of its tasks count as running. A node whose daemon
+/// disconnected gracefully is neither: its containers keep running, and most daemons return quickly. Otherwise the node
+/// is soon marked down.
 pub(crate) fn is_down(node: Option<&Arc<Node>>) -> bool {
     node.is_none_or(|n| n.status.state == NodeState::Down)
 }
 
-/// Since when a node that is away has been so. Older releases noted no time; its last change is then, or later.
+/// Returns the time at which a node went down. Older releases did not record it, so the fallback is the node's last
+/// change, which is no earlier.
 pub(crate) fn down_since(node: &Node) -> Timestamp {
     if node.status.since == Timestamp::default() { node.meta.updated_at } else { node.status.since }
 }

@@ -1,8 +1,8 @@
-//! What services and tasks are given to be reached by: addresses on the swarm's networks, and ports that every node publishes.
+//! Allocates network addresses to services and tasks, and ingress ports to services.
 //!
-//! The control loops run on the leader alone, and one after the other. What a plan has given already, and the state does not know yet,
-//! is in [`Allocations`]. Only containers that are no tasks get addresses besides ([`crate::change::attachment`]), so that a plan checks
-//! that those which it gives are still nobody's.
+//! The control loops run only on the leader, and one plan at a time. [`Allocations`] tracks what the current plan has
+//! allocated but not yet committed. Standalone containers get addresses concurrently (`change::attachment`), so a plan
+//! checks at commit time that its addresses are still free.
 
 use crate::{InjectedBugs, address};
 use ipnet::IpNet;
@@ -16,14 +16,14 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Where ports are chosen for who names none (SwarmKit `manager/allocator/portallocator.go`).
+/// The range of automatically assigned published ports (SwarmKit `manager/allocator/portallocator.go`).
 const DYNAMIC_PORTS: RangeInclusive<u16> = 30000..=32767;
 
-/// What one plan has given so far.
+/// The addresses and ports that one plan has allocated so far.
 #[derive(Default)]
 pub(crate) struct Allocations {
     networks: BTreeMap<NetworkId, NetworkAllocations>,
-    /// The ports that are published, and by whom; looked up when the first one is given.
+    /// The published ports and their services. Built on the first port allocation.
     ports: Option<BTreeMap<(Protocol, u16), ServiceId>>,
     bugs: InjectedBugs,
 }
@@ -31,18 +31,19 @@ pub(crate) struct Allocations {
 #[derive(Default)]
 struct NetworkAllocations {
     addresses: BTreeSet<IpAddr>,
-    /// On the ingress network, which may have the nodes' own subnet: a node takes packets to such an address for itself.
+    /// For the ingress network, the nodes' addresses. Its subnet may overlap theirs, and a node treats packets to its
+    /// own address as local.
     nodes: BTreeSet<IpAddr>,
-    /// The last one, of IPv4 and of IPv6.
+    /// The last allocated IPv4 and IPv6 address.
     newest: [Option<IpAddr>; 2],
-    /// Somebody asked when none was left.
+    /// Whether an allocation has failed because no address was free.
     is_full: bool,
 }
 
-/// Why a task cannot be on the networks that it is to be on.
+/// The reason why a task cannot be attached to its networks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AllocationError {
-    /// All addresses are held.
+    /// The network has no free address.
     #[error(
         "no address left on network {network} ({subnets}): remove tasks or services from it, or use a network with a larger subnet"
     )]
@@ -54,41 +55,41 @@ pub(crate) enum AllocationError {
         /// Its subnets.
         subnets: String,
     },
-    /// There is no such network any more.
+    /// The network no longer exists.
     #[error("network {0} not found")]
     NetworkNotFound(NetworkId),
-    /// Ports are to be published, and nothing is there to reach them through.
+    /// The service publishes ports, but there is no ingress network.
     #[error("no ingress network is present: make one with `network create --driver overlay --ingress`")]
     NoIngress,
 }
 
-/// The network that published ports are reached through.
+/// Returns the ingress network, which carries the traffic to published ports.
 pub(crate) fn ingress(snapshot: &Snapshot) -> Option<&Arc<Network>> {
     snapshot.networks().find(|n| n.spec.ingress)
 }
 
-/// True when the task is on the network that the service's published ports and routes are reached through, if the service has any.
-/// Which ones these are is no matter of its tasks. False for a task that is still on an ingress network that was removed.
+/// Returns true if the task is attached to the ingress network, or if the service does not need it. The specific ports
+/// and routes do not affect tasks. Returns false for a task that is still attached to a removed ingress network.
 pub(crate) fn is_in_mesh(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     let is_on = |n: &Arc<Network>| task.attachments.iter().any(|a| a.network == n.id);
     let is_stranded = task.attachments.iter().any(|a| snapshot.network(&a.network).is_none());
     !is_stranded && (task.node_id.is_none() || !service.needs_ingress() || ingress(snapshot).is_none_or(is_on))
 }
 
-/// Why a task of the service, made now, would get no addresses; `None` when it would.
+/// Returns the reason why a new task of the service would get no addresses now, or `None` if it would get them.
 pub(crate) fn allocation_error(snapshot: &Snapshot, service: &Service) -> Option<AllocationError> {
     let mut allocations = Allocations::default();
     let endpoint = allocations.endpoint(snapshot, service);
     allocations.attach(snapshot, &Service { endpoint, ..service.clone() }).err()
 }
 
-/// The ports that the service is to publish on every node and does not, as another service has them.
+/// Returns the service's ingress ports that are not allocated, because another service has them.
 pub(crate) fn missing_ports(service: &Service) -> impl Iterator<Item = &PortConfig> {
     let ports = service.spec.match_mesh_ports(&service.endpoint.ports);
     ports.filter_map(|(requested, allocated)| allocated.is_none().then_some(requested))
 }
 
-/// The networks of the swarm that the service and its tasks are on: that of published ports first, as in Docker.
+/// Returns the swarm networks of the service and its tasks. As in Docker, the ingress network comes first.
 fn networks<'a>(
     snapshot: &'a Snapshot,
     service: &'a Service,
@@ -107,7 +108,7 @@ fn uses_vips(service: &Service) -> bool {
 // === impl AllocationError ===
 
 impl AllocationError {
-    /// True when the task has an address that is missing.
+    /// Returns true if the task holds an address on the exhausted network.
     pub(crate) fn is_held_by(&self, task: &Task) -> bool {
         matches!(self, AllocationError::Exhausted { id, .. } if task.attachments.iter().any(|a| a.network == *id))
     }
@@ -129,7 +130,8 @@ impl Allocations {
         Allocations { bugs, ..Allocations::default() }
     }
 
-    /// What the service is reached by: what it has and still needs, and what it lacks as far as there is any left.
+    /// Returns the service's endpoint: the VIPs and ports that it has and still needs, plus the missing ones that can
+    /// be allocated.
     pub(crate) fn endpoint(&mut self, snapshot: &Snapshot, service: &Service) -> Endpoint {
         let mut addresses = Vec::new();
         for network in networks(snapshot, service).flatten().filter(|_| uses_vips(service)) {
@@ -146,10 +148,11 @@ impl Allocations {
         Endpoint { addresses, ports: self.allocate_ports(snapshot, service) }
     }
 
-    /// Addresses for one more task of the service, on each of its networks.
+    /// Allocates addresses for a new task of the service on each of its networks.
     ///
     /// # Errors
-    /// There is none left for it, or there was none for the service itself, which nobody would find.
+    /// Fails if a network has no address for the task, or had none for the service's VIP, without which clients could
+    /// not reach the task.
     pub(crate) fn attach(
         &mut self,
         snapshot: &Snapshot,
@@ -165,7 +168,7 @@ impl Allocations {
                 Ok((network, self.allocate_addresses(snapshot, network)?))
             });
             match addresses {
-                // What its service is called there is the service's.
+                // Aliases belong to the service, not to the task.
                 Ok((network, addresses)) => {
                     attachments.push(Attachment { network: network.id.clone(), addresses, aliases: Vec::new() });
                 }
@@ -178,17 +181,17 @@ impl Allocations {
         Ok(attachments)
     }
 
-    /// The addresses were given to a task that gets no node.
+    /// Releases the addresses of a task that could not be scheduled.
     pub(crate) fn release(&mut self, attachments: &[Attachment]) {
         for attachment in attachments {
             let Some(allocated) = self.networks.get_mut(&attachment.network) else { continue };
             attachment.addresses.iter().for_each(|a| _ = allocated.addresses.remove(&a.addr()));
-            // It is its turn again.
+            // Reset the cursor, so that the next task gets the same address.
             (allocated.newest, allocated.is_full) = ([None; 2], false);
         }
     }
 
-    /// One address of each family that the network has.
+    /// Allocates one address of each family that the network has.
     fn allocate_addresses(&mut self, snapshot: &Snapshot, network: &Network) -> Result<Vec<IpNet>, AllocationError> {
         let allocated =
             self.networks.entry(network.id.clone()).or_insert_with(|| NetworkAllocations::of(snapshot, network));
@@ -226,7 +229,7 @@ impl Allocations {
         Ok(found)
     }
 
-    /// The ports that the service publishes on every node, each with its number; without those that another service has.
+    /// Returns the service's ingress ports with their allocated numbers, omitting those that another service has.
     fn allocate_ports(&mut self, snapshot: &Snapshot, service: &Service) -> Vec<PortConfig> {
         let named: BTreeSet<_> = service.spec.mesh_ports().filter_map(PortConfig::fixed).collect();
         // Each search resumes where the previous one for its protocol ended.
@@ -264,7 +267,7 @@ pub(crate) fn exhausted_error(network: &Network) -> AllocationError {
     }
 }
 
-/// The ports that services have on every node, or on those of their tasks: there no other can have them.
+/// Returns the ports that services publish, in ingress or host mode. No other service can use them as ingress ports.
 fn published_ports(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16), ServiceId> {
     let mut taken = BTreeMap::new();
     for service in snapshot.services() {

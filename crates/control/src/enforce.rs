@@ -1,13 +1,13 @@
-//! The constraint enforcer: which tasks cannot stay on the node that they have, because the node has changed
-//! (SwarmKit manager/orchestrator/constraintenforcer).
+//! The constraint enforcer: finds the tasks that must leave their node because the node has changed (SwarmKit
+//! manager/orchestrator/constraintenforcer).
 
 use model::{Availability, GenericResource, Node, Service, Task, TaskSpec, UpdateState, UpdateStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
-/// True when the task runs, or is to run, on a node that is not any more what the task needs. Only active nodes are asked:
-/// those that are drained are left anyway, and those that are paused keep what they have.
+/// Returns true if an active task's node no longer meets its requirements. Only active nodes are checked: tasks leave a
+/// drained node anyway, and a paused node keeps its tasks.
 pub(crate) fn must_leave(snapshot: &Snapshot, service: &Service, task: &Task) -> bool {
     if !task.is_active() {
         return false;
@@ -17,14 +17,15 @@ pub(crate) fn must_leave(snapshot: &Snapshot, service: &Service, task: &Task) ->
     !meets_placement(service, task, node) || !has_capacity(snapshot, task, node)
 }
 
-/// The node is what a task with this spec needs.
+/// Returns true if the node satisfies the spec's constraints and platforms.
 fn satisfies(spec: &TaskSpec, node: &Node) -> bool {
     spec.placement.as_ref().is_none_or(|p| p.is_met_by(node) && p.allows_platform_of(node))
 }
 
-/// What the service says now decides (SwarmKit reads no other): what it has dropped holds no task to anything. What it says now,
-/// and did not when the task was made, is brought about by the updater, a few tasks at a time; but once that is done, a change of
-/// the node counts at once. Of a job it is for the runs to come.
+/// Checks the node against the service's current spec, as SwarmKit does, so a removed constraint no longer binds a
+/// task. A constraint that was added after the task was created is rolled out by the updater, a few tasks at a time.
+/// Once that update is done, a change to the node takes effect immediately. For a job, a new constraint applies only to
+/// future runs.
 fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
     if satisfies(&service.spec.task, node) {
         return true;
@@ -35,13 +36,13 @@ fn meets_placement(service: &Service, task: &Task, node: &Node) -> bool {
     satisfies(&task.spec, node) && (service.spec.mode.is_job() || updating || !node_came_after)
 }
 
-/// What the task reserves is there, beside what the tasks reserve that came to the node before it.
+/// Returns true if the node can satisfy the task's reservations after those of its older tasks.
 fn has_capacity(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
     let Some(description) = &node.description else { return true };
     let usage = snapshot.usage_of(&node.id);
     let left = usage.map(|u| u.remaining(description.resources)).unwrap_or_default();
     let is_full = left.nano_cpus < 0 || left.memory_bytes < 0;
-    // Mostly nothing is amiss, and that is known without a look at the other tasks.
+    // Fast path: the common case needs no scan of the other tasks.
     if !is_full && task.generic.is_empty() {
         return true;
     }
@@ -69,7 +70,7 @@ fn has_capacity(snapshot: &Snapshot, task: &Task, node: &Node) -> bool {
     true
 }
 
-/// What a node has left beyond CPU and memory.
+/// The generic resources that a node has left.
 struct GenericPool<'a> {
     discrete: BTreeMap<&'a str, i64>,
     named: Vec<(&'a str, &'a str)>,
@@ -89,10 +90,10 @@ impl<'a> GenericPool<'a> {
         all
     }
 
-    /// Takes what a task was given; false, and nothing is taken, when some of it is not there any more.
+    /// Reserves a task's generic resources. Returns false, and reserves nothing, if any of them is unavailable.
     fn take(&mut self, assigned: &[GenericResource]) -> bool {
         let is_available = |resource: &GenericResource| match resource {
-            // Two tasks of one slot may have the same, one after the other.
+            // Two tasks of one slot may hold the same named resource, because they run one after the other.
             GenericResource::Named { kind, value } => self.named.contains(&(kind, value)),
             GenericResource::Discrete { kind, amount } => {
                 self.discrete.get(kind.as_str()).is_some_and(|left| left >= amount)

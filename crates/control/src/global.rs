@@ -1,4 +1,4 @@
-//! The global orchestrator: a task on each node that may run one (SwarmKit orchestrator/global).
+//! The global orchestrator: runs one task on each eligible node (SwarmKit orchestrator/global).
 
 use crate::context::ServiceContext;
 use crate::eligibility::{Eligibility, eligibility};
@@ -6,8 +6,8 @@ use crate::enforce;
 use crate::slot::{self, RestartState, Slot, Slots, StopMode};
 use model::{NodeId, SlotId, SlotKey, StopReason, TaskState};
 
-/// Opens the places of nodes that came to be eligible and closes those of nodes that are no more; true when there is more to
-/// do than fits. What ended on a node that is eligible is for the restart supervisor, what is outdated for the updater.
+/// Creates slots for newly eligible nodes and stops the tasks on ineligible ones. Returns true if the work exceeded the
+/// budget. The restart supervisor handles ended tasks on eligible nodes, and the updater handles outdated tasks.
 pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     for slot in slots.values_mut() {
         stop_if_ineligible(context, slot);
@@ -15,7 +15,7 @@ pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool
     create_missing(context, slots, None)
 }
 
-/// The same for one run of a job.
+/// Like [`reconcile`], for one iteration of a global job.
 pub(crate) fn reconcile_iteration(context: &ServiceContext<'_>, slots: &mut Slots, run: u64, may_start: bool) -> bool {
     for slot in slots.values_mut().filter(|s| s.key.run == Some(run)) {
         stop_if_ineligible(context, slot);
@@ -28,7 +28,7 @@ fn stop_if_ineligible(context: &ServiceContext<'_>, slot: &mut Slot) {
     let stop = match eligibility(context.snapshot, node, &context.service.spec.task) {
         Eligibility::Eligible | Eligibility::KeepExisting => return,
         Eligibility::Ineligible => StopMode::Shutdown,
-        // Its tasks go with the node, as in Docker.
+        // As in Docker, a removed node's tasks are deleted.
         Eligibility::Removed => StopMode::Remove,
     };
     let done = |state| slot.key.run.is_some() && state == TaskState::Complete && stop == StopMode::Shutdown;

@@ -1,15 +1,16 @@
-//! The keys that seal gossip: which step of their [rotation](crate::key_ring) the leader takes next.
+//! The gossip encryption keys: decides the next step of their rotation (see `key_ring`).
 
 use crate::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed, newest_id};
 use model::{Cluster, NodeId, NodeState, SharedKey, Timestamp};
 use std::time::Duration;
 use store::Snapshot;
 
-/// No member can wear out keys faster than this by saying that it has.
+/// The minimum age at which a key is rotated because a member reports it as exhausted, so that members cannot force
+/// rapid rotations.
 const MIN_AGE_IF_EXHAUSTED: Duration = Duration::from_secs(600);
 
-/// The next step, if it is time for one. Its progress is in the order of the keys. `held` is what a node says; `None` for one that
-/// takes no part in gossip, which cannot say what it has, and needs no key.
+/// Returns the next rotation step, if one is due. The order of the keys records the progress. `held` returns the keys
+/// that a node reports, or `None` for a node that does not take part in gossip and therefore needs no key.
 pub fn next_step(
     state: &Snapshot,
     held: impl Fn(&NodeId) -> Option<KeyReport>,
@@ -25,7 +26,7 @@ pub fn next_step(
     KeyRing { keys: &cluster.gossip_keys, staged, age }.next_step(ready(), is_due)
 }
 
-/// The cluster after a step; `key` is the new key of [`RotationStep::Stage`].
+/// Returns the cluster after a rotation step. `key` is used only by the step that creates a key.
 pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Timestamp) -> Cluster {
     let mut next = cluster.clone();
     next.security.prune_tokens(now);
@@ -40,13 +41,13 @@ pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Tim
     next
 }
 
-/// Since when the first key seals.
+/// Returns the time at which the first key became the primary key.
 fn primary_since(cluster: &Cluster) -> Timestamp {
     cluster.security.gossip_key_since.max(cluster.meta.created_at)
 }
 
-/// Whether keys that a manager sent may replace those that a node has. A manager that is behind knows older ones; taking
-/// them would cut the node off from those who have moved on.
+/// Returns true if the keys that a manager sent may replace a node's keys. A lagging manager has older keys, which
+/// would cut the node off from peers that have already rotated.
 pub fn may_replace(have: &[SharedKey], sent: &[SharedKey]) -> bool {
     let age = |keys: &[SharedKey]| (newest_id(keys), keys.first().map_or(0, |k| k.id));
     !sent.is_empty() && age(sent) >= age(have)
@@ -62,7 +63,7 @@ mod tests {
 
     const T0: Timestamp = Timestamp(1_700_000_000_000_000_000);
 
-    /// What the node of a number says.
+    /// The keys that each node reports, by node number.
     type Reports<'a> = &'a [(u64, KeyReport)];
 
     fn key(id: u32) -> SharedKey {
@@ -89,12 +90,12 @@ mod tests {
         store.snapshot()
     }
 
-    /// A node that has these keys, and seals with the first.
+    /// Returns the report of a node that has these keys and encrypts with the first.
     fn has(keys: &[u32]) -> KeyReport {
         KeyReport { installed: keys.to_vec(), primary: keys.first().copied(), exhausted: None }
     }
 
-    /// The next step when these say something, and all others nothing.
+    /// Returns the next step when only these nodes report keys.
     fn step(state: &Snapshot, reports: Reports<'_>, now: Timestamp) -> Option<RotationStep> {
         let held =
             |node: &NodeId| reports.iter().find(|(n, _)| id::<NodeId>(*n) == *node).map(|(_, held)| held.clone());
@@ -196,7 +197,7 @@ mod tests {
     #[test]
     fn stale_keys_never_replace_newer_ones() {
         let keys = |ids: &[u32]| ids.iter().map(|n| key(*n)).collect::<Vec<_>>();
-        // In the order in which the leader writes them: each may follow each before it, and none may go back.
+        // Key lists in the order in which the leader writes them. Each may replace any earlier one, but no later one.
         let order = [keys(&[1]), keys(&[1, 2]), keys(&[2, 1]), keys(&[2, 3]), keys(&[3, 2]), keys(&[70_000, 3])];
         for (n, earlier) in order.iter().enumerate() {
             assert!(may_replace(earlier, earlier));
@@ -208,7 +209,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Whatever nodes say and however long it takes, there is always a key to seal with, and never more than three.
+        /// Whatever the nodes report and however much time passes, there is always a primary key and never more than
+        /// three keys.
         // Promise: gossip-keys
         #[test]
         fn key_ring_is_never_empty_or_oversized(rounds in proptest::collection::vec((0_u64..50_000, 0_u8..4, proptest::bool::ANY), 1..40)) {
@@ -225,7 +227,7 @@ mod tests {
                 let keys = &cluster.gossip_keys;
                 proptest::prop_assert!((1..=MAX_KEYS).contains(&keys.len()));
                 proptest::prop_assert!(may_replace(&before.gossip_keys, keys));
-                // Who has the keys of before opens what is sealed with the first of now, but for the one handed out for long.
+                // The primary key was already in the previous list, so nodes that have that list can decrypt.
                 let known = before.gossip_keys.iter().any(|k| k.id == keys[0].id);
                 proptest::prop_assert!(known);
                 let unique: std::collections::BTreeSet<_> = keys.iter().map(|k| k.id).collect();

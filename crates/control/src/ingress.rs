@@ -10,7 +10,7 @@ use store::{ObjectId, Snapshot, Transaction};
 
 /// The prefix length of the largest subnet that is added.
 const WIDEST_PREFIX: u8 = 16;
-/// The most subnets that the network gets. A node may need an engine network for each.
+/// The maximum number of subnets. A node may need an engine network for each.
 const SUBNETS_MAX: usize = 16;
 
 /// Adds a subnet to the ingress network if more than half of its addresses are in use and one of `services` is on it.
@@ -59,10 +59,11 @@ fn free_subnet(snapshot: &Snapshot, cluster: &Cluster, prefixes: std::ops::Range
     })
 }
 
-/// Whether a service or task still has an address on the ingress network that it no longer needs.
+/// Returns true if a service or task still has an address on the ingress network that it no longer needs.
 ///
-/// Removing the last published port does not restart a service's tasks. They do not keep the network from being removed, because
-/// the updater then replaces them. It does not do so for a job, a paused update, or an update that waits for other services.
+/// Removing the last published port does not restart a service's tasks. They do not block the removal of the network,
+/// because the updater then replaces them. It does not do so for a job, a paused update, or an update that waits for
+/// other services.
 pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectId) -> bool {
     let service = match user {
         ObjectId::Service(id) => snapshot.service(id),
@@ -77,7 +78,7 @@ pub(crate) fn is_leftover(snapshot: &Snapshot, network: &Network, user: &ObjectI
     network.spec.ingress && service.is_some_and(|s| !s.needs_ingress() && is_updated(s))
 }
 
-/// The services that still have a virtual IP on a network that is being removed, without that address.
+/// Returns the services that still have a VIP on a network that is being removed, with that VIP removed.
 pub(crate) fn without_virtual_ips(snapshot: &Snapshot, network: &Network) -> Vec<Service> {
     let id = ObjectId::from(&network.id);
     let mut services: Vec<Service> =

@@ -1,11 +1,11 @@
-//! What a task takes from its service and its cluster besides the service's task spec.
+//! The settings that a task inherits from its service and the cluster, in addition to the task spec.
 
 use model::{ContainerSpec, Inherited, ServiceSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// What tasks that are made now inherit; `None` for nothing.
+/// Returns the settings that new tasks inherit, or `None` if there are none.
 pub(crate) fn inherited(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<Arc<Inherited>> {
     let cluster = snapshot.cluster().map(|c| &c.spec);
     let log_driver = cluster.and_then(|c| c.task_log_driver.clone()).filter(|_| spec.task.log_driver.is_none());
@@ -14,7 +14,7 @@ pub(crate) fn inherited(snapshot: &Snapshot, spec: &ServiceSpec) -> Option<Arc<I
     (inherited != Inherited::default()).then(|| Arc::new(inherited))
 }
 
-/// The service's labels, when a template may ask for them: each task would carry them otherwise.
+/// Returns the service's labels only if a template may read them, to avoid a copy in every task.
 fn labels(spec: &ServiceSpec) -> BTreeMap<String, String> {
     if spec.task.container().is_some_and(is_templated) { spec.labels.clone() } else { BTreeMap::new() }
 }

@@ -1,15 +1,15 @@
-//! Deliberate bugs of the control loops.
+//! Deliberate bugs in the control loops, which prove that the simulation's checks can fail.
 
 use model::BugSwitch;
 
 /// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct InjectedBugs {
-    /// The updater replaces everything at once, whatever parallelism the service asks for.
+    /// The updater replaces all tasks at the same time, ignoring the configured parallelism.
     pub ignore_parallelism: BugSwitch,
-    /// The restart supervisor leaves tasks on nodes that are drained.
+    /// The restart supervisor leaves tasks on drained nodes.
     pub keep_drained: BugSwitch,
-    /// An address is given again as soon as it is free.
+    /// A freed address is reallocated immediately.
     pub reuse_addresses: BugSwitch,
     /// The scheduler ignores which node holds the volume of a task.
     pub abandon_volumes: BugSwitch,

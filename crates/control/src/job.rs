@@ -1,8 +1,8 @@
-//! The jobs: services whose tasks are to end well (SwarmKit orchestrator/jobs). Each update of a job is another run of it;
-//! with a schedule, each time is.
+//! The job orchestrator, for services whose tasks run to completion (SwarmKit orchestrator/jobs). Each update of a job
+//! starts a new run (iteration). For a scheduled job, each scheduled time does.
 //!
-//! Nothing is written down of a run but its number and its tasks: a place of it is done when a task there has ended well and
-//! none goes on, given up when its restart policy lets none follow, and goes on otherwise.
+//! A run is stored only as its number and its tasks. A slot of a run is complete when a task has succeeded and none is
+//! active, failed when the restart policy allows no further task, and in progress otherwise.
 
 use crate::context::ServiceContext;
 use crate::eligibility::{Eligibility, eligibility};
@@ -13,7 +13,7 @@ use model::{Concurrency, Mode, Service, SlotId, SlotKey, TaskState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// How a place of a run stands.
+/// The state of one slot of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SlotState {
     Complete,
@@ -21,8 +21,8 @@ enum SlotState {
     InProgress,
 }
 
-/// Opens places of the runs that go on, stops those that do not, forgets those that nobody asks for any more; true when there is
-/// more to do than fits.
+/// Creates the slots of active runs, stops the tasks of other runs, and prunes old runs. Returns true if the work
+/// exceeded the budget.
 pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     stop_other_runs(context, slots);
     let mut more = false;
@@ -40,7 +40,7 @@ pub(crate) fn reconcile(context: &ServiceContext<'_>, slots: &mut Slots) -> bool
     more
 }
 
-/// The runs that go on, oldest first: of a plain job the last one that was asked for.
+/// Returns the active runs, oldest first. A job without a schedule has only its latest run.
 pub(crate) fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots) -> BTreeSet<u64> {
     if !service.spec.mode.is_job() {
         return BTreeSet::new();
@@ -48,12 +48,13 @@ pub(crate) fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots)
     let Some(cron) = &service.spec.cron else {
         return [service.progress.job.map_or(0, |j| j.iteration)].into();
     };
-    // An update of a job with a schedule changes the runs to come, not the one that goes on.
+    // An update of a scheduled job affects future runs, not the current one.
     let Some(state) = &service.progress.cron else { return BTreeSet::new() };
     let Some(last) = state.started else { return BTreeSet::new() };
     let mut runs = BTreeSet::from([last]);
     if cron.concurrency != Concurrency::Replace {
-        // What was over when a later run began stays so, whatever becomes of nodes and of the service.
+        // A run that had finished when a later one started stays finished, whatever happens to the nodes or the
+        // service.
         let was_open = |r: &u64| state.open.contains_key(r);
         let is_active =
             |r: &u64| was_open(r) && !is_finished(snapshot, service, slots, *r) && !is_being_pruned(slots, *r);
@@ -62,12 +63,12 @@ pub(crate) fn active_runs(snapshot: &Snapshot, service: &Service, slots: &Slots)
     runs
 }
 
-/// The runs that have tasks, some of them several times.
+/// Returns the run of each occupied slot, with duplicates.
 pub(crate) fn runs_of(slots: &Slots) -> impl Iterator<Item = u64> {
     slots.values().filter(|s| s.is_occupied()).filter_map(|s| s.key.run)
 }
 
-/// Nothing of the run is left to do.
+/// Returns true if the run has no work left.
 pub(crate) fn is_finished(snapshot: &Snapshot, service: &Service, slots: &Slots, run: u64) -> bool {
     let mut states = slot_states(snapshot, service, slots, run);
     match service.spec.mode {
@@ -79,8 +80,8 @@ pub(crate) fn is_finished(snapshot: &Snapshot, service: &Service, slots: &Slots,
     }
 }
 
-/// Some of the run's tasks are history that was given up, and others are yet to be: it was too much for one transaction. The
-/// lowest places are opened first, and forgotten first.
+/// Returns true if the run is partly pruned, because pruning it took more than one transaction. The lowest slots are
+/// created first and pruned first.
 fn is_being_pruned(slots: &Slots, run: u64) -> bool {
     let numbers =
         slots.values().filter(|s| s.key.run == Some(run) && s.is_occupied()).filter_map(|s| match s.key.slot {
@@ -90,7 +91,8 @@ fn is_being_pruned(slots: &Slots, run: u64) -> bool {
     numbers.min().is_some_and(|lowest| lowest > 0)
 }
 
-/// The tasks of a global job's run begin together; with a schedule, a node that joins or comes back later waits for the next one.
+/// Returns true if a global job may still create tasks for this run. With a schedule, a node that joins or returns late
+/// waits for the next run.
 fn may_start(context: &ServiceContext<'_>, run: u64) -> bool {
     let (Some(cron), Some(job)) = (&context.service.spec.cron, context.service.progress.job) else { return true };
     run == job.iteration && context.now.since(job.last_execution) <= cron.missed_run_window
@@ -105,7 +107,8 @@ fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState 
     let open =
         || slot.key.node().is_none_or(|id| eligibility(snapshot, id, &service.spec.task) == Eligibility::Eligible);
     let succeeded = |i: &SlotTask| i.task.status.state == TaskState::Complete;
-    // First, as a task that was given up with its node may turn out to have ended well: those in its place go on all the same.
+    // Check this first: a task that was abandoned with its node may turn out to have succeeded, but its replacements
+    // still run.
     let is_active = match slot.is_wanted() {
         true => slot.present().any(|i| i.is_wanted() && !succeeded(i)),
         false => slot.newest().is_some_and(|newest| may_restart(slot, newest) && open()),
@@ -119,7 +122,8 @@ fn slot_state(snapshot: &Snapshot, service: &Service, slot: &Slot) -> SlotState 
     }
 }
 
-/// Opens the lowest free places of a replicated job's run: as many as may run at once, and no more than are still needed.
+/// Creates the lowest free slots of a replicated job's run, up to its concurrency and the number of completions still
+/// needed.
 fn fill_slots(
     context: &ServiceContext<'_>,
     slots: &mut Slots,
@@ -144,7 +148,7 @@ fn fill_slots(
     missing > to_create as u64
 }
 
-/// Stops what goes on of other runs. Docker forgets such tasks; in the history of a schedule they stay.
+/// Stops the active tasks of other runs. Docker deletes such tasks, but a scheduled job keeps them in its history.
 fn stop_other_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let stop = if context.service.spec.cron.is_some() { StopMode::Shutdown } else { StopMode::Remove };
     for slot in slots.values_mut().filter(|s| s.key.run.is_none_or(|run| !context.runs.contains(&run))) {
@@ -153,14 +157,14 @@ fn stop_other_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Gives up the tasks of runs of a job beyond what is kept of those that are over.
+/// Removes the tasks of finished runs beyond the history limit.
 fn prune_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     let Some(keep) = runs_kept(context.snapshot, context.service) else { return };
     let runs: BTreeSet<u64> = runs_of(slots).collect();
     let is_done =
         |run: &u64| !context.runs.contains(run) || is_finished(context.snapshot, context.service, slots, *run);
     let finished = runs.into_iter().rev().filter(is_done);
-    // The last run says that it was: without its tasks it would begin again.
+    // The tasks of the last run are the only record of it. Without them it would start again.
     let last = context.runs.last().copied();
     let gone: Vec<u64> = finished.skip(keep).filter(|r| Some(*r) != last).collect();
     for slot in slots.values_mut().filter(|s| s.key.run.is_some_and(|run| gone.contains(&run))) {
@@ -168,12 +172,12 @@ fn prune_runs(context: &ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// How many runs that are over keep their tasks; `None` for all.
+/// Returns how many finished runs keep their tasks, or `None` for all.
 fn runs_kept(snapshot: &Snapshot, service: &Service) -> Option<usize> {
     let limit = snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);
     match (&service.spec.cron, &service.spec.mode) {
         (Some(cron), _) => Some(usize::try_from(cron.history).unwrap_or(usize::MAX)),
-        // Docker's global jobs forget their earlier runs, its replicated ones never do.
+        // Docker deletes the earlier runs of a global job, but never those of a replicated job.
         (None, Mode::GlobalJob) => Some(0),
         (None, _) => usize::try_from(limit).ok(),
     }

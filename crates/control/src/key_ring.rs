@@ -1,55 +1,58 @@
-//! Keys that nodes share, and how one takes the place of another without anything being lost.
+//! Rotation of the keys that nodes share, without dropping traffic.
 //!
-//! That takes three steps, each a write to the cluster object: the new key is put *behind* the first (everybody can open what it seals,
-//! nobody seals with it), then moved to the front, then the old one is forgotten. A step is taken when every ready node that has the keys
-//! has said that the one before has reached it. Managers bring the keys to the nodes, gossip brings the nodes' word back. That word
-//! is a hint, as all gossip: a member that lies makes others wait, no more.
+//! A rotation takes three steps, each a write to the cluster object. First the new key is staged behind the primary
+//! key, so that all nodes can decrypt with it but none encrypts with it. Then it becomes the primary key. Finally the
+//! old key is retired. The leader takes a step once every ready node that needs the keys has acknowledged the previous
+//! one. Managers distribute the keys, and gossip carries the acknowledgments. Like all gossip they are only hints: a
+//! member that lies can delay a step, but nothing more.
 
 use model::{SharedKey, Timestamp};
 use std::time::Duration;
 
-/// A key seals for so long (SwarmKit manager/keymanager `DefaultKeyRotationInterval`).
+/// How long a key stays the primary key (SwarmKit manager/keymanager `DefaultKeyRotationInterval`).
 pub(crate) const ROTATION_INTERVAL: Duration = Duration::from_secs(12 * 3600);
-/// A ready node that says nothing holds a step up for so long at most. A manager has brought it the keys long before.
+/// How long a ready node that does not acknowledge can delay a step. It has received the keys from a manager long
+/// before then.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(600);
-/// Keys in a ring (SwarmKit's `keyringSize`).
+/// The maximum number of keys in a ring (SwarmKit's `keyringSize`).
 pub const MAX_KEYS: usize = 3;
 
-/// What a node says of its keys, by their ids.
+/// A node's report of its keys, by key ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyReport {
-    /// Those that it can open.
+    /// The keys that it can decrypt with.
     pub installed: Vec<u32>,
-    /// The one that it seals with.
+    /// The key that it encrypts with.
     pub primary: Option<u32>,
-    /// One under which it has sealed so much that another is due.
+    /// A key that it has used for so much data that it must be rotated.
     pub exhausted: Option<u32>,
 }
 
-/// A step of the rotation.
+/// A step of a key rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationStep {
-    /// Put a new key behind the first.
+    /// Adds a new key behind the primary key.
     Stage,
-    /// Move the newest key to the front.
+    /// Makes the newest key the primary key.
     Activate,
-    /// Drop all but the first.
+    /// Removes all keys but the primary key.
     Retire,
 }
 
-/// How far the rotation of a ring has come.
+/// The progress of a key ring's rotation.
 pub(crate) struct KeyRing<'a> {
     pub(crate) keys: &'a [SharedKey],
-    /// How long ago the newest key was put behind the first.
+    /// The time since the newest key was staged.
     pub(crate) staged: Duration,
-    /// For how long the first key has been sealing.
+    /// The time since the first key became the primary key.
     pub(crate) age: Duration,
 }
 
 // === impl KeyRing ===
 
 impl KeyRing<'_> {
-    /// The next step, if it is time for one. `ready` is what the nodes say that have the keys; another key is made when it `is_due`.
+    /// Returns the next step, if one is due. `ready` yields the reports of the nodes that need the keys. A new rotation
+    /// starts only if `is_due` is set.
     pub(crate) fn next_step(&self, mut ready: impl Iterator<Item = KeyReport>, is_due: bool) -> Option<RotationStep> {
         let newest = newest_id(self.keys);
         let Some(first) = self.keys.first() else { return is_due.then_some(RotationStep::Stage) };
@@ -61,12 +64,12 @@ impl KeyRing<'_> {
             let all = ready.all(|node| node.primary == Some(first.id));
             return (all || self.age >= ACK_TIMEOUT).then_some(RotationStep::Retire);
         }
-        // Ids never repeat; four thousand million rotations are enough.
+        // IDs never repeat. Four billion rotations are enough.
         (is_due && newest < u32::MAX).then_some(RotationStep::Stage)
     }
 }
 
-/// Takes a step; `key` is the new key of [`RotationStep::Stage`].
+/// Applies a step to the keys. `key` is used only by [`RotationStep::Stage`].
 pub(crate) fn apply_to_keys(keys: &mut Vec<SharedKey>, step: RotationStep, key: [u8; 32]) {
     match step {
         RotationStep::Stage => {
@@ -86,8 +89,8 @@ pub(crate) fn newest_id(keys: &[SharedKey]) -> u32 {
     keys.iter().map(|k| k.id).max().unwrap_or_default()
 }
 
-/// How long ago that was. What lies further ahead than clocks differ was noted by one that was wrong, and is long over: it would
-/// hold everything up until its time comes.
+/// Returns the time elapsed since `at`. A time further in the future than clock skew explains was written by an
+/// incorrect clock. It is treated as long past, because it would otherwise block the rotation.
 pub(crate) fn elapsed(at: Timestamp, now: Timestamp) -> Duration {
     if at > now.plus(ROTATION_INTERVAL) { Duration::MAX } else { now.since(at) }
 }

@@ -1,20 +1,21 @@
-//! The control loops: what turns intent into assignments, and keeps it so.
+//! The control loops, which turn the desired state into task assignments and maintain them.
 //!
-//! **Owns** the orchestrators of all modes (replicated, global, jobs and their schedules), the updater, the restart supervisor,
-//! the reaper, the scheduler and the constraint enforcer, and what becomes of the data of secrets and configs ([`grants`]), all
-//! as one pure function of a snapshot: [`reconcile`]. It is level-triggered: it looks at how things are and not at what happened,
-//! and how far an update or a schedule has come, since when a task waits and how often it failed is read from the store. From
-//! intent to assignment is one commit. [`driver`] is the shell that runs it on the leader. And, also as pure functions, the meaning
-//! of what users ask for ([`change`]), who manages the swarm ([`autopilot`], [`membership`]), and when the nodes get other
-//! keys ([`gossip_keys`], [`tunnel_keys`]).
+//! **Owns** the orchestrators for all modes (replicated, global, jobs and scheduled jobs), the updater, the restart
+//! supervisor, the task reaper, the scheduler, the constraint enforcer and the rollout of new secret and config data.
+//! Together they form one pure function of a snapshot, [`reconcile`]. It is level-triggered: it acts on the current
+//! state, not on events, and reads all progress (updates, schedules, restart delays, failure counts) from the store. A
+//! single commit takes a service from its spec to assigned tasks. The `driver` module runs the function on the leader.
+//! Other pure functions turn user requests into transactions (`change`), decide which nodes are managers (`autopilot`,
+//! `membership`), and rotate keys (`gossip_keys`, `tunnel_keys`).
 //!
-//! **Must never** do I/O outside the driver, read a clock, roll dice that it was not handed, or keep progress in memory.
+//! **Must never** do I/O outside the driver, read a clock, use randomness that the caller did not supply, or keep
+//! progress in memory.
 //!
-//! A plan enters the log in the term of the leader that made it, or never ([`driver::run`]), so a leader's plans know all that those
-//! of the leaders before it have brought about. A proposal whose outcome was unknown may still be applied late, and others
-//! write at any time. Every plan is therefore safe to apply twice or never: it checks the version of the service, of each node it
-//! places a task on and of each task it changes, and the id of a new task is derived from what it follows ([`next_task_id`]), so
-//! that the same replacement is never made twice.
+//! A plan enters the log in the term of the leader that made it, or not at all (`driver::run`), so each leader sees the
+//! effects of all earlier leaders' plans. However, a proposal with an unknown outcome may be applied late, and other
+//! writers can commit at any time. Every plan is therefore safe to apply twice or never. It checks the version of the
+//! service, of each node that it assigns a task to, and of each task that it changes. A new task's ID is derived from
+//! its predecessor ([`next_task_id`]), so the same replacement is never created twice.
 
 #![forbid(unsafe_code)]
 
@@ -81,15 +82,14 @@ pub use task_id::{TaskIdSeed, next_task_id};
 use model::{ServiceId, Timestamp};
 use store::Snapshot;
 
-/// Brings what `key` names closer to what is wanted: as much as fits one transaction. Once the transaction is applied,
-/// or when it is empty, nothing is left to do before [`Plan::wake_at`] unless something changes.
+/// Moves the services identified by `key` toward their desired state, as far as one transaction allows. Once the
+/// transaction is applied, or if it is empty, there is nothing to do before [`Plan::wake_at`] unless the state changes.
 pub fn reconcile(snapshot: &Snapshot, key: &ReconcileKey, now: Timestamp) -> Plan {
     let batch = reconcile_services(snapshot, expand(snapshot, [key]), now, Budget::default());
     Plan { wake_at: batch.wakes.values().copied().min(), transaction: batch.transaction }
 }
 
-/// Brings several services closer to what is wanted, in one transaction, as far as the budget allows. What did not fit
-/// wakes at `now`.
+/// Reconciles several services in one transaction, within `budget`. Services that did not fit get a wake-up at `now`.
 pub fn reconcile_services(
     snapshot: &Snapshot,
     services: impl IntoIterator<Item = ServiceId>,
@@ -99,7 +99,7 @@ pub fn reconcile_services(
     reconcile_with_bugs(snapshot, services, now, budget, InjectedBugs::default())
 }
 
-/// As [`reconcile_services`], with deliberate bugs.
+/// Like [`reconcile_services`], but with injected bugs.
 pub fn reconcile_with_bugs(
     snapshot: &Snapshot,
     services: impl IntoIterator<Item = ServiceId>,

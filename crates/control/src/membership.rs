@@ -1,63 +1,63 @@
-//! Who should be in the Raft group: a pure function from the store and the group as it is to the next step. The leader
-//! takes the steps one at a time; a leader that dies in between is replaced by one that sees the same difference.
+//! Raft membership: a pure function from the store and the current Raft group to the next membership change. The leader
+//! applies one change at a time. If it fails in between, the next leader sees the same difference and continues.
 
 use model::{Cluster, Node, NodeId, Role, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Snapshot, Transaction};
 
-/// Who is in the Raft group, as the leader sees it.
+/// The leader's view of the Raft membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RaftMembers {
-    /// This node's Raft id.
+    /// This node's Raft ID.
     pub own_id: u64,
-    /// Members that vote.
+    /// The voting members.
     pub voters: BTreeSet<u64>,
-    /// Members that only follow.
+    /// The non-voting members.
     pub learners: BTreeSet<u64>,
 }
 
-/// One change of the Raft group (or of the store, when the group is as it should be).
+/// One change to the Raft group, or to the store once the group is correct.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// Give leadership away: this node should leave the group.
+    /// Transfers leadership, because this node must leave the group.
     TransferLeadership,
-    /// Take a member out.
+    /// Removes a member.
     Remove {
-        /// Which.
+        /// The member's Raft ID.
         raft_id: u64,
     },
-    /// Take a node in, without a vote.
+    /// Adds a node as a learner.
     AddLearner {
-        /// Its Raft id.
+        /// The node's Raft ID.
         raft_id: u64,
-        /// Where it is reached.
+        /// The node's address.
         addr: String,
         /// The node.
         node_id: NodeId,
     },
-    /// Give a learner a vote, once it has caught up.
+    /// Promotes a learner to voter once it has caught up.
     Promote {
-        /// Which.
+        /// The learner's Raft ID.
         raft_id: u64,
     },
-    /// Note in the store that a node is out of the group.
+    /// Records in the store that a node has left the group.
     ClearManager {
-        /// Which.
+        /// The node.
         node_id: NodeId,
     },
 }
 
-/// The next step, if anything is to be done. Removals go first: a group that is about to shrink should not wait for a
-/// newcomer that cannot catch up. `not_now` are learners that could not be promoted a moment ago; others go first.
+/// Returns the next membership change, if any. Removals come first, so that a shrinking group does not wait for a new
+/// member that cannot catch up. `deferred` contains the learners whose promotion failed recently; they are skipped.
 pub fn next_step(state: &Snapshot, group: &RaftMembers, deferred: &BTreeSet<u64>) -> Option<MembershipChange> {
-    // It is asked after every commit: nothing here goes through all nodes.
+    // This runs after every commit, so it must not iterate over all nodes.
     let desired: BTreeMap<u64, (&NodeId, &str)> = state
         .managers()
         .filter(|(n, _)| n.spec.role == Role::Manager)
         .map(|(n, m)| (m.raft_id, (&n.id, m.addr.as_str())))
         .collect();
     let member = |id: &u64| group.voters.contains(id) || group.learners.contains(id);
-    // A group whose members the store does not know at all is one that is being made: nothing may be removed yet.
+    // If the store has no managers, the group is still being bootstrapped and nothing may be removed.
     if !desired.is_empty() {
         let extra = group.voters.iter().chain(&group.learners).find(|id| !desired.contains_key(id));
         match extra {
@@ -82,7 +82,8 @@ pub fn next_step(state: &Snapshot, group: &RaftMembers, deferred: &BTreeSet<u64>
     desired.keys().find(ready).map(|id| MembershipChange::Promote { raft_id: *id })
 }
 
-/// The transaction of [`MembershipChange::ClearManager`]; `None` when the node is gone. Its Raft id is never used again.
+/// Builds the transaction for [`MembershipChange::ClearManager`], or returns `None` if the node no longer exists. The
+/// node's Raft ID is never reused.
 pub fn clear_manager(state: &Snapshot, node_id: &NodeId, now: Timestamp) -> Option<Transaction> {
     let mut node = Node::clone(state.node(node_id)?);
     let mut tx = Transaction::new(now);

@@ -1,4 +1,4 @@
-//! Gives nodes to the tasks of a service that have none.
+//! Assigns a service's pending tasks to nodes.
 
 use crate::context::ServiceContext;
 use crate::plan::Planner;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// Gives nodes to tasks that have none, and says why where it cannot.
+/// Assigns unplaced tasks to nodes, and records the reason on those that cannot be placed.
 pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, planner: &mut Planner<'_>) {
     let snapshot = context.snapshot;
     slots.values().flat_map(|s| vacated_nodes(snapshot, s)).for_each(|n| planner.discount_task(n));
@@ -29,8 +29,8 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     let tasks = slots.values().flat_map(|s| s.present()).map(|i| i.task.as_ref());
     let mut spread = TaskDistribution::of(tasks, context.service.spec_version, context.now);
     standby::discount_old_tasks(slots, &mut spread);
-    // A plan may be cut short after any slot in which something begins. So where a node may have only so many tasks, what ends in
-    // such a slot makes room for nothing but what begins there.
+    // A plan can be truncated after any slot that starts a task. With a per-node replica limit, a task that stops in
+    // such a slot therefore frees capacity only for that slot.
     let is_limited =
         |i: &SlotTask| i.is_unplaced() && i.task.spec.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
     let is_limited = slots.values().flat_map(|s| &s.items).any(is_limited);
@@ -43,15 +43,16 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     slots.values().flat_map(kept_by).for_each(|node| spread.add(&node));
     let mut fresh: Vec<&mut SlotTask> = Vec::new();
     for slot in slots.values_mut() {
-        // Beside a task that goes on (start-first) a new one starts at once, and cannot have what is still held.
+        // A start-first replacement runs alongside the old task, so it cannot reuse that task's resources.
         let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
-        // It would run as soon as it has a node; but the node of what was there before is back, and that still runs.
+        // The task would start as soon as it is assigned, but its predecessor's node has returned and still runs the
+        // predecessor.
         let would_run = |i: &SlotTask| i.is_unplaced() && i.task.desired >= TaskState::Running;
         if alone && slot.present().any(would_run) && !restart::is_free(context, slot) {
             continue;
         }
         let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
-        // Only what is held of a node that takes tasks matters: nothing is placed on the others.
+        // Only resources on schedulable nodes matter, because nothing is placed on the others.
         let view = planner.view();
         let old: Vec<HeldResources> = old.into_iter().filter(|h| view.takes_tasks(&h.node)).collect();
         let mut kept = kept_by(slot);
@@ -79,7 +80,7 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
         fresh = others;
         let equal: Vec<&mut SlotTask> = equal;
         let request = TaskRequirements::new(&sample.spec, &sample.host_ports);
-        // Who gets no address needs no node.
+        // Allocate addresses first, because a task without one needs no node.
         let (mut addresses, mut address_error) = (Vec::new(), None);
         while addresses.len() < equal.len() && address_error.is_none() {
             match planner.attach(context.service) {
@@ -101,13 +102,13 @@ pub(crate) fn place_tasks(context: &mut ServiceContext<'_>, slots: &mut Slots, p
     standby::resolve_deadlocks(context, slots, planner, &spread);
 }
 
-/// The nodes of the slot's tasks that this plan stops.
+/// Returns the nodes of the slot's tasks that this plan stops.
 fn vacated_nodes<'a>(snapshot: &'a Snapshot, slot: &'a Slot) -> impl Iterator<Item = &'a NodeId> {
     let was_active = |i: &&SlotTask| snapshot.task(&i.task.id).is_some_and(|t| t.is_active());
     slot.items.iter().filter(|i| !i.task.should_run()).filter(was_active).filter_map(|i| i.task.node_id.as_ref())
 }
 
-/// Places one task, with its addresses, where `find` finds a node.
+/// Allocates one task's addresses and assigns it to the node that `find` selects.
 fn place_one(
     item: &mut SlotTask,
     context: &ServiceContext<'_>,
@@ -131,8 +132,8 @@ fn place_one(
     }
 }
 
-/// In a start-first update the old task goes once the new one runs. One that fits nowhere beside the old one would wait for ever:
-/// where it fits in the old one's place, it becomes a standby, and the old one stops first.
+/// Falls back to stop-first when a start-first replacement fits nowhere alongside its old task and would wait
+/// indefinitely. If it fits in place of the old task, it becomes a standby and the old task stops first.
 fn fall_back_to_stop_first(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,
@@ -149,7 +150,7 @@ fn fall_back_to_stop_first(
     if !slots.values().any(waits) {
         return;
     }
-    // What is being stopped anyway makes room as well.
+    // Tasks that are already stopping will also free capacity.
     let stops =
         |i: &SlotTask| !i.is_wanted() && restart::shutdown_state(context.snapshot, &i.task) == ShutdownState::Stopping;
     if slots.values().flat_map(Slot::present).any(stops) {
@@ -162,7 +163,8 @@ fn fall_back_to_stop_first(
         let (new, old) = (new.task.clone(), old.task.clone());
         let request = TaskRequirements::new(&new.spec, &new.host_ports);
         let attachments = planner.attach(context.service);
-        // Reservations and addresses may come free elsewhere; the other limits are the service's own.
+        // Reservations and addresses may be freed by other services, so wait for them. The other limits depend only on
+        // this service.
         let timeout = if request.reserves() || attachments.is_err() {
             limits::START_FIRST_CAPACITY_TIMEOUT
         } else {
@@ -175,7 +177,7 @@ fn fall_back_to_stop_first(
         let attachments = match attachments {
             Ok(attachments) => attachments,
             Err(address_error) => {
-                // The old one's addresses come free when it has ended, and the new one waits for that.
+                // The old task's addresses are freed when it ends, and the new task waits for that.
                 if address_error.is_held_by(&old) {
                     slot.present_mut().filter(|i| i.task.id == old.id).for_each(|i| i.stop(StopMode::Shutdown));
                 }
@@ -206,7 +208,7 @@ fn fall_back_to_stop_first(
     }
 }
 
-/// Gives the task a node and its addresses, or notes why it gets none.
+/// Assigns the task to a node with its addresses, or records why it cannot be placed.
 pub(crate) fn assign(
     item: &mut SlotTask,
     assignment: Option<(NodeAssignment, Vec<Attachment>)>,

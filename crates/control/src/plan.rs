@@ -1,4 +1,4 @@
-//! Plans, and the budget of one transaction.
+//! Plans, and the planner that builds one transaction within a size budget.
 
 use crate::InjectedBugs;
 use crate::eligibility::is_down;
@@ -14,90 +14,90 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Check, Object, ObjectId, Snapshot, Transaction, bytes_of, bytes_of_task};
 
-/// What one run of a control loop wants done.
+/// The result of one reconcile pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// The changes, with the checks that make them safe; may be empty.
     pub transaction: Transaction,
-    /// When to look again though nothing changed: a delay runs out, or (`now`) the rest did not fit the transaction.
+    /// When to reconcile again even if nothing changes: when a delay expires, or `now` if the work exceeded the budget.
     pub wake_at: Option<Timestamp>,
 }
 
-/// What a run over several services wants done.
+/// The result of a reconcile pass over several services.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
     /// The changes, with the checks that make them safe; may be empty.
     pub transaction: Transaction,
-    /// When to look again at which service. `now` means that its rest did not fit the transaction.
+    /// When to reconcile each service again. `now` means that its work exceeded the budget.
     pub wakes: BTreeMap<ServiceId, Timestamp>,
 }
 
-/// How much goes into one transaction.
+/// The size limits of one transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
-    /// Changes.
+    /// The number of changes.
     pub changes: usize,
-    /// Bytes, by an estimate that errs on the large side.
+    /// The number of bytes, by a conservative estimate.
     pub bytes: usize,
 }
 
-/// One transaction in the making.
+/// Builds one transaction.
 pub(crate) struct Planner<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) now: Timestamp,
-    /// Simulation only: all off unless it turns one on.
+    /// Injected bugs, which only the simulation turns on.
     pub(crate) bugs: InjectedBugs,
     budget: Budget,
     transaction: Transaction,
-    /// A group was added.
+    /// Whether a change group has been added.
     has_groups: bool,
     checked: BTreeSet<ObjectId>,
     wakes: BTreeMap<ServiceId, Timestamp>,
     view: Option<ClusterView>,
-    /// Nodes that run a task less by this plan; for the view, once there is one.
+    /// The nodes on which this plan stops a task. They are applied to the view when it is next used.
     vacated: Vec<NodeId>,
-    /// The view is without the tasks that are being moved away.
+    /// Whether the view already excludes the tasks that are being moved away.
     moves_counted: bool,
-    /// The node that came to take tasks last, if that is a reason to spread services anew; looked for once.
+    /// The most recently joined node, if it should trigger a rebalance. Computed once.
     joined: Option<Option<(NodeId, Timestamp)>>,
-    /// The addresses and ports that this plan gives.
+    /// The addresses and ports that this plan has allocated.
     pub(crate) allocations: Allocations,
     /// The locations of volumes, including this plan's placements.
     pub(crate) volumes: VolumeLocator<'a>,
-    /// The last task spec that was measured, and the size of a task that has it.
+    /// The last task spec that was measured, and the size of a task with that spec.
     measured: Option<(Arc<TaskSpec>, usize)>,
 }
 
-/// Changes that are made together or not at all.
+/// Task changes that must be committed together.
 #[derive(Default)]
 pub(crate) struct ChangeGroup {
     pub(crate) create: Vec<Arc<Task>>,
     pub(crate) update: Vec<Arc<Task>>,
     pub(crate) remove: Vec<Arc<Task>>,
-    /// Nodes on which something of the slot may run: that they are away may be why the changes are made.
+    /// The nodes that may run a task of the slot. The changes may depend on these nodes being down.
     pub(crate) nodes: BTreeSet<NodeId>,
-    /// The node whose place it is: what the node is like is why the changes are made.
+    /// The node that the slot belongs to, whose properties the changes depend on.
     pub(crate) owner_node: Option<NodeId>,
 }
 
-/// A node that came to take tasks is a reason to spread services anew for so long. It bounds what a join can set off, without
-/// a write to each service that had no use for it.
+/// How long after a node starts to accept tasks it can trigger a rebalance. This bounds the effects of a join without a
+/// write to each service that needs no rebalance.
 const JOIN_WINDOW: Duration = Duration::from_secs(600);
 
-/// Bytes that a change takes beside its task: field names, ids and versions of the change and of its check.
+/// The size of a change in addition to its task: the field names, IDs and versions of the change and its check.
 const CHANGE_OVERHEAD_BYTES: usize = 300;
 
 // === impl Budget ===
 
 impl Default for Budget {
-    /// As much as the log takes, with room for checks.
+    /// Returns the limits of a log entry, less a margin for checks.
     fn default() -> Self {
         Budget { changes: limits::TRANSACTION_CHANGES_MAX, bytes: limits::TRANSACTION_BYTES_MAX * 3 / 4 }
     }
 }
 
 impl Budget {
-    /// Half of it, but always room for one slot.
+    /// Returns half of the budget, but always enough for one slot.
     pub fn halved(self) -> Budget {
         Budget { changes: (self.changes / 2).max(16), bytes: (self.bytes / 2).max(64 * 1024) }
     }
@@ -106,7 +106,8 @@ impl Budget {
 // === impl ChangeGroup ===
 
 impl ChangeGroup {
-    /// 0: something ends, and nothing begins. 1: both. 2: something begins, or gets a node, and nothing ends.
+    /// Returns the group's position in the transaction: 0 if it starts nothing, 1 if it both stops and starts tasks,
+    /// and 2 if it only creates or assigns tasks.
     pub(crate) fn order(&self, snapshot: &Snapshot) -> u8 {
         let had_node = |t: &Arc<Task>| snapshot.task(&t.id).is_some_and(|b| b.node_id.is_some());
         let starts = !self.create.is_empty() || self.update.iter().any(|t| t.node_id.is_some() && !had_node(t));
@@ -146,22 +147,22 @@ impl<'a> Planner<'a> {
         Batch { transaction: self.transaction, wakes: self.wakes }
     }
 
-    /// Changes that still fit: a loop need not plan more than this.
+    /// Returns how many more changes fit. A loop need not plan more than this.
     pub(crate) fn remaining_changes(&self) -> usize {
         self.budget.changes.saturating_sub(self.transaction.changes.len())
     }
 
-    /// True when nothing fits any more.
+    /// Returns true if the budget is exhausted.
     pub(crate) fn is_full(&self) -> bool {
         self.remaining_changes() == 0 || self.budget.bytes == 0
     }
 
-    /// Asks to look at the service again at `at`, or before.
+    /// Requests that the service is reconciled again no later than `at`.
     pub(crate) fn wake(&mut self, service: &ServiceId, at: Timestamp) {
         self.wakes.entry(service.clone()).and_modify(|w| *w = at.min(*w)).or_insert(at);
     }
 
-    /// The scheduler's view of the nodes, with what this plan has placed.
+    /// Returns the scheduler's view of the nodes, including this plan's placements.
     pub(crate) fn view(&mut self) -> &mut ClusterView {
         let view = self.view.get_or_insert_with(|| ClusterView::new(self.snapshot));
         for node in self.vacated.drain(..) {
@@ -170,7 +171,7 @@ impl<'a> Planner<'a> {
         view
     }
 
-    /// The same, for spreading tasks anew: as it will be when the moves are through that are under way.
+    /// Returns the view as it will be once the moves in progress have finished, for rebalancing.
     pub(crate) fn view_after_moves(&mut self) -> &mut ClusterView {
         if !std::mem::replace(&mut self.moves_counted, true) {
             self.vacated.extend(move_sources(self.snapshot));
@@ -178,22 +179,22 @@ impl<'a> Planner<'a> {
         self.view()
     }
 
-    /// The node that came to take tasks lately, and when, where the cluster's policy is to make use of it.
+    /// Returns the node that recently started to accept tasks, and when, if the cluster's policy rebalances on joins.
     pub(crate) fn recent_join(&mut self) -> Option<(NodeId, Timestamp)> {
         self.joined.get_or_insert_with(|| recent_join(self.snapshot, self.now)).clone()
     }
 
-    /// Addresses for one more task of the service.
+    /// Allocates addresses for a new task of the service.
     pub(crate) fn attach(&mut self, service: &Service) -> Result<Vec<Attachment>, AllocationError> {
         self.allocations.attach(self.snapshot, service)
     }
 
-    /// Notes that a task on the node is no longer wanted.
+    /// Records that this plan stops a task on the node.
     pub(crate) fn discount_task(&mut self, node: &NodeId) {
         self.vacated.push(node.clone());
     }
 
-    /// Checks something, once.
+    /// Adds a check, unless the object is already checked.
     pub(crate) fn check(&mut self, check: Check) {
         let id = match &check {
             Check::Unchanged { id, .. } | Check::Exists { id } | Check::Absent { id } => id,
@@ -207,18 +208,18 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// True when the plan holds only while this object is there, or is as it was seen.
+    /// Returns true if the transaction has a check on this object.
     pub(crate) fn relies_on(&self, id: &ObjectId) -> bool {
         self.checked.contains(id)
     }
 
-    /// Removes an object that nobody changed.
+    /// Removes an object, provided that it is unchanged.
     pub(crate) fn remove(&mut self, id: impl Into<ObjectId>, version: u64) {
         self.take_bytes(CHANGE_OVERHEAD_BYTES);
         self.transaction.remove(id, version);
     }
 
-    /// Replaces a service. It always fits; what comes after it may not.
+    /// Replaces a service. This always fits, but later changes may not.
     pub(crate) fn update(&mut self, service: Service) {
         self.check(Check::Unchanged { id: (&service.id).into(), version: service.meta.version });
         let service = Object::from(service);
@@ -245,14 +246,15 @@ impl<'a> Planner<'a> {
         self.transaction.changes.iter().any(|change| matches!(change, Change::Put(Object::Volume(_))))
     }
 
-    /// Adds the group if it fits; false when it does not. The first group always fits, also beside a change of its service:
-    /// what is noted there may be about the group, and would be taken back if that never came.
+    /// Adds the group if it fits, and returns false otherwise. The first group always fits, even after a change to its
+    /// service: that change may record progress that depends on the group, and would be reverted if the group were
+    /// never committed.
     pub(crate) fn add(&mut self, group: ChangeGroup) -> bool {
         let changes = group.create.len() + group.update.len() + group.remove.len();
         let puts: Vec<Arc<Task>> = group.create.iter().chain(&group.update).cloned().collect();
         let bytes = puts.iter().map(|t| self.measure(t)).sum::<usize>() + changes * CHANGE_OVERHEAD_BYTES;
         if self.has_groups && (changes > self.remaining_changes() || bytes > self.budget.bytes) {
-            // What might still fit is not worth a look at all the other services.
+            // The remaining budget is not worth a pass over all other services.
             self.budget.bytes = 0;
             return false;
         }
@@ -270,7 +272,8 @@ impl<'a> Planner<'a> {
         true
     }
 
-    /// Containers that are no tasks get addresses at any time: nobody must have been given one that this plan gives.
+    /// Checks that newly allocated addresses are still free at commit time, because standalone containers can get
+    /// addresses at any time.
     fn check_addresses(&mut self, to: &Object) {
         let had = self.snapshot.get(&to.id()).map(|before| before.addresses()).unwrap_or_default();
         for (network, address) in to.addresses().into_iter().filter(|held| !had.contains(held)) {
@@ -278,7 +281,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A task that is placed now is placed on the node as it was seen, and leaves it as it was seen.
+    /// Checks that the node is unchanged if this plan assigns the task to it, or evicts the task because of the node's
+    /// properties.
     fn check_placement(&mut self, task: &Task) {
         let placed_before = self.snapshot.task(&task.id).is_some_and(|t| t.node_id.is_some());
         let node = task.node_id.as_ref().and_then(|n| self.snapshot.node(n));
@@ -291,7 +295,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// What is done because a node is away, or to leave it, is done only while it is so.
+    /// Checks that a removed, down or drained node is still in that state, because the changes may depend on it.
     fn check_absence(&mut self, id: &NodeId) {
         let node = self.snapshot.node(id);
         match node {
@@ -303,7 +307,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The node is as it was seen, or still gone.
+    /// Checks that the node is unchanged, or still absent.
     fn check_node(&mut self, id: &NodeId) {
         self.check(match self.snapshot.node(id) {
             Some(node) => Check::Unchanged { id: id.into(), version: node.meta.version },
@@ -315,7 +319,7 @@ impl<'a> Planner<'a> {
         self.budget.bytes = self.budget.bytes.saturating_sub(bytes);
     }
 
-    /// The size of a task: that of its spec is measured once, the rest is small and estimated.
+    /// Estimates the size of a task. Its spec is measured once, and the rest is small.
     fn measure(&mut self, task: &Task) -> usize {
         let texts = task.status.message.len() + task.status.err.len();
         let ports = 120 * (task.host_ports.len() + task.status.ports.len() + task.attachments.len());
@@ -331,18 +335,19 @@ impl<'a> Planner<'a> {
     }
 }
 
-// === What the loops of all services have in common of spreading tasks anew ===
+// === Rebalancing state shared by all services ===
 
-/// The nodes that are relieved as soon as the moves are through that are under way.
+/// Returns the nodes that lose a task once the moves in progress have finished.
 fn move_sources(snapshot: &Snapshot) -> Vec<NodeId> {
     let moves = snapshot.moving_services().filter_map(|s| s.progress.rebalance.as_ref()?.moving.as_ref());
-    // Once the new task runs, the old one is not wanted any more.
+    // Once the new task runs, the old one is already being stopped.
     let in_progress =
         |m: &&TaskMove| snapshot.task(&m.task).is_some_and(|t| t.is_active() && t.status.state < TaskState::Running);
     moves.filter(in_progress).map(|m| m.from.clone()).collect()
 }
 
-/// The node that came to take tasks last, if that was lately and the cluster's policy is to make use of it.
+/// Returns the node that most recently started to accept tasks, if that was within `JOIN_WINDOW` and the cluster's
+/// policy rebalances on joins.
 fn recent_join(snapshot: &Snapshot, now: Timestamp) -> Option<(NodeId, Timestamp)> {
     snapshot.cluster().filter(|c| c.spec.policy.rebalance == RebalancePolicy::OnJoin)?;
     let last = snapshot.newest_schedulable_node()?;

@@ -1,8 +1,8 @@
-//! Words that several texts for people share.
+//! Pluralization for user-facing messages.
 
 use std::fmt;
 
-/// `1 node`, `3 nodes`.
+/// Formats a count with its noun, such as `1 node` or `3 nodes`.
 pub(crate) fn pluralize<N: fmt::Display + PartialEq + From<u8>>(n: N, one: &str, many: &str) -> String {
     if n == N::from(1) { format!("1 {one}") } else { format!("{n} {many}") }
 }

@@ -1,26 +1,26 @@
-//! The managers as a group that decides by majority, and what it can lose.
+//! Quorum arithmetic for the managers' Raft group.
 
 use model::NodeId;
 use std::collections::BTreeSet;
 
-/// The Raft group, as a manager sees it.
+/// One manager's view of the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RaftGroup {
-    /// The nodes that vote.
+    /// The voting members.
     pub voters: BTreeSet<NodeId>,
-    /// Those of them that can be reached, this manager among them.
+    /// The voters that are reachable, including this manager.
     pub reachable: BTreeSet<NodeId>,
 }
 
 // === impl RaftGroup ===
 
 impl RaftGroup {
-    /// How many more managers may fail before the cluster can decide nothing; `None` when it cannot already.
+    /// Returns how many more managers can fail without losing quorum, or `None` if quorum is already lost.
     pub fn fault_tolerance(&self) -> Option<usize> {
         self.reachable.len().checked_sub(majority(self.voters.len()))
     }
 
-    /// True when the group without this manager still has a majority that can be reached, and somebody is left (SwarmKit
+    /// Returns true if the group keeps at least one member and a reachable majority without this manager (SwarmKit
     /// `CanRemoveMember`).
     pub fn can_lose(&self, node: &NodeId) -> bool {
         let remains = |of: &&NodeId| *of != node;
@@ -28,13 +28,13 @@ impl RaftGroup {
         reachable.count() >= majority(voters.count())
     }
 
-    /// True when who can be reached, with a newcomer, is enough for a group that is larger by one.
+    /// Returns true if the reachable managers plus a new one form a majority of the enlarged group.
     pub(crate) fn can_grow(&self) -> bool {
         self.reachable.len() + 1 >= majority(self.voters.len() + 1)
     }
 }
 
-/// How many of so many managers must agree.
+/// Returns the quorum size for this number of managers.
 pub(crate) fn majority(of: usize) -> usize {
     of / 2 + 1
 }

@@ -1,15 +1,15 @@
-//! Whether the state has room for what a user asks for. A swarm whose state outgrows a snapshot has none any more: its managers' logs
-//! grow for ever, and no manager can join or catch up.
+//! The size limit of the state. If the state outgrew the maximum snapshot size, no snapshot could be taken: the
+//! managers' logs would grow without bound, and no manager could join or catch up.
 
 use model::limits::{STATE_BYTES_MAX, STATE_GROWTH_ALLOWANCE_BYTES};
 use model::{Mode, Service};
 use store::{Change, Conflict, Kind, Object, Snapshot, Transaction, bytes_of, bytes_of_task};
 
-/// Refuses a transaction that would make the state too large, with the tasks that it asks for. What makes it smaller always passes, and so does
-/// what adds little to things that are there.
+/// Rejects a transaction that would make the state too large, counting the tasks that it causes. A transaction that
+/// shrinks the state always passes, and so does one that adds only a little to existing objects.
 ///
 /// # Errors
-/// [`Conflict::Full`].
+/// Returns [`Conflict::Full`] if the limit would be exceeded.
 pub fn check_state_quota(state: &Snapshot, transaction: &Transaction) -> Result<(), Conflict> {
     let grown = transaction.changes.iter().map(|change| growth(state, change)).sum::<i128>();
     let brings = u64::try_from(grown.max(0)).unwrap_or(u64::MAX);
@@ -24,7 +24,7 @@ pub fn check_state_quota(state: &Snapshot, transaction: &Transaction) -> Result<
     Err(Conflict::Full { holds, brings, max: STATE_BYTES_MAX })
 }
 
-/// Whether it adds something that users make.
+/// Returns true if the change creates a user-defined object.
 fn creates(state: &Snapshot, change: &Change) -> bool {
     let Change::Put(object) = change else { return false };
     let id = object.id();
@@ -40,7 +40,7 @@ fn growth(state: &Snapshot, change: &Change) -> i128 {
     after.map_or(0, bytes) - before.as_ref().map_or(0, bytes)
 }
 
-/// Bytes of the tasks that a service asks for.
+/// Returns the estimated size of the tasks that a service requires.
 fn task_bytes(state: &Snapshot, object: &Object) -> i128 {
     let Object::Service(service) = object else { return 0 };
     i128::from(desired_tasks(state, service)) * i128::from(bytes_of_task(&service.spec.task))

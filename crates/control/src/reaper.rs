@@ -1,4 +1,4 @@
-//! The reaper: forgets tasks that nobody needs to know of any more.
+//! The task reaper: deletes the tasks that are no longer needed.
 
 use crate::context::ServiceContext;
 use crate::eligibility::{down_since, is_down};
@@ -8,10 +8,10 @@ use model::{Task, TaskId, TaskState, UpdateState, limits};
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// Dead tasks of a service that are kept to count restarts where the state has no room any more.
+/// The number of dead tasks per service that are kept for counting restarts when the state is at its size limit.
 const RESTART_HISTORY_WHEN_FULL: usize = 1000;
 
-/// Gives up tasks whose node was removed, or was away for a day.
+/// Marks tasks as orphaned if their node was removed or has been down for a day.
 pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     for item in slots.values_mut().flat_map(|s| &mut s.items).filter(|i| i.is_present() && !i.is_wanted()) {
         let Some(id) = item.task.node_id.as_ref().filter(|_| !item.task.status.state.is_terminal()) else { continue };
@@ -29,13 +29,14 @@ pub(crate) fn orphan(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Deletes tasks of slots that are gone, once they are over, or when there is nobody who could say so. Until then nothing else
-/// runs in the slot, should it be opened again.
+/// Deletes the tasks of removed slots once they have ended, or once no node can report on them. Until then they block
+/// the slot, in case it is created again.
 pub(crate) fn reap_removed(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     reap(slots, |task| restart::has_ended(context, task));
 }
 
-/// The same for a service that is gone: nothing follows its tasks.
+/// Deletes the tasks of a removed service. They have no successors, so tasks on nodes that are down are deleted
+/// immediately.
 pub(crate) fn reap_all(snapshot: &Snapshot, slots: &mut Slots) {
     let is_unreachable = |t: &Task| t.node_id.as_ref().is_none_or(|n| is_down(snapshot.node(n)));
     reap(slots, |task| is_unreachable(task) || task.status.state.is_terminal());
@@ -50,20 +51,20 @@ fn reap(slots: &mut Slots, mut has_ended: impl FnMut(&Task) -> bool) {
     }
 }
 
-/// Deletes the oldest dead tasks of each slot beyond what the cluster keeps: so many with the present one, and enough to
-/// count the attempts of a restart policy.
+/// Deletes the oldest dead tasks of each slot beyond the cluster's history limit, which includes the current task.
+/// Keeps enough tasks to count the attempts of the restart policy.
 pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
     let limit =
         context.snapshot.cluster().map_or(limits::TASK_HISTORY_DEFAULT, |c| c.spec.task_history_retention_limit);
-    // Where the state has no room any more, what is over makes some.
+    // When the state is at its size limit, drop the history to free space.
     let is_full = context.snapshot.bytes() > limits::STATE_BYTES_MAX;
     let Ok(limit) = usize::try_from(if is_full { 0 } else { limit }) else { return };
     let update = context.service.current_update().map(|u| u.state);
     let updating = update.is_some_and(UpdateState::is_in_progress);
-    // Usual policies allow few attempts, and are kept all the same.
+    // Typical policies allow only a few attempts, so they still work.
     let share = if is_full { (RESTART_HISTORY_WHEN_FULL / slots.len().max(1)).max(10) } else { usize::MAX };
     for slot in slots.values_mut() {
-        // Also an update that is over goes on trying where it has failed.
+        // A completed update keeps retrying in the slots where it failed.
         let is_retrying = updating || update.is_some() && update::keeps_old(context, slot);
         let evidence = if is_retrying { update_evidence(context, slot) } else { BTreeSet::new() };
         let counted = restart::history_needed(context, slot).min(share);
@@ -71,9 +72,10 @@ pub(crate) fn prune_history(context: &ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// What an update that goes on is judged by: that the slot was something else before, that a task of the update failed there,
-/// and since when the update has been there: the first one that failed says so. The last one, by its time and by the log, is
-/// what the next one follows ([`Slot::add`]), though the slot's old task may go on beside them. Without it the outcome would depend on when the reaper comes by.
+/// Returns the tasks that the updater needs to evaluate a slot: the last outdated task, the update's first failed task
+/// (which shows when the update reached the slot), its last failed task, and its latest task by time and by log index.
+/// The next task's ID derives from the latest one ([`Slot::add`]), even if the old task is still running. Without these
+/// tasks, the outcome of an update would depend on when the reaper runs.
 fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId> {
     let of_update = |i: &SlotTask| i.task.spec_version == context.service.spec_version;
     let before = slot.present().rev().find(|i| !of_update(i) && i.is_dirty(context));
@@ -87,7 +89,7 @@ fn update_evidence(context: &ServiceContext<'_>, slot: &Slot) -> BTreeSet<TaskId
 
 fn prune_slot(slot: &mut Slot, keep: usize, evidence: &BTreeSet<TaskId>) {
     let present = slot.present().count();
-    // The newest one speaks for the slot, even if it is dead and nothing is to be kept.
+    // Always keep the newest task, which represents the slot, even if it is dead and the limit is zero.
     let excess = present.saturating_sub(keep).min(present.saturating_sub(1));
     if excess == 0 {
         return;

@@ -1,15 +1,15 @@
-//! Spreading a service's tasks anew, one move at a time.
+//! Rebalancing: redistributes a service's tasks, one move at a time.
 //!
-//! Somebody asks for it, or the cluster's policy does when a node comes to take tasks; the wish stands in the service's
-//! [`ServiceProgress::rebalance`](model::Progress) until it is fulfilled. A move starts a task's successor on the node where the
-//! scheduler would put it today, and stops the task when the successor runs, whatever the order of the service's updates is:
-//! nothing is missing meanwhile. The successor is watched as one of an update, and the next move waits for that, and for the
-//! delay between two batches of an update. A move that fails is the last one.
+//! A user requests it, or the cluster's policy does when a node starts to accept tasks. The request stays in the
+//! service's [`ServiceProgress::rebalance`](model::Progress) until it is complete. A move starts a replacement on the
+//! node that the scheduler would choose now, and stops the old task once the replacement runs. It does so whatever the
+//! service's update order, so no capacity is lost. The replacement is monitored as in an update, and the next move
+//! waits for the monitoring period and the update delay. A failed move ends the rebalance.
 //!
-//! A move is made only if it makes the cluster more even: at the first level at which the two nodes differ (the branches of
-//! the placement preferences, the tasks of the service, all tasks), the old one has more even without the task. So moves come
-//! to an end: with each, the sum of the squares of the tasks in each place gets smaller at one level, and no larger at those
-//! above it.
+//! A move is made only if it improves the balance: at the first level at which the two nodes differ (the branches of
+//! the placement preferences, then the service's tasks, then all tasks), the source has more tasks even without the
+//! moved one. Rebalancing therefore terminates: each move reduces the sum of squared task counts at one level, and does
+//! not increase it at any higher level.
 //!
 //! Tasks that are tied to the node of a volume are never moved.
 
@@ -26,12 +26,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use store::Snapshot;
 
-/// True when the service's tasks are to be spread anew, and that was not given up.
+/// Returns true if a rebalance was requested and has not been aborted.
 pub(crate) fn is_requested(progress: &ServiceProgress) -> bool {
     progress.rebalance.as_ref().is_some_and(|r| r.given_up.is_none())
 }
 
-/// How far it has come, for people; `None` when nobody asked.
+/// Describes the progress of the rebalance for the user, or returns `None` if none was requested.
 pub(crate) fn status_line(service: &Service) -> Option<String> {
     let rebalance = service.progress.rebalance.as_ref()?;
     Some(match (&rebalance.given_up, &rebalance.moving) {
@@ -48,9 +48,9 @@ pub(crate) fn status_line(service: &Service) -> Option<String> {
     })
 }
 
-/// The task of the slot that is to stay when two are wanted: the newest, or the one that a move has made, whatever the clocks
-/// said when it did. One that an update has made since is newer still: otherwise the two would put an end to each other's for
-/// as long as the move is watched.
+/// Returns the task to keep when a slot has two active tasks: the one that a move created, regardless of timestamps, or
+/// else the newest. A task from a later update takes precedence. Otherwise the update and the move would stop each
+/// other's tasks for as long as the move is monitored.
 pub(crate) fn task_to_keep<'s>(service: &Service, slot: &'s Slot) -> Option<&'s SlotTask> {
     let current_move = service.progress.rebalance.as_ref().and_then(|r| r.moving.as_ref()).map(|m| &m.task);
     let newest = slot.newest();
@@ -58,7 +58,7 @@ pub(crate) fn task_to_keep<'s>(service: &Service, slot: &'s Slot) -> Option<&'s 
     slot.present().filter(is_latest).find(|i| i.is_wanted() && Some(&i.task.id) == current_move).or(newest)
 }
 
-/// Takes spreading one step on. The service is returned when what is noted of it changes.
+/// Advances the rebalance by one step. Returns the service if its stored progress changes.
 pub(crate) fn advance(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,
@@ -72,7 +72,7 @@ pub(crate) fn advance(
     if let Some(rebalance) = progress.rebalance.as_mut().filter(|r| r.moving.is_some()) {
         monitor_move(context, slots, rebalance)?;
     }
-    // What was made later was placed with that node in view.
+    // A service that was created after the join was already scheduled with that node available.
     let known = progress.joins_considered.max(service.meta.created_at);
     let join = planner.recent_join().filter(|(_, at)| *at > known);
     let mut helps = || !is_converged(context, slots) || best_move(context, slots, planner).is_some();
@@ -88,14 +88,16 @@ pub(crate) fn advance(
     (progress != service.progress).then(|| Service { progress, ..service.clone() })
 }
 
-/// Looks after the move that was made. `None` while it is under way or watched; otherwise it is noted how it ended.
+/// Monitors the current move. Returns `None` while it is in progress or being monitored, and otherwise records its
+/// outcome.
 fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut Rebalance) -> Option<()> {
     let current_move = rebalance.moving.as_ref()?;
     let config = context.service.spec.update.clone().unwrap_or_default();
     let monitor = config.monitor.unwrap_or(limits::UPDATE_MONITOR_DEFAULT);
     let slot = slots.values().find(|s| s.items.iter().any(|i| i.task.id == current_move.task));
     let was_wanted = |i: &&SlotTask| context.snapshot.task(&i.task.id).is_some_and(|t| t.should_run());
-    // What this plan does to the two tasks may not fit its transaction. Until it is done, the move is why there are two.
+    // This plan's changes to the two tasks may not fit its transaction. Until they are committed, the move record
+    // explains why there are two.
     if slot.is_some_and(|s| s.items.iter().filter(was_wanted).count() > 1) {
         return None;
     }
@@ -107,7 +109,7 @@ fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut
             rebalance.given_up = soon.then(|| current_move.task.clone());
         } else if item.is_wanted() {
             let since = status.running_at.filter(|_| status.state == TaskState::Running).map(|_| item.since())?;
-            // Both are asked, so that a wake-up is set for each.
+            // Evaluate both, so that each sets its wake-up.
             let (delay_elapsed, monitored) =
                 (context.has_elapsed(since, config.delay), context.has_elapsed(since, monitor));
             if !(delay_elapsed && monitored) {
@@ -119,7 +121,8 @@ fn monitor_move(context: &mut ServiceContext<'_>, slots: &Slots, rebalance: &mut
     Some(())
 }
 
-/// All is as it is wanted: no update goes on, and in each slot one task runs, or none is to follow.
+/// Returns true if the service has converged: no update is in progress, and each slot either runs one up-to-date task
+/// or gets no further task.
 fn is_converged(context: &ServiceContext<'_>, slots: &Slots) -> bool {
     let updating = context.service.current_update().is_some_and(|u| u.state.is_in_progress());
     let runs = |i: &SlotTask| {
@@ -134,13 +137,13 @@ fn is_converged(context: &ServiceContext<'_>, slots: &Slots) -> bool {
     !updating && slots.values().filter(|s| s.is_occupied()).all(is_stable)
 }
 
-/// A move that makes things more even.
+/// A move that would improve the balance.
 struct CandidateMove {
     slot: SlotKey,
     from: NodeId,
 }
 
-/// The first move that helps, those from the fullest nodes first.
+/// Returns the first move that improves the balance, trying the fullest nodes first.
 fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<'_>) -> Option<CandidateMove> {
     let tasks = active_tasks(slots);
     if tasks.iter().any(|task| pinned_volumes(task, &context.service.spec.mode).next().is_some()) {
@@ -148,7 +151,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     }
     let view = planner.view_after_moves();
     let counts = BranchCounts::of(context.snapshot, context.service, &tasks);
-    // In each branch only the fullest: if no move from there helps, none does.
+    // Only the fullest node of each branch matters: if no move from it helps, none from that branch does.
     let mut fullest: BTreeMap<Vec<&str>, (usize, usize, &NodeId)> = BTreeMap::new();
     let nodes: BTreeSet<&NodeId> = tasks.iter().filter_map(|t| t.node_id.as_ref()).collect();
     for node in nodes {
@@ -165,7 +168,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
         };
         let mut trial = view.clone();
         let Some(assignment) = best_node(context, slots, &mut trial, task) else { continue };
-        // As it would be without the task, on either side.
+        // Compare both nodes without the task that would move.
         let mut without = view.clone();
         without.discount_task(from);
         if assignment.node != *from && counts.improves_balance(&without, from, &assignment.node) {
@@ -175,7 +178,7 @@ fn best_move(context: &ServiceContext<'_>, slots: &Slots, planner: &mut Planner<
     None
 }
 
-/// Starts the successor; its predecessor goes on until it runs. Without addresses for both, nothing moves.
+/// Starts the replacement, while the old task keeps running. Does nothing if there are not enough addresses for both.
 fn start_move(
     context: &ServiceContext<'_>,
     slots: &mut Slots,
@@ -193,7 +196,7 @@ fn start_move(
     Some(TaskMove { task: new.task.id.clone(), from: candidate.from })
 }
 
-/// Where the scheduler would put the task today, if it were not there yet.
+/// Returns the node that the scheduler would choose for the task if it were new.
 fn best_node(
     context: &ServiceContext<'_>,
     slots: &Slots,
@@ -216,13 +219,13 @@ fn active_tasks(slots: &Slots) -> Vec<&Arc<Task>> {
     items.map(|i| &i.task).filter(|t| t.is_active() && t.node_id.is_some()).collect()
 }
 
-/// How the tasks of a service lie, from the outermost preference down to the nodes.
+/// The distribution of a service's tasks, from the outermost placement preference down to the nodes.
 struct BranchCounts<'a> {
     snapshot: &'a Snapshot,
     preferences: &'a [Preference],
-    /// Tasks in each branch, by the way to it.
+    /// The number of tasks in each branch, keyed by its path.
     branches: BTreeMap<Vec<&'a str>, usize>,
-    /// Tasks on each node.
+    /// The number of tasks on each node.
     nodes: BTreeMap<NodeId, usize>,
 }
 
@@ -242,7 +245,7 @@ impl<'a> BranchCounts<'a> {
         counts
     }
 
-    /// What the node has of what the tasks are spread over.
+    /// Returns the node's value for each placement preference.
     fn path(&self, node: &NodeId) -> Option<Vec<&'a str>> {
         let node = self.snapshot.node(node)?;
         Some(self.preferences.iter().filter_map(|p| p.value_on(node)).collect())
@@ -252,13 +255,13 @@ impl<'a> BranchCounts<'a> {
         self.nodes.get(node).copied().unwrap_or(0)
     }
 
-    /// A task less on `from` and one more on `to` is more even. `view` is without the task.
+    /// Returns true if moving a task from `from` to `to` improves the balance. `view` must exclude the task.
     fn improves_balance(&self, view: &ClusterView, from: &NodeId, to: &NodeId) -> bool {
         let (Some(old), Some(new)) = (self.path(from), self.path(to)) else { return false };
         let count = |path: &[&str]| self.branches.get(path).copied().unwrap_or(0);
         for depth in 1..=old.len().min(new.len()) {
             let (a, b) = (&old[..depth], &new[..depth]);
-            // In a branch that both are in, nothing changes.
+            // A branch that contains both nodes is unaffected.
             if a != b && count(a).saturating_sub(1) != count(b) {
                 return count(a).saturating_sub(1) > count(b);
             }

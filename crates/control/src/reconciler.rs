@@ -1,4 +1,5 @@
-//! One run for one service: load its slots, let each loop edit them, place what needs a node, write it down.
+//! One reconcile pass for one service: loads its slots, runs each control loop on them, schedules new tasks, and adds
+//! the changes to the transaction.
 
 use crate::context::ServiceContext;
 use crate::depends_on::{self, DependencyStatus};
@@ -12,10 +13,10 @@ use std::cell::OnceCell;
 use std::time::Duration;
 use store::Check;
 
-/// After so long a service asks again for published ports that another one has.
+/// How often a service retries published ports that another service has.
 const PORT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Plans what the service needs.
+/// Plans the changes that one service needs.
 pub(crate) fn reconcile(planner: &mut Planner<'_>, id: &ServiceId) {
     if planner.is_full() {
         return planner.wake(id, planner.now);
@@ -38,7 +39,7 @@ pub(crate) fn reconcile(planner: &mut Planner<'_>, id: &ServiceId) {
     }
 }
 
-/// True when there is more to do than fits.
+/// Reconciles a service that exists. Returns true if the work exceeded the budget.
 fn reconcile_present(planner: &mut Planner<'_>, service: &Service, slots: &mut Slots) -> bool {
     let dependencies = depends_on::status(planner.snapshot, service);
     let effective = match &dependencies {
@@ -61,7 +62,7 @@ fn reconcile_present(planner: &mut Planner<'_>, service: &Service, slots: &mut S
     more
 }
 
-/// Does what the service says. True when there is more to do than fits; and the service, when it changes.
+/// Moves the service toward its spec. Returns whether the work exceeded the budget, and the service if it changed.
 fn converge(
     planner: &mut Planner<'_>,
     effective: &Service,
@@ -69,7 +70,7 @@ fn converge(
     dependencies: &DependencyStatus,
 ) -> (bool, Option<Service>) {
     let snapshot = planner.snapshot;
-    // Newer data of secrets and configs waits with the rest.
+    // New secret and config data is deferred along with the update.
     let mut changed = if matches!(dependencies, DependencyStatus::Deferred(_)) {
         None
     } else {
@@ -84,7 +85,7 @@ fn converge(
     }
     let service = changed.as_ref().unwrap_or(effective);
     if missing_ports(service).next().is_some() {
-        // Whoever has them may give them up.
+        // The other service may release them.
         let at = planner.now.plus(PORT_RETRY_INTERVAL);
         planner.wake(&effective.id, at);
     }
@@ -105,7 +106,7 @@ fn converge(
     (more, updated.or(changed))
 }
 
-/// True when there is more to do than fits; and the service, when it changes.
+/// Runs each control loop. Returns whether the work exceeded the budget, and the service if it changed.
 fn run_loops(
     context: &mut ServiceContext<'_>,
     slots: &mut Slots,
@@ -118,7 +119,7 @@ fn run_loops(
         Mode::ReplicatedJob { .. } | Mode::GlobalJob => job::reconcile(context, slots),
     };
     restart::replace(context, slots);
-    // A job is not updated: each change of it is another run.
+    // A job has no rolling update: each change starts a new run.
     let rolled = if context.service.spec.mode.is_job() { None } else { update::advance(context, slots) };
     restart::promote(context, slots);
     let rolled = rolled.or_else(|| rebalance::advance(context, slots, planner));
@@ -129,8 +130,8 @@ fn run_loops(
     (more, rolled)
 }
 
-/// Adds the edits to the transaction, a slot at a time; true when some did not fit. What only ends goes first, and what
-/// only begins goes last: whatever the loops decided, they decided as if what ends were done.
+/// Adds the edits to the transaction, one slot at a time. Returns true if some did not fit. Groups that only stop tasks
+/// go first and groups that only start tasks go last, because the loops assumed that the stops take effect.
 fn add_to_plan(planner: &mut Planner<'_>, id: &ServiceId, slots: Slots) -> bool {
     let mut groups: Vec<ChangeGroup> = slots.into_values().flat_map(slot::Slot::into_groups).collect();
     if groups.is_empty() {

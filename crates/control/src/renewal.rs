@@ -1,45 +1,47 @@
-//! When the authority of a certificate wants it replaced (ACME Renewal Information, RFC 9773). Pure; the `acme` crate asks.
+//! Pure logic for ACME Renewal Information (ARI, RFC 9773), by which a CA suggests when to renew a certificate. The
+//! `acme` crate sends the queries.
 
 use model::Timestamp;
 use std::time::Duration;
 
-/// Between two questions, whatever the authority asks for.
+/// The minimum and maximum interval between two queries, whatever the server requests.
 const POLL_INTERVAL_BOUNDS: [Duration; 2] = [Duration::from_secs(4 * 3600), Duration::from_secs(24 * 3600)];
-/// The same after no answer (RFC 9773, 4.3.3).
+/// The interval after a failed query (RFC 9773, section 4.3.3).
 const POLL_INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(6 * 3600);
-/// An authority that always wants another certificate gets one a day, and more only of those that live for less than three.
+/// The minimum age of a certificate at renewal. Even if the server always suggests an immediate renewal, a certificate
+/// is ordered at most daily, unless it is valid for less than three days.
 const MIN_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// What an authority has said of a certificate. Nothing of it is in the state: a new leader asks anew, is told the same, and comes to the same
-/// moment.
+/// The renewal information of one certificate. It is not persisted: a new leader queries again, gets the same window
+/// and derives the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewalInfo {
-    /// What the certificate is called there (RFC 9773, 4.1).
+    /// The certificate's ARI identifier (RFC 9773, section 4.1).
     pub id: String,
-    /// When it is asked again.
+    /// When to query again.
     pub next_poll_at: Timestamp,
-    /// Between these times it wants another one to be ordered.
+    /// The suggested renewal window.
     window: Option<(Timestamp, Timestamp)>,
 }
 
-/// An answer of an authority.
+/// An ACME server's response to a renewal information query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RenewalSuggestion {
-    /// When it wants another certificate to be ordered: from then, until then.
+    /// The start and end of the suggested renewal window.
     pub window: (Timestamp, Timestamp),
-    /// When it wants to be asked again.
+    /// The delay before the next query, from `Retry-After`.
     pub retry_after: Duration,
 }
 
 // === impl RenewalInfo ===
 
 impl RenewalInfo {
-    /// Of a certificate whose authority was not asked yet.
+    /// Creates the state of a certificate that has not been queried yet.
     pub fn new(id: String) -> RenewalInfo {
         RenewalInfo { id, next_poll_at: Timestamp(0), window: None }
     }
 
-    /// After an answer. Without one, or with one that makes no sense, what was said before holds.
+    /// Applies a response. If it is missing or invalid, the previous window stays in effect.
     pub fn with_response(self, response: Option<RenewalSuggestion>, now: Timestamp) -> RenewalInfo {
         match response.filter(|response| response.window.0 < response.window.1) {
             Some(RenewalSuggestion { window, retry_after }) => {
@@ -50,7 +52,8 @@ impl RenewalInfo {
         }
     }
 
-    /// When to order another certificate: at some moment of the window, another one for each certificate, and in time whatever was said.
+    /// Returns the renewal time: a point in the window that differs between certificates, clamped so that the renewal
+    /// is neither too early nor too late.
     pub(crate) fn renewal_time(&self, (from, until): (Timestamp, Timestamp)) -> Option<Timestamp> {
         let (opens, closes) = self.window?;
         let part = u32::try_from(hash(&self.id) % 1000).unwrap_or_default();

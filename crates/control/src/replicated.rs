@@ -1,4 +1,4 @@
-//! The replicated orchestrator: as many slots as the service wants.
+//! The replicated orchestrator: keeps the number of slots equal to the service's replica count.
 
 use crate::context::ServiceContext;
 use crate::slot::{self, RestartState, Slot, Slots, StopMode};
@@ -6,7 +6,7 @@ use crate::volume_location::VolumeLocator;
 use model::{SlotId, SlotKey, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Opens the lowest free slots, or closes those that are missed least; true when there is more to do than fits.
+/// Creates the lowest free slots, or removes the least valuable ones. Returns true if the work exceeded the budget.
 pub(crate) fn scale(context: &ServiceContext<'_>, slots: &mut Slots) -> bool {
     let desired = usize::try_from(context.service.spec.replicas().unwrap_or(0)).unwrap_or(usize::MAX);
     let occupied = slots.values().filter(|s| s.is_occupied()).count();
@@ -31,10 +31,11 @@ fn scale_up(context: &ServiceContext<'_>, slots: &mut Slots, count: usize) {
     }
 }
 
-/// Keeps slots that run before those that do not, and among those that run, the first on each node before the second on
-/// any; so the nodes with most copies lose one first.
+/// Removes all but `keep` slots. Running slots are kept first, and among them the first task on each node before the
+/// second on any, so the nodes with the most replicas lose one first.
 ///
-/// Data comes first: with a volume for each slot the lowest slots stay, and a last replica stays on the node of its volume.
+/// Data takes precedence: with per-slot volumes the lowest slots stay, and a single remaining replica stays on the node
+/// of its volume.
 fn scale_down(context: &ServiceContext<'_>, slots: &mut Slots, keep: usize) {
     let by_number = context.service.local_mounts(1).any(|mount| mount.per_slot);
     let home = (keep == 1).then(|| VolumeLocator::new(context.snapshot).home_node(context.service)).flatten();

@@ -1,4 +1,4 @@
-//! The restart supervisor: replaces what ended or lost its node, and lets replacements run when it is their turn.
+//! The restart supervisor: replaces tasks that ended or lost their node, and starts replacements once they may run.
 
 use crate::context::ServiceContext;
 use crate::eligibility::{down_since, is_down};
@@ -11,14 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::Snapshot;
 
-/// By how much the clocks of nodes may differ.
+/// The maximum expected clock skew between nodes.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
-/// Replaces tasks that ended (after the policy's delay) and tasks whose node is away or drained (at once).
+/// Replaces ended tasks after the restart delay, and tasks on down or drained nodes immediately.
 pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut().filter(|s| s.is_occupied()) {
         retire(context, slot);
-        // In a start-first update the old task goes on alone; the updater decides about another new one.
+        // In a start-first update the old task keeps running, and the updater decides whether to create another
+        // replacement.
         if slot.is_wanted() {
             slot.sort();
             continue;
@@ -32,9 +33,9 @@ pub(crate) fn replace(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-/// Asks for the end of tasks that ended by themselves or cannot go on where they are.
+/// Shuts down the tasks that have ended or cannot stay on their node.
 fn retire(context: &mut ServiceContext<'_>, slot: &mut Slot) {
-    // A job's task that ended well is what was wanted.
+    // A completed task of a job is in its desired state.
     for item in slot.present_mut().filter(|i| i.is_wanted() && !is_done(i)) {
         let ended = item.task.status.state.is_terminal() && !is_in_restart_delay(context, item);
         if ended || lost_its_node(context, item) {
@@ -49,8 +50,8 @@ fn is_done(item: &SlotTask) -> bool {
     item.task.job_iteration.is_some() && item.task.status.state == TaskState::Complete
 }
 
-/// It ended while it was still waiting for its restart delay (its image cannot be pulled, say). The delay goes on, or such
-/// a task would be replaced as fast as it fails.
+/// Returns true if the task ended during its restart delay, for example because its image cannot be pulled. The delay
+/// still runs to its end, or the task would be replaced as fast as it fails.
 fn is_in_restart_delay(context: &mut ServiceContext<'_>, item: &SlotTask) -> bool {
     let wait = restart_delay(context.service, item.task.failures);
     item.task.run_after.is_some_and(|at| !context.is_due(at, wait))
@@ -64,8 +65,8 @@ fn lost_its_node(context: &ServiceContext<'_>, item: &SlotTask) -> bool {
     })
 }
 
-/// True when the policy lets another task follow the newest one of the slot. A task that was moved away from its node
-/// uses up none of the attempts; the condition `none` means that nothing follows, as in Docker.
+/// Returns true if the restart policy allows a replacement for the slot's newest task. A task that was evicted from its
+/// node does not count as an attempt. As in Docker, the condition `none` never allows a replacement.
 pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
     let policy = newest.task.spec.restart_policy();
     match policy.condition() {
@@ -84,11 +85,12 @@ pub(crate) fn may_restart(slot: &Slot, newest: &SlotTask) -> bool {
         let recent = window.is_none_or(|w| end.since(i.task.status.at) <= w);
         i.ended_on_its_own() && i.task.spec_version == newest.task.spec_version && recent
     };
-    // The first one was no restart.
+    // The first task was not a restart.
     slot.present().filter(counts).count() as u64 <= max_attempts
 }
 
-/// How many tasks of the slot the restart policy has to see: the dead ones that it may still count, and the one that is to follow them.
+/// Returns how many tasks of the slot the restart policy needs: the dead ones that may still count as attempts, plus
+/// their replacement.
 pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize {
     let policy = context.service.spec.task.restart_policy();
     let Some(attempts) = policy.max_attempts.filter(|n| *n > 0) else { return 0 };
@@ -101,21 +103,21 @@ pub(crate) fn history_needed(context: &ServiceContext<'_>, slot: &Slot) -> usize
     counted.min(usize::try_from(attempts).unwrap_or(usize::MAX)).saturating_add(1)
 }
 
-/// What the task that follows takes over: when it may run (`None`: as soon as the slot is free), and how many before it failed
-/// in a row.
+/// Returns the replacement's earliest start time (`None`: as soon as the slot is free) and its count of consecutive
+/// failures.
 fn carryover(context: &ServiceContext<'_>, newest: &SlotTask) -> RestartState {
     if !newest.ended_on_its_own() {
-        // It had not begun yet: its own delay is not cut short by a move to another node.
+        // The task had not started, so moving to another node does not shorten its delay.
         return RestartState { run_after: newest.task.run_after, failures: newest.task.failures };
     }
-    // What the user has changed since may be the cure.
+    // A spec change may have fixed the cause, so reset the backoff.
     let failures = if newest.is_dirty(context) { 0 } else { failures_with(context.service, newest) };
     let wait = restart_delay(context.service, failures);
     RestartState { run_after: (!wait.is_zero()).then(|| context.now.plus(wait)), failures }
 }
 
-/// How many tasks of a slot have failed in a row once this one has ended. One that ran for long (a minute, and as long as the
-/// pause before it) is the first again.
+/// Returns the slot's consecutive failures, including this task. The count restarts if the task ran for at least a
+/// minute and at least as long as the delay before it.
 fn failures_with(service: &Service, item: &SlotTask) -> u32 {
     let (task, status) = (&item.task, &item.task.status);
     let ran = status.running_at.map_or(Duration::ZERO, |since| status.at.since(since));
@@ -127,9 +129,10 @@ fn failures_with(service: &Service, item: &SlotTask) -> u32 {
     }
 }
 
-/// The pause before the task that follows so many failures in a row. After the first it is the policy's, as in Docker; it
-/// doubles with each further one, up to the service's bound (or the policy's delay, if that is longer). A policy that counts
-/// attempts within a window is kept to the letter: with longer pauses it would never count enough of them.
+/// Returns the restart delay after this many consecutive failures. The first delay is the policy's, as in Docker. It
+/// then doubles with each failure, up to the service's maximum or the policy's delay, whichever is longer. A policy
+/// that counts attempts within a window gets no backoff, because longer delays would keep it from ever reaching its
+/// limit.
 pub(crate) fn restart_delay(service: &Service, failures: u32) -> Duration {
     let policy = service.spec.task.restart_policy();
     let (delay, backoff) = (policy.delay(), &service.spec.backoff);
@@ -140,7 +143,7 @@ pub(crate) fn restart_delay(service: &Service, failures: u32) -> Duration {
     grown.min(backoff.max).max(delay)
 }
 
-/// Lets replacements run that have waited for their delay and for the end of what they replace.
+/// Starts the replacements whose delay has passed and whose predecessors have ended.
 pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     let of_runs = stopping_runs(context, slots);
     for slot in slots.values_mut().filter(|s| s.handover().is_none()) {
@@ -160,28 +163,31 @@ pub(crate) fn promote(context: &mut ServiceContext<'_>, slots: &mut Slots) {
     }
 }
 
-// === What ran before ===
+// === Waiting for predecessors ===
 
-/// Whether a task that is not wanted any more still runs. Two tasks of one place write to one volume, so that the next one runs
-/// only when this one is known to have stopped, however long that takes.
+/// Whether a task that was told to stop may still be running. Two tasks of one slot write to the same volume, so the
+/// next one starts only once this one is known to have stopped, however long that takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ShutdownState {
-    /// It has stopped; or its node is gone, or went down before the task was told to stop, and no waiting would tell.
+    /// The task has stopped, or waiting would reveal nothing: its node was removed, or went down before the task was
+    /// told to stop.
     Ended,
-    /// Its node will say when it has stopped.
+    /// The task's node will report when it has stopped.
     Stopping,
-    /// Its node went down while it was stopping it. Nobody can know more, but so long after that time it was killed.
+    /// The node went down while it was stopping the task. The task is presumed killed once the duration has passed
+    /// since the timestamp.
     Unconfirmed(Timestamp, Duration),
 }
 
-/// How the end of a task goes that is not wanted any more.
+/// Returns the shutdown state of a task that was told to stop.
 pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState {
     let node = task.node_id.as_ref().and_then(|id| snapshot.node(id));
     let Some(node) = node.filter(|_| !task.status.state.is_terminal()) else { return ShutdownState::Ended };
     if !is_down(Some(node)) {
         return ShutdownState::Stopping;
     }
-    // A node that is down may be edited at any time: only when it went down says what it can have heard.
+    // A node that is down can be edited at any time, so only the time at which it went down shows which updates it may
+    // have received.
     let was_notified = |t: &&Arc<Task>| !t.should_run() && t.meta.updated_at < down_since(node);
     match snapshot.task(&task.id).filter(was_notified) {
         Some(stored) => {
@@ -192,13 +198,14 @@ pub(crate) fn shutdown_state(snapshot: &Snapshot, task: &Task) -> ShutdownState 
     }
 }
 
-/// For how long its agent may let the task go on before it stops it.
+/// Returns how long the agent may keep the task running before it stops it.
 fn shutdown_delay(snapshot: &Snapshot, task: &Task) -> Duration {
     let service = snapshot.service(&task.service_id).filter(|_| !task.attachments.is_empty());
     service.map_or(Duration::ZERO, |s| s.effective_spec().shutdown_delay.unwrap_or(limits::SHUTDOWN_DELAY_DEFAULT))
 }
 
-/// The same, for loops that look again when it may be over.
+/// Returns true if a task that was told to stop has ended. If it is only presumed to end later, requests a wake-up for
+/// that time.
 pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
     match shutdown_state(context.snapshot, task) {
         ShutdownState::Ended => true,
@@ -207,19 +214,19 @@ pub(crate) fn has_ended(context: &mut ServiceContext<'_>, task: &Task) -> bool {
     }
 }
 
-/// Nothing runs any more of what was in the slot before.
+/// Returns true if none of the slot's earlier tasks can still be running.
 pub(crate) fn is_free(context: &mut ServiceContext<'_>, slot: &Slot) -> bool {
     slot.present().filter(|i| !i.is_wanted()).all(|i| has_ended(context, &i.task))
 }
 
-/// Places of a job's runs in which something is still being stopped.
+/// Returns the slots of a job's runs in which a task is still stopping.
 fn stopping_runs(context: &mut ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey> {
     if !context.service.spec.mode.is_job() {
         return Vec::new();
     }
     let mut stopping: Vec<SlotKey> = Vec::new();
     for slot in slots.values() {
-        // Of a run with numbers, one says it for all.
+        // For a replicated job, one slot represents its whole run.
         let is_covered = stopping.last().is_some_and(|k| k.run == slot.key.run && k.node().is_none());
         if !is_covered && !is_free(context, slot) {
             stopping.push(slot.key.clone());
@@ -228,8 +235,8 @@ fn stopping_runs(context: &mut ServiceContext<'_>, slots: &Slots) -> Vec<SlotKey
     stopping
 }
 
-/// What is being stopped in one place must have stopped before something runs in the other: they are the same, or of two runs of
-/// a job that may not overlap.
+/// Returns true if a stopping task in slot `old` must end before a task starts in slot `new`: the slots are the same,
+/// or belong to job runs that must not overlap.
 pub(crate) fn must_precede(service: &Service, old: &SlotKey, new: &SlotKey) -> bool {
     let may_overlap = service.spec.cron.as_ref().is_some_and(|c| c.concurrency == Concurrency::Allow);
     old == new || old.run != new.run && old.node() == new.node() && !may_overlap

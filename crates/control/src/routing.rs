@@ -1,4 +1,4 @@
-//! Which HTTP requests are for which service, as the labels of all services say it together. Pure.
+//! Pure functions that derive the HTTP routes from the labels of all services.
 
 use crate::forward_auth::AuthenticatorResolver;
 use model::{PortConfig, Protocol, ReservedHost, RoutePolicy, Service, ServiceId, ServiceSpec};
@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Where web servers listen.
+/// The default HTTP port.
 const HTTP: u16 = 80;
-/// The ports of routes, where daemons name no others.
+/// The ports that serve routes, unless the daemons are configured with others.
 pub(crate) const WEB_PORTS: [u16; 2] = [HTTP, 443];
 /// The most overridden routes that the warnings for one service list.
 const OVERRIDES_MAX: usize = 10;
 
-/// The services whose labels say something of requests, for themselves or for others, and those labels. The oldest comes first: of two
-/// services that want the same, it has it. There are none where no node takes requests.
+/// Returns the services that have routing labels, with those labels. The oldest service comes first and wins any
+/// conflict. The list is empty if no node serves routes.
 pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy).filter(|policy| policy.route_nodes.is_some());
     let Some(policy) = policy else { return Vec::new() };
@@ -28,7 +28,7 @@ pub fn labeled_services(snapshot: &Snapshot) -> Vec<(&Arc<Service>, Labels)> {
     found
 }
 
-/// What a service's labels say of requests.
+/// Returns a service's routing labels.
 pub fn labels(service: &Service, policy: &RoutePolicy) -> Labels {
     labels_of(service.effective_spec(), policy)
 }
@@ -43,7 +43,7 @@ pub(crate) fn resolved_labels(resolver: &AuthenticatorResolver<'_>, service: &Se
     labels
 }
 
-/// Those services, and what their labels ask for, without inactive routes.
+/// Returns the services with routing labels and their parsed labels, without inactive routes.
 pub(crate) fn parsed_labels(snapshot: &Snapshot) -> Vec<(&Arc<Service>, ParsedLabels)> {
     let (services, labels): (Vec<_>, Vec<_>) = labeled_services(snapshot).into_iter().unzip();
     let mut readings = routes::read(&labels);
@@ -83,8 +83,8 @@ pub(crate) fn override_warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<Stri
         .collect()
 }
 
-/// What keeps requests from where they should go, and is a service's own doing, a sentence each: labels that let nobody in, as they are
-/// read beside those of all others, and ports that it takes from all routes.
+/// Returns warnings, one sentence each, about routing problems that a service causes: labels that block requests when
+/// combined with those of all other services, and published ports that take traffic away from all routes.
 pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     let (own, others): (Vec<_>, Vec<_>) =
         parsed_labels(snapshot).into_iter().partition(|(service, _)| service.id == *id);
@@ -99,14 +99,14 @@ pub fn warnings(snapshot: &Snapshot, id: &ServiceId) -> Vec<String> {
     errors.chain(override_warnings(snapshot, id)).chain(ports).collect()
 }
 
-/// Whether a service has a port of all nodes: what comes there is its own, before anybody looks at routes.
+/// Returns true if the service publishes this TCP port, which takes precedence over all routes.
 pub(crate) fn publishes(service: &Service, port: u16) -> bool {
     let specified = service.spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let is_match = |p: &PortConfig| p.protocol == Protocol::Tcp && p.published_port == port;
     service.endpoint.ports.iter().chain(specified).any(is_match)
 }
 
-/// A host that such a service wants requests for, and that is reserved for others.
+/// Returns a reserved host that the spec has a route for but is not entitled to.
 pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> Option<&'a ReservedHost> {
     if policy.reserved.is_empty() || !spec.has_routes() {
         return None;
@@ -120,14 +120,15 @@ pub(crate) fn reserved_host<'a>(spec: &ServiceSpec, policy: &'a RoutePolicy) -> 
         .find(|reserved| hosts.iter().any(|host| host.overlaps(&reserved.host)))
 }
 
-/// The hosts that a service's own labels name.
+/// Returns the hosts of the active routes in a service's own labels.
 pub(crate) fn hosts(spec: &ServiceSpec, policy: &RoutePolicy) -> Vec<Host> {
     let parsed = routes::read([&labels_of(spec, policy)]);
     let active = parsed.iter().flat_map(|r| &r.routes).filter(|route| route.is_active);
     active.flat_map(|route| route.rule.hosts()).cloned().collect()
 }
 
-/// Where HTTP is spoken, as far as published ports say it: at 80 if that is one of them, and else at the first. `None` for none.
+/// Infers the HTTP port from the published TCP ports: 80 if it is a target port, otherwise the first target port, or
+/// `None` if there is none.
 pub(crate) fn http_port(spec: &ServiceSpec) -> Option<u16> {
     let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let mut ports = ports.filter(|port| port.protocol == Protocol::Tcp).map(|port| port.target_port);

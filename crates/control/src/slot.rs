@@ -1,4 +1,5 @@
-//! The tasks of one service, slot by slot, as a working copy: the loops edit it, then it becomes a transaction.
+//! A working copy of one service's tasks, grouped by slot. The control loops edit it, and the edits then become a
+//! transaction.
 
 use crate::context::ServiceContext;
 use crate::plan::ChangeGroup;
@@ -8,7 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// Dead tasks of a slot that are forgotten in one transaction, at most: it has room for more.
+/// The maximum number of a slot's dead tasks in one change group, which leaves space in the transaction for other
+/// changes.
 const MAX_PRUNED_PER_GROUP: usize = 1000;
 
 /// The slots of a service that have tasks.
@@ -21,7 +23,7 @@ pub(crate) struct Slot {
     pub(crate) items: Vec<SlotTask>,
 }
 
-/// A task, and what is done to it.
+/// A task and its pending edit.
 #[derive(Debug)]
 pub(crate) struct SlotTask {
     pub(crate) task: Arc<Task>,
@@ -38,7 +40,7 @@ enum Edit {
     Dropped,
 }
 
-/// Loads the tasks of a service that may be gone.
+/// Loads the tasks of a service, which may have been removed.
 pub(crate) fn load(snapshot: &Snapshot, id: &ServiceId) -> Slots {
     let mut slots = Slots::new();
     for task in snapshot.tasks_of_service(id) {
@@ -48,28 +50,28 @@ pub(crate) fn load(snapshot: &Snapshot, id: &ServiceId) -> Slots {
     slots
 }
 
-/// The slot of this name, which is made if there is none.
+/// Returns the slot with this key, creating it if necessary.
 pub(crate) fn get_or_insert(slots: &mut Slots, key: SlotKey) -> &mut Slot {
     slots.entry(key.clone()).or_insert_with(|| Slot { key, items: Vec::new() })
 }
 
-/// Why a task is stopped, and what the agent is asked to do with it.
+/// How a task is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StopMode {
-    /// Another takes its place; it stays as history.
+    /// Shuts the task down and keeps it in the history.
     Shutdown,
-    /// The same, and it says why.
+    /// Shuts the task down and records the reason.
     Because(StopReason),
-    /// Its slot is gone.
+    /// Shuts the task down and deletes it, because its slot is removed.
     Remove,
 }
 
-/// What a new task takes over from those before it in its slot.
+/// The restart state that a new task inherits from its predecessors.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RestartState {
-    /// It waits until then.
+    /// The earliest start time.
     pub(crate) run_after: Option<Timestamp>,
-    /// So many failed in a row.
+    /// The number of consecutive failures.
     pub(crate) failures: u32,
 }
 
@@ -89,7 +91,7 @@ impl SlotTask {
         Arc::make_mut(&mut self.task)
     }
 
-    /// This very plan makes it.
+    /// Returns true if this plan creates the task.
     pub(crate) fn is_new(&self) -> bool {
         self.edit == Edit::Created
     }
@@ -98,17 +100,17 @@ impl SlotTask {
         !matches!(self.edit, Edit::Removed | Edit::Dropped)
     }
 
-    /// It should run, or did until it ended.
+    /// Returns true if the task has not been told to stop, whether or not it has ended.
     pub(crate) fn is_wanted(&self) -> bool {
         self.is_present() && self.task.should_run()
     }
 
-    /// It is not what the service says.
+    /// Returns true if the task does not match the service's spec.
     pub(crate) fn is_dirty(&self, context: &ServiceContext<'_>) -> bool {
         !context.is_up_to_date(&self.task)
     }
 
-    /// It needs a node.
+    /// Returns true if the task needs a node.
     pub(crate) fn is_unplaced(&self) -> bool {
         self.is_wanted() && self.task.node_id.is_none() && !self.task.status.state.is_terminal()
     }
@@ -117,7 +119,7 @@ impl SlotTask {
         self.edit = if self.edit == Edit::Created { Edit::Dropped } else { Edit::Removed };
     }
 
-    /// Asks for its end. What never had a node just goes.
+    /// Requests that the task stops. A task that was never assigned is deleted instead.
     pub(crate) fn stop(&mut self, mode: StopMode) {
         let desired = if mode == StopMode::Remove { TaskState::Remove } else { TaskState::Shutdown };
         if self.task.node_id.is_none() && !self.task.status.state.is_terminal() {
@@ -131,14 +133,14 @@ impl SlotTask {
         }
     }
 
-    /// Since when it runs, or is what it is. Its node says so, whose clock may be another than the leader's, but it was not before the
-    /// leader made it, nor after the leader heard of it.
+    /// Returns the time at which the task started running, or else reached its current state. The node's clock may
+    /// differ from the leader's, so the time is clamped between the task's creation and its last update.
     pub(crate) fn since(&self) -> Timestamp {
         let (status, meta) = (&self.task.status, &self.task.meta);
         status.running_at.unwrap_or(status.at).max(meta.created_at).min(meta.updated_at)
     }
 
-    /// It ended without being asked to.
+    /// Returns true if the task ended without being told to stop.
     pub(crate) fn ended_on_its_own(&self) -> bool {
         matches!(self.task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
     }
@@ -147,7 +149,7 @@ impl SlotTask {
 // === impl Slot ===
 
 impl Slot {
-    /// By age; clocks may have jumped, so what is still wanted is newest whatever its time says.
+    /// Sorts the tasks by age. Clocks can jump, so a task that has not been told to stop is always the newest.
     pub(crate) fn sort(&mut self) {
         self.items.sort_by(|a, b| {
             let age = |i: &SlotTask| (i.task.should_run(), i.task.spec_version, i.task.meta.created_at);
@@ -163,17 +165,17 @@ impl Slot {
         self.items.iter_mut().filter(|i| i.is_present())
     }
 
-    /// The slot counts as one of the service's replicas.
+    /// Returns true if the slot counts as one of the service's replicas.
     pub(crate) fn is_occupied(&self) -> bool {
         self.present().any(|i| i.task.desired < TaskState::Remove)
     }
 
-    /// A task of it should run, or did until it ended.
+    /// Returns true if the slot has a task that has not been told to stop.
     pub(crate) fn is_wanted(&self) -> bool {
         self.present().any(SlotTask::is_wanted)
     }
 
-    /// The newest task, whatever it does; it speaks for the slot.
+    /// Returns the newest task, which represents the slot whatever its state.
     pub(crate) fn newest(&self) -> Option<&SlotTask> {
         self.present().next_back()
     }
@@ -186,7 +188,7 @@ impl Slot {
         Some(Handover { old, standby })
     }
 
-    /// Adds the task that follows, not placed yet, with desired state `Ready`.
+    /// Adds the slot's next task, unassigned and with the desired state `Ready`.
     pub(crate) fn add(&mut self, context: &ServiceContext<'_>, next: RestartState) {
         let service = context.service;
         let id = self.next_id(context);
@@ -222,7 +224,8 @@ impl Slot {
         self.items.push(SlotTask { task: Arc::new(task), edit: Edit::Created });
     }
 
-    /// Clocks that jumped may have hidden which one was last; an id that is taken is followed in its turn.
+    /// Derives the next task's ID. A clock jump can hide which task was last, so if the ID is taken, it is used as the
+    /// predecessor for another attempt.
     fn next_id(&self, context: &ServiceContext<'_>) -> TaskId {
         let node = self.key.node().and_then(|id| context.snapshot.node(id));
         let seed = TaskIdSeed {
@@ -239,8 +242,9 @@ impl Slot {
         id
     }
 
-    /// The task that the next one follows: the newest. Where that one goes on (start-first), others may have followed it and
-    /// failed, and then it is the last of those: followed twice, a task would give the same id twice.
+    /// Returns the task from which the next ID is derived, normally the newest. If the newest is an old task that is
+    /// still running (start-first), failed replacements may already derive from it. The last of those is used instead,
+    /// so that no ID repeats.
     fn predecessor(&self) -> Option<&SlotTask> {
         let age = |i: &&SlotTask| (i.task.spec_version, i.task.meta.created_at);
         match self.items.last() {
@@ -249,7 +253,7 @@ impl Slot {
         }
     }
 
-    /// What was done to it, if anything was. What is forgotten of a long history may take several transactions.
+    /// Converts the edits to change groups. Pruning a long history may take several transactions.
     pub(crate) fn into_groups(self) -> Vec<ChangeGroup> {
         let in_doubt = self.items.iter().filter(|i| !i.task.status.state.is_terminal() || i.edit == Edit::Changed);
         let nodes = in_doubt.filter_map(|i| i.task.node_id.clone()).collect();

@@ -1,9 +1,10 @@
 //! Standby tasks: an update pulls the new image before it stops the old task.
 //!
-//! The updater creates the replacement with the desired state `Ready` while the old task keeps running. The agent pulls the image and
-//! creates the container, but does not start it. Once the standby reports `Ready`, the old task is stopped, and `restart::promote`
-//! starts the standby when that has ended. The two never run together, so they share reservations, host ports and one place of
-//! `--replicas-max-per-node`. A standby that is rejected counts as a failure of the update and leaves the old task running.
+//! The updater creates the replacement with the desired state `Ready` while the old task keeps running. The agent pulls
+//! the image and creates the container, but does not start it. Once the standby reports `Ready`, the old task is
+//! stopped, and `restart::promote` starts the standby when that has ended. The two never run together, so they share
+//! reservations and host ports, and count once toward `--replicas-max-per-node`. A standby that is rejected counts as a
+//! failure of the update and leaves the old task running.
 
 use crate::context::ServiceContext;
 use crate::plan::Planner;
@@ -31,7 +32,8 @@ pub(crate) fn discount_old_tasks(slots: &Slots, spread: &mut TaskDistribution) {
     slots.values().filter_map(|slot| slot.handover()?.old.node_id.as_ref()).for_each(|node| spread.subtract(node));
 }
 
-/// True when the service's updates can use standby tasks. Preparing a plugin already replaces the installed one.
+/// Returns true if the service's updates can use standby tasks. Plugins cannot, because preparing one already replaces
+/// the installed plugin.
 pub(crate) fn is_supported(context: &ServiceContext<'_>) -> bool {
     let mut managers = context.snapshot.nodes().filter(|n| n.manager.is_some());
     context.service.spec.task.container().is_some() && managers.all(|n| n.supports_standby_tasks())
@@ -97,7 +99,8 @@ pub(crate) fn resolve_deadlocks(
     }
 }
 
-/// The nodes that a task's volumes or its global service allow: one, or any for `Some(None)`. `None` if they allow no node.
+/// Returns the node that a task's volumes or its global service require, `Some(None)` if any node is allowed, or `None`
+/// if no node is.
 fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Option<Option<NodeId>> {
     match planner.volumes.decide_task(service, task).target {
         PlacementTarget::Blocked(_) => None,
@@ -106,8 +109,8 @@ fn allowed_node(planner: &mut Planner<'_>, service: &Service, task: &Task) -> Op
     }
 }
 
-/// The old tasks of other services whose updates wait for capacity that only old tasks hold. Such updates and this service's may
-/// wait for each other, as when two services swap their host ports.
+/// Returns the old tasks of other services whose updates wait for capacity that only old tasks hold. Such updates and
+/// this service's may wait for each other, as when two services swap their host ports.
 fn old_tasks_of_waiting_updates<'a>(planner: &mut Planner<'a>, own: &Service) -> Vec<&'a Task> {
     let snapshot = planner.snapshot;
     let old_tasks = |service: &ServiceId, spec: &TaskSpec, ports: &[PortConfig]| -> Vec<&'a Task> {
@@ -138,7 +141,8 @@ fn reserves(task: &Task) -> bool {
     TaskRequirements::new(&task.spec, &task.host_ports).reserves()
 }
 
-/// True when the slot's newest task is a standby, or was one and has not started yet. `failed` selects the update's failed tasks.
+/// Returns true if the slot's newest task is a standby, or was one and has not started yet. `failed` selects the
+/// update's failed tasks.
 pub(crate) fn is_taking_over(context: &ServiceContext<'_>, slot: &Slot, failed: impl Fn(&SlotTask) -> bool) -> bool {
     if slot.handover().is_some() {
         return true;

@@ -1,30 +1,30 @@
-//! Ids of new tasks.
+//! Deterministic IDs for new tasks.
 
 use model::{ServiceId, SlotId, SlotKey, TaskId};
 use sha2::{Digest as _, Sha256};
 
-/// Why a task is made: all that its id is derived from.
+/// The inputs from which a new task's ID is derived.
 #[derive(Debug, Clone, Copy)]
 pub struct TaskIdSeed<'a> {
-    /// The service, at this version.
+    /// The service.
     pub service: &'a ServiceId,
-    /// See `service`.
+    /// The version of the service object.
     pub service_version: u64,
-    /// The place that it fills.
+    /// The slot that the task fills.
     pub slot: &'a SlotKey,
-    /// The version of the slot's node, 0 when the slot has none. A node that is drained and comes back leaves nothing behind
-    /// of a task that still waited.
+    /// The version of the slot's node, or 0 if the slot has none. It distinguishes the tasks before and after a drain,
+    /// which deletes a pending task without leaving a predecessor.
     pub node_version: u64,
-    /// The last task there; `None`: the place is empty.
+    /// The slot's last task, or `None` if the slot is empty.
     pub predecessor: Option<&'a TaskId>,
 }
 
-/// The id of the task that follows.
+/// Returns the ID of a slot's next task.
 ///
-/// It is derived, not random: whoever decides to fill the same place for the same reason makes the same id, and the second
-/// of two such transactions fails its check that the task is absent. It is never used twice: a place of one service version
-/// follows a given predecessor only once, because the last task of a wanted place is never reaped. The place of a node may be
-/// wanted no more and then wanted again, but then the node has changed, and a plan checks that it has not.
+/// The ID is derived, not random. Two plans that fill the same slot for the same reason produce the same ID, so the
+/// second fails its check that the task is absent. An ID is never reused: within one service version, a slot replaces a
+/// given predecessor only once, because the last task of a needed slot is never reaped. A node's slot can be removed
+/// and needed again, but then the node's version has changed, and plans check that version.
 pub fn next_task_id(seed: TaskIdSeed<'_>) -> TaskId {
     let mut hash = Sha256::new();
     hash.update(b"swarmlite task\0");

@@ -1,30 +1,31 @@
-//! The keys of encrypted networks: which step of their [rotation](crate::key_ring) the leader takes next.
+//! The keys of encrypted networks: decides the next step of their rotation (see `key_ring`).
 //!
-//! There is one ring for all of them. Nodes never see it: each network's own keys follow from it, and go to the nodes that are on it.
+//! One key ring serves all networks. Nodes never receive it: each network's keys are derived from it and sent only to
+//! the nodes on that network.
 
 use crate::key_ring::{KeyReport, KeyRing, ROTATION_INTERVAL, RotationStep, apply_to_keys, elapsed};
 use model::{Cluster, Network, NodeId, NodeState, Timestamp};
 use std::collections::BTreeSet;
 use store::{ObjectId, Snapshot};
 
-/// The next step, if it is time for one. `held` is what a node says; nothing, where it takes no part in gossip, which is waited for
-/// as long as for any that says nothing.
+/// Returns the next rotation step, if one is due. `held` returns the keys that a node reports. A node outside gossip
+/// has an empty report, and delays a step until the timeout like any unresponsive node.
 pub fn next_step(state: &Snapshot, held: impl Fn(&NodeId) -> KeyReport, now: Timestamp) -> Option<RotationStep> {
     let cluster = state.cluster()?;
-    // A manager of a release without networks would forget them.
+    // A manager of a release without networks would drop the keys.
     cluster.newest_vni?;
     let ring = &cluster.tunnel_keys;
     let (staged, age) = (elapsed(ring.staged_at, now), elapsed(ring.since, now));
     let is_used = || state.networks().any(|network| network.spec.is_encrypted());
-    // The first one is there before it is needed, so that no container waits for it.
+    // The first key is created in advance, so that no container has to wait for it.
     let is_due = ring.keys.is_empty() || (ring.asked || age >= ROTATION_INTERVAL) && is_used();
     let ring = KeyRing { keys: &ring.keys, staged, age };
-    // Whom that concerns is looked up only where it matters.
+    // Look up the affected nodes only if they are needed.
     let reported = std::iter::once_with(|| nodes_with_keys(state)).flatten().map(|node| held(&node));
     ring.next_step(reported, is_due)
 }
 
-/// The ready nodes that have encrypted networks: those with a task there, and all where any container may join at any time.
+/// Returns the ready nodes on encrypted networks: those with a task on one, or all nodes if one is attachable.
 fn nodes_with_keys(state: &Snapshot) -> BTreeSet<NodeId> {
     let on = |network: &Network| -> Vec<NodeId> {
         if network.spec.attachable {
@@ -40,7 +41,7 @@ fn nodes_with_keys(state: &Snapshot) -> BTreeSet<NodeId> {
     nodes.filter(is_ready).collect()
 }
 
-/// The cluster after a step; `key` is the new key of [`RotationStep::Stage`].
+/// Returns the cluster after a rotation step. `key` is used only by the step that creates a key.
 pub fn apply_step(cluster: &Cluster, step: RotationStep, key: [u8; 32], now: Timestamp) -> Cluster {
     let mut next = cluster.clone();
     next.security.prune_tokens(now);
@@ -80,7 +81,7 @@ mod tests {
         network
     }
 
-    /// The nodes 1 to 3 with a task each, the last of which has no network; node 2 is down.
+    /// Returns nodes 1 to 3 with one task each. Node 2 is down, and the task on node 3 has no network.
     fn nodes() -> Vec<Object> {
         let mut objects = Vec::new();
         for n in 1..=3 {
@@ -102,7 +103,7 @@ mod tests {
         store.snapshot()
     }
 
-    /// The next step when everybody on the network has said so much.
+    /// Returns the next step when every node on the network reports these keys.
     fn step(cluster: &Cluster, network: Network, reported: &[u32], later: Duration) -> Option<RotationStep> {
         let state = state([cluster.clone().into(), network.into()].into_iter().chain(nodes()));
         let held = |node: &NodeId| {

@@ -1,5 +1,5 @@
-//! The updater: replaces tasks that are not what the service says, a few at a time. How far it has come is read from the
-//! tasks; only its outcome (paused, completed, rolled back) is written down, in the service's update status.
+//! The updater: replaces outdated tasks, a few at a time. It derives its progress from the tasks, and stores only the
+//! outcome (paused, completed or rolled back) in the service's update status.
 
 use crate::change::service::{begin_rollback, check_host_access, with_spec};
 use crate::context::ServiceContext;
@@ -12,37 +12,37 @@ use model::{
 };
 use std::time::Duration;
 
-/// What an update has come to.
+/// The progress of an update, derived from the tasks.
 struct UpdateProgress {
-    /// Slots that the update has not come to; those whose old task runs last.
+    /// The slots that the update has not reached yet. Those with a running old task come last.
     outdated: Vec<SlotKey>,
-    /// Slots that were updated and do not run (and rest) yet.
+    /// The number of updated slots whose new task is not running yet or whose update delay has not passed.
     busy: usize,
     /// Slots in which a standby is tried after a failure. They count against the parallelism, because each stops an old task, but
     /// do not keep the update from completing.
     retrying: usize,
-    /// Slots whose old task goes on, as the new one failed before it could take over, and that have waited for the next try like
-    /// for any restart.
+    /// The slots whose old task still runs because its replacement failed, and whose restart delay for the next attempt
+    /// has passed.
     due_for_retry: Vec<SlotKey>,
-    /// All slots that the update is about.
+    /// The number of slots that the update affects.
     slots: usize,
-    /// A task that failed while it was watched, for each slot that has one.
+    /// For each slot that has one, a task that failed during its monitoring period.
     failed: Vec<TaskId>,
-    /// All tasks that were updated are watched no longer.
+    /// Whether the monitoring period of all updated tasks has ended.
     monitoring_done: bool,
 }
 
-/// For how long new tasks are watched for failure.
+/// How long new tasks are monitored for failure.
 #[derive(Debug, Clone, Copy)]
 struct MonitorPeriod {
-    /// Each, from when it runs.
+    /// The period for each task, from when it starts running.
     each: Duration,
-    /// Once the last one has begun to run: since when, and how long each is watched then. As in Docker, that is longer than the
-    /// delay, or a task could fail in the last delay and nobody would look.
+    /// Once the last new task has started: its start time, and the period that applies to each task from then on. As in
+    /// Docker, this period exceeds the update delay, so that a failure during the last delay is noticed.
     last: Option<(Timestamp, Duration)>,
 }
 
-/// Takes the update one step on. The service is returned when its update status (or, in a rollback, its spec) changes.
+/// Advances the update by one step. Returns the service if its update status changes, or its spec in a rollback.
 pub(crate) fn advance(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<Service> {
     let service = context.service;
     let changed = replace_next(context, slots);
@@ -82,13 +82,14 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     let width = if is_unlimited { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     let free = width.saturating_sub(progress.busy + progress.retrying).min(context.slot_budget);
     let keeps_running = free > 0 && (config.order == UpdateOrder::StartFirst || standby::is_supported(context));
-    // What a new task has failed to take over comes last, or it would hold up all others.
+    // Retries come last, or they would block all other slots.
     for key in progress.outdated.iter().chain(&progress.due_for_retry).take(free) {
         if let Some(slot) = slots.get_mut(key) {
             replace(context, slot, config.order, keeps_running);
         }
     }
-    // As in Docker, an update is over when each slot was tried: a failure that is borne is a matter of restarts from then on.
+    // As in Docker, an update is complete once every slot has been tried. From then on, tolerated failures are handled
+    // as restarts.
     let done = progress.outdated.is_empty()
         && progress.busy == 0
         && progress.monitoring_done
@@ -101,8 +102,9 @@ fn replace_next(context: &mut ServiceContext<'_>, slots: &mut Slots) -> Option<S
     }
 }
 
-/// What never had a node leaves no trace, so the update is not about the slots where it has replaced that. Whoever made it waits for their
-/// tasks all the same, but not for ever for a node: newer secrets and moves to other nodes wait for the update, too.
+/// Returns true if a task that replaced an unassigned one has not started yet. An unassigned task is deleted without a
+/// trace, so its slot does not count as part of the update, but the user still expects the update to wait for it. The
+/// wait for a node is bounded, because data rollouts and rebalancing also wait for the update.
 fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
     let Some(since) = context.service.current_update().map(|u| u.started_at) else { return false };
     let mut any = false;
@@ -119,8 +121,9 @@ fn awaits_first_start(context: &mut ServiceContext<'_>, slots: &Slots) -> bool {
     any
 }
 
-/// A rollback is never rolled back, and has a configuration of its own. That still counts for what is tried again when it is over:
-/// with another order the old task would be stopped for a new one that has failed, with another watch nobody would know of that.
+/// Returns the update or rollback configuration in effect. A rollback is never rolled back, and its configuration also
+/// applies to retries after it has completed. With another order, the old task could be stopped for a replacement that
+/// has already failed, and with another monitoring period, that failure could be missed.
 fn effective_config(service: &Service) -> UpdateConfig {
     let state = service.current_update().map(|u| u.state);
     let rolled_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackCompleted));
@@ -132,12 +135,12 @@ fn rolling_back(service: &Service) -> bool {
     service.current_update().is_some_and(|u| u.state == UpdateState::RollbackStarted)
 }
 
-/// The slot's present task is not what the service says.
+/// Returns true if the slot's newest task does not match the service's spec.
 fn is_outdated(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     slot.is_occupied() && slot.newest().is_some_and(|i| i.is_dirty(context))
 }
 
-/// A task that is not what the service says goes on in the slot, whatever else is tried there.
+/// Returns true if an outdated task is still active in the slot, whatever replacements are being tried.
 pub(crate) fn keeps_old(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     slot.present().any(|i| i.is_wanted() && i.is_dirty(context))
 }
@@ -168,7 +171,7 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
                 continue;
             };
             let retry_delay = restart_delay(service, failures(context, slot));
-            // Both are asked, so that a wake-up is set for each.
+            // Evaluate both, so that each sets its wake-up.
             match (
                 has_delay_elapsed(context, slot, newest, config.delay),
                 context.has_elapsed(failed.task.status.at, retry_delay),
@@ -179,8 +182,8 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
             }
             continue;
         }
-        // A failure that is borne, or that came when nobody watched any more, is a matter of restarts from then on, as in Docker:
-        // the update does not wait for those.
+        // As in Docker, a tolerated failure, or one after the monitoring period, is handled as a restart. The update
+        // does not wait for it.
         let is_final = !newest.is_wanted() && !may_restart(slot, newest);
         if is_final || failures(context, slot) > 0 {
             let failed = |i: &SlotTask| i.ended_on_its_own() && i.task.spec_version == service.spec_version;
@@ -202,15 +205,15 @@ fn measure_progress(context: &mut ServiceContext<'_>, slots: &Slots, config: &Up
     progress
 }
 
-/// The delay has passed since the update was in the slot: since its first new task there ran, or failed before. Those that
-/// follow a failed one are restarts, and begin no delay of their own.
+/// Returns true if the update delay has passed since the slot's first new task ran, or failed before running. Tasks
+/// after a failed one are restarts and do not start a new delay.
 fn has_delay_elapsed(context: &mut ServiceContext<'_>, slot: &Slot, newest: &SlotTask, delay: Duration) -> bool {
     let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
     context.has_elapsed(slot.present().find(of_update).unwrap_or(newest).since(), delay)
 }
 
-/// The update is about this slot, which had a task that was not what the service says: either it takes another, or the update
-/// has been here. (A node may have been paused meanwhile; what has come to it goes on.)
+/// Returns true if the slot is part of the update: it has had an outdated task, and it either accepts a new task or
+/// already has one. A new task continues even if its node has been paused since.
 fn is_in_update(context: &ServiceContext<'_>, slot: &Slot) -> bool {
     let in_progress = || slot.newest().is_some_and(|i| i.is_wanted() && !i.is_dirty(context));
     let dirty = slot.is_occupied() && slot.present().any(|i| i.is_dirty(context));
@@ -232,8 +235,9 @@ fn monitor_period(context: &ServiceContext<'_>, slots: &Slots, config: &UpdateCo
     MonitorPeriod { each, last: last.map(|at| (at, longer)) }
 }
 
-/// The last task of this update that failed in the slot while it was watched. What follows one that has outlived that is a restart, whose
-/// failure says nothing of the update, unless the old task goes on: then each is a try of the update.
+/// Returns the update's last task that failed in the slot while it was monitored. Once a task has outlived its
+/// monitoring period, its successors are restarts whose failures do not count. But while the old task still runs, every
+/// replacement counts as an attempt of the update.
 fn failure<'a>(
     service: &Service,
     slot: &'a Slot,
@@ -245,7 +249,7 @@ fn failure<'a>(
     slot.present().rev().find(|i| failed_while_monitored(service, i, monitor))
 }
 
-/// A task of this very update that ended before it ran, or soon after.
+/// Returns true if a task of this update ended before it ran or within its monitoring period.
 fn failed_while_monitored(service: &Service, item: &SlotTask, monitor: MonitorPeriod) -> bool {
     let status = &item.task.status;
     let soon = |ran: Timestamp| {
@@ -255,7 +259,7 @@ fn failed_while_monitored(service: &Service, item: &SlotTask, monitor: MonitorPe
     item.ended_on_its_own() && item.task.spec_version == service.spec_version && status.running_at.is_none_or(soon)
 }
 
-/// How many tasks of this update have failed in the slot.
+/// Returns the number of this update's tasks that have failed in the slot.
 fn failures(context: &ServiceContext<'_>, slot: &Slot) -> u32 {
     let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == context.service.spec_version;
     u32::try_from(slot.present().filter(of_update).count()).unwrap_or(u32::MAX)
@@ -287,7 +291,8 @@ fn replace(context: &ServiceContext<'_>, slot: &mut Slot, order: UpdateOrder, ke
     }
 }
 
-/// In a start-first update, and when a task is moved: the old task goes once the new one runs. A slot never has more than two.
+/// Stops the old task once the new one runs, for start-first updates and moves. A slot never has more than two active
+/// tasks.
 fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
     for slot in slots.values_mut() {
         let wanted = slot.present().filter(|i| i.is_wanted()).count();
@@ -300,7 +305,7 @@ fn finish_start_first(context: &ServiceContext<'_>, slots: &mut Slots) {
         let outdated = is_outdated(context, slot);
         for item in slot.present_mut().filter(|i| i.is_wanted()) {
             let is_newest = Some(&item.task.id) == newest.as_ref();
-            // Either the new one has made it, or it is outdated itself before it did.
+            // Either the new task is running, or it became outdated itself before it started.
             if newest_is_good && !is_newest || !newest_is_good && outdated && is_newest {
                 item.stop(StopMode::Shutdown);
             }
@@ -323,7 +328,7 @@ fn complete(context: &ServiceContext<'_>, slots: &Slots) -> Service {
     } else {
         (UpdateState::Completed, "update completed")
     };
-    // A node that takes no tasks keeps what it has, and nothing has failed there.
+    // An ineligible node keeps its old task, which is not a failure.
     let tolerated = slots.values().filter(|s| is_in_update(context, s) && keeps_old(context, s));
     let message = match tolerated.count() {
         0 => message.to_owned(),
@@ -346,8 +351,8 @@ fn paused(context: &ServiceContext<'_>, failed: &TaskId) -> Service {
     with_status(context, state, format!("{operation} paused due to failure or early termination of task {failed}"))
 }
 
-/// The service as it was before; `None` when there is no before, when a secret, config or network that it used is gone, or when the
-/// cluster's policy allows no more what it had of its nodes.
+/// Returns the service rolled back to its previous spec. Returns `None` if there is no previous spec, if it references
+/// a removed secret, config or network, or if the cluster's policy no longer allows its host access.
 fn roll_back(context: &ServiceContext<'_>, failed: &TaskId) -> Option<Service> {
     let service = context.service;
     let mut previous = service.previous_spec.clone()?;
@@ -356,12 +361,13 @@ fn roll_back(context: &ServiceContext<'_>, failed: &TaskId) -> Option<Service> {
     if previous.task.dependencies().any(|of| is_gone(&of)) || !previous.task.swarm_networks().all(has_network) {
         return None;
     }
-    // What the cluster's policy allowed then it may not allow now.
+    // The cluster's policy may have changed since that spec was accepted.
     check_host_access(context.snapshot, &previous).ok()?;
     data_versions::replace_pruned_versions(context.snapshot, &mut previous);
     let mut rolled_back = with_spec(service, previous);
     if service.spec.task.payloads().eq(rolled_back.spec.task.payloads()) {
-        // Otherwise it says which data was taken back, so that it is not rolled out again.
+        // If the data differs, the previous spec is kept as a record of the rolled-back versions, so that they are not
+        // rolled out again.
         rolled_back.previous_spec = None;
     }
     begin_rollback(

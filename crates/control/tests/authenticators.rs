@@ -39,7 +39,7 @@ fn define(world: &mut World, name: &str, networks: &str, host: &str) -> ServiceI
     deploy(world, name, networks, |spec| _ = spec.labels.insert(ADDRESS.into(), format!("http://{host}/")))
 }
 
-/// Runs the leader's duty and the control loops until neither has anything to do.
+/// Runs the leader task and the control loops until neither has anything to do.
 fn settle(world: &mut World) {
     for _ in 0..10 {
         world.settle();

@@ -1,4 +1,4 @@
-//! Autopilot: what it does, step by step, and what it leaves alone.
+//! Tests of autopilot: its steps, and the cases in which it does nothing.
 use crate::common::{SECOND, World};
 use model::*;
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use swarmlite_control::autopilot::{AutopilotAction, AutopilotAdvice, advise, tra
 
 const AFTER: Duration = Duration::from_secs(600);
 
-/// Three managers `m0` to `m2`, and two workers `w3` and `w4`; a Raft group that follows the roles, a step later.
+/// Three managers (`m0` to `m2`), two workers (`w3` and `w4`), and a Raft group that follows the roles one step later.
 struct Swarm {
     world: World,
     nodes: Vec<NodeId>,
@@ -60,7 +60,7 @@ impl Swarm {
         advice
     }
 
-    /// Takes the step that is advised.
+    /// Applies the advised action.
     fn apply_advice(&mut self) -> Option<AutopilotAction> {
         let step = self.advise().step?;
         let tx = transaction(&self.world.snapshot(), &step, self.world.now).unwrap();
@@ -68,7 +68,7 @@ impl Swarm {
         Some(step)
     }
 
-    /// The Raft group becomes what the roles say.
+    /// Updates the Raft group to match the roles.
     fn sync_raft_group(&mut self) {
         for id in self.nodes.clone() {
             let node = self.world.snapshot().node(&id).unwrap().clone();
@@ -105,7 +105,7 @@ fn spare_replaces_manager_after_timeout() {
     assert_eq!(advice.lines, ["manager m1 is down for 0 s; it counts as lost after 10 min"]);
     swarm.world.pass(AFTER - SECOND);
     assert_eq!(swarm.apply_advice(), None);
-    // Another leads, whose clock is behind.
+    // A new leader's clock is behind.
     let now = swarm.world.now;
     swarm.world.now = Timestamp(now.0 - 660 * 1_000_000_000);
     assert_eq!(swarm.apply_advice(), None);
@@ -126,7 +126,7 @@ fn spare_replaces_manager_after_timeout() {
     swarm.sync_raft_group();
     assert_eq!(swarm.apply_advice(), None);
     assert!(swarm.world.snapshot().nodes().all(|n| n.status.stands_in_for.is_none()));
-    // Back again, it is a worker.
+    // The lost manager returns as a worker.
     swarm.set(1, NodeState::Ready);
     assert_eq!(swarm.apply_advice(), None);
 }
@@ -136,7 +136,7 @@ fn spare_replaces_manager_after_timeout() {
 fn replaces_one_at_a_time_longest_lost_first() {
     let mut swarm = Swarm::new(true);
     (3..5).for_each(|n| swarm.label_spare(n));
-    // Five managers, of which two are lost, and one more spare.
+    // Five managers, of which two are lost, and two spares.
     (0..2).for_each(|_| drop(swarm.world.add_node()));
     swarm.nodes = swarm.world.node_ids();
     for (i, name) in [(5, "m5"), (6, "m6")] {
@@ -176,7 +176,7 @@ fn replaces_one_at_a_time_longest_lost_first() {
 // Promise: autopilot-spare
 #[test]
 fn replacement_adapts_to_concurrent_events() {
-    /// What happens, the step that is taken then, and who is a manager after it.
+    /// The event, the expected action, and the managers afterward.
     type Case = (&'static str, fn(&mut Swarm), Option<fn(&Swarm) -> AutopilotAction>, &'static [&'static str]);
     let cases: [Case; 6] = [
         (
@@ -214,7 +214,7 @@ fn replacement_adapts_to_concurrent_events() {
             |s| {
                 s.sync_raft_group();
                 s.set(2, NodeState::Down);
-                // Of m0, m2 and w4 two would be left, so it goes; not when w4 cannot be reached as well.
+                // With m2 down, m0 and w4 would still form a quorum, so make w4 unreachable too.
                 s.set(4, NodeState::Disconnected);
             },
             None,

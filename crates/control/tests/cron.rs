@@ -1,11 +1,12 @@
-//! Jobs with a schedule: every time is run once, whoever leads and whatever the clock does, unless it is left out for a reason.
+//! Tests of scheduled jobs. Each scheduled time runs exactly once across leader changes and clock jumps, unless a
+//! policy skips it.
 use crate::common::*;
 use model::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The world begins at 13:46:40 of a day in January 1970.
+/// The start time of the test cluster: 13:46:40 on a day in January 1970.
 const BEGIN: u64 = 1_000_000;
 
 fn cron(schedule: &str) -> CronSpec {
@@ -25,7 +26,7 @@ fn create(world: &mut World, task: TaskSpec, cron: CronSpec) -> ServiceId {
     })
 }
 
-/// For each run, when its first task was made: seconds after the beginning.
+/// Returns the creation time of each run's first task, in seconds since `BEGIN`.
 fn runs(world: &World, id: &ServiceId) -> Vec<u64> {
     let mut runs: BTreeMap<u64, u64> = BTreeMap::new();
     for task in world.tasks(id) {
@@ -68,7 +69,7 @@ fn schedule_uses_its_time_zone() {
 #[test]
 fn concurrency_policy_handles_overlapping_runs() {
     let every = vec![20, 80, 140, 200, 260, 320, 380, 440, 500, 560, 620];
-    // (what happens then, when runs begin, runs that were left out, tasks that ended well, that were stopped, that go on)
+    // Each case is (policy, start times, skipped runs, (completed, stopped, active) tasks).
     for (concurrency, expected, skipped, counts) in [
         (Concurrency::Forbid, vec![20, 140, 260, 380, 500, 620], 5, (5, 0, 1)),
         (Concurrency::Allow, every.clone(), 0, (10, 0, 1)),
@@ -105,7 +106,7 @@ fn overlapping_runs_are_limited() {
 // Promise: cron-once
 #[test]
 fn missed_run_starts_only_within_its_window() {
-    // (window, for how long nobody leads, when a run begins, runs left out); the time is 200 s after the beginning
+    // Each case is (window, seconds without a leader, start times, skipped runs). The run is due after 200 s.
     for (window, leaderless, expected, skipped) in [
         (60, 199, vec![200], 0),
         (60, 230, vec![230], 0),
@@ -124,7 +125,7 @@ fn missed_run_starts_only_within_its_window() {
         world.run_for(SECOND * 300);
         assert_eq!((runs(&world, &id), state(&world, &id).left_out), (expected, skipped), "{window} {leaderless}");
     }
-    // Many times are missed, and one is within its window.
+    // Many times are missed, and only one is within the window.
     let mut world = World::with_nodes(1);
     let id = create(&mut world, image("done"), cron("* * * * *"));
     world.control();
@@ -159,7 +160,7 @@ fn no_duplicate_runs_across_leaders_and_clocks() {
     world.control();
     let runs = runs(&world, &id);
     let elapsed = world.now.0 / 1_000_000_000 - BEGIN;
-    // Every minute once, but for those that a clock that was set back had run before.
+    // Each minute runs once, even if the clock is set back and reaches it again.
     let mut minutes: Vec<u64> = runs.iter().map(|at| (at + BEGIN) / 60).collect();
     minutes.dedup();
     assert_eq!(minutes.len(), runs.len(), "no minute has two runs: {runs:?}");
@@ -186,7 +187,7 @@ fn update_affects_only_future_runs() {
     world.run_for(SECOND * 300);
     let images: Vec<_> = world.tasks(&id).iter().map(|t| t.spec.image_reference().to_owned()).collect();
     assert_eq!(images, ["done/31s", "done/32s"]);
-    // By force it runs now, and the schedule goes on as before.
+    // A forced update runs the job now and does not affect the schedule.
     world.change_service(&id, |s| Arc::make_mut(&mut s.task).force_update += 1);
     world.run();
     assert_eq!(world.tasks(&id).len(), 3);
@@ -200,13 +201,13 @@ fn new_schedule_starts_when_it_is_set() {
     let mut world = World::with_nodes(1);
     let id = create(&mut world, image("done"), CronSpec { missed_run_window: SECOND * 86_400, ..cron("0 0 1 1 *") });
     world.run_for(SECOND * 3600);
-    // 13:50 was before the schedule was.
+    // 13:50 passed before the schedule was set.
     world.change_service(&id, |s| s.cron.as_mut().unwrap().schedule = "50 13,15 * * *".parse().unwrap());
     world.run_for(SECOND * 3600);
     assert!(world.tasks(&id).is_empty());
     world.run_for(SECOND * 3600);
     assert_eq!(runs(&world, &id), [7400]);
-    // Without a schedule it is a plain job, of which every update is a run.
+    // Without a schedule it is an ordinary job, and every update starts a run.
     world.change_service(&id, |s| s.cron = None);
     world.settle();
     assert_eq!(world.tasks(&id).len(), 2);

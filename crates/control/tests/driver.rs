@@ -1,4 +1,4 @@
-//! The driver: the loops on a store that other people write to, too.
+//! Tests of the driver, which runs the control loops on a store with other writers.
 use async_trait::async_trait;
 use model::*;
 use seams::{Clock, Tasks};
@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 struct TestClock {
     start: tokio::time::Instant,
-    /// Milliseconds that pass with each look at the clock, as if the work between two took so long; and their sum.
+    /// The milliseconds that each clock read adds, to simulate slow work. The next field is their sum.
     work_ms: AtomicU64,
     worked_ms: AtomicU64,
 }
@@ -32,7 +32,8 @@ impl Clock for TestClock {
 struct FlakyStore {
     inner: LocalStore,
     proposals: AtomicU32,
-    /// Outcomes for the next proposals; `Unknown` ones are applied, as it may happen.
+    /// The errors for the next proposals. A proposal with an `Unknown` outcome is applied anyway, as can happen in
+    /// production.
     script: Mutex<Vec<ProposeError>>,
     reads_to_reject: AtomicU32,
     largest: AtomicU64,
@@ -66,7 +67,7 @@ impl StoreClient for FlakyStore {
         }
     }
     async fn propose(&self, transaction: Transaction) -> Result<u64, ProposeError> {
-        sleep(Duration::from_millis(2)).await; // about what a quorum takes
+        sleep(Duration::from_millis(2)).await; // a typical quorum round trip
         self.proposals.fetch_add(1, Ordering::Relaxed);
         self.largest.fetch_max(transaction.changes.len() as u64, Ordering::Relaxed);
         let planned = self.script.lock().unwrap().pop();
@@ -286,7 +287,7 @@ async fn driver_stops_when_its_term_ends() {
         let before = cluster.client.local().index();
         cluster.fail_next(&ProposeError::Deposed { term: 3 }, 1);
         if unknown_first {
-            // What became of that proposal it must not wait for: the barrier is refused.
+            // The driver must not wait for that proposal's outcome, because the barrier is rejected too.
             cluster.fail_next(&ProposeError::Unknown { reason: "the leadership was lost".into() }, 1);
         }
         cluster.create(if unknown_first { "a" } else { "b" }, 1).await;

@@ -1,4 +1,4 @@
-//! Forecasts: what they say, and that it comes true.
+//! Tests of dry runs: their reports, and that their predictions come true.
 use crate::common::*;
 use model::*;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use store::{Conflict, Store, Transaction};
 use swarmlite_control::dry_run::{DryRun, DryRunOptions, DryRunOutcome, StepAction, WhatIfError, simulate, what_if};
 
-/// A world of nodes `a`, `b`, `c`…
+/// Creates a cluster with the nodes `a`, `b`, `c` and so on.
 fn world(nodes: usize) -> World {
     let mut world = World::with_nodes(nodes);
     for (id, name) in world.node_ids().into_iter().zip('a'..) {
@@ -16,7 +16,7 @@ fn world(nodes: usize) -> World {
     world
 }
 
-/// What the API would do with `service update`, not committed.
+/// Builds, but does not commit, the transaction of a `service update`.
 fn change(world: &World, id: &ServiceId, f: impl FnOnce(&mut ServiceSpec)) -> Transaction {
     let mut service = world.service(id);
     service.previous_spec = Some(service.spec.clone());
@@ -37,7 +37,7 @@ fn plan(world: &World, transactions: &[Transaction]) -> DryRun {
     report
 }
 
-/// The steps, a line each.
+/// Formats the steps, one per line.
 fn steps(report: &DryRun) -> Vec<String> {
     let line = |s: &swarmlite_control::dry_run::DryRunStep| {
         let node = |n: &Option<String>| n.clone().unwrap_or_else(|| "-".into());
@@ -47,7 +47,7 @@ fn steps(report: &DryRun) -> Vec<String> {
     report.steps.iter().map(line).collect()
 }
 
-/// Least running, and milliseconds of dip, of the only service that is concerned.
+/// Returns the minimum running tasks and the degraded time in milliseconds of the only affected service.
 fn dip(report: &DryRun) -> (u64, u128) {
     assert_eq!(report.services.len(), 1, "{:?}", report.services);
     (report.services[0].min_running, report.services[0].degraded_for.as_millis())
@@ -57,7 +57,7 @@ fn predicted_placement(report: &DryRun) -> Vec<(String, BTreeMap<String, u64>)> 
     report.placement.iter().map(|l| (l.hostname.clone(), l.tasks.clone())).collect()
 }
 
-/// Where everything is in the world.
+/// Returns the actual placement of all active tasks.
 fn actual_placement(world: &World) -> Vec<(String, BTreeMap<String, u64>)> {
     let snapshot = world.snapshot();
     let mut placement = Vec::new();
@@ -172,7 +172,7 @@ fn service_creation_and_removal_are_reported() {
     let report = plan(&world, &[tx.clone()]);
     assert_eq!(report.objects, ["service new: new: replicated, replicas 1, image v1"]);
     assert_eq!(steps(&report), ["0 create new.1 ->b the service is new", "1000 start new.1 ->b"]);
-    // Somebody was faster.
+    // Another client creates the service first.
     world.apply(&tx).unwrap();
     let rejected = simulate(&world.snapshot(), &[tx], world.now, &DryRunOptions::default());
     assert!(matches!(rejected, Err(Conflict::Exists(_))), "{rejected:?}");

@@ -1,4 +1,4 @@
-//! The constraint enforcer: what happens to tasks whose node is not any more what they need.
+//! Tests of the constraint enforcer, which evicts tasks whose node no longer meets their requirements.
 use crate::common::*;
 use model::*;
 
@@ -16,7 +16,7 @@ fn set_label(world: &mut World, node: &NodeId, key: &str, value: &str) {
 // Promise: place-leave
 #[test]
 fn task_is_evicted_when_node_violates_constraint() {
-    // (what is done to the node, what the task asks of it)
+    // Each case is (constraint, change that satisfies it, change that violates it).
     type Change = fn(&mut Node);
     let table: [(&str, Change, Change); 5] = [
         (
@@ -140,8 +140,8 @@ fn newest_tasks_leave_a_shrunken_node() {
     assert_eq!(world.running(&second).len(), 2, "it grows again, and takes what waits");
 }
 
-/// A change of the service goes through the updater, however it came that the nodes do not suit; a change of the node is
-/// enforced at once, also on tasks that were made before the service asked for what the node had.
+/// A change to the service always goes through the updater. A change to the node is enforced immediately, even for
+/// tasks that were created before the constraint was added.
 // Promise: update-placement
 #[test]
 fn later_constraint_is_enforced_on_old_tasks() {
@@ -162,8 +162,8 @@ fn later_constraint_is_enforced_on_old_tasks() {
     assert_eq!(world.running(&id).len(), 2);
 }
 
-/// SwarmKit asks what the service says now, and nothing else (swarmkit#2857). A task that was made with a constraint stayed when
-/// that was dropped, and then holds it against nobody.
+/// SwarmKit checks only the service's current spec (swarmkit#2857). A task that was created with a constraint stays
+/// when the constraint is removed, and is no longer bound by it.
 // Promise: update-placement
 #[test]
 fn removed_constraint_evicts_no_task() {

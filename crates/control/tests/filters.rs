@@ -1,4 +1,5 @@
-//! Each filter of the scheduler, one case a line: what the nodes are like, what the task asks, where it lands or why not.
+//! Table-driven tests of the scheduler's filters: the nodes, the task's requirements, and the expected placement or
+//! error.
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
@@ -10,11 +11,11 @@ type OnService = fn(&mut TaskSpec);
 
 struct Case {
     name: &'static str,
-    /// What is done to the three nodes before.
+    /// The setup of each of the three nodes.
     nodes: [OnNode; 3],
     replicas: u64,
     requires: OnService,
-    /// How many tasks each node runs, and what those say that wait.
+    /// The number of tasks on each node, and the error of the pending tasks.
     expected: ([usize; 3], &'static str),
 }
 
@@ -220,7 +221,7 @@ fn filters_place_tasks_or_explain_why_not() {
     }
 }
 
-/// The names that the tasks of a service were given, by node.
+/// Returns the generic resources assigned to each task of a service.
 fn assigned_resources(world: &World, id: &ServiceId) -> Vec<String> {
     let mut assigned: Vec<String> = Vec::new();
     for task in world.active(id) {
@@ -250,14 +251,14 @@ fn generic_resources_are_assigned_and_reused() {
     let id = world.create_service("train", 3, spec);
     world.run();
     assert_eq!(assigned_resources(&world, &id), ["", "gpu a, 2 ssd", "gpu b, 2 ssd"], "the third finds no disk");
-    // An update takes over what the task before it held.
+    // An update reuses the resources of the previous task.
     world.scale(&id, 2);
     world.settle();
     world.set_image(&id, "v2");
     world.settle();
     assert_eq!(world.images(&id), ["v2", "v2"]);
     assert_eq!(assigned_resources(&world, &id), ["gpu a, 2 ssd", "gpu b, 2 ssd"]);
-    // What another one gives back goes to whoever waits.
+    // Resources that are released go to pending tasks.
     let other = world.create_service("other", 1, {
         let mut spec = image("other");
         spec.resources = Some(ResourceRequirements {

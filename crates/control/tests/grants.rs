@@ -1,4 +1,4 @@
-//! Secrets and configs, as scenarios: who is given which version of their data, and when a version is forgotten.
+//! Tests of secret and config data versions: which version each service uses, and when a version is pruned.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -17,7 +17,7 @@ fn data(text: &str) -> Data {
     Data::of_secret(text.as_bytes()).unwrap()
 }
 
-/// The secret with this number, if there is one; ids are never used twice.
+/// Returns the ID of the secret with this number, if it exists. IDs are never reused.
 fn existing(snapshot: &Snapshot, n: u8) -> Option<SecretId> {
     snapshot.secrets().find(|s| s.spec.name.as_str() == format!("s{n}")).map(|s| s.id.clone())
 }
@@ -31,7 +31,7 @@ fn create(world: &mut World, n: u8, update: &str) -> SecretId {
     id
 }
 
-/// What a user's change of the secret comes to.
+/// Builds the transaction for a user's update of the secret.
 fn changed(
     world: &World,
     id: &SecretId,
@@ -44,7 +44,7 @@ fn changed(
     secret::update(&snapshot, &old, request, world.now)
 }
 
-/// New data; false when it is refused.
+/// Stores new data. Returns false if the update is rejected.
 fn update(world: &mut World, id: &SecretId, text: &str) -> bool {
     let labels = world.snapshot().secret(id).unwrap().spec.labels.clone();
     let Ok(tx) = changed(world, id, labels, text) else { return false };
@@ -81,7 +81,7 @@ fn using(ids: &[&SecretId]) -> TaskSpec {
     task
 }
 
-/// The versions of the first secret that running tasks have.
+/// Returns the version of the first secret in each running task.
 fn versions(world: &World, id: &ServiceId) -> Vec<u64> {
     let version = |t: &Arc<Task>| t.spec.container().unwrap().secrets[0].given.version.unwrap();
     world.running(id).iter().map(version).collect()
@@ -95,7 +95,7 @@ fn force(world: &mut World, id: &ServiceId) {
     world.change_service(id, |s| {
         let task = Arc::make_mut(&mut s.task);
         task.force_update += 1;
-        // What comes from outside says nothing of versions.
+        // A client's spec has no data versions.
         task.container_mut().unwrap().secrets.iter_mut().for_each(|r| r.given = DataSelection::default());
     });
 }
@@ -119,7 +119,7 @@ fn rollback_reverts_data_merged_into_update() {
     assert_eq!(world.running(&id)[0].spec.container().unwrap().image, "v1");
 }
 
-/// Another image, or what was before.
+/// Updates the image, or rolls the service back if `image` is `None`.
 fn change_by_user(world: &mut World, id: &ServiceId, image: Option<&str>) {
     let service = world.service(id);
     let mut spec = service.spec.clone();
@@ -172,7 +172,7 @@ fn new_data_rolls_out_like_any_update() {
     assert_eq!(versions(&world, &id), [1, 1, 1]);
     let service = world.service(&id);
     assert_eq!((service.spec_version, service.update_status, service.previous_spec), (1, None, None), "no update");
-    // Scaling from outside says nothing of versions, and replaces nothing.
+    // A client's scale request has no data versions, and replaces no task.
     let before = ids(&world.running(&id));
     let old = world.service(&id).spec;
     world.change_service(&id, |s| {
@@ -253,7 +253,7 @@ fn signal_policy_updates_running_tasks() {
     assert!(world.running(&id).iter().all(|t| t.spec.container().unwrap().secrets[0].given.signal == usr1));
     assert_eq!((world.service(&id).spec_version, world.update_state(&id)), (1, None), "no update");
     assert_eq!(stored_versions(&world, &secret), [2]);
-    // Beside one that rolls, all is rolled.
+    // If another secret of the service rolls, the tasks are replaced.
     let other = create(&mut world, 2, "roll");
     let both = world.create_service("both", 1, using(&[&secret, &other]));
     world.settle();
@@ -277,7 +277,7 @@ fn new_registry_auth_keeps_signaled_tasks() {
     assert!(update(&mut world, &secret, "two"));
     world.settle();
     let before = ids(&world.running(&id));
-    // What `service update --with-registry-auth --replicas 3` sends.
+    // The request of `service update --with-registry-auth --replicas 3`.
     let old = world.service(&id).spec;
     world.change_service(&id, |s| {
         s.mode = Mode::Replicated { replicas: 3 };
@@ -291,7 +291,7 @@ fn new_registry_auth_keeps_signaled_tasks() {
     assert_eq!(versions(&world, &id), [2; 3]);
     let auth = world.service(&id).spec.task.container().unwrap().registry_auth.clone();
     assert_eq!(auth, Some(RegistryAuth("new".into())), "the next pull needs them");
-    // And they are still told of new data, not replaced.
+    // The tasks still receive new data by signal instead of being replaced.
     let before = ids(&world.running(&id));
     assert!(update(&mut world, &secret, "three"));
     world.settle();
@@ -315,13 +315,13 @@ fn bad_data_pauses_update_until_user_acts() {
     world.change_leader();
     world.run_for(SECOND * 3);
     assert_eq!(versions(&world, &id), [1, 1, 1], "a new leader leaves it paused");
-    // Whoever gives the secret new data, a machine perhaps, day by day, has not looked at the service.
+    // New data may come from automation that has not seen the failure, so it does not resume the update.
     let before = world.service(&id).previous_spec;
     assert!(update(&mut world, &secret, "good"));
     world.run_for(SECOND * 600);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
     assert!(!versions(&world, &id).contains(&3) && world.service(&id).previous_spec == before);
-    // Any change of the service takes it up, with the data of now.
+    // Any change to the service resumes the update, with the current data.
     world.change_service(&id, |s| _ = s.labels.insert("seen".into(), "to".into()));
     world.control();
     let new = world.active(&id).into_iter().filter(|t| t.spec_version > 2);
@@ -367,7 +367,7 @@ fn rollback_to_removed_secret_pauses() {
     assert_eq!(remove(&mut world, &secret), Ok(()), "no spec names it");
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
-    // The tasks that run with it still have it.
+    // The running tasks still have the data.
     assert!(!versions_left(&world, &id).is_empty() && stored_versions(&world, &secret) == [1]);
     world.set_image(&id, "v2");
     world.settle();
@@ -385,7 +385,7 @@ fn rollback_uses_current_data_if_old_is_pruned() {
     world.settle();
     world.change_service(&id, |s| s.task = Arc::new(image("crash")));
     assert!(update(&mut world, &secret, "two"));
-    // The only task with the first version is stopped for the one that will fail.
+    // The only task with the first version is stopped for a replacement that will fail.
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::RollbackCompleted);
     assert_eq!(
@@ -408,7 +408,7 @@ fn rollout_to_many_services_fits_log_entries() {
     let batch =
         swarmlite_control::reconcile_services(&world.snapshot(), services.clone(), world.now, Budget::default());
     assert_eq!(batch.transaction.encode().map(|_| ()), Ok(()));
-    // What did not fit is not forgotten.
+    // The services that did not fit get an immediate wake-up.
     assert!(!batch.transaction.is_empty() && batch.wakes.values().any(|at| *at == world.now));
     world.control();
     let version_of = |id| world.service(id).spec.task.container().unwrap().secrets[0].given.version;
@@ -430,7 +430,7 @@ fn removing_used_secret_fails_and_names_users() {
     assert_eq!(remove(&mut world, &secret).unwrap_err(), "secret 's1' is in use by the following services: web, api");
     world.settle();
     let spec = world.service(&web).spec;
-    // A service that comes in between.
+    // A service starts to use the secret between validation and commit.
     world.remove_service(&api);
     world.remove_service(&web);
     let tx = removal(&world, &secret).unwrap();
@@ -564,8 +564,8 @@ fn do_op(world: &mut World, op: Op) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
-    /// Whatever happens (each commit is checked), it comes to rest, every task then has the data that its service has, and
-    /// nothing is kept that nobody has.
+    /// After any sequence of operations (with each commit checked), the cluster converges, every task has its service's
+    /// data, and no unused version is kept.
     // Promise: S22
     #[test]
     fn random_operations_converge_without_leaks(ops in prop::collection::vec(op(), 1..40)) {
@@ -574,7 +574,7 @@ proptest! {
             do_op(&mut world, op);
             world.control();
         }
-        // A paused update rests as it is; a change takes it up.
+        // A paused update stays paused, so force a change to resume it.
         let paused: Vec<ServiceId> = world.snapshot().services().map(|s| s.id.clone()).collect();
         world.run_for(SECOND * 100);
         paused.iter().for_each(|id| force(&mut world, id));
@@ -606,12 +606,12 @@ fn new_data_waits_for_running_or_paused_update() {
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused, "nobody asked for it to go on");
     assert_eq!(world.service(&id).previous_spec, Some(good), "that is what a rollback goes back to");
     assert_eq!(versions(&world, &id), [1, 1, 1]);
-    // Once the user has changed the service, the data comes, too.
+    // Once the user changes the service, the new data is rolled out too.
     world.set_image(&id, "v3");
     world.settle();
     assert_eq!(versions(&world, &id), [2; 3]);
     assert_eq!(world.images(&id), ["v3"; 3]);
-    // And an update that goes on is not interrupted: what a rollback would go back to is still what was before it.
+    // New data does not interrupt an update in progress, so the rollback target stays the same.
     let before = world.service(&id).spec;
     world.set_image(&id, "v4");
     world.control();

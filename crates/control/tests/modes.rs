@@ -1,4 +1,4 @@
-//! Global services and jobs: what scenarios do not show, leaders that change at every step above all.
+//! Tests of global services and jobs that the scenario files cannot express, mainly with a leader change at every step.
 use crate::common::*;
 use model::*;
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ fn pending_global_task_is_deleted_on_drain() {
     assert_eq!((waiting.status.state, &waiting.node_id), (TaskState::Pending, &None));
     assert_eq!(waiting.status.err, "insufficient resources on 1 node");
     let node = world.node_ids()[0].clone();
-    // The world's witness sees whether the id of a task that never ran is used again.
+    // The invariant checker detects if the ID of a task that never ran is reused.
     for _ in 0..3 {
         world.set_availability(&node, Availability::Drain);
         world.run();
@@ -95,7 +95,7 @@ fn global_service_never_has_two_tasks_per_node() {
         world.control();
         world.agents();
         let wanted = world.active(&id);
-        // An update's standby waits beside the task that it replaces.
+        // An update's standby waits alongside the task that it replaces.
         let (held_back, may_run): (Vec<_>, Vec<_>) = wanted.iter().cloned().partition(|t| t.is_held_back());
         for tasks in [held_back, may_run] {
             assert_eq!(nodes_of(&tasks).len(), tasks.len(), "round {round}");
@@ -191,7 +191,7 @@ fn history_is_per_node_and_removed_with_it() {
     assert_eq!(world.tasks(&id).len(), 3);
 }
 
-// --- placement alone ---
+// --- placement changes ---
 
 // Promise: update-placement
 #[test]
@@ -241,7 +241,7 @@ fn job_respects_concurrency_and_completions() {
         assert_eq!(slots, (0..total).collect::<Vec<_>>());
         assert!(world.tasks(&id).iter().all(|t| t.desired == TaskState::Complete && t.job_iteration == Some(0)));
         world.settle();
-        // What is done stays done when its node goes.
+        // Completed tasks are not rerun when their node is drained.
         for node in world.node_ids() {
             world.set_availability(&node, Availability::Drain);
         }
@@ -255,7 +255,7 @@ fn job_respects_concurrency_and_completions() {
 fn job_update_starts_new_run_and_stops_old() {
     let mut world = World::with_nodes(2);
     let id = job(&mut world, image("done/100s"), 2, 4);
-    world.run_for(SECOND * 150); // two are done, two go on
+    world.run_for(SECOND * 150); // two have completed, two are running
     assert_eq!(complete(&world, &id), 2);
     world.change_service(&id, |s| Arc::make_mut(&mut s.task).force_update += 1);
     world.run();
@@ -264,7 +264,7 @@ fn job_update_starts_new_run_and_stops_old() {
     assert_eq!(world.update_state(&id), None, "a job has no rolling update");
     world.settle();
     assert_eq!(complete(&world, &id), 4);
-    // The history has an end.
+    // The history is bounded.
     world.set_history_limit(2);
     for _ in 0..4 {
         world.set_image(&id, "done");
@@ -286,7 +286,7 @@ fn job_retries_follow_restart_policy() {
     use RestartCondition::{Any, None as Never, OnFailure};
     for (condition, attempts, image_name, created, done) in [
         (None, 0, "done", 1, 1),
-        (Some(Any), 0, "done", 1, 1), // to run it again when it ended well is no job's wish
+        (Some(Any), 0, "done", 1, 1), // a job never reruns a task that succeeded
         (Some(OnFailure), 2, "crash", 3, 0),
         (Some(Any), 2, "reject", 3, 0),
         (Some(Never), 0, "crash", 1, 0),
@@ -300,7 +300,7 @@ fn job_retries_follow_restart_policy() {
         world.run_for(SECOND * 100);
         assert_eq!(world.tasks(&id).len(), created);
     }
-    // A place that is given up does not hold up the others.
+    // A failed slot does not block the others.
     let mut world = World::with_nodes(2);
     let id = job(&mut world, with_policy(image("done/10s"), policy(Some(Never), 0)), 1, 3);
     world.run();

@@ -1,4 +1,4 @@
-//! The way from one service to another over the swarm's networks, and nodes that can have none.
+//! Tests of `network why`, and of nodes that cannot use swarm networks.
 
 use crate::common::{World, image};
 use model::*;
@@ -10,7 +10,7 @@ struct Swarm {
     back: NetworkId,
 }
 
-/// On these networks, under these aliases.
+/// Returns a task spec that is attached to these networks with these aliases.
 fn on(networks: &[(&NetworkId, &str)]) -> TaskSpec {
     let request = |(id, alias): &(&NetworkId, &str)| NetworkRequest {
         network: NetworkTarget::Swarm((*id).clone()),
@@ -21,7 +21,7 @@ fn on(networks: &[(&NetworkId, &str)]) -> TaskSpec {
 }
 
 impl Swarm {
-    /// Two nodes, `a` and `b`, and two networks; the second has room for six.
+    /// Creates the nodes `a` and `b` and two networks, of which the second has six host addresses.
     fn new() -> Swarm {
         let mut world = World::with_nodes(2);
         world.change_cluster(|c| c.data_path_port = 4789);
@@ -52,7 +52,7 @@ impl Swarm {
         )
     }
 
-    /// The last step, which is the one that is missing, and where it ends.
+    /// Returns the failed step of a trace, and the outcome.
     fn failure(&self, from: &ServiceId, to: &ServiceId, name: &str) -> (TraceStage, String, String) {
         let trace = self.trace(from, to, name);
         let last = trace.steps.last().unwrap();
@@ -79,7 +79,7 @@ fn trace_reaches_destination_tasks() {
     assert!(lines[2].starts_with("stack_db.1 (10.0.6.") && lines[2].ends_with("take connections"), "{lines:?}");
     assert!(lines[3].contains("over 4789/udp; `swarmlite network check`"), "{lines:?}");
 
-    // Another one that answers to the name gets some of the connections: the commonest surprise.
+    // Another service with the same alias gets some of the connections, which is the most common surprise.
     swarm.world.create_service("old_db", 1, on(&[(&back, "db")]));
     swarm.world.settle();
     let trace = swarm.trace(&shop, &db, "db");
@@ -110,18 +110,18 @@ fn trace_reports_failure_and_remedy() {
         "shop is on front; alone is on no network of the swarm: `swarmlite service update --network-add front alone`"
     );
 
-    // Nobody behind the name.
+    // The destination has no tasks.
     let cache = swarm.world.create_service("cache", 0, on(&[(&front, "")]));
     swarm.world.settle();
     let (part, line, end) = swarm.failure(&shop, &cache, "cache");
     assert_eq!((part, line.as_str()), (TraceStage::Tasks, "no task takes connections; cache has none"));
     assert_eq!(end, "a connection is refused: nobody is there to take it");
 
-    // Nobody who connects.
+    // The client has no tasks.
     let (part, line, _) = swarm.failure(&cache, &shop, "shop");
     assert_eq!((part, line.as_str()), (TraceStage::Nodes, "no task of cache runs (`swarmlite service why cache`)"));
 
-    // No address: five are left beside the gateway, of which a service takes one and each task another.
+    // No address is free: there are five besides the gateway, and each service and each task takes one.
     let full = swarm.world.create_service("full", 3, on(&[(&back, "")]));
     swarm.world.settle();
     let late = swarm.world.create_service("late", 1, on(&[(&back, "")]));
@@ -154,7 +154,7 @@ fn node_without_networks_gets_no_attached_task() {
     let why = why::explain_service(&world.snapshot(), &world.service(&shop), world.now);
     let reason = "no node fits: a, b: it cannot have networks of the swarm, because the program nft is missing";
     assert_eq!(why.tasks.last().map(|t| t.line.as_str()), Some(reason), "{why:#?}");
-    // Somebody has installed it.
+    // The missing program is installed.
     world.change_node(&nodes[1], |n| n.description.as_mut().unwrap().no_networks = None);
     world.run();
     assert_eq!(nodes_of(world, &shop), vec![nodes[1].clone(); 4]);

@@ -1,4 +1,4 @@
-//! Networks of services: what is given to services and tasks, when, and what a change of them does.
+//! Tests of address and port allocation for services and tasks, and of changes to their networks.
 
 use crate::common::{SECOND, World};
 use model::*;
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use swarmlite_control::why;
 
-/// A network with this subnet.
+/// Creates a network with this subnet.
 fn network(world: &mut World, name: &str, subnet: &str) -> NetworkId {
     let subnet: ipnet::IpNet = subnet.parse().unwrap();
     let allocated = Subnet { subnet, range: None, gateway: subnet.hosts().next().unwrap(), reserved: Vec::new() };
@@ -18,7 +18,7 @@ fn network(world: &mut World, name: &str, subnet: &str) -> NetworkId {
     id
 }
 
-/// Tasks that are on these networks.
+/// Returns a task spec that is attached to these networks.
 fn on(networks: &[&NetworkId]) -> TaskSpec {
     let request = |id: &&NetworkId| request(id, &[]);
     TaskSpec { networks: networks.iter().map(request).collect(), ..TaskSpec::default() }
@@ -77,7 +77,7 @@ fn vip_and_task_addresses_come_in_one_commit() {
 #[test]
 fn task_is_pending_until_an_address_is_free() {
     let mut world = World::with_nodes(3);
-    // Besides the gateway there are five addresses: the service's, and those of four tasks.
+    // The subnet has five addresses besides the gateway: the service's VIP and four tasks.
     let small = network(&mut world, "small", "10.0.5.0/29");
     let web = world.create_service("web", 6, on(&[&small]));
     world.run();
@@ -185,7 +185,7 @@ fn contested_port_passes_to_second_service() {
     assert_eq!(published(&world, &lacks), [8080]);
 }
 
-/// What happens to a few services on one small network.
+/// An operation on one of a few services that share a small network.
 #[derive(Debug, Clone)]
 enum Op {
     Scale(usize, u64),
@@ -210,7 +210,8 @@ fn step() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// The world looks at every commit (S32); here, that whoever runs has an address, and whoever waits has none.
+    /// The harness checks for duplicate addresses at every commit (S32). This test adds that assigned tasks have an
+    /// address and pending tasks have none.
     // Promise: S32
     #[test]
     fn addresses_are_never_shared(steps in prop::collection::vec(step(), 1..40), prefix in 28..=29_u8) {

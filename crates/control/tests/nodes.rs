@@ -1,4 +1,4 @@
-//! Nodes that go down, are drained, paused, removed, and come back; and the restart supervisor.
+//! Tests of the restart supervisor, and of nodes that go down, are drained, paused or removed, and return.
 use crate::common::*;
 use model::*;
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn down_node_tasks_are_replaced_immediately() {
     assert!(world.running(&id).iter().all(|t| t.node_id.as_ref() != Some(&node)));
     let old = world.snapshot().task(&lost.id).unwrap().clone();
     assert_eq!((old.desired, old.status.state), (TaskState::Shutdown, TaskState::Running));
-    // It comes back: what it should no longer run is stopped, and nothing moves back.
+    // When the node returns, its old task is stopped and no task moves back.
     world.node_up(&node);
     world.settle();
     assert_eq!(world.snapshot().task(&lost.id).unwrap().status.state, TaskState::Shutdown);
@@ -35,7 +35,7 @@ fn down_node_tasks_are_orphaned_after_a_day() {
     world.node_down(node);
     let state = |w: &World| w.snapshot().task(&lost.id).unwrap().status.state;
     world.run_for(SECOND * 3600);
-    // Whoever edits the node meanwhile does not make the day longer.
+    // Editing the node does not extend the orphan period.
     world.set_availability(node, Availability::Drain);
     world.run_for(SECOND * (23 * 3600 - 1));
     assert_eq!(state(&world), TaskState::Running);
@@ -59,7 +59,7 @@ fn drain_stops_tasks_before_replacements_run() {
     world.settle();
     assert_eq!(world.running(&id).len(), 2);
     assert_eq!(world.snapshot().tasks_on_node(&node).filter(|t| t.is_active()).count(), 0);
-    // Active again: it takes new tasks, and gets none back.
+    // Once active again, the node takes new tasks but gets none back.
     world.set_availability(&node, Availability::Active);
     world.settle();
     assert_eq!(world.snapshot().tasks_on_node(&node).filter(|t| t.is_active()).count(), 0);
@@ -77,17 +77,17 @@ fn replacement_waits_out_grace_on_down_node() {
     let id = world.create_service("db", 1, spec);
     world.settle();
     let node = world.running(&id)[0].node_id.clone().unwrap();
-    // Its agent does not answer: as long as the node is there, it will say when the task has stopped.
+    // The agent does not respond. While the node is ready, the replacement waits for its report.
     world.offline.insert(node.clone());
     world.set_availability(&node, Availability::Drain);
     world.run_for(SECOND * 600);
     assert!(world.running(&id).is_empty());
-    // It is put down, long after it must have killed the task.
+    // The node is marked down long after it must have killed the task.
     world.node_down(&node);
     world.run();
     assert_eq!(world.running(&id).len(), 1);
 
-    // Another one goes down just after it was told.
+    // Another node goes down just after the stop request.
     let node = world.running(&id)[0].node_id.clone().unwrap();
     world.add_node();
     world.offline.insert(node.clone());
@@ -156,7 +156,7 @@ fn restart_policies_limit_restarts() {
         window: Some(Duration::from_secs(window)),
     };
     use RestartCondition::{Any, None, OnFailure};
-    // (policy, image, tasks that were made after ten minutes, whether one is still wanted)
+    // Each case is (policy, image, tasks created after ten minutes, whether one is still active).
     let table = [
         (policy(None, 0, 0), "crash", 1, false),
         (policy(None, 0, 0), "nginx", 1, true),
@@ -180,7 +180,7 @@ fn restart_policies_limit_restarts() {
         } else {
             assert_eq!(tasks.len(), created, "{policy:?} {image_name}");
         }
-        // And a new leader sees no reason to begin again.
+        // A new leader does not restart the count.
         world.change_leader();
         world.control();
         assert_eq!(world.tasks(&id).len(), tasks.len());
@@ -218,7 +218,7 @@ fn update_revives_finished_slot() {
     assert_eq!(world.running(&id).len(), 2);
 }
 
-/// The pauses before so many restarts of a task that fails each time, in seconds.
+/// Returns the delays in seconds before `count` restarts of a task that always fails.
 fn restart_delays(world: &mut World, id: &ServiceId, count: usize) -> Vec<u64> {
     let mut delays: Vec<(TaskId, u64)> = Vec::new();
     while delays.len() < count {
@@ -243,11 +243,11 @@ fn restart_delay_grows_with_failures() {
         (5, Backoff::default(), [5, 10, 20, 40, 80, 160, 300, 300]),
         (5, on(30), [5, 10, 20, 30, 30, 30, 30, 30]),
         (5, off, [5; 8]),
-        (600, Backoff::default(), [600; 8]), // longer than the bound: as the policy says
+        (600, Backoff::default(), [600; 8]), // longer than the maximum, so the policy's delay applies
     ] {
         for image_name in ["crash", "reject"] {
             let mut world = World::with_nodes(2);
-            world.set_history_limit(1); // what is forgotten is counted all the same
+            world.set_history_limit(1); // pruned tasks still count
             let policy = RestartPolicy { delay: Some(seconds(delay)), ..RestartPolicy::default() };
             let id =
                 world.create_service_with("web", 1, with_policy(image(image_name), policy), |s| s.backoff = backoff);
@@ -275,7 +275,7 @@ fn backoff_resets_after_long_run_or_update() {
     assert_eq!(fail_after(&mut world, SECOND * 59), (20, 3));
     assert_eq!(fail_after(&mut world, SECOND * 61), (5, 1));
     assert_eq!(fail_after(&mut world, SECOND), (10, 2));
-    // A node that goes is no failure, and no cure.
+    // A drain neither counts as a failure nor resets the count.
     let node = world.active(&id)[0].node_id.clone().unwrap();
     world.set_availability(&node, Availability::Drain);
     world.control();
@@ -284,7 +284,7 @@ fn backoff_resets_after_long_run_or_update() {
     assert_eq!(fail_after(&mut world, SECOND), (20, 3));
     world.set_image(&id, "v2");
     assert_eq!(fail_after(&mut world, SECOND * 10), (5, 1));
-    // What ends well does not fail: it is run again as its policy says.
+    // A task that completes has not failed, so it restarts without backoff.
     world.set_image(&id, "done");
     world.run_for(SECOND * 300);
     assert!(world.tasks(&id).iter().all(|t| t.failures == 0 || t.spec.image_reference() != "done"));

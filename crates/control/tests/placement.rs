@@ -1,4 +1,4 @@
-//! The scheduler, through whole reconciliations.
+//! Tests of the scheduler through full reconcile passes.
 use crate::common::*;
 use model::*;
 
@@ -88,7 +88,7 @@ fn host_port_is_exclusive_per_node() {
     world.set_image(&id, "v2");
     world.settle();
     assert_eq!(world.images(&id), ["v2"; 2]);
-    // The engine chooses: no conflict.
+    // The engine chooses the port, so there is no conflict.
     let any = world.create_service_with("any", 5, image("v1"), |s| s.endpoint = Some(host_port(0)));
     world.run();
     assert_eq!(world.running(&any).len(), 5);

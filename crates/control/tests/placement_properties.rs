@@ -1,5 +1,6 @@
-//! Whatever services ask of nodes and whatever becomes of the nodes: every task is where it may be, nothing is held twice, and it
-//! comes to rest. (The world checks each commit, and after each turn of the loops that nothing is wanted where it must not be.)
+//! Property test of placement. For any service requirements and node changes, every task is on a valid node, no
+//! resource is assigned twice, and the cluster converges. The harness checks each commit, and the placement after each
+//! run of the loops.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 
 const CPU: i64 = 1_000_000_000;
 
-/// What a service asks for.
+/// The requirements of a generated service.
 #[derive(Debug, Clone)]
 struct Requirements {
     replicas: u64,
@@ -202,7 +203,7 @@ proptest! {
     fn random_changes_keep_placement_valid(nodes in 1..5_usize, small in any::<bool>(), ops in prop::collection::vec(op(), 1..60)) {
         let mut world = World::with_nodes(nodes);
         if small {
-            // The smallest that the driver ever takes.
+            // The smallest budget that the driver uses.
             world.budget = swarmlite_control::Budget { changes: 16, bytes: 64 * 1024 };
         }
         let mut services = 0;
@@ -217,8 +218,8 @@ proptest! {
                 n.spec.availability = Availability::Active;
             });
         }
-        // What a waiting task says of why it waits is not written anew with each task that another service places. A leader
-        // that looks at everything does so, and what it places then may change what the ones before it said.
+        // A pending task's reason is not rewritten each time another service places a task. A new leader's full pass
+        // rewrites it, and that pass's placements can change earlier reasons again, so repeat it a few times.
         for _ in 0..4 {
             world.run_for(SECOND * 600);
             world.change_leader();

@@ -1,11 +1,11 @@
-//! Services whose tasks are plugins of the nodes' engines. (How they come and go: `scenarios/plugins.txt`.)
+//! Tests of services whose tasks are engine plugins. `scenarios/plugins.txt` covers their life cycle.
 
 use crate::common::World;
 use model::{Mode, PluginPrivilege, PluginSpec, RegistryAuth, ServiceId, TaskId, TaskSpec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What a change is, how it is made, and whether it replaces the tasks.
+/// A description of a change, the change itself, and whether it replaces the tasks.
 type Change = (&'static str, fn(&mut PluginSpec), bool);
 
 fn plugin() -> TaskSpec {

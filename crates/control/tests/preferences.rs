@@ -1,4 +1,4 @@
-//! Placement preferences: tasks are spread over the values of labels, level by level.
+//! Tests of placement preferences, which spread tasks over label values, level by level.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ fn spread(mut task: TaskSpec, over: &[&str]) -> TaskSpec {
     task
 }
 
-/// A world with a node for each of these labels; each is `key=value key=value`.
+/// Creates a cluster with one node per entry. Each entry lists labels as `key=value key=value`.
 fn world(nodes: &[&str]) -> (World, Vec<NodeId>) {
     let mut world = World::with_nodes(nodes.len());
     let ids = world.node_ids();
@@ -35,17 +35,17 @@ fn tasks_per_node(world: &World, service: &ServiceId, nodes: &[NodeId]) -> Vec<u
 fn preferences_spread_tasks_by_level() {
     const ZONES: &[&str] = &["zone=a", "zone=b", "zone=b", "zone=b"];
     const RACKS: &[&str] = &["zone=a rack=1", "zone=a rack=2", "zone=a rack=2", "zone=b rack=1"];
-    // (nodes, preferences, replicas, tasks on each node)
+    // Each case is (nodes, preferences, replicas, tasks on each node).
     type Case = (&'static [&'static str], &'static [&'static str], u64, &'static [usize]);
     let table: &[Case] = &[
         (ZONES, &["node.labels.zone"], 6, &[3, 1, 1, 1]),
         (ZONES, &[], 8, &[2, 2, 2, 2]),
-        // A node without the label is one more value.
+        // Nodes without the label form their own branch.
         (&["zone=a", "zone=b", "", ""], &["node.labels.zone"], 6, &[2, 2, 1, 1]),
         // Two levels.
         (RACKS, &["node.labels.zone", "node.labels.rack"], 8, &[2, 1, 1, 4]),
         (RACKS, &["node.labels.rack", "node.labels.zone"], 8, &[2, 2, 2, 2]),
-        // Docker knows labels only, and passes over anything else.
+        // Docker ignores preferences for anything but labels.
         (RACKS, &["node.hostname", "node.labels.zone"], 6, &[1, 1, 1, 3]),
         (ZONES, &["Node.Labels.zone"], 2, &[1, 1, 0, 0]),
     ];
@@ -103,7 +103,7 @@ fn engine_label_spread_survives_update() {
     assert_eq!(tasks_per_node(&world, &id, &ids), [2, 1, 1], "an update spreads them as well");
 }
 
-/// The tasks of a service by what their nodes have of these labels.
+/// Counts the tasks of a service by their nodes' values for these labels.
 fn by_values(world: &World, service: &ServiceId, keys: &[&str]) -> BTreeMap<Vec<String>, usize> {
     let snapshot = world.snapshot();
     let value = |node: &Arc<Node>, key: &str| node.spec.labels.get(key).cloned().unwrap_or_default();
@@ -119,8 +119,8 @@ fn by_values(world: &World, service: &ServiceId, keys: &[&str]) -> BTreeMap<Vec<
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
-    /// When everything fits, the values of each level differ by one task at most, wherever nodes were added and whatever
-    /// was scaled; and so do nodes with equal labels.
+    /// If all tasks fit, the branches of each level differ by at most one task after any scale-up, and so do nodes with
+    /// equal labels.
     // Promise: place-preferences
     #[test]
     fn every_level_is_balanced(
@@ -142,7 +142,7 @@ proptest! {
         let id = world.create_service("web", 0, spread(image("nginx"), over));
         let mut at_most = 0;
         for replicas in scales {
-            // Docker does not mind preferences when it scales down, and nothing moves afterwards: so only up.
+            // Only scale up: Docker ignores preferences when it scales down, and no task moves afterward.
             at_most = at_most.max(replicas);
             world.scale(&id, at_most);
             world.settle();

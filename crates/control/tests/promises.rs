@@ -1,5 +1,6 @@
-//! What an update promises while nothing else goes wrong: so many replicas are there at each moment, and tasks lie evenly. (That
-//! no commit does more than the update allows, whatever goes wrong, is S21, which the world checks at each commit.)
+//! Property tests of an update's guarantees when nothing else fails: enough replicas run at every moment, and tasks are
+//! spread evenly. The harness checks at every commit, even under faults, that no commit exceeds the update's limits
+//! (S21).
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -7,18 +8,18 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Clone)]
 enum Op {
-    /// Another image: a good one, a slow one, one that cannot be pulled.
+    /// Sets the image to a good one, a slow one, or one that cannot be pulled.
     Image(u8),
-    /// Nothing but a new version.
+    /// Forces an update without other changes.
     Force,
-    /// One step of all agents, or one look of the leader.
+    /// Advances all agents by one step. `Control` runs the control loops.
     Agents,
     Control,
     Pass(u64),
     ChangeLeader,
-    /// A node joins, and the service is spread anew.
+    /// Adds a node and rebalances the service.
     Join,
-    /// A plan is made, and made again later: it must be refused, or do no harm.
+    /// Saves a plan, which `ApplyStalePlan` commits later. It must then conflict or be harmless.
     SavePlan,
     ApplyStalePlan,
 }
@@ -60,7 +61,7 @@ fn rebalance(world: &mut World, id: &ServiceId) {
     });
 }
 
-/// Tasks of the service on each ready node.
+/// Returns the number of the service's running tasks on each node.
 fn distribution(world: &World, id: &ServiceId) -> BTreeMap<NodeId, usize> {
     let mut on: BTreeMap<NodeId, usize> = world.node_ids().into_iter().map(|n| (n, 0)).collect();
     for task in world.running(id) {
@@ -77,7 +78,8 @@ fn is_even(world: &World, id: &ServiceId) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// A stop-first update takes away no more than its parallelism, a start-first one and a move to another node nothing.
+    /// A stop-first update stops at most `parallelism` replicas at a time. A start-first update or a move never reduces
+    /// the running count.
     // Promise: sim-replicas
     #[test]
     fn replicas_stay_available_during_updates(
@@ -121,7 +123,7 @@ proptest! {
             }
             let running = world.running(&id).len() as u64;
             prop_assert!(running + missing >= replicas, "{running} of {replicas} are there after {op:?}");
-            // No more than one for each that is being replaced.
+            // Each replica has at most one replacement.
             let active = world.active(&id).len() as u64;
             prop_assert!(active <= 2 * replicas, "{active} tasks are wanted for {replicas} replicas");
         }
@@ -132,11 +134,11 @@ proptest! {
 }
 
 proptest! {
-    // Each case is many updates to the end.
+    // Fewer cases, because each runs many updates to completion.
     #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// On nodes that are equal no two differ by more than one task of a service, however often it was scaled and updated; when
-    /// nodes have joined, after it was spread anew.
+    /// On identical nodes, a service's task counts differ by at most one after any scaling and updates. After nodes
+    /// have joined, this holds once the service has been rebalanced.
     // Promise: sim-spread
     #[test]
     fn tasks_spread_evenly_on_identical_nodes(
@@ -162,13 +164,14 @@ proptest! {
                 }
                 _ => {}
             }
-            // In a start-first update the old task counts, as in Docker, though it goes: the new one may lie unevenly.
+            // As in Docker, the old task still counts during a start-first update, so the new tasks may be unevenly
+            // spread.
             if config.order == UpdateOrder::StartFirst {
                 world.settle();
                 ids.iter().for_each(|id| rebalance(&mut world, id));
             }
             world.settle();
-            // What is spread anew is not a matter of the state alone: it comes to an end.
+            // A rebalance takes time after the state has settled, so let it finish.
             world.run_for(SECOND * 600);
             for id in &ids {
                 prop_assert!(is_even(&world, id), "{action}: {:?}", distribution(&world, id));

@@ -1,4 +1,4 @@
-//! A state that is nearly full: what users may still do to it, and what it forgets.
+//! Tests of a state near its size limit: which changes are still allowed, and which history is pruned.
 use crate::common::*;
 use model::limits::{CONFIG_BYTES_LIMIT, STATE_BYTES_MAX};
 use model::*;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use store::{Change, Conflict, Snapshot, Store, Transaction};
 use swarmlite_control::{ReconcileKey, check_state_quota, reconcile};
 
-/// The same state with so many of the largest configs' data beside it.
+/// Returns the state with `count` maximum-size config payloads added.
 fn with_data(state: Snapshot, count: u64) -> Snapshot {
     let of = DependencyId::Config("c".repeat(25).parse().unwrap());
     let data: Arc<[u8]> = vec![7; CONFIG_BYTES_LIMIT - 1].into();
@@ -135,7 +135,7 @@ fn restart_window_bounds_kept_history() {
     let policy = RestartPolicy { delay, window, max_attempts: Some(1_000), ..RestartPolicy::default() };
     let id = world.create_service("web", 1, with_policy(image("crash"), policy));
     world.run_for(SECOND * 600);
-    // Of 21 failures, six lie within the window and the minute by which clocks may differ.
+    // Of 21 failures, six are within the window plus the one minute allowed for clock skew.
     assert_eq!(world.tasks(&id).len(), 6 + 1, "with the one that is to follow");
 }
 

@@ -1,4 +1,4 @@
-//! Spreading services anew: one move at a time, and only moves that help.
+//! Tests of rebalancing: one move at a time, and only moves that improve the balance.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use swarmlite_control::dry_run::{DryRunOptions, StepAction, simulate};
 
-/// Asks for the service to be spread anew, as the API does.
+/// Requests a rebalance of the service, as the API does.
 fn request_rebalance(world: &mut World, id: &ServiceId) {
     let asked_at = world.now;
     world.edit_service(id, |s| s.progress.rebalance = Some(Rebalance { asked_at, ..Rebalance::default() }));
 }
 
-/// How many running tasks of the service are on each node, in the order of the nodes.
+/// Returns the number of the service's running tasks on each node, in node order.
 fn distribution(world: &World, id: &ServiceId) -> Vec<usize> {
     let running = world.running(id);
     let on = |node: &NodeId| running.iter().filter(|t| t.node_id.as_ref() == Some(node)).count();
@@ -24,7 +24,7 @@ fn is_requested(world: &World, id: &ServiceId) -> bool {
     world.service(id).progress.rebalance.is_some_and(|r| r.given_up.is_none())
 }
 
-/// A world in which all tasks of the services are on the first node, and the others are empty.
+/// Creates a cluster in which all tasks run on the first node and the other nodes are empty.
 fn lopsided(nodes: usize, services: &[(&str, u64)]) -> (World, Vec<ServiceId>) {
     let mut world = World::with_nodes(1);
     let ids: Vec<ServiceId> = services.iter().map(|(name, n)| world.create_service(name, *n, image("v1"))).collect();
@@ -34,8 +34,8 @@ fn lopsided(nodes: usize, services: &[(&str, u64)]) -> (World, Vec<ServiceId>) {
     (world, ids)
 }
 
-/// Lets things go on for so long; never may the service have fewer running tasks than `wanted`, nor more than one that is
-/// being moved. Returns how many tasks were made.
+/// Runs the cluster for `time`, asserting that at least `desired` tasks run and at most one is being moved. Returns the
+/// number of tasks created.
 fn watch(world: &mut World, id: &ServiceId, desired: usize, time: Duration) -> usize {
     let end = world.now.plus(time);
     let before: BTreeSet<TaskId> = world.tasks(id).iter().map(|t| t.id.clone()).collect();
@@ -129,7 +129,7 @@ fn failed_move_aborts_rebalance() {
         let moved = distribution(&world, &ids[0]).iter().skip(1).sum::<usize>();
         assert!(moved <= 1, "{bad} after {after} s: {:?}", distribution(&world, &ids[0]));
         world.settle();
-        // Asking again is another try.
+        // A new request starts another attempt.
         request_rebalance(&mut world, &ids[0]);
         world.run_for(SECOND * 120);
         assert_eq!(distribution(&world, &ids[0]), [2, 2, 2], "{bad} after {after} s");
@@ -154,7 +154,7 @@ fn update_takes_precedence_over_rebalance() {
     assert_eq!(world.images(&ids[0]), ["v2"; 6]);
     assert_eq!(distribution(&world, &ids[0]), [2, 2, 2]);
 
-    // One that begins on the way is not held up.
+    // An update that starts during a move is not blocked.
     let (mut world, ids) = lopsided(3, &[("web", 6)]);
     request_rebalance(&mut world, &ids[0]);
     world.control();
@@ -245,7 +245,7 @@ fn single_task_services_balance_node_load() {
 
 #[test]
 fn rebalance_respects_preferences_and_filters() {
-    // Two zones, all tasks in one of them; and one node too small for any.
+    // Two zones, with all tasks in one of them, and one node that is too small for any task.
     let mut world = World::with_nodes(2);
     let zone = |world: &mut World, node: usize, zone: &str| {
         let id = world.node_ids()[node].clone();
@@ -310,7 +310,7 @@ fn on_join_policy_fills_new_or_returning_node() {
     world.run_for(SECOND * 120);
     assert_eq!((distribution(&world, &id), distribution(&world, &other)), (vec![2, 2, 2], vec![4, 0, 0]));
     assert_eq!(world.service(&other).meta.version, version, "what has no use for the node is not written to");
-    // Down and back, and drained and back.
+    // The node goes down and returns, and is then drained and reactivated.
     world.node_down(&new);
     world.run_for(SECOND * 60);
     assert_eq!(distribution(&world, &id), [3, 3, 0]);
@@ -328,7 +328,7 @@ fn on_join_policy_fills_new_or_returning_node() {
 // Promise: rebalance-asked
 #[test]
 fn join_triggers_one_rebalance_within_window() {
-    // A move fails: the same join is no reason for another try.
+    // After a failed move, the same join does not trigger another attempt.
     let mut world = World::with_nodes(2);
     enable_rebalance_on_join(&mut world);
     let id = world.create_service("web", 6, image("v1"));
@@ -345,7 +345,7 @@ fn join_triggers_one_rebalance_within_window() {
     world.run_for(SECOND * 120);
     assert_eq!(distribution(&world, &id).iter().max(), Some(&2), "another join is");
 
-    // What joined long ago is no reason either.
+    // A node that joined long ago does not trigger a rebalance either.
     let mut world = World::with_nodes(2);
     let id = world.create_service("web", 6, image("v1"));
     world.settle();
@@ -382,7 +382,7 @@ fn dry_run_predicts_rebalance() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever lies how, asking all services at once comes to an end, evenly, and with few moves.
+    /// From any distribution, rebalancing all services concurrently terminates, evenly and with few moves.
     // Promise: rebalance-moves
     #[test]
     fn concurrent_rebalances_converge_evenly(
@@ -420,7 +420,8 @@ proptest! {
                 prop_assert!(on.iter().max().unwrap() - on.iter().min().unwrap() <= 1, "nodes {:?}", counts);
             }
         }
-        // A service may make way for another twice, where there are few tasks; on the whole there are not more moves than tasks.
+        // With few tasks, one service may move twice to make space for another. Overall there are no more moves than
+        // tasks.
         let (all, created) = (replicas.iter().sum::<u64>(), ids.iter().map(|id| world.tasks(id).len() as u64).sum::<u64>());
         prop_assert!(created <= 2 * all, "{} tasks were made of {}", created, all);
         world.settle();

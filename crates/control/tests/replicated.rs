@@ -1,4 +1,4 @@
-//! The replicated orchestrator and the reaper, as scenarios.
+//! Tests of the replicated orchestrator and the task reaper.
 use crate::common::*;
 use model::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,7 @@ fn new_tasks_take_the_lowest_free_slots() {
     let id = world.create_service("web", 4, image("nginx"));
     world.settle();
     assert_eq!(slots(&world, &id), [1, 2, 3, 4]);
-    // Slots 1 and 2 are on two nodes, 3 and 4 are second copies: they go first.
+    // Slots 1 and 2 are on different nodes. Slots 3 and 4 are the second task on their node, so they are removed first.
     world.scale(&id, 2);
     world.settle();
     assert_eq!(slots(&world, &id), [1, 2]);
@@ -132,7 +132,7 @@ fn history_is_bounded_per_slot() {
 
 #[test]
 fn scaling_to_zero_and_back_reuses_no_id() {
-    let mut world = World::with_nodes(2); // the world's witness looks at the ids
+    let mut world = World::with_nodes(2); // the invariant checker detects reused IDs
     let id = world.create_service("web", 3, image("nginx"));
     for replicas in [0, 3, 0, 2, 0, 3] {
         world.settle();

@@ -1,14 +1,14 @@
-//! Scenarios: text files in `tests/scenarios/` that state a cluster, commands and time steps, and what is to be seen then.
-//! They are written for readers who have never seen this code; `script/mod.rs` says what the commands are.
+//! Runs the scenario files in `tests/scenarios/`. Each describes a cluster, commands and time steps, and their expected
+//! output. They are written for readers who do not know this code; `script/mod.rs` documents the commands.
 //!
-//! `SWARMLITE_RECORD_SCENARIOS=1 cargo test -p swarmlite-control --test scenarios` writes down what is seen now. Read the
-//! difference before you keep it.
-#![allow(clippy::disallowed_methods)] // the scenarios are files, and are recorded here
+//! `SWARMLITE_RECORD_SCENARIOS=1 cargo test -p swarmlite-control --test scenarios` records the current output. Review
+//! the diff before you commit it.
+#![allow(clippy::disallowed_methods)] // reads and records the scenario files
 
 use crate::script::{self, Scenario, Script};
 use std::path::PathBuf;
 
-/// Fewer would mean that files were not found.
+/// A lower count means that some files were not found.
 const SCENARIOS_MIN: usize = 60;
 
 fn files() -> Vec<PathBuf> {
@@ -43,7 +43,7 @@ fn all_scenarios_match_expected_output() {
     assert!(!only.is_empty() || count >= SCENARIOS_MIN, "only {count} scenarios were found");
 }
 
-/// Plays one scenario; what is seen is put into the file's text in the place of what was expected.
+/// Runs one scenario and returns its differences. Replaces the expected output in `file` with the actual output.
 fn run(scenario: &Scenario, file: &mut String) -> Vec<String> {
     let mut script = Script::default();
     let mut differences = Vec::new();
@@ -52,7 +52,7 @@ fn run(scenario: &Scenario, file: &mut String) -> Vec<String> {
         if actual != step.expected {
             let (command, expected) = (&step.command, &step.expected);
             differences.push(format!("$ {command}\nexpected:\n{expected}seen:\n{actual}"));
-            // Steps are found by what stands in the file: commands with the same words may come again.
+            // Locate the step by its number, because the same command can occur several times.
             let before = format!("== {}\n", scenario.title);
             let start = file.find(&before).expect("the scenario is in its file");
             let at = start + position(&file[start..], step.number);
@@ -63,7 +63,7 @@ fn run(scenario: &Scenario, file: &mut String) -> Vec<String> {
     differences
 }
 
-/// Where the command with this number (from 0) begins in the text of a scenario.
+/// Returns the byte offset of the command with this zero-based number in the text of a scenario.
 fn position(text: &str, number: usize) -> usize {
     let mut at = 0;
     let mut left = number;

@@ -8,7 +8,7 @@ const GIB: i64 = 1 << 30;
 
 type SpecChange = fn(&mut ServiceSpec);
 
-/// Changes to a plain service with one replica. Most make the old and the new task compete for something on the only node.
+/// Variants of a service with one replica. Most make the old and the new task compete for something on the only node.
 fn variants() -> Vec<(&'static str, SpecChange)> {
     vec![
         ("plain", |_| {}),

@@ -1,4 +1,4 @@
-//! Updates, as scenarios.
+//! Tests of rolling updates and rollbacks.
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ fn count(world: &World, id: &ServiceId, image: &str) -> usize {
     world.images(id).iter().filter(|i| *i == image).count()
 }
 
-/// Runs everything, and returns the fewest tasks that ran, the most that ran, and the most new ones that were not running.
+/// Runs the cluster, and returns the minimum and maximum number of running tasks and the maximum number of starting
+/// ones.
 fn watch(world: &mut World, id: &ServiceId, until: Duration) -> (usize, usize, usize) {
     let end = world.now.plus(until);
     let (mut fewest, mut most, mut in_flight) = (usize::MAX, 0, 0);
@@ -62,7 +63,7 @@ fn parallelism_and_delay_are_honored() {
     assert_eq!(count(&world, &id, "v2"), 4);
     watch(&mut world, &id, SECOND * 20);
     assert_eq!(count(&world, &id, "v2"), 6);
-    // 0 is all at once.
+    // A parallelism of 0 replaces all tasks concurrently.
     world.change_service(&id, |s| {
         s.update = config(|c| c.parallelism = 0);
         Arc::make_mut(&mut s.task).container_mut().unwrap().image = "v3".into();
@@ -113,7 +114,7 @@ fn failing_update_pauses() {
         world.change_leader();
         world.run_for(SECOND * 60);
         assert_eq!(count(&world, &id, "v1"), left, "a new leader leaves it paused");
-        // The way out is another change.
+        // Another update resumes it.
         world.set_image(&id, "v3");
         world.settle();
         assert_eq!(world.images(&id), ["v3"; 4]);
@@ -131,7 +132,7 @@ fn failure_after_monitor_period_does_not_pause() {
     let new = world.running(&id).into_iter().find(|t| t.spec.image_reference() == "v2").unwrap();
     world.set_status(&new.id, TaskState::Failed);
     world.run_for(SECOND * 6);
-    // What follows it is a restart: what it needs may not be there yet.
+    // Its replacement is an ordinary restart, whose failure does not count either.
     let restarted = world.running(&id).into_iter().find(|t| t.slot == new.slot).unwrap();
     world.set_status(&restarted.id, TaskState::Failed);
     world.settle();
@@ -253,7 +254,7 @@ fn update_follows_concurrent_spec_changes() {
     assert_eq!(world.images(&id), ["v3"; 6]);
     world.set_image(&id, "v4");
     world.control();
-    world.set_image(&id, "v3"); // and back, before it got far
+    world.set_image(&id, "v3"); // revert before the update gets far
     world.settle();
     assert_eq!(world.images(&id), ["v3"; 6]);
 }
@@ -264,7 +265,7 @@ fn update_replaces_unschedulable_tasks() {
     let id = world.create_service("web", 3, with_reservation(image("v1"), 64_000_000_000, 0));
     world.run();
     assert!(world.running(&id).is_empty());
-    // An update that helps nobody is waited for, but not for ever.
+    // The update waits for tasks that cannot be scheduled, but only up to a timeout.
     world.change_service(&id, |s| Arc::make_mut(&mut s.task).force_update += 1);
     world.run();
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Updating);
@@ -288,12 +289,12 @@ fn start_first_keeps_all_replicas_running() {
     assert_eq!((fewest, most), (3, 4));
     world.settle();
     assert_eq!(world.images(&id), ["v2"; 3]);
-    // A new one that fails leaves the old one running.
+    // A failed replacement leaves the old task running.
     world.set_image(&id, "reject");
     world.run_for(SECOND * 60);
     assert_eq!(world.update_state(&id).unwrap().0, UpdateState::Paused);
     assert_eq!(count(&world, &id, "v2"), 3);
-    // Changed twice on the way.
+    // The spec changes again during the update.
     world.set_image(&id, "v3");
     world.control();
     world.set_image(&id, "v4");
@@ -310,7 +311,7 @@ fn start_first_backs_off_after_late_failure() {
     world.settle();
     world.set_image(&id, "reject");
     world.control();
-    // It outlives its watch, and the loops never see it run: the old task goes on.
+    // The task outlives its monitoring period, but the loops never see it running, so the old task stays.
     let first = world.active(&id).into_iter().find(|t| t.spec.image_reference() == "reject").unwrap();
     world.set_status(&first.id, TaskState::Running);
     world.pass(SECOND * 10);
@@ -342,7 +343,7 @@ fn node_failure_does_not_stop_update() {
 // Promise: loops-stateless
 #[test]
 fn zero_history_still_detects_failures() {
-    // Two of four may fail; with no history the reaper could take the tasks that say so.
+    // Two of four tasks may fail. Without history, the reaper could delete the tasks that record the failures.
     for history in [0, 1, 5] {
         let mut world = World::with_nodes(3);
         world.set_history_limit(history);
@@ -360,7 +361,7 @@ fn zero_history_still_detects_failures() {
 // Promise: update-watch
 #[test]
 fn last_task_is_monitored_beyond_the_delay() {
-    // (delay, monitor, how long after the last task runs it fails, whether that counts)
+    // Each case is (delay, monitor, run time of the last task before it fails, whether the failure counts).
     for (delay, monitor, age, counts) in [
         (0, 5, 4, true),
         (0, 5, 6, false),
@@ -397,7 +398,7 @@ fn update_outcome_ignores_leader_changes() {
         for step in 0..120 {
             if step == change_at {
                 world.change_leader();
-                world.pass(Duration::from_millis(300)); // nobody leads
+                world.pass(Duration::from_millis(300)); // no leader
             }
             world.control();
             world.agents();

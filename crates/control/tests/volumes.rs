@@ -7,7 +7,7 @@ use swarmlite_control::change::{self, Rejection};
 use swarmlite_control::dry_run::{DryRunOptions, simulate, what_if};
 use swarmlite_control::{Budget, InjectedBugs, reconcile_with_bugs, volumes, why};
 
-/// A world with a cluster object and the nodes `a`, `b` and `c`.
+/// Creates a cluster with a cluster object and the nodes `a`, `b` and `c`.
 fn world() -> World {
     let mut world = World::with_nodes(0);
     world.change_cluster(|_| {});
@@ -56,7 +56,7 @@ fn database() -> (World, ServiceId, NodeId) {
     (world, db, a)
 }
 
-/// The host names of the running tasks, by slot.
+/// Returns the host names of the running tasks, ordered by slot.
 fn hosts(world: &World, service: &ServiceId) -> String {
     let snapshot = world.snapshot();
     let host =

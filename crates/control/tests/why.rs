@@ -1,4 +1,4 @@
-//! Why a service is not as it should be, in words.
+//! Tests of the explanations of `service why`.
 use crate::common::*;
 use model::*;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use swarmlite_control::why::{self, ServiceExplanation};
 const CPU: i64 = 1_000_000_000;
 const MIB: i64 = 1 << 20;
 
-/// Nodes with these host names.
+/// Creates a cluster of nodes with these host names.
 fn world(names: &[&str]) -> (World, Vec<NodeId>) {
     let mut world = World::with_nodes(names.len());
     let ids = world.node_ids();
@@ -29,12 +29,12 @@ fn explain(world: &World, id: &ServiceId) -> ServiceExplanation {
     why
 }
 
-/// `web.1: line`, of each task.
+/// Formats each task's explanation as `web.1: line`.
 fn lines(why: &ServiceExplanation) -> Vec<String> {
     why.tasks.iter().map(|t| format!("{}: {}", t.name, t.line)).collect()
 }
 
-/// Ids are random to a reader: `(0000abc…)` becomes `(..)`.
+/// Masks task IDs: `(0000abc…)` becomes `(..)`.
 fn mask_ids(text: &str) -> String {
     let mut output = String::new();
     let mut rest = text;
@@ -213,7 +213,7 @@ fn oom_kill_is_reported() {
     let id = world.create_service("web", 1, with_policy(image("nginx"), none));
     world.settle();
     let task = world.running(&id)[0].clone();
-    // What the agent makes of the engine's words.
+    // The error that the agent reports for an OOM kill.
     let err = "task: non-zero exit (137): OOMKilled (out of memory: the task's limit is 16777216 bytes)";
     world.set_status_with(&task.id, TaskState::Failed, |s| {
         s.err = err.into();
@@ -316,7 +316,7 @@ fn update_reports_what_it_waits_for() {
     world.run();
     world.pass(SECOND * 8);
     assert_eq!(explain(&world, &id).update, "update: 1 of 3 tasks updated; 12 s left of the delay between two tasks");
-    // A task that does not come up.
+    // The next task never starts.
     nodes.iter().for_each(|n| _ = world.offline.insert(n.clone()));
     world.run_for(SECOND * 12);
     world.run_for(SECOND * 61);
@@ -403,7 +403,7 @@ fn job_reports_its_progress() {
     world.settle();
     assert_eq!(explain(&world, &id).lines, ["3 of 3 completions, 0 running"]);
     assert_eq!(explain(&world, &id).tasks, []);
-    // Another run of it has failed, and one is well.
+    // One more run fails, and the next succeeds.
     for image in ["reject", "done"] {
         world.set_image(&id, image);
         world.run_for(SECOND * 2);
@@ -429,7 +429,7 @@ fn scheduled_job_reports_next_run() {
             history: 5,
         });
     });
-    // The world begins at 19:16:40 there.
+    // The test clock starts at 19:16:40 in that zone.
     world.run();
     assert_eq!(explain(&world, &id).lines[1], "next run: 1970-01-12 19:20 Asia/Kolkata");
     world.run_for(SECOND * 600);

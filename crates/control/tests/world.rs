@@ -1,5 +1,5 @@
-//! Whatever users, nodes, tasks, leaders and clocks do, in any order: the invariants hold at every commit, and once it is
-//! quiet everything comes to be as it is wanted.
+//! Property tests with random actions of users, nodes, tasks, leaders and clocks. The invariants must hold at every
+//! commit, and the cluster must converge once the faults stop.
 use crate::common::*;
 use model::*;
 use proptest::prelude::*;
@@ -17,13 +17,13 @@ enum Op {
         service: usize,
         replicas: u64,
     },
-    /// Of another mode than replicated: of each of them with each schedule.
+    /// Creates a global service or a job, with or without a schedule.
     CreateOther {
         mode: u8,
         schedule: u8,
         concurrent: u64,
     },
-    /// Another image, and the same once more.
+    /// Forces an update without other changes.
     Force {
         service: usize,
     },
@@ -31,17 +31,17 @@ enum Op {
     Rollback {
         service: usize,
     },
-    /// Where its tasks may be.
+    /// Changes a service's placement.
     SetPlacement {
         service: usize,
         kind: u8,
     },
-    /// A node gets another label.
+    /// Changes a node's label.
     Label {
         node: usize,
         ssd: bool,
     },
-    /// Somebody asks for services to be spread anew, or it is the cluster's policy.
+    /// Requests a rebalance of all services. `Policy` sets the cluster's rebalance policy.
     Rebalance,
     Policy {
         on_join: bool,
@@ -92,9 +92,9 @@ enum Op {
         back: bool,
     },
     ChangeLeader,
-    /// An old leader makes a plan of what it sees...
+    /// Saves the plan that the leader would propose now.
     SavePlan,
-    /// ...and it reaches the log only now.
+    /// Commits the saved plan late.
     ApplyStalePlan,
 }
 
@@ -157,7 +157,7 @@ fn spec(kind: u8) -> TaskSpec {
     }
 }
 
-/// Constraints and preferences over a label that nodes get and lose.
+/// Returns constraints or preferences for a label that nodes gain and lose.
 fn placement(kind: u8) -> Option<Placement> {
     let constraint = |text: &str| vec![text.parse().unwrap()];
     let preferences = vec![Preference::Spread("node.labels.disk".into())];
@@ -170,7 +170,7 @@ fn placement(kind: u8) -> Option<Placement> {
     }
 }
 
-/// Another number of replicas, or of completions.
+/// Changes the number of replicas or completions.
 fn resize(world: &mut World, id: &ServiceId, n: u64) {
     world.change_service(id, |s| match &mut s.mode {
         Mode::Replicated { replicas } => *replicas = n,
@@ -179,7 +179,7 @@ fn resize(world: &mut World, id: &ServiceId, n: u64) {
     });
 }
 
-/// What the API does with `node rebalance`.
+/// Requests a rebalance, as the API does for `node rebalance`.
 fn request_rebalance(world: &mut World, id: &ServiceId) {
     let asked_at = world.now;
     if !matches!(world.service(id).spec.mode, Mode::Replicated { .. }) {
@@ -191,7 +191,7 @@ fn request_rebalance(world: &mut World, id: &ServiceId) {
     });
 }
 
-/// What the API does with `service rollback`.
+/// Rolls a service back, as the API does for `service rollback`.
 fn roll_back(world: &mut World, id: &ServiceId) {
     let Some(previous) = world.service(id).previous_spec.filter(|p| !p.mode.is_job()) else { return };
     let now = world.now;
@@ -224,7 +224,7 @@ impl Run {
             concurrency: *concurrency,
             history: 2,
         });
-        // A job that does not end would be in the way of its own schedule, which is another story.
+        // Jobs must finish, because one that never ends would block its own schedule.
         let task = if mode.is_job() { image("done/20s") } else { image("v1") };
         world.create_service_with(&format!("s{}", self.services), 0, task, |s| (s.mode, s.cron) = (mode, cron));
     }
@@ -298,7 +298,7 @@ impl Run {
             Op::ClockJump { back: false } => world.pass(SECOND * 3600),
             Op::ClockJump { back: true } => {
                 world.now = Timestamp(world.now.0 - 3_600_000_000_000);
-                // Timers do not mean what they meant: the driver looks at everything then.
+                // After a backward jump the timers are invalid, and the driver does a full pass.
                 world.change_leader();
             }
             Op::ChangeLeader => world.change_leader(),
@@ -307,8 +307,8 @@ impl Run {
         }
     }
 
-    /// A plan that is out of date is refused, or harmless. (Two plans for *different* services could together overbook a
-    /// node; that the log refuses proposals of a leader that is none any more is not the loops' business.)
+    /// A stale plan must conflict or be harmless. Two plans for *different* services could together overcommit a node,
+    /// but rejecting a deposed leader's proposals is the job of the log, not of the loops.
     fn apply_stale_plan(&mut self, world: &mut World) {
         let Some(transaction) = self.stale_plan.take() else { return };
         let reserves =
@@ -349,7 +349,7 @@ proptest! {
         world.settle();
     }
 
-    /// A small budget splits every plan, and changes nothing else.
+    /// A small budget splits every plan without changing the outcome.
     // Promise: L4
     #[test]
     fn cluster_converges_with_small_budget(nodes in 1..4_usize, ops in prop::collection::vec(op(), 1..40)) {
@@ -364,7 +364,7 @@ proptest! {
     }
 }
 
-/// Found by the properties: history that was given up in several steps was taken for a run that goes on.
+/// Regression test: a run whose history was pruned in several transactions was treated as still active.
 // Promise: sim-history
 #[test]
 fn partly_pruned_run_does_not_restart() {
@@ -384,7 +384,8 @@ fn partly_pruned_run_does_not_restart() {
     assert!(iterations.len() >= 5, "{iterations:?}");
 }
 
-/// Of two slots that changed places in one plan only the first fitted the transaction, and its node had a task too many.
+/// Regression test: when two slots swapped nodes in one plan and only the first fit the transaction, its node exceeded
+/// the replica limit.
 // Promise: S18
 #[test]
 fn truncated_plan_respects_max_replicas() {
@@ -407,12 +408,12 @@ fn truncated_plan_respects_max_replicas() {
     }
 }
 
-/// Nodes, changes in a transaction, and slots that are updated at a time.
+/// Returns combinations of node count, changes per transaction and update parallelism.
 fn budget_cases() -> impl Iterator<Item = (usize, usize, u64)> {
     (1..5).flat_map(|nodes| (1..9).flat_map(move |changes| (0..6).map(move |concurrent| (nodes, changes, concurrent))))
 }
 
-/// The place counted as done, and another one was opened beside the successor.
+/// Regression test: the slot counted as complete, so another slot was started alongside the replacement.
 #[test]
 fn late_success_does_not_exceed_job_concurrency() {
     let mut world = World::with_nodes(2);

@@ -1,5 +1,4 @@
-//! Containers that are no tasks, on networks that such containers may join: the addresses that they get, and what their nodes say of
-//! them.
+//! Standalone containers on attachable networks: address allocation, and the attachments that their nodes report.
 
 use crate::{address, endpoint};
 use ipnet::IpNet;
@@ -12,36 +11,37 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use store::{Change, Check, ObjectId, Snapshot, Transaction};
 
-/// Changes of one transaction. What is left is found again.
+/// The maximum number of changes per transaction. A later pass handles the rest.
 const MAX_CHANGES: usize = 100;
 
-/// Why a container gets no address, in Docker's words: its engine says it to whoever started it.
+/// The reason why a container gets no address. The messages are Docker's, and the engine returns them to the user who
+/// started the container.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AttachError {
-    /// There is no such network any more.
+    /// The network no longer exists.
     #[error("network {0} not found")]
     NoNetwork(NetworkId),
-    /// Only services' tasks can be on it.
+    /// The network is not attachable, so only tasks can join it.
     #[error("network {0} not manually attachable")]
     NotAttachable(NetworkName),
-    /// Somebody else has the one that was asked for, or nobody can.
+    /// The requested address is in use or is not assignable.
     #[error("Address already in use: {address} cannot be given on network {network}")]
     Taken {
-        /// On which network.
+        /// The network.
         network: NetworkName,
         /// The address.
         address: IpAddr,
     },
-    /// All are held.
+    /// All addresses are in use.
     #[error("{0}")]
     Exhausted(String),
 }
 
-/// Gives a container on this node an address. `None` for the transaction when it has it already: a task's, say, whose container is
-/// started again.
+/// Allocates an address to a container on this node. The transaction is `None` if the node already holds the address,
+/// for example when a task's container restarts.
 ///
 /// # Errors
-/// The network is not for such containers, or the address is somebody else's, or none is left.
+/// Fails if the network is not attachable, the requested address is in use, or no address is free.
 pub fn allocate(
     state: &Snapshot,
     node: &NodeId,
@@ -76,8 +76,8 @@ pub fn allocate(
     Ok((Some(tx), address))
 }
 
-/// Makes the places of a node's containers what the node says. Those that it does not name are given back. A place that cannot be, as
-/// the address is somebody else's by now, is left out.
+/// Updates the stored attachments of a node to match its report. Attachments that are not reported are released. An
+/// invalid attachment, for example one whose address now has another holder, is skipped.
 pub fn sync_reported(
     state: &Snapshot,
     node: &NodeId,
@@ -114,7 +114,7 @@ pub fn sync_reported(
     tx
 }
 
-/// Gives back what containers had on nodes, or on networks, that are gone.
+/// Releases the attachments whose node or network no longer exists.
 pub fn prune(state: &Snapshot, now: Timestamp) -> Option<Transaction> {
     let is_gone =
         |a: &&Arc<NetworkAttachment>| state.node(&a.node).is_none() || state.network(&a.attachment.network).is_none();
@@ -140,12 +140,12 @@ fn is_on_node(state: &Snapshot, holder: &ObjectId, node: &NodeId) -> bool {
     }
 }
 
-/// The place that a node speaks of; `None` when it cannot be.
+/// Converts a reported attachment, or returns `None` if it is invalid.
 fn validate_reported(state: &Snapshot, node: &NodeId, reported: &ReportedAttachment) -> Option<Attachment> {
     let network = state.network(&reported.network).filter(|n| n.spec.attachable)?;
     let own = |holder: &ObjectId| matches!(holder, ObjectId::NetworkAttachment(_)) && is_on_node(state, holder, node);
     let is_free = |address: IpAddr| state.holders(&network.id, address).all(own);
-    // Twice the same would be one.
+    // Remove duplicates.
     let addresses: BTreeSet<IpAddr> = reported.addresses.iter().copied().collect();
     let addresses = addresses.into_iter().filter(|a| is_free(*a)).map(|a| with_prefix(network, a));
     let addresses: Vec<IpNet> = addresses.collect::<Option<_>>()?;
@@ -153,21 +153,21 @@ fn validate_reported(state: &Snapshot, node: &NodeId, reported: &ReportedAttachm
     (!attachment.addresses.is_empty()).then_some(attachment)
 }
 
-/// Nobody else gets the addresses meanwhile that this node's containers did not have.
+/// Adds checks that the addresses that are new to this node are still free at commit time.
 fn add_address_checks(state: &Snapshot, attachment: &Attachment, tx: &mut Transaction) {
     for address in attachment.addresses.iter().map(IpNet::addr).filter(|a| !state.is_held(&attachment.network, *a)) {
         tx.check(Check::AddressFree { network: attachment.network.clone(), address });
     }
 }
 
-/// The address with its subnet's prefix length; `None` when it is in none.
+/// Returns the address with its subnet's prefix length, or `None` if no subnet of the network can assign it.
 fn with_prefix(network: &Network, address: IpAddr) -> Option<IpNet> {
     let subnet = network.subnets.iter().find(|s| s.subnet.contains(&address) && s.gateway != address)?;
     IpNet::new(address, subnet.subnet.prefix_len()).ok()
 }
 
-/// An address that is free. It does not follow those that tasks get, so that neither is in the way of the other, and one that was
-/// just freed is seldom hit.
+/// Returns a free address. The search starts at a random point instead of the tasks' cursor, so the two allocators
+/// rarely conflict and a freed address is rarely reused soon.
 fn find_free_address(state: &Snapshot, network: &Network, is_ipv6: bool, id: &AttachmentId) -> Option<IpNet> {
     let seed = id.as_str().bytes().fold(0_u64, |sum, b| sum.wrapping_mul(31).wrapping_add(b.into()));
     network.subnets.iter().filter(|s| s.subnet.addr().is_ipv6() == is_ipv6).find_map(|subnet| {
@@ -189,7 +189,8 @@ mod tests {
         Network { id: id(n), spec: NetworkSpec { attachable, ..network.spec.clone() }, ..network }
     }
 
-    /// Two networks of which one is open to all, two nodes, and a task on the first with an address on each.
+    /// Returns a state with two networks (one attachable), two nodes, and a task on the first node with an address on
+    /// each network.
     fn swarm() -> Snapshot {
         let nodes = [1, 2].map(|n| Node { id: id(n), ..testing::node("h") }.into());
         let at = |n| Attachment { network: id(n), addresses: vec!["10.0.1.2/24".parse().unwrap()], aliases: vec![] };
@@ -244,7 +245,7 @@ mod tests {
         assert_eq!(rejected(2, request(10, Some("10.0.1.2"))), taken("10.0.1.2"));
         assert_eq!(rejected(2, request(10, Some("10.0.1.1"))), taken("10.0.1.1"), "the gateway's");
         assert!(matches!(rejected(1, request(12, None)), AttachError::NoNetwork(_)));
-        // A task's container that is started again has its own.
+        // A task's restarted container keeps its address.
         let own = allocate(&state, &id(1), &request(11, Some("10.0.1.2")), id(100), NOW).unwrap();
         assert_eq!(own, (None, "10.0.1.2/24".parse().unwrap()));
     }
@@ -262,7 +263,7 @@ mod tests {
         };
         let (tx, _) = allocate(&before, &id(1), &request(10, Some("10.0.1.9")), id(100), NOW).unwrap();
         let given = after(&before, &tx.unwrap()).unwrap();
-        // It learns whose it is, and of a container that nobody here knows.
+        // The report names the allocated container and adds one that the managers do not know yet.
         let both = [reported("10.0.1.9", "web"), reported("10.0.1.8", "old"), reported("10.0.1.2", "thief")];
         let named = after(&given, &report(&given, 1, &both)).unwrap();
         let names = |state: &Snapshot| -> Vec<(String, String)> {

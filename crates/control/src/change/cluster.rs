@@ -1,82 +1,82 @@
-//! The swarm's settings, its root certificate and its keys.
+//! Changes to the swarm's settings, root CA and keys.
 
 use super::{Rejection, token};
 use model::{AttestationKey, Cluster, ClusterSpec, Timestamp, UnlockKey};
 use seams::Rand;
 use store::Transaction;
 
-/// A root certificate or key that is longer than this is none.
+/// The maximum size of a root CA certificate or key.
 const MAX_PEM_BYTES: usize = 64 * 1024;
 
-/// What a user wants of the swarm.
+/// A request to update the swarm.
 pub struct ClusterUpdate {
-    /// The version that the user saw.
+    /// The version that the user read.
     pub version: u64,
-    /// What it says.
+    /// The new settings.
     pub settings: ClusterSettings,
-    /// The worker's join token is to be another.
+    /// Whether to rotate the worker join token.
     pub worker_token: bool,
-    /// So is the manager's.
+    /// Whether to rotate the manager join token.
     pub manager_token: bool,
-    /// So is the key that unlocks managers' disks.
+    /// Whether to rotate the key that unlocks the managers' disks.
     pub unlock_key: bool,
 }
 
-/// What a user says of the swarm.
+/// The swarm settings that a user specifies.
 pub struct ClusterSettings {
-    /// All of its spec.
+    /// The complete spec.
     pub spec: ClusterSpec,
-    /// Another root certificate, PEM; empty for none.
+    /// A new root CA certificate in PEM format, or empty to keep the current one.
     pub root_cert_pem: String,
-    /// Its key, PEM: a secret. Empty when an authority elsewhere has it.
+    /// The root CA's private key in PEM format. Empty if an external CA holds it.
     pub root_key_pem: String,
-    /// Another number than before asks for a new root; 0 says nothing.
+    /// A value that differs from the stored one requests a CA rotation. Zero means unspecified.
     pub force_rotate: u64,
 }
 
-/// The cluster as it is wanted, before the authorities have been heard.
+/// A validated cluster update that still needs its CA operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedUpdate {
-    /// As it will be, but for what they add.
+    /// The updated cluster, without the results of the CA operation.
     pub cluster: Cluster,
-    /// What is asked of them.
+    /// The CA operation to perform.
     pub ca_operation: CaOperation,
 }
 
-/// What is asked of the authorities that sign certificates before a change of the cluster is made.
+/// The CA operation that must succeed before a cluster update is committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CaOperation {
-    /// Nothing.
+    /// No operation is needed.
     None,
-    /// That one elsewhere is there for each root whose key is not in the swarm.
+    /// Verify that an external CA is available for each root CA whose key is not in the swarm.
     VerifyExternal,
-    /// That the present root vouches for the next.
+    /// Cross-sign the new root CA with the current one.
     CrossSign(NewRoot),
 }
 
-/// Where a cluster's next root comes from.
+/// The source of the next root CA.
 #[derive(Clone, PartialEq, Eq)]
 pub enum NewRoot {
-    /// The cluster makes it.
+    /// The swarm generates it.
     Generated,
-    /// A user brings it.
+    /// The user supplies the certificate and the key.
     Given {
-        /// The certificate, PEM.
+        /// The certificate in PEM format.
         cert_pem: String,
-        /// Its key, PEM; a secret.
+        /// The private key in PEM format.
         key_pem: String,
     },
-    /// A user brings its certificate; the key is an authority's elsewhere.
+    /// The user supplies the certificate, and an external CA holds the key.
     External {
-        /// The certificate, PEM.
+        /// The certificate in PEM format.
         cert_pem: String,
     },
 }
 
-/// Changes the swarm's settings.
+/// Validates an update of the swarm's settings.
 ///
 /// # Errors
-/// Users have changed them since, or the root that is given is none.
+/// Fails if a user changed the settings after the requested version, or if the supplied root CA is invalid.
 pub fn update(
     cluster: &Cluster,
     request: ClusterUpdate,
@@ -97,11 +97,11 @@ pub fn update(
     Ok(new)
 }
 
-/// Brings what `init --force-new-cluster` says into the cluster that it has made. What is left out stays, the lock of the managers'
-/// disks included (moby daemon/cluster/swarm.go `initClusterSpec`).
+/// Applies the settings of `init --force-new-cluster` to the recovered cluster. Omitted settings are kept, including
+/// autolock (moby daemon/cluster/swarm.go `initClusterSpec`).
 ///
 /// # Errors
-/// The root that is given is none.
+/// Fails if the supplied root CA is invalid.
 pub fn force_new_cluster(
     cluster: &Cluster,
     mut settings: ClusterSettings,
@@ -119,8 +119,8 @@ pub fn force_new_cluster(
     apply_settings(cluster, settings, false, now, rng)
 }
 
-/// Asks the leader for a new gossip key, and with it for new keys of encrypted networks, which it makes as soon as no other change of
-/// them is under way.
+/// Requests new keys for gossip and for encrypted networks. The leader creates them once no other rotation is in
+/// progress.
 pub fn rotate_gossip_key(cluster: &Cluster, now: Timestamp) -> Transaction {
     let mut tx = Transaction::new(now);
     if !cluster.security.gossip_rotation.asked {
@@ -132,7 +132,7 @@ pub fn rotate_gossip_key(cluster: &Cluster, now: Timestamp) -> Transaction {
     tx
 }
 
-/// The cluster with these settings and what follows from them.
+/// Applies the settings to the cluster and derives the keys and the CA operation that they require.
 fn apply_settings(
     before: &Cluster,
     settings: ClusterSettings,
@@ -144,14 +144,14 @@ fn apply_settings(
     let expiry = settings.spec.node_cert_expiry;
     cluster.spec = ClusterSpec { node_cert_expiry: before.spec.node_cert_expiry, ..settings.spec };
     cluster.set_node_cert_expiry(expiry, now);
-    // What managers mark certificates with from the first authority elsewhere on.
+    // Once an external CA is configured, managers attest certificates with this key.
     if !cluster.spec.external_cas.is_empty() && cluster.security.attestation.is_none() {
         cluster.security.attestation = Some(AttestationKey { key: random_key(rng), required: false });
     }
     let new_root = new_root(before, &settings.root_cert_pem, &settings.root_key_pem, settings.force_rotate)?;
     let ca_operation = match new_root {
         Some(root) => CaOperation::CrossSign(root),
-        // SwarmKit looks at every update; what is as it was may be unreachable just now.
+        // SwarmKit verifies on every update, but an unchanged external CA may be temporarily unreachable.
         None if cluster.spec.external_cas == before.spec.external_cas => CaOperation::None,
         None => CaOperation::VerifyExternal,
     };
@@ -162,7 +162,7 @@ fn apply_settings(
     Ok(PreparedUpdate { cluster, ca_operation })
 }
 
-/// The root that is asked for, by SwarmKit's rules (controlapi/ca_rotation.go).
+/// Returns the requested root CA, following SwarmKit's rules (controlapi/ca_rotation.go).
 fn new_root(cluster: &Cluster, cert_pem: &str, key_pem: &str, force_rotate: u64) -> Result<Option<NewRoot>, Rejection> {
     let (cert_pem, key_pem) = (cert_pem.trim(), key_pem.trim());
     if cert_pem.is_empty() && !key_pem.is_empty() {
@@ -174,14 +174,14 @@ fn new_root(cluster: &Cluster, cert_pem: &str, key_pem: &str, force_rotate: u64)
     match (cert_pem.is_empty(), key_pem.is_empty()) {
         (false, true) => Ok(Some(NewRoot::External { cert_pem: cert_pem.to_owned() })),
         (false, false) => Ok(Some(NewRoot::Given { cert_pem: cert_pem.to_owned(), key_pem: key_pem.to_owned() })),
-        // What is left out (or zero) stays as it was.
+        // An omitted or zero value keeps the current root CA.
         (true, _) if force_rotate == 0 || force_rotate == cluster.security.force_rotate => Ok(None),
         (true, _) => Ok(Some(NewRoot::Generated)),
     }
 }
 
-/// Makes the unlock key what the spec says: none without autolock, a new one when autolock was turned on or `rotates` asks for one
-/// (SwarmKit controlapi/cluster.go; asking for one without autolock does nothing there either).
+/// Updates the unlock key to match the spec: removes it without autolock, and creates one when autolock is turned on or
+/// `rotates` is set. As in SwarmKit (controlapi/cluster.go), a rotation without autolock has no effect.
 fn update_unlock_key(cluster: &mut Cluster, rotates: bool, rng: &dyn Rand) {
     let unlock_key = &mut cluster.security.unlock_key;
     match cluster.spec.autolock {
@@ -203,7 +203,7 @@ fn random_key(rng: &dyn Rand) -> [u8; 32] {
 // === impl NewRoot ===
 
 impl std::fmt::Debug for NewRoot {
-    // The key is a secret.
+    // Omits the private key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             NewRoot::Generated => "Generated",

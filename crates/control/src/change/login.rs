@@ -7,21 +7,21 @@ use sha2::{Digest as _, Sha256};
 use std::time::Duration;
 use store::Transaction;
 
-/// What a user wants of a login.
+/// A request to create a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewLogin {
-    /// Whose it is.
+    /// The name of the user.
     pub name: String,
-    /// They may only look.
+    /// Whether the login is read-only.
     pub is_viewer: bool,
-    /// For how long; `None` for ever.
+    /// The lifetime, or `None` for a login that never expires.
     pub ttl: Option<Duration>,
 }
 
-/// Makes a login, and says its text.
+/// Creates a login. Returns the transaction and the secret token.
 ///
 /// # Errors
-/// There are as many as there can be, or one of this name.
+/// Fails if the name is taken or the maximum number of logins is reached.
 pub fn create(
     cluster: &Cluster,
     id: &str,
@@ -52,7 +52,7 @@ pub fn create(
     Ok((tx, token))
 }
 
-/// Takes a login back: from now on it lets nobody in.
+/// Revokes a login immediately.
 pub fn revoke(cluster: &Cluster, id: &str, now: Timestamp) -> Transaction {
     let mut cluster = cluster.clone();
     cluster.security.logins.remove(id);
@@ -61,9 +61,9 @@ pub fn revoke(cluster: &Cluster, id: &str, now: Timestamp) -> Transaction {
     tx
 }
 
-/// The login with this text, and its id, if it still lets somebody in.
+/// Returns the ID and the login for a token, unless it is unknown or expired.
 pub fn find<'a>(cluster: &'a Cluster, token: &str, now: Timestamp) -> Option<(&'a String, &'a Login)> {
-    // Whoever compares digests learns nothing of the text by the time that it takes.
+    // Comparing digests leaks nothing about the token through timing.
     let digest = digest(token);
     cluster.security.logins.iter().find(|(_, login)| login.digest == digest && !login.is_expired(now))
 }

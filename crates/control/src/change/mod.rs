@@ -1,10 +1,10 @@
-//! What users change: what a request makes of the state, as one transaction, or why it is refused.
+//! User requests: each function turns a request into one transaction, or rejects it.
 //!
-//! Every function here is pure: it judges a request by a snapshot, a time and, where something new is made up, dice. The transaction
-//! checks what the judgement rests on, so that whoever proposes it and meets a conflict judges again on the state of then. A plan
-//! asks the same functions and proposes nothing.
+//! Every function here is pure. It validates a request against a snapshot, the current time and, if it generates
+//! values, a random number generator. The transaction checks the state that the validation relied on, so the proposer
+//! can validate again after a conflict. A dry run calls the same functions and proposes nothing.
 //!
-//! What a request says in Docker's JSON, and what a refusal is called there, is the API's business.
+//! The `api` crate parses Docker's JSON and translates rejections into Docker's error messages.
 
 pub mod attachment;
 pub mod cluster;

@@ -1,4 +1,4 @@
-//! Names for services that were created without one: an adjective and the surname of somebody who moved computing on.
+//! Generates names for services that are created without one: an adjective and the surname of a computing pioneer.
 
 use seams::{Rand, RandExt as _};
 
@@ -51,7 +51,7 @@ const SURNAMES: [&str; 40] = [
     "wirth",
 ];
 
-/// A random name for which `taken` is false. With few names left a number is added, which then makes it free.
+/// Returns a random name for which `taken` is false. If few names are left, it appends a number.
 pub(crate) fn generate(rand: &dyn Rand, taken: impl Fn(&str) -> bool) -> String {
     for _ in 0..16 {
         let name = pick(rand);

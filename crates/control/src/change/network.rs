@@ -1,4 +1,4 @@
-//! Networks: made, and removed when nobody is on them.
+//! Creation and removal of networks.
 
 use super::Rejection;
 use crate::{address, endpoint};
@@ -8,36 +8,36 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 
-/// Prefix length of the IPv6 subnet of a network that names none.
+/// The prefix length of an automatically allocated IPv6 subnet.
 const IPV6_PREFIX: u8 = 64;
 
-/// What Docker calls the network that published ports are reached through.
+/// Docker's name for the network that carries traffic to published ports.
 const INGRESS_NAME: &str = "ingress";
 
-/// Why a network gets no subnet.
+/// The reason why a subnet cannot be allocated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubnetError {
-    /// Another network has some of its addresses.
+    /// The subnet overlaps another network.
     #[error(
         "invalid pool request: Pool overlaps with other one on this address space: {subnet} has addresses of network {of}; choose another --subnet"
     )]
     Taken {
-        /// What was asked for.
+        /// The requested subnet.
         subnet: IpNet,
         /// The other network's name.
         of: NetworkName,
     },
-    /// Two that were asked for have addresses in common.
+    /// Two requested subnets overlap.
     #[error(
         "invalid pool request: Pool overlaps with other one on this address space: {subnet} has addresses of {other}, which is asked for as well; leave out one of them"
     )]
     OverlapsRequested {
-        /// What was asked for.
+        /// The requested subnet.
         subnet: IpNet,
-        /// And before that.
+        /// The earlier subnet in the request that it overlaps.
         other: IpNet,
     },
-    /// The pools have none left.
+    /// The address pools are exhausted.
     #[error(
         "could not find an available, non-overlapping address pool among the swarm's pools ({pools}): remove networks that nobody needs, or name a --subnet"
     )]
@@ -57,10 +57,10 @@ pub enum SubnetError {
     },
 }
 
-/// Makes a network, and gives it its subnets and the number of its packets.
+/// Creates a network and allocates its subnets and its VXLAN network identifier (VNI).
 ///
 /// # Errors
-/// Its name or its subnet is taken, or there is none left; or a manager of an older release could not read it.
+/// Fails if the name or a subnet is taken, if no subnet is free, or if a manager runs a release without networks.
 pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp) -> Result<Transaction, Rejection> {
     let cluster = state.cluster().ok_or(Rejection::NoCluster)?;
     let name = spec.name.to_string();
@@ -74,32 +74,32 @@ pub fn create(state: &Snapshot, id: NetworkId, spec: NetworkSpec, now: Timestamp
     let (cluster, network) = build_network(state, cluster, id, spec)?;
     let mut tx = Transaction::new(now);
     tx.check(Check::NameFree { kind: Kind::Network, name });
-    // Of two that are made at once, the second is judged again: it would get the same subnet and number.
+    // Writing the cluster makes concurrent creations conflict. They would otherwise get the same subnet and VNI.
     tx.update(cluster);
     tx.create(network);
     Ok(tx)
 }
 
-/// The ingress network of a cluster that is being founded, and the cluster with it.
+/// Returns the updated cluster and the ingress network for a swarm that is being initialized.
 ///
 /// # Errors
-/// The cluster's pools are too small.
+/// Fails if the cluster's address pools are too small.
 pub fn initial_ingress(cluster: &Cluster, id: NetworkId) -> Result<(Cluster, Network), Rejection> {
     build_network(&Snapshot::default(), cluster, id, ingress_spec())
 }
 
-/// True in a swarm that was founded by a release without networks, until it has got its ingress network. Where there was one, users
-/// have removed it, and make another when they want one.
+/// Returns true if the swarm was initialized by a release without networks and has never had an ingress network. If a
+/// user removed the ingress network, it is not re-created automatically.
 pub fn needs_initial_ingress(state: &Snapshot) -> bool {
     state.cluster().is_some_and(|c| !c.ingress_made) && endpoint::ingress(state).is_none()
 }
 
-/// Makes the ingress network in such a swarm, once all managers know networks.
+/// Creates the ingress network in an upgraded swarm, once all managers support networks.
 pub fn create_ingress_after_upgrade(state: &Snapshot, id: NetworkId, now: Timestamp) -> Option<Transaction> {
     if !needs_initial_ingress(state) {
         return None;
     }
-    // A user may have called another network so before there was one.
+    // A user may already have given the name to another network.
     let is_free = |name: &NetworkName| state.named(Kind::Network, name.as_str()).is_none();
     let names = [INGRESS_NAME, "ingress-mesh"].into_iter().filter_map(|name| name.parse().ok());
     let name = names.into_iter().find(is_free)?;
@@ -110,7 +110,7 @@ fn ingress_spec() -> NetworkSpec {
     NetworkSpec { ingress: true, ..NetworkSpec::named(INGRESS_NAME.parse().expect("it is a name")) }
 }
 
-/// A manager of an older release could not read what concerns networks.
+/// Rejects the change if a manager runs an older release that cannot decode networks.
 pub(super) fn check_managers(state: &Snapshot) -> Result<(), Rejection> {
     let old = state.nodes().find(|n| n.manager.is_some() && !n.supports_networks());
     old.map_or(Ok(()), |old| Err(Rejection::OldManager(old.id.clone())))
@@ -129,16 +129,17 @@ fn build_network(
     Ok((cluster, Network { id, meta: Meta::default(), spec, vni, subnets }))
 }
 
-/// Removes a network. A service that comes to use it in between makes the transaction fail with `Conflict::Referenced`.
+/// Removes a network. If a service starts to use it concurrently, the transaction fails with `Conflict::Referenced`.
 ///
 /// # Errors
-/// Services or tasks are on it.
+/// Fails if services, tasks or containers are attached to it.
 pub fn remove(state: &Snapshot, network: &Network, now: Timestamp) -> Result<Transaction, Rejection> {
     if let Some(user) = state.services().find(|s| network.spec.ingress && s.needs_ingress()) {
         return Err(Rejection::IngressInUse(user.id.clone()));
     }
     let id = ObjectId::from(&network.id);
-    // Tasks that are told to end hold nobody up, nor do those whose service is gone: they will be in a moment.
+    // Tasks that are shutting down do not block the removal. Neither do tasks of a removed service, which are about to
+    // shut down.
     let blocks_removal = |user: &&ObjectId| match user {
         ObjectId::Task(id) => state.task(id).is_some_and(|t| t.is_active() && state.service(&t.service_id).is_some()),
         _ => true,
@@ -175,8 +176,9 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
     if requests.iter().all(|s| s.subnet.is_some_and(|net| net.addr().is_ipv6())) {
         requests.insert(0, SubnetSpec::default());
     }
-    // Containers would not reach what is behind them; with the ingress network they do, which has a way for each address. Where nodes have
-    // routes to all that the pools have, as into a large company's network, any will do.
+    // Avoid subnets that nodes have routes to, because containers could not reach those hosts. The ingress network is
+    // exempt, since it routes each address individually. If the routes cover all pools, as in a large corporate
+    // network, any free subnet is used.
     let routes = state.nodes().filter(|_| !spec.ingress).filter_map(|node| node.description.as_ref());
     let routed: BTreeSet<IpNet> = routes.flat_map(|description| description.routes.iter().copied()).collect();
     let free = |pools: &[IpNet], prefix: u8, taken: &[IpNet]| {
@@ -220,7 +222,7 @@ fn allocate_subnets(state: &Snapshot, cluster: &Cluster, spec: &NetworkSpec) -> 
 fn build_subnet(requested: SubnetSpec, subnet: IpNet) -> Subnet {
     let reserved = requested.reserved.into_values().collect();
     let mut result = Subnet { subnet, range: requested.range, gateway: subnet.network(), reserved };
-    // The first that anybody would get: what is outside of the range may be somebody else's.
+    // Default to the first assignable address, because addresses outside the range may belong to other hosts.
     let first_assignable = || address::next_free(&result, None, |_| false);
     result.gateway = requested.gateway.or_else(first_assignable).unwrap_or(result.gateway);
     result
@@ -233,7 +235,8 @@ fn unique_local_pool(cluster: &Cluster) -> IpNet {
     IpNet::new(IpAddr::V6(Ipv6Addr::from_bits(site)), 48).expect("48 is a prefix length")
 }
 
-/// The number after the newest network's, so that a late packet of a removed network reaches nobody.
+/// Returns the first free VNI after the most recent one, so that a late packet of a removed network is not delivered to
+/// a new one.
 fn free_vni(state: &Snapshot, cluster: &Cluster) -> Vni {
     let after = cluster.newest_vni.filter(|v| *v < Vni::LAST).map_or(Vni::FIRST.0, |v| v.0 + 1);
     let is_free = |vni: &u32| state.networks().all(|n| n.vni.0 != *vni);
@@ -319,7 +322,7 @@ mod tests {
         let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
         let upgraded = after(&upgraded, &create_ingress_after_upgrade(&upgraded, id(2), NOW).unwrap()).unwrap();
         assert!(upgraded.network(&id(2)).unwrap().spec.ingress);
-        // A user was faster, and took the name.
+        // A user took the name first.
         let upgraded = state([testing::cluster().into(), manager(FORMAT_WITH_NETWORKS).into()]);
         let with_own = with(&upgraded, 3, spec("ingress", &[]));
         let both = after(&with_own, &create_ingress_after_upgrade(&with_own, id(2), NOW).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-//! Nodes: their labels, whether they take tasks, who is a manager, and removal.
+//! Changes to nodes: labels, availability, role and removal.
 
 use super::Rejection;
 use crate::RaftGroup;
@@ -7,23 +7,24 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Check, Snapshot, Transaction};
 
-/// A removed node's certificate is refused for this much longer than it can be valid: clocks differ (certificates are
-/// backdated by as much).
+/// The margin by which a removed node stays blocked after its certificate expires, to allow for clock skew.
+/// Certificates are backdated by the same amount.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
 
-/// What a user wants of a node.
+/// A request to update a node.
 #[derive(Debug, Clone)]
 pub struct NodeUpdate {
-    /// The version that the user saw.
+    /// The version that the user read.
     pub version: u64,
-    /// All that the user says of it.
+    /// The complete new spec.
     pub spec: NodeSpec,
 }
 
-/// Gives a node another spec. `group` is the Raft group, if the node is in it.
+/// Updates a node's spec. `group` is the Raft group if the node is a member.
 ///
 /// # Errors
-/// Users have changed it since, or the swarm would be left without a manager or a majority.
+/// Fails if a user changed the node after the requested version, or if the swarm would lose its last manager or its
+/// quorum.
 pub fn update(
     state: &Snapshot,
     node: &Node,
@@ -58,8 +59,8 @@ pub(crate) fn can_read_state(state: &Snapshot, node: &Node) -> bool {
     state.volumes().len() == 0 || node.description.is_none() || node.supports_volumes()
 }
 
-/// Refuses what would leave the swarm without a manager or a majority, and makes the transaction depend on what it saw: of two
-/// demotions at once the second is judged again.
+/// Rejects a demotion that would remove the last manager or break the quorum. Adds checks on the other managers, so
+/// that the second of two concurrent demotions is validated again.
 fn check_demotion(
     state: &Snapshot,
     node: &Node,
@@ -79,8 +80,8 @@ fn check_demotion(
     Ok(())
 }
 
-/// A certificate that a node which becomes a manager may have from an earlier time as one opens no door; it gets a new one. A node that
-/// has not left the Raft group yet is the manager that it was.
+/// Invalidates the manager certificates that a promoted node may still hold from an earlier period as a manager. The
+/// node gets a new one. Does nothing if the node has not left the Raft group yet.
 pub(crate) fn invalidate_old_manager_certs(state: &Snapshot, node: &Node, tx: &mut Transaction) {
     let Some(cluster) = state.cluster().filter(|_| node.manager.is_none()) else { return };
     let mut cluster = Cluster::clone(cluster);
@@ -88,10 +89,10 @@ pub(crate) fn invalidate_old_manager_certs(state: &Snapshot, node: &Node, tx: &m
     tx.update(cluster);
 }
 
-/// Removes a node; with `force` one that is there, too. `group` is the Raft group, if the node is in it.
+/// Removes a node. `force` allows the removal of a ready node. `group` is the Raft group if the node is a member.
 ///
 /// # Errors
-/// It is a manager, or there.
+/// Fails if the node is a manager, or if it is ready and `force` is not set.
 pub fn remove(
     state: &Snapshot,
     node: &Node,
@@ -106,7 +107,7 @@ pub fn remove(
         return Err(Rejection::NotDown(node.id.clone()));
     }
     let mut tx = Transaction::new(now);
-    // Version and all: a node that came back or was promoted meanwhile is judged again.
+    // The version check makes the removal conflict if the node comes back or is promoted concurrently.
     tx.remove(&node.id, node.meta.version);
     if let Some(cluster) = state.cluster() {
         block_removed_node(cluster, node, &mut tx);
@@ -114,14 +115,14 @@ pub fn remove(
     Ok(tx)
 }
 
-/// Its certificate opens no door any more, until it has expired.
+/// Blocks the node's certificate until it has expired.
 fn block_removed_node(cluster: &Arc<Cluster>, node: &Node, tx: &mut Transaction) {
     let now = tx.at;
     let mut cluster = Cluster::clone(cluster);
     cluster.removed_nodes.retain(|_, until| *until > now);
     cluster.removed_nodes.insert(node.id.clone(), cluster.certificates_expire_by(now).plus(CLOCK_SKEW));
     cluster.security.certificates.promoted_after.remove(&node.id);
-    // It has the gossip key, which says nothing of who speaks, and those of the networks that it was on.
+    // The node still has the gossip key, which does not identify the sender, and the keys of its encrypted networks.
     cluster.request_key_rotation();
     while cluster.removed_nodes.len() > limits::REMOVED_NODES_MAX {
         let first = cluster.removed_nodes.iter().min_by_key(|(_, until)| **until).map(|(id, _)| id.clone());
@@ -147,7 +148,7 @@ mod tests {
         }
     }
 
-    /// Managers 1 to 3 and worker 4.
+    /// Returns a state with managers 1 to 3 and worker 4.
     fn swarm() -> Snapshot {
         let nodes = (1..5).map(|n| node(n, if n < 4 { Role::Manager } else { Role::Worker }).into());
         state(nodes.chain([cluster().into()]))

@@ -1,4 +1,4 @@
-//! Why a change is not made.
+//! The reasons why a user's change is rejected.
 
 use super::network::SubnetError;
 use super::secret::{DataQuotaExceeded, InUse, TooManyVersions};
@@ -6,109 +6,109 @@ use super::service::PortTaken;
 use model::{HostAccessDenied, NetworkId, NetworkName, NodeId, ReservedHost, ServiceId, ServiceName};
 use store::{Kind, ObjectId};
 
-/// Why a change is not made. The API says it in Docker's words.
+/// The reason why a change is rejected. The API translates it into Docker's error message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejection {
-    /// Users have changed the object since this one read it.
+    /// A user changed the object after the client read it.
     OutOfSequence,
-    /// There is no cluster object (yet).
+    /// The cluster object does not exist yet.
     NoCluster,
-    /// An object of the kind has the name.
+    /// Another object of the kind has this name.
     NameTaken {
-        /// Among which.
+        /// The kind of object.
         kind: Kind,
         /// The name.
         name: String,
     },
-    /// A service is to be given secrets or configs that are not there, or not under these names.
+    /// A service references objects that do not exist, or that have different names.
     NotFound {
-        /// Of which kind they are.
+        /// The kind of the missing objects.
         kind: Kind,
         /// The names.
         names: Vec<String>,
     },
-    /// A service wants more of its nodes than the swarm's policy lets it have.
+    /// A service requests host access that the swarm's policy does not allow.
     HostAccess(HostAccessDenied),
-    /// A service wants requests for a host that others are to have.
+    /// A service has a route for a host name that is reserved for other services.
     HostReserved(ReservedHost),
-    /// A service stays of the mode that it is.
+    /// A service's mode cannot be changed.
     ModeChange,
-    /// A service keeps its name.
+    /// A service cannot be renamed.
     Rename,
-    /// A service that was never updated has nothing to go back to.
+    /// The service was never updated, so it cannot be rolled back.
     NoPreviousSpec(ServiceId),
-    /// Nor credentials from before.
+    /// The service has no previous spec to take registry credentials from.
     NoPreviousAuth,
-    /// Only a replicated service can be spread anew.
+    /// Only a replicated service can be rebalanced.
     NotReplicated {
         /// The service's name.
         service: ServiceName,
-        /// The word for its mode.
+        /// The name of its mode.
         mode: &'static str,
     },
     /// The swarm would be left without a manager.
     LastManager,
-    /// Too few of the managers that would be left can be reached.
+    /// Too few of the remaining managers are reachable to form a quorum.
     QuorumLoss,
     /// A manager has to be demoted before it is removed.
     IsManager(NodeId),
-    /// A node that is there is not removed without force.
+    /// A node that is ready can be removed only with force.
     NotDown(NodeId),
     /// Services use the secret or config.
     InUse(InUse),
-    /// Too many versions of its data are in use.
+    /// Too many versions of the secret's or config's data are in use.
     TooManyVersions(TooManyVersions),
-    /// A stack has other data for what is not its own.
+    /// A stack tried to change the data of a secret or config that it does not own.
     OwnedByAnotherStack {
         /// `secret` or `config`.
         kind: Kind,
         /// Its name.
         name: String,
-        /// The stack that it belongs to; `None` for none.
+        /// The stack that owns it, if any.
         stack: Option<String>,
     },
-    /// All secrets and configs together have too much data.
+    /// The total size of all secrets and configs would exceed the limit.
     DataQuotaExceeded(DataQuotaExceeded),
-    /// A network cannot have the subnet that it wants, or any.
+    /// The network's subnet cannot be allocated.
     NoSubnet(SubnetError),
-    /// There is one network for published ports already.
+    /// An ingress network already exists.
     IngressExists(NetworkId),
-    /// The service publishes ports, which are reached through the network that is to go.
+    /// The ingress network cannot be removed, because this service publishes ports through it.
     IngressInUse(ServiceId),
-    /// The service publishes ports, and there is no network to reach them through.
+    /// The service publishes ports, but there is no ingress network.
     NoIngress,
-    /// Nobody is on the network of published ports but by publishing some.
+    /// A service cannot attach to the ingress network explicitly.
     ExplicitIngress(NetworkName),
-    /// A port is to be published that another service has.
+    /// Another service already publishes the port.
     PortTaken(PortTaken),
-    /// A port is to be published on which nodes speak to each other.
+    /// The port is used for traffic between nodes.
     PortReserved(u16),
-    /// Somebody is on the network.
+    /// The network is in use.
     NetworkInUse {
-        /// Which.
+        /// The network.
         network: NetworkId,
-        /// A service or a task.
+        /// The service, task or attachment that uses it.
         by: ObjectId,
-        /// A container that is no task, and its node: its id says nothing to users.
+        /// For a standalone container, its name and its node, because the attachment ID means nothing to users.
         container: Option<(String, String)>,
     },
-    /// A manager of an older release could not read what would be written.
+    /// A manager runs an older release that could not decode the change.
     OldManager(NodeId),
     /// A node of an older release cannot bind a published port to a host address.
     HostIpUnsupported(NodeId),
     /// The node runs a release that cannot read the swarm's state, so it cannot be promoted.
     TooOldToManage(NodeId),
-    /// There are as many join tokens with an end as there can be.
+    /// The maximum number of additional join tokens is reached.
     TooManyTokens,
-    /// Somebody has a login of this name.
+    /// A login with this name already exists.
     LoginExists(String),
-    /// There are as many logins for the dashboard as there can be.
+    /// The maximum number of dashboard logins is reached.
     TooManyLogins,
-    /// The key of a root certificate came without the certificate.
+    /// A root CA key was supplied without its certificate.
     RootKeyWithoutCert,
-    /// A root certificate or its key is too long to be one.
+    /// A root CA certificate or key is too long.
     RootTooLong {
-        /// Bytes that it may have.
+        /// The limit in bytes.
         max: usize,
     },
 }

@@ -1,4 +1,4 @@
-//! Secrets and configs, which are changed by the same rules: made, given other labels or data, removed.
+//! Creation, update and removal of secrets and configs, which follow the same rules.
 
 use super::Rejection;
 use crate::certificate_use::{ParseCertificate, replacements};
@@ -6,23 +6,24 @@ use model::{Data, Dependency, DependencySpec, Meta, Payload, STACK_LABEL, Timest
 use std::collections::BTreeMap;
 use store::{Check, Kind, ObjectId, Snapshot, Transaction};
 
-/// All secrets' and configs' data together, versions that are still in use included. Every manager holds them in memory, and a
-/// snapshot beyond 512 MiB would be taken by no manager and restored from no backup; this leaves room for all else. It is judged
-/// by what a manager knows, so that requests at the same moment may exceed it by a little.
+/// The limit on the total data of all secrets and configs, including old versions that are still in use. Every manager
+/// holds this data in memory, and a snapshot larger than 512 MiB can be neither installed nor restored from a backup,
+/// so this limit leaves space for the rest of the state. It is checked against one manager's snapshot, so concurrent
+/// requests can exceed it slightly.
 const MAX_TOTAL_DATA_BYTES: usize = 128 << 20;
 
-/// What a user wants of one that is there.
+/// A request to update a secret or config.
 #[derive(Debug, Clone)]
 pub struct SecretUpdate {
-    /// The version that the user saw.
+    /// The version that the user read.
     pub version: u64,
-    /// All its labels.
+    /// The complete new set of labels.
     pub labels: BTreeMap<String, String>,
-    /// Its data; `None` when it stays.
+    /// The new data, or `None` to keep it.
     pub data: Option<Data>,
 }
 
-/// A secret or config that services use, in Docker's words.
+/// The error for a secret or config that services use. The message is Docker's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InUse {
     /// `secret` or `config`.
@@ -31,11 +32,11 @@ pub struct InUse {
     pub name: String,
     /// The names of the services.
     pub services: Vec<String>,
-    /// The services use it as the certificate of their routes.
+    /// Whether the services use it as the certificate of their routes.
     pub is_certificate: bool,
 }
 
-/// Data that cannot be updated now: as many versions as are kept are in use.
+/// The error for a data update while the maximum number of versions is in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{kind} {name} has {} versions of its data in use: wait until the services that use it are updated",
@@ -48,21 +49,21 @@ pub struct TooManyVersions {
     pub name: String,
 }
 
-/// Data for which there is no room beside all other.
+/// The error for data that would exceed the total size limit of secrets and configs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the secrets and configs of the swarm hold {held} bytes, and can hold {} together: remove some that no service uses",
     MAX_TOTAL_DATA_BYTES
 )]
 pub struct DataQuotaExceeded {
-    /// Bytes that there are.
+    /// The number of bytes already stored.
     pub held: usize,
 }
 
-/// Makes one.
+/// Creates a secret or config.
 ///
 /// # Errors
-/// There is no room for its data, or its name is taken.
+/// Fails if the data would exceed the total size limit, or if the name is taken.
 pub fn create(state: &Snapshot, new: Dependency, data: Data, now: Timestamp) -> Result<Transaction, Rejection> {
     check_data_quota(state, &data)?;
     let (kind, name) = kind_and_name(&new);
@@ -76,10 +77,11 @@ pub fn create(state: &Snapshot, new: Dependency, data: Data, now: Timestamp) -> 
     Ok(tx)
 }
 
-/// Gives one other labels, and a new version of its data when there is some and it differs.
+/// Replaces the labels of a secret or config, and adds a new data version if the request has different data.
 ///
 /// # Errors
-/// Users have changed it since, or there is no room for another version.
+/// Fails if a user changed it after the requested version, if it belongs to another stack, or if a new version would
+/// exceed a limit.
 pub fn update(
     state: &Snapshot,
     old: &Dependency,
@@ -95,7 +97,7 @@ pub fn update(
     new.spec.labels = labels;
     let current = state.payload(&old.payload_id()).map(|p| &p.data);
     if let Some(data) = data.filter(|data| current != Some(data)) {
-        // Two stacks that call theirs the same must not overwrite each other's.
+        // Two stacks that use the same name must not overwrite each other's data.
         let (before, after) = (old.spec.labels.get(STACK_LABEL), new.spec.labels.get(STACK_LABEL));
         if after.is_some() && before != after {
             let (kind, name) = kind_and_name(old);
@@ -113,11 +115,11 @@ pub fn update(
     Ok(tx)
 }
 
-/// Removes one. Its data goes once no task has it. A service that comes to use it in between makes the transaction fail with
-/// `Conflict::Referenced`.
+/// Removes a secret or config. Its data is deleted once no task uses it. If a service starts to use it concurrently,
+/// the transaction fails with `Conflict::Referenced`.
 ///
 /// # Errors
-/// Services use it.
+/// Fails if services use it.
 pub fn remove(state: &Snapshot, old: &Dependency, now: Timestamp) -> Result<Transaction, Rejection> {
     let id = ObjectId::from(&old.id);
     let services: Vec<String> = state.services_referencing(&id).map(|s| s.spec.name.to_string()).collect();

@@ -1,4 +1,4 @@
-//! Services: made, updated, taken back, removed, spread anew.
+//! Creation, update, rollback, removal and rebalancing of services.
 
 use super::{Rejection, host_ip, names, network};
 use crate::routing;
@@ -14,35 +14,35 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Change, Check, Kind, ObjectId, Snapshot, Transaction};
 
-/// SwarmKit's word for a rollback that a user asked for.
+/// SwarmKit's status message for a rollback that a user requested.
 const MANUAL_ROLLBACK: &str = "manually requested rollback";
 
-/// Where nodes take SSH.
+/// The port of a node's SSH server.
 const SSH: (Protocol, u16) = (Protocol::Tcp, 22);
-/// Where those take questions about names that have a name server of their own.
+/// The port of a DNS server that runs on a node.
 const DNS: (Protocol, u16) = (Protocol::Udp, 53);
 
-/// What a user wants of a service that is there.
+/// A request to update a service.
 #[derive(Debug, Clone)]
 pub struct ServiceUpdate {
-    /// The version that the user saw.
+    /// The version that the user read.
     pub version: u64,
-    /// All that the user says of it.
+    /// The complete new spec.
     pub spec: ServiceSpec,
-    /// It goes back to what was before; nothing is taken from `spec`.
+    /// Whether to roll back to the previous spec, in which case `spec` is not applied.
     pub rollback: bool,
 }
 
-/// Whose credentials for the registry stay when a user sends none.
+/// The source of the registry credentials when a request has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AuthFrom {
-    /// The present spec's.
+    /// The current spec.
     Spec,
-    /// Those of the one before.
+    /// The previous spec.
     PreviousSpec,
 }
 
-/// A port that is to be published and that another service has, in SwarmKit's words.
+/// The error for a port that another service already publishes. The message is SwarmKit's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("port '{port}' is already in use by service '{name}' ({service}) as {publish_mode}")]
 pub struct PortTaken {
@@ -50,22 +50,23 @@ pub struct PortTaken {
     pub port: u16,
     /// The other service's name.
     pub name: ServiceName,
-    /// Its id.
+    /// The other service's ID.
     pub service: ServiceId,
-    /// How it has the port.
+    /// A description of the other service's publish mode.
     pub publish_mode: &'static str,
 }
 
-/// A name for a service that is given none.
+/// Generates an unused service name.
 pub fn free_name(state: &Snapshot, rng: &dyn Rand) -> ServiceName {
     let taken = |name: &str| name.parse().is_ok_and(|name| state.service_named(&name).is_some());
     names::generate(rng, taken).parse().expect("two joined words are a service's name")
 }
 
-/// Makes a service.
+/// Creates a service.
 ///
 /// # Errors
-/// It cannot have what it wants, or its name is taken.
+/// Fails if the name is taken, or if the spec references missing objects, conflicts with another service or violates a
+/// policy.
 pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp) -> Result<Transaction, Rejection> {
     let name = spec.name.to_string();
     let mut tx = Transaction::new(now);
@@ -92,10 +93,10 @@ pub fn create(state: &Snapshot, id: ServiceId, spec: ServiceSpec, now: Timestamp
     Ok(tx)
 }
 
-/// The credentials of a service that stay when a user sends none.
+/// Returns the registry credentials to keep when a request has none.
 ///
 /// # Errors
-/// Those of the spec before are to stay, and there was none.
+/// Fails if `from` is the previous spec and the service has none.
 pub fn kept_auth(service: &Service, from: AuthFrom) -> Result<Option<RegistryAuth>, Rejection> {
     let spec = match from {
         AuthFrom::Spec => &service.spec,
@@ -104,10 +105,11 @@ pub fn kept_auth(service: &Service, from: AuthFrom) -> Result<Option<RegistryAut
     Ok(spec.task.registry_auth().cloned())
 }
 
-/// Gives a service another spec, or the one before.
+/// Updates a service's spec, or rolls it back to the previous one.
 ///
 /// # Errors
-/// It is not the user's to change so, or no more; or it cannot have what it wants.
+/// Fails if the update changes the name or mode, if a user changed the service after the requested version, or if the
+/// new spec fails the checks of [`create`].
 pub fn update(
     state: &Snapshot,
     service: &Service,
@@ -132,12 +134,12 @@ pub fn update(
     service.revision_before_pending_change().iter().for_each(|earlier| spec.keep_data_versions(&earlier.spec));
     spec.keep_data_versions(&service.spec);
     let mut new = with_spec(service, spec);
-    // Who takes up a paused update has changed nothing: what a rollback goes back to is still what was before it.
+    // Resuming a paused update changes nothing, so the rollback target stays the spec from before that update.
     let is_paused = service.current_update().is_some_and(|u| u.state == UpdateState::Paused);
     if is_paused && is_same_ignoring_force(&new.spec, &service.spec) {
         new.previous_spec.clone_from(&service.previous_spec);
     }
-    // Scaled while an update goes on, it is the same update.
+    // Scaling during an update continues the same update.
     let is_in_progress =
         service.current_update().is_some_and(|u| matches!(u.state, UpdateState::Updating | UpdateState::Paused));
     if !rollback
@@ -148,11 +150,12 @@ pub fn update(
         let mode = if new.spec.mode == service.spec.mode { &before.mode } else { &new.spec.mode };
         new.previous_spec = Some(ServiceSpec { mode: mode.clone(), ..before.clone() });
     }
-    // Newer data that comes with a change goes back with it: nothing ran with the one and not with the other.
+    // New secret or config data that is still rolling out is rolled back together with this change, because the service
+    // never fully ran with only the new data.
     if !rollback && is_rolling_out_data(service) {
         new.previous_spec.clone_from(&service.previous_spec);
     }
-    // Every update of a job is another run of it. One with a schedule runs when that says so, and the control loops see to it.
+    // Every update of a job starts a new run. The control loops start the runs of a scheduled job.
     if new.spec.mode.is_job() && new.spec.cron.is_none() {
         let iteration = new.progress.job.map_or(0, |job| job.iteration + 1);
         new.progress.job = Some(JobRun { iteration, last_execution: now });
@@ -179,7 +182,8 @@ pub fn update(
     Ok(tx)
 }
 
-/// What nobody asks for any more is free at once: the next request may give it to another service.
+/// Releases the ports that the spec no longer publishes, so that the very next request can assign them to another
+/// service.
 fn release_unused_ports(service: &mut Service) {
     let spec = service.effective_spec();
     let allocated = spec.match_mesh_ports(&service.endpoint.ports).filter_map(|(_, allocated)| allocated);
@@ -187,7 +191,7 @@ fn release_unused_ports(service: &mut Service) {
     service.endpoint.ports.retain(|port| needed.contains(&(port.protocol, port.published_port)));
 }
 
-/// What a user should know who gives a service a port that the nodes themselves may need.
+/// Returns a warning if a service newly publishes a port that the nodes themselves may need.
 pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<String> {
     let has = |spec: &ServiceSpec, port: (Protocol, u16)| {
         let is_on_every_node =
@@ -210,8 +214,8 @@ pub fn port_warning(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Option<
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
-/// The cluster when somebody wants the failed orders for a service's hosts to be tried at once, as after a change of DNS. `None` when
-/// there are none.
+/// Resets the failed certificate orders of a service's hosts so that they are retried immediately, for example after a
+/// DNS change. Returns `None` if there are none.
 fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster> {
     let hosts: BTreeSet<String> =
         routing::hosts(spec, &cluster.spec.policy.routes).iter().map(ToString::to_string).collect();
@@ -224,7 +228,7 @@ fn reset_failed_orders(cluster: &Cluster, spec: &ServiceSpec) -> Option<Cluster>
     (new.acme != cluster.acme).then_some(new)
 }
 
-/// Newer data of a secret or config is on its way to the tasks, and nothing else.
+/// Returns true if the only change being rolled out is new secret or config data.
 fn is_rolling_out_data(service: &Service) -> bool {
     let is_in_progress = service.current_update().is_none_or(|u| u.state == UpdateState::Updating);
     let differs_only_in_data =
@@ -232,21 +236,22 @@ fn is_rolling_out_data(service: &Service) -> bool {
     is_in_progress && service.previous_spec.as_ref().is_some_and(differs_only_in_data)
 }
 
-/// Nothing but `--force` is between them.
+/// Returns true if the specs differ at most in the `--force` counter.
 fn is_same_ignoring_force(spec: &ServiceSpec, old: &ServiceSpec) -> bool {
     let mut forced = old.clone();
     Arc::make_mut(&mut forced.task).force_update = spec.task.force_update;
     *spec == forced
 }
 
-/// Whether tasks need not be replaced for this change: it is about their number, say, or the registry's credentials.
+/// Returns true if a change replaces no tasks, for example because it only changes the replica count or the registry
+/// credentials.
 fn has_same_tasks(spec: &ServiceSpec, old: &ServiceSpec) -> bool {
     let mut like = TaskSpec::clone(&spec.task);
     like.set_registry_auth(old.task.registry_auth().cloned());
     like == *old.task && spec.endpoint == old.endpoint
 }
 
-/// Removes a service, whatever has become of it since it was looked at.
+/// Removes a service, whatever its version.
 pub fn remove(id: &ServiceId, now: Timestamp) -> Transaction {
     let id = ObjectId::from(id);
     let mut tx = Transaction::new(now);
@@ -255,10 +260,10 @@ pub fn remove(id: &ServiceId, now: Timestamp) -> Transaction {
     tx
 }
 
-/// Whether a service's tasks can be spread anew. One of a job or a global service has nowhere else to go.
+/// Checks that a service can be rebalanced. The tasks of jobs and global services cannot be moved.
 ///
 /// # Errors
-/// They cannot.
+/// Fails if the service is not replicated.
 pub fn check_rebalance(service: &Service) -> Result<(), Rejection> {
     match service.spec.replicas() {
         Some(_) => Ok(()),
@@ -269,12 +274,12 @@ pub fn check_rebalance(service: &Service) -> Result<(), Rejection> {
     }
 }
 
-/// Asks for services to be spread anew. The control loops move their tasks, one at a time.
+/// Requests a rebalance of the services. The control loops then move their tasks one at a time.
 pub fn rebalance<'a>(services: impl IntoIterator<Item = &'a Arc<Service>>, now: Timestamp) -> Transaction {
     let mut tx = Transaction::new(now);
     for service in services {
         let mut service = Service::clone(service);
-        // A move that is under way goes on.
+        // A move that is in progress continues.
         let moving = service.progress.rebalance.take().and_then(|r| r.moving);
         service.progress.rebalance = Some(Rebalance { asked_at: now, moving, ..Rebalance::default() });
         tx.update(service);
@@ -282,9 +287,9 @@ pub fn rebalance<'a>(services: impl IntoIterator<Item = &'a Arc<Service>>, now: 
     tx
 }
 
-// === What the updater shares, which takes services back by itself ===
+// === Shared with the updater, which rolls services back automatically ===
 
-/// The service with another spec, from which its tasks are made from now on.
+/// Returns the service with a new spec and spec version. The old spec becomes the rollback target.
 pub(crate) fn with_spec(service: &Service, spec: ServiceSpec) -> Service {
     Service {
         spec,
@@ -295,7 +300,7 @@ pub(crate) fn with_spec(service: &Service, spec: ServiceSpec) -> Service {
     }
 }
 
-/// Notes that the service's spec is the one of before, and why.
+/// Records that a rollback has started, and why.
 pub(crate) fn begin_rollback(service: &mut Service, message: String, now: Timestamp) {
     service.update_status = Some(UpdateStatus {
         state: UpdateState::RollbackStarted,
@@ -306,7 +311,8 @@ pub(crate) fn begin_rollback(service: &mut Service, message: String, now: Timest
     });
 }
 
-/// The cluster, if its policy is what lets a service have what it wants of its nodes; `None` when it wants nothing of them.
+/// Checks a spec's host access against the cluster's policy. Returns the cluster if the result depends on that policy,
+/// or `None` if the spec requests no host access.
 pub(crate) fn check_host_access<'a>(
     state: &'a Snapshot,
     spec: &ServiceSpec,
@@ -318,9 +324,9 @@ pub(crate) fn check_host_access<'a>(
     Ok(Some(cluster))
 }
 
-// === What a spec wants ===
+// === Spec validation ===
 
-/// Refuses a spec that wants what it cannot have, and makes the transaction depend on what lets it have the rest.
+/// Validates a spec's references and permissions, and adds checks that they still hold at commit time.
 fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> Result<(), Rejection> {
     check_networks(state, spec)?;
     let policy = state.cluster().map(|cluster| &cluster.spec.policy.routes);
@@ -337,7 +343,7 @@ fn validate_spec(state: &Snapshot, spec: &ServiceSpec, tx: &mut Transaction) -> 
     Ok(())
 }
 
-/// The networks that it is to be on are there, and all managers know what that means.
+/// Checks that the spec's networks exist and that all managers support networks.
 fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection> {
     if !spec.task.networks.is_empty() {
         network::check_managers(state)?;
@@ -352,8 +358,8 @@ fn check_networks(state: &Snapshot, spec: &ServiceSpec) -> Result<(), Rejection>
     if spec.is_exposed_via_ingress() && endpoint::ingress(state).is_none() { Err(Rejection::NoIngress) } else { Ok(()) }
 }
 
-/// No other service has a port that this one is to publish. Several can have one on the nodes of their tasks: the scheduler keeps
-/// these apart. Of two that come at once, the control loops give the port to one.
+/// Checks that no other service publishes the same port. Several services can publish a port in host mode, because the
+/// scheduler keeps their tasks apart. If two requests race, the control loops assign the port to only one service.
 fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
     let named = spec.endpoint.iter().flat_map(|e| &e.ports).filter(|p| p.published_port != 0);
     let requested: Vec<&PortConfig> = named.collect();
@@ -380,7 +386,8 @@ fn check_ports(state: &Snapshot, id: &ServiceId, spec: &ServiceSpec) -> Result<(
     Ok(())
 }
 
-/// Nodes speak to each other on this port: on every node it would lead to containers.
+/// Returns true if nodes use this port to communicate. Publishing it would redirect that traffic to containers on every
+/// node.
 fn is_swarm_port(state: &Snapshot, port: &PortConfig) -> bool {
     let number = port.published_port;
     match port.protocol {
@@ -396,11 +403,11 @@ fn is_swarm_port(state: &Snapshot, port: &PortConfig) -> bool {
     }
 }
 
-/// What a container is to be given is there, under the names that it says.
+/// Checks that the container's secrets and configs exist under the referenced names.
 fn check_dependencies_exist(state: &Snapshot, container: &ContainerSpec) -> Result<(), Rejection> {
     let is_missing = |g: &DependencyRef<'_>| state.dependency(&g.id).is_none_or(|d| d.spec.name != *g.name);
     let missing: Vec<DependencyRef<'_>> = container.dependency_refs().filter(is_missing).collect();
-    // Docker's clients are told of one kind at a time.
+    // Docker reports only one kind of missing object at a time.
     let Some(kind) = missing.first().map(|g| g.id.kind()) else { return Ok(()) };
     let names = missing.iter().filter(|g| g.id.kind() == kind).map(|g| g.name.to_string()).collect();
     Err(Rejection::NotFound { kind: kind.into(), names })
@@ -428,7 +435,7 @@ mod tests {
         Secret { id: id(7), ..testing::secret("key") }
     }
 
-    /// What wants a secret under a name, and to be privileged.
+    /// Returns a privileged container spec that references a secret by this name.
     fn privileged_with_secret(secret_name: &str) -> ContainerSpec {
         let target = FileTarget { path: "key".parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT };
         let (secret_id, secret_name) = (id(7), secret_name.parse().unwrap());
@@ -520,7 +527,7 @@ mod tests {
         assert!(waits(|spec| spec.endpoint = publishing("web", &[81, 82]).endpoint));
         assert!(waits(|spec| (spec.endpoint, Arc::make_mut(&mut spec.task).force_update) = (None, 1)));
 
-        // Who waits already gives up what others may want.
+        // A service that is already waiting still releases its ports.
         let mut waiting = before.clone();
         Arc::make_mut(&mut waiting.spec.task).force_update = 1;
         depends_on::defer_change(Some(&before), &mut waiting);
@@ -579,7 +586,7 @@ mod tests {
         let spec = &back.service(&id(9)).unwrap().spec;
         assert_eq!((spec.task.image_reference(), spec.replicas()), ("r.org/web:1", Some(5)));
         assert_eq!(spec.task.registry_auth().unwrap().0, "old", "the new one may be why the update failed");
-        // An update that scales down itself, and is sent once more.
+        // An update that also scales down, sent twice.
         let none = || ServiceSpec { mode: Mode::Replicated { replicas: 0 }, ..with("r.org/web:2", "new") };
         let back = step(&step(&in_progress(step(&created, none(), false)), none(), false), none(), true);
         assert_eq!(back.service(&id(9)).unwrap().spec, created.service(&id(9)).unwrap().spec);

@@ -1,5 +1,5 @@
-//! Join tokens: `SWMTKN-1-<digest of the root>-<secret>`. Two stand as long as the swarm; others have an end, and of those only a
-//! digest is stored.
+//! Join tokens: `SWMTKN-1-<digest of the root CA>-<secret>`. The worker and manager tokens are permanent. Additional
+//! tokens can expire, and only their digest is stored.
 
 use super::Rejection;
 use model::{Cluster, CustomJoinToken, Role, Timestamp, limits};
@@ -9,23 +9,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use store::Transaction;
 
-/// What a user wants of a token with an end.
+/// A request to create an additional join token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewToken {
-    /// The role that it admits to.
+    /// The role of the nodes that join with it.
     pub role: Role,
-    /// For how long; `None` for ever.
+    /// The lifetime, or `None` for a token that never expires.
     pub ttl: Option<Duration>,
-    /// How often; `None` for any number.
+    /// The maximum number of uses, or `None` for no limit.
     pub uses: Option<u32>,
-    /// Labels that a node is born with.
+    /// The initial labels of the nodes that join with it.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Makes a token, and says its text.
+/// Creates a token. Returns the transaction and the token's text.
 ///
 /// # Errors
-/// There are as many as there can be.
+/// Fails if the maximum number of tokens is reached.
 pub fn create(
     cluster: &Cluster,
     id: &str,
@@ -57,7 +57,7 @@ pub fn create(
     Ok((tx, text))
 }
 
-/// Takes a token back: from now on it admits nobody. Nodes that it has admitted stay.
+/// Revokes a token immediately. Nodes that have joined with it stay in the swarm.
 pub fn revoke(cluster: &Cluster, id: &str, now: Timestamp) -> Transaction {
     let mut cluster = cluster.clone();
     cluster.security.prune_tokens(now);
@@ -67,12 +67,12 @@ pub fn revoke(cluster: &Cluster, id: &str, now: Timestamp) -> Transaction {
     tx
 }
 
-/// The digest that the standing tokens name: that of the root which joiners are to find.
+/// Returns the root CA digest from the permanent tokens, which joining nodes verify.
 pub fn root_digest(cluster: &Cluster) -> &str {
     cluster.join_tokens.worker.split('-').nth(2).unwrap_or_default()
 }
 
-/// Puts another secret into a standing token.
+/// Replaces the secret part of a permanent token.
 pub(super) fn rotate(token: &mut String, rng: &dyn Rand) {
     let head = token.rsplit_once('-').map_or("", |(head, _)| head);
     *token = format!("{head}-{}", rng.id25());

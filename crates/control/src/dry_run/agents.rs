@@ -1,13 +1,13 @@
-//! A model of the agents: what they would report of their tasks, and when.
+//! A model of the agents: which task states they would report, and when.
 //!
-//! | what | takes |
+//! | Transition | Duration |
 //! |---|---|
-//! | a task is made ready (its image, or the plugin, is there) | [`PREPARE_TIME`] |
-//! | a task that is ready comes to run | [`START_TIME`]; with a health check its interval more, as one probe has to pass |
-//! | a task that runs and is asked to stop has stopped | [`STOP_TIME`], or its stop grace period if that is shorter |
-//! | a task of a job ends well | [`JOB_TIME`] after it began to run |
+//! | Assigned to ready (the image or plugin is present) | [`PREPARE_TIME`] |
+//! | Ready to running | [`START_TIME`], plus one health check interval, because a probe must pass |
+//! | Running to shut down | [`STOP_TIME`], or the stop grace period if that is shorter |
+//! | Running to complete, for a job | [`JOB_TIME`] |
 //!
-//! A task on a node that is not there reports nothing.
+//! Tasks on nodes that are not ready report nothing.
 
 use model::{NodeId, NodeState, Task, TaskId, TaskState, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,34 +15,34 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Snapshot, Transaction};
 
-/// Until a task that has a node is ready to start: an image that is there, a container that is made.
+/// The time from assigned to ready: the image is present, and the container is created.
 pub(super) const PREPARE_TIME: Duration = Duration::from_millis(500);
-/// From ready to running.
+/// The time from ready to running.
 pub(super) const START_TIME: Duration = Duration::from_millis(500);
-/// Until a container has stopped that heeds its stop signal.
+/// The time that a container takes to stop if it handles its stop signal.
 pub(super) const STOP_TIME: Duration = Duration::from_secs(1);
-/// Until a task of a job has ended. Nobody knows; an order of magnitude that shows which batch comes after which.
+/// The run time of a job's task. The real value is unknown; this one only shows the order of the batches.
 pub(super) const JOB_TIME: Duration = Duration::from_secs(10);
-/// Between two probes of a health check that says nothing of it (the engine's default).
+/// The engine's default interval between health check probes.
 const HEALTH_INTERVAL_DEFAULT: Duration = Duration::from_secs(30);
 
-/// What the agents are about to report.
+/// The status reports that the simulated agents will send.
 #[derive(Debug, Default)]
 pub(super) struct SimulatedAgents {
-    /// In the order in which people count, by time and then by slot.
+    /// Pending reports, ordered by time and then by slot, which is the order that users expect.
     due: BTreeSet<PendingReport>,
     next: BTreeMap<TaskId, (PendingReport, TaskState)>,
-    /// Nodes that are there.
+    /// The nodes that are ready.
     alive: BTreeSet<NodeId>,
 }
 
-/// When a task's next report comes, and the task, after its slot.
+/// The time of a task's next report, its slot and its ID.
 type PendingReport = (Timestamp, u64, TaskId);
 
 // === impl SimulatedAgents ===
 
 impl SimulatedAgents {
-    /// The agents of the nodes that are there, which have begun just now with whatever they do.
+    /// Creates the agents of all ready nodes, assuming that every pending transition starts now.
     pub(super) fn new(snapshot: &Snapshot, now: Timestamp) -> SimulatedAgents {
         let ready = snapshot.nodes().filter(|n| n.status.state == NodeState::Ready);
         let mut agents = SimulatedAgents { alive: ready.map(|n| n.id.clone()).collect(), ..SimulatedAgents::default() };
@@ -50,20 +50,20 @@ impl SimulatedAgents {
         agents
     }
 
-    /// True when the task runs as far as anybody can know.
+    /// Returns true if the task is running on a ready node and should keep running.
     pub(super) fn is_running(&self, task: &Task) -> bool {
         task.should_run() && task.status.state == TaskState::Running && self.is_on_ready_node(task)
     }
 
-    /// True when the task's node is there.
+    /// Returns true if the task's node is ready.
     pub(super) fn is_on_ready_node(&self, task: &Task) -> bool {
         task.node_id.as_ref().is_some_and(|n| self.alive.contains(n))
     }
 
-    /// Takes note of a task as it is now.
+    /// Schedules the next report for a task's current state.
     pub(super) fn observe(&mut self, task: &Task, now: Timestamp) {
         let next = if self.is_on_ready_node(task) { next_state(task) } else { None };
-        // What it is about to do goes on, unless it is something else now.
+        // Keep the pending report unless the target state has changed.
         if self.next.get(&task.id).map(|(_, state)| *state) == next.map(|(state, _)| state) {
             return;
         }
@@ -75,19 +75,19 @@ impl SimulatedAgents {
         }
     }
 
-    /// Takes note that a task is no more.
+    /// Cancels a task's pending report.
     pub(super) fn cancel(&mut self, task: &TaskId) {
         if let Some((due, _)) = self.next.remove(task) {
             self.due.remove(&due);
         }
     }
 
-    /// When the next report comes.
+    /// Returns the time of the next report.
     pub(super) fn next_at(&self) -> Option<Timestamp> {
         self.due.first().map(|(at, ..)| *at)
     }
 
-    /// The reports that are due.
+    /// Returns the reports that are due, as a transaction.
     pub(super) fn report(&mut self, snapshot: &Snapshot, now: Timestamp) -> Transaction {
         let mut transaction = Transaction::new(now);
         while let Some((_, _, id)) = self.due.first().filter(|(at, ..)| *at <= now).cloned() {
@@ -111,7 +111,7 @@ fn with_state(task: &Arc<Task>, state: TaskState, now: Timestamp) -> Task {
     task
 }
 
-/// Where the task goes next, and how long that takes.
+/// Returns the task's next state and the time that it takes to reach it.
 fn next_state(task: &Task) -> Option<(TaskState, Duration)> {
     let state = task.status.state;
     if state.is_terminal() || state < TaskState::Assigned {
@@ -134,7 +134,7 @@ fn next_state(task: &Task) -> Option<(TaskState, Duration)> {
     }
 }
 
-/// How much longer a task with a health check takes to count as running.
+/// Returns the additional time that a task with a health check needs to be reported as running.
 fn health_check_delay(task: &Task) -> Duration {
     let check = task.spec.container().and_then(|c| c.healthcheck.as_ref());
     let test = check.map_or(&[][..], |h| &h.test);

@@ -1,12 +1,12 @@
-//! Changes of objects, in words. Values are shown where they are no secret: never those of environment variables, of data, of
-//! keys and of tokens.
+//! Describes changes to objects for a dry run. It never shows the values of environment variables, secret or config
+//! data, keys or tokens.
 
 use model::{Cluster, ContainerSpec, Dependency, Mode, Node, PluginSpec, Runtime, Service, ServiceSpec, TaskSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
 
-/// What the transactions change, an object a line; nothing for an object that is as it was. `moves` says whether spreading the
-/// service anew comes to anything: a wish that is fulfilled already is no change.
+/// Describes the changes of the transactions, one line per changed object. `moves` reports whether a rebalance would
+/// move any task of a service; a rebalance that moves nothing is not a change.
 pub(super) fn objects(
     before: &Snapshot,
     after: &Snapshot,
@@ -40,7 +40,8 @@ fn object(before: Option<Object>, after: Option<Object>, moves: &impl Fn(&Servic
     (!changes.is_empty()).then(|| format!("{subject}: {changes}"))
 }
 
-/// How an object is called; `None` for what shows elsewhere: tasks in the steps, data with its secret or config.
+/// Returns the display name of an object, or `None` if it is shown elsewhere: tasks in the steps, and data with its
+/// secret or config.
 fn subject(object: &Object) -> Option<String> {
     match object {
         Object::Cluster(_) => Some("swarm".into()),
@@ -50,7 +51,7 @@ fn subject(object: &Object) -> Option<String> {
     }
 }
 
-/// A node's host name, or its id while it has told none.
+/// Returns a node's host name, or its ID if it has not reported one.
 pub(super) fn node_name(node: &Node) -> String {
     let hostname = node.description.as_ref().map(|d| d.hostname.as_str()).filter(|h| !h.is_empty());
     hostname.unwrap_or(node.id.as_str()).to_owned()
@@ -115,7 +116,7 @@ fn service(before: &Service, after: &Service, moves: bool) -> Vec<String> {
     out
 }
 
-/// What differs between two task specs, a few words each.
+/// Lists the differences between two task specs, in a few words each.
 pub(super) fn task(b: &TaskSpec, a: &TaskSpec) -> Vec<String> {
     let mut out = match (&b.runtime, &a.runtime) {
         (Runtime::Container(old), Runtime::Container(new)) => container(old, new),
@@ -138,7 +139,7 @@ pub(super) fn task(b: &TaskSpec, a: &TaskSpec) -> Vec<String> {
 }
 
 fn container(old: &ContainerSpec, new: &ContainerSpec) -> Vec<String> {
-    // The version of their data is the control loops' business.
+    // Ignore data versions, which the control loops manage.
     let secrets = |of: &ContainerSpec| -> Vec<_> {
         of.secrets.iter().map(|secret| (secret.secret_id.clone(), secret.target.clone())).collect()
     };
@@ -193,7 +194,7 @@ fn node(b: &Node, a: &Node) -> Vec<String> {
     out
 }
 
-// --- the rest ---
+// --- cluster, secrets and configs ---
 
 fn cluster(b: &Cluster, a: &Cluster) -> Vec<String> {
     let (old, new) = (&b.spec, &a.spec);

@@ -1,9 +1,8 @@
-//! What would come of a change: the same loops that run on the leader, run on a private copy of the state, with a model of
-//! the agents and a clock that jumps from one thing to the next.
+//! Dry runs (`--plan`): predicts the effects of a change. The leader's control loops run on a private copy of the
+//! state, with simulated agents and a clock that jumps from one event to the next.
 //!
-//! Nothing here changes anything, and the same question has the same answer. It is a forecast: it knows the cluster and
-//! what the loops do, and it takes it that tasks come to run ([`agents`] says how fast), that nodes stay as they are, and
-//! that nobody changes anything else meanwhile.
+//! A dry run changes nothing and is deterministic. It assumes that tasks start successfully (`agents` defines how
+//! quickly), that nodes stay as they are, and that no other change is made meanwhile.
 
 mod agents;
 mod describe;
@@ -21,135 +20,136 @@ use std::fmt;
 use std::time::Duration;
 use store::{Conflict, Snapshot, Transaction};
 
-/// What would happen.
+/// The predicted effects of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DryRun {
-    /// Something would be different afterwards.
+    /// Whether anything would change.
     pub changes: bool,
-    /// Changes of objects themselves, one text each. No secret is ever in them.
+    /// Descriptions of the changes to the objects themselves, one per object. They never contain secrets.
     pub objects: Vec<String>,
-    /// What would happen to tasks and updates, in order of time.
+    /// The events of tasks and updates, in time order.
     pub steps: Vec<DryRunStep>,
-    /// The services that it would happen to, by name.
+    /// The affected services.
     pub services: Vec<ServiceImpact>,
-    /// Tasks that would find no node, and have one (or do not exist) without the change.
+    /// The tasks that the change would leave unschedulable.
     pub unplaced: Vec<UnschedulableTask>,
-    /// What would run where in the end.
+    /// The final placement of tasks on nodes.
     pub placement: Vec<NodePlacement>,
-    /// How it ends.
+    /// How the dry run ended.
     pub outcome: DryRunOutcome,
-    /// What limits the forecast and what else is worth knowing, a sentence each.
+    /// Assumptions, limits and other remarks, one sentence each.
     pub notes: Vec<String>,
     /// Risks to data, one sentence each.
     pub warnings: Vec<String>,
 }
 
-/// One thing that would happen.
+/// One predicted event.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DryRunStep {
-    /// When, after the change.
+    /// The time since the change.
     pub at: Duration,
-    /// What.
+    /// The kind of event.
     pub action: StepAction,
     /// The service's name.
     pub service: String,
-    /// Which of the replicas; 0 for a task of a global service, and for what concerns the service as a whole.
+    /// The slot number. It is 0 for a task of a global service, and for an event of the service as a whole.
     pub slot: u64,
-    /// The task, when it exists already.
+    /// The task's ID, if the task already exists.
     pub task: Option<TaskId>,
-    /// The host name of the node that it leaves.
+    /// The host name of the node that the task leaves.
     pub from_node: Option<String>,
-    /// The host name of the node that it comes to.
+    /// The host name of the node that the task is assigned to.
     pub to_node: Option<String>,
-    /// Why.
+    /// The reason for the event.
     pub reason: String,
 }
 
-/// What happens to a task.
+/// The kind of a predicted event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepAction {
-    /// A new one is made where there was none.
+    /// A task is created in an empty slot.
     Create,
-    /// It comes to run.
+    /// A task starts running.
     Start,
-    /// Another takes its place: it ended, or is not what the service says any more.
+    /// A task is replaced, because it ended or is outdated.
     Restart,
-    /// Another takes its place on another node, because it cannot (or should not) stay where it is.
+    /// A task is replaced on another node, because it cannot or should not stay on its current one.
     Move,
-    /// It is stopped, and nothing takes its place at that moment.
+    /// A task is stopped without an immediate replacement.
     Stop,
-    /// It is stopped and forgotten: its slot, or its service, is gone.
+    /// A task is stopped and deleted, because its slot or its service is gone.
     Remove,
-    /// The service's update begins, ends, or is stopped.
+    /// The service's update starts, completes or pauses.
     UpdateStatus,
 }
 
-/// What a change would mean to a service.
+/// The predicted effect of a change on one service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceImpact {
     /// The service's name.
     pub service: String,
-    /// Tasks that should run now; of a job, completions.
+    /// The desired number of tasks (for a job, completions) before the change.
     pub desired_before: u64,
-    /// Tasks that should run afterwards; of a job, completions.
+    /// The desired number of tasks (for a job, completions) after the change.
     pub desired_after: u64,
-    /// The fewest that would run at any time.
+    /// The lowest number of running tasks at any time.
     pub min_running: u64,
-    /// For how long fewer would run than are wanted both before and afterwards. Always zero for a job.
+    /// The total time during which fewer tasks run than are desired both before and after the change. Always zero for a
+    /// job.
     pub degraded_for: Duration,
 }
 
-/// A task that would find no node.
+/// A task that would be unschedulable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnschedulableTask {
     /// The service's name.
     pub service: String,
-    /// Which of the replicas.
+    /// The slot number.
     pub slot: u64,
-    /// Why no node can have it.
+    /// The reason why no node fits.
     pub reason: String,
 }
 
-/// What would run on a node in the end.
+/// The tasks that would finally run on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodePlacement {
     /// The node.
     pub node: model::NodeId,
     /// Its host name.
     pub hostname: String,
-    /// How many tasks of each service, by the service's name.
+    /// The number of tasks by service name.
     pub tasks: BTreeMap<String, u64>,
 }
 
-/// How a forecast ends.
+/// How a dry run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DryRunOutcome {
-    /// Everything is as it is wanted.
+    /// The swarm converged to the desired state.
     Settled,
-    /// Nothing moves any more, but something is still waited for: room for a task, or somebody who looks after an update
-    /// that is paused.
+    /// Nothing changes anymore, but a task is waiting for capacity or a paused update is waiting for a user.
     Waiting,
-    /// Things still moved when the time was over that the forecast looks ahead.
+    /// The swarm had not converged by the end of the time horizon.
     TimedOut(Duration),
-    /// So many tasks changed that the forecast was given up.
+    /// The dry run was aborted after this many task changes.
     TooLarge(usize),
-    /// The loops had to look at so many tasks that the forecast was given up.
+    /// The dry run was aborted after the control loops had examined this many tasks.
     TooMuchWork(usize),
 }
 
-/// How far a forecast goes.
+/// The limits of a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DryRunOptions {
-    /// How far it looks ahead.
+    /// The maximum simulated time.
     pub horizon: Duration,
-    /// Changes of tasks after which it is given up: it runs beside the real loops, and must not starve them.
+    /// The number of task changes after which the dry run is aborted. It runs alongside the real control loops and must
+    /// not starve them.
     pub task_changes_max: usize,
-    /// Tasks that the loops look at, again and again, after which it is given up: a large service that is updated a task at a
-    /// time changes little and takes long.
+    /// The number of task visits, summed over all passes, after which the dry run is aborted. A large service that is
+    /// updated one task at a time causes few changes but much work.
     pub task_visits_max: usize,
-    /// Steps that are listed.
+    /// The maximum number of steps to list.
     pub steps_max: usize,
-    /// Show where the tasks of all services are in the end, not only those of the services that something happens to.
+    /// Whether to show the final placement of all services, not only of the affected ones.
     pub show_all_placements: bool,
 }
 
@@ -160,7 +160,7 @@ impl Default for DryRunOptions {
         DryRunOptions {
             horizon: Duration::from_secs(3600),
             task_changes_max: 200_000,
-            task_visits_max: 20_000_000, // some seconds
+            task_visits_max: 20_000_000, // a few seconds of CPU time
             steps_max: 10_000,
             show_all_placements: false,
         }
@@ -184,7 +184,7 @@ impl fmt::Display for DryRunOutcome {
 // === impl StepAction ===
 
 impl StepAction {
-    /// The word for it.
+    /// Returns the name of the action as shown in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             StepAction::Create => "create",
@@ -204,16 +204,16 @@ impl fmt::Display for StepAction {
     }
 }
 
-// === the forecast ===
+// === Entry point ===
 
-/// What would happen if these transactions were committed now, one after the other. What would happen anyway (an update
-/// that is under way, say) is left out of the steps, and a note says so.
+/// Predicts the effects of committing these transactions now, in order. Steps that would happen without them, such as
+/// those of an update in progress, are omitted and mentioned in a note.
 ///
-/// It is as much work as the loops have with the change, and a look at every task: not to be called on a thread that
-/// serves others.
+/// This does as much work as the control loops would, plus a scan of all tasks, so do not call it on a thread that
+/// serves requests.
 ///
 /// # Errors
-/// A transaction cannot be committed to this state.
+/// Fails if a transaction conflicts with this state.
 pub fn simulate(
     snapshot: &Snapshot,
     changes: &[Transaction],

@@ -1,4 +1,4 @@
-//! Why a step happens, from the task that it concerns, the one before it, and the state.
+//! Derives the reason for a dry run step from the task, its predecessor and the state.
 
 use super::{StepAction, describe};
 use crate::rebalance;
@@ -8,7 +8,7 @@ use store::Snapshot;
 
 type NodeNames = BTreeMap<NodeId, String>;
 
-/// What giving a node to a task is called, and why it happens. `follows` is the task before it in its slot.
+/// Returns the action and the reason for assigning a task to a node. `predecessor` is the previous task in its slot.
 pub(super) fn placed(
     base: &Snapshot,
     after: &Snapshot,
@@ -34,7 +34,7 @@ pub(super) fn placed(
     }
 }
 
-/// Why a task is stopped that nothing takes the place of at that moment.
+/// Returns the reason why a task is stopped without an immediate replacement.
 pub(super) fn stopped(after: &Snapshot, task: &Task, names: &NodeNames) -> String {
     let service = after.service(&task.service_id);
     node_unavailable(after, task, names).unwrap_or_else(|| match service {
@@ -45,7 +45,7 @@ pub(super) fn stopped(after: &Snapshot, task: &Task, names: &NodeNames) -> Strin
     })
 }
 
-/// Why a task is stopped and forgotten.
+/// Returns the reason why a task is stopped and deleted.
 pub(super) fn removed(base: &Snapshot, after: &Snapshot, task: &Task, names: &NodeNames) -> String {
     let Some(service) = after.service(&task.service_id) else { return SERVICE_REMOVED.into() };
     if let Some(scaled) = scaled(base, service) {
@@ -103,7 +103,8 @@ fn ended(task: &Task) -> Option<String> {
     Some(format!("the one before it {how}{err}"))
 }
 
-/// The task is not what the service says; how little matters to a task, the loops decide.
+/// Returns true if the task's spec differs from the service's. The control loops decide whether the difference requires
+/// a replacement.
 fn is_outdated(service: &Service, task: &Task) -> bool {
     task.spec_version != service.spec_version
         && (task.spec != service.spec.task || task.host_ports != service.host_ports())

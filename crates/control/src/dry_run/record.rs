@@ -1,4 +1,4 @@
-//! What a run of the loops amounts to: its commits as steps, and how many tasks run at each time.
+//! Records a simulated run: converts its commits to steps, and counts the running tasks over time.
 
 use super::agents::SimulatedAgents;
 use super::{DryRunStep, StepAction, describe, reasons};
@@ -8,30 +8,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Commit, Delta, Object, Snapshot};
 
-/// What happened in a run.
+/// The record of a simulated run.
 pub(super) struct RunRecord {
     pub(super) steps: Vec<DryRunStep>,
-    /// Steps beyond those that are kept.
+    /// The number of steps beyond the limit.
     pub(super) omitted: usize,
-    /// How many tasks of each service ran from which time on; the first entry is from the start.
+    /// The number of running tasks of each service from each point in time. The first entry is for the start of the
+    /// run.
     pub(super) running: BTreeMap<ServiceId, Vec<(Duration, u64)>>,
-    /// When the run was over.
+    /// The duration of the run.
     pub(super) duration: Duration,
 }
 
-/// Takes note of each commit of a run.
+/// Observes each commit of a simulated run.
 pub(super) struct Recorder {
     base: Snapshot,
     names: BTreeMap<NodeId, String>,
     /// The newest task of each slot.
     newest: BTreeMap<SlotId, Arc<Task>>,
-    /// What each task that waits for a node follows.
+    /// The predecessor of each task that is waiting for a node.
     predecessors: BTreeMap<TaskId, Option<Arc<Task>>>,
     records: RunRecord,
     steps_max: usize,
 }
 
-/// A slot of a service, whatever its mode.
+/// Identifies a slot of a service in any mode.
 type SlotId = (ServiceId, u64, Option<NodeId>);
 
 fn slot_id(task: &Task) -> SlotId {
@@ -41,7 +42,7 @@ fn slot_id(task: &Task) -> SlotId {
 // === impl Recorder ===
 
 impl Recorder {
-    /// For a run from `changed`, which is `base` with the direct changes.
+    /// Creates a recorder for a run that starts from `changed`, which is `base` with the user's transactions applied.
     pub(super) fn new(base: &Snapshot, changed: &Snapshot, agents: &SimulatedAgents, steps_max: usize) -> Recorder {
         let nodes = base.nodes().chain(changed.nodes());
         let mut recorder = Recorder {
@@ -67,7 +68,7 @@ impl Recorder {
         recorder
     }
 
-    /// Takes note of a commit that led to `after`.
+    /// Records a commit, given the state `after` it.
     pub(super) fn observe(&mut self, commit: &Commit, after: &Snapshot, agents: &SimulatedAgents, at: Duration) {
         let created = commit.deltas.iter().filter(|d| d.before.is_none());
         let replaced_slots: BTreeSet<SlotId> = created.filter_map(|d| task_of(&d.after)).map(|t| slot_id(t)).collect();
@@ -123,7 +124,7 @@ impl Recorder {
         self.track_newest(task, before);
     }
 
-    /// A task is not wanted any more.
+    /// Records that a task's desired state is no longer running.
     fn observe_stop(
         &mut self,
         before: &Arc<Task>,
@@ -168,7 +169,7 @@ impl Recorder {
         let runs = self.records.running.entry(service.clone()).or_insert_with(|| vec![(Duration::ZERO, 0)]);
         let now = runs.last().map_or(0, |(_, n)| *n);
         let now = if increment { now + 1 } else { now.saturating_sub(1) };
-        // What is over within the same instant is not worth telling.
+        // Merge changes that happen at the same instant.
         match runs.last_mut().filter(|(then, _)| *then == at) {
             Some(last) => last.1 = now,
             None => runs.push((at, now)),
@@ -207,7 +208,7 @@ impl Recorder {
         self.records.steps.push(DryRunStep { at, action, service, slot, task, from_node, to_node, reason });
     }
 
-    /// What was noted, at the end of the run.
+    /// Returns the record at the end of the run.
     pub(super) fn finish(mut self, duration: Duration) -> RunRecord {
         self.records.duration = duration;
         self.records

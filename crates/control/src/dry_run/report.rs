@@ -1,4 +1,4 @@
-//! The report of a run of the loops: what is different from what would happen anyway.
+//! Builds the report of a dry run from the differences to a baseline run without the change.
 
 use super::run::RunResult;
 use super::{
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
 
-/// The report of a course, without what would happen anyway.
+/// Builds the report for a run, omitting everything that also happens in the baseline.
 pub(super) fn compare(
     base: &Snapshot,
     transactions: &[Transaction],
@@ -64,7 +64,7 @@ pub(super) fn compare(
     }
 }
 
-/// The steps that are not in `anyway`, and those that are.
+/// Splits the steps into those that are not in the baseline and those that are.
 fn split_by_baseline(steps: Vec<DryRunStep>, baseline: &[DryRunStep]) -> (Vec<DryRunStep>, Vec<DryRunStep>) {
     let mut left: BTreeMap<&DryRunStep, usize> = BTreeMap::new();
     baseline.iter().for_each(|s| *left.entry(s).or_default() += 1);
@@ -79,7 +79,7 @@ fn split_by_baseline(steps: Vec<DryRunStep>, baseline: &[DryRunStep]) -> (Vec<Dr
     steps.into_iter().partition(|s| is_new(s))
 }
 
-/// The services that something happens to, and their names.
+/// Returns the IDs and names of the affected services.
 fn affected_services(
     base: &Snapshot,
     baseline: &RunResult,
@@ -98,7 +98,7 @@ fn affected_services(
         })
         .collect();
     let all = base.services().chain(run_result.end.services());
-    // One that loses a task for which there is no other node takes no step at all.
+    // A service that loses a task which cannot be rescheduled has no step, so also compare the running counts.
     let is_affected = |s: &&Arc<Service>| {
         let runs = |c: &RunResult| c.records.running.get(&s.id).cloned();
         named.contains(s.spec.name.as_str()) || changed.contains(&s.id) || runs(baseline) != runs(run_result)
@@ -145,7 +145,7 @@ fn as_unplaced(task: &Task) -> UnschedulableTask {
     UnschedulableTask { service: task.service_name.to_string(), slot: task.slot, reason: task.status.err.clone() }
 }
 
-/// What runs (or is to run) where, of these services or of all.
+/// Returns the active tasks on each node, for the given services or for all.
 fn placement(end: &Snapshot, of: Option<&BTreeMap<ServiceId, String>>) -> Vec<NodePlacement> {
     let mut placement: Vec<NodePlacement> = end
         .nodes()
@@ -164,7 +164,7 @@ fn placement(end: &Snapshot, of: Option<&BTreeMap<ServiceId, String>>) -> Vec<No
     placement
 }
 
-/// What else is worth knowing.
+/// Collects the notes of a report.
 #[derive(Default)]
 struct Notes(Vec<String>);
 
@@ -242,7 +242,7 @@ impl Notes {
         }
     }
 
-    /// A swarm that has lost its quorum cannot do what is forecast.
+    /// Notes a loss of quorum, which would prevent the predicted steps.
     fn managers(&mut self, base: &Snapshot, changed: &Snapshot) {
         let managers = |s: &Snapshot| s.nodes().filter(|n| n.spec.role == Role::Manager).count();
         let up = |s: &Snapshot| {

@@ -1,4 +1,4 @@
-//! One run of the loops on a private copy of the state, from one thing that happens to the next.
+//! A discrete-event simulation of the control loops on a private copy of the state.
 
 use super::agents::SimulatedAgents;
 use super::record::{Recorder, RunRecord};
@@ -10,19 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use store::{Changes, Conflict, Event, Object, Snapshot, Store, Transaction};
 
-/// What a run came to.
+/// The result of a simulated run.
 pub(super) struct RunResult {
-    /// The state after the direct changes.
+    /// The state right after the user's transactions.
     pub(super) changed: Snapshot,
-    /// The state in the end.
+    /// The final state.
     pub(super) end: Snapshot,
-    /// How it ended.
+    /// How the run ended.
     pub(super) outcome: DryRunOutcome,
-    /// What happened on the way.
+    /// The events of the run.
     pub(super) records: RunRecord,
 }
 
-/// Rounds of the loops at one point in time. They come to rest in a few; this is for a mistake in them.
+/// The maximum number of reconcile rounds at one instant. The loops converge in a few rounds, so this only guards
+/// against a bug.
 const MAX_ROUNDS: usize = 10_000;
 
 struct Simulation<'a> {
@@ -40,7 +41,7 @@ struct Simulation<'a> {
     options: &'a DryRunOptions,
 }
 
-/// Commits the transactions and lets things take their course.
+/// Commits the transactions and simulates their effects.
 pub(super) fn run(
     snapshot: &Snapshot,
     transactions: &[Transaction],
@@ -63,7 +64,7 @@ pub(super) fn run(
         index,
         start: now,
         now,
-        // A leader that saw nothing of what came before: what is waited for is in the state, not in its timers.
+        // Start like a new leader: all pending work is derived from the state, not from timers.
         touched: [ReconcileKey::All].into(),
         timers: BTreeMap::new(),
         agents,
@@ -104,7 +105,7 @@ impl Simulation<'_> {
         }
     }
 
-    /// Runs the loops until they have nothing to do now, as the driver does.
+    /// Runs the control loops until they have no immediate work, as the driver does.
     fn reconcile_until_idle(&mut self) -> Result<(), DryRunOutcome> {
         for _ in 0..MAX_ROUNDS {
             let snapshot = self.store.snapshot();
@@ -123,7 +124,7 @@ impl Simulation<'_> {
             let batch = reconcile_services(&snapshot, services.clone(), self.now, Budget::default());
             services.iter().for_each(|s| _ = self.timers.remove(s));
             let idle = batch.transaction.is_empty();
-            // What did nothing is not asked again at once, whatever it says: time has to pass.
+            // After an idle pass, let time advance even if the service requested an immediate wake-up.
             let soonest = if idle { self.now.plus(Duration::from_millis(100)) } else { self.now };
             self.timers.extend(batch.wakes.into_iter().map(|(s, at)| (s, at.max(soonest))));
             if !idle {
@@ -138,8 +139,8 @@ impl Simulation<'_> {
 
     fn commit(&mut self, transaction: &Transaction) {
         self.index += 1;
-        // Nobody else writes to this copy; a check that failed would be a mistake of the loops, and shows as one that repeats
-        // itself until the rounds are over.
+        // This copy has no other writers. A conflict would be a bug in the loops, and would repeat until the round
+        // limit is reached.
         let _no_conflict = self.store.apply(self.index, transaction);
         let snapshot = self.store.snapshot();
         while let Some(event) = self.changes.try_next() {
@@ -157,13 +158,13 @@ impl Simulation<'_> {
         }
     }
 
-    /// True when a service that asked to be woken is on its way somewhere. Others only look again some day: a schedule's next
-    /// time, or tasks of a node that may come back.
+    /// Returns true if a service with a timer is still converging. Other timers, such as the next time of a schedule or
+    /// the wait for a node to return, do not keep the run going.
     fn has_pending_timer(&self, snapshot: &Snapshot) -> bool {
         self.timers.keys().any(|id| is_converging(snapshot, id, &self.agents))
     }
 
-    /// True when nothing but a change from outside could make everything as it is wanted.
+    /// Returns true if only an external change could bring the swarm to its desired state.
     fn needs_intervention(&self, snapshot: &Snapshot) -> bool {
         let paused = |s: &Service| {
             let state = s.current_update().map(|u| u.state);

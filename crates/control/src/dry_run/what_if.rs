@@ -1,10 +1,10 @@
-//! What if nodes died or were drained, or services were scaled: the transaction to ask a forecast about.
+//! Builds the transaction for a what-if dry run, in which nodes fail or are drained, or services are scaled.
 
 use model::{Availability, Mode, NodeId, NodeState, ServiceId, ServiceName, Timestamp, limits};
 use std::collections::BTreeMap;
 use store::{Snapshot, Transaction};
 
-/// A question that cannot be asked.
+/// An invalid what-if request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WhatIfError {
     /// No such node.
@@ -13,29 +13,29 @@ pub enum WhatIfError {
     /// No such service.
     #[error("service {0} not found")]
     NoService(ServiceId),
-    /// It has no number of replicas.
+    /// The service is not replicated.
     #[error("service {service} cannot be scaled: its mode is {mode}; scale can only be used with replicated services")]
     NotReplicated {
-        /// Which.
+        /// The service.
         service: ServiceName,
         /// Its mode.
         mode: &'static str,
     },
-    /// More than there may be.
+    /// The replica count exceeds the limit.
     #[error("service {service} cannot have {requested} replicas: at most {}", limits::REPLICAS_MAX)]
     TooMany {
-        /// Which.
+        /// The service.
         service: ServiceName,
-        /// How many were asked for.
+        /// The requested number of replicas.
         requested: u64,
     },
 }
 
-/// The changes of these nodes and services, as a transaction that nobody ever commits. A node that is both killed and drained
-/// is both.
+/// Returns a transaction that applies the hypothetical changes. It must never be committed. A node can be both killed
+/// and drained.
 ///
 /// # Errors
-/// A node or service is not there, or the service cannot be scaled so.
+/// Fails if a node or service does not exist, or if a service cannot be scaled as requested.
 pub fn what_if(
     snapshot: &Snapshot,
     kill: &[NodeId],

@@ -1,30 +1,30 @@
-//! Why a task found no node, in SwarmKit's words (manager/scheduler/filter.go, `Explain`).
+//! Explains why a task is unschedulable, with SwarmKit's messages (manager/scheduler/filter.go, `Explain`).
 
 use crate::plural::pluralize;
 
-/// The filters, in the order in which they are asked; each node counts for the first that turns it away.
+/// The scheduler's filters, in evaluation order. Each node is attributed to the first filter that rejects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Filter {
-    /// Ready, and its availability active.
+    /// The node is ready and its availability is active.
     Ready,
-    /// Enough CPU, memory and generic resources that are not reserved.
+    /// The node has enough unreserved CPU, memory and generic resources.
     Resources,
-    /// The volume drivers and the log driver that are asked for.
+    /// The node has the required volume drivers and log driver.
     Plugins,
-    /// What the constraints ask.
+    /// The node satisfies the placement constraints.
     Constraints,
-    /// A platform that the image exists for.
+    /// The image is available for the node's platform.
     Platform,
-    /// Host-mode ports that are free.
+    /// The host-mode ports are free on the node.
     HostPorts,
-    /// Not as many tasks of the service as it may have on a node.
+    /// The node is below the service's per-node replica limit.
     MaxReplicas,
 }
 
 // === impl Filter ===
 
 impl Filter {
-    /// All of them, in order.
+    /// All filters, in evaluation order.
     pub const ALL: [Filter; 7] = [
         Filter::Ready,
         Filter::Resources,
@@ -35,7 +35,7 @@ impl Filter {
         Filter::MaxReplicas,
     ];
 
-    /// A word for it, as people and programs see it.
+    /// Returns the filter's name as shown in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Filter::Ready => "ready",
@@ -48,7 +48,7 @@ impl Filter {
         }
     }
 
-    /// True when the node would take the task, and lacks room for it: somebody can make some.
+    /// Returns true if the filter rejects nodes only for a lack of capacity, which can be freed.
     pub(crate) fn is_capacity(self) -> bool {
         matches!(self, Filter::Resources | Filter::HostPorts | Filter::MaxReplicas)
     }
@@ -67,13 +67,13 @@ impl Filter {
     }
 }
 
-/// The task's error, from the filter that turned each node away. The commonest reason comes first.
+/// Builds a task's error from the filter that rejected each node. The most common reason comes first.
 pub fn explain(obstacles: impl Iterator<Item = Filter>) -> String {
     let reasons = reasons(obstacles);
     if reasons.is_empty() { "no suitable node".into() } else { format!("no suitable node ({reasons})") }
 }
 
-/// The reasons alone: all that SwarmKit says of a task that is for one node.
+/// Returns only the reasons, which is all that SwarmKit reports for a preassigned task.
 pub(super) fn reasons(obstacles: impl Iterator<Item = Filter>) -> String {
     let mut counts = Filter::ALL.map(|f| (0_usize, f));
     for obstacle in obstacles {

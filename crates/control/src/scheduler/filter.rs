@@ -1,11 +1,12 @@
-//! The filters: whether a node can take a task (SwarmKit manager/scheduler/filter.go, in the order of its pipeline).
+//! The filters that decide whether a node can take a task, in the order of SwarmKit's pipeline
+//! (manager/scheduler/filter.go).
 
 use super::request::{TaskDistribution, TaskRequirements};
 use super::{Filter, HeldResources};
 use model::{GenericRequest, GenericResource, Node, NodeUsage, Resources};
 use std::sync::Arc;
 
-/// A node, and what tasks hold of it: the store's own sums, until something is placed there.
+/// A node and its resource usage. The usage is shared with the store until a task is placed on the node.
 #[derive(Debug, Clone)]
 pub(super) struct NodeView {
     pub(super) node: Arc<Node>,
@@ -16,16 +17,16 @@ pub(super) struct NodeView {
 // === impl NodeView ===
 
 impl NodeView {
-    /// What is not reserved; a node that has not described itself has nothing.
+    /// Returns the unreserved resources. A node without a description has none.
     pub(super) fn free(&self) -> Resources {
         self.usage.remaining(self.node.description.as_ref().map(|d| d.resources).unwrap_or_default())
     }
 }
 
-// === the filters ===
+// === Filters ===
 
-/// The first filter that turns the node away. `held` is what the task's predecessors on the node leave to it, if it has any
-/// there; it was taken out of the view.
+/// Returns the first filter that rejects the node. `held` contains the resources of the task's predecessors on this
+/// node, which the caller has released from the view.
 pub(super) fn first_obstacle(
     node: &NodeView,
     request: &TaskRequirements<'_>,
@@ -52,7 +53,8 @@ pub(super) fn first_obstacle(
     }
 }
 
-/// A task that reserves nothing fits a node that has nothing left.
+/// Returns true if the node has the resources that the task reserves. A task without reservations fits even on a full
+/// node.
 fn has_resources(node: &NodeView, request: &TaskRequirements<'_>, held: Option<&HeldResources>) -> bool {
     let (free, needs) = (node.free(), needs(request, held));
     (needs.nano_cpus <= 0 || needs.nano_cpus <= free.nano_cpus)
@@ -64,7 +66,8 @@ fn has_resources(node: &NodeView, request: &TaskRequirements<'_>, held: Option<&
             .all(|requested| requested.amount <= 0 || free_generic(node, &requested.kind) >= requested.amount)
 }
 
-/// What the task needs on this node: nothing that it does not ask for, and no less than is held until it starts.
+/// Returns the resources that the task needs on this node. For each resource that it reserves, that is at least what
+/// its predecessors hold until it starts.
 pub(super) fn needs(request: &TaskRequirements<'_>, held: Option<&HeldResources>) -> Resources {
     let held = held.map(|h| h.holding.resources).unwrap_or_default();
     let needed = |reserved: i64, held: i64| if reserved > 0 { reserved.max(held) } else { 0 };
@@ -74,8 +77,8 @@ pub(super) fn needs(request: &TaskRequirements<'_>, held: Option<&HeldResources>
     }
 }
 
-/// How many of this kind of generic resource are free. What a node says of a kind first decides whether they are counted or
-/// have names.
+/// Returns the free amount of a generic resource. The node's first entry of that kind decides whether it is discrete or
+/// named.
 pub(super) fn free_generic(node: &NodeView, kind: &str) -> i64 {
     let has = node.node.description.as_ref().map_or(&[][..], |d| &d.generic);
     let mut of_kind = has.iter().filter(|g| g.kind() == kind).peekable();
@@ -93,8 +96,8 @@ fn is_free_name(node: &NodeView, resource: &GenericResource) -> bool {
     matches!(resource, GenericResource::Named { kind, value } if !node.usage.has_named(kind, value))
 }
 
-/// The generic resources that a task is given on a node that fits it: the first free names, in the order in which the node
-/// has them.
+/// Selects the generic resources for a task on a node that fits it. Named resources are taken in the order in which the
+/// node lists them.
 pub(super) fn claim(node: &NodeView, requested: &[GenericRequest]) -> Vec<GenericResource> {
     let has = node.node.description.as_ref().map_or(&[][..], |d| &d.generic);
     let mut claimed = Vec::new();
@@ -114,23 +117,23 @@ pub(super) fn claim(node: &NodeView, requested: &[GenericRequest]) -> Vec<Generi
     claimed
 }
 
-/// Why the task cannot be on its networks there.
+/// Returns the reason why the node cannot attach the task to its networks, if any.
 pub(super) fn network_obstacle<'a>(node: &'a Node, request: &TaskRequirements<'_>) -> Option<&'a str> {
     node.description.as_ref().filter(|_| request.has_networks)?.no_networks.as_deref()
 }
 
-/// Plugins that the task needs and the node does not have, as (type, name).
+/// Returns the type and name of each plugin that the task needs and the node lacks.
 pub(super) fn missing_plugins<'a>(
     node: &'a Node,
     request: &'a TaskRequirements<'_>,
 ) -> impl Iterator<Item = (&'static str, &'a str)> {
-    // A node that has not described itself is not asked.
+    // A node without a description passes this filter.
     let plugins = node.description.as_ref().map(|d| &d.engine.plugins);
     let has = move |kind: &str, name: &str| {
         plugins
             .is_none_or(|p| p.iter().any(|(k, n)| k == kind && (n == name || n.strip_suffix(":latest") == Some(name))))
     };
-    // An engine that names no log driver at all is one that does not say.
+    // An engine that lists no log driver at all does not report them.
     let reports_log_drivers = plugins.is_some_and(|p| p.iter().any(|(kind, _)| kind == "Log"));
     let volumes = request.volume_drivers.iter().map(|d| ("Volume", *d));
     let logs = request.log_driver.into_iter().filter(move |_| reports_log_drivers).map(|d| ("Log", d));

@@ -1,9 +1,9 @@
-//! The scheduler: which node takes a task. Filters and ranks as Docker does (SwarmKit manager/scheduler), without
-//! looking at anything but a snapshot.
+//! The scheduler: selects a node for each task. It filters and ranks nodes as Docker does (SwarmKit manager/scheduler),
+//! using only a snapshot.
 //!
-//! A node *fits* when no [`Filter`] turns it away. Among those that fit, a task goes to where fewest tasks of its service are,
-//! at each level of the placement preferences in turn; there, a node with fewer recent failures of this service version goes
-//! first once one of them has five; then the one with fewer tasks of this service; then with fewer tasks at all.
+//! A node *fits* if no [`Filter`] rejects it. Among the nodes that fit, the scheduler picks the branch with the fewest
+//! tasks of the service at each level of the placement preferences. Within that branch, it prefers fewer recent
+//! failures of this service version (once a node has five), then fewer tasks of this service, then fewer tasks overall.
 
 mod explain;
 mod filter;
@@ -21,28 +21,28 @@ pub(crate) use reason::{unavailable, unmet};
 
 use model::{GenericResource, NodeId};
 
-/// What became of a request for several equal tasks.
+/// The result of scheduling several identical tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduleResult {
-    /// A place for each task that found one.
+    /// One assignment for each task that was placed.
     pub assignments: Vec<NodeAssignment>,
-    /// Why there are fewer places than tasks, in Docker's words; `None` when there are not.
+    /// Docker's message for why the remaining tasks were not placed, or `None` if all were.
     pub unplaced_reason: Option<String>,
 }
 
-/// A place for one task.
+/// The node and resources selected for one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeAssignment {
     /// The node.
     pub node: NodeId,
-    /// What the task is given there beyond CPU and memory.
+    /// The generic resources that the task gets on the node.
     pub generic: Vec<GenericResource>,
 }
 
 // === impl ClusterView ===
 
 impl ClusterView {
-    /// Places `count` equal tasks and takes note of them. Linear in `count`, and each takes a logarithm of the nodes.
+    /// Places `count` identical tasks and updates the view. Each task takes logarithmic time in the number of nodes.
     pub fn place(
         &mut self,
         request: &TaskRequirements<'_>,
@@ -64,7 +64,8 @@ impl ClusterView {
         ScheduleResult { assignments, unplaced_reason }
     }
 
-    /// Places one task that starts when its predecessors in the slot have stopped, and may have what they still hold.
+    /// Places one task that starts after its predecessors in the slot have stopped, and can therefore reuse their
+    /// resources.
     pub fn place_successor(
         &mut self,
         request: &TaskRequirements<'_>,
@@ -83,7 +84,7 @@ impl ClusterView {
         ScheduleResult { assignments: assignment.into_iter().collect(), unplaced_reason }
     }
 
-    /// Places one task on the node that it is for, if it fits there; it may have what its predecessors still hold.
+    /// Places one task on a given node, if it fits. It can reuse the resources of its predecessors.
     pub fn place_on(
         &mut self,
         node: &NodeId,
@@ -92,7 +93,7 @@ impl ClusterView {
         old: &[HeldResources],
     ) -> ScheduleResult {
         let Some(i) = self.index_of(node) else {
-            // It was removed: the task has no reason to be, and whoever made it will say so.
+            // The node was removed. The task is obsolete, and its orchestrator will remove it.
             return ScheduleResult { assignments: Vec::new(), unplaced_reason: Some(explain([].into_iter())) };
         };
         old.iter().for_each(|h| self.release(h));

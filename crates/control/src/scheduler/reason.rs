@@ -1,4 +1,4 @@
-//! Why each node was turned away, with the numbers.
+//! Explains in detail why each node was rejected.
 
 use super::filter::{NodeView, free_generic, missing_plugins, needs, network_obstacle};
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};
@@ -6,24 +6,24 @@ use super::{ClusterView, Filter};
 use crate::plural::pluralize;
 use model::{Availability, Constraint, Node, NodeId, NodeState, Platform, Protocol};
 
-/// A node that cannot take a task, and why.
+/// A node that cannot take a task, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRejection {
     /// The node.
     pub node: NodeId,
-    /// Its host name; empty when it has not said it.
+    /// The node's host name, or empty if it has not reported one.
     pub hostname: String,
-    /// The first filter that turned it away.
+    /// The first filter that rejected the node.
     pub filter: Filter,
-    /// Why, for people: `512 MiB short of 1 GiB`.
+    /// A human-readable reason, such as `512 MiB short of 1 GiB`.
     pub reason: String,
 }
 
 // === impl ClusterView ===
 
 impl ClusterView {
-    /// The nodes that cannot take the task, by id; of one that is for a node, that node alone. `old` is what its
-    /// predecessors still hold, and leave to it.
+    /// Returns the nodes that cannot take the task, ordered by ID. If `only` is set, checks only that node. `old`
+    /// contains the resources that the task can reuse from its predecessors.
     pub fn rejections(
         &mut self,
         request: &TaskRequirements<'_>,
@@ -46,7 +46,7 @@ impl ClusterView {
         rejected
     }
 
-    /// True when a node, or the node `only`, could take the task if `old` were released.
+    /// Returns true if any node, or the node `only`, could take the task once `old` is released.
     pub(crate) fn would_fit(
         &mut self,
         request: &TaskRequirements<'_>,
@@ -104,7 +104,7 @@ fn reason(
     }
 }
 
-/// Why a node takes no tasks.
+/// Describes why a node accepts no tasks.
 pub(crate) fn unavailable(node: &Node) -> String {
     let because = if node.status.message.is_empty() { String::new() } else { format!(" ({})", node.status.message) };
     match (node.status.state, node.spec.availability) {
@@ -140,7 +140,7 @@ fn describe_shortage(view: &NodeView, request: &TaskRequirements<'_>, held: Opti
     short.join(", ")
 }
 
-/// What a constraint asks, and what the node has.
+/// Describes an unmet constraint and the node's actual value.
 pub(crate) fn unmet(constraint: &Constraint, node: &Node) -> String {
     let (key, value) = (constraint.key(), constraint.value());
     let label = key.to_ascii_lowercase();
@@ -176,14 +176,15 @@ fn protocol_name(protocol: Protocol) -> &'static str {
     }
 }
 
-/// `0.5 CPU`, `2 CPUs`; at most three digits after the point, rounded up, so that nothing is short of nothing.
+/// Formats a CPU amount, such as `0.5 CPU` or `2 CPUs`. Rounds up to three decimals, so that a shortage never shows as
+/// zero.
 fn format_cpus(nano: i64) -> String {
     let thousandths = nano.saturating_add(999_999) / 1_000_000;
     let unit = if thousandths > 1000 { "CPUs" } else { "CPU" };
     format!("{} {unit}", decimal(thousandths))
 }
 
-/// `512 MiB`, `1.5 GiB`.
+/// Formats a size, such as `512 MiB` or `1.5 GiB`.
 fn format_bytes(n: i64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let power = (n.max(1).ilog2() / 10).min(5);

@@ -1,4 +1,5 @@
-//! What tasks ask of a node, what those before them still hold, and how the tasks of a service lie.
+//! The scheduler's inputs: a task's requirements, the resources that its predecessors hold, and the distribution of its
+//! service's tasks.
 
 use model::{
     GenericRequest, GenericResource, HostPort, MountKind, NodeId, Placement, PortConfig, Resources, SlotUsage, Task,
@@ -6,35 +7,35 @@ use model::{
 };
 use std::collections::BTreeMap;
 
-/// What each of several equal tasks asks of a node.
+/// The requirements of each of several identical tasks.
 #[derive(Debug, Clone)]
 pub struct TaskRequirements<'a> {
     pub(super) reserved: Resources,
     pub(super) generic: &'a [GenericRequest],
-    /// Asked for by name, which no node can give.
+    /// Generic resources requested by name, which no node can satisfy.
     pub(super) named: &'a [GenericResource],
     pub(super) placement: Option<&'a Placement>,
-    /// Plugins that it needs.
+    /// The required volume plugins.
     pub(super) volume_drivers: Vec<&'a str>,
     pub(super) log_driver: Option<&'a str>,
-    /// Its containers are on networks of the swarm that its service names. Published ports alone are open on other nodes, too.
+    /// Whether the spec names swarm networks. Published ports alone do not count, because other nodes serve them too.
     pub(super) has_networks: bool,
     pub(super) ports: Vec<HostPort>,
 }
 
-/// How the tasks of one service lie, for ranking.
+/// The distribution of one service's tasks over the nodes, used for ranking.
 #[derive(Debug, Clone, Default)]
 pub struct TaskDistribution {
-    /// Its active tasks on each node.
+    /// The number of active tasks on each node.
     tasks: BTreeMap<NodeId, usize>,
-    /// Recent failures of its present version on each node.
+    /// The number of recent failures of the current spec version on each node.
     failures: BTreeMap<NodeId, usize>,
 }
 
-/// What the tasks of one slot that are being stopped still hold of one node.
+/// The resources that the stopping tasks of one slot still hold on one node.
 #[derive(Debug, Clone)]
 pub struct HeldResources {
-    /// Where.
+    /// The node.
     pub node: NodeId,
     pub(super) holding: SlotUsage,
 }
@@ -42,12 +43,12 @@ pub struct HeldResources {
 // === impl TaskRequirements ===
 
 impl<'a> TaskRequirements<'a> {
-    /// What tasks of this spec with these host-mode ports ask.
+    /// Derives the requirements of tasks with this spec and these host-mode ports.
     pub fn new(spec: &'a TaskSpec, host_ports: &'a [PortConfig]) -> Self {
-        // A plugin needs no other: neither does it mount volumes of a driver, nor is there output of its own.
+        // A plugin task needs no other plugins, because it has neither volumes nor logs.
         let container = spec.container();
         let mounts = container.iter().flat_map(|c| &c.mounts).filter(|m| m.kind == MountKind::Volume);
-        // Every engine has local volumes, without a plugin.
+        // Every engine supports local volumes without a plugin.
         let drivers = mounts.map(|m| m.volume_driver.as_str()).filter(|d| !d.is_empty() && *d != "local");
         let log_driver = container.and(spec.log_driver.as_ref()).map(|d| d.name.as_str());
         let reserved = spec.reservations();
@@ -57,25 +58,25 @@ impl<'a> TaskRequirements<'a> {
             named: spec.resources.as_ref().map_or(&[][..], |r| &r.named),
             placement: spec.placement.as_ref(),
             volume_drivers: drivers.collect(),
-            // `none` is no driver, and without a name it is the engine's default with other options.
+            // `none` is not a driver, and an empty name means the engine's default driver with custom options.
             log_driver: log_driver.filter(|d| !d.is_empty() && *d != "none"),
             has_networks: spec.swarm_networks().next().is_some(),
             ports: host_ports.iter().filter_map(PortConfig::fixed).collect(),
         }
     }
 
-    /// It asks for something that the tasks of all services share.
+    /// Returns true if the task reserves resources or ports that other services compete for.
     pub(crate) fn reserves(&self) -> bool {
         self.reserved != Resources::default() || !self.generic.is_empty() || !self.ports.is_empty()
     }
 
-    /// At most so many tasks of the service on a node; `None` for any number.
+    /// Returns the service's per-node replica limit, if it has one.
     pub(super) fn max_replicas(&self) -> Option<usize> {
         let max = self.placement.map_or(0, |p| p.max_replicas);
         (max > 0).then(|| usize::try_from(max).unwrap_or(usize::MAX))
     }
 
-    /// What one such task holds of its node when it is given these generic resources.
+    /// Returns the usage of one such task that is assigned these generic resources.
     pub(super) fn holding(&self, generic: &[GenericResource]) -> SlotUsage {
         let mut holding = SlotUsage {
             active: 1,
@@ -98,7 +99,7 @@ impl<'a> TaskRequirements<'a> {
 // === impl HeldResources ===
 
 impl HeldResources {
-    /// What these tasks of one slot hold, for each node on which they hold something.
+    /// Returns the resources that these tasks of one slot hold, grouped by node.
     pub fn by<'a>(stopping: impl IntoIterator<Item = &'a Task>) -> Vec<HeldResources> {
         let mut nodes: BTreeMap<&NodeId, Vec<&Task>> = BTreeMap::new();
         for task in stopping.into_iter().filter(|t| t.holds_resources()) {
@@ -114,7 +115,8 @@ impl HeldResources {
 // === impl TaskDistribution ===
 
 impl TaskDistribution {
-    /// How these tasks of one service lie; failures count when they are of this version, and of the last five minutes.
+    /// Computes the distribution of one service's tasks. Only failures of this spec version in the last five minutes
+    /// count.
     pub fn of<'a>(tasks: impl IntoIterator<Item = &'a Task>, spec_version: u64, now: Timestamp) -> TaskDistribution {
         let mut spread = TaskDistribution::default();
         let mut unable = Vec::new();
@@ -139,22 +141,22 @@ impl TaskDistribution {
         spread
     }
 
-    /// The service's active tasks on the node.
+    /// Returns the number of the service's active tasks on the node.
     pub fn tasks_on(&self, node: &NodeId) -> usize {
         self.tasks.get(node).copied().unwrap_or(0)
     }
 
-    /// The nodes on which it has tasks, and how many.
+    /// Returns the nodes that have tasks of the service, with their counts.
     pub(super) fn tasks(&self) -> impl Iterator<Item = (&NodeId, usize)> {
         self.tasks.iter().map(|(id, n)| (id, *n))
     }
 
-    /// Recent failures on the node, once they are many.
+    /// Returns the number of recent failures on the node, or 0 if it is below the threshold.
     pub(crate) fn failure_penalty(&self, node: &NodeId) -> usize {
         self.failures.get(node).copied().filter(|f| reaches_threshold(*f)).unwrap_or(0)
     }
 
-    /// The nodes with many recent failures, and how many.
+    /// Returns the nodes whose recent failures have reached the threshold, with their counts.
     pub(super) fn failure_penalties(&self) -> impl Iterator<Item = (&NodeId, usize)> {
         self.failures.iter().map(|(id, n)| (id, *n)).filter(|(_, n)| reaches_threshold(*n))
     }
@@ -163,14 +165,14 @@ impl TaskDistribution {
         *count(&mut self.tasks, node) += 1;
     }
 
-    /// A task on the node counts no more.
+    /// Removes one task on the node from the count.
     pub(crate) fn subtract(&mut self, node: &NodeId) {
         let tasks = count(&mut self.tasks, node);
         *tasks = tasks.saturating_sub(1);
     }
 }
 
-/// True when a failed task's process never ran, so that the node is a more likely cause than the application.
+/// Returns true if a failed task's process never ran, so that the node is a more likely cause than the application.
 fn never_started(task: &Task) -> bool {
     let status = &task.status;
     let has_no_exit_code = status.container.as_ref().is_some_and(|c| c.exit_code.is_none());
@@ -181,7 +183,7 @@ fn reaches_threshold(failures: usize) -> bool {
     failures >= limits::NODE_FAILURES_MAX
 }
 
-/// Without a copy of the id when it is there already, which it mostly is.
+/// Returns the node's counter. Unlike `entry`, this avoids cloning the ID in the common case that it exists.
 fn count<'m>(counts: &'m mut BTreeMap<NodeId, usize>, node: &NodeId) -> &'m mut usize {
     if !counts.contains_key(node) {
         counts.insert(node.clone(), 0);

@@ -1,41 +1,41 @@
-//! The nodes that fit, arranged by the placement preferences: a branch for each value of the first one, in it a branch for
-//! each value of the second, and so on. A task goes where fewest tasks of its service are, at each level in turn
-//! (SwarmKit manager/scheduler/decision_tree.go).
+//! The decision tree of placement preferences (SwarmKit manager/scheduler/decision_tree.go). It has one level per
+//! preference and one branch per label value. At each level, a task goes to the branch with the fewest tasks of its
+//! service.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Less is better.
+/// The rank of a node. Lower is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    /// Recent failures, once they are many. (SwarmKit compares them as soon as one of two nodes has many; that is the same
-    /// order among nodes with many, and puts all others before them.)
+    /// The number of recent failures, or 0 below the threshold. SwarmKit compares failures as soon as one of two nodes
+    /// reaches the threshold, which gives the same order.
     pub(super) failures: usize,
     pub(super) service_tasks: usize,
     pub(super) active: usize,
     pub(super) node: usize,
 }
 
-/// A node, as the tree sees it.
+/// A node in the decision tree.
 #[derive(Debug)]
 pub(super) struct Leaf<'a> {
-    /// What it has of each property over which tasks are spread, the outermost first.
+    /// The node's value for each preference, outermost first.
     pub(super) values: Vec<&'a str>,
-    /// Active tasks of the service on it. They count whether or not it can take another.
+    /// The number of the service's active tasks on the node. They count even if the node cannot take another.
     pub(super) service_tasks: usize,
-    /// Its rank, if it fits.
+    /// The node's rank, or `None` if it does not fit.
     pub(super) rank: Option<Rank>,
 }
 
-/// The nodes of one branch.
+/// A branch of the decision tree.
 #[derive(Debug)]
 pub(super) enum DecisionTree {
-    /// No preference is left: the best nodes first.
+    /// The nodes below the last preference, best first.
     Nodes(BinaryHeap<Reverse<Rank>>),
-    /// A branch for each value.
+    /// One branch for each value of a preference.
     Fork {
-        /// The branches that can take a task: whether the best node of each has many failures, how many tasks of the service are in
-        /// it, that node, and which branch it is.
+        /// The branches that can take a task, ordered by: whether the best node has a failure penalty, the number of
+        /// the service's tasks, the best node's rank, and the branch index.
         order: BinaryHeap<Reverse<(bool, usize, Rank, usize)>>,
         branches: Vec<DecisionTree>,
     },
@@ -44,7 +44,7 @@ pub(super) enum DecisionTree {
 // === impl DecisionTree ===
 
 impl DecisionTree {
-    /// Arranges the nodes by so many levels of preferences.
+    /// Builds the tree for this number of preference levels.
     pub(super) fn build(leaves: Vec<Leaf<'_>>, levels: usize) -> DecisionTree {
         DecisionTree::build_level(leaves, 0, levels)
     }
@@ -70,7 +70,7 @@ impl DecisionTree {
         DecisionTree::Fork { order: order.into(), branches }
     }
 
-    /// The node that the next task goes to.
+    /// Returns the rank of the node that the next task would go to.
     pub(super) fn best(&self) -> Option<Rank> {
         match self {
             DecisionTree::Nodes(nodes) => nodes.peek().map(|Reverse(rank)| *rank),
@@ -78,7 +78,7 @@ impl DecisionTree {
         }
     }
 
-    /// Gives the best node to `take`, which says how it ranks from then on, if it still fits. False when none is left.
+    /// Passes the best node to `take`, which returns its new rank if it still fits. Returns false if no node is left.
     pub(super) fn take_best(&mut self, take: &mut impl FnMut(usize) -> Option<Rank>) -> bool {
         match self {
             DecisionTree::Nodes(nodes) => {

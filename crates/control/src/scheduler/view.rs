@@ -1,4 +1,4 @@
-//! What the scheduler knows of the nodes.
+//! The scheduler's view of the nodes.
 
 use super::filter::{NodeView, claim, first_obstacle};
 use super::request::{HeldResources, TaskDistribution, TaskRequirements};
@@ -8,20 +8,20 @@ use model::{GenericResource, Node, NodeId, NodeUsage, Preference};
 use std::sync::{Arc, LazyLock};
 use store::Snapshot;
 
-/// The nodes, and what tasks hold of each. Kept up to date with what is placed.
+/// The nodes and their resource usage, updated as tasks are placed.
 #[derive(Debug, Clone)]
 pub struct ClusterView {
-    /// By id.
+    /// Sorted by node ID.
     nodes: Vec<NodeView>,
 }
 
-/// What nothing holds.
+/// The shared usage of all nodes without tasks.
 static EMPTY_USAGE: LazyLock<Arc<NodeUsage>> = LazyLock::new(Arc::default);
 
 // === impl ClusterView ===
 
 impl ClusterView {
-    /// The nodes as they are in the snapshot. It costs something for each node, and nothing for the tasks there.
+    /// Creates a view of the snapshot. The cost depends on the number of nodes, not of tasks.
     pub fn new(snapshot: &Snapshot) -> ClusterView {
         let view = |node: &Arc<Node>| NodeView {
             node: node.clone(),
@@ -39,17 +39,17 @@ impl ClusterView {
         self.nodes.binary_search_by(|n| n.node.id.cmp(id)).ok()
     }
 
-    /// True when the node is there and takes tasks.
+    /// Returns true if the node exists and accepts tasks.
     pub fn takes_tasks(&self, id: &NodeId) -> bool {
         self.index_of(id).is_some_and(|i| self.nodes[i].available)
     }
 
-    /// Tasks of any service on the node that are wanted and not over.
+    /// Returns the number of active tasks of all services on the node.
     pub fn active_on(&self, id: &NodeId) -> usize {
         self.index_of(id).map_or(0, |i| self.nodes[i].usage.active())
     }
 
-    /// The first filter that turns the node away.
+    /// Returns the first filter that rejects the node.
     pub(super) fn first_obstacle(
         &self,
         i: usize,
@@ -59,7 +59,7 @@ impl ClusterView {
         first_obstacle(&self.nodes[i], request, spread, None)
     }
 
-    /// The first filter that turns the node away from a task that follows those that hold something.
+    /// Returns the first filter that rejects the node for a task that can reuse its predecessors' resources.
     pub(super) fn obstacle_for_successor(
         &self,
         i: usize,
@@ -80,7 +80,7 @@ impl ClusterView {
         Rank { failures, service_tasks, active: self.nodes[i].usage.active(), node: i }
     }
 
-    /// The nodes that fit, arranged by the preferences of the request.
+    /// Builds the decision tree of the nodes that fit.
     pub(super) fn tree(
         &self,
         request: &TaskRequirements<'_>,
@@ -88,10 +88,11 @@ impl ClusterView {
         fits: impl Fn(&Self, usize) -> bool,
     ) -> DecisionTree {
         let preferences = request.placement.map_or(&[][..], |p| &p.preferences);
-        // Docker passes over a preference for anything but labels.
+        // Docker ignores preferences for anything but labels.
         let known = |p: &&Preference| self.nodes.first().is_some_and(|n| p.value_on(&n.node).is_some());
         let known: Vec<&Preference> = preferences.iter().filter(known).collect();
-        // The service is on few of the nodes: these are looked up, not all nodes among them.
+        // A service usually runs on few nodes, so look up those nodes instead of querying the distribution for every
+        // node.
         let mut counts = vec![(0, 0); self.nodes.len()];
         let at = |id: &NodeId| self.index_of(id);
         spread.tasks().for_each(|(id, n)| at(id).into_iter().for_each(|i| counts[i].0 = n));
@@ -104,7 +105,7 @@ impl ClusterView {
         DecisionTree::build(counts.into_iter().enumerate().filter_map(leaf).collect(), known.len())
     }
 
-    /// Notes that the node takes one such task.
+    /// Records that one task is placed on the node.
     pub(super) fn take(
         &mut self,
         i: usize,
@@ -118,7 +119,7 @@ impl ClusterView {
         NodeAssignment { node: view.node.id.clone(), generic }
     }
 
-    /// The same for a task that follows those that hold something, and shares it with them on the node where they are.
+    /// Like `take`, for a task that shares resources with its predecessors if they are on the same node.
     pub(super) fn take_shared(
         &mut self,
         i: usize,
@@ -135,21 +136,21 @@ impl ClusterView {
         NodeAssignment { node: view.node.id.clone(), generic }
     }
 
-    /// Frees what is being stopped, for the one that comes after.
+    /// Releases the resources of stopping tasks for their replacement.
     pub(super) fn release(&mut self, held: &HeldResources) {
         if let Some(i) = self.index_of(&held.node) {
             Arc::make_mut(&mut self.nodes[i].usage).subtract(&held.holding);
         }
     }
 
-    /// Holds it again.
+    /// Reverts `release`.
     pub(super) fn hold(&mut self, held: &HeldResources) {
         if let Some(i) = self.index_of(&held.node) {
             Arc::make_mut(&mut self.nodes[i].usage).add(&held.holding);
         }
     }
 
-    /// A task on the node is no longer wanted. What it holds it holds until it is over.
+    /// Removes a stopping task from the node's task count. Its resources stay reserved until it has ended.
     pub fn discount_task(&mut self, node: &NodeId) {
         if let Some(i) = self.index_of(node) {
             Arc::make_mut(&mut self.nodes[i].usage).decrement_active();

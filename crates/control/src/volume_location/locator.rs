@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use store::Snapshot;
 
-/// The locations of volumes in a snapshot, plus the placements of the plan that is being made.
+/// The locations of volumes in a snapshot, plus the placements of the plan that is being built.
 pub(crate) struct VolumeLocator<'a> {
     snapshot: &'a Snapshot,
     volumes: BTreeMap<VolumeName, Volume>,
@@ -69,7 +69,7 @@ impl<'a> VolumeLocator<'a> {
         pinned_volumes(task, mode).for_each(|name| relocate(snapshot, self.volume(&name), task));
     }
 
-    /// The node with the current data of the service's first slot, if that is known.
+    /// Returns the node with the current data of the service's first slot, if it is known.
     pub(crate) fn home_node(&mut self, service: &Service) -> Option<NodeId> {
         let name = &service.spec.name;
         service.local_mounts(1).find_map(|mount| Some(self.volume(&mount.name).copy_of(name)?.node.clone()))
@@ -103,7 +103,8 @@ impl<'a> VolumeLocator<'a> {
         PlacementDecision { target, abandoned: locations }
     }
 
-    /// The service's own copy of the volume, or else the copy of another service, preferably one that it can reach.
+    /// Returns the service's own copy of the volume, or else the copy of another service, preferably one that it can
+    /// reach.
     pub(crate) fn locate(
         &mut self,
         service: &ServiceName,
@@ -117,7 +118,7 @@ impl<'a> VolumeLocator<'a> {
         Some(VolumeLocation { copy: copy.clone(), volume: name })
     }
 
-    /// The target of a service with `start-empty`.
+    /// Returns the target of a service with `start-empty`.
     fn failover_target(
         &mut self,
         service: &ServiceName,
@@ -153,7 +154,7 @@ impl<'a> VolumeLocator<'a> {
     }
 }
 
-/// The target of a service with `wait`.
+/// Returns the target of a service with `wait`.
 fn waiting_target(
     snapshot: &Snapshot,
     service: &ServiceName,
@@ -175,7 +176,7 @@ fn waiting_target(
     PlacementTarget::Blocked(obstacle.explain(first, &waiting))
 }
 
-/// The other services that use the copy and wait for its node.
+/// Returns the other services that use the copy and wait for its node.
 fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &VolumeLocation) -> Vec<ServiceName> {
     let waits = |service: &Service| {
         let mut mounts = service.local_mounts(1).filter(|mount| mount.is_pinned_in(&service.spec.mode));
@@ -185,7 +186,7 @@ fn waiting_services(snapshot: &Snapshot, except: &ServiceName, location: &Volume
     others.filter(|name| snapshot.service_named(name).is_some_and(|service| waits(service))).cloned().collect()
 }
 
-/// The newest current copy whose node is not lost to a task with this spec.
+/// Returns the newest current copy whose node is not lost to a task with this spec.
 fn reachable<'v>(snapshot: &Snapshot, spec: &TaskSpec, volume: &'v Volume) -> Option<&'v VolumeCopy> {
     let mut current = volume.copies.iter().filter(|copy| !copy.services.is_empty());
     current.rfind(|copy| !obstacle(snapshot, spec, copy).is_some_and(Obstacle::allows_failover))
@@ -217,7 +218,7 @@ fn start_empty_remedy(services: &[ServiceName]) -> String {
 
 // === impl VolumeLocation ===
 
-/// The host name of the copy's node, or its id.
+/// Returns the host name of the copy's node, or else its ID.
 pub(crate) fn host(copy: &VolumeCopy) -> &str {
     if copy.hostname.is_empty() { copy.node.as_str() } else { &copy.hostname }
 }
@@ -229,7 +230,7 @@ impl fmt::Display for VolumeLocation {
 }
 
 impl VolumeLocation {
-    /// The message for a task that the scheduler's filters keep off the volume's node.
+    /// Returns the message for a task that the scheduler's filters keep off the volume's node.
     pub(crate) fn rejected(&self, reason: &str) -> String {
         format!(
             "{self}, which cannot run the task ({reason}); make room on that node, or change the service's requirements"
@@ -250,7 +251,7 @@ impl Obstacle {
         self.is_node_loss() || self == Obstacle::Excluded
     }
 
-    /// The status of the pending task. `waiting` are the services that would have to choose `start-empty`.
+    /// Returns the status of the pending task. `waiting` lists the services that would have to choose `start-empty`.
     fn explain(self, location: &VolumeLocation, waiting: &[ServiceName]) -> String {
         let activate = format!("run `swarmlite node update --availability active {}`", host(&location.copy));
         let (state, remedy) = match self {

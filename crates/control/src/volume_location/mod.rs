@@ -1,7 +1,8 @@
-//! The location of named local volumes, and the nodes that it leaves to a task.
+//! The location of named local volumes, and the nodes on which it allows a task to run.
 //!
-//! A mount is *pinned* when its volume belongs to one slot ([`model::LocalMount::is_pinned_in`]). The location of such a volume
-//! follows from its record and from the tasks that mount it (`observe`). `locator` decides where the next task may run.
+//! A mount is *pinned* when its volume belongs to one slot ([`model::LocalMount::is_pinned_in`]). The location of such
+//! a volume is derived from its record and from the tasks that mount it (`observe`). `locator` decides where the next
+//! task may run.
 
 mod locator;
 mod observe;
@@ -11,7 +12,7 @@ pub(crate) use observe::{Evidence, observe, on_node_loss};
 
 use model::{Mode, Task, VolumeName};
 
-/// The volumes that tie a task of a service in this mode to their node.
+/// Returns the volumes that tie a task of a service in this mode to their node.
 pub(crate) fn pinned_volumes(task: &Task, mode: &Mode) -> impl Iterator<Item = VolumeName> {
     task.local_mounts().filter(|mount| mount.is_pinned_in(mode)).map(|mount| mount.name)
 }

@@ -26,7 +26,8 @@ pub(crate) enum Evidence {
     Assigned,
 }
 
-/// Returns the volume's record, updated with what its tasks show. It has no copies if the volume was never used.
+/// Returns the volume's record, updated with the evidence from its tasks. It has no copies if the volume was never
+/// used.
 pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence) -> Volume {
     let empty = || Volume { id: name.clone(), meta: Meta::default(), copies: Vec::new() };
     let mut volume = snapshot.volume(name).map_or_else(empty, |stored| Volume::clone(stored));
@@ -53,8 +54,8 @@ pub(crate) fn observe(snapshot: &Snapshot, name: &VolumeName, evidence: Evidence
             ))
         });
     }
-    // Task history fills gaps in the record. It overrides the record only with news: a task that started and ended, or lost its
-    // node, after the record was written and before the control loops reacted.
+    // Task history fills gaps in the record. It overrides the record only with newer evidence: a task that started and
+    // ended, or lost its node, after the record was written and before the control loops reacted.
     for (service, tasks) in &services {
         let latest = tasks[0];
         let is_newer = latest.should_run() && latest.has_started() && latest.meta.version > volume.meta.version;
@@ -93,7 +94,7 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
         if old.node == *node {
             return;
         }
-        // Idle services come along. Otherwise a nightly backup job would keep reading the outdated copy.
+        // Idle services move along. Otherwise a nightly backup job would keep reading the outdated copy.
         let follows = |name: &&ServiceName| {
             let Some(service) = snapshot.service_named(name) else { return false };
             on_node_loss(snapshot, service) == OnNodeLoss::StartEmpty
@@ -106,7 +107,7 @@ pub(super) fn relocate(snapshot: &Snapshot, volume: &mut Volume, task: &Task) {
     add_services(volume, node, task.meta.created_at, moving);
 }
 
-/// The behavior on node loss that applies to the service.
+/// Returns the behavior on node loss that applies to the service.
 pub(crate) fn on_node_loss(snapshot: &Snapshot, service: &Service) -> OnNodeLoss {
     OnNodeLoss::of(&service.spec, snapshot.cluster().map(AsRef::as_ref))
 }
@@ -139,10 +140,10 @@ fn follow_hosts(snapshot: &Snapshot, volume: &mut Volume) {
     }
 }
 
-/// The node as which the copy's host joined again after it left.
+/// Returns the new node of the copy's host, if the host left and joined again.
 ///
-/// A rebuilt host has another engine id. Cloned hosts can share both name and id, so the new node must also have joined after the old
-/// one left, or the operator must have removed the old one.
+/// A rebuilt host has another engine ID. Cloned hosts can share both name and ID, so the new node must also have joined
+/// after the old one left, or the operator must have removed the old one.
 fn rejoined<'a>(snapshot: &'a Snapshot, copy: &VolumeCopy) -> Option<&'a Arc<Node>> {
     let old = snapshot.node(&copy.node);
     if copy.hostname.is_empty() || old.is_some() && (!is_down(old) || copy.engine_id.is_empty()) {

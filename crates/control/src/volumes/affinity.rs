@@ -9,7 +9,8 @@ use model::{NodeId, Service, Task, TaskSpec};
 use std::collections::BTreeSet;
 use store::{Check, ObjectId, Snapshot};
 
-/// Services that are searched for volumes and constraints when a group of services gets its first node.
+/// The maximum number of services that are searched for volumes and constraints when a group of services gets its first
+/// node.
 const GROUP_MAX: usize = 64;
 
 /// The effect of a task's volumes on its placement.
@@ -24,14 +25,14 @@ pub(crate) enum Affinity {
     Blocked(String),
 }
 
-/// The node on which the slot last started a task with local volumes.
+/// Returns the node on which the slot last started a task with local volumes.
 pub(crate) fn previous_node(slot: &Slot) -> Option<NodeId> {
     let task = slot.present().rev().map(|item| &item.task).find(|task| task.has_started())?;
     task.node_id.clone().filter(|_| task.spec.has_local_volumes())
 }
 
 impl Affinity {
-    /// The affinity of a task that needs a node. `previous` is the slot's [`previous_node`].
+    /// Returns the affinity of a task that needs a node. `previous` is the slot's [`previous_node`].
     pub(crate) fn of(
         context: &ServiceContext<'_>,
         planner: &mut Planner<'_>,
@@ -72,7 +73,7 @@ impl Affinity {
         }
     }
 
-    /// Places the task. `old` is what its predecessors in the slot still hold.
+    /// Places the task. `old` contains the resources that its predecessors in the slot still hold.
     pub(crate) fn place(
         &self,
         view: &mut ClusterView,
@@ -128,9 +129,11 @@ fn check_failover(planner: &mut Planner<'_>, location: &VolumeLocation) {
     }
 }
 
-/// The affinity of a task whose volumes have no node yet, given the services that are linked to it through shared volumes.
+/// Returns the affinity of a task whose volumes have no node yet, given the services that are linked to it through
+/// shared volumes.
 ///
-/// If `backup` mounts the volumes of both `db` and `app`, all three need one node, and it has to meet all their constraints.
+/// If `backup` mounts the volumes of both `db` and `app`, all three need one node, and it has to meet all their
+/// constraints.
 fn group_affinity(snapshot: &Snapshot, locator: &mut VolumeLocator<'_>, service: &Service, task: &Task) -> Affinity {
     let mut volumes: Vec<_> = pinned_volumes(task, &service.spec.mode).collect();
     let (mut seen_volumes, mut seen_services) = (BTreeSet::new(), BTreeSet::from([service.id.clone()]));

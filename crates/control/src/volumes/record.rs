@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::{Check, Snapshot};
 
-/// A manager, present or future, that could not decode a volume record. Once records exist, no such manager can work anyway.
+/// Returns a current or future manager that could not decode a volume record. Once records exist, no such manager can
+/// work anyway.
 pub(super) fn blocking_manager(snapshot: &Snapshot) -> Option<&Arc<Node>> {
     if snapshot.volumes().len() > 0 {
         return None;

@@ -11,9 +11,9 @@ use model::{
 use std::collections::BTreeSet;
 use store::{Change, Object, ObjectId, Snapshot, Transaction};
 
-/// Lines of one kind in a response.
+/// The maximum number of lines of one kind in a response.
 const LINES_MAX: usize = 10;
-/// Slots of a service whose volumes are checked for a warning when the service changes.
+/// The maximum number of slots whose volumes are checked for warnings when a service changes.
 const SLOTS_CHECKED_MAX: u64 = 1000;
 
 /// Warnings about the swarm as a whole, for `info`.
@@ -212,7 +212,7 @@ pub(crate) fn describe(snapshot: &Snapshot, service: &Service, slots: &Slots) ->
     lines
 }
 
-/// The notes and the warnings of a plan that leads from `base` through `changed` to `end`.
+/// Returns the notes and warnings of a dry run that leads from `base` through `changed` to `end`.
 pub(crate) fn dry_run_notes<'a>(
     [base, changed, end]: [&Snapshot; 3],
     transactions: &[Transaction],
@@ -247,7 +247,7 @@ pub(crate) fn dry_run_notes<'a>(
     (bounded(kept, "more volumes keep their tasks in place"), warnings)
 }
 
-/// The first lines, followed by the number of omitted ones.
+/// Returns the first lines, followed by the number of omitted ones.
 fn bounded(lines: BTreeSet<String>, rest: &str) -> Vec<String> {
     let omitted = lines.len().checked_sub(LINES_MAX).filter(|count| *count > 0);
     lines.into_iter().take(LINES_MAX).chain(omitted.map(|count| format!("{count} {rest}"))).collect()

@@ -1,4 +1,4 @@
-//! Which ways between nodes are blocked: who is asked, and what their answers mean.
+//! `network check`: decides which nodes to probe, and diagnoses blocked network paths from their reports.
 
 use super::format::{DisplayNames, format_duration, join_list};
 use model::{DataPathReport, Node, NodeId, NodeState, ProbePeer, ProbeReport, ProbeRequest};
@@ -6,80 +6,80 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
-/// Whom a check is about.
+/// The probes of a connectivity check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProbePlan {
-    /// What each node is asked.
+    /// The probe request for each node.
     pub requests: BTreeMap<NodeId, ProbeRequest>,
-    /// Nodes that are not asked, as nobody would answer, and why.
+    /// The nodes that are not probed because they are unavailable, with the reason.
     pub unavailable: BTreeMap<NodeId, String>,
-    /// Nodes that are left out, as there are so many.
+    /// The number of nodes that are skipped because the swarm is too large.
     pub skipped: usize,
 }
 
-/// A node's answer.
+/// A node's response to a probe request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeResponse {
-    /// What it found out, or why it does not say.
+    /// The node's report, or the reason why there is none.
     pub report: Result<ProbeReport, String>,
-    /// How far its clock is ahead of this manager's, in milliseconds.
+    /// How far the node's clock is ahead of this manager's, in milliseconds.
     pub ahead_ms: i64,
 }
 
-/// What a check found out.
+/// The result of a connectivity check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectivityReport {
-    /// The nodes; those with a fault first.
+    /// The nodes, those with a fault first.
     pub nodes: Vec<NodeConnectivity>,
-    /// What is wrong, and what to do about it: a line for each.
+    /// One line for each fault, with its remedy.
     pub faults: Vec<String>,
 }
 
-/// What a check found out of a node.
+/// The result of a connectivity check for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConnectivity {
-    /// Which.
+    /// The node's ID.
     pub node: NodeId,
-    /// Its host name.
+    /// The node's host name.
     pub name: String,
-    /// The managers that it reaches on their control port.
+    /// The paths from this node to the managers' control ports.
     pub control: Option<PathCount>,
-    /// The nodes whose gossip it hears.
+    /// The gossip paths from other nodes to this one.
     pub gossip: Option<PathCount>,
-    /// The nodes whose packets of the swarm's networks it hears.
+    /// The overlay network paths from other nodes to this one.
     pub data_path: Option<PathCount>,
-    /// The longest packet of a container, in bytes, that arrives whole from each node that it hears, and at each that hears it.
+    /// The largest container packet, in bytes, that arrives intact on every open path to and from this node.
     pub mtu: Option<u32>,
-    /// How far its clock is ahead of most others', in milliseconds.
+    /// How far the node's clock is ahead of the median, in milliseconds.
     pub ahead_ms: Option<i64>,
-    /// One of the faults is about it.
+    /// Whether a fault involves this node.
     pub is_at_fault: bool,
 }
 
-/// How many of the ways that were tried are open.
+/// The number of open paths among those that were probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PathCount {
-    /// Open.
+    /// The paths that are open.
     pub open: usize,
-    /// Tried.
+    /// The paths that were probed.
     pub tried: usize,
 }
 
-/// Clocks that differ by less are as good as equal: the answers themselves take time.
+/// Smaller clock offsets are ignored, because the responses themselves take time.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(1);
-/// What a packet of a container grows by on its way to another node, with IPv4 and with IPv6 between them.
+/// The encapsulation overhead of a container's packet between nodes, over IPv4 and over IPv6.
 const TUNNEL_OVERHEAD: [u32; 2] = [50, 70];
-/// Nodes that are named in a line, at most.
+/// The maximum number of nodes that one line lists by name.
 const MAX_NAMED: usize = 4;
 
-/// Something that nodes send each other without an answer.
+/// The probe results for one kind of one-way UDP traffic.
 struct UdpPaths {
-    /// What people call it.
+    /// The name of the traffic in messages.
     traffic: &'static str,
     port: String,
-    /// The ways that were tried: who sent, and to whom.
+    /// The probed paths, as (sender, receiver).
     tried: BTreeSet<(NodeId, NodeId)>,
-    /// Those that are blocked.
+    /// The paths that are blocked.
     blocked: BTreeSet<(NodeId, NodeId)>,
 }
 
@@ -91,11 +91,12 @@ struct Diagnosis<'a> {
     faults: Vec<(String, BTreeSet<NodeId>)>,
 }
 
-/// Whom to ask so that the ways between these nodes are tried; of one node, the ways between it and all others; of none, all ways.
+/// Plans the probes. With several nodes in `about`, it tests the paths between them; with one, its paths to and from
+/// all others; with none, all paths.
 pub fn plan_probes(state: &Snapshot, about: &BTreeSet<NodeId>, id: &str) -> ProbePlan {
     let is_named = |node: &Node| about.contains(&node.id);
     let mut nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).filter(|n| about.len() < 2 || is_named(n)).collect();
-    // In a swarm of many: those that were named, then managers, which every node must reach.
+    // In a large swarm, prefer the named nodes, and then the managers, which every node must reach.
     nodes.sort_by_key(|n| (!is_named(n), n.manager.is_none()));
     let skipped = nodes.len().saturating_sub(ProbeRequest::PEERS_MAX);
     nodes.truncate(ProbeRequest::PEERS_MAX);
@@ -126,7 +127,7 @@ fn peer(node: &Node) -> ProbePeer {
     }
 }
 
-/// What the answers mean.
+/// Diagnoses faults from the nodes' responses.
 pub fn diagnose(state: &Snapshot, plan: &ProbePlan, responses: &BTreeMap<NodeId, ProbeResponse>) -> ConnectivityReport {
     let reports = responses.iter().filter_map(|(id, a)| Some((id, a.report.as_ref().ok()?))).collect();
     let mut diagnosis = Diagnosis { state, names: DisplayNames(state), plan, reports, faults: Vec::new() };
@@ -181,7 +182,7 @@ impl Diagnosis<'_> {
         join_list(&names, word, MAX_NAMED)
     }
 
-    /// Nodes that say nothing.
+    /// Reports the nodes that are unavailable or did not respond.
     fn check_unresponsive(&mut self, responses: &BTreeMap<NodeId, ProbeResponse>) {
         let managers = self.state.managers().map(|(_, m)| format!("{}/tcp", m.addr));
         let managers = join_list(&managers.collect::<Vec<_>>(), "or", MAX_NAMED);
@@ -203,7 +204,7 @@ impl Diagnosis<'_> {
         }
     }
 
-    /// Managers that nodes do not reach.
+    /// Reports the managers that nodes cannot reach.
     fn check_control_port(&mut self) {
         let mut failed: BTreeMap<&NodeId, Vec<(&NodeId, &str)>> = BTreeMap::new();
         let mut tried: BTreeMap<&NodeId, usize> = BTreeMap::new();
@@ -235,7 +236,7 @@ impl Diagnosis<'_> {
         }
     }
 
-    /// The ways on which a node listened while another sent.
+    /// Collects the paths on which one node listened while another sent.
     fn collect_paths(
         &self,
         (traffic, port): (&'static str, String),
@@ -283,7 +284,7 @@ impl Diagnosis<'_> {
         })
     }
 
-    /// A line for each firewall, as far as that can be told: one that stands around a node blocks all of its ways.
+    /// Reports one line per suspected firewall. A firewall on a node blocks all of that node's paths in one direction.
     fn check_paths(&mut self, packets: &UdpPaths) {
         let UdpPaths { traffic, port, tried, blocked } = packets;
         if blocked.is_empty() {
@@ -324,7 +325,7 @@ impl Diagnosis<'_> {
         }
     }
 
-    /// The longest packet of a container that fits between each node and the others; and who sends longer ones than arrive.
+    /// Returns the usable container MTU of each node, and reports the paths that drop large packets.
     fn mtus(&mut self) -> BTreeMap<NodeId, u32> {
         let mut own: Vec<(String, Vec<NodeId>)> = Vec::new();
         let mut fits: BTreeMap<NodeId, u32> = BTreeMap::new();
@@ -381,7 +382,7 @@ impl Diagnosis<'_> {
         TUNNEL_OVERHEAD[usize::from(is_ipv6)]
     }
 
-    /// How far each clock is ahead of the one in the middle: that of the manager that asks may be the wrong one.
+    /// Returns each clock's offset from the median, because the clock of the querying manager may be the wrong one.
     fn clocks(&mut self, responses: &BTreeMap<NodeId, ProbeResponse>) -> BTreeMap<NodeId, i64> {
         let responded = responses.iter().filter(|(_, a)| a.report.is_ok());
         let mut ahead: BTreeMap<NodeId, i64> = responded.map(|(id, a)| (id.clone(), a.ahead_ms)).collect();

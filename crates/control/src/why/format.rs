@@ -1,27 +1,27 @@
-//! Names, times and numbers as people say them.
+//! Formatting of names, durations and lists for explanations.
 
 use crate::plural::pluralize;
 use model::{NodeId, Task, TaskId};
 use std::time::Duration;
 use store::Snapshot;
 
-/// What nodes and tasks are called.
+/// Looks up the display names of nodes and tasks.
 pub(super) struct DisplayNames<'a>(pub(super) &'a Snapshot);
 
-/// Characters of an id that stand for it where there is no name.
+/// The length of an abbreviated ID.
 const SHORT_ID_LEN: usize = 12;
 
 // === impl DisplayNames ===
 
 impl DisplayNames<'_> {
-    /// The host name, or the beginning of its id.
+    /// Returns the node's host name, or else its abbreviated ID.
     pub(super) fn node(&self, id: &NodeId) -> String {
         let described = self.0.node(id).and_then(|n| n.description.as_ref());
         let name = described.map(|d| d.hostname.clone()).filter(|n| !n.is_empty());
         name.unwrap_or_else(|| id.as_str()[..SHORT_ID_LEN].to_owned())
     }
 
-    /// `web.3`, `agent.node2`.
+    /// Returns the task's name, such as `web.3` or `agent.node2`.
     pub(super) fn task(&self, task: &Task) -> String {
         match &task.for_node {
             Some(node) => format!("{}.{}", task.service_name, self.node(node)),
@@ -29,7 +29,7 @@ impl DisplayNames<'_> {
         }
     }
 
-    /// `web.3 (8k2hd…)`: two tasks of a slot have one name.
+    /// Returns the task's name and abbreviated ID, such as `web.3 (8k2hd…)`. The tasks of one slot share a name.
     pub(super) fn task_with_id(&self, task: &Task) -> String {
         format!("{} ({})", self.task(task), short(&task.id))
     }
@@ -39,7 +39,8 @@ fn short(id: &TaskId) -> &str {
     &id.as_str()[..SHORT_ID_LEN]
 }
 
-/// Nodes with equal reasons together: `a, b: paused; c: drained`. Of many nodes and of many reasons, so many are named.
+/// Groups nodes by reason, as in `a, b: paused; c: drained`. Lists at most `named_max` reasons, and as many nodes per
+/// reason.
 pub(super) fn by_reason(nodes: &[(String, String)], named_max: usize) -> String {
     let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
     for (name, reason) in nodes {
@@ -60,7 +61,7 @@ pub(super) fn by_reason(nodes: &[(String, String)], named_max: usize) -> String 
     parts.chain(rest).collect::<Vec<_>>().join("; ")
 }
 
-/// `a, b and c`, with this word before the last. Of many, so many are named.
+/// Joins items with a conjunction, as in `a, b and c`. Lists at most `named_max` items.
 pub(super) fn join_list(items: &[String], conjunction: &str, named_max: usize) -> String {
     let more = items.len().saturating_sub(named_max);
     match items {
@@ -71,7 +72,7 @@ pub(super) fn join_list(items: &[String], conjunction: &str, named_max: usize) -
     }
 }
 
-/// `350 ms`, `4 s`, `12 min`, `23 h`; what is left of a second counts as one.
+/// Formats a duration, such as `350 ms`, `4 s`, `12 min` or `23 h`. Rounds up to the unit.
 pub(super) fn format_duration(time: Duration) -> String {
     let seconds = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     match seconds {
@@ -82,7 +83,7 @@ pub(super) fn format_duration(time: Duration) -> String {
     }
 }
 
-/// `1st`, `2nd`, `11th`.
+/// Formats an ordinal number, such as `1st`, `2nd` or `11th`.
 pub(super) fn ordinal(n: u32) -> String {
     let ending = match (n % 100, n % 10) {
         (11..=13, _) => "th",

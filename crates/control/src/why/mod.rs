@@ -1,6 +1,7 @@
-//! Why a task is not where it should be: from the state alone, in words for people.
+//! `service why`: explains, from the state alone, why a service or task is not in its desired state.
 //!
-//! It asks the scheduler's own filters, and the clocks that the loops themselves ask, so that what it says is what they do.
+//! It uses the scheduler's own filters and the same timers as the control loops, so its explanations match their
+//! behavior.
 
 pub mod connectivity;
 mod format;
@@ -31,51 +32,51 @@ use model::{Mode, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState
 use std::collections::BTreeSet;
 use store::Snapshot;
 
-/// Why a service is not as it should be.
+/// The explanation of a service's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceExplanation {
-    /// The service.
+    /// The service's ID.
     pub service: ServiceId,
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// What holds for all of it, a sentence each. The first is the one to show where there is room for one.
+    /// Statements about the whole service, one sentence each. The first is the summary.
     pub lines: Vec<String>,
-    /// What its update waits for; empty when none is under way.
+    /// What the service's update is waiting for. Empty if no update is in progress.
     pub update: String,
-    /// The tasks that are not where they should be, by their place in the service.
+    /// The tasks that are not in their desired state, ordered by slot.
     pub tasks: Vec<TaskExplanation>,
     /// The faults of the service's routes. Their messages are also in `lines`.
     pub route_faults: Vec<RouteFault>,
 }
 
-/// Why a task is not where it should be.
+/// The explanation of one task's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskExplanation {
-    /// The task.
+    /// The task's ID.
     pub id: TaskId,
-    /// Its place in its service: `web.3`, or `agent.node2` for one that is for a node.
+    /// The task's name: `web.3`, or `agent.node2` for a global task.
     pub name: String,
-    /// Which of the replicas it is; 0 for a global task.
+    /// The slot number, or 0 for a global task.
     pub slot: u64,
-    /// The node that it has.
+    /// The node that the task is assigned to.
     pub node: Option<NodeId>,
-    /// The state that it should reach.
+    /// The desired state.
     pub desired: TaskState,
-    /// The state that it is in.
+    /// The current state.
     pub state: TaskState,
-    /// Why, in one sentence.
+    /// The explanation, in one sentence.
     pub line: String,
-    /// Of a task without a node: each node that cannot have it.
+    /// For an unassigned task, each node that cannot take it.
     pub rejected: Vec<NodeRejection>,
 }
 
-/// What all tasks of one service are asked with.
+/// The context for explaining the tasks of one service.
 struct Explainer<'a> {
     snapshot: &'a Snapshot,
     service: &'a Service,
     now: Timestamp,
     blocked_reason: Option<String>,
-    /// Of a job: the runs that go on.
+    /// For a job, the runs that are in progress.
     runs: BTreeSet<u64>,
     names: DisplayNames<'a>,
     view: ClusterView,
@@ -83,14 +84,14 @@ struct Explainer<'a> {
     volumes: VolumeLocator<'a>,
 }
 
-/// Nodes that have no task of a global service and are named, at most: after them, their number.
+/// The maximum number of nodes without a task of a global service that are listed by name. The rest are counted.
 const NODES_NAMED_MAX: usize = 5;
 
-/// Why the service is not as it should be, at this time; says so when it is.
+/// Explains a service's state at `now`, including when it has converged.
 pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -> ServiceExplanation {
     let slots = slot::load(snapshot, &service.id);
     let mut explainer = Explainer::new(snapshot, service, &slots, now);
-    // What a run has left that is over is history.
+    // Skip the slots of finished runs, unless they still hold resources.
     let counts = |explainer: &Explainer<'_>, slot: &Slot| {
         !explainer.is_of_old_run(slot) || slot.present().any(|i| i.task.holds_resources())
     };
@@ -109,8 +110,8 @@ pub fn explain_service(snapshot: &Snapshot, service: &Service, now: Timestamp) -
     }
 }
 
-/// Why the task is not where it should be, at this time; says where it is when it is there. `None` when its service is gone: then
-/// it is being removed, and nothing else.
+/// Explains one task's state at `now`, including when it is running as desired. Returns `None` if its service was
+/// removed, in which case the task is being deleted.
 pub fn explain_task(snapshot: &Snapshot, task: &Task, now: Timestamp) -> Option<ServiceExplanation> {
     let service = snapshot.service(&task.service_id)?;
     let slots = slot::load(snapshot, &service.id);
@@ -157,8 +158,8 @@ impl<'a> Explainer<'a> {
         slot.key.run.is_some_and(|run| !self.runs.contains(&run))
     }
 
-    /// The tasks of a slot that are not where they should be: those that are wanted and do not run, those that should not run
-    /// any more and do, and the last one of a slot for which none is wanted.
+    /// Explains the tasks of a slot that are not in their desired state: those that should run but do not, those that
+    /// should have stopped but have not, and the last task of a slot that gets no replacement.
     fn explain_slot(&mut self, slot: &Slot) -> Vec<TaskExplanation> {
         if !slot.is_occupied() && !slot.present().any(|i| i.task.holds_resources()) {
             return Vec::new();
@@ -230,7 +231,7 @@ impl<'a> Explainer<'a> {
         lines
     }
 
-    /// When a job with a schedule runs next.
+    /// Describes the next run of a scheduled job.
     fn next_run(&self) -> Option<String> {
         let cron = self.service.spec.cron.as_ref().filter(|_| self.service.spec.mode.is_job())?;
         Some(match cron.next_after(self.now) {
@@ -239,7 +240,7 @@ impl<'a> Explainer<'a> {
         })
     }
 
-    /// How many tasks do what they should.
+    /// Summarizes how many tasks are running or complete. The CLI parses the texts for global services and global jobs.
     fn summary(&self, slots: &Slots) -> String {
         let of = |state: TaskState| {
             let is = |s: &&Slot| s.present().any(|i| i.is_wanted() && i.task.status.state == state);
@@ -270,7 +271,7 @@ impl<'a> Explainer<'a> {
         }
     }
 
-    /// The slots of the job's last run whose task has ended well.
+    /// Returns the number of slots of the job's last run whose task has succeeded.
     fn completed(&self, slots: &Slots) -> usize {
         let last = last_run(slots);
         let of_last = slots.values().filter(|s| s.key.run == last);
@@ -285,7 +286,7 @@ impl<'a> Explainer<'a> {
             .count()
     }
 
-    /// Of a global service: the nodes that have no task, and why.
+    /// Lists the nodes that get no task of a global service, with reasons. The CLI parses this line.
     fn excluded_nodes(&self) -> Option<String> {
         if !self.service.spec.mode.is_global() {
             return None;
@@ -295,12 +296,13 @@ impl<'a> Explainer<'a> {
             self.snapshot.nodes().filter(|n| eligibility(self.snapshot, &n.id, spec) == Eligibility::Ineligible);
         let reason = |n: &model::Node| {
             let unmet = spec.placement.as_ref().and_then(|p| p.unmet(n).next().map(|c| crate::scheduler::unmet(c, n)));
-            // One that is down may come back, and is left out all the same.
+            // A node that is down may return, but a constraint would still exclude it.
             let counts = n.status.state != NodeState::Ready || self.view.takes_tasks(&n.id);
             unmet.filter(|_| counts).unwrap_or_else(|| crate::scheduler::unavailable(n))
         };
         let mut ineligible: Vec<_> = ineligible.collect();
-        // Few reasons are named: first those of nodes that run it when they are back, for which people and programs wait.
+        // Only a few reasons are listed. Start with the nodes that will run a task once they return, because users and
+        // the CLI wait for those.
         let fits = |n: &model::Node| spec.placement.as_ref().is_none_or(|p| p.unmet(n).next().is_none());
         ineligible.sort_by_key(|n| !(n.status.state == NodeState::Down && fits(n)));
         let reasons: Vec<(String, String)> = ineligible.iter().map(|n| (self.names.node(&n.id), reason(n))).collect();
@@ -308,7 +310,7 @@ impl<'a> Explainer<'a> {
     }
 }
 
-/// The last run of a job that has tasks.
+/// Returns the last run of a job that has tasks.
 fn last_run(slots: &Slots) -> Option<u64> {
     slots.keys().filter_map(|k| k.run).max()
 }

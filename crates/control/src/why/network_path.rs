@@ -1,4 +1,4 @@
-//! The way from one service to another over the swarm's networks, step by step to where it ends.
+//! `network why`: traces a connection from one service to another over the swarm's networks, step by step.
 
 use super::format::{DisplayNames, join_list};
 use super::resolve::{Resolved, Target, resolve};
@@ -10,46 +10,46 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::Snapshot;
 
-/// The way from one service to another.
+/// The trace of a connection from one service to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionTrace {
-    /// Who connects.
+    /// The name of the client service.
     pub from: String,
-    /// To whom.
+    /// The name of the destination.
     pub to: String,
-    /// Each thing that a connection needs, in its order, up to the first that is not there.
+    /// The requirements of the connection, in order, up to the first that is not met.
     pub steps: Vec<TraceStep>,
-    /// Where a connection ends, in one sentence.
+    /// The outcome of the connection, in one sentence.
     pub end: String,
-    /// It ends at a task.
+    /// Whether the connection reaches a task.
     pub is_open: bool,
 }
 
-/// One thing that a connection needs.
+/// One requirement of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceStep {
-    /// What it is.
+    /// The kind of requirement.
     pub part: TraceStage,
-    /// It is there.
+    /// Whether it is met.
     pub is_ok: bool,
-    /// What there is, or what is missing and what to do about it.
+    /// A description of the current state, or of the problem and its remedy.
     pub line: String,
 }
 
-/// What a connection between services needs.
+/// The requirements of a connection between services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TraceStage {
-    /// One that both are on.
+    /// Both services are on a common network.
     Network,
-    /// That of the service, and what it resolves to.
+    /// The destination's name resolves.
     Name,
-    /// Those behind the name that take connections.
+    /// Tasks behind the name accept connections.
     Tasks,
-    /// Those of both ends, and what is between them.
+    /// The nodes of both ends can exchange packets.
     Nodes,
 }
 
-/// Tasks and nodes that are named, at most.
+/// The maximum number of tasks or nodes that one line lists.
 const MAX_NAMED: usize = 5;
 
 struct Tracer<'a> {
@@ -58,13 +58,14 @@ struct Tracer<'a> {
     names: DisplayNames<'a>,
     from: &'a Service,
     to: &'a Service,
-    /// What the containers of `from` call the service.
+    /// The name that the containers of `from` use for the destination.
     name: &'a str,
-    /// The meaning of that name, if it includes `to`.
+    /// The resolution of that name, if it includes `to`.
     resolved: Option<Resolved<'a>>,
 }
 
-/// The service that containers of another one reach by this name: its own, or an alias on a network that they share.
+/// Returns the service that the containers of `from` reach by this name, which is a service name or an alias on a
+/// shared network.
 pub fn resolve_service<'a>(state: &'a Snapshot, from: &Service, name: &str) -> Option<&'a Arc<Service>> {
     match resolve(state, from, name)?.targets.first()? {
         Target::Service(service) => Some(service),
@@ -72,7 +73,7 @@ pub fn resolve_service<'a>(state: &'a Snapshot, from: &Service, name: &str) -> O
     }
 }
 
-/// The way to a service, which the containers at its beginning know by `name`.
+/// Traces a connection to a service that the containers of `from` address as `name`.
 pub fn trace_to_service(state: &Snapshot, from: &Service, to: &Service, name: &str, now: Timestamp) -> ConnectionTrace {
     let is_destination = |target: &Target<'_>| matches!(target, Target::Service(service) if service.id == to.id);
     let resolved = resolve(state, from, name).filter(|resolved| resolved.targets.iter().any(is_destination));
@@ -89,7 +90,8 @@ pub fn trace_to_service(state: &Snapshot, from: &Service, to: &Service, name: &s
     ConnectionTrace { from: from.spec.name.to_string(), to: to.spec.name.to_string(), steps, end, is_open }
 }
 
-/// The way to a single container, by its name, an alias or its host name; `None` when the name does not resolve to a container.
+/// Traces a connection to a single container, addressed by its name, an alias or its host name. Returns `None` if the
+/// name does not resolve to a container.
 pub fn trace_to_container(state: &Snapshot, from: &Service, name: &str) -> Option<ConnectionTrace> {
     let names = DisplayNames(state);
     let Resolved { network, targets, .. } = resolve(state, from, name)?;
@@ -125,7 +127,7 @@ pub fn trace_to_container(state: &Snapshot, from: &Service, name: &str) -> Optio
 // === impl Tracer ===
 
 impl<'a> Tracer<'a> {
-    /// Goes on for as long as there is a way. The end is a task.
+    /// Checks each requirement until one fails. On success, describes the tasks that the connection reaches.
     fn trace(&self, steps: &mut Vec<TraceStep>) -> Result<String, ()> {
         let mut step = |part, result: Result<String, String>| {
             let is_ok = result.is_ok();
@@ -145,7 +147,7 @@ impl<'a> Tracer<'a> {
         Ok(format!("a connection ends at {}", join_list(&ends, "or", MAX_NAMED)))
     }
 
-    /// The networks that both services are on, starting with the one on which the name resolves.
+    /// Returns the networks that both services are on, starting with the one on which the name resolves.
     fn shared(&self) -> Vec<&'a Network> {
         let of_other: BTreeSet<_> = self.to.spec.task.swarm_networks().collect();
         let both = self.from.spec.task.swarm_networks().filter(|id| of_other.contains(id));
@@ -175,7 +177,7 @@ impl<'a> Tracer<'a> {
         Ok(format!("both are on {} ({}){others}", network.spec.name, subnets.join(", ")))
     }
 
-    /// Why they share no network, and how they could.
+    /// Explains that the services share no network, and how to fix that.
     fn describe_no_shared_network(&self) -> String {
         let on = |service: &Service| {
             let name = |r: &NetworkRequest| match &r.network {
@@ -236,7 +238,7 @@ impl<'a> Tracer<'a> {
         self.state.tasks_of_service(&service.id).filter(runs)
     }
 
-    /// The running tasks of a service or, while it has none, those that are not healthy yet.
+    /// Returns the running tasks of a service or, while it has none, those that are not healthy yet.
     fn started(&self, service: &Service) -> Vec<&'a Arc<Task>> {
         let running: Vec<_> = self.running(service).collect();
         let is_starting = |t: &&Arc<Task>| t.status.state == TaskState::Starting && t.should_run();
@@ -247,7 +249,7 @@ impl<'a> Tracer<'a> {
         }
     }
 
-    /// The tasks behind the name.
+    /// Returns the tasks behind the name.
     fn ready(&self, network: &Network) -> Vec<&'a Arc<Task>> {
         let is_attached = |t: &&Arc<Task>| t.attachments.iter().any(|a| a.network == network.id);
         self.started(self.to).into_iter().filter(is_attached).collect()

@@ -9,11 +9,11 @@ use store::{ObjectId, Snapshot};
 pub(super) enum Target<'a> {
     Service(&'a Arc<Service>),
     Task(&'a Task),
-    /// A container that is not a task.
+    /// A standalone container.
     Container(&'a NetworkAttachment),
 }
 
-/// The meaning of a name for the containers of a service.
+/// The result of resolving a name for the containers of a service.
 pub(super) struct Resolved<'a> {
     pub(super) network: &'a Network,
     pub(super) kind: NameKind,

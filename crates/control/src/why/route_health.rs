@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use store::Snapshot;
 
-/// Nodes, tasks or ports that one message names.
+/// The maximum number of nodes, tasks or ports that one message lists.
 const NAMED_MAX: usize = 3;
 /// How long a task may take to open a route's port while it listens on another port.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
@@ -21,7 +21,7 @@ const STARTUP_TIME_WITHOUT_PORTS: Duration = Duration::from_secs(300);
 pub struct RouteFault {
     /// The cause and the remedy, in one sentence.
     pub message: String,
-    /// The cause may be a task that is still starting.
+    /// Whether the cause may be a task that is still starting.
     pub is_provisional: bool,
 }
 
@@ -83,7 +83,7 @@ impl<'a> RouteHealth<'a> {
             listeners(self.snapshot, service).filter(|(_, listeners)| is_closed(listeners)).collect();
         closed.sort_by_key(|(task, _)| task.slot);
         let (_, example) = closed.first()?;
-        // Only the labels of all services together say whether a route forwards requests.
+        // Whether a route forwards requests depends on the labels of all services.
         if !self.forwarded_ports.get_or_init(|| forwarded_ports(self.snapshot)).get(&service.id)?.contains(&port) {
             return None;
         }

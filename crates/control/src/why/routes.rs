@@ -1,4 +1,4 @@
-//! What keeps requests from a service that has routes.
+//! Explains the problems that keep requests from a service with routes.
 
 use crate::certificates::describe_order;
 use crate::forward_auth::AuthenticatorResolver;
@@ -8,14 +8,14 @@ use routes::{Resolution, RouteTable};
 use std::collections::BTreeSet;
 use store::{Kind, Snapshot};
 
-/// A sentence each.
+/// Returns one sentence for each problem or remark.
 pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> Vec<String> {
     let Some(cluster) = snapshot.cluster() else { return Vec::new() };
     let policy = &cluster.spec.policy;
     if policy.route_nodes.is_none() {
         return Vec::new();
     }
-    // Its labels ask for requests, whether or not its tasks get them.
+    // Evaluate the service's Traefik labels even if they are inactive.
     let activated =
         Service { spec: ServiceSpec { has_traefik_routes: true, ..service.spec.clone() }, ..service.clone() };
     let own = routing::resolved_labels(&AuthenticatorResolver::new(snapshot), &activated, &policy.routes);
@@ -75,7 +75,7 @@ pub(super) fn lines(snapshot: &Snapshot, service: &Service, now: Timestamp) -> V
     lines
 }
 
-/// Who publishes a port on every node gets what comes there, before anybody looks at routes.
+/// Warns if a service publishes this port, which takes precedence over all routes.
 fn port_conflict(snapshot: &Snapshot, port: u16) -> Option<String> {
     let by = snapshot.services().find(|service| routing::publishes(service, port))?;
     let name = &by.spec.name;

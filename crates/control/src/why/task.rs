@@ -1,4 +1,4 @@
-//! Why one task is not where it should be.
+//! Explains why one task is not in its desired state.
 
 use super::format::{by_reason, format_duration, ordinal};
 use super::{Explainer, NodeRejection};
@@ -13,10 +13,10 @@ use model::{
 };
 use std::sync::Arc;
 
-/// Nodes that are named for each reason, at most.
+/// The maximum number of nodes that are listed for each reason.
 const NODES_NAMED_MAX: usize = 3;
 
-/// Of a task that looks for a node: those that cannot have it.
+/// Returns the nodes that cannot take an unassigned task.
 pub(super) fn rejections(
     explainer: &mut Explainer<'_>,
     slot: &Slot,
@@ -26,7 +26,7 @@ pub(super) fn rejections(
     if task.node_id.is_some() || !task.should_run() || matches!(target, PlacementTarget::Blocked(_)) {
         return Vec::new();
     }
-    // As the loops place it: it may have what those before it hold, unless it runs beside one.
+    // As in the scheduler, the task can reuse its predecessors' resources unless it runs alongside one.
     let alone = slot.handover().is_some() || !slot.present().any(|i| i.is_wanted() && i.task.node_id.is_some());
     let old = HeldResources::by(slot.present().filter(|_| alone).map(|i| i.task.as_ref()));
     let request = TaskRequirements::new(&task.spec, &task.host_ports);
@@ -35,7 +35,7 @@ pub(super) fn rejections(
     explainer.view.rejections(&request, &explainer.spread, only, &old)
 }
 
-/// The explanation for a task that its volume keeps from getting a node.
+/// Returns the explanation for a task that cannot be scheduled because of its volume.
 pub(super) fn volume_line(
     explainer: &Explainer<'_>,
     target: &PlacementTarget,
@@ -49,7 +49,7 @@ pub(super) fn volume_line(
     }
 }
 
-/// Why, in one sentence.
+/// Explains the task's state in one sentence.
 pub(super) fn line(explainer: &Explainer<'_>, slot: &Slot, task: &Task, rejected: &[NodeRejection]) -> String {
     if !explainer.needs_explanation(task) && task.should_run() {
         return describe_converged(explainer, task);
@@ -128,7 +128,7 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
             describe_predecessor_wait(explainer, slot).unwrap_or_else(|| "a node fits; it is about to get one".into())
         }
         (None, _) => {
-            // What can be done something about comes first, as only a few are named.
+            // Only a few reasons are listed, so start with a lack of capacity, which the user can fix.
             let (capacity, others): (Vec<_>, Vec<_>) = rejected.iter().partition(|r| r.filter.is_capacity());
             let reasons: Vec<(String, String)> = capacity.into_iter().chain(others).map(reason).collect();
             format!("no node fits: {}", by_reason(&reasons, NODES_NAMED_MAX))
@@ -136,11 +136,11 @@ fn describe_unassigned(explainer: &Explainer<'_>, slot: &Slot, task: &Task, reje
     }
 }
 
-/// It is ready, or will be, and must not run yet.
+/// Explains a task that is held in the `Ready` state.
 fn describe_held_back(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let before: Vec<&SlotTask> = slot.present().filter(|i| i.task.id != task.id && !i.is_wanted()).collect();
     let delay = restart_delay(explainer.service, task.failures);
-    // As the loops have it: a clock that went back by more than the pause counts as passed.
+    // As in the control loops, a clock that went back by more than the delay ends it.
     if let Some(at) = task.run_after.filter(|at| *at > explainer.now && at.since(explainer.now) <= delay) {
         let last = before.iter().rev().find(|i| i.ended_on_its_own());
         let cause = last.map_or_else(String::new, |i| format!(": {}", describe_failure(&i.task, task.failures)));
@@ -149,7 +149,7 @@ fn describe_held_back(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> St
     describe_predecessor_wait(explainer, slot).unwrap_or_else(|| "is about to start".into())
 }
 
-/// What ran in the task's place before it, and has not stopped as far as anybody knows.
+/// Describes an earlier task in the slot that is not known to have stopped.
 fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<String> {
     let before = explainer.snapshot.tasks_of_service(&explainer.service.id).filter(|t| !t.should_run());
     let mut before = before.filter(|t| must_precede(explainer.service, &t.slot_key(), &slot.key));
@@ -165,7 +165,7 @@ fn describe_predecessor_wait(explainer: &Explainer<'_>, slot: &Slot) -> Option<S
     })
 }
 
-/// What the one before came to: `3rd failure in a row, last error: …`.
+/// Describes how the previous task ended, such as `3rd failure in a row, last error: …`.
 fn describe_failure(before: &Task, failures: u32) -> String {
     let error = match before.status.err.as_str() {
         "" => format!("the last one {}", describe_end(before)),
@@ -198,7 +198,7 @@ fn describe_starting(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     }
 }
 
-/// In a start-first update: the task that goes on until this one runs.
+/// In a start-first update, describes the old task that keeps running until this one runs.
 fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> String {
     let old = slot.present().find(|i| i.is_wanted() && i.task.id != task.id);
     old.map_or_else(String::new, |i| format!("; {} goes on until then", name_with_node(explainer, &i.task)))
@@ -206,7 +206,7 @@ fn describe_old_task(explainer: &Explainer<'_>, slot: &Slot, task: &Task) -> Str
 
 fn error_suffix(task: &Task) -> String {
     let err = &task.status.err;
-    // Docker's words for a driver that it cannot ask, or cannot find.
+    // Docker's errors for a network driver that is unreachable or not found.
     let is_of_driver = ["/swarmlite.sock", "plugin \"swarmlite\" not found"].iter().any(|text| err.contains(text));
     match is_of_driver {
         true => format!(
@@ -218,7 +218,7 @@ fn error_suffix(task: &Task) -> String {
     }
 }
 
-/// It runs, but is not what the service says.
+/// Explains a running task that does not match the service's spec.
 fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> String {
     let is_kept =
         |id: &NodeId| eligibility(explainer.snapshot, id, &explainer.service.spec.task) == Eligibility::KeepExisting;
@@ -238,7 +238,7 @@ fn describe_outdated(explainer: &Explainer<'_>, task: &Task, node: &str) -> Stri
     format!("runs on node {node} as the service was before; {waits}")
 }
 
-/// The error of the last task that failed to replace the slot's running one.
+/// Returns the error of the last task that failed to replace the slot's running one.
 fn replacement_error(explainer: &Explainer<'_>, slot: &Slot) -> String {
     let of_update = |i: &&SlotTask| i.ended_on_its_own() && i.task.spec_version == explainer.service.spec_version;
     let error = slot.present().rfind(of_update).map(|i| &i.task.status.err).filter(|error| !error.is_empty());
@@ -263,7 +263,8 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
         Some(_) => match &task.spec.runtime {
             Runtime::Container(_) => {
                 let grace = task.spec.stop_grace_period();
-                // Told by its last change, or before: its node says nothing more until it has stopped.
+                // The stop was requested no later than the task's last change, and the node reports nothing more until
+                // the task has stopped.
                 let late = explainer.now.since(task.meta.updated_at.plus(grace.saturating_add(limits::KILL_MARGIN)));
                 if late.is_zero() {
                     return format!(
@@ -282,7 +283,7 @@ fn describe_stopping(explainer: &Explainer<'_>, task: &Task) -> String {
     }
 }
 
-/// How it ended.
+/// Describes how the task ended.
 fn describe_end(task: &Task) -> String {
     let how = match task.status.state {
         TaskState::Complete => "ended well",
@@ -332,7 +333,7 @@ fn name_with_node(explainer: &Explainer<'_>, task: &Arc<Task>) -> String {
     format!("{}{}", explainer.names.task_with_id(task), node.unwrap_or_default())
 }
 
-/// What is left of a span that began then.
+/// Returns the remaining part of a period that began at `start`.
 pub(super) fn time_left(explainer: &Explainer<'_>, start: Timestamp, time: std::time::Duration) -> std::time::Duration {
     start.plus(time).since(explainer.now).min(time)
 }

@@ -1,4 +1,4 @@
-//! What an update waits for.
+//! Explains what an update is waiting for.
 
 use super::Explainer;
 use super::format::format_duration;
@@ -8,7 +8,8 @@ use crate::plural::pluralize;
 use crate::slot::{Slot, SlotTask, Slots};
 use model::{TaskState, UpdateConfig, UpdateState, limits};
 
-/// What the update (or rollback) of the service waits for; empty when none is under way and none is paused.
+/// Describes what the service's update or rollback is waiting for. Returns an empty string if none is in progress or
+/// paused.
 pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String {
     let service = explainer.service;
     if let Some(blocked) =
@@ -21,7 +22,7 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
     let operation = if rollback { "rollback" } else { "update" };
     match status.state {
         UpdateState::Completed | UpdateState::RollbackCompleted => return String::new(),
-        // Docker's own words say why.
+        // Docker's status message gives the reason.
         UpdateState::Paused | UpdateState::RollbackPaused => {
             return format!("{}; it goes on with the next change of the service", status.message);
         }
@@ -41,7 +42,8 @@ pub(super) fn describe_wait(explainer: &Explainer<'_>, slots: &Slots) -> String 
     }
 }
 
-/// The first new task that does not run yet. Where one has failed before, the update waits for none any more.
+/// Describes the first new task that is not running yet. The update does not wait in slots where a new task has already
+/// failed.
 fn describe_pending_task(explainer: &Explainer<'_>, new: &[&Slot]) -> Option<String> {
     let runs = |s: &Slot| s.newest().is_some_and(|i| !i.is_wanted() || i.task.status.state == TaskState::Running);
     let waiting: Vec<&&Slot> = new.iter().filter(|s| !runs(s) && first_failed(explainer, s).is_none()).collect();
@@ -58,7 +60,7 @@ fn describe_pending_task(explainer: &Explainer<'_>, new: &[&Slot]) -> Option<Str
     ))
 }
 
-/// All new tasks run: what is left of the delay between two batches, or of the time for which they are watched.
+/// When all new tasks are running, describes the remaining update delay or monitoring period.
 fn describe_remaining_delay(
     explainer: &Explainer<'_>,
     new: &[&Slot],
@@ -80,7 +82,7 @@ fn describe_remaining_delay(
     (!time.is_zero()).then(|| format!("{} left {period}", format_duration(time)))
 }
 
-/// The first task of the update that failed in the slot.
+/// Returns the update's first task that failed in the slot.
 fn first_failed<'s>(explainer: &Explainer<'_>, slot: &'s Slot) -> Option<&'s SlotTask> {
     slot.present().find(|i| i.ended_on_its_own() && i.task.spec_version == explainer.service.spec_version)
 }

@@ -1,4 +1,4 @@
-//! A small world around the pure loops: a store, model agents, and a clock that is a variable. Every commit is checked
+//! A test harness for the pure control loops: a store, simulated agents and a manual clock. Every commit is checked
 //! against the invariants.
 #![allow(unreachable_pub)]
 
@@ -12,7 +12,7 @@ use swarmlite_control::{Budget, ReconcileKey, affected, expand, reconcile_servic
 /// One second.
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// The world.
+/// A simulated cluster.
 pub struct World {
     pub store: Store,
     changes: Changes,
@@ -21,23 +21,23 @@ pub struct World {
     witness: invariants::HistoryChecker,
     turns: invariants::AddressReuseChecker,
     volumes: invariants::VolumeChecker,
-    /// Nodes whose machine is off or cut off: they do nothing, whatever the store says of them.
+    /// The nodes whose host is off or partitioned. Their agents do nothing, whatever their stored state.
     pub offline: BTreeSet<NodeId>,
-    /// What the loops still have to look at.
+    /// The keys that the control loops have not processed yet.
     touched: BTreeSet<ReconcileKey>,
     timers: BTreeMap<ServiceId, Timestamp>,
     pub budget: Budget,
-    /// Images run well, whatever they are called.
+    /// Whether every image runs successfully, whatever its name.
     pub all_images_succeed: bool,
-    /// Transactions of the control loops that were applied.
+    /// The number of control loop transactions that were applied.
     pub commits: usize,
-    /// Changes that are only planned, while there is a plan in the making.
+    /// While a dry run is being prepared, collects the changes instead of committing them.
     pub planned: Option<Vec<Transaction>>,
     next_id: u64,
 }
 
 impl World {
-    /// A world with so many ready nodes of 4 CPUs and 8 GiB.
+    /// Creates a cluster of `count` ready nodes with 4 CPUs and 8 GiB each.
     pub fn with_nodes(count: usize) -> World {
         let store = Store::new();
         let changes = store.changes();
@@ -66,7 +66,7 @@ impl World {
         self.store.snapshot()
     }
 
-    /// An id that nothing has yet.
+    /// Returns an unused ID.
     pub fn id(&mut self) -> String {
         self.next_id += 1;
         format!("{:025}", self.next_id)
@@ -74,7 +74,7 @@ impl World {
 
     // --- commits ---
 
-    /// Applies a transaction as the log would, with every check that there is.
+    /// Applies a transaction as the Raft log would, and checks all invariants.
     pub fn apply(&mut self, transaction: &Transaction) -> Result<(), Conflict> {
         let bytes = transaction.encode().expect("a transaction fits the log");
         let transaction = Transaction::decode(&bytes).expect("what we encode we decode");
@@ -97,7 +97,8 @@ impl World {
         outcome
     }
 
-    /// Applies a transaction without checking invariants or limits, to set up a state. A new leader takes over afterwards.
+    /// Applies a transaction without checking invariants or limits, to set up a state. A new leader takes over
+    /// afterward.
     pub fn apply_unchecked(&mut self, transaction: &Transaction) {
         self.index += 1;
         self.store.apply(self.index, transaction).expect("nobody else writes");
@@ -105,7 +106,7 @@ impl World {
         self.change_leader();
     }
 
-    /// Commits what a user or a machine does; while it is only planned, writes it down instead.
+    /// Commits a change by a user or a node, or collects it if a dry run is being prepared.
     pub fn commit(&mut self, f: impl FnOnce(&mut Transaction)) {
         let mut transaction = Transaction::new(self.now);
         f(&mut transaction);
@@ -130,7 +131,7 @@ impl World {
         self.change_cluster(|c| c.spec.task_history_retention_limit = limit);
     }
 
-    /// Changes the cluster object, which is made if there is none.
+    /// Changes the cluster object, creating it if necessary.
     pub fn change_cluster(&mut self, f: impl FnOnce(&mut Cluster)) {
         let mut cluster = match self.snapshot().cluster() {
             Some(c) => c.as_ref().clone(),
@@ -150,7 +151,7 @@ impl World {
         self.commit(|t| _ = t.update(node));
     }
 
-    /// The machine dies, and the leader notices.
+    /// Simulates a host failure that the leader detects.
     pub fn node_down(&mut self, id: &NodeId) {
         self.offline.insert(id.clone());
         let now = self.now;
@@ -161,7 +162,7 @@ impl World {
         });
     }
 
-    /// The daemon is stopped in good order, and says so. What runs goes on.
+    /// Simulates a graceful shutdown of the daemon. The node's tasks keep running.
     pub fn stop_daemon(&mut self, id: &NodeId) {
         self.offline.insert(id.clone());
         let now = self.now;
@@ -228,7 +229,7 @@ impl World {
         id
     }
 
-    /// What the API does with `service update`.
+    /// Updates a service as the API does for `service update`.
     pub fn change_service(&mut self, id: &ServiceId, f: impl FnOnce(&mut ServiceSpec)) {
         let mut service = self.service(id);
         service.previous_spec = Some(service.spec.clone());
@@ -241,7 +242,7 @@ impl World {
         self.commit(|t| _ = t.update(service));
     }
 
-    /// A change of the service that no user made, or a part of one.
+    /// Edits a service directly, without creating a new spec version.
     pub fn edit_service(&mut self, id: &ServiceId, f: impl FnOnce(&mut Service)) {
         let mut service = self.service(id);
         f(&mut service);
@@ -298,7 +299,7 @@ impl World {
         self.commit(|t| _ = t.update(task));
     }
 
-    /// Every agent takes each of its tasks one step on, in one batch of statuses.
+    /// Advances every task on a live node by one state, in one batch of status updates.
     pub fn agents(&mut self) -> bool {
         let snapshot = self.snapshot();
         let mut transaction = Transaction::new(self.now);
@@ -318,9 +319,9 @@ impl World {
         any
     }
 
-    // --- the loops ---
+    // --- control loops ---
 
-    /// Runs the loops until they have nothing to do now, as the driver does.
+    /// Runs the control loops until they have no immediate work, as the driver does.
     pub fn control(&mut self) {
         for _ in 0..1_000 {
             let now = self.now;
@@ -345,7 +346,7 @@ impl World {
         panic!("the loops do not come to an end");
     }
 
-    /// The same, and sees that a leader that looks at everything would do no more.
+    /// Like `control`, and also asserts that a full pass would find nothing more to do.
     pub fn control_and_verify(&mut self) {
         self.control();
         let more = self.plan();
@@ -355,8 +356,8 @@ impl World {
         );
     }
 
-    /// True when the transaction does nothing but say anew why tasks find no node. That changes with all that runs elsewhere, and is
-    /// written down again only when something might help.
+    /// Returns true if the transaction only updates the reasons why tasks are unschedulable. These depend on all other
+    /// tasks, and are rewritten only when a change might help.
     fn only_updates_reasons(&self, transaction: &Transaction) -> bool {
         let snapshot = self.snapshot();
         transaction.changes.iter().all(|change| {
@@ -368,7 +369,7 @@ impl World {
         })
     }
 
-    /// Once the loops have had their turn, nothing is wanted where it must not be.
+    /// Asserts that, after the loops have run, no task is desired where it must not be.
     fn check_placement(&self) {
         let unsuited = invariants::check_node_suitability(&self.snapshot(), self.now, Duration::ZERO);
         assert!(unsuited.is_empty(), "{unsuited:#?}");
@@ -379,18 +380,18 @@ impl World {
         assert!(excess.is_empty(), "{excess:#?}");
     }
 
-    /// A new leader: it knows nothing but the store.
+    /// Simulates a new leader, which has no state but the store.
     pub fn change_leader(&mut self) {
         self.timers.clear();
         self.touched = [ReconcileKey::All].into();
     }
 
-    /// What a leader would propose that saw everything as it is now.
+    /// Returns the transaction that a full pass would propose now.
     pub fn plan(&self) -> Transaction {
         swarmlite_control::reconcile(&self.snapshot(), &ReconcileKey::All, self.now).transaction
     }
 
-    /// Runs loops and agents in turn until nothing moves, without passing time.
+    /// Alternates the control loops and the agents until nothing changes, without advancing time.
     pub fn run(&mut self) {
         for _ in 0..10_000 {
             self.control();
@@ -405,7 +406,7 @@ impl World {
         self.now = self.now.plus(time);
     }
 
-    /// Lets time pass to each next timer and the world run, until `time` is over.
+    /// Runs the cluster for `time`, jumping from one timer to the next.
     pub fn run_for(&mut self, time: Duration) {
         let end = self.now.plus(time);
         loop {
@@ -419,7 +420,7 @@ impl World {
         self.run();
     }
 
-    /// When the loops or an agent have something to do next, though nothing changes.
+    /// Returns the next time at which the loops or an agent act without any other change.
     pub fn next_event(&self) -> Option<Timestamp> {
         let snapshot = self.snapshot();
         let on_good_nodes = |t: &&Arc<Task>| {
@@ -431,7 +432,7 @@ impl World {
         self.timers.values().copied().min().into_iter().chain(agents).min()
     }
 
-    /// Follows the timers until everything is as it is wanted.
+    /// Advances through the timers until the cluster is in its desired state.
     pub fn settle(&mut self) {
         for _ in 0..2_000 {
             self.run();
@@ -459,8 +460,9 @@ impl World {
     }
 }
 
-/// Whether a node that joined is of use to a service depends on everything else that runs. It is asked when the node joins and
-/// when the service changes; a new leader asks once more, and may find that by now it is.
+/// Returns true if the transaction only starts moves because of a node that joined. Whether a move helps depends on all
+/// other tasks. It is evaluated when the node joins and when the service changes, so a new leader may find that it
+/// helps by now.
 fn only_rebalances_for_join(transaction: &Transaction) -> bool {
     let moves =
         |s: &Service| s.progress.rebalance.as_ref().is_some_and(|r| r.because_of.is_some() && r.moving.is_some());
@@ -478,7 +480,8 @@ fn only_rebalances_for_join(transaction: &Transaction) -> bool {
         })
 }
 
-/// What is wanted beyond what the services ask for: slots, not tasks (of which a start-first update has two in one).
+/// Lists the services with more active slots than they allow. It counts slots, because a start-first update has two
+/// tasks in one.
 fn excess_slots(snapshot: &Snapshot) -> Vec<String> {
     let mut found = Vec::new();
     for service in snapshot.services() {
@@ -494,7 +497,7 @@ fn excess_slots(snapshot: &Snapshot) -> Vec<String> {
                 (unfinished.len(), concurrency.min(total_completions))
             }
             Mode::GlobalJob if service.spec.cron.is_none() => (unfinished.len(), snapshot.nodes().len() as u64),
-            // Runs of a schedule may overlap, and begin with what the service said then.
+            // Scheduled runs may overlap, and each uses the spec from when it started.
             Mode::ReplicatedJob { .. } | Mode::GlobalJob => continue,
         };
         if have as u64 > most {
@@ -511,7 +514,7 @@ fn puts(transaction: &Transaction) -> impl Iterator<Item = Arc<Task>> {
     })
 }
 
-/// Tasks, a line each.
+/// Formats tasks, one per line.
 pub fn list(tasks: impl Iterator<Item = Arc<Task>>) -> String {
     let short = |id: &str| format!("..{}", &id[21..]);
     let line = |t: Arc<Task>| {
@@ -523,9 +526,10 @@ pub fn list(tasks: impl Iterator<Item = Arc<Task>>) -> String {
     tasks.map(line).collect()
 }
 
-/// A task spec of this image. What images do: `crash` fails as soon as it runs, `reject` cannot be prepared, `done` ends
-/// well, `slow` takes its time to be prepared, `sick` never becomes healthy, anything else runs. `crash/5s`, `done/5s` and
-/// `slow/5s` do it after so long; `stubborn/80s` runs for so long after it was told to stop.
+/// Returns a task spec whose image name selects its behavior: `crash` fails as soon as it runs, `reject` cannot be
+/// prepared, `done` completes, `slow` takes long to prepare, `sick` never becomes healthy, and any other image runs.
+/// `crash/5s`, `done/5s` and `slow/5s` specify a duration. `stubborn/80s` keeps running for that long after it is told
+/// to stop.
 pub fn image(name: &str) -> TaskSpec {
     TaskSpec { runtime: ContainerSpec { image: name.into(), ..ContainerSpec::default() }.into(), ..TaskSpec::default() }
 }
@@ -561,19 +565,19 @@ fn move_to(task: &mut Task, state: TaskState, now: Timestamp) {
     }
 }
 
-/// What an image does, and how long after it began to run (or to be prepared): `done/5s` ends well after five seconds.
+/// Parses an image name into its behavior and duration. For example, `done/5s` completes after five seconds.
 fn behavior(image: &str) -> (&str, Duration) {
     let Some((kind, seconds)) = image.split_once('/') else { return (image, Duration::ZERO) };
     let seconds = seconds.trim_end_matches('s').parse().unwrap_or(0);
     (kind, Duration::from_secs(seconds))
 }
 
-/// When the agent of a task has something to do though nothing changes.
+/// Returns the next time at which the task's agent acts without any other change.
 fn next_event(task: &Task) -> Option<Timestamp> {
     let (kind, after) = behavior(task.spec.image_reference());
     let waits = match task.status.state {
         TaskState::Running if task.desired > TaskState::Complete => {
-            // Nothing of it changes between the order and the end.
+            // The task does not change between the stop request and its end.
             return (kind == "stubborn").then(|| task.meta.updated_at.plus(after));
         }
         TaskState::Running => matches!(kind, "crash" | "done"),

@@ -1,4 +1,4 @@
-//! What would be: plans and what-ifs; and what Swarm never had: rebalancing and autopilot.
+//! The commands that Docker Swarm does not have: dry runs, what-ifs, `why`, rebalancing and autopilot.
 
 use super::flags::{format_duration, parse_flags};
 use super::show::table;
@@ -10,7 +10,7 @@ use swarmlite_control::dry_run::{DryRun, DryRunOptions, DryRunStep, simulate, wh
 use swarmlite_control::{autopilot, why};
 
 impl Script {
-    /// `plan COMMAND`: what the command would do. It does nothing.
+    /// `plan COMMAND`: shows what the command would do, without doing it.
     pub(super) fn plan(&mut self, command: &str) -> Result<String, String> {
         self.world.planned = Some(Vec::new());
         let outcome = self.command(command);
@@ -19,7 +19,7 @@ impl Script {
         self.dry_run(&planned, &DryRunOptions::default())
     }
 
-    /// `simulate --kill NODE --drain NODE --scale SERVICE=N`: where everything would land.
+    /// `simulate --kill NODE --drain NODE --scale SERVICE=N`: shows the resulting placement.
     pub(super) fn simulate(&mut self, flags: &[&str]) -> Result<String, String> {
         let (mut kill, mut drain, mut scale) = (Vec::new(), Vec::new(), BTreeMap::new());
         parse_flags(flags, |flag, value| {
@@ -62,7 +62,7 @@ impl Script {
         Ok(format!("{text}{}\n", report.outcome))
     }
 
-    /// `why SERVICE`: what keeps it from being as it should be.
+    /// `why SERVICE`: explains the service's state.
     pub(super) fn why(&self, name: &str) -> Result<String, String> {
         let service = self.world.service(&self.service_id(name)?);
         let why = why::explain_service(&self.world.snapshot(), &service, self.world.now);
@@ -78,7 +78,7 @@ impl Script {
             );
         }
         let mut text = lines.iter().map(|l| format!("{l}\n")).collect::<String>();
-        // Ids are long and say nothing to a reader: tasks are called by their slots.
+        // Replace task IDs, which mean nothing to a reader, with slot names.
         for task in self.world.tasks(&service.id) {
             text = text.replace(&task.name(), &format!("{name}.{}", self.slot(&task)));
             text = text.replace(task.id.as_str(), &format!("{name}.{}", self.slot(&task)));
@@ -109,7 +109,7 @@ impl Script {
         Ok(String::new())
     }
 
-    /// `autopilot`: what it advises, and does if it is on. In scenarios all managers that are up can be reached.
+    /// `autopilot`: shows its advice and applies the action. In scenarios, all managers that are up are reachable.
     pub(super) fn autopilot(&mut self) -> Result<String, String> {
         let snapshot = self.world.snapshot();
         let managers = || snapshot.nodes().filter(|n| n.spec.role == Role::Manager);

@@ -1,14 +1,14 @@
-//! The flags of `service create` and `service update`, by the names that `docker service` has for them.
+//! The flags of `service create` and `service update`, named as in `docker service`.
 
 use super::{duration, number};
 use model::*;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Flags that stand alone.
+/// The flags that take no value.
 const SWITCHES: &[&str] = &["--force"];
 
-/// Takes the flags off the words, one after another; what is left are the names.
+/// Passes each flag and its value to `f`, and returns the positional arguments.
 pub(crate) fn parse_flags<'a>(
     words: &[&'a str],
     mut f: impl FnMut(&str, &str) -> Result<(), String>,
@@ -28,7 +28,7 @@ pub(crate) fn parse_flags<'a>(
     Ok(rest)
 }
 
-/// Sets what a flag says.
+/// Applies one flag to the spec.
 pub(crate) fn set(spec: &mut ServiceSpec, flag: &str, value: &str) -> Result<(), String> {
     if let Some(rest) = flag.strip_prefix("--update-") {
         return set_update(spec.update.get_or_insert_default(), rest, value);
@@ -208,12 +208,12 @@ fn set_cron(spec: &mut ServiceSpec, flag: &str, value: &str) -> Result<(), Strin
     Ok(())
 }
 
-/// `0.5` of a CPU, in billionths.
+/// Parses a CPU amount such as `0.5` into nano-CPUs.
 pub(crate) fn cpus(text: &str) -> Result<i64, String> {
     Ok((number::<f64>(text)? * 1e9) as i64)
 }
 
-/// `512m`, `8g`.
+/// Parses a size such as `512m` or `8g`.
 pub(crate) fn bytes(text: &str) -> Result<i64, String> {
     let (digits, unit) = text.split_at(text.len() - 1);
     let shift = match unit {
@@ -224,7 +224,7 @@ pub(crate) fn bytes(text: &str) -> Result<i64, String> {
     Ok(number::<i64>(digits)? << shift)
 }
 
-/// A service that says nothing but its name and image.
+/// Returns a service spec with only a name and an image.
 pub(crate) fn minimal_spec(name: &str, image: &str) -> Result<ServiceSpec, String> {
     Ok(ServiceSpec {
         name: name.parse().map_err(|e| format!("{name}: {e}"))?,
@@ -233,7 +233,7 @@ pub(crate) fn minimal_spec(name: &str, image: &str) -> Result<ServiceSpec, Strin
     })
 }
 
-/// A time in words: `1h30m`, `5s`, `200ms`.
+/// Formats a duration, such as `1h30m`, `5s` or `200ms`.
 pub(crate) fn format_duration(time: Duration) -> String {
     let s = time.as_secs();
     match (s / 3600, s % 3600 / 60, s % 60) {

@@ -1,32 +1,33 @@
-//! The language of the scenarios.
+//! The scenario language.
 //!
-//! A scenario begins with `== its title`. Lines that begin with `$ ` are commands, and what follows one, up to an empty line or
-//! the next command, is what is to be seen. Everything else is for readers; the line before a title may say which promises of
-//! `docs/internals/specification.md` the scenario holds: `// Promise: update-room`.
+//! A scenario starts with `== title`. Lines that start with `$ ` are commands. The lines after a command, up to an
+//! empty line or the next command, are its expected output. All other lines are commentary. The line before a title may
+//! list the requirements in `docs/internals/specification.md` that the scenario verifies: `// Promise: update-room`.
 //!
-//! | command | |
+//! | Command | Effect |
 //! |---|---|
-//! | `nodes a b c [cpu=4] [memory=8g] [LABEL=VALUE…]` | nodes join, each with so much |
-//! | `node update FLAGS NODE` | `--availability`, `--label-add`, `--label-rm`, `--role` |
-//! | `node down\|up\|rm NODE…` | a machine dies, comes back, is removed |
-//! | `node stop NODE…` | a daemon is stopped in good order; `up` starts it again |
-//! | `service create\|update\|scale\|rollback\|rm` | with the flags of `docker service`, see `flags.rs` |
-//! | `wait [TIME]` | everything happens that happens in that time; without one, what happens at once |
-//! | `settle` | until everything is as it is wanted |
-//! | `watch TIME NAME` | waits, and says how many ran at least and at most, and how many were on their way at most |
-//! | `new leader` | the leader dies; its successor knows what is in the store, and nothing else |
-//! | `history N` | so many dead tasks are kept for a slot |
-//! | `date YYYY-MM-DDTHH:MM:SSZ` | sets the clock |
-//! | `plan COMMAND` | what a command would do |
-//! | `simulate --kill\|--drain NODE --scale NAME=N` | where everything would be then |
-//! | `why NAME` | what keeps a service from being as it should be |
-//! | `rebalance NAME` | as `swarmlite node rebalance` |
-//! | `policy rebalance=on-join\|off`, `policy autopilot=10m\|off` | what happens by itself |
-//! | `autopilot` | what it says, and does when it is on |
-//! | `ls`, `ps [--all] NAME`, `status NAME` | what `docker service ls`, `ps`, `inspect` say |
+//! | `nodes a b c [cpu=4] [memory=8g] [LABEL=VALUE…]` | Adds nodes with these resources and labels |
+//! | `node update FLAGS NODE` | Applies `--availability`, `--label-add`, `--label-rm` or `--role` |
+//! | `node down\|up\|rm NODE…` | Fails, restores or removes hosts |
+//! | `node stop NODE…` | Stops a daemon gracefully; `up` starts it again |
+//! | `service create\|update\|scale\|rollback\|rm` | Takes the flags of `docker service`; see `flags.rs` |
+//! | `wait [TIME]` | Runs the cluster for that time, or else until no immediate work is left |
+//! | `settle` | Runs the cluster until it is in its desired state |
+//! | `watch TIME NAME` | Waits, and prints the range of running tasks and the maximum of starting ones |
+//! | `new leader` | Replaces the leader with one that has no state but the store |
+//! | `history N` | Sets the task history limit per slot |
+//! | `date YYYY-MM-DDTHH:MM:SSZ` | Sets the clock |
+//! | `plan COMMAND` | Shows what a command would do |
+//! | `simulate --kill\|--drain NODE --scale NAME=N` | Shows the resulting placement |
+//! | `why NAME` | Explains a service's state |
+//! | `rebalance NAME` | Same as `swarmlite node rebalance` |
+//! | `policy rebalance=on-join\|off`, `policy autopilot=10m\|off` | Configures automatic behavior |
+//! | `autopilot` | Shows autopilot's advice and applies its action |
+//! | `ls`, `ps [--all] NAME`, `status NAME` | Like `docker service ls`, `ps` and `inspect` |
 //!
-//! Images do what their names say: `crash` fails when it runs, `done` ends well, `reject` cannot be prepared, `slow` takes its
-//! time to be prepared, `sick` never becomes healthy; `crash/5s` after so long. `stubborn/80s` takes so long to stop. All others run.
+//! The image name selects a task's behavior: `crash` fails when it runs, `done` completes, `reject` cannot be prepared,
+//! `slow` takes long to prepare, and `sick` never becomes healthy. A suffix sets the duration, as in `crash/5s`.
+//! `stubborn/80s` takes that long to stop. All other images run normally.
 
 mod extensions;
 mod flags;
@@ -39,21 +40,21 @@ use model::{NodeId, ServiceId, TaskState, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A scenario as it stands in a file.
+/// A parsed scenario.
 pub(crate) struct Scenario {
     pub(crate) title: String,
     pub(crate) steps: Vec<ScenarioStep>,
 }
 
-/// A command, and what is to be seen then.
+/// A command and its expected output.
 pub(crate) struct ScenarioStep {
-    /// Which of the scenario's commands it is, from 0.
+    /// The zero-based position of the command in its scenario.
     pub(crate) number: usize,
     pub(crate) command: String,
     pub(crate) expected: String,
 }
 
-/// Reads a file.
+/// Parses a scenario file.
 pub(crate) fn parse(text: &str) -> Result<Vec<Scenario>, String> {
     let mut scenarios: Vec<Scenario> = Vec::new();
     let mut in_output = false;
@@ -79,7 +80,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Scenario>, String> {
     Ok(scenarios)
 }
 
-/// A cluster that commands are given to.
+/// A cluster that executes scenario commands.
 pub(crate) struct Script {
     pub(crate) world: World,
     pub(crate) nodes: BTreeMap<String, NodeId>,
@@ -94,7 +95,7 @@ impl Default for Script {
 }
 
 impl Script {
-    /// Does what a line says, and returns what is seen.
+    /// Executes one command and returns its output.
     pub(crate) fn command(&mut self, line: &str) -> Result<String, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
@@ -154,7 +155,7 @@ impl Script {
         snapshot.service_named(&parsed).map(|s| s.id.clone()).ok_or_else(|| format!("service {name} not found"))
     }
 
-    /// Lets time pass in small steps.
+    /// Advances time in small steps and reports the extremes of the task counts.
     fn watch(&mut self, time: Duration, name: &str) -> Result<String, String> {
         let id = self.service_id(name)?;
         let end = self.world.now.plus(time);
@@ -171,7 +172,7 @@ impl Script {
     }
 }
 
-/// `90s`, `5m`, `2h`, `100ms`.
+/// Parses a duration such as `90s`, `5m`, `2h` or `100ms`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let split = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(|| format!("{text:?} has no unit"))?;
     let n: u64 = number(&text[..split])?;
@@ -184,12 +185,12 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A number of any kind.
+/// Parses a number of any type.
 pub(crate) fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("{text:?} is no number"))
 }
 
-/// `2026-01-05T11:59:30Z`.
+/// Parses a time such as `2026-01-05T11:59:30Z`.
 fn date(text: &str) -> Result<Timestamp, String> {
     let fields: Vec<i64> =
         text.split(['-', 'T', ':', 'Z']).filter(|f| !f.is_empty()).map(number).collect::<Result<_, _>>()?;

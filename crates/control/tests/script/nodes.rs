@@ -1,4 +1,4 @@
-//! Commands on nodes.
+//! The node commands.
 
 use super::flags::{bytes, cpus};
 use super::{Script, number};
@@ -45,7 +45,7 @@ impl Script {
         Ok(String::new())
     }
 
-    /// `node update FLAGS NODE`, and what happens to machines.
+    /// `node update FLAGS NODE`, and the commands that fail, stop, restore or remove a host.
     pub(super) fn node(&mut self, verb: &str, words: &[&str]) -> Result<String, String> {
         match verb {
             "update" => {
@@ -105,7 +105,7 @@ fn role(word: &str) -> Result<Role, String> {
     }
 }
 
-/// `2`, or `uuid1,uuid2`.
+/// Parses a count such as `2`, or names such as `uuid1,uuid2`.
 fn generic(kind: &str, value: &str) -> Result<Vec<GenericResource>, String> {
     if value.bytes().all(|b| b.is_ascii_digit()) {
         return Ok(vec![GenericResource::Discrete { kind: kind.into(), amount: number(value)? }]);

@@ -1,4 +1,4 @@
-//! Commands on services: what the API does with them.
+//! The service commands, which behave as in the API.
 
 use super::{Script, flags, number};
 use model::{Mode, Runtime, ServiceSpec, Timestamp};
@@ -7,7 +7,7 @@ use swarmlite_control::change::service::ServiceUpdate;
 use swarmlite_control::change::{self, Rejection};
 
 impl Script {
-    /// `service create --name NAME FLAGS IMAGE`; with `--plugin NAME` its tasks are plugins, and IMAGE is where they come from.
+    /// `service create --name NAME FLAGS IMAGE`. With `--plugin NAME`, the tasks are plugins and IMAGE is their remote.
     pub(super) fn create(&mut self, words: &[&str]) -> Result<String, String> {
         let mut spec = flags::minimal_spec("unnamed", "nginx")?;
         let rest = flags::parse_flags(words, |flag, value| flags::set(&mut spec, flag, value))?;
@@ -56,7 +56,7 @@ impl Script {
         self.change(|state, now| change::service::update(state, &service, update, now))
     }
 
-    /// What the API does with `rollback=previous`.
+    /// Rolls a service back, as the API does for `rollback=previous`.
     pub(super) fn roll_back(&mut self, name: &str) -> Result<String, String> {
         let service = self.world.service(&self.service_id(name)?);
         if service.previous_spec.is_none() {

@@ -1,4 +1,4 @@
-//! What is to be seen: tables in the manner of `docker service`.
+//! The commands that print tables in the style of `docker service`.
 
 use super::Script;
 use model::{Mode, Task, TaskState};
@@ -32,7 +32,7 @@ impl Script {
         table(rows)
     }
 
-    /// Tasks of a job's present run that ended well.
+    /// Returns the number of completed tasks in a job's current run.
     fn done(&self, service: &model::Service) -> usize {
         let run = service.progress.job.map(|j| j.iteration);
         let is_done = |t: &&Arc<Task>| t.job_iteration == run && t.status.state == TaskState::Complete;
@@ -43,7 +43,7 @@ impl Script {
     pub(super) fn tasks(&self, name: &str, all: bool) -> Result<String, String> {
         let mut tasks = match self.service_id(name) {
             Ok(id) => self.world.tasks(&id),
-            // Tasks of a service that is gone may still be stopping.
+            // The tasks of a removed service may still be stopping.
             Err(e) => {
                 let left: Vec<_> =
                     self.world.snapshot().tasks().filter(|t| t.service_name.as_str() == name).cloned().collect();
@@ -70,7 +70,7 @@ impl Script {
         Ok(table(rows))
     }
 
-    /// The number of a task's slot, or the name of the node that it is for.
+    /// Returns a task's slot number, or its node's name for a global task.
     pub(super) fn slot(&self, task: &Task) -> String {
         task.for_node.as_ref().map_or(task.slot.to_string(), |n| self.node_name(n))
     }
@@ -101,12 +101,12 @@ impl Script {
         row
     }
 
-    /// `status`: how the last update went.
+    /// `status`: the status of the last update.
     pub(super) fn status(&self, name: &str) -> Result<String, String> {
         let service = self.world.service(&self.service_id(name)?);
         let Some(status) = service.current_update() else { return Ok("no update\n".into()) };
         let mut message = status.message.clone();
-        // Ids are long and say nothing to a reader: tasks are called by their slots.
+        // Replace task IDs, which mean nothing to a reader, with slot names.
         for task in self.world.tasks(&service.id) {
             message = message.replace(task.id.as_str(), &format!("{}.{}", task.service_name, self.slot(&task)));
         }
@@ -114,7 +114,7 @@ impl Script {
     }
 }
 
-/// Rows with their columns under each other.
+/// Formats rows with aligned columns.
 pub(super) fn table(rows: Vec<Vec<String>>) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |c: usize| rows.iter().filter_map(|r| r.get(c)).map(|t| t.chars().count()).max().unwrap_or(0);

@@ -3,7 +3,7 @@ use model::testing::{cluster, node};
 use model::{Cluster, ManagerStatus, NodeStatus};
 use store::{Object, Store, Transaction};
 
-/// Three nodes; the first is a manager.
+/// Three nodes, of which the first is a manager.
 struct Fixture {
     state: Snapshot,
     ids: [NodeId; 3],
@@ -27,7 +27,7 @@ fn member(name: &str, addr: &str, manager: bool) -> Node {
 }
 
 impl Fixture {
-    /// Where everybody hears everybody.
+    /// Creates a swarm in which all paths are open.
     fn new() -> Fixture {
         let nodes = [member("h1", "10.0.0.1", true), member("h2", "10.0.0.2", false), member("h3", "10.0.0.3", false)];
         let ids = nodes.each_ref().map(|n| n.id.clone());
@@ -59,7 +59,7 @@ impl Fixture {
         response.report.as_mut().expect("a report")
     }
 
-    /// Packets of the networks from one node do not reach another.
+    /// Blocks overlay network traffic from one node to another.
     fn block(&mut self, from: usize, to: usize) {
         let from = self.ids[from - 1].clone();
         if let DataPathReport::Probed { from: received, .. } = &mut self.report(to).data_path {
@@ -119,7 +119,7 @@ fn encrypted_port_is_checked_separately() {
         fixture.faults(),
         ["h2 hears no other node's packets of encrypted networks: open 4790/udp on h2 for all nodes"]
     );
-    // Nodes of an earlier release, and those without the kernel's help, do not try it.
+    // Nodes of an earlier release, and nodes without kernel support, do not probe this port.
     for n in 1..=3 {
         fixture.report(n).encrypted = None;
     }
@@ -143,7 +143,7 @@ fn gossip_control_and_clock_faults_are_reported() {
             "the clock of h3 is 90 s behind the others': have it set by NTP; certificates and logs depend on it",
         ]
     );
-    // A node that takes no part in gossip neither hears nor is heard, and that is well.
+    // A node outside gossip neither sends nor receives it, which is not a fault.
     let mut fixture = Fixture::new();
     fixture.report(2).gossip = None;
     let others = fixture.ids[1].clone();
