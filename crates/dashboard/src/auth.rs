@@ -1,7 +1,7 @@
-//! Who may come in.
+//! Authentication and cross-origin protection.
 //!
-//! A browser sends cookies and certificates with whatever any page asks of it. So nothing here counts but a word that the page itself has to
-//! put into each request, which no other site's page knows, nor may send.
+//! A browser attaches cookies and client certificates to requests from any site. Every request must therefore carry a
+//! bearer token that the page adds itself, which another site neither knows nor may send.
 
 use crate::DashboardBackend;
 use bytes::Bytes;
@@ -11,17 +11,18 @@ use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use serde_json::json;
 
-/// The API's answer, or one of ours.
+/// A response body from the API or from the dashboard itself.
 pub(crate) type Body = Either<Incoming, Full<Bytes>>;
 
-/// Whether another site's page asks. A browser says where a page is from that asks for more than to see something.
+/// Returns true if the request comes from another origin. Browsers send `Origin` with every request that can change
+/// something.
 pub(crate) fn is_cross_origin(headers: &HeaderMap) -> bool {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let is_same_origin = |origin: &str| origin.split_once("://").map(|(_, authority)| authority) == text(HOST);
     text(ORIGIN).is_some_and(|origin| !is_same_origin(origin))
 }
 
-/// The word that a request says. It may be empty, and has to be said: a page of another site cannot do that.
+/// Returns the request's bearer token. It may be empty but must be present, because another site cannot set the header.
 pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer").map(str::trim)
 }
@@ -37,7 +38,7 @@ pub(crate) fn sign_in(headers: &HeaderMap, backend: &dyn DashboardBackend) -> Re
     json_response(StatusCode::OK, &json!({"Word": session.token, "Name": session.name, "Viewer": session.is_viewer}))
 }
 
-/// No, in the API's form.
+/// Builds an error response in the API's format.
 pub(crate) fn error_response(status: StatusCode, message: &str) -> Response<Body> {
     json_response(status, &json!({"message": message}))
 }

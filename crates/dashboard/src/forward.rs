@@ -1,4 +1,4 @@
-//! The way from the page to the swarm's API.
+//! Forwards the page's requests to the swarm's API.
 
 use crate::auth::{Body, bearer_token, error_response};
 use crate::{API_PREFIX, DashboardBackend};
@@ -10,10 +10,10 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use seams::Tasks;
 
-/// What of a browser's request concerns the API. The rest is about the browser.
+/// The request headers that are forwarded. All others concern only the browser.
 const FORWARDED_HEADERS: [HeaderName; 3] = [CONTENT_TYPE, CONTENT_LENGTH, TRANSFER_ENCODING];
 
-/// Passes a request on, with the rights of whoever sends it.
+/// Forwards a request with the rights of its token.
 pub(crate) async fn forward(
     request: Request<Incoming>,
     backend: &dyn DashboardBackend,
@@ -25,7 +25,7 @@ pub(crate) async fn forward(
     };
     let (mut parts, body) = request.into_parts();
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
-    // The slash at its end begins the API's own path.
+    // Keep the prefix's trailing slash, which starts the API path.
     let Some(Ok(target)) = target.strip_prefix(API_PREFIX.trim_end_matches('/')).map(str::parse) else {
         return error_response(StatusCode::BAD_REQUEST, "this is no path of the API");
     };
@@ -41,7 +41,7 @@ pub(crate) async fn forward(
             parts.headers.remove(TRANSFER_ENCODING);
             Response::from_parts(parts, Either::Left(body))
         }
-        // It is not known to have failed once it has left.
+        // Once the request has been sent, its outcome is unknown.
         Err(mut error) => match error.take_message() {
             Some(_unsent) => daemon_unreachable(error.error()),
             None => error_response(
@@ -55,7 +55,7 @@ pub(crate) async fn forward(
     }
 }
 
-/// A connection to the API for one request.
+/// Opens a connection to the API for one request.
 pub(crate) async fn open<B>(
     token: Option<&str>,
     backend: &dyn DashboardBackend,
@@ -81,15 +81,15 @@ where
     Ok(sender)
 }
 
-/// The page forgets its login when it sees this header. A registry that wants one of its own says 401, too, and the API
-/// passes that on.
+/// Builds a 401 whose `WWW-Authenticate` header makes the page discard its token. The status alone is ambiguous,
+/// because the API also passes on a registry's 401.
 fn sign_in_required() -> Response<Body> {
     let mut rejection = error_response(StatusCode::UNAUTHORIZED, "log in: this page is not, or no longer");
     rejection.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     rejection
 }
 
-/// Nobody is there to ask.
+/// Builds the response for an unreachable daemon.
 pub(crate) fn daemon_unreachable(error: &dyn std::fmt::Display) -> Response<Body> {
     error_response(StatusCode::BAD_GATEWAY, &format!("the swarm's daemon does not answer: {error}"))
 }

@@ -1,9 +1,9 @@
-//! The swarm's dashboard: a page for browsers, on nothing but the swarm's HTTP API.
+//! The swarm's dashboard: a web UI that uses only the swarm's HTTP API.
 //!
-//! **Owns** the page's files, what a browser is told of them, and the door between browsers and the API: who comes without the word
-//! that it gives out, or from another site's page, gets nothing.
+//! **Owns** the UI's files, their security headers, and the access control between browsers and the API. Requests
+//! without a session token, or from another origin, are rejected.
 //!
-//! **Must never** know the swarm, or what a request means: it passes requests on, and the API judges them.
+//! **Must never** know the swarm or interpret a request. It forwards requests, and the API authorizes them.
 
 #![forbid(unsafe_code)]
 
@@ -25,38 +25,39 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For the head of a request, and between two of them.
+/// The timeout for a request head, and for the idle time between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest head, and what is read at once.
+/// The maximum size of a request head, which is also the read buffer size.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Below this path, requests are the API's.
+/// The path prefix of requests that are forwarded to the API.
 const API_PREFIX: &str = "/api/";
-/// Below this one stands the id of a command in a container, whose input and output go through a WebSocket.
+/// The path prefix of the WebSocket for an exec session, followed by the exec ID.
 const SHELL_PREFIX: &str = "/shell/";
 
-/// Where the swarm is, and who may use it.
+/// Authenticates users and connects them to the swarm's API.
 #[async_trait]
 pub trait DashboardBackend: Send + Sync + 'static {
-    /// Lets somebody in who has this word: a link's, or a login. Who shows who he is in another way has none.
+    /// Signs a user in with a link's token or a login. The token is empty for a user who authenticates with a client
+    /// certificate.
     fn sign_in(&self, token: &str) -> Option<DashboardSession>;
 
-    /// A connection to the swarm's API with the rights that go with the word of a [`DashboardSession`]; `None` when it is worth nothing (any more).
-    /// The page forgets it then, so where that cannot be found out it is an error.
+    /// Connects to the swarm's API with the rights of a [`DashboardSession`]'s token. Returns `None` if the token is
+    /// invalid or has expired. The page then discards it, so return an error if its validity cannot be determined.
     async fn connect(&self, token: &str) -> io::Result<Option<BoxStream>>;
 }
 
-/// Somebody who is in.
+/// A signed-in user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DashboardSession {
-    /// What each of his requests has to say.
+    /// The token that each request must carry.
     pub token: String,
-    /// Who it is.
+    /// The user name.
     pub name: String,
-    /// He may look at things, and change nothing.
+    /// Whether the user has read-only access.
     pub is_viewer: bool,
 }
 
-/// Serves one connection of a browser until it ends, or until `tasks` stop.
+/// Serves one browser connection until it ends or `tasks` stop.
 pub async fn serve(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks: &Tasks) {
     let connections = tasks.clone();
     let service = service_fn(move |request| {
@@ -70,7 +71,7 @@ pub async fn serve(stream: BoxStream, backend: Arc<dyn DashboardBackend>, tasks:
         biased;
         ended = connection.as_mut() => ended,
         () = tasks.stopped() => {
-            // The API says to the end what has become of a change.
+            // Let an in-flight request finish, so that the user learns the outcome of a change.
             connection.as_mut().graceful_shutdown();
             connection.await
         }

@@ -1,4 +1,4 @@
-//! The page's files, and what a browser may do with them.
+//! The dashboard's static files and security headers.
 
 use crate::auth::{Body, error_response};
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use http::header::{ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, 
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::{Either, Full};
 
-/// By path: the kind of each, and what is in it.
+/// The path, content type and content of each file.
 const FILES: &[(&str, &str, &[u8])] = &[
     ("/", "text/html", include_bytes!("../pages/index.html")),
     ("/style.css", "text/css", include_bytes!("../pages/style.css")),
@@ -29,8 +29,8 @@ const FILES: &[(&str, &str, &[u8])] = &[
     ("/events.js", "text/javascript", include_bytes!("../pages/events.js")),
 ];
 
-/// What every answer says. Nothing runs, and nothing is shown, but what stands in these files: whatever users have typed into names, labels and
-/// logs stays text.
+/// The headers of every response. Only these files may run or be displayed, so user input in names, labels and logs
+/// stays plain text.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         CONTENT_SECURITY_POLICY,
@@ -41,11 +41,11 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (HeaderName::from_static("referrer-policy"), "no-referrer"),
     (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
-    // It is small, and another release has another one.
+    // The files are small and change between releases.
     (CACHE_CONTROL, "no-store"),
 ];
 
-/// One of the files.
+/// Serves a static file.
 pub(crate) fn serve_file(method: &Method, path: &str) -> Response<Body> {
     let Some((_, content_type, bytes)) = FILES.iter().find(|(known, ..)| *known == path) else {
         return error_response(StatusCode::NOT_FOUND, "there is no such page");
@@ -62,7 +62,7 @@ pub(crate) fn serve_file(method: &Method, path: &str) -> Response<Body> {
     response
 }
 
-/// The answer, with what a browser has to know of it.
+/// Adds the security headers to a response.
 pub(crate) fn with_security_headers(mut response: Response<Body>) -> Response<Body> {
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));

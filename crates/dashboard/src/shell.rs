@@ -1,4 +1,4 @@
-//! Input and output of a command in a container, through a WebSocket (RFC 6455).
+//! Relays the input and output of an exec session over a WebSocket (RFC 6455).
 
 use crate::DashboardBackend;
 use crate::auth::{Body, error_response};
@@ -19,15 +19,15 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
-/// What the page speaks there. A browser's page cannot put a word into the request for a WebSocket but in the list of protocols, where it
-/// follows this one.
+/// The WebSocket subprotocol. A browser cannot set headers on a WebSocket request, so the token follows this name in
+/// the protocol list.
 const PROTOCOL: &str = "swarmlite";
-/// The longest message: a line that somebody has typed, or pasted.
+/// The maximum message size: one typed or pasted line.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
-/// Of output that goes on at once.
+/// The size of the chunks in which output is relayed.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// `GET /shell/{id}`: starts the command, and becomes the way to it.
+/// `GET /shell/{id}`: starts the exec session and upgrades the connection to relay it.
 pub(crate) async fn open(
     mut request: Request<Incoming>,
     id: &str,
@@ -74,7 +74,7 @@ pub(crate) async fn open(
     response
 }
 
-/// Passes on what both say, until one of them ends.
+/// Relays data in both directions until either side ends.
 async fn relay(browser: OnUpgrade, command: OnUpgrade) -> io::Result<()> {
     let (browser, command) = tokio::try_join!(browser, command).map_err(io::Error::other)?;
     let config = WebSocketConfig::default().max_message_size(Some(MESSAGE_BYTES_MAX));
@@ -87,7 +87,7 @@ async fn relay(browser: OnUpgrade, command: OnUpgrade) -> io::Result<()> {
                 Message::Text(text) => input.write_all(text.as_bytes()).await?,
                 Message::Binary(bytes) => input.write_all(&bytes).await?,
                 Message::Close(_) => break,
-                // The library answers to pings.
+                // The library responds to pings.
                 _ => {}
             }
         }
