@@ -1,4 +1,4 @@
-//! What one agent has, and what it must be sent to have what its node needs. No I/O.
+//! Tracks one agent's assignments and computes the changes to send it. This module does no I/O.
 
 use crate::encoder::{Encoder, encode};
 use crate::needs::{self, Assignment, AssignmentId, NodeAssignments, needs_resend, required_assignments};
@@ -15,53 +15,54 @@ use store::{ObjectId, Snapshot};
 #[derive(Debug)]
 pub(crate) struct Assignments {
     node: NodeId,
-    /// `None` when it must be sent everything.
+    /// `None` if the agent needs the complete set.
     agent_state: Option<AgentState>,
-    /// What it knows of networks; `None` when it is of a release that has none.
+    /// The agent's network versions; `None` if it receives no network state.
     networks: Option<BTreeMap<NetworkId, NetworkVersion>>,
     injected_bugs: DispatcherBugs,
 }
 
-/// What an agent has at a position.
+/// An agent's assignments at a position.
 #[derive(Debug)]
 enum AgentState {
-    /// As it says when it goes on from there: its tasks as they were then, and of everything else what it names.
+    /// As reported by a resuming agent: its tasks are those at that position, and it lists everything else.
     Reported(Position, BTreeSet<AssignmentId>),
-    /// As it was sent.
+    /// As last sent on this stream.
     Sent(Position, NodeAssignments),
 }
 
-/// Changes that wait to be sent.
+/// Changes that are waiting to be sent.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// `None` when they are everything.
+    /// `None` for a complete set.
     follows: Option<Position>,
     position: Position,
     put: Vec<Assignment>,
     remove: Vec<AssignmentId>,
-    /// What the agent has afterwards.
+    /// The agent's assignments after this batch.
     needs: NodeAssignments,
     networks: Vec<NetworkDelta>,
     leave: Vec<NetworkId>,
-    /// Up to which log index `networks` reflects everything.
+    /// The log index up to which `networks` is complete.
     index: u64,
     data_path_port: u32,
 }
 
-/// The messages of a batch, as they are made.
+/// Splits a batch into messages.
 struct MessageBuilder {
     done: Vec<AssignmentsMessage>,
     last: AssignmentsMessage,
-    /// What `last` has of assignments.
+    /// The size of the assignments in `last`.
     bytes: usize,
-    /// What each message begins with.
+    /// The template for each new message.
     template: AssignmentsMessage,
 }
 
 // === impl Assignments ===
 
 impl Assignments {
-    /// `has` is what the agent says it has, its tasks as of `have`; what is no id of anything is nothing that it has.
+    /// Starts from the agent's reported state: its tasks as of `have`, and the payloads and networks in `request`.
+    /// Invalid IDs are ignored.
     pub(crate) fn new(
         node: NodeId,
         have: Option<Position>,
@@ -81,13 +82,13 @@ impl Assignments {
         Assignments { node, agent_state: request, networks, injected_bugs }
     }
 
-    /// The log index after which removals are needed.
+    /// Returns the log index after which removals are needed.
     pub(crate) fn since(&self) -> u64 {
         self.agent_state.as_ref().map_or(0, |agent_state| agent_state.position().index)
     }
 
-    /// What the agent lacks. `snapshot` and `networks` are at least as new as `position`; `removals` are those after
-    /// [`Assignments::since`]. `None` when there is nothing to send.
+    /// Computes the changes that the agent lacks, or `None` if there is nothing to send. `snapshot` and `networks` must
+    /// be at least as new as `position`, and `removals` are those after [`Assignments::since`].
     pub(crate) fn diff(
         &mut self,
         snapshot: &Snapshot,
@@ -110,12 +111,12 @@ impl Assignments {
         let (follows, put, remove) = match (&self.agent_state, removals) {
             (Some(agent_state), Removals::Known(removed)) => {
                 let put: Vec<Assignment> = needs.values().filter(|a| agent_state.lacks(a)).cloned().collect();
-                // Agents do not name their tasks: which of them left, the hub knows.
+                // Agents do not list their tasks, so the removed ones come from the notifier's history.
                 let tasks = removed.into_iter().map(AssignmentId::Task);
                 let others = agent_state.ids().into_iter().filter(|id| !matches!(id, AssignmentId::Task(_))).cloned();
                 let remove: Vec<AssignmentId> = tasks.chain(others).filter(|id| !needs.contains_key(id)).collect();
                 let is_empty = put.is_empty() && remove.is_empty() && networks.is_empty() && leave.is_empty();
-                // Who goes on from a position is told that it may, even with nothing.
+                // A resuming agent always gets a message, even an empty one, to confirm its position.
                 if is_empty && matches!(agent_state, AgentState::Sent(..)) {
                     return None;
                 }
@@ -126,7 +127,7 @@ impl Assignments {
         Some(Batch { follows, position, put, remove, needs, networks, leave, index, data_path_port })
     }
 
-    /// What the agent lacks of the networks that its node needs, and which it needs no more.
+    /// Returns the changes to the networks that the node needs, and the networks that it no longer needs.
     fn network_deltas(
         &mut self,
         snapshot: &Snapshot,
@@ -139,7 +140,7 @@ impl Assignments {
         (delta, known.keys().filter(|id| !needed.contains(*id)).cloned().collect())
     }
 
-    /// The messages of a batch; afterwards the agent is taken to have it.
+    /// Encodes a batch as messages, and records it as sent.
     pub(crate) fn send(&mut self, batch: Batch, encoder: &Encoder) -> Vec<AssignmentsMessage> {
         let messages = batch.messages(encoder);
         self.agent_state = Some(AgentState::Sent(batch.position, batch.needs));
@@ -170,7 +171,7 @@ impl AgentState {
         }
     }
 
-    /// True when the agent must be sent what its node needs now.
+    /// Returns whether this assignment must be sent to the agent.
     fn lacks(&self, now: &Assignment) -> bool {
         match (self, now) {
             (AgentState::Reported(position, _), Assignment::Task(now)) => now.meta.version > position.index,
@@ -192,13 +193,13 @@ impl Batch {
         self.put.len() + self.remove.len() + self.leave.len() + on_networks
     }
 
-    /// True when it must not wait: the agent has nothing yet.
+    /// Returns whether this is a complete set, which is sent without delay.
     pub(crate) fn is_complete(&self) -> bool {
         self.follows.is_none()
     }
 
-    /// Several messages when one would be too large: data, tasks, networks, and in the last one what goes. An agent that is cut off
-    /// in between has taken none of them.
+    /// Encodes the batch, in several messages if it is large: payloads, tasks, networks, and finally removals. An agent
+    /// that is disconnected partway applies none of them.
     fn messages(&self, encoder: &Encoder) -> Vec<AssignmentsMessage> {
         let kind = if self.is_complete() { Kind::Complete } else { Kind::Incremental };
         let mut builder = MessageBuilder::new(AssignmentsMessage {
@@ -239,7 +240,7 @@ impl MessageBuilder {
         MessageBuilder { done: Vec::new(), last: template.clone(), bytes: 0, template }
     }
 
-    /// Makes room for so many bytes; true when that took a new message.
+    /// Reserves space for `bytes`, and returns whether that started a new message.
     fn reserve(&mut self, bytes: usize) -> bool {
         let is_full = self.bytes > 0 && self.bytes + bytes > ASSIGNMENT_BYTES;
         if is_full {

@@ -1,4 +1,4 @@
-//! The addresses of containers that are no tasks: their nodes ask for them, and say who has them.
+//! Allocates addresses for standalone containers, and records which containers use them, as their nodes report.
 
 use control::change::attachment::{allocate, sync_reported};
 use model::{AddressRequest, AttachmentId, NodeId, ReportedAttachment, Timestamp};
@@ -7,15 +7,16 @@ use seams::{Clock, Rand, RandExt as _};
 use store::{ProposeError, ReadError, StoreClient};
 use tonic::Status;
 
-/// How often a request is judged: others change the state at the same time.
+/// Maximum attempts per request, because concurrent changes cause conflicts.
 const MAX_ATTEMPTS: usize = 16;
-/// Containers of one node on networks, and names of one of them. More is a mistake.
+/// Limits on one node's attachments, and on the aliases of one attachment.
 const MAX_ATTACHMENTS: usize = 10_000;
 const MAX_ALIASES: usize = 64;
-/// The longest name that a container can be found by.
+/// Maximum length of a container's DNS name.
 const MAX_NAME_BYTES: usize = 253;
 
-/// What a manager does with such requests. It judges them itself and proposes what comes of it, as it does for users.
+/// Handles attachment requests. The receiving manager validates them and proposes the result, as it does for user
+/// requests.
 pub(crate) struct AttachmentHandler<'a> {
     pub(crate) store: &'a dyn StoreClient,
     pub(crate) rand: &'a dyn Rand,
@@ -33,7 +34,7 @@ impl AttachmentHandler<'_> {
         let address_request = parse_address_request(request)
             .ok_or_else(|| Status::invalid_argument("no network or address is written so"))?;
         for attempt in 0..MAX_ATTEMPTS {
-            // What is here may be behind: nothing is refused for that.
+            // The local state may be stale, so a rejection is checked again with the current state.
             let state = if attempt == 0 { self.store.local() } else { self.current().await? };
             let (transaction, address) = match allocate(&state, node, &address_request, self.new_id(), self.now()) {
                 Err(_) if attempt == 0 => continue,
@@ -66,7 +67,7 @@ impl AttachmentHandler<'_> {
         Err(too_many_conflicts())
     }
 
-    /// False when the state is another one by now.
+    /// Proposes the transaction, if any. Returns `false` on a conflict.
     async fn propose(&self, transaction: Option<store::Transaction>) -> Result<bool, Status> {
         let Some(transaction) = transaction else { return Ok(true) };
         match self.store.propose(transaction).await {
@@ -98,7 +99,7 @@ fn parse_address_request(request: &GiveAddressRequest) -> Option<AddressRequest>
     Some(AddressRequest { network: request.network_id.parse().ok()?, address, is_ipv6: request.ipv6 })
 }
 
-/// What the node says, if it can be: it is kept by every manager, and told to other nodes.
+/// Decodes and validates a node's report, which every manager stores and other nodes receive.
 fn parse_attachments(request: &ReportPlacesRequest) -> Option<Vec<ReportedAttachment>> {
     let read = |bytes: &Vec<u8>| model::persisted::decode::<ReportedAttachment>(bytes).ok();
     let is_name = |name: &String| name.len() <= MAX_NAME_BYTES && !name.chars().any(char::is_control);

@@ -1,11 +1,12 @@
-//! The persisted form of what agents are sent, made once for all that need the same.
+//! Encodes assignments in their persisted form, once for all agents that need the same one.
 
 use crate::needs::{Assignment, AssignmentId};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Shared by all streams of a manager. New data of a large service goes to many nodes at the same moment.
+/// An encoding cache shared by all streams of a manager. A large service's new payload goes to many nodes at the same
+/// moment.
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
     shared: Mutex<BTreeMap<AssignmentId, Bytes>>,
@@ -17,7 +18,7 @@ impl Encoder {
     pub(crate) fn encode(&self, assignment: &Assignment) -> Bytes {
         match assignment {
             Assignment::Payload(payload) => self.cached(assignment.id(), || encode(&**payload)),
-            // No other node needs it.
+            // A task goes to only one node, so it is not cached.
             Assignment::Task(task) => encode(&**task),
         }
     }
@@ -27,7 +28,7 @@ impl Encoder {
         if let Some(bytes) = shared.get(&id) {
             return bytes.clone();
         }
-        // What no message has any more goes, or there would be a second copy of all data.
+        // Evict entries that no message references, or the cache would hold a second copy of all payloads.
         shared.retain(|_, bytes| !bytes.is_unique());
         let bytes = encode();
         shared.insert(id, bytes.clone());

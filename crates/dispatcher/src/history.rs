@@ -1,21 +1,21 @@
-//! What has changed last, by log index, so that an agent can go on from where it was.
+//! A bounded history of recent changes by log index, from which an agent can resume.
 //!
-//! How much is remembered follows how much there is: whoever has missed several times as many changes as there are things is told
-//! everything for less, and a small swarm does not grow for months to the size of a large one.
+//! Its size is proportional to the number of objects. For an agent that missed several changes per object, the complete
+//! state is cheaper to send, and a small swarm's history does not grow for months to the size of a large one's.
 
 use std::collections::VecDeque;
 
-/// Changes remembered for each thing that there is: one comes, gets ready, stops and goes.
+/// Changes kept per object, which is typically created, becomes ready, stops and is removed.
 const CHANGES_PER_OBJECT: usize = 4;
-/// However few things there are, and however many.
+/// Bounds on the history's size, regardless of the number of objects.
 const MIN_CHANGES: usize = 256;
 const MAX_CHANGES: usize = 10_000;
 
-/// The last changes, in the order of the log.
+/// The most recent changes, in log order.
 #[derive(Debug)]
 pub(crate) struct ChangeHistory<T> {
     changes: VecDeque<(u64, T)>,
-    /// Nothing is remembered of what changed up to this log index.
+    /// Changes up to this log index have been discarded.
     discarded_up_to: u64,
 }
 
@@ -28,7 +28,7 @@ impl<T> Default for ChangeHistory<T> {
 }
 
 impl<T> ChangeHistory<T> {
-    /// Takes note of a change at log index `at`, after which there are so many `things`.
+    /// Records a change at log index `at`, after which there are `objects` objects.
     pub(crate) fn record(&mut self, at: u64, change: T, objects: usize) {
         self.changes.push_back((at, change));
         let limit = objects.saturating_mul(CHANGES_PER_OBJECT).clamp(MIN_CHANGES, MAX_CHANGES);
@@ -36,12 +36,12 @@ impl<T> ChangeHistory<T> {
         self.discarded_up_to = self.changes.drain(..excess).map(|(at, _)| at).fold(self.discarded_up_to, u64::max);
     }
 
-    /// Forgets everything, also what was not seen up to a log index.
+    /// Discards all changes, and marks the history as incomplete up to this log index.
     pub(crate) fn clear(&mut self, up_to: u64) {
         self.discarded_up_to = self.changes.drain(..).map(|(at, _)| at).fold(self.discarded_up_to.max(up_to), u64::max);
     }
 
-    /// What has changed after a log index; `None` when that is too long ago.
+    /// Returns the changes after a log index, or `None` if some of them were discarded.
     pub(crate) fn after(&self, index: u64) -> Option<impl Iterator<Item = &T>> {
         let from = self.changes.partition_point(|(at, _)| *at <= index);
         (index >= self.discarded_up_to).then(|| self.changes.range(from..).map(|(_, change)| change))

@@ -1,4 +1,4 @@
-//! The leader's side: takes the managers' reports, writes statuses, and keeps judging the nodes.
+//! The leader's side: it accepts the managers' reports, commits task statuses, and runs failure detection.
 
 use crate::liveness::{LivenessInputs, MassFailureGuard, SessionRecords, evaluate_liveness};
 use crate::pace;
@@ -16,33 +16,35 @@ use store::{Change, Object, ProposeError, Snapshot, StoreClient, Transaction};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// Reports of managers that wait to be committed.
+/// Capacity of the queue of reports that wait to be committed.
 const QUEUE_CAPACITY: usize = 1_024;
-/// Statuses in one transaction. A task is about 1 KiB encoded; should they not fit, the transaction is halved.
+/// Maximum number of statuses per transaction. An encoded task is about 1 KiB, and a transaction that is too large is
+/// split in half.
 const MAX_STATUSES_PER_COMMIT: usize = 1_000;
-/// How often a commit is tried again because another one changed the same tasks.
+/// Maximum number of retries after a conflicting change to the same tasks.
 const MAX_CONFLICTS: usize = 20;
-/// After a proposal that failed.
+/// Delay after a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// A verdict that comes later than planned by more than this was held up by the machine, not by work.
+/// A liveness check that is later than this was delayed by a process stall, not by work.
 const STALL_THRESHOLD: Duration = Duration::from_millis(500);
-/// The verdict is looked at again at least this often, whatever it says itself.
+/// The longest interval between liveness checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Takes the managers' reports while this manager leads. One for each manager, for its whole life.
+/// Accepts the managers' reports while this manager is the leader. Each manager has one instance for its whole
+/// lifetime.
 pub struct LeaderReports {
     clock: Arc<dyn Clock>,
     injected_bugs: DispatcherBugs,
     /// Set while this manager leads.
     leader_state: Mutex<Option<LeaderState>>,
     mass_failure_guard: watch::Sender<Option<MassFailureGuard>>,
-    /// The log says that it holds.
+    /// Whether the warning about an active mass-failure guard has been logged.
     has_warned: AtomicBool,
 }
 
 #[derive(Clone)]
 struct LeaderState {
-    /// Takes what this reign decides, and nothing after its end.
+    /// Accepts proposals only during this leadership term.
     store: Arc<dyn StoreClient>,
     sessions: Arc<Mutex<SessionRecords>>,
     session_reported: Arc<Notify>,
@@ -57,22 +59,25 @@ struct PendingReport {
 // === impl LeaderReports ===
 
 impl LeaderReports {
-    /// Not leading yet.
+    /// Creates an instance that is not leading yet.
     pub fn new(clock: Arc<dyn Clock>, injected_bugs: DispatcherBugs) -> Arc<LeaderReports> {
         let (leader_state, mass_failure_guard, has_warned) =
             (Mutex::new(None), watch::Sender::new(None), AtomicBool::new(false));
         Arc::new(LeaderReports { clock, injected_bugs, leader_state, mass_failure_guard, has_warned })
     }
 
-    /// Set while more than half of the nodes are silent at once and none is therefore put down.
+    /// Subscribes to the mass-failure guard. It is set while more than half of the nodes are unresponsive, and no node
+    /// is marked down.
     pub fn mass_failure_guard(&self) -> watch::Receiver<Option<MassFailureGuard>> {
         self.mass_failure_guard.subscribe()
     }
 
-    /// Takes a report of a manager (whose certificate the caller has checked), and returns once its statuses are committed.
+    /// Accepts a manager's report, and returns once its statuses are committed. The caller must have verified the
+    /// manager's certificate.
     ///
     /// # Errors
-    /// [`ReportError::NotLeader`] unless [`LeaderReports::lead`] runs; [`ReportError::Unavailable`] when it cannot commit.
+    /// [`ReportError::NotLeader`] unless [`LeaderReports::lead`] is running, and [`ReportError::Unavailable`] if the
+    /// commit fails.
     pub async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError> {
         let not_leader = || ReportError::NotLeader { leader_addr: String::new() };
         let leader_state = self.leader_state.lock().clone().ok_or_else(not_leader)?;
@@ -87,10 +92,11 @@ impl LeaderReports {
         Ok(Accepted { refused: rejected, untold: needs_description })
     }
 
-    /// Leads, until the returned future is dropped: run it from when this manager became the leader until it is none.
-    /// `suspects` are the nodes that gossip's failure detector suspects. The store must take proposals in the term that this
-    /// manager leads in, and in no later one: a leader that was replaced hears of no node any more, and its verdict that they are
-    /// all down must not reach its successor.
+    /// Acts as the leader until the returned future is dropped. Run it for exactly as long as this manager leads.
+    ///
+    /// `suspects` are the nodes that gossip's failure detector suspects. `store` must accept proposals only in this
+    /// leadership term: a deposed leader receives no more heartbeats, and its decision that all nodes are down must not
+    /// reach its successor.
     pub async fn lead(&self, store: Arc<dyn StoreClient>, suspects: watch::Receiver<BTreeSet<NodeId>>) {
         let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
         let leader_state =
@@ -100,14 +106,14 @@ impl LeaderReports {
         tokio::join!(self.write_statuses(&*leader_state.store, queue), self.detect_failures(&leader_state, suspects));
     }
 
-    /// Gives how many were refused, and whose description was not taken.
+    /// Records session reports. Returns the number rejected, and the nodes whose description must be resent.
     fn record(&self, leader_state: &LeaderState, reports: &[SessionReport]) -> (u32, Vec<String>) {
         let snapshot = leader_state.store.local();
         let now = Instant::now();
         let (mut rejected, mut needs_description) = (0, Vec::new());
         let mut sessions = leader_state.sessions.lock();
         for report in reports {
-            // Only members are remembered, so that memory is bounded by the store.
+            // Track only members, so that the store's size bounds the memory use.
             let Some(node) = report.node_id.parse().ok().filter(|id| snapshot.node(id).is_some()) else {
                 rejected += 1;
                 continue;
@@ -139,7 +145,8 @@ impl LeaderReports {
 
     // --- statuses ---
 
-    /// Commits what is there, and meanwhile gathers what comes: at once when idle, in large batches under load.
+    /// Commits queued statuses, batching those that arrive meanwhile. Commits are immediate when idle and large under
+    /// load.
     async fn write_statuses(&self, store: &dyn StoreClient, mut queue: mpsc::Receiver<PendingReport>) {
         while let Some(first) = queue.recv().await {
             let mut reports = first.reports;
@@ -153,7 +160,8 @@ impl LeaderReports {
             for done in waiting {
                 let _receiver_dropped = done.send(outcome.clone());
             }
-            // Of many nodes somebody always has news, and a commit of few costs every manager nearly as much as one of many.
+            // In a large swarm there is always another status, and a small commit costs every manager almost as much as
+            // a large one.
             if reports.len() < MAX_STATUSES_PER_COMMIT {
                 let nodes = store.local().nodes().len();
                 pace::throttle(nodes).await;
@@ -169,8 +177,8 @@ impl LeaderReports {
             let (mut transaction, mut part_rejected) =
                 status::status_transaction(&store.local(), part, self.wall_clock());
             if part_rejected > 0 {
-                // A leader that was replaced and does not know it yet does not know the newest tasks either. Nothing is
-                // refused, and so forgotten by its agent, on its word alone.
+                // A deposed leader may not know the newest tasks. The agent discards a rejected status, so confirm the
+                // rejection with a linearizable read.
                 let current = store.current().await;
                 let current = current.map_err(|e| ReportError::Unavailable { reason: e.to_string() })?;
                 (transaction, part_rejected) = status::status_transaction(&current, part, self.wall_clock());
@@ -183,7 +191,7 @@ impl LeaderReports {
                     todo.push(part);
                 }
                 Err(ProposeError::TooLarge(_)) if part.len() > 1 => {
-                    // Later ones go below: the order of two statuses of one task must stay.
+                    // Push the later half first, so that the statuses of one task stay in order.
                     let (early, late) = part.split_at(part.len() / 2);
                     todo.push(late);
                     todo.push(early);
@@ -206,7 +214,7 @@ impl LeaderReports {
         let mut suspects_open = true;
         loop {
             let suspected = suspects.borrow_and_update().clone();
-            // One verdict answers all that has happened.
+            // One check covers all pending changes.
             while changes.try_next().is_some_and(|event| !matches!(event, store::Event::Closed)) {}
             let wake_at = self.check_liveness(leader_state, &suspected, &mut leader_since).await;
             let nodes = leader_state.store.local().nodes().len();
@@ -215,11 +223,11 @@ impl LeaderReports {
                 biased;
                 () = leader_state.session_reported.notified() => {}
                 changed = suspects.changed(), if suspects_open => suspects_open = changed.is_ok(),
-                // A node was added, or somebody else wrote its status.
+                // A node was added, or another component wrote its status.
                 closed = node_changed(&mut changes) => if closed { return },
                 () = tokio::time::sleep_until(wake_at) => {}
             }
-            // Late by so much, this manager was stopped itself: what it slept through is nobody's silence.
+            // This manager was stalled, so the delay must not count as missed heartbeats.
             let overslept = Instant::now().saturating_duration_since(wake_at);
             if overslept > STALL_THRESHOLD {
                 tracing::warn!(?overslept, "this manager did nothing for a while; nodes get so much longer");
@@ -250,11 +258,11 @@ impl LeaderReports {
             };
             evaluate_liveness(&snapshot, inputs)
         };
-        // Until it has had the time to hear of everybody, silence is no news to a new leader.
+        // A new leader expects unresponsive nodes until it has had time to hear from all of them.
         let period = snapshot.cluster().map_or(Duration::ZERO, |c| c.spec.heartbeat_period);
         let is_new_leader = now.saturating_duration_since(*leader_since) < period * GRACE_PERIODS;
         if self.publish_guard(decision.mass_failure_guard, is_new_leader) && decision.mass_failure_guard.is_none() {
-            // They come back one after the other: those that are not here yet get as long as if they fell silent now.
+            // Nodes return one after another, so restart the timeout of those that are still missing.
             *leader_since = now;
             leader_state.sessions.lock().extend_deadlines(Duration::MAX);
             return now;
@@ -279,7 +287,7 @@ impl LeaderReports {
         }
     }
 
-    /// Says what is new about the brake; true when something is.
+    /// Publishes the guard's state and logs changes. Returns whether it was activated or released.
     fn publish_guard(&self, mass_failure_guard: Option<MassFailureGuard>, is_new_leader: bool) -> bool {
         let changed = self.mass_failure_guard.send_if_modified(|old| {
             std::mem::replace(old, mass_failure_guard).is_some() != mass_failure_guard.is_some()
@@ -304,7 +312,7 @@ impl LeaderReports {
     }
 }
 
-/// Waits for a change of a node or of the cluster; true when there will be no more.
+/// Waits for a change to a node or the cluster. Returns `true` if the store has closed.
 async fn node_changed(changes: &mut store::Changes) -> bool {
     loop {
         match changes.next().await {
@@ -321,7 +329,7 @@ async fn node_changed(changes: &mut store::Changes) -> bool {
     }
 }
 
-/// Ends a reign when it is dropped: reports are refused from then on, and whoever waits is told.
+/// Clears the leader state when dropped. Later reports are rejected, and waiting ones fail.
 struct StepDownGuard<'a>(&'a LeaderReports);
 
 impl Drop for StepDownGuard<'_> {
@@ -331,7 +339,7 @@ impl Drop for StepDownGuard<'_> {
     }
 }
 
-/// The nodes whose state a transaction changes, as they will be.
+/// Returns the new version of each node whose state the transaction changes.
 fn nodes_with_new_state(snapshot: &Snapshot, transaction: &Transaction) -> Vec<Arc<Node>> {
     let put = transaction.changes.iter().filter_map(|change| match change {
         Change::Put(Object::Node(node)) => Some(node),

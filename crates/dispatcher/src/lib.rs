@@ -1,15 +1,15 @@
-//! What a manager does for the nodes' agents.
+//! The manager's side of the agent protocol.
 //!
-//! **Owns** sessions and their heartbeats, the assignment sets that agents follow, the way of task statuses to the leader,
-//! the leader's verdict whether a node is ready or down ([`judge`]), and the relay of what managers' users ask agents for: the
-//! output of tasks, and commands in their containers.
+//! This crate handles sessions and heartbeats, the assignment streams that agents follow, the delivery of task statuses
+//! to the leader, the leader's failure detection ([`evaluate_liveness`]), and the relay of users' log and exec requests
+//! to agents.
 //!
-//! **Must never** decide what should run, read another node's tasks or secrets into a set, or take a caller's word for who it is: the
-//! node id is that of the caller's certificate. Anything that a follower serves comes from its own applied state, so the
-//! leader's load does not grow with the number of nodes and a leader change disturbs none of them.
+//! It must never decide what should run, put one node's tasks or secrets into another's set, or trust a caller's
+//! claimed identity: the node ID comes from the caller's certificate. A follower serves everything from its own applied
+//! state, so the leader's load does not grow with the number of nodes, and a leader change does not disturb them.
 //!
-//! Composition: every manager runs a [`Dispatcher`] and a [`Relay`] each for [`TaskLogs`] and [`ExecCalls`]; they are tonic services. The
-//! leader, while it is one, also runs [`LeaderReports::lead`], and answers `Cluster.Report` with [`LeaderReports::report`].
+//! Every manager runs a [`Dispatcher`] and one [`Relay`] each for [`TaskLogs`] and [`ExecCalls`], all as tonic
+//! services. The leader also runs [`LeaderReports::lead`], and handles `Cluster.Report` with [`LeaderReports::report`].
 #![forbid(unsafe_code)]
 
 mod assign;
@@ -43,33 +43,34 @@ use model::BugSwitch;
 use rpc::proto::cluster::{Accepted, ReportRequest};
 use std::time::Duration;
 
-/// The way to the leader, wherever it is. The node implements it: [`LeaderReports::report`] when this manager leads,
-/// `Cluster.Report` over gRPC otherwise.
+/// Sends reports to the current leader. The node implements it with [`LeaderReports::report`] if this manager leads,
+/// and with `Cluster.Report` over gRPC otherwise.
 #[async_trait]
 pub trait LeaderClient: Send + Sync + 'static {
-    /// Hands a report over. When it has statuses, returns once they are committed. May be repeated: reports are idempotent.
+    /// Sends a report. If it contains statuses, returns once they are committed. Reports are idempotent, so it is safe
+    /// to retry.
     async fn report(&self, request: ReportRequest) -> Result<Accepted, ReportError>;
 }
 
-/// A report that the leader did not (provably) take. Sending it again is always right.
+/// The error for a report that the leader did not confirm. It is always safe to resend the report.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReportError {
-    /// The manager that was asked does not lead.
+    /// The receiving manager is not the leader.
     #[error("this manager is not the leader (the leader is {})", if leader_addr.is_empty() { "unknown" } else { leader_addr })]
     NotLeader {
-        /// Who leads, as far as known; empty when not.
+        /// The leader's address, or empty if unknown.
         leader_addr: String,
     },
-    /// The leader does not take the reporting manager for one: it was demoted, and may not know it yet.
+    /// The leader does not recognize the sender as a manager. It was demoted, and may not know that yet.
     #[error("the leader takes no reports of this node: {reason}")]
     Denied {
-        /// Its words.
+        /// The leader's message.
         reason: String,
     },
-    /// No leader could be asked, or it could not commit.
+    /// No leader was reachable, or it could not commit.
     #[error("the leader cannot take reports now: {reason}")]
     Unavailable {
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
 }
@@ -77,49 +78,52 @@ pub enum ReportError {
 /// Injected bugs for the simulation to catch. Only builds with the `injected-bugs` feature can turn them on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DispatcherBugs {
-    /// Never finds a node down.
+    /// Never marks a node down.
     pub count_down_as_ready: BugSwitch,
-    /// Puts any number of nodes down at once.
+    /// Disables the mass-failure guard.
     pub disable_mass_failure_guard: BugSwitch,
-    /// Serves an agent the whole set from this manager's past, whatever it has seen elsewhere.
+    /// Sends an agent the complete set from this manager's stale state, even if the agent has a newer one.
     pub serve_from_behind: BugSwitch,
     /// Sends every secret and config to every node.
     pub grant_everything: BugSwitch,
-    /// Tells nodes to send new connections to tasks that do not run yet.
+    /// Announces tasks as ready for connections before they are running.
     pub offer_early: BugSwitch,
 }
 
-/// A session lapses after so many heartbeat periods of silence (SwarmKit's grace multiplier).
+/// A session expires after this many heartbeat periods without a heartbeat (SwarmKit's grace multiplier).
 pub const GRACE_PERIODS: u32 = 3;
-/// A node is down after so many periods of silence even if gossip still hears it, and a node that the leader has not heard
-/// since it leads gets so many before gossip's suspicion counts (SwarmKit doubles the grace after a leader change).
+/// A node is marked down after this many missed periods even if gossip still sees it. A node that a new leader has not
+/// heard from also gets this long before gossip's suspicion counts (SwarmKit doubles the grace after a leader change).
 pub const LONG_GRACE_PERIODS: u32 = 6;
-/// A manager that has not reached the leader for so many periods sends its agents to other managers: early enough for them
-/// to be heard there before [`LONG_GRACE_PERIODS`] are over, and late enough for an ordinary election.
+/// A manager that has not reached the leader for this many periods sends its agents to other managers. That is early
+/// enough for them to reconnect within [`LONG_GRACE_PERIODS`], and late enough for a normal election.
 pub const CUT_OFF_PERIODS: u32 = 3;
-/// While more than half of the nodes are silent, none is put down before so many periods.
+/// While more than half of the nodes are unresponsive, none is marked down before this many periods.
 pub const MASS_FAILURE_PERIODS: u32 = 30;
-/// How long a node that never had a session may take for its first one before it counts as down.
+/// How long a new node may take to open its first session before it is marked down.
 pub const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Sessions that one node may open in [`REGISTRATION_WINDOW`] on one manager. SwarmKit allows 3 in 8 s; an agent that looks
-/// for a manager during a fail-over tries with 100 ms doubling, which is 7 in that time, and must not be locked out by it.
+/// Maximum number of sessions that one node may open on one manager per [`REGISTRATION_WINDOW`]. SwarmKit allows 3 in 8
+/// s, but during a failover an agent's backoff (doubling from 100 ms) makes 7 attempts in that time, and must not lock
+/// it out.
 pub const MAX_REGISTRATIONS: usize = 8;
 /// The window of [`MAX_REGISTRATIONS`] (SwarmKit manager/dispatcher/nodes.go).
 pub const REGISTRATION_WINDOW: Duration = Duration::from_secs(8);
-/// Assignment changes are gathered for so long after a message; the first change after a quiet time goes out at once
-/// (SwarmKit's batching interval).
+/// After a message, further assignment changes are batched for this long (SwarmKit's batching interval). The first
+/// change after an idle period is sent immediately.
 pub const BATCH_INTERVAL: Duration = Duration::from_millis(100);
-/// So many gathered changes go out before the interval is over (SwarmKit).
+/// A batch with this many changes is sent before the interval ends (as in SwarmKit).
 pub const BATCH_CHANGES: usize = 100;
-/// Statuses that wait for the leader on one manager (SwarmKit's `maxBatchItems`).
+/// Maximum number of statuses queued for the leader on one manager (SwarmKit's `maxBatchItems`).
 pub const MAX_PENDING_STATUSES: usize = 10_000;
-/// How long a status report waits for a leader before the agent is told to try again. Below the agent's RPC timeout (5 s).
+/// How long a status report waits for a leader before the agent has to retry. Shorter than the agent's RPC timeout (5
+/// s).
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a manager that is behind what the agent has seen waits to catch up before it sends the agent elsewhere.
+/// How long a manager that is behind an agent waits to catch up before it sends the agent to another manager.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes of a node description.
+/// Size limit for a node description.
 pub const MAX_DESCRIPTION_BYTES: usize = 64 << 10;
-/// Assignment bytes in one message; a quarter of the gRPC limit leaves room for one large task, or the largest config.
+/// Target size of the assignments in one message. A quarter of the gRPC limit leaves space for one large task or the
+/// largest config.
 pub const ASSIGNMENT_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 4;
-/// Secrets and configs that an agent may say it has: as many as its tasks can use.
+/// Maximum number of payloads that an agent may report having, which is as many as its tasks can use.
 pub const MAX_PAYLOAD_IDS: usize = 65_536;

@@ -1,4 +1,4 @@
-//! Who is ready and who is down: the leader's verdict, as a pure function.
+//! Failure detection: a pure function that decides which nodes are ready and which are down.
 
 use crate::{DispatcherBugs, FIRST_SESSION_TIMEOUT, GRACE_PERIODS, LONG_GRACE_PERIODS, MASS_FAILURE_PERIODS};
 use model::{Node, NodeDescription, NodeId, NodeState, Role, Timestamp};
@@ -10,111 +10,118 @@ use std::time::Duration;
 use store::{Snapshot, Transaction};
 use tokio::time::Instant;
 
-/// Node changes in one verdict; the rest follow in the next, at once.
+/// Maximum number of node changes per decision. The rest follow immediately in the next one.
 const MAX_CHANGES: usize = 500;
-/// What a cluster without a cluster object would have; never used once there is one.
+/// The heartbeat period to use if there is no cluster object yet.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
 
-/// A node whose address changes so often, each time soon after the last, is two machines. One that moves changes it
-/// once, and perhaps back and forth while a report of its last session is late.
+/// This many address changes in quick succession mean that two hosts use the node's identity. A node that moves changes
+/// its address once, or a few times if reports of its old session arrive late.
 const CLONE_ADDRESS_CHANGES: u32 = 6;
-/// Two machines with one node's certificate end each other's sessions every few seconds, or are with two managers.
+/// The longest interval between address changes that counts as quick. Two hosts with one certificate end each other's
+/// sessions every few seconds, or use different managers.
 const CLONE_CHANGE_WINDOW: Duration = Duration::from_secs(30);
-/// How often people are told of it.
+/// Interval between warnings about a cloned node.
 const CLONE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Up to so many nodes all gossip; of more, about as many do, managers always. Each message names every node that its sender knows,
-/// one that was started again twice for a while, and has room for twice as many.
+/// Up to this many nodes, all take part in gossip. In a larger swarm about this many do, including all managers. Each
+/// gossip message lists every node that its sender knows (a restarted node twice for a while), and has space for twice
+/// this number.
 pub const MAX_GOSSIP_NODES: usize = 400;
-/// Characters at the end of a node's id that say where it stands among all, and what they count to: ids are random, in base 36.
+/// The number of trailing ID characters that determine a node's rank for gossip, and the number of ranks. IDs are
+/// random, in base 36.
 const RANK_CHARS: usize = 8;
 const RANKS: u64 = 36_u64.pow(RANK_CHARS as u32);
 
-/// What the leader has heard of the sessions of all nodes since it leads. In memory only: a new leader hears of them anew.
+/// The sessions reported to the current leader. This is kept only in memory, because a new leader receives fresh
+/// reports.
 #[derive(Debug, Clone, Default)]
 pub struct SessionRecords(BTreeMap<NodeId, SessionRecord>);
 
-/// What the leader has heard of one node's session.
+/// The leader's record of one node's session.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SessionRecord {
-    /// Its last heartbeat.
+    /// The time of its last heartbeat.
     pub last_heartbeat: Instant,
-    /// It said goodbye after that.
+    /// Whether the agent then closed the session gracefully.
     pub closed: bool,
-    /// The address it came from.
+    /// The address that it connected from.
     pub addr: String,
-    /// What the node says of itself, if it was told to this leader.
+    /// The node's description, if this leader has received it.
     pub description: Option<NodeDescription>,
-    /// What its manager calls that description.
+    /// The digest of that description, as computed by the node's manager.
     pub description_digest: u64,
     address_changes: AddressChanges,
 }
 
-/// How the address changes that a node comes from.
+/// Tracks changes of a node's source address.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct AddressChanges {
-    /// The address before the present one.
+    /// The previous address.
     from: String,
-    /// So many changes, each soon after the one before.
+    /// The number of changes in quick succession.
     count: u32,
     last: Option<Instant>,
     warned_at: Option<Instant>,
 }
 
-/// What a verdict rests on beside the store.
+/// The inputs of failure detection, other than the store.
 #[derive(Debug, Clone, Copy)]
 pub struct LivenessInputs<'a> {
-    /// The sessions.
+    /// The reported sessions.
     pub sessions: &'a SessionRecords,
     /// Nodes that gossip's failure detector suspects.
     pub suspects: &'a BTreeSet<NodeId>,
-    /// Since when this manager leads.
+    /// When this manager became the leader.
     pub leader_since: Instant,
-    /// Now.
+    /// The current monotonic time.
     pub now: Instant,
-    /// Now, by the wall clock.
+    /// The current wall-clock time.
     pub wall: Timestamp,
-    /// Deliberate bugs.
+    /// Injected bugs.
     pub injected_bugs: DispatcherBugs,
 }
 
-/// A verdict.
+/// The result of one failure detection pass.
 #[derive(Debug)]
 pub struct LivenessDecision {
-    /// What changes; empty when nothing does.
+    /// The node changes, which may be empty.
     pub transaction: Transaction,
-    /// When to judge again if nothing is heard before.
+    /// When to run the next pass if no report arrives earlier.
     pub wake_at: Option<Instant>,
-    /// Set while the brake holds.
+    /// Set while the mass-failure guard is active.
     pub mass_failure_guard: Option<MassFailureGuard>,
 }
 
-/// So many nodes fell silent at once that it is more likely the leader that is cut off: nobody is put down for now.
+/// The state of the mass-failure guard. So many nodes are unresponsive that the leader itself is probably partitioned,
+/// so no node is marked down for now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MassFailureGuard {
-    /// Ready nodes that are silent.
+    /// The number of ready nodes that are unresponsive.
     pub unresponsive: usize,
-    /// Ready nodes in all.
+    /// The total number of ready nodes.
     pub ready: usize,
 }
 
-/// What is to be done about one node.
+/// The decision for one node.
 enum NodeDecision {
-    /// Nothing, until then.
+    /// No change. Check again at this time, if any.
     Wait(Option<Instant>),
-    /// Its session is good.
+    /// The node's session is healthy.
     Ready,
-    /// It said goodbye.
+    /// The node closed its session gracefully.
     Disconnected,
-    /// It is gone since `silence`, for this reason.
+    /// The node is down after `silence` without a heartbeat.
     Down { silence: Duration, reason: &'static str },
 }
 
 // === impl SessionRecords ===
 
 impl SessionRecords {
-    /// Notes what a manager reports at `now`. Reports may come late and out of order: the last heartbeat wins. False when the
-    /// session's description is to be told again: it was not taken for that reason, or an earlier session's was taken since.
+    /// Records a session report received at `now`. Reports may be late or out of order, and the latest heartbeat wins.
+    ///
+    /// Returns `false` if the manager must resend the description, because this report was out of order or an earlier
+    /// session's description has replaced it.
     pub fn record(
         &mut self,
         node: &NodeId,
@@ -138,22 +145,21 @@ impl SessionRecords {
                 let from = std::mem::replace(&mut session.addr, report.addr.clone());
                 session.address_changes.add(from, now);
             }
-            // One that cannot be read is not asked for again.
+            // Do not request an undecodable description again.
             if description.is_some() || !report.description.is_empty() {
                 session.description_digest = report.description_mark;
             }
             if description.is_some() {
                 session.description = description;
             }
-            // A manager of an earlier release marks nothing.
+            // A manager of an earlier release sends no digest.
             return report.description_mark == 0 || report.description_mark == session.description_digest;
         }
         description.is_none()
     }
 
-    /// The addresses of two machines that both say they are this node, when it is time to tell people of them: one is a
-    /// copy of the other, made while it was a member. Copies of managers are not found, as the state says their
-    /// address.
+    /// Returns the addresses of two hosts that both claim to be this node, if a warning is due. One of them was cloned
+    /// while it was a member. Cloned managers are not detected, because their address comes from the store.
     pub fn detect_clone(&mut self, node: &NodeId, now: Instant) -> Option<[String; 2]> {
         let session = self.0.get_mut(node)?;
         let within = |at: Option<Instant>, time| at.is_some_and(|at| now.saturating_duration_since(at) < time);
@@ -166,12 +172,12 @@ impl SessionRecords {
         Some([session.address_changes.from.clone(), session.addr.clone()])
     }
 
-    /// What was heard of one node.
+    /// Returns the record of one node's session.
     pub fn get(&self, node: &NodeId) -> Option<&SessionRecord> {
         self.0.get(node)
     }
 
-    /// Takes so much off everybody's silence; [`Duration::MAX`] takes all of it.
+    /// Moves every node's last heartbeat forward by `silence`, at most to now. [`Duration::MAX`] resets all of them.
     pub fn extend_deadlines(&mut self, silence: Duration) {
         let now = Instant::now();
         self.0.values_mut().for_each(|session| {
@@ -179,7 +185,7 @@ impl SessionRecords {
         });
     }
 
-    /// Forgets the nodes that are no members any more.
+    /// Drops the records of nodes that are no longer members.
     pub fn retain_members(&mut self, snapshot: &Snapshot) {
         self.0.retain(|id, _| snapshot.node(id).is_some());
     }
@@ -195,10 +201,12 @@ impl AddressChanges {
     }
 }
 
-// === who gossips ===
+// === Gossip membership ===
 
-/// Whether a node takes part in gossip. The others live by their sessions alone: nobody suspects them, so that their silence has to
-/// last for the longer bound. As nodes come and go few change sides, and nobody has to remember which.
+/// Returns whether a node takes part in gossip.
+///
+/// Other nodes are tracked by their sessions alone. Gossip never suspects them, so the longer timeout applies. The
+/// choice is stateless, and changes for few nodes when others join or leave.
 pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
     let nodes = snapshot.nodes().len();
     if nodes <= MAX_GOSSIP_NODES
@@ -212,9 +220,9 @@ pub fn gossips(snapshot: &Snapshot, node: &NodeId) -> bool {
     rank.saturating_mul(nodes as u64) < RANKS * MAX_GOSSIP_NODES as u64
 }
 
-// === the verdict ===
+// === Failure detection ===
 
-/// Judges every node.
+/// Evaluates the liveness of every node.
 pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> LivenessDecision {
     let period = snapshot.cluster().map_or(DEFAULT_PERIOD, |c| c.spec.heartbeat_period);
     let guard = mass_failure_guard(snapshot, inputs, period);
@@ -222,7 +230,7 @@ pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> Liv
         LivenessDecision { transaction: Transaction::new(inputs.wall), wake_at: None, mass_failure_guard: guard };
     for node in snapshot.nodes() {
         let node_decision = match evaluate_node(node, inputs, period) {
-            // `Down` under the brake waits for the longest bound.
+            // While the mass-failure guard is active, the longest timeout applies.
             NodeDecision::Down { silence, .. } if guard.is_some() && silence < period * MASS_FAILURE_PERIODS => {
                 NodeDecision::Wait(Some(inputs.now + (period * MASS_FAILURE_PERIODS - silence)))
             }
@@ -239,8 +247,8 @@ pub fn evaluate_liveness(snapshot: &Snapshot, inputs: LivenessInputs<'_>) -> Liv
     decision
 }
 
-/// How long the leader has not heard of a node, and whether it has at all. A node that it has not heard of counts from when
-/// the leader began to lead.
+/// Returns the time since the node's last heartbeat, and whether this leader has received any. Without one, the time
+/// counts from the start of its leadership.
 fn time_since_heartbeat(node: &NodeId, inputs: LivenessInputs<'_>) -> (Duration, bool) {
     let session = inputs.sessions.get(node);
     let last = session.map_or(inputs.leader_since, |s| s.last_heartbeat);
@@ -263,7 +271,8 @@ fn evaluate_node(node: &Node, inputs: LivenessInputs<'_>, period: Duration) -> N
     }
     if !has_heartbeat && node.status.state == NodeState::Unknown {
         let (created, wall) = (node.meta.created_at, inputs.wall);
-        // A clock that was ahead has noted a time that is still to come: one that is far off is as good as long ago.
+        // A clock that was ahead may have recorded a creation time in the future. Treat a time far in the future like
+        // one far in the past.
         let age = wall.since(created).max(created.since(wall));
         let remaining = FIRST_SESSION_TIMEOUT.saturating_sub(age.min(silence));
         return if remaining.is_zero() {
@@ -272,18 +281,18 @@ fn evaluate_node(node: &Node, inputs: LivenessInputs<'_>, period: Duration) -> N
             NodeDecision::Wait(Some(inputs.now + remaining))
         };
     }
-    // A new leader gives everybody time to find a manager again, twice what it gives a node that it knows.
+    // A new leader allows twice the usual time, so that nodes can find a manager again.
     let (grace, long, reason) = if has_heartbeat {
         (GRACE_PERIODS, LONG_GRACE_PERIODS, "heartbeat failure")
     } else {
         (LONG_GRACE_PERIODS, 2 * LONG_GRACE_PERIODS, "heartbeat failure for node in \"unknown\" state")
     };
-    // Before it has had the time to hear of everybody, a new leader cannot tell one that is gone from many.
+    // Until it has had time to hear from all nodes, a new leader cannot distinguish one failure from a mass failure.
     let time_as_leader = inputs.now.saturating_duration_since(inputs.leader_since);
     if time_as_leader < period * GRACE_PERIODS {
         return NodeDecision::Wait(Some(inputs.leader_since + period * GRACE_PERIODS));
     }
-    // Who said goodbye may be back soon, and no longer gossips: its silence alone must tell.
+    // A node that stopped gracefully has left gossip but may return soon, so only the timeout counts.
     let suspected = inputs.suspects.contains(&node.id) && !closed;
     if silence >= period * long || suspected && silence >= period * grace {
         NodeDecision::Down { silence, reason }
@@ -294,7 +303,7 @@ fn evaluate_node(node: &Node, inputs: LivenessInputs<'_>, period: Duration) -> N
     }
 }
 
-/// True when the store has what the session says of the node.
+/// Returns whether the store already has the session's address and description.
 fn is_description_stored(node: &Node, inputs: LivenessInputs<'_>) -> bool {
     inputs.sessions.get(&node.id).is_none_or(|session| {
         (session.addr.is_empty() || session.addr == node.status.addr)
@@ -302,8 +311,10 @@ fn is_description_stored(node: &Node, inputs: LivenessInputs<'_>) -> bool {
     })
 }
 
-/// What is to be known of the node by its session's word; `None` when that was not told. A session that began before
-/// the engine answered knows nothing of it: what was known stays, or tasks would have to leave a node without CPUs.
+/// Returns the description to store for the node, or `None` if the session has not reported one.
+///
+/// A session that started before the engine responded has no engine information. The stored values are then kept, or
+/// the node would appear to have no CPUs and lose its tasks.
 fn merged_description<'a>(node: &Node, session: &'a SessionRecord) -> Option<Cow<'a, NodeDescription>> {
     let reported = session.description.as_ref()?;
     let has_engine = |of: &NodeDescription| !of.engine.version.is_empty();
@@ -354,10 +365,12 @@ fn apply_decision(
     None
 }
 
-/// Nodes that fall silent together are noticed up to a heartbeat period apart, and each is found out alone. So the brake
-/// counts a node as silent before it lapses: by more than a period and the way of a report, less than the grace. A node
-/// that a new leader has not heard of counts from the first moment: it hears of the others within a period, and until it
-/// does, it cannot tell who is gone.
+/// Returns the mass-failure guard if more than half of the ready nodes are unresponsive.
+///
+/// Nodes that fail together time out up to a heartbeat period apart, so each would appear to fail alone. The guard
+/// therefore counts a node earlier: after more than a period plus a report's delay, but before the grace period ends. A
+/// node that a new leader has not heard from counts immediately, because until the reports arrive (within a period) the
+/// leader cannot tell which nodes have failed.
 fn mass_failure_guard(snapshot: &Snapshot, inputs: LivenessInputs<'_>, period: Duration) -> Option<MassFailureGuard> {
     if inputs.injected_bugs.disable_mass_failure_guard.is_on() {
         return None;

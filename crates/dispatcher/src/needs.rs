@@ -1,14 +1,15 @@
-//! What a node must know, by kind: the one place that says it. Pure.
+//! Defines what each node must receive. This module does no I/O.
 //!
-//! One more kind is one more [`Assignment`]: [`needs`] says which node needs it, [`concerned`] whose needs a change touches, and
-//! `assign` in which fields of a message it is sent. What an agent has, lacks and is to forget follows from that.
+//! A new kind of data needs an [`Assignment`] variant. [`required_assignments`] decides which node needs it,
+//! [`affected_nodes`] which nodes a change affects, and `assign` which message fields carry it. Tracking, sending and
+//! revoking it then follow automatically.
 //!
-//! **What an id names never changes**: so agents can say by id what they have, and many nodes can be sent the same bytes. What does
-//! change has its version in its id, as data has. Only tasks change under their id, and what an agent has of them follows from its
-//! position.
+//! **The content behind an ID never changes**, so agents can report by ID what they have, and many nodes can be sent
+//! the same bytes. Data that changes has its version in its ID, as payloads do. Only tasks change under the same ID,
+//! and an agent's position determines which versions it has.
 //!
-//! Who is on a network is no such kind: there may be a hundred thousand of them, on a thousand nodes. Here is what nodes are told of
-//! each, and which node needs which network; `networks` knows what is new of one.
+//! Network membership is not an assignment, because there may be 100,000 members on 1,000 nodes. This module defines
+//! the record of each member and which node needs which network, and `networks` tracks the changes.
 
 use model::{
     Cluster, EndpointRecord, KeysRecord, Network, NetworkAttachment, NetworkId, NetworkTarget, Node, NodeId,
@@ -21,36 +22,36 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use store::{Delta, Kind, Object, Snapshot};
 
-/// Something that a node is sent because it needs it.
+/// An object that is sent to a node because the node needs it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Assignment {
     /// One version of the data of a secret or config.
     Payload(Arc<Payload>),
-    /// A task that it runs, or has run.
+    /// A task that the node runs or has run.
     Task(Arc<Task>),
 }
 
-/// Names an assignment. They are sent in this order.
+/// Identifies an assignment. Assignments are sent in this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AssignmentId {
     Payload(PayloadId),
     Task(TaskId),
 }
 
-/// All that a node needs.
+/// All assignments of a node.
 pub(crate) type NodeAssignments = BTreeMap<AssignmentId, Assignment>;
 
-/// What the node needs: its tasks, and the data of those that run there or may come to.
+/// Returns the node's tasks, and the payloads of those that are running or may still run.
 pub(crate) fn required_assignments(snapshot: &Snapshot, node: &NodeId) -> NodeAssignments {
     let tasks = || snapshot.tasks_on_node(node).filter(|t| t.status.state >= TaskState::Assigned);
-    // What a task is asked to stop with it does not need again.
+    // A task that is stopping no longer needs its payloads.
     let payloads = tasks().filter(|t| t.is_active()).flat_map(|t| t.spec.payloads());
     let payloads = payloads.chain(certificates(snapshot, node).map(|secret| secret.payload_id()));
     let payloads = payloads.filter_map(|id| snapshot.payload(&id)).cloned().map(Assignment::Payload);
     payloads.chain(tasks().cloned().map(Assignment::Task)).map(|a| (a.id(), a)).collect()
 }
 
-/// The secrets that are certificates for hosts, where the node takes requests for them.
+/// Returns the secrets that hold TLS certificates for routes, if the node serves routes.
 pub(crate) fn certificates<'a>(snapshot: &'a Snapshot, node: &NodeId) -> impl Iterator<Item = Arc<Secret>> + 'a {
     let secrets = serves_routes(snapshot, node).then(|| snapshot.objects_of(Kind::Secret));
     secrets.into_iter().flatten().filter_map(|object| match object {
@@ -59,13 +60,13 @@ pub(crate) fn certificates<'a>(snapshot: &'a Snapshot, node: &NodeId) -> impl It
     })
 }
 
-/// Whether the node takes HTTP requests for services' routes.
+/// Returns whether the node serves HTTP routes.
 pub(crate) fn serves_routes(snapshot: &Snapshot, node: &NodeId) -> bool {
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy);
     policy.zip(snapshot.node(node)).is_some_and(|(policy, node)| policy.is_route_node(node))
 }
 
-/// The networks that a node needs: those that its tasks' containers are on, and those that every node is on.
+/// Returns the networks that a node needs: those of its tasks, and those that every node joins.
 pub(crate) fn required_networks(
     snapshot: &Snapshot,
     node: &NodeId,
@@ -75,23 +76,24 @@ pub(crate) fn required_networks(
     tasks.flat_map(|t| &t.attachments).map(|a| &a.network).chain(everywhere).cloned().collect()
 }
 
-/// Every node is on the ingress network, and on each that any container may join at any time.
+/// Returns whether every node joins this network, which is true of the ingress network and attachable networks.
 pub(crate) fn is_on_all_nodes(network: &Network) -> bool {
     network.spec.ingress || network.spec.attachable
 }
 
-/// The nodes whose needs a change may touch: their streams look again. (Those that are on a network with whoever changed,
-/// `networks` names.) Data is written before the first task that has it, and
-/// forgotten after the last, so that it concerns nobody by itself.
+/// Returns the nodes whose assignments a change may affect. `networks` adds the nodes that share a network with the
+/// changed object. A payload affects no node by itself, because it is written before its first task and deleted after
+/// its last.
 pub(crate) fn affected_nodes(delta: &Delta) -> impl Iterator<Item = &NodeId> {
     [&delta.before, &delta.after].into_iter().flatten().filter_map(|object| match object {
-        // What it is like decides whether it takes requests.
+        // The node's properties decide whether it serves routes.
         Object::Node(node) => Some(&node.id),
         object => task_node(Some(object)).map(|(node, _)| node),
     })
 }
 
-/// Whether a change may touch the needs of all nodes: a certificate, or which of them take requests for hosts.
+/// Returns whether a change may affect all nodes' assignments: a certificate, or the selection of nodes that serve
+/// routes.
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     let is_certificate = |object: &Option<Object>| matches!(object, Some(Object::Secret(s)) if s.spec.is_certificate());
     match (&delta.before, &delta.after) {
@@ -102,7 +104,7 @@ pub(crate) fn affects_all(delta: &Delta) -> bool {
     }
 }
 
-/// A task that has a node, and its node.
+/// Returns the node and ID of a task that has a node.
 pub(crate) fn task_node(object: Option<&Object>) -> Option<(&NodeId, &TaskId)> {
     match object {
         Some(Object::Task(task)) => task.node_id.as_ref().map(|node| (node, &task.id)),
@@ -110,21 +112,21 @@ pub(crate) fn task_node(object: Option<&Object>) -> Option<(&NodeId, &TaskId)> {
     }
 }
 
-/// True when the agent that was sent a task must hear of what it is now. Every field counts that is not named here, also one that
-/// is yet to be added.
+/// Returns whether a task has changed in a way that its agent must be sent. Every field that is not excluded here
+/// counts, including future ones.
 pub(crate) fn needs_resend(sent: &Arc<Task>, now: &Arc<Task>) -> bool {
     if Arc::ptr_eq(sent, now) {
         return false;
     }
-    // What the agent itself reported, it knows; that its task was given up, it does not.
+    // The agent knows the status that it reported, but not that the managers marked the task orphaned.
     let is_orphaned = |task: &Task| task.status.state == TaskState::Orphaned;
     let unchanged = Task { meta: now.meta.clone(), status: now.status.clone(), ..Task::clone(sent) };
     is_orphaned(sent) != is_orphaned(now) || unchanged != **now
 }
 
-// === what nodes are told of networks ===
+// === Network records ===
 
-/// Of a service; `None` when it is not on the network.
+/// Builds a service's record, or `None` if the service is not on the network.
 pub(crate) fn service_record(service: &Service, network: &Network) -> Option<ServiceRecord> {
     let spec = service.effective_spec();
     let requested = spec.task.networks.iter().find(|n| n.network == NetworkTarget::Swarm(network.id.clone()));
@@ -149,16 +151,19 @@ pub(crate) fn service_record(service: &Service, network: &Network) -> Option<Ser
     (requested.is_some() || is_present).then_some(record)
 }
 
-/// Characters of a container's id by which engines call it.
+/// Length of a container's short ID.
 const SHORT_ID_LEN: usize = 12;
 
-/// Of a container, from when its task has a node until it has ended, or its node is down: whoever is connected to it waits for nobody
-/// then. `None` when it is not on the network. It takes new connections when it runs, which it does only when it is healthy, and no more
-/// from the commit on that asks it to stop.
+/// Builds a task's endpoint record, or `None` if the task is not on the network.
+///
+/// The record exists from the task's assignment until it ends or its node is down, so that clients stop waiting for it.
+/// The endpoint is ready while the task is running, which implies healthy, and stops being ready with the commit that
+/// shuts the task down.
 pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let attachment = task.attachments.iter().find(|a| a.network == network.id)?;
     let short_id = task.status.container.as_ref().and_then(|container| container.id.get(..SHORT_ID_LEN));
-    // What the container takes for its own name, and tells others: members of a cluster find each other by it.
+    // Include the names that the container uses for itself, because members of a clustered application find each other
+    // by them.
     let own = short_id.map(str::to_owned).into_iter().chain(task.hostname_on(node));
     let listeners = task.status.listeners.as_ref().filter(|_| network.spec.ingress);
     (!task.status.state.is_terminal()).then_some(EndpointRecord {
@@ -179,10 +184,10 @@ pub(crate) fn endpoint_record(task: &Task, node: &Node, network: &Network) -> Op
     })
 }
 
-/// Of a container that is no task; `None` when it is not on the network.
+/// Builds a standalone container's endpoint record, or `None` if it is not on the network.
 pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &Network) -> Option<EndpointRecord> {
     let (id, attachment) = (at.id.as_str(), &at.attachment);
-    // All ids look alike, and an engine's is long enough for one.
+    // All IDs have the same format, and a container ID is long enough to serve as one.
     let container_id = at.container.as_ref().and_then(|container| container.id.get(..id.len())?.parse().ok());
     Some(EndpointRecord {
         network: network.id.clone(),
@@ -203,18 +208,19 @@ pub(crate) fn attachment_record(at: &NetworkAttachment, node: &Node, network: &N
     .filter(|_| attachment.network == network.id)
 }
 
-/// Where packets to a node's containers go; `None` when it is down.
+/// Returns the address for overlay traffic to a node's containers, or `None` if the node is down.
 pub(crate) fn reachable_data_path(node: &Node) -> Option<IpAddr> {
     node.data_path().filter(|_| node.status.state != NodeState::Down)
 }
 
-/// Of a node; `None` but on the ingress network.
+/// Builds a node's record. Only the ingress network has node records.
 pub(crate) fn node_record(node: &Node, network: &Network) -> Option<NodeRecord> {
     let data_path = node.data_path().filter(|_| network.spec.ingress)?;
     Some(NodeRecord { network: network.id.clone(), node: node.id.clone(), data_path })
 }
 
-/// Of the keys of a network; `None` where it is not encrypted. They follow from the cluster's ring and open nothing of other networks.
+/// Builds a network's key record, or `None` if it is not encrypted. The keys are derived from the cluster's key ring,
+/// and decrypt no other network.
 pub(crate) fn keys_record(cluster: &Cluster, network: &Network) -> Option<KeysRecord> {
     let own = |key: &SharedKey| {
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.key), network.id.as_str().as_bytes());
@@ -242,7 +248,7 @@ mod tests {
     use model::{DataSelection, DependencyId, FileMode, FileTarget, SecretReference, TaskSpec, TaskStatus, Timestamp};
     use store::{Change, Event, Store, Transaction};
 
-    /// A task with the first version of this secret.
+    /// Returns a task that uses the first version of this secret.
     fn task(n: u64, node: Option<u64>, state: TaskState, secret: u64) -> Task {
         let mut spec = TaskSpec::default();
         spec.container_mut().unwrap().secrets.push(SecretReference {

@@ -1,8 +1,9 @@
-//! Who is on each network, as nodes are told: worked out and encoded once for all of them. What a change costs follows from what has
-//! changed, and not from how many are there.
+//! The membership of each network, computed and encoded once for all nodes. The cost of a change depends on what
+//! changed, not on the size of the network.
 //!
-//! A manager remembers what has changed last on a network, by log index, so that an agent can go on from where it was, and with which
-//! digest it ends. Whoever names that digest lacks nothing, however long ago it was told, and by whichever manager.
+//! A manager keeps each network's recent changes by log index, so that an agent can resume, and a digest of its current
+//! records. An agent that presents this digest is up to date, regardless of when or from which manager it got its
+//! state.
 
 use crate::DispatcherBugs;
 use crate::encoder::encode;
@@ -16,60 +17,60 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use store::{Commit, Delta, Object, ObjectId, Snapshot};
 
-/// All networks.
+/// The membership of all networks.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkMembership {
     by_id: BTreeMap<NetworkId, NetworkMembers>,
-    /// The one that published ports are reached through.
+    /// The ingress network.
     ingress: Option<NetworkId>,
-    /// Those that every node is on.
+    /// The networks that every node joins.
     on_all_nodes: BTreeSet<NetworkId>,
     injected_bugs: DispatcherBugs,
 }
 
-/// One network, and everybody there.
+/// The records of one network.
 #[derive(Debug, Default)]
 struct NetworkMembers {
-    /// Of the network itself, services, tasks and nodes; of the cluster its keys.
+    /// The records of the network itself, its services, tasks and nodes, and its keys (under the cluster's ID).
     records: BTreeMap<ObjectId, MemberRecord>,
-    /// Of all records, in any order.
+    /// An order-independent digest of all records.
     digest: u64,
-    /// Whose record changed, came or went. An agent that was away for longer is told everything.
+    /// The IDs of recently added, changed or removed records. An agent that is further behind gets all records.
     changes: ChangeHistory<ObjectId>,
-    /// Up to this log index others may have been told things of which this manager knows nothing.
+    /// Up to this log index, other managers may have sent changes that this one never saw.
     incomplete_up_to: u64,
-    /// The nodes that are to be told, and how many records are theirs.
+    /// The nodes to notify, with the number of records that each has.
     nodes: BTreeMap<NodeId, usize>,
 }
 
-/// What nodes are told of an object on a network.
+/// The encoded record of an object on a network.
 #[derive(Debug, PartialEq, Eq)]
 struct MemberRecord {
     bytes: Bytes,
-    /// The node that it is of.
+    /// The node that the object is on.
     node: Option<NodeId>,
 }
 
-/// What an agent knows of a network.
+/// An agent's version of a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NetworkVersion {
     /// The log index that it reflects.
     pub(crate) index: u64,
-    /// Names it all.
+    /// The digest of all its records.
     pub(crate) digest: u64,
-    /// This manager told it, and has missed nothing of what it told.
+    /// Whether this manager sent that version, so that its history covers everything the agent has.
     pub(crate) is_from_this_manager: bool,
 }
 
-/// What an agent lacks of a network.
+/// The changes to one network that an agent lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NetworkDelta {
     pub(crate) network: NetworkId,
-    /// It is all there is.
+    /// Whether this is the complete state instead of a delta.
     pub(crate) complete: bool,
     pub(crate) put: Vec<(ObjectId, Bytes)>,
     pub(crate) removed: Vec<ObjectId>,
-    /// Names all that is there now.
+    /// The digest of the network's current records.
     pub(crate) digest: u64,
 }
 
@@ -80,10 +81,10 @@ impl NetworkMembership {
         NetworkMembership { injected_bugs, ..NetworkMembership::default() }
     }
 
-    /// Takes the changes of a commit. `snapshot` is at least as new. Returns the nodes that are to be told of them.
+    /// Applies a commit and returns the nodes to notify. `snapshot` must be at least as new as the commit.
     pub(crate) fn commit(&mut self, commit: &Commit, snapshot: &Snapshot) -> BTreeSet<NodeId> {
-        // What is told is as new as the snapshot. Where that is newer than the commit, something may have come and gone in between, of
-        // which others have told their agents.
+        // Records are built from the snapshot. If that is newer than the commit, an object may have been added and
+        // removed in between, and other managers may have sent it to their agents.
         let at = snapshot.index();
         let is_late = at > commit.index;
         let (mut changed, mut affects_all) = (BTreeSet::new(), false);
@@ -116,14 +117,14 @@ impl NetworkMembership {
         changed_networks.flat_map(|members| members.nodes.keys()).cloned().collect()
     }
 
-    /// Makes everything as it is in a snapshot: at the start, and when commits were missed.
+    /// Rebuilds all networks from a snapshot, at startup and after commits were missed.
     pub(crate) fn resync(&mut self, snapshot: &Snapshot) {
         self.refresh_special_networks(snapshot);
         let ids: BTreeSet<NetworkId> = self.by_id.keys().chain(snapshot.networks().map(|n| &n.id)).cloned().collect();
         ids.iter().for_each(|id| self.rebuild(id, snapshot.index(), snapshot));
     }
 
-    /// The networks that every node is on, whatever runs there.
+    /// Returns the networks that every node joins, regardless of its tasks.
     pub(crate) fn on_all_nodes(&self) -> &BTreeSet<NetworkId> {
         &self.on_all_nodes
     }
@@ -133,8 +134,8 @@ impl NetworkMembership {
         self.on_all_nodes = snapshot.networks().filter(|n| is_on_all_nodes(n)).map(|n| n.id.clone()).collect();
     }
 
-    /// What an agent lacks that knows so much of a network; `None` for nothing. Then what it knows counts as of `index`, up to which
-    /// all commits were taken.
+    /// Returns the changes that an agent with the `known` version lacks, or `None` if there are none. If the agent is
+    /// up to date, advances `known` to `index`, the last applied commit.
     pub(crate) fn delta_for(
         &self,
         network: &NetworkId,
@@ -147,7 +148,7 @@ impl NetworkMembership {
                 (known.index, known.is_from_this_manager) = (index, true);
                 return None;
             }
-            // This manager has yet to see what the agent was told elsewhere.
+            // The agent received a newer state from another manager.
             Some(known) if known.index > index => return None,
             Some(known) if known.is_from_this_manager || known.index >= members.incomplete_up_to => {
                 members.changes.after(known.index)
@@ -169,7 +170,7 @@ impl NetworkMembership {
         Some(NetworkDelta { network: network.clone(), complete, put, removed, digest: members.digest })
     }
 
-    /// Whose records the change of an object may touch, and on which networks.
+    /// Returns the (network, object) pairs whose records a change may affect.
     fn touched(&self, delta: &Delta, snapshot: &Snapshot) -> BTreeSet<(NetworkId, ObjectId)> {
         let mut found = BTreeSet::new();
         for object in [&delta.before, &delta.after].into_iter().flatten() {
@@ -179,7 +180,7 @@ impl NetworkMembership {
             let encrypted = snapshot.networks().filter(|network| network.spec.is_encrypted());
             found.extend(encrypted.map(|network| (network.id.clone(), delta.id())));
         }
-        // What is said of a container says where its node is, and its host name may say which.
+        // An endpoint record includes its node's address, and its hostname may be a template of node values.
         let record_inputs = |node: &Node| (reachable_data_path(node), TemplateContext::from(node));
         if let (Some(Object::Node(before)), Some(Object::Node(after))) = (&delta.before, &delta.after)
             && record_inputs(before) != record_inputs(after)
@@ -195,7 +196,7 @@ impl NetworkMembership {
         found
     }
 
-    /// The networks that an object may be on.
+    /// Returns the networks that an object may be on.
     fn networks_of(&self, object: &Object) -> Vec<NetworkId> {
         let ingress = self.ingress.iter().cloned();
         match object {
@@ -212,7 +213,7 @@ impl NetworkMembership {
         }
     }
 
-    /// Looks at everybody on a network, which may be new, or gone.
+    /// Rebuilds all records of a network, which may have been created or removed.
     fn rebuild(&mut self, id: &NetworkId, at: u64, snapshot: &Snapshot) {
         let Some(network) = snapshot.network(id) else {
             self.by_id.remove(id);
@@ -229,11 +230,11 @@ impl NetworkMembership {
     }
 }
 
-/// Whoever may have a record on the network.
+/// Returns all objects that may have a record on the network.
 fn possible_members(snapshot: &Snapshot, network: &Network) -> BTreeSet<ObjectId> {
     let id = ObjectId::from(&network.id);
     let mut found: BTreeSet<ObjectId> = snapshot.users_of(&id).cloned().collect();
-    // A service that is leaving the network has tasks there for a while.
+    // A service that is leaving the network still has tasks on it for a while.
     let tasks = found.iter().filter_map(|id| if let ObjectId::Task(id) = id { snapshot.task(id) } else { None });
     let services: Vec<ObjectId> = tasks.map(|task| ObjectId::from(&task.service_id)).collect();
     found.extend(services);
@@ -251,7 +252,7 @@ fn possible_members(snapshot: &Snapshot, network: &Network) -> BTreeSet<ObjectId
 // === impl NetworkMembers ===
 
 impl NetworkMembers {
-    /// Puts a record in the place of the one that there was, or takes it away. False when it was so already.
+    /// Inserts, replaces or removes a record. Returns `false` if nothing changed.
     fn put(&mut self, at: u64, id: &ObjectId, record: Option<MemberRecord>) -> bool {
         if self.records.get(id) == record.as_ref() {
             return false;
@@ -278,7 +279,7 @@ impl NetworkMembers {
         true
     }
 
-    /// Whoever knows the network as it was before that is told of this object again.
+    /// Adds the object to the history, so that it is resent to agents with an older version.
     fn record_change(&mut self, at: u64, id: ObjectId) {
         self.changes.record(at, id, self.records.len());
     }
@@ -287,7 +288,7 @@ impl NetworkMembers {
 // === impl MemberRecord ===
 
 impl MemberRecord {
-    /// What nodes are told of an object on a network; `None` when it is not there.
+    /// Builds an object's record, or `None` if the object is not on the network.
     fn build(
         snapshot: &Snapshot,
         network: &Network,
@@ -313,7 +314,8 @@ impl MemberRecord {
         Some(MemberRecord { bytes, node })
     }
 
-    /// The same on every manager of a release. Another one may count otherwise: then an agent is told everything once.
+    /// Returns a digest that is the same on all managers of one release. If another release hashes differently, an
+    /// agent receives the complete state once.
     fn digest(&self, id: &ObjectId) -> u64 {
         let mut hasher = DefaultHasher::new();
         (id.as_str(), &self.bytes).hash(&mut hasher);

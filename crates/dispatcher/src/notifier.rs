@@ -1,5 +1,7 @@
-//! One reader of the store's changes for all streams of a manager: wakes the nodes that a change concerns, and remembers
-//! which tasks left which node, and who is on which network, so that a stream can go on from where an agent was.
+//! Reads the store's changes once for all streams of a manager.
+//!
+//! It wakes the streams of the nodes that a change affects. It also records task removals and network membership, so
+//! that a stream can resume from an agent's position.
 
 use crate::DispatcherBugs;
 use crate::history::ChangeHistory;
@@ -23,34 +25,34 @@ pub(crate) struct ChangeNotifier {
 
 #[derive(Default)]
 struct NotifierState {
-    /// An agent that was away for longer gets the whole set.
+    /// Recent task removals. An agent that is further behind gets the complete set.
     removals: ChangeHistory<(NodeId, TaskId)>,
     sessions: Subscribers,
     assignments: Subscribers,
 }
 
-/// The streams of one kind that wait for changes, by node.
+/// The subscribed streams of one kind, by node.
 #[derive(Default)]
 struct Subscribers {
     by_node: BTreeMap<NodeId, watch::Sender<()>>,
-    /// So many there were when those were last forgotten that have ended.
+    /// The number of entries left after closed streams were last evicted.
     len_after_eviction: usize,
 }
 
-/// What left a node after a log index.
+/// The tasks that were removed from a node after a log index.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Removals {
     Known(Vec<TaskId>),
-    /// Too long ago.
+    /// The history does not go back that far.
     Discarded,
 }
 
 // === impl ChangeNotifier ===
 
 impl ChangeNotifier {
-    /// A hub and the reader that it needs; run it with [`ChangeNotifier::run`].
+    /// Creates a notifier and the change stream to pass to [`ChangeNotifier::run`].
     pub(crate) fn new(store: Arc<dyn StoreClient>, injected_bugs: DispatcherBugs) -> (Arc<ChangeNotifier>, Changes) {
-        // First the stream, then the snapshot: nothing falls between.
+        // Subscribe before taking the snapshot, so that no change is missed.
         let changes = store.changes();
         let snapshot = store.local();
         let mut state = NotifierState::default();
@@ -67,7 +69,7 @@ impl ChangeNotifier {
         (Arc::new(notifier), changes)
     }
 
-    /// Reads the changes until the store closes.
+    /// Processes changes until the store closes.
     pub(crate) async fn run(self: Arc<Self>, mut changes: Changes) {
         loop {
             tokio::select! {
@@ -80,7 +82,8 @@ impl ChangeNotifier {
                     return;
                 }
             }
-            // A commit is in the snapshot a moment before it is in the stream; subscribing waits for that moment to pass.
+            // A commit appears in the snapshot slightly before it appears in the stream. Subscribing waits for that
+            // window to pass.
             let index = self.store.local().index();
             drop(self.store.changes());
             while let Some(event) = changes.try_next() {
@@ -92,34 +95,35 @@ impl ChangeNotifier {
         }
     }
 
-    /// Up to which log index everything is in [`ChangeNotifier::removals`] and [`ChangeNotifier::networks`].
+    /// Subscribes to the log index up to which [`ChangeNotifier::removals`] and [`ChangeNotifier::networks`] are
+    /// complete.
     pub(crate) fn processed_index(&self) -> watch::Receiver<u64> {
         self.processed_index.subscribe()
     }
 
-    /// Asks for `seen` to catch up with entries that changed nothing.
+    /// Requests that the processed index catch up with log entries that changed nothing.
     pub(crate) fn request_catch_up(&self) {
         self.wakeup.notify_one();
     }
 
-    /// Woken when something changed that this node may be told in its session.
+    /// Subscribes to changes that may affect this node's session message.
     pub(crate) fn session(&self, node: &NodeId) -> watch::Receiver<()> {
         self.state.lock().sessions.subscribe(node)
     }
 
-    /// Woken when something changed that this node may need.
+    /// Subscribes to changes that may affect this node's assignments.
     pub(crate) fn assignments(&self, node: &NodeId) -> watch::Receiver<()> {
         self.state.lock().assignments.subscribe(node)
     }
 
-    /// The tasks that left the node after `index`.
+    /// Returns the tasks that were removed from the node after `index`.
     pub(crate) fn removals(&self, node: &NodeId, index: u64) -> Removals {
         let state = self.state.lock();
         let Some(removals) = state.removals.after(index) else { return Removals::Discarded };
         Removals::Known(removals.filter(|(from, _)| from == node).map(|(_, task)| task.clone()).collect())
     }
 
-    /// Who is on which network. Not to be kept while somebody waits for something else.
+    /// Returns the network membership. Do not hold the guard across an await.
     pub(crate) fn networks(&self) -> RwLockReadGuard<'_, NetworkMembership> {
         self.networks.read()
     }
@@ -143,7 +147,7 @@ impl ChangeNotifier {
                 state.removals.record(commit.index, (node.clone(), task.clone()), snapshot.tasks().len());
             }
         }
-        // Before anybody is woken, so that whoever looks can say how far it has seen.
+        // Advance the index before waking any stream, so that the stream reports the right position.
         self.advance_index(commit.index);
         let deltas = || commit.deltas.iter();
         match deltas().any(needs::affects_all) {
@@ -162,7 +166,7 @@ impl ChangeNotifier {
         });
     }
 
-    /// Some commits were missed: nothing that was remembered is whole.
+    /// Rebuilds the state after commits were missed, which makes the history incomplete.
     fn resync(&self, snapshot: &Snapshot) {
         self.networks.write().resync(snapshot);
         let mut state = self.state.lock();
@@ -177,7 +181,7 @@ impl ChangeNotifier {
 
 impl Subscribers {
     fn subscribe(&mut self, node: &NodeId) -> watch::Receiver<()> {
-        // Not each time: when a manager is lost, thousands come at once.
+        // Evict only when the map has doubled, because thousands of agents arrive at once when a manager fails.
         if self.by_node.len() > 2 * self.len_after_eviction {
             self.by_node.retain(|_, sender| sender.receiver_count() > 0);
             self.len_after_eviction = self.by_node.len();

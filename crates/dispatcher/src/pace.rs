@@ -1,13 +1,14 @@
-//! How often the leader is told of nodes, judges them, and commits what they say: of thousands, one always gives a reason to.
+//! Throttles work that iterates over all nodes: session reports, failure detection and status commits. With thousands
+//! of nodes, there is always a reason to run it again.
 
 use std::time::Duration;
 
-/// Some ten times what a look at one node takes.
+/// The delay per node, about ten times the cost of processing one.
 const DELAY_PER_NODE: Duration = Duration::from_micros(20);
-/// A look at fewer nodes is over before the next reason comes.
+/// Smaller swarms are not throttled, because a pass finishes before the next trigger.
 const MIN_THROTTLED_NODES: usize = 100;
 
-/// Rests after a look at so many nodes.
+/// Sleeps after a pass over this many nodes.
 pub(crate) async fn throttle(nodes: usize) {
     if nodes >= MIN_THROTTLED_NODES {
         tokio::time::sleep(DELAY_PER_NODE.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX))).await;

@@ -1,10 +1,12 @@
-//! The way of a request to the agent of a node, and of its answers back to whoever asked, on any manager.
+//! Relays a request from any manager to a node's agent, and the responses back.
 //!
-//! Agents dial out. One that listens is told of a request, which waits until the agent answers it on a call of its own. When the
-//! agent listens to another manager, that one relays.
+//! Agents only make outgoing connections. An agent keeps a listen stream open to its manager, which announces each
+//! request on it. The request then waits until the agent responds with a new call. If the agent listens to another
+//! manager, that manager relays the request.
 //!
-//! What is carried is a [`RelayProtocol`]: the output of tasks (`logs`), or calls and all that is said in them (`exec`). A small question
-//! with a small answer is a call: one more variant of `Call` and of `AgentMessage` in `proto/exec.proto`, which nothing here reads.
+//! A [`RelayProtocol`] defines the messages: task logs (`logs`) or exec calls (`exec`). A simple request and response
+//! is an exec call, and needs only new variants of `Call` and `AgentMessage` in `proto/exec.proto`, which the relay
+//! does not interpret.
 
 mod exec;
 mod logs;
@@ -30,109 +32,110 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-/// Messages that wait for a slow reader, in each direction; then the sender waits too.
+/// Messages buffered in each direction before a slow reader blocks the sender.
 const MESSAGE_BUFFER: usize = 8;
-/// How long whoever asks waits for the node's agent to be found.
+/// How long a request waits for the node's agent to be found.
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks for it.
+/// Delay between attempts to find the agent.
 const FIND_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long another manager may take to say whether it has the agent.
+/// How long another manager may take to report whether the agent listens there.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an agent that has heard of a request may take to answer it: it asks its engine before.
+/// How long an agent may take to respond after acknowledging a request. It has to query its engine first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
-/// For the first message of a stream.
+/// Timeout for the first message of a stream.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a relay carries: the messages of a service in `proto/`, and its bounds.
+/// The message types and limits of a relayed service in `proto/`.
 pub trait RelayProtocol: Clone + Send + Sync + 'static {
-    /// What an agent is asked.
+    /// A request to an agent.
     type Request: Send + 'static;
-    /// What an agent that listens is told.
+    /// A message on the agent's listen stream.
     type Notification: Send + 'static;
-    /// What an agent is sent while it answers.
+    /// A message to the agent while it is responding.
     type Input: Send + 'static;
-    /// What it answers.
+    /// A response message from the agent.
     type Output: Send + 'static;
-    /// What another manager's `Relay` is called with.
+    /// The argument of another manager's `Relay` call.
     type Relayed: Send + 'static;
 
-    /// Requests under way on one manager: those of its own users, and those that other managers relay to agents here.
+    /// Maximum number of in-flight requests on one manager, including those that other managers relay to its agents.
     const MAX_IN_FLIGHT: usize;
-    /// The answer to one more.
+    /// The error for a request over that limit.
     const TOO_MANY: RelayError;
-    /// How long the agent may take to show that it has heard of a request, ...
+    /// How long the agent may take to acknowledge a request.
     const ACK_TIMEOUT: Duration;
-    /// ... and what is said of one that takes longer.
+    /// The error text, following "node ID", for an agent that takes longer.
     const TIMEOUT_TEXT: &'static str;
 
-    /// Tells an agent of a request.
+    /// Builds the notification that announces a request.
     fn open(request: Self::Request) -> Self::Notification;
-    /// Tells it that nobody wants the answer any more, unless it sees that by itself.
+    /// Builds the notification that cancels a request, or `None` if the agent notices by itself.
     fn close(id: &str) -> Option<Self::Notification>;
-    /// Asks another manager for the node's agent. Several may say that they have it: the first is sent what else is returned.
+    /// Builds the `Relay` call to another manager. Several managers may claim to have the agent, and only the first is
+    /// sent the returned input message.
     fn relayed(
         node: &NodeId,
         request: Self::Request,
         input: &mpsc::Sender<Self::Input>,
         for_agent: mpsc::Receiver<Self::Input>,
     ) -> (Self::Relayed, Option<Self::Input>);
-    /// How far an agent has come with this answer.
+    /// Returns the progress that a response message indicates.
     fn progress(response: &Self::Output) -> ResponseProgress;
 }
 
-/// How far an agent has come with its answer.
+/// The progress of an agent's response.
 pub enum ResponseProgress {
-    /// It has heard of the request; this says nothing else.
+    /// The message only acknowledges the request.
     Acknowledged,
-    /// There may be more.
+    /// More messages may follow.
     Streaming,
     /// This was the last message.
     Finished,
 }
 
-/// The other managers, for requests to agents that have their session there. The node implements it.
+/// The other managers, for requests to agents that have their session there. The node implements this trait.
 #[async_trait]
 pub trait OtherManagers<P: RelayProtocol>: Send + Sync + 'static {
-    /// Their addresses.
+    /// Returns their addresses.
     fn addrs(&self) -> Vec<String>;
-    /// Calls `Relay` of the payload's service on one of them.
+    /// Calls the protocol's `Relay` method on one of them.
     async fn relay(&self, addr: &str, message: P::Relayed) -> Result<ResponseStream<P::Output>, Status>;
 }
 
-/// A request that did not reach the node's agent, or an answer that is not whole.
+/// The error for a request that did not reach the agent, or for an incomplete response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RelayError {
-    /// No manager has a session of the node's agent. (SwarmKit's words.)
+    /// No manager has a session with the node's agent. The message is SwarmKit's.
     #[error("node {0} is not available")]
     NodeUnavailable(NodeId),
-    /// Too many readers of output.
+    /// Too many log subscriptions.
     #[error("{} readers follow task output on this manager already; try again later", TaskLogs::MAX_IN_FLIGHT)]
     TooManyReaders,
-    /// Too many calls.
+    /// Too many exec calls.
     #[error(
         "{} commands run through this manager already; try again later, or on another manager",
         ExecCalls::MAX_IN_FLIGHT
     )]
     TooManyCalls,
-    /// A task's output ended early.
+    /// A task's log stream ended early.
     #[error("log stream of task {task} ended early: {reason}")]
     Incomplete {
-        /// Which task.
+        /// The task's ID.
         task: TaskId,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
-/// A request under way. Dropping it ends the request; a command that was begun may go on without.
+/// An in-flight request. Dropping it cancels the request, but a command that has started may keep running.
 pub struct RelayedRequest<P: RelayProtocol> {
     /// Input for the agent.
     pub input: mpsc::Sender<P::Input>,
-    /// What it answers. It ends after the last message, or with the error that ended it early.
+    /// The agent's responses. The stream ends after the last message or the first error.
     pub output: ResponseStream<P::Output>,
 }
 
-/// Connects managers' users and agents. Cheap to clone; the clones are one.
+/// Relays users' requests to agents. Clones are cheap and share their state.
 #[derive(Clone)]
 pub struct Relay<P: RelayProtocol> {
     dispatcher: Dispatcher,
@@ -143,9 +146,9 @@ pub struct Relay<P: RelayProtocol> {
 }
 
 struct RelayState<P: RelayProtocol> {
-    /// The agents that listen here.
+    /// The agents that listen on this manager.
     listeners: BTreeMap<NodeId, mpsc::Sender<Result<P::Notification, Status>>>,
-    /// Requests that no agent has taken yet.
+    /// Requests that no agent has picked up yet.
     pending: BTreeMap<String, PendingRequest<P>>,
     in_flight: usize,
 }
@@ -156,7 +159,7 @@ struct PendingRequest<P: RelayProtocol> {
     responses: mpsc::Sender<Result<P::Output, Status>>,
 }
 
-/// A place among the requests of this manager.
+/// Counts a request as in flight on this manager, and cancels it when dropped.
 struct InFlightGuard<P: RelayProtocol> {
     id: String,
     node: NodeId,
@@ -177,8 +180,8 @@ impl From<RelayError> for Status {
 // === impl RelayState ===
 
 impl<P: RelayProtocol> RelayState<P> {
-    /// Tells the node's agent something; false when it does not listen here, or does not read at the moment. One that does not
-    /// read is not forgotten for that: its stream stays open, so it would not come again.
+    /// Sends a notification to the node's agent. Returns `false` if it does not listen here or its buffer is full. A
+    /// slow agent stays registered, because its stream is still open and it would not reconnect.
     fn notify(&self, node: &NodeId, message: P::Notification) -> bool {
         self.listeners.get(node).is_some_and(|listener| listener.try_send(Ok(message)).is_ok())
     }
@@ -198,7 +201,7 @@ impl<P: RelayProtocol> Drop for InFlightGuard<P> {
 }
 
 impl<P: RelayProtocol> InFlightGuard<P> {
-    /// What the agent answers, as long as somebody listens.
+    /// Returns the stream of the agent's responses, with timeouts until the first one.
     fn output(self, responses: mpsc::Receiver<Result<P::Output, Status>>) -> ResponseStream<P::Output> {
         let ack_deadline = Some(Instant::now() + P::ACK_TIMEOUT);
         futures::stream::unfold(Some((self, responses, ack_deadline)), |state| async move {
@@ -227,7 +230,7 @@ impl<P: RelayProtocol> InFlightGuard<P> {
 // === impl Relay ===
 
 impl<P: RelayProtocol> Relay<P> {
-    /// A relay; its loops and streams stop with `tasks`.
+    /// Creates a relay whose loops and streams stop with `tasks`.
     pub fn new(
         dispatcher: Dispatcher,
         others: Arc<dyn OtherManagers<P>>,
@@ -238,7 +241,7 @@ impl<P: RelayProtocol> Relay<P> {
         Relay { dispatcher, others, rand, tasks: tasks.child(), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Gives a request to the agent of a node, wherever its session is. Its id is chosen here.
+    /// Sends a request to a node's agent, on whichever manager it has its session. Generates the request's ID.
     async fn send_request(
         &self,
         node: &NodeId,
@@ -262,13 +265,13 @@ impl<P: RelayProtocol> Relay<P> {
         }
     }
 
-    /// Gives it to the agent if that listens here.
+    /// Sends the request if the agent listens on this manager.
     fn send_local(&self, node: &NodeId, id: String, request: P::Request) -> Result<RelayedRequest<P>, RelayError> {
         let mut state = self.state.lock();
         if state.listeners.contains_key(node) && state.in_flight >= P::MAX_IN_FLIGHT {
             return Err(P::TOO_MANY);
         }
-        // Still locked: the agent answers, and finds the request waiting.
+        // The lock is held until the request is registered, so a fast agent cannot miss it.
         if !state.notify(node, P::open(request)) {
             return Err(RelayError::NodeUnavailable(node.clone()));
         }
@@ -280,7 +283,7 @@ impl<P: RelayProtocol> Relay<P> {
         Ok(RelayedRequest { input, output: guard.output(from_agent) })
     }
 
-    /// Asks all other managers at once whether they have the agent, and gives the request to one that has.
+    /// Queries all other managers concurrently, and sends the request through one that has the agent.
     async fn send_via_other_managers(
         &self,
         node: &NodeId,
@@ -309,7 +312,7 @@ impl<P: RelayProtocol> Relay<P> {
         None
     }
 
-    /// Lets a node's agent listen until its session ends or it goes.
+    /// Registers an agent's listen stream until its session ends or it disconnects.
     async fn register_listener(
         &self,
         node: NodeId,
@@ -318,7 +321,7 @@ impl<P: RelayProtocol> Relay<P> {
         let dispatcher = self.dispatcher.shared();
         dispatcher.check_member(&node).await?;
         let ended = dispatcher.sessions.lock().end_token(&node, session_id).ok_or_else(session_invalid)?;
-        // Of all that there may be, so many wait for one agent to hear of them.
+        // One agent's unread notifications may use only a quarter of the in-flight limit.
         let (sender, receiver) = mpsc::channel(P::MAX_IN_FLIGHT / 4);
         self.state.lock().listeners.insert(node.clone(), sender.clone());
         let state = self.state.clone();
@@ -337,7 +340,7 @@ impl<P: RelayProtocol> Relay<P> {
         Ok(Response::new(ReceiverStream::new(receiver).boxed()))
     }
 
-    /// Takes the request that an agent answers; only its node's agent may, and once.
+    /// Claims the request that an agent is responding to. Only the addressed node may do so, and only once.
     fn claim(&self, id: &str, node: &NodeId) -> Result<PendingRequest<P>, Status> {
         match self.state.lock().pending.entry(id.to_owned()) {
             Entry::Occupied(pending) if pending.get().node == *node => Ok(pending.remove()),
@@ -348,7 +351,7 @@ impl<P: RelayProtocol> Relay<P> {
         }
     }
 
-    /// Passes an agent's answers on until they are over, or nobody listens any more.
+    /// Forwards an agent's responses until the last one, or until the requester disconnects.
     async fn forward_responses(
         &self,
         responses: impl Stream<Item = Result<P::Output, Status>>,

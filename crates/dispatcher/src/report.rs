@@ -1,4 +1,5 @@
-//! From a manager to the leader: statuses and sessions, each gathered while the report before is under way.
+//! Sends task statuses and session reports from a manager to the leader. Each kind is batched while the previous report
+//! is in flight.
 
 use crate::pace;
 use crate::sessions::Sessions;
@@ -13,18 +14,18 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
-/// One report at most takes so long; then it is sent again.
+/// Timeout for one report, after which it is resent.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two tries.
+/// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Statuses in one report: some hundred bytes each, far below the gRPC limit.
+/// Maximum number of statuses per report. At a few hundred bytes each, this is far below the gRPC limit.
 const MAX_REPORT_STATUSES: usize = 2_000;
-/// Bytes of statuses in one report.
+/// Maximum size of the statuses in one report.
 const MAX_REPORT_BYTES: usize = model::limits::RPC_MESSAGE_BYTES_MAX / 2;
-/// Requests of agents that wait.
+/// Capacity of the queue of agents' requests.
 const QUEUE_CAPACITY: usize = 4_096;
 
-/// The agents' side of the status queue.
+/// The sending side of the status queue.
 #[derive(Clone)]
 pub(crate) struct StatusQueue {
     sender: mpsc::Sender<PendingStatuses>,
@@ -40,7 +41,7 @@ struct PendingStatuses {
 // === impl StatusQueue ===
 
 impl StatusQueue {
-    /// A queue, and the loop that empties it.
+    /// Creates a queue and the future that drains it.
     pub(crate) fn new(leader: Arc<dyn LeaderClient>) -> (StatusQueue, impl Future<Output = ()> + Send) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let pending = Arc::new(AtomicUsize::new(0));
@@ -48,7 +49,7 @@ impl StatusQueue {
         (queue, send_statuses(leader, receiver, pending))
     }
 
-    /// Hands statuses to the leader; returns once they are committed.
+    /// Sends statuses to the leader, and returns once they are committed.
     pub(crate) async fn commit(&self, reports: Vec<ReportedStatus>) -> Result<(), Status> {
         let full = || {
             Status::resource_exhausted(format!("{MAX_PENDING_STATUSES} task statuses wait for the leader; try again"))
@@ -108,7 +109,7 @@ async fn send_statuses(
     }
 }
 
-/// Sends until it is taken or the deadline has passed.
+/// Retries a report until the leader accepts it or the deadline passes.
 async fn send(leader: &dyn LeaderClient, request: ReportRequest, deadline: Instant) -> Result<(), ReportError> {
     loop {
         let outcome = tokio::time::timeout(REPORT_TIMEOUT, leader.report(request.clone())).await;
@@ -124,9 +125,11 @@ async fn send(leader: &dyn LeaderClient, request: ReportRequest, deadline: Insta
     }
 }
 
-/// Tells the leader of the sessions: at once when somebody came, left or changed, of heartbeats four times a period. When
-/// another leader took over it is told everything. While it cannot be reached for long, agents are sent elsewhere, and an
-/// empty report asks whether it is back; when it will not hear this manager, they are sent elsewhere at once.
+/// Reports this manager's sessions to the leader: immediately when one opens, closes or changes, and four times per
+/// period for heartbeats. A new leader receives everything again.
+///
+/// If the leader is unreachable for long, agents are sent to other managers, and empty reports probe for its return. If
+/// the leader rejects this manager, they are sent away immediately.
 pub(crate) async fn send_sessions(
     leader: Arc<dyn LeaderClient>,
     sessions: Arc<Mutex<Sessions>>,

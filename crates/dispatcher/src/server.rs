@@ -33,37 +33,37 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Messages that wait for a slow agent; then the stream waits too.
+/// Messages buffered before a slow agent blocks its stream.
 const STREAM_BUFFER: usize = 16;
-/// How long an agent may take to send its description after it opened a session.
+/// How long an agent may take to send its description after opening a session.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a caller that this manager does not know waits for a linearizable answer whether it is a member.
+/// Timeout for the linearizable read that checks whether an unknown caller is a member.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a call is answered with, or any other stream that may end early.
+/// A stream of responses that may end with an error.
 pub(crate) type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
-/// Serves the agents whose sessions are with this manager. Cheap to clone; the clones are one.
+/// Serves the agents that have their session with this manager. Clones are cheap and share their state.
 #[derive(Clone)]
 pub struct Dispatcher {
     shared: Arc<Shared>,
 }
 
-/// What a dispatcher is made of.
+/// The dependencies of a [`Dispatcher`].
 pub struct DispatcherParts {
-    /// The replicated state; sets are served from [`StoreClient::local`].
+    /// The replicated state. Assignments are served from [`StoreClient::local`].
     pub store: Arc<dyn StoreClient>,
-    /// The way to the leader.
+    /// The client for reports to the leader.
     pub leader: Arc<dyn LeaderClient>,
-    /// The Raft term for [`Position`]s: that of the newest leader that this manager knows. It never falls. A change of it
-    /// also means that there is a new leader to be told of all sessions.
+    /// The Raft term of the newest known leader, used in [`Position`]s. It never decreases. A change also means that
+    /// all sessions must be reported to the new leader.
     pub term: watch::Receiver<u64>,
-    /// For session ids.
+    /// Generates session IDs.
     pub rand: Arc<dyn Rand>,
-    /// For the times of what it writes.
+    /// Provides the timestamps of transactions.
     pub clock: Arc<dyn Clock>,
-    /// Deliberate bugs.
+    /// Injected bugs.
     pub injected_bugs: DispatcherBugs,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Shared {
     clock: Arc<dyn Clock>,
     injected_bugs: DispatcherBugs,
     pub(crate) sessions: Arc<Mutex<Sessions>>,
-    /// Somebody came, left or changed.
+    /// Notified when a session opens, closes or changes.
     sessions_changed: Arc<Notify>,
     notifier: Arc<ChangeNotifier>,
     encoder: Encoder,
@@ -85,7 +85,7 @@ pub(crate) struct Shared {
 // === impl Dispatcher ===
 
 impl Dispatcher {
-    /// Starts to serve; its loops and streams stop with `tasks`.
+    /// Starts a dispatcher whose loops and streams stop with `tasks`.
     pub fn start(parts: DispatcherParts, tasks: &Tasks) -> Dispatcher {
         let DispatcherParts { store, leader, term, rand, clock, injected_bugs } = parts;
         let tasks = tasks.child();
@@ -123,8 +123,10 @@ impl Dispatcher {
     }
 }
 
-/// The address at which others reach a node. Of a manager the state has it. A worker's is the one that it comes from, which it cannot
-/// make up; only where that is this very machine, and so says nothing, its own word counts.
+/// Returns the address at which others reach a node.
+///
+/// A manager's address comes from the store. A worker's is its source address, which it cannot forge. Only if that is a
+/// loopback address, which is of no use to others, is the advertised address used.
 fn node_address(state: &Snapshot, node: &NodeId, source: String, advertised: &str) -> String {
     let manager = state.node(node).and_then(|n| n.manager.as_ref()?.addr.parse::<SocketAddr>().ok());
     let is_loopback = source.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
@@ -225,8 +227,8 @@ impl Service for Dispatcher {
 // === impl Shared ===
 
 impl Shared {
-    /// A node that joined a moment ago may be unknown here only because this manager is behind; only a linearizable read may
-    /// tell it that it is no member.
+    /// Checks that a node is a member. This manager may not have applied a recent join yet, so only a linearizable read
+    /// can reject the node.
     pub(crate) async fn check_member(&self, node: &NodeId) -> Result<(), Status> {
         if self.store.local().node(node).is_some() {
             return Ok(());
@@ -241,7 +243,7 @@ impl Shared {
         }
     }
 
-    /// Refuses who is no member, or has no session here.
+    /// Rejects a node that is not a member or has no session here.
     async fn check_session(&self, node: &NodeId, session: &str) -> Result<(), Status> {
         self.check_member(node).await?;
         let is_open = self.sessions.lock().heartbeat(node, session, Instant::now());
@@ -299,11 +301,12 @@ impl Shared {
         let mut is_woken = true;
         loop {
             let snapshot = self.store.local();
-            // A heartbeat alone changes nothing of what the node should know.
+            // A heartbeat alone does not change the session message.
             if std::mem::take(&mut is_woken) || snapshot.node(node).is_none() {
                 let message = match session_update::for_member(&snapshot, node, id) {
                     Some(message) => message,
-                    // Opened by a node that this manager does not know yet: `check_member` has asked the leader.
+                    // This manager has not applied the node's join yet, but `check_member` confirmed it with the
+                    // leader.
                     None if last_sent.is_none() => session_update::common_message(&snapshot, node, id),
                     None => return Err(not_a_member(node)),
                 };
@@ -334,7 +337,7 @@ impl Shared {
         }
     }
 
-    /// Takes one message of the agent; true when it says goodbye.
+    /// Handles one message from the agent. Returns `true` for a goodbye.
     fn handle_request(&self, node: &NodeId, id: &str, request: SessionRequest) -> Result<bool, Status> {
         let now = Instant::now();
         match request.body {
@@ -350,7 +353,7 @@ impl Shared {
                 }
             }
             Some(Body::Goodbye(_)) => return Ok(true),
-            // A newer agent's message.
+            // An unknown message from a newer agent.
             None => {}
         }
         Ok(false)
@@ -382,7 +385,7 @@ impl Shared {
                     Err(status) => return status,
                 }
             }
-            // A batch that waits for its time; without one only a change or an end wakes.
+            // The time at which a delayed batch is due. Without one, only a change or the stream's end wakes the loop.
             let due = last_sent.map(|at| at + BATCH_INTERVAL).filter(|at| *at > Instant::now());
             tokio::select! {
                 biased;
@@ -394,7 +397,7 @@ impl Shared {
         }
     }
 
-    /// Sends what the agent lacks, unless it can wait for more. Returns when it was sent.
+    /// Sends the agent's pending changes, unless they can wait to be batched. Returns the time of sending.
     async fn send_changes(
         &self,
         node: &NodeId,
@@ -402,7 +405,8 @@ impl Shared {
         last_sent: Option<Instant>,
         sender: &Sender<AssignmentsMessage>,
     ) -> Option<Result<Instant, Status>> {
-        // In this order each is at most as new as the next, so that a position never promises what was not looked at.
+        // Read in this order, so that each value is at most as new as the next and the position never claims more than
+        // was examined.
         let position = Position { term: *self.term.borrow(), index: *self.notifier.processed_index().borrow() };
         let removals = self.notifier.removals(node, assignments.since());
         let snapshot = self.store.local();
@@ -425,7 +429,8 @@ impl Shared {
         Some(Ok(Instant::now()))
     }
 
-    /// Waits until this manager has applied what the agent has seen elsewhere; sends it elsewhere again if that takes long.
+    /// Waits until this manager has applied the agent's position. Fails if that takes too long, so that the agent tries
+    /// another manager.
     async fn catch_up(&self, have: &Position) -> Result<(), Status> {
         let mut processed = self.notifier.processed_index();
         let mut term = self.term.clone();
@@ -469,7 +474,7 @@ fn decode_description(bytes: &[u8]) -> Result<NodeDescription, Status> {
     }
     let mut description: NodeDescription = model::persisted::decode(bytes)
         .map_err(|e| Status::invalid_argument(format!("cannot read the node description: {e}")))?;
-    // It is shown on operators' terminals, which would take some of them for commands.
+    // Strip control characters, which an operator's terminal could interpret as commands.
     description.hostname.retain(|c| !c.is_control());
     description.proxy_error.iter_mut().for_each(|error| error.retain(|c| !c.is_control()));
     Ok(description)

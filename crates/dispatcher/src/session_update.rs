@@ -1,6 +1,7 @@
-//! What a node is told of the swarm in its session, and which changes may alter that. Pure.
+//! Builds the cluster information that a node receives in its session, and decides which changes affect it. This module
+//! does no I/O.
 //!
-//! Each of thousands of sessions asks, so nothing here goes through all nodes.
+//! Thousands of sessions call these functions, so none of them iterates over all nodes.
 
 use crate::liveness::gossips;
 use crate::needs;
@@ -10,7 +11,7 @@ use rpc::proto::dispatcher::{GossipKey, Manager, RoutedService, Routing, Session
 use std::time::Duration;
 use store::{Delta, Object, Snapshot};
 
-/// What a node should know; `None` when it is no member.
+/// Builds the session message for a node, or `None` if it is not a member.
 pub(crate) fn for_member(snapshot: &Snapshot, node: &NodeId, id: &str) -> Option<SessionMessage> {
     let spec = &snapshot.node(node)?.spec;
     let promoted = snapshot.cluster().and_then(|c| c.security.certificates.promoted_after.get(node).copied());
@@ -23,7 +24,7 @@ pub(crate) fn for_member(snapshot: &Snapshot, node: &NodeId, id: &str) -> Option
     })
 }
 
-/// What a node should know that takes HTTP requests for services' routes.
+/// Builds the routing settings for a node that serves HTTP routes.
 fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
     let challenges = snapshot.cluster().into_iter().flat_map(|cluster| cluster.acme.challenge_responses());
     let policy = snapshot.cluster().map(|cluster| &cluster.spec.policy.routes);
@@ -46,7 +47,7 @@ fn routing(snapshot: &Snapshot, node: &NodeId) -> Routing {
     }
 }
 
-/// What any member should know.
+/// Builds the part of the session message that does not depend on the node's spec.
 pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> SessionMessage {
     let managers = snapshot.managers().map(|(n, m)| Manager { node_id: n.id.to_string(), addr: m.addr.clone() });
     let cluster = snapshot.cluster();
@@ -59,7 +60,7 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
         desired_role: String::new(),
         gossip_keys: keys.unwrap_or_default(),
         root_certificate_pem: cluster.map(|c| c.trusted_roots_pem()).unwrap_or_default(),
-        // What an authority elsewhere gives is right, whatever it is.
+        // An external CA chooses the validity period, so any period is accepted.
         node_cert_expiry_s: cluster.filter(|c| !c.uses_external_ca()).map_or(0, |c| c.spec.node_cert_expiry.as_secs()),
         certificate_after: 0,
         cluster_version: cluster.map_or(0, |c| c.meta.version),
@@ -73,30 +74,30 @@ pub(crate) fn common_message(snapshot: &Snapshot, node: &NodeId, id: &str) -> Se
 }
 
 pub(crate) fn heartbeat_period(snapshot: &Snapshot) -> Duration {
-    // A zero would make every loop spin; the API refuses it, an old store might still have it.
+    // A zero period would make every loop spin. The API rejects it, but an old store may contain it.
     snapshot.cluster().map_or(Duration::from_secs(1), |c| c.spec.heartbeat_period.max(Duration::from_millis(10)))
 }
 
-/// Whether a change may alter what any node is told.
+/// Returns whether a change may affect every node's session message.
 pub(crate) fn affects_all(delta: &Delta) -> bool {
     match (&delta.before, &delta.after) {
         (Some(Object::Node(before)), Some(Object::Node(after))) => before.manager != after.manager,
-        // How many nodes there are decides which of them gossip.
+        // The number of nodes determines which of them take part in gossip.
         (Some(Object::Node(_) | Object::Cluster(_)), _) | (_, Some(Object::Node(_) | Object::Cluster(_))) => true,
         _ => needs::affects_all(delta) || affects_routes(delta),
     }
 }
 
-/// The node that a change may concern where it does not concern all.
+/// Returns the single node that a change affects, if any.
 pub(crate) fn affected_node(delta: &Delta) -> Option<&NodeId> {
     if let Some(Object::Node(node)) = &delta.after { Some(&node.id) } else { None }
 }
 
-/// Whether a change touches what nodes that take HTTP requests are told of them.
+/// Returns whether a change affects the routing settings.
 fn affects_routes(delta: &Delta) -> bool {
     let routing_inputs = |object: &Option<Object>| match object {
         Some(Object::Service(service)) => {
-            // Its names on networks decide what the address of a `forwardauth` middleware resolves to.
+            // The service's network aliases determine how the address of a `forwardauth` middleware resolves.
             let networks = service.effective_spec().task.networks.clone();
             Some((routing::labels(service, &RoutePolicy::default()), networks, service.progress.is_authenticator))
         }

@@ -1,4 +1,4 @@
-//! The sessions of one manager: who has one, when it was last heard, and what the leader should be told.
+//! Tracks one manager's sessions, their heartbeats, and what remains to be reported to the leader.
 
 use crate::{MAX_REGISTRATIONS, REGISTRATION_WINDOW};
 use model::{NodeDescription, NodeId};
@@ -9,16 +9,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Sessions by node: at most one each. A newer one ends the older.
+/// The sessions by node. A node has at most one, and a new session ends the old one.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     by_node: BTreeMap<NodeId, Session>,
     registrations: BTreeMap<NodeId, VecDeque<Instant>>,
-    /// Of so many nodes there were some when old ones were last forgotten.
+    /// The number of nodes in `registrations` after expired entries were last evicted.
     len_after_eviction: usize,
-    /// Goodbyes that the leader does not know of yet.
+    /// Graceful disconnects that have not been reported to the leader.
     goodbyes: BTreeMap<NodeId, (Instant, String)>,
-    /// The leader has not been reached for so long that agents are better off with another manager.
+    /// Whether the leader has been unreachable for so long that agents should use another manager.
     cut_off: bool,
 }
 
@@ -28,26 +28,26 @@ struct Session {
     addr: String,
     last: Instant,
     description: NodeDescription,
-    /// Tells that from others of the same node.
+    /// The digest of the description.
     digest: u64,
-    /// What the leader was told: the last heartbeat, and whether it has the description.
+    /// The last heartbeat that the leader has acknowledged. The next field is whether it has the description.
     reported_heartbeat: Option<Instant>,
     description_reported: bool,
     ended: CancellationToken,
 }
 
-/// A session that is not opened.
+/// The reason why a session cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenSessionError {
-    /// A node that opens sessions faster than any honest one would. (SwarmKit's words.)
+    /// The node opens sessions faster than a well-behaved agent would. The message is SwarmKit's.
     #[error("node {0} exceeded rate limit count of registrations")]
     RateLimited(NodeId),
-    /// Heartbeats taken here would reach nobody.
+    /// This manager could not forward the session's heartbeats.
     #[error("this manager cannot reach the leader; try another one")]
     CutOff,
 }
 
-/// What a report told, to be confirmed with [`Sessions::told`] once the leader has it.
+/// A batch of session reports. Pass it to [`Sessions::acknowledge`] once the leader has accepted it.
 #[derive(Debug, Default)]
 pub(crate) struct SessionReportBatch {
     pub(crate) reports: Vec<SessionReport>,
@@ -57,7 +57,7 @@ pub(crate) struct SessionReportBatch {
 // === impl Sessions ===
 
 impl Sessions {
-    /// Opens a session and returns the token that ends it.
+    /// Opens a session and returns the token that is canceled when it ends.
     pub(crate) fn open(
         &mut self,
         node: &NodeId,
@@ -69,7 +69,7 @@ impl Sessions {
         if self.cut_off {
             return Err(OpenSessionError::CutOff);
         }
-        // Not each time: when a manager is lost, thousands come at once.
+        // Evict only when the map has doubled, because thousands of agents arrive at once when a manager fails.
         if self.registrations.len() > 2 * self.len_after_eviction {
             self.registrations.retain(|_, times| times.back().is_some_and(|t| now - *t < REGISTRATION_WINDOW));
             self.len_after_eviction = self.registrations.len();
@@ -101,12 +101,12 @@ impl Sessions {
         Ok(ended)
     }
 
-    /// Notes a sign of life; false when the session is not the node's current one.
+    /// Records a heartbeat. Returns `false` if this is not the node's current session.
     pub(crate) fn heartbeat(&mut self, node: &NodeId, id: &str, now: Instant) -> bool {
         self.current(node, id).map(|s| s.last = now).is_some()
     }
 
-    /// Notes a new description.
+    /// Records a new description. Returns `false` if this is not the node's current session.
     pub(crate) fn describe(&mut self, node: &NodeId, id: &str, description: NodeDescription, now: Instant) -> bool {
         let Some(session) = self.current(node, id) else { return false };
         session.last = now;
@@ -117,7 +117,7 @@ impl Sessions {
         true
     }
 
-    /// Ends a session; with `goodbye` the leader will be told.
+    /// Ends a session. With `goodbye`, the graceful disconnect is reported to the leader.
     pub(crate) fn close(&mut self, node: &NodeId, id: &str, goodbye: bool, now: Instant) {
         if self.current(node, id).is_none() {
             return;
@@ -130,28 +130,28 @@ impl Sessions {
         }
     }
 
-    /// The token of a session that is still open.
+    /// Returns the cancellation token of an open session.
     pub(crate) fn end_token(&self, node: &NodeId, id: &str) -> Option<CancellationToken> {
         self.by_node.get(node).filter(|s| s.id == id).map(|s| s.ended.clone())
     }
 
-    /// When a session was last heard.
+    /// Returns the time of a session's last heartbeat.
     pub(crate) fn last_heartbeat(&self, node: &NodeId, id: &str) -> Option<Instant> {
         self.by_node.get(node).filter(|s| s.id == id).map(|s| s.last)
     }
 
-    /// How many are open.
+    /// Returns the number of open sessions.
     pub(crate) fn count(&self) -> usize {
         self.by_node.len()
     }
 
-    /// True when the leader should be told at once: somebody came, left, or changed.
+    /// Returns whether a session opened, closed or changed, which the leader should learn immediately.
     pub(crate) fn has_urgent_changes(&self) -> bool {
         !self.goodbyes.is_empty()
             || self.by_node.values().any(|s| s.reported_heartbeat.is_none() || !s.description_reported)
     }
 
-    /// What the leader has not been told.
+    /// Builds the reports that the leader has not acknowledged yet.
     pub(crate) fn report(&self, now: Instant, grace: Duration) -> SessionReportBatch {
         let report = |node: &NodeId, addr: &str, last: Instant, closed: bool, description: Vec<u8>| SessionReport {
             node_id: node.to_string(),
@@ -176,7 +176,7 @@ impl Sessions {
         SessionReportBatch { reports, at: Some(now) }
     }
 
-    /// The leader has it, but for the descriptions of the nodes `untold`.
+    /// Marks a batch as received by the leader, except for the descriptions of the nodes in `needs_description`.
     pub(crate) fn acknowledge(&mut self, batch: &SessionReportBatch, needs_description: &[String]) {
         let Some(at) = batch.at else { return };
         for report in &batch.reports {
@@ -186,7 +186,7 @@ impl Sessions {
                 let heartbeat_at = at - Duration::from_millis(report.silent_ms);
                 session.reported_heartbeat =
                     Some(session.reported_heartbeat.map_or(heartbeat_at, |t| t.max(heartbeat_at)));
-                // What changed while the report was under way is told again.
+                // A description that changed while the report was in flight is sent again.
                 let is_current = report.description.is_empty() || report.description == encode(&session.description);
                 let was_sent = session.description_reported || !report.description.is_empty();
                 session.description_reported = was_sent && is_current && !needs_description.contains(&report.node_id);
@@ -194,8 +194,8 @@ impl Sessions {
         }
     }
 
-    /// The leader has not been reached for long: ends all sessions and opens none until [`Sessions::reconnected`]. An agent
-    /// whose heartbeats end here would be taken for dead while its tasks run.
+    /// Ends all sessions and rejects new ones until [`Sessions::reconnected`], because the leader is unreachable. An
+    /// agent whose heartbeats are not forwarded would be marked down while its tasks are running.
     pub(crate) fn cut_off(&mut self) {
         self.cut_off = true;
         for (_, session) in std::mem::take(&mut self.by_node) {
@@ -203,12 +203,12 @@ impl Sessions {
         }
     }
 
-    /// The leader was reached.
+    /// Accepts sessions again after the leader was reached.
     pub(crate) fn reconnected(&mut self) {
         self.cut_off = false;
     }
 
-    /// A new leader knows nothing: tell it everything.
+    /// Marks everything as unreported, for a new leader.
     pub(crate) fn mark_unreported(&mut self) {
         for session in self.by_node.values_mut() {
             session.reported_heartbeat = None;
@@ -225,7 +225,7 @@ fn encode(description: &NodeDescription) -> Vec<u8> {
     rmp_serde::to_vec_named(description).expect("a description is plain data, which always encodes")
 }
 
-/// Never 0, which stands for none.
+/// Returns the digest of a description. It is never 0, which means none.
 fn digest(description: &NodeDescription) -> u64 {
     let mut hasher = DefaultHasher::new();
     encode(description).hash(&mut hasher);

@@ -1,4 +1,5 @@
-//! Task statuses: what a manager takes from an agent, and what the leader makes of it. No I/O.
+//! Validates the task statuses that agents report, and builds the leader's transaction from them. This module does no
+//! I/O.
 
 use model::{NodeId, Task, TaskId, TaskState, TaskStatus, Timestamp, limits};
 use rpc::proto::cluster::TaskStatusReport;
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::{Snapshot, Transaction};
 
-/// One status, from the agent of a node.
+/// A task status reported by a node's agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReportedStatus {
     pub(crate) node: NodeId,
@@ -15,7 +16,7 @@ pub(crate) struct ReportedStatus {
     pub(crate) status: TaskStatus,
 }
 
-/// A status that an agent must not send.
+/// The reason why a reported status is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidStatus {
     #[error("not a task id: {0}")]
@@ -31,7 +32,8 @@ pub(crate) enum InvalidStatus {
 // === impl ReportedStatus ===
 
 impl ReportedStatus {
-    /// Reads what an agent sent. A task that this manager does not know (yet) is the leader's to judge.
+    /// Decodes and validates an agent's report. A task that this manager does not know yet is left for the leader to
+    /// check.
     pub(crate) fn from_agent(
         update: &TaskStatusUpdate,
         node: &NodeId,
@@ -59,14 +61,14 @@ impl ReportedStatus {
         Ok(ReportedStatus { node: node.clone(), task, status })
     }
 
-    /// Reads what a manager sent on.
+    /// Decodes a status that another manager forwarded.
     pub(crate) fn from_manager(report: &TaskStatusReport) -> Option<ReportedStatus> {
         let task: TaskId = report.task_id.parse().ok()?;
         let status = decode(&report.status, &task).ok()?;
         Some(ReportedStatus { node: report.node_id.parse().ok()?, task, status })
     }
 
-    /// The form that a manager sends on.
+    /// Encodes the status for forwarding to the leader.
     pub(crate) fn to_report(&self) -> TaskStatusReport {
         TaskStatusReport {
             node_id: self.node.to_string(),
@@ -80,14 +82,14 @@ fn decode(bytes: &[u8], task: &TaskId) -> Result<TaskStatus, InvalidStatus> {
     model::persisted::decode(bytes).map_err(|e| InvalidStatus::Unreadable { task: task.clone(), reason: e.to_string() })
 }
 
-/// Whether an engine can call a container so. Users' clients pass these ids on to the engine of the manager that they talk to,
-/// which takes a name as well: no node may name a container of another's there.
+/// Returns whether this is a valid container ID. Clients pass these IDs to the engine of the manager that they use,
+/// which also accepts names, so a node must not be able to name a container there.
 fn is_engine_id(id: &str) -> bool {
     id.len() <= limits::CONTAINER_ID_BYTES_MAX && id.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// An engine's novel does not travel the log, and what a terminal takes for a command (to write into the clipboard, say) does not
-/// reach the operator's.
+/// Truncates a text, so that long engine messages stay out of the Raft log. Also strips control characters, which an
+/// operator's terminal could interpret as commands (such as writing to the clipboard).
 fn sanitize(text: &mut String) {
     text.retain(|c| !c.is_control() || matches!(c, '\n' | '\t'));
     if text.len() > limits::STATUS_TEXT_BYTES_MAX {
@@ -99,9 +101,11 @@ fn sanitize(text: &mut String) {
     }
 }
 
-/// The transaction that writes statuses, and how many were refused (unknown task, not the node's own). Each is put onto the
-/// task as it is now, so that a desired state that changed meanwhile stays; one that would move a task backwards is
-/// dropped, as an agent whose first answer was lost sends it again.
+/// Builds the transaction that writes statuses, and counts those rejected because the task is unknown or belongs to
+/// another node.
+///
+/// Each status is applied to the current task, which preserves a concurrent change of its desired state. A status that
+/// would move a task backward is ignored, because an agent resends a report whose response was lost.
 pub(crate) fn status_transaction(snapshot: &Snapshot, reports: &[ReportedStatus], at: Timestamp) -> (Transaction, u32) {
     let mut tasks: BTreeMap<&TaskId, Task> = BTreeMap::new();
     let mut rejected = 0;
@@ -125,8 +129,8 @@ pub(crate) fn status_transaction(snapshot: &Snapshot, reports: &[ReportedStatus]
     (transaction, rejected)
 }
 
-/// The status as the agent reports it. Why the leader told a task to stop (its node no longer meets its constraints, say) stays
-/// with it, when the agent has nothing to add.
+/// Returns the status to store. If the agent reports no error, it keeps the leader's reason for stopping the task, such
+/// as an unmet constraint.
 fn with_reason(current: &Task, reported: &TaskStatus) -> TaskStatus {
     let mut status = reported.clone();
     if current.desired > TaskState::Complete && status.err.is_empty() {

@@ -1,4 +1,4 @@
-//! Containers that are no tasks on the swarm's networks, up to what other nodes are told of them.
+//! Tests of standalone containers on swarm networks, from address allocation to the records that other nodes receive.
 
 use crate::common::{Client, Manager, Session, id};
 use model::{Network, NodeDescription, ReportedAttachment, StandaloneContainer, testing};
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-/// The session of a node that has a data path.
+/// Opens a session for a node that has a data path.
 async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     let data_path = Some([10, 0, 0, n].into());
     let description = NodeDescription { data_path, ..NodeDescription::default() };
@@ -27,7 +27,7 @@ async fn open(manager: &Manager, n: u8) -> (Client, Session) {
     (client, session)
 }
 
-/// A swarm of two nodes with a network that any container can join, and one for tasks alone.
+/// Returns a two-node swarm with one attachable network and one for tasks only.
 async fn swarm() -> (Manager, [(Client, Session); 2]) {
     let manager = Manager::start().await;
     let nodes = [open(&manager, 1).await, open(&manager, 2).await];
@@ -104,7 +104,7 @@ async fn node_can_report_only_its_own_containers() {
     assert_eq!(allocate(&mut first_node, &session, "open", "10.0.1.9").await.0, "10.0.1.9/24");
     let rejection = allocate(&mut second_node, &other, "open", "10.0.1.9").await.1;
     assert!(rejection.starts_with("Address already in use"), "{rejection}");
-    // It names nothing of its own, and what it names is another's.
+    // The node reports an address that belongs to another node.
     second_node.report_places(report(&other, "10.0.1.9", &["thief"])).await.expect("it is passed over");
     let state = manager.store.local();
     let nodes: Vec<model::NodeId> = state.attachments().map(|a| a.node.clone()).collect();

@@ -1,4 +1,4 @@
-//! An agent that sends what no agent would.
+//! Tests of malformed messages from an agent.
 
 use crate::common::{Manager, as_node, description, id, task};
 use model::{TaskId, TaskState};
@@ -8,7 +8,7 @@ use rpc::proto::dispatcher::session_request::Body;
 use rpc::proto::dispatcher::{SessionRequest, TaskStatusUpdate, UpdateTaskStatusRequest};
 use tonic::{Code, Status};
 
-/// Deeper than any stack: a map with a field that nobody knows, and arrays in arrays below it.
+/// Returns input nested deeper than any stack allows: a map with an unknown field that holds nested arrays.
 fn bomb() -> Vec<u8> {
     let mut bytes = b"\x81\xa5bogus".to_vec();
     bytes.extend(std::iter::repeat_n(0x91, 30_000));
@@ -42,7 +42,7 @@ async fn attack_15_malformed_description_is_rejected() {
             open(&manager, SessionRequest { body: Some(Body::Description(bytes)), ..Default::default() }).await;
         assert_eq!(rejected.expect_err(case).code(), Code::InvalidArgument, "{case}");
     }
-    // The manager is still there, for others and for this one.
+    // The manager still serves sessions.
     let mut other = DispatcherClient::new(DispatcherServer::with_interceptor(manager.dispatcher.clone(), as_node(2)));
     let opened = other.session(tokio_stream::iter([description("honest")])).await;
     assert!(opened.expect("a session").into_inner().message().await.expect("a message").is_some());

@@ -1,4 +1,4 @@
-//! Attacks of one node on another, named after the points of the attack list.
+//! Tests that one node cannot act as another. They are numbered after the entries of the attack list.
 
 use crate::common::{self, CountingRng, Manager, Session, as_node, id};
 use async_trait::async_trait;
@@ -41,7 +41,7 @@ async fn attack_07_stolen_session_grants_nothing() {
             status: rmp_serde::to_vec_named(&failed).expect("encodes"),
         }],
     };
-    // The other's task in its own session; both tasks in the other's session.
+    // The other node's task in its own session, and both tasks in the other node's session.
     for (case, request) in [
         ("another's task", status_request(&own, 20)),
         ("another's task in another's session", status_request(&stolen, 20)),
@@ -74,7 +74,7 @@ async fn attack_07_node_cannot_serve_others_logs() {
     let rejected =
         one.listen(ListenRequest { session_id: stolen.id.clone() }).await.expect_err("not its session").code();
     assert!(matches!(rejected, Code::PermissionDenied | Code::FailedPrecondition), "{rejected:?}");
-    // A reader waits for node 2's output; node 1 knows the subscription and sends its own.
+    // A client waits for node 2's logs. Node 1 knows the subscription ID and publishes its own lines.
     let mut listener = two.listen(ListenRequest { session_id: stolen.id }).await.expect("its own").into_inner();
     let _reader = relay.subscribe(id(20), id(2), LogOptions { stdout: true, tail: -1, ..Default::default() });
     let opened = listener.message().await.expect("no error").expect("a message").body.expect("a body");

@@ -1,4 +1,4 @@
-//! Calls to the containers of a node, from a caller on any manager to the node's agent and back.
+//! Tests of exec calls, from a caller on any manager to the node's agent and back.
 
 use crate::common::{self, Manager, Session, as_node, id};
 use async_trait::async_trait;
@@ -69,7 +69,7 @@ async fn listen(relay: &Relay<ExecCalls>, n: u64, session: &Session) -> Streamin
     client(relay, n).listen(request).await.expect("the session is good").into_inner()
 }
 
-/// An agent that answers a call: what it says, and what it hears.
+/// Responds to a call as an agent. Returns the sender for its responses and the stream of its input.
 async fn respond(
     relay: &Relay<ExecCalls>,
     n: u64,
@@ -80,7 +80,7 @@ async fn respond(
     Ok((to_manager, client(relay, n).answer(ReceiverStream::new(from_agent)).await?.into_inner()))
 }
 
-/// Everything that a manager's user hears, as text.
+/// Collects all responses to a call as text.
 async fn responses(exec: &mut ExecRequest) -> Vec<String> {
     let mut all = Vec::new();
     while let Some(message) = exec.output.next().await {
@@ -96,7 +96,7 @@ async fn responses(exec: &mut ExecRequest) -> Vec<String> {
     all
 }
 
-/// An agent that listens and gives back what it hears, in capitals, until there is no more input.
+/// Runs an agent that echoes its input in uppercase until the input ends.
 fn echo(manager: &Manager, relay: &Relay<ExecCalls>, n: u64, mut calls: Streaming<Call>) {
     let relay = relay.clone();
     manager.tasks.spawn("echo", async move {
@@ -144,7 +144,7 @@ async fn relayed_call_is_delivered_once() {
     let theirs = new_relay(&far, Others::default());
     let calls = listen(&theirs, 2, &session).await;
     let unresponsive = new_relay(&near, Others::default());
-    // The same manager under two addresses: both say that they have the agent.
+    // One manager has two addresses, so both claim to have the agent.
     let others =
         Others(vec![("a:1".into(), unresponsive), ("b:1".into(), theirs.clone()), ("c:1".into(), theirs.clone())]);
     let ours = new_relay(&near, others);
@@ -200,7 +200,7 @@ async fn call_fails_if_agent_is_missing_or_unresponsive() {
     let session = Session::open(&mut manager.client(1)).await.unwrap();
     session.keep_alive(&manager.tasks);
     let mut calls = listen(&relay, 1, &session).await;
-    // One that hears of the call and does nothing.
+    // An agent that receives the call and never responds.
     let started_at = Instant::now();
     let mut exec = relay.call(&id(1), inspect_call()).await.expect("it listens");
     let unresponsive = responses(&mut exec).await;
@@ -210,7 +210,7 @@ async fn call_fails_if_agent_is_missing_or_unresponsive() {
     );
     let late = respond(&relay, 1, &calls.message().await.unwrap().unwrap().id).await;
     assert_eq!(late.err().map(|s| s.code()), Some(Code::NotFound));
-    // One that is lost in the middle.
+    // An agent that disconnects mid-call.
     let mut exec = relay.call(&id(1), inspect_call()).await.expect("it listens");
     let call = calls.message().await.unwrap().unwrap();
     let (to_manager, from_manager) = respond(&relay, 1, &call.id).await.expect("it is its call");
@@ -219,7 +219,7 @@ async fn call_fails_if_agent_is_missing_or_unresponsive() {
     let lost = responses(&mut exec).await;
     assert_eq!(lost[0], "started");
     assert!(lost[1].contains("was lost"), "{lost:?}");
-    // One that refuses.
+    // An agent that rejects the call.
     let mut exec = relay.call(&id(1), inspect_call()).await.expect("it listens");
     let call = calls.message().await.unwrap().unwrap();
     let (to_manager, _from_manager) = respond(&relay, 1, &call.id).await.expect("it is its call");

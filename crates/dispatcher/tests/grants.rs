@@ -1,4 +1,4 @@
-//! Which secrets and configs a node is sent: those that its tasks need, and no others.
+//! Tests that a node receives exactly the secrets and configs that its tasks need.
 
 use crate::common::{Client, Manager, Session, id, task};
 use model::{
@@ -23,7 +23,7 @@ async fn follow(
     client.assignments(request).await.expect("the session is good").into_inner()
 }
 
-/// The next messages that belong together.
+/// Receives all messages of the next update.
 async fn next(stream: &mut Streaming<AssignmentsMessage>) -> Vec<AssignmentsMessage> {
     let mut parts = Vec::new();
     loop {
@@ -56,7 +56,7 @@ fn target(name: String) -> FileTarget {
     FileTarget { path: name.parse().unwrap(), uid: 0, gid: 0, mode: FileMode::DEFAULT }
 }
 
-/// A task with this data.
+/// Adds references to these payloads to a task.
 fn with_payloads(mut task: Task, payloads: &[PayloadId]) -> Task {
     let container = Arc::make_mut(&mut task.spec).container_mut().unwrap();
     for payload in payloads {
@@ -113,7 +113,7 @@ async fn node_gets_only_payloads_of_its_active_tasks() {
     assert_eq!((first[0].kind(), granted(&first)), (Kind::Complete, vec![secret(50, 1), config(53)]));
     tokio::time::sleep(Duration::from_secs(1)).await;
 
-    // A task that comes brings what is not there yet; data that is updated in place is a change of its task.
+    // A new task brings the payloads that the node lacks. An in-place update is a change of the task.
     manager.put([with_payloads(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)])]).await;
     let second = next(&mut stream).await;
     assert_eq!((granted(&second), revoked(&second)), (vec![secret(51, 1)], vec![]));
@@ -122,7 +122,7 @@ async fn node_gets_only_payloads_of_its_active_tasks() {
     let third = next(&mut stream).await;
     assert_eq!((third[0].put.len(), granted(&third), revoked(&third)), (1, vec![secret(50, 2)], vec![]));
     tokio::time::sleep(Duration::from_secs(1)).await;
-    // What its last task was asked to stop with goes.
+    // A payload is revoked when its last task is shut down.
     let mut stop = with_payloads(task(20, 1, TaskState::Assigned), &[secret(50, 1), secret(51, 1)]);
     stop.desired = TaskState::Shutdown;
     manager.put([stop]).await;
@@ -143,15 +143,15 @@ async fn resuming_agent_gets_missing_payloads() {
     let index = manager.put([with_payloads(task(10, 1, TaskState::Running), &[secret(50, 1), secret(51, 1)])]).await;
     let (mut client, session) = node_1(&manager).await;
     let have = Some(Position { term: 1, index });
-    // It was only cut off, and has one too many.
+    // The agent was only disconnected, and has one payload too many.
     let mut stream = follow(&mut client, &session, have, &[secret(50, 1), secret(52, 1)]).await;
     let first = next(&mut stream).await;
     assert_eq!((first[0].kind(), first[0].put.len()), (Kind::Incremental, 0));
     assert_eq!((granted(&first), revoked(&first)), (vec![secret(51, 1)], vec![secret(52, 1)]));
-    // It was started again: what was in its memory is gone.
+    // The agent restarted and lost its payloads.
     let mut stream = follow(&mut client, &session, have, &[]).await;
     assert_eq!(granted(&next(&mut stream).await), [secret(50, 1), secret(51, 1)]);
-    // What it says it has may be nonsense.
+    // The agent's list may contain invalid IDs.
     let request = AssignmentsRequest {
         session_id: session.id.clone(),
         have,
@@ -183,7 +183,7 @@ async fn large_set_is_split_into_several_messages() {
         assert!(bytes < limits::RPC_MESSAGE_BYTES_MAX / 2, "{bytes}");
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    // An increment as well.
+    // An incremental update is split too.
     for n in 60..63 {
         put_payload(&manager, config(n), largest).await;
     }

@@ -1,4 +1,4 @@
-//! The leader's side over a store that refuses what a leader decides whose term is over.
+//! Tests of the leader's side on a store that rejects a deposed leader's proposals.
 
 use crate::common::*;
 use async_trait::async_trait;
@@ -19,7 +19,7 @@ impl Clock for TestClock {
     }
 }
 
-/// The store as a leader sees it whose term is over.
+/// The store as a deposed leader sees it.
 struct DeposedStore(Arc<LocalStore>);
 
 #[async_trait]
@@ -49,8 +49,8 @@ fn running(task: u64) -> ReportRequest {
     ReportRequest { statuses: vec![report], sessions: Vec::new() }
 }
 
-/// It hears of no node any more, so it finds them all down; and a status that it took may be older than what its successor has.
-/// Each of the two is decided with what a leader remembers, and is its own alone.
+/// A deposed leader receives no heartbeats, so it considers all nodes down, and a status that it accepted may be older
+/// than its successor's. Both decisions rest on its own memory, so neither may be committed.
 // Promise: S31
 #[tokio::test(start_paused = true)]
 async fn deposed_leader_writes_no_states_or_statuses() {
@@ -65,7 +65,7 @@ async fn deposed_leader_writes_no_states_or_statuses() {
     let before = store.local().index();
 
     let outcome = async {
-        // Long enough for any verdict.
+        // Longer than any failure detection timeout.
         tokio::time::sleep(Duration::from_secs(120)).await;
         reports.report(running(9)).await
     };

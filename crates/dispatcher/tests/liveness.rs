@@ -1,4 +1,4 @@
-//! Who is ready and who is down, as tables.
+//! Table-driven tests of failure detection.
 
 use crate::common::{cluster, id, node};
 use model::{BugSwitch, EngineDescription, Node, NodeDescription, NodeId, NodeState, NodeTls, Role, Timestamp};
@@ -12,7 +12,8 @@ use swarmlite_dispatcher::{
 };
 use tokio::time::Instant;
 
-/// One node's circumstances: its state, how long its session is silent (`None`: never heard), goodbye said, suspected.
+/// One node's situation: its state, the time since its last heartbeat (`None`: never), whether it disconnected
+/// gracefully, and whether gossip suspects it.
 #[derive(Clone, Copy)]
 struct Case {
     state: NodeState,
@@ -32,7 +33,7 @@ fn snapshot(cases: &[Case], created_at: Timestamp) -> Snapshot {
     store.snapshot()
 }
 
-/// The states written, by node number, the brake, and when to look again (from now).
+/// Returns the states written by node number, the mass-failure guard, and the delay until the next check.
 fn evaluate(
     cases: &[Case],
     led_for: Duration,
@@ -102,7 +103,7 @@ async fn cloned_node_warning_is_rate_limited() {
 async fn single_node_state_transitions() {
     use NodeState::{Disconnected, Down, Ready, Unknown};
     let s = Duration::from_secs;
-    // (circumstances, how long the leader leads, what is written, when to look again)
+    // (name, situation, seconds as leader, state written, delay until the next check)
     let table = [
         ("a session makes it ready", case(Unknown, Some(0), false, false), 10, Some(Ready), None),
         ("a session brings it back", case(Down, Some(900), false, false), 10, Some(Ready), None),
@@ -135,7 +136,7 @@ async fn single_node_state_transitions() {
         let (written, guard, wake_at) = evaluate(&[GOOD, GOOD, case], s(led_for), DispatcherBugs::default());
         assert_eq!(written, expected.map(|state| (3, state)).into_iter().collect::<Vec<_>>(), "{name}");
         assert_eq!(guard, None, "{name}");
-        // The good nodes are looked at again when they would lapse.
+        // The healthy nodes are checked again when their sessions would expire.
         let good = Duration::from_millis(2800);
         assert_eq!(wake_at, Some(wake.map_or(good, |w| w.min(good))), "{name}");
     }
@@ -148,7 +149,7 @@ async fn node_without_session_goes_down_despite_skew() {
     let (leader_since, wall) = (Instant::now(), Timestamp::from_unix(s(100_000)));
     let now = leader_since + s(3600);
     let (sessions, suspects) = (SessionRecords::default(), BTreeSet::new());
-    // (when it was created, how long it is waited for)
+    // (creation time, remaining wait)
     for (created_at, waits) in [
         (wall, Some(s(30))),
         (Timestamp::from_unix(s(99_980)), Some(s(10))),
@@ -171,31 +172,31 @@ async fn node_without_session_goes_down_despite_skew() {
 async fn guard_holds_while_majority_is_unresponsive() {
     let led = Duration::from_secs(60);
     let gone = |silent| case(NodeState::Ready, Some(silent), false, true);
-    // Three of five vanish: the first to lapse is not alone, the others have just not lapsed yet.
+    // Three of five fail. When the first expires, the other two are about to.
     let (written, guard, _) =
         evaluate(&[GOOD, GOOD, gone(3000), gone(2400), gone(2001)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
-    // Two of five do not brake.
+    // Two of five do not activate the guard.
     let (written, guard, _) = evaluate(&[GOOD, GOOD, GOOD, gone(3000), gone(2400)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![(4, NodeState::Down)], None));
-    // Exactly half does not brake: a worker beside its only manager must be able to go down.
+    // Exactly half does not activate it: the worker of a two-node swarm must be able to go down.
     let (written, guard, _) = evaluate(&[GOOD, gone(3000)], led, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![(2, NodeState::Down)], None));
-    // Those that stay away are down in the end, and the verdict wakes for it.
+    // Nodes that never return are marked down eventually, and a check is scheduled for that.
     let (written, guard, wake) = evaluate(&[GOOD, gone(29_000), gone(29_000)], led, DispatcherBugs::default());
     assert_eq!((written, guard.is_some(), wake), (vec![], true, Some(Duration::from_secs(1))));
     let (written, ..) = evaluate(&[GOOD, gone(30_000), gone(30_000)], led, DispatcherBugs::default());
     assert_eq!(written, vec![(2, NodeState::Down), (3, NodeState::Down)]);
-    // Behind a new leader: two were never heard, and count as silent long before they would be put down themselves.
+    // Under a new leader, two nodes never reported. They count as unresponsive long before their own timeout.
     let unheard = case(NodeState::Ready, None, false, true);
     let after = Duration::from_secs(3);
     let (written, guard, _) = evaluate(&[GOOD, GOOD, gone(3000), unheard, unheard], after, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
-    // From its first moment: what it has not heard it cannot tell from what is gone.
+    // They count from the start of the leadership, because the leader cannot tell them from failed nodes.
     let early = Duration::from_millis(900);
     let (written, guard, _) = evaluate(&[GOOD, GOOD, gone(3000), unheard, unheard], early, DispatcherBugs::default());
     assert_eq!((written, guard), (vec![], Some(MassFailureGuard { unresponsive: 3, ready: 5 })));
-    // A goodbye is no vanishing.
+    // A graceful disconnect does not count as unresponsive.
     let bye = case(NodeState::Disconnected, Some(7000), true, true);
     let (written, guard, _) = evaluate(&[GOOD, bye, bye], led, DispatcherBugs::default());
     assert_eq!((written.len(), guard), (2, None));
@@ -221,7 +222,7 @@ async fn overwritten_description_is_requested_again() {
     let report = |description_mark| SessionReport { description_mark, ..Default::default() };
     let mut sessions = SessionRecords::default();
     assert!(sessions.record(&id(1), &report(2), named("new"), now));
-    // It was under way for longer than anybody can tell.
+    // The old session's report was delayed by an unknown time.
     let later = now + Duration::from_secs(1);
     assert!(sessions.record(&id(1), &report(1), named("old"), later));
     let later = later + Duration::from_secs(1);
@@ -245,7 +246,7 @@ async fn session_info_is_written_once_and_late_ignored() {
     let described = NodeDescription { hostname: "h".into(), ..Default::default() };
     let mut sessions = SessionRecords::default();
     sessions.record(&id(1), &report(100, "10.0.0.1", false), Some(described.clone()), now);
-    // From the manager that it left before: older than what is known.
+    // An older report from the node's previous manager.
     sessions.record(&id(1), &report(5000, "10.9.9.9", true), None, now);
     let suspects = BTreeSet::new();
     let inputs = LivenessInputs {
@@ -289,7 +290,7 @@ async fn session_without_engine_keeps_known_engine_info() {
         assert!(evaluate_liveness(&store.snapshot(), inputs).transaction.is_empty(), "it is written once");
         store.snapshot().node(&id(1)).and_then(|n| n.description.clone())
     };
-    // What the node knows without its engine is news all the same.
+    // Information that does not come from the engine is still updated.
     let tls = Some(NodeTls { attested: true, ..Default::default() });
     let without = NodeDescription { tls: tls.clone(), ..Default::default() };
     assert_eq!(description_after(2, &without), Some(NodeDescription { tls, ..known.clone() }));
@@ -349,7 +350,7 @@ fn large_swarm_gossips_with_managers_and_a_subset() {
     };
     assert_eq!(gossiping(MAX_GOSSIP_NODES).len(), MAX_GOSSIP_NODES);
     let (some, of_one_less) = (gossiping(10_000), gossiping(9_999));
-    // Twenty is what chance makes of it, usually.
+    // The standard deviation is about 20.
     assert!(some.len().abs_diff(MAX_GOSSIP_NODES) < 150, "{}", some.len());
     assert!(ids[..7].iter().all(|manager| some.contains(manager)));
     assert!(some.symmetric_difference(&of_one_less).count() < 10, "a newcomer changes little");

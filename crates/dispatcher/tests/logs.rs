@@ -1,4 +1,4 @@
-//! Task output, from an agent's publication to a reader on any manager.
+//! Tests of task logs, from the publishing agent to a reader on any manager.
 
 use crate::common::{self, Manager, Session, as_node, id};
 use async_trait::async_trait;
@@ -69,7 +69,7 @@ fn request(id: &str, batch: LogBatch) -> PublishRequest {
     PublishRequest { subscription_id: id.to_owned(), batch: Some(batch) }
 }
 
-/// An agent's publication under way.
+/// Starts an agent's publish call.
 fn publish(
     manager: &Manager,
     mut client: Client,
@@ -97,7 +97,7 @@ async fn reader_gets_lines_in_order_then_the_end() {
     );
     let (lines, outcome) = publish(&manager, client(&relay, 1));
     for n in 0..100 {
-        // More than any buffer holds: a slow reader slows the agent down.
+        // The total exceeds every buffer, so this exercises backpressure.
         let sent = lines.send(request(&subscription.id, batch(&format!("line {n}\n"), n == 99)));
         let (_, got) = tokio::join!(sent, reader.next());
         assert_eq!(got.unwrap().unwrap()[0].data, format!("line {n}\n").as_bytes());
@@ -156,7 +156,7 @@ async fn lost_agent_is_reported_to_the_reader() {
     drop(lines);
     let error = reader.next().await.unwrap().unwrap_err();
     assert!(error.to_string().contains("stopped sending"), "{error}");
-    // One that hears of the subscription and does nothing.
+    // An agent that receives the subscription and never responds.
     let mut reader = relay.subscribe(id(10), id(1), LogOptions::default());
     session.keep_alive(&manager.tasks);
     let error = tokio::time::timeout(Duration::from_secs(11), reader.next()).await.unwrap().unwrap().unwrap_err();

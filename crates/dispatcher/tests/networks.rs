@@ -1,4 +1,4 @@
-//! What a manager tells nodes of networks, up to what their data paths see: a dispatcher, and agents with embedded engines.
+//! End-to-end tests of network state, from a dispatcher to the data paths of agents with embedded engines.
 
 use crate::common::{Manager, id, task};
 use agent::{Agent, AgentConfig, ManagerConnector, ManagerUnreachable};
@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint, Server};
 
-/// The way of a node to its manager, in memory.
+/// An in-memory connection from a node to its manager.
 struct TestConnector {
     connections: mpsc::Sender<io::Result<DuplexStream>>,
     is_open: AtomicBool,
@@ -47,7 +47,7 @@ impl ManagerConnector for TestConnector {
     fn failed(&self, _: &str) {}
 }
 
-/// A node whose agent can be started again on the same disk and engine.
+/// A node whose agent can be restarted with the same disk and engine.
 struct TestNode {
     config: AgentConfig,
     env: Env,
@@ -96,7 +96,7 @@ impl TestNode {
         assert!(self.agent.take().expect("it runs").stop(Duration::from_secs(5)).await);
     }
 
-    /// What it was told, once that is so.
+    /// Waits until the node's network state satisfies a condition, and returns it.
     async fn wait_for_networks(
         &self,
         description: &str,
@@ -125,7 +125,7 @@ fn on_front(n: u64, node: u64) -> Task {
     task
 }
 
-/// Whether the containers take connections.
+/// Returns whether each endpoint is ready.
 fn ready(state: &DesiredNetworks) -> Vec<(TaskId, bool)> {
     state.endpoints.values().map(|e| (e.task.clone(), e.is_ready)).collect()
 }
@@ -149,7 +149,7 @@ async fn network_state_survives_restart_without_manager() {
     assert_eq!(data_paths, ["10.0.0.1", "10.0.0.2"]);
     second.wait_for_networks("both run", |w| ready(w) == both).await;
 
-    // Started again without managers, and then with news from them.
+    // Restart without a manager, then reconnect.
     first.halt().await;
     first.connection.is_open.store(false, Ordering::SeqCst);
     first.boot().await;
@@ -162,7 +162,7 @@ async fn network_state_survives_restart_without_manager() {
     first.connection.is_open.store(true, Ordering::SeqCst);
     first.wait_for_networks("the other has ended", |w| ready(w) == both[..1]).await;
 
-    // Nobody is left there.
+    // The node's last task leaves the network.
     manager.remove(5).await;
     first.wait_for_networks("nothing is left", |w| w.networks.is_empty() && w.endpoints.is_empty()).await;
     let state = outsider.agent.as_ref().expect("it runs").networks().borrow().clone().expect("it was told");
@@ -176,7 +176,7 @@ async fn stopping_container_is_not_ready() {
     let (first, _second) = (TestNode::start(&manager, 1).await, TestNode::start(&manager, 2).await);
     manager.until(|s| s.node(&id(2)).is_some_and(|n| n.data_path().is_some())).await;
     let mut slow = on_front(6, 2);
-    // It takes its whole grace period.
+    // This container uses its whole grace period.
     Arc::make_mut(&mut slow.spec).container_mut().expect("a container").image = "stubborn".into();
     let mut tx = Transaction::new(model::Timestamp(2));
     tx.changes = vec![Change::Put(front().into()), Change::Put(on_front(5, 1).into()), Change::Put(slow.into())];

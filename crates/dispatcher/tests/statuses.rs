@@ -1,4 +1,4 @@
-//! Task statuses on their way to the store.
+//! Tests of task status reports, from the agent to the store.
 
 use crate::common::{self, Client, Manager, Session, id, task};
 use model::{ContainerStatus, TaskId, TaskState, TaskStatus};
@@ -37,7 +37,7 @@ async fn acknowledged_status_is_committed_and_monotonic() {
         .await
         .unwrap();
     assert_eq!(observed(&manager, 10), TaskState::Running);
-    // Sent again by an agent that did not hear the answer.
+    // An agent that missed the response resends an old status.
     report(&mut client, &session, &[(10, status(TaskState::Preparing))]).await.unwrap();
     assert_eq!(observed(&manager, 10), TaskState::Running);
     report(&mut client, &session, &[(10, status(TaskState::Failed))]).await.unwrap();
@@ -84,7 +84,7 @@ async fn invalid_status_reports_are_rejected() {
     let other = UpdateTaskStatusRequest { session_id: "x".into(), updates: Vec::new() };
     assert_eq!(client.update_task_status(other).await.unwrap_err().code(), Code::FailedPrecondition);
     assert_eq!((observed(&manager, 10), observed(&manager, 20)), (TaskState::Assigned, TaskState::Assigned));
-    // A task that is gone is no error: the agent will hear of it.
+    // A deleted task is not an error. The agent learns of the removal from its assignments.
     report(&mut client, &session, &[(99, status(TaskState::Running))]).await.unwrap();
 }
 
@@ -109,7 +109,7 @@ async fn attack_07_control_characters_are_stripped() {
     let err = "exit\tcode 1\n\u{1b}]52;c;bHM=\u{7}\u{9b}2Jend\r\0".to_owned();
     report(&mut client, &session, &[(10, TaskStatus { err, ..status(TaskState::Failed) })]).await.unwrap();
     assert_eq!(manager.store.local().task(&id(10)).unwrap().status.err, "exit\tcode 1\n]52;c;bHM=2Jend");
-    // Neither does a host name.
+    // Control characters are also stripped from the hostname.
     session.requests.send(common::description("h\u{1b}]52;c;bHM=\u{7}\n1")).await.unwrap();
     let hostname = |s: &store::Snapshot| s.node(&id(1)).and_then(|n| n.description.clone()).map(|d| d.hostname);
     manager.until(|s| hostname(s).is_some_and(|h| h != "host")).await;
@@ -158,7 +158,7 @@ async fn report_without_a_leader_is_unavailable() {
     *manager.leader_client.disconnected.lock() = true;
     let error = report(&mut client, &session, &[(10, status(TaskState::Running))]).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
-    // And a short time without one is only a delay.
+    // A short outage only delays the report.
     let mut other = manager.client(1);
     let running = [(10, status(TaskState::Running))];
     let (outcome, ()) = tokio::join!(report(&mut other, &session, &running), async {

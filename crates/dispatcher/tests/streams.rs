@@ -1,4 +1,4 @@
-//! Sessions and assignment streams, through the gRPC service.
+//! Tests of sessions and assignment streams through the gRPC service.
 
 use crate::common::{Client, Manager, Session, heartbeat, id, task};
 use model::{NodeState, Task, TaskId, TaskState};
@@ -47,7 +47,7 @@ async fn node_gets_complete_set_then_changes() {
     assert!(first.position.unwrap().index <= index);
     tokio::time::sleep(Duration::from_secs(1)).await;
 
-    // The first change after a quiet time goes out at once, the next are gathered.
+    // The first change after an idle period is sent immediately, and later ones are batched.
     let quiet = Instant::now();
     manager.put([task(12, 1, TaskState::Assigned)]).await;
     let second = next(&mut stream).await;
@@ -121,7 +121,7 @@ async fn stream_resumes_from_the_agents_position() {
         seen.1.extend(removed(&more));
     }
     assert_eq!(seen, (vec![12], vec![10]));
-    // And again with nothing new: an empty message confirms it.
+    // Resuming without changes is confirmed by an empty message.
     drop(stream);
     let again = next(&mut assignments(&mut client, &session, have).await).await;
     assert_eq!((again.kind(), again.put.len(), again.remove.len()), (Kind::Incremental, 0, 0));
@@ -133,7 +133,7 @@ async fn position_before_history_gets_complete_set() {
     manager.put([task(10, 1, TaskState::Assigned)]).await;
     let mut client = manager.client(1);
     let session = Session::open(&mut client).await.unwrap();
-    // Before this manager began to remember.
+    // The position predates this manager's history.
     let message = next(&mut assignments(&mut client, &session, Some(Position { term: 1, index: 0 })).await).await;
     assert_eq!((message.kind(), put(&message)), (Kind::Complete, vec![10]));
 }
@@ -168,7 +168,7 @@ async fn stale_manager_waits_then_rejects_the_stream() {
     let status = stream.message().await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("behind"), "{status}");
-    // A leader of which this manager has not heard yet.
+    // A term that this manager does not know yet.
     let mut stream = assignments(&mut client, &session, Some(Position { term: 7, index })).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     manager.term.send_replace(7);
@@ -250,14 +250,14 @@ async fn session_marks_node_ready_and_timeout_down() {
     assert!(opened.elapsed() < Duration::from_millis(500));
     assert_eq!(manager.store.local().node(&id(1)).unwrap().description.as_ref().unwrap().hostname, "host");
     session.requests.send(heartbeat()).await.unwrap();
-    // Gossip suspects it two seconds after its last sign of life.
+    // Gossip suspects the node two seconds after its last heartbeat.
     tokio::time::sleep(Duration::from_secs(2)).await;
     manager.suspects.send_replace([id(1)].into());
     manager.until(|s| s.node(&id(1)).unwrap().status.state == NodeState::Down).await;
     assert!(opened.elapsed() <= Duration::from_secs(4), "{:?}", opened.elapsed());
     assert_eq!(manager.store.local().node(&id(1)).unwrap().status.message, "heartbeat failure");
     assert_eq!(session.messages.message().await.unwrap_err().code(), Code::Aborted);
-    // It comes back.
+    // The node returns.
     let session = Session::open(&mut manager.client(1)).await.unwrap();
     session.keep_alive(&manager.tasks);
     manager.until(|s| s.node(&id(1)).unwrap().status.state == NodeState::Ready).await;
@@ -345,11 +345,11 @@ async fn demoted_manager_ends_sessions_immediately() {
     *manager.leader_client.denied.lock() = true;
     let demoted = Instant::now();
     while let Ok(Some(_)) = session.messages.message().await {}
-    // With the next heartbeat that it cannot hand on, before the node counts as silent.
+    // This happens at the next heartbeat that it cannot forward, before the node times out.
     assert!(demoted.elapsed() < Duration::from_secs(2), "{:?}", demoted.elapsed());
     assert!(Session::open(&mut client).await.is_err(), "and takes no others");
 
-    // It was a mistake, or it was promoted again.
+    // The rejection was temporary, or the manager was promoted again.
     *manager.leader_client.denied.lock() = false;
     while Session::open(&mut client).await.is_err() {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -365,14 +365,14 @@ async fn guard_release_restarts_the_timeouts() {
     }
     sessions[2].keep_alive(&manager.tasks);
     manager.until(|s| s.nodes().all(|n| n.status.state == NodeState::Ready)).await;
-    // Two of three fall silent at once.
+    // Two of three nodes become unresponsive together.
     tokio::time::sleep(Duration::from_secs(2)).await;
     manager.suspects.send_replace([id(1), id(2)].into());
     let guard = manager.leader_client.reports.mass_failure_guard();
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(guard.borrow().is_some());
     assert_eq!([manager.state(1), manager.state(2)], [NodeState::Ready; 2]);
-    // One comes back: the other gets as long as if it fell silent now.
+    // One returns, and the other's timeout restarts.
     let back = Session::open(&mut manager.client(1)).await.unwrap();
     back.keep_alive(&manager.tasks);
     manager.suspects.send_replace([id(2)].into());

@@ -7,7 +7,7 @@ use model::{
 use std::sync::Arc;
 use store::{Change, Changes, Event, Store, Transaction};
 
-/// A manager's store, and what it makes of it.
+/// A manager's store and its network membership.
 struct Fixture {
     store: Store,
     changes: Changes,
@@ -20,7 +20,7 @@ impl Fixture {
         Fixture { changes: store.changes(), store, networks: NetworkMembership::default() }
     }
 
-    /// Commits changes; returns the nodes that are to be told.
+    /// Commits changes and returns the nodes to notify.
     fn commit(&mut self, changes: impl IntoIterator<Item = Change>) -> Vec<NodeId> {
         let index = self.index() + 1;
         let changes = changes.into_iter().collect();
@@ -33,7 +33,7 @@ impl Fixture {
         self.store.snapshot().index()
     }
 
-    /// A manager that has just been started with the same state.
+    /// Returns the membership of a manager that has just started with the same state.
     fn restarted(&self) -> NetworkMembership {
         let mut networks = NetworkMembership::default();
         networks.resync(&self.store.snapshot());
@@ -44,7 +44,7 @@ impl Fixture {
         self.networks.delta_for(network, known, self.index())
     }
 
-    /// What an agent knows that was told so much now.
+    /// Returns the version of an agent that has just received this delta.
     fn known(&self, delta: &NetworkDelta) -> NetworkVersion {
         NetworkVersion { index: self.index(), digest: delta.digest, is_from_this_manager: true }
     }
@@ -102,11 +102,11 @@ fn change_is_encoded_once_and_sent_to_members() {
     let others = fixture.delta(&front, Some(&mut known.clone())).unwrap();
     assert_eq!(delta.put[0].1.as_ptr(), others.put[0].1.as_ptr(), "the same bytes for all");
 
-    // What says nothing new to others is not told.
+    // A change that alters no record notifies no node.
     let mut pulled = task(8, 8, TaskState::Running);
     pulled.status.message = "started".into();
     assert!(fixture.commit([put(pulled)]).is_empty());
-    // Whoever is alone on another network hears of nobody here.
+    // A change on another network notifies only that network's nodes.
     let mut elsewhere = task(201, 201, TaskState::Running);
     let back = Network { id: id(9), ..testing::network("back") };
     elsewhere.attachments[0].network = back.id.clone();
@@ -216,7 +216,7 @@ fn agent_resumes_with_any_manager() {
         put(task(6, 1, TaskState::Running)),
     ]);
     let initial = fixture.delta(&front, None).unwrap();
-    // It was told elsewhere, long ago.
+    // The agent got its state from another manager, long ago.
     let remote_version = NetworkVersion { is_from_this_manager: false, ..fixture.known(&initial) };
     fixture.store.advance(fixture.index() + 5);
     let restarted = fixture.restarted();
@@ -227,14 +227,14 @@ fn agent_resumes_with_any_manager() {
     fixture.commit([Change::Remove(id::<TaskId>(5).into())]);
     let delta = fixture.delta(&front, Some(&mut remote_version.clone())).unwrap();
     assert_eq!((delta.complete, delta.put.len(), &delta.removed[..]), (false, 0, &[id::<TaskId>(5).into()][..]));
-    // One that was started since then cannot know who went.
+    // A manager that has restarted since then does not know the removals.
     let delta = fixture.restarted().delta_for(&front, Some(&mut remote_version.clone()), fixture.index()).unwrap();
     assert_eq!((delta.complete, delta.put.len()), (true, 2));
-    // One that is behind says nothing until it is not.
+    // A manager that is behind sends nothing until it catches up.
     let mut ahead = NetworkVersion { index: fixture.index() + 1, digest: 1, is_from_this_manager: false };
     assert_eq!(fixture.delta(&front, Some(&mut ahead)), None);
 
-    // More than it remembers of so small a network.
+    // More changes than the history of such a small network holds.
     let mut known = fixture.known(&fixture.delta(&front, None).unwrap());
     for n in 0..=300 {
         let state = if n % 2 == 0 { TaskState::Starting } else { TaskState::Running };
@@ -252,7 +252,7 @@ fn late_commit_still_reports_removals() {
         let (index, changes) = (fixture.index() + 1, [5, 6].map(|n| put(task(n, 1, state))).into());
         fixture.store.apply(index, &Transaction { changes, ..Transaction::new(model::Timestamp(index)) }).unwrap();
     };
-    // One of the two is new.
+    // One of the two tasks is new.
     apply(&mut fixture, TaskState::Running);
     let elsewhere = fixture.restarted().delta_for(&front, None, fixture.index()).unwrap();
     let mut known = NetworkVersion { is_from_this_manager: false, ..fixture.known(&elsewhere) };
@@ -278,7 +278,7 @@ fn resync_recovers_missed_commits() {
     let changes = vec![Change::Remove(id::<TaskId>(5).into()), put(task(7, 1, TaskState::Running))];
     fixture.store.apply(2, &Transaction { changes, ..Transaction::new(model::Timestamp(2)) }).unwrap();
     fixture.networks.resync(&fixture.store.snapshot());
-    // Who was told by this manager lacks only what it missed.
+    // An agent served by this manager needs only the missed changes.
     let mut elsewhere = NetworkVersion { is_from_this_manager: false, ..known.clone() };
     let delta = fixture.delta(&front, Some(&mut known)).unwrap();
     assert_eq!((delta.complete, ids(&delta), delta.removed.len()), (false, vec![id::<TaskId>(7).as_str()], 1));
@@ -330,7 +330,7 @@ fn ingress_lists_published_ports_and_all_nodes() {
     };
     let mut web = testing::service("web");
     web.endpoint.ports = vec![port(model::PublishMode::Ingress), port(model::PublishMode::Host)];
-    // Whatever came first.
+    // The order of creation does not matter.
     fixture.commit([put(node(1)), put(web), put(testing::service("other"))]);
     assert_eq!(fixture.commit([put(ingress.clone())]), [id(1)]);
     assert_eq!(fixture.commit([put(node(2))]), [id(1), id(2)]);
@@ -346,7 +346,7 @@ fn ingress_lists_published_ports_and_all_nodes() {
     }
     assert_eq!((services.len(), services[0].name.as_str(), services[0].ports.len()), (1, "web", 1));
     assert_eq!(nodes.iter().map(|n| n.data_path.to_string()).collect::<Vec<_>>(), ["10.0.0.1", "10.0.0.2"]);
-    // One with routes and `--endpoint-mode dnsrr`: it has neither a port nor an address there.
+    // A service with routes and `--endpoint-mode dnsrr` has neither a port nor an address on the network.
     let mut routed = testing::service("routed");
     for has_routes in [true, false] {
         routed.spec.has_traefik_routes = has_routes;
@@ -389,7 +389,7 @@ fn encrypted_network_has_distinct_keys() {
     let (a, b) = (keys(&first).unwrap(), keys(&fixture.delta(&id(92), None).unwrap()).unwrap());
     assert_eq!((a[0].id, a.len(), keys(&fixture.delta(&network().id, None).unwrap())), (1, 1, None));
     assert!(a[0].key != b[0].key && a[0].key != [1; 32], "what opens one opens nothing else");
-    // Whoever is there hears of new ones, and of nothing else.
+    // Members receive new keys, but no other change to the cluster.
     let mut known = fixture.known(&first);
     assert_eq!(fixture.commit([put(cluster(&[1, 2]))]), [id(1)]);
     let delta = fixture.delta(&id(91), Some(&mut known)).unwrap();

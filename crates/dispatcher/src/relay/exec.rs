@@ -1,4 +1,4 @@
-//! Calls to the containers of a node: questions with one answer, and commands that are talked with.
+//! Relays calls to a node's containers: single requests such as inspect, and interactive commands.
 
 use super::{MESSAGE_BUFFER, Relay, RelayError, RelayProtocol, RelayedRequest, ResponseProgress, first_message};
 use crate::peer::Caller;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Calls to the containers of a node.
+/// The [`RelayProtocol`] for calls to a node's containers.
 #[derive(Clone)]
 pub struct ExecCalls;
 
@@ -33,7 +33,7 @@ impl RelayProtocol for ExecCalls {
         call
     }
 
-    /// There is no need: the agent's call ends.
+    /// No notification is needed, because the agent sees its call end.
     fn close(_: &str) -> Option<Call> {
         None
     }
@@ -45,7 +45,7 @@ impl RelayProtocol for ExecCalls {
         for_agent: mpsc::Receiver<ManagerMessage>,
     ) -> (Self::Relayed, Option<ManagerMessage>) {
         let message = |body| ManagerMessage { body: Some(body) };
-        // The channel is new and has room.
+        // The channel is new, so it has capacity.
         let _ = input.try_send(message(manager_message::Body::NodeId(node.to_string())));
         (ReceiverStream::new(for_agent), Some(message(manager_message::Body::Call(call))))
     }
@@ -61,22 +61,22 @@ impl RelayProtocol for ExecCalls {
 }
 
 impl Relay<ExecCalls> {
-    /// Gives a call to the agent of a node, wherever its session is. The call's id is chosen here.
+    /// Sends a call to a node's agent, on whichever manager it has its session. Generates the call's ID.
     ///
     /// # Errors
-    /// [`RelayError`] when it reached nobody. Whatever goes wrong later is in the conversation.
+    /// [`RelayError`] if the call did not reach the agent. Later errors appear in the response stream.
     pub async fn call(&self, node: &NodeId, call: Call) -> Result<RelayedRequest<ExecCalls>, RelayError> {
         self.send_request(node, |id| Call { id, ..call.clone() }).await
     }
 
-    /// Passes messages both ways between another manager and an agent that listens here.
+    /// Forwards messages in both directions between another manager and an agent that listens here.
     async fn serve_relay(
         &self,
         node: &NodeId,
         mut messages: Streaming<ManagerMessage>,
         out: &mpsc::Sender<Result<AgentMessage, Status>>,
     ) {
-        // A manager that has found the agent elsewhere sends nothing more.
+        // A manager that found the agent elsewhere sends nothing more.
         let Ok(ManagerMessage { body: Some(manager_message::Body::Call(call)) }) = first_message(&mut messages).await
         else {
             return;
@@ -92,7 +92,7 @@ impl Relay<ExecCalls> {
         let inputs = async {
             while let Some(Ok(message)) = messages.next().await {
                 if input.send(message).await.is_err() {
-                    // The agent wants no more input. What it has answered may still be on its way.
+                    // The agent accepts no more input, but its responses may still be in flight.
                     std::future::pending::<()>().await;
                 }
             }
@@ -104,7 +104,7 @@ impl Relay<ExecCalls> {
                 }
             }
         };
-        // The caller's side stays open until it has had enough; without it there is nobody to answer.
+        // The caller keeps its side open for as long as it wants responses, so the end of its input ends the call.
         tokio::select! {
             biased;
             () = outputs => {}

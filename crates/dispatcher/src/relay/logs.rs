@@ -1,4 +1,4 @@
-//! The output of tasks, for whoever reads it.
+//! Relays task logs from agents to clients.
 
 use super::{Relay, RelayError, RelayProtocol, ResponseProgress, first_message};
 use crate::peer::Caller;
@@ -17,10 +17,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Batches that wait for a slow reader; then the agent waits too.
+/// Batches buffered before a slow reader blocks the agent.
 const BATCH_BUFFER: usize = 16;
 
-/// The output of tasks.
+/// The [`RelayProtocol`] for task logs.
 #[derive(Clone)]
 pub struct TaskLogs;
 
@@ -40,7 +40,7 @@ impl RelayProtocol for TaskLogs {
         SubscriptionMessage { body: Some(Body::Open(request)) }
     }
 
-    /// An agent that waits for a silent task would not notice.
+    /// An agent that is waiting for a task's output would not notice the cancellation otherwise.
     fn close(id: &str) -> Option<SubscriptionMessage> {
         Some(SubscriptionMessage { body: Some(Body::Close(id.to_owned())) })
     }
@@ -60,8 +60,8 @@ impl RelayProtocol for TaskLogs {
 }
 
 impl Relay<TaskLogs> {
-    /// The output of a task that has this node, line by line as the agent sends it, in batches. It ends after the last line or
-    /// after an error. Dropping it ends the subscription.
+    /// Streams the logs of a task on `node`, in batches of lines. The stream ends after the last line or an error.
+    /// Dropping it cancels the subscription.
     pub fn subscribe(
         &self,
         task: TaskId,

@@ -1,5 +1,5 @@
-//! A manager's dispatcher over a store without Raft, called in process.
-#![allow(dead_code, unreachable_pub)] // each test uses its part
+//! An in-process dispatcher on a store without Raft.
+#![allow(dead_code, unreachable_pub)] // each test uses only some of the helpers
 
 use async_trait::async_trait;
 pub use model::testing::{cluster, id};
@@ -51,11 +51,11 @@ impl Rand for CountingRng {
     }
 }
 
-/// The way to the leader: this one, unless it is cut.
+/// A leader client that calls the local leader, unless the test disconnects it.
 pub struct TestLeaderClient {
     pub reports: Arc<LeaderReports>,
     pub disconnected: Mutex<bool>,
-    /// The leader does not take this manager for one.
+    /// Makes the leader reject this manager as demoted.
     pub denied: Mutex<bool>,
     pub requests: Mutex<Vec<ReportRequest>>,
 }
@@ -95,7 +95,7 @@ pub fn as_node(n: u64) -> Intercept {
 }
 
 impl Manager {
-    /// With nodes 1, 2 and 3.
+    /// Starts a manager with nodes 1, 2 and 3.
     pub async fn start() -> Manager {
         let store = Arc::new(LocalStore::default());
         let mut tx = Transaction::new(Timestamp(1));
@@ -150,7 +150,7 @@ impl Manager {
         self.store.local().node(&id(n)).expect("it is there").status.state
     }
 
-    /// Waits until the store is so.
+    /// Waits until the store satisfies a condition.
     pub async fn until(&self, mut condition: impl FnMut(&store::Snapshot) -> bool) {
         let mut changes = self.store.changes();
         while !condition(&self.store.local()) {
@@ -188,7 +188,7 @@ impl Session {
         Ok(Session { id: first.session_id.clone(), first, messages, requests })
     }
 
-    /// Keeps it alive in the background.
+    /// Sends heartbeats in the background.
     pub fn keep_alive(&self, tasks: &Tasks) {
         let requests = self.requests.clone();
         tasks.spawn("heartbeats", async move {
